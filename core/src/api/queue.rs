@@ -270,8 +270,14 @@ fn read_lease_request(
     let lease_ms = LEASE_FOR.in_request(query, lease_for, now)?;
     // A worker must not wait for the results of its acks until another task arrives.
     let wait = WAIT.in_request(query, wait, now)?.filter(|_| acks.as_ref().is_none_or(Vec::is_empty));
-    let results =
-        task_results::read_many(acks.as_deref().unwrap_or_default(), results.as_deref(), omitted.as_deref(), warnings)?;
+    let results = task_results::read_many(
+        acks.as_deref().unwrap_or_default(),
+        results.as_deref(),
+        omitted.as_deref(),
+        LeaseText::parse,
+        warnings,
+    )
+    .map_err(malformed)?;
     let details = TakeDetails { worker: worker_name(query, worker)?, results };
     Ok(QueueRequest::Lease { limit, lease_ms, wait: Duration::from_millis(wait.unwrap_or(0)), acks, details })
 }
@@ -402,7 +408,9 @@ impl QueueAction<'_> {
             QueueAction::Pause => QueueRequest::Pause,
             QueueAction::Resume => QueueRequest::Write(Operation::Resume),
             QueueAction::Run(text) => QueueRequest::Write(Operation::Run(task(text)?)),
-            QueueAction::Ack(text) => QueueRequest::Write(task_results::read_ack(lease(text)?, body, warnings)?),
+            QueueAction::Ack(text) => {
+                QueueRequest::Write(task_results::read_ack(lease(text)?, body, warnings).map_err(malformed)?)
+            }
             QueueAction::Nack(text) => {
                 let [delay, dead, error, stack] = fields(body, ["delay", "dead", "error", "stack"])?;
                 let dead = field("dead", dead, "true or false", text::switch)?;

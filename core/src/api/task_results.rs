@@ -1,6 +1,7 @@
 //! The results that workers send with their acks.
 //!
 //! A result that cannot be stored does not fail its ack, because the task would then run again. Its record says that it was omitted.
+//! Errors are sentences for the client.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +9,6 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use wrs_storage::protocol::{Lease, Operation, TaskResult};
 
-use super::json_message::malformed;
-use super::problem::Problem;
-use super::queue::LeaseText;
 use super::warnings::Warnings;
 use crate::base::text::{self, shorten};
 use crate::codec::members;
@@ -50,7 +48,7 @@ pub(crate) fn ack(lease: Lease, result: Option<TaskResult>, is_omitted: bool) ->
 }
 
 /// Reads the body of a single ack. It need not be JSON, because some HTTP clients cannot send an empty POST.
-pub(super) fn read_ack(lease: Lease, body: &[u8], warnings: &mut Warnings) -> Result<Operation, Problem> {
+pub(super) fn read_ack(lease: Lease, body: &[u8], warnings: &mut Warnings) -> Result<Operation, String> {
     if body.is_empty() {
         return Ok(Operation::Ack(lease));
     }
@@ -64,8 +62,7 @@ pub(super) fn read_ack(lease: Lease, body: &[u8], warnings: &mut Warnings) -> Re
     };
     let is_omitted = match omitted.map(RawValue::get) {
         None | Some("null") => false,
-        Some(given) => text::switch(text::value(given))
-            .ok_or_else(|| malformed("The field \"resultOmitted\" must be true or false."))?,
+        Some(given) => text::switch(text::value(given)).ok_or("The field \"resultOmitted\" must be true or false.")?,
     };
     Ok(ack(lease, result.map(|value| checked_with_warning(value, warnings)), is_omitted))
 }
@@ -75,16 +72,17 @@ pub(super) fn read_many(
     acks: &[Option<Lease>],
     results: Option<&str>,
     omitted: Option<&str>,
+    parse_lease: fn(&str) -> Option<Lease>,
     warnings: &mut Warnings,
-) -> Result<Vec<Option<TaskResult>>, Problem> {
+) -> Result<Vec<Option<TaskResult>>, String> {
     let results: Option<BTreeMap<String, &RawValue>> = results
         .map(serde_json::from_str)
         .transpose()
-        .map_err(|_| malformed("The field \"results\" must be an object whose keys are leases."))?;
+        .map_err(|_| "The field \"results\" must be an object whose keys are leases.")?;
     let omitted: Option<Vec<String>> = omitted
         .map(serde_json::from_str)
         .transpose()
-        .map_err(|_| malformed("The field \"resultsOmitted\" must be a list of leases."))?;
+        .map_err(|_| "The field \"resultsOmitted\" must be a list of leases.")?;
     if results.as_ref().is_none_or(BTreeMap::is_empty) && omitted.as_ref().is_none_or(Vec::is_empty) {
         return Ok(Vec::new());
     }
@@ -93,8 +91,8 @@ pub(super) fn read_many(
     // An invalid lease in `acks` fails alone, whether or not it has a result.
     let mut by_lease: BTreeMap<_, _> = acks.iter().map(|lease| (*lease, None)).collect();
     for (lease, result) in omitted.chain(results) {
-        let not_acked = || malformed(format!("The lease {:?} has a result, but is not in \"acks\".", shorten(&lease)));
-        *by_lease.get_mut(&LeaseText::parse(&lease)).ok_or_else(not_acked)? = Some(result);
+        let not_acked = || format!("The lease {:?} has a result, but is not in \"acks\".", shorten(&lease));
+        *by_lease.get_mut(&parse_lease(&lease)).ok_or_else(not_acked)? = Some(result);
     }
     Ok(acks.iter().filter(|lease| lease.is_some()).map(|lease| by_lease.remove(lease).flatten()).collect())
 }

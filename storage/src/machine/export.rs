@@ -47,7 +47,7 @@ impl Export {
             } else if Table::Active.contains(&key.0) {
                 let value = queue::exported_group(&key.0, &value.0)?;
                 converted.push((key, Blob(value.into())));
-            } else if Table::Leased.contains(&key.0) {
+            } else if Table::Leased.contains(&key.0) || Table::Dead.contains(&key.0) {
                 // Without the start and the worker, which follow the offset.
                 let (offset, _) = rows::decode::<u64>(&key.0, &value.0)?;
                 let value = rows::encode(&key.0, &offset, &[])?;

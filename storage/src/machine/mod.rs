@@ -21,7 +21,7 @@
 //! Format 5 starts with `Command::UseFormat5`, or with the first operation that needs it. It adds the rows of schedules outside their
 //! queues, and leases say whether the previous one was lost. A backup has these rows, and claims format 4.
 //! Format 5 also adds the records of finished tasks, the wall clock, and optional last fields to a queue's header and to the leased
-//! index. A backup has none of those.
+//! and dead indexes. A backup has none of those.
 //!
 //! A **log entry** is an `entry::Entry` in postcard.
 //!
@@ -43,8 +43,8 @@
 //! | 5, channel, 5, offset | `queue::rows::TaskState`, from the task's first lease on, or if it has a group | |
 //! | 5, channel, 6, time, sequence | offset: ready tasks | |
 //! | 5, channel, 7, time, sequence | offset: delayed tasks | |
-//! | 5, channel, 8, generation, deadline, offset | `queue::rows::LeasedRow` | |
-//! | 5, channel, 9, epoch, offset | offset: dead letters | |
+//! | 5, channel, 8, generation, deadline, offset | `queue::rows::LeasedRow`: leased tasks | |
+//! | 5, channel, 9, epoch, offset | `queue::rows::LeasedRow`: dead letters | |
 //! | 5, channel, 10, epoch | `queue::dead::Sweep`: an unfinished retry or discard of all dead letters | |
 //! | 5, channel, 11, digest | `queue::groups::GroupRow` | |
 //! | 5, channel, 12, digest, sequence | offset: blocked tasks | |

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use super::keys::{self, Key, Space};
 use super::map::{Direction, Map, Result};
 use super::rows;
-use super::update::step_rows;
 use crate::protocol::{Append, ChannelKey, TaskRecordTotals, task_record_budget};
 
 /// What a record is charged in addition to its value, for its key and its two index rows.
@@ -25,8 +24,8 @@ const BATCHES_PER_LIMIT: u64 = 64;
 const BATCH_BYTES_MAX: u64 = 64 << 10;
 /// What an append evicts if the store has no room for it.
 const REFUSAL_BYTES: u64 = 256 << 10;
-/// The most steps' worth of rows that one write evicts. That makes room for a task of the default maximum size.
-const EVICTION_STEPS_MAX: usize = 8;
+/// The most records that one write evicts. That makes room for a task of the default maximum size.
+const EVICTED_MAX: usize = 8_192;
 
 /// The value of a record's row in each of the two indexes. Both keys end with its sequence number.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -176,7 +175,7 @@ impl TaskRecords {
             let [sequence] = keys::suffix(key);
             oldest.push((sequence, row));
             freed += row.charge;
-            Ok(freed < bytes && oldest.len() < EVICTION_STEPS_MAX * step_rows())
+            Ok(freed < bytes && oldest.len() < EVICTED_MAX)
         })?;
         self.summary.totals.evicted += oldest.len() as u64;
         self.remove(map, &oldest)

@@ -47,7 +47,7 @@ impl TakeDetails {
     }
 }
 
-/// The current attempt of a leased task, or the end of a finished one. The times are in milliseconds since 1970.
+/// The last attempt of a leased task or a dead letter, or the end of a finished task. The times are in milliseconds since 1970.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Execution {
     pub started_at: Option<u64>,

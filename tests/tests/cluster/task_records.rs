@@ -1,7 +1,7 @@
 //! The records of tasks on three nodes, in backups, and beside nodes of version 0.6.
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Cluster, Kind, Runtime, Scratch, Server, until};
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, until};
 
 use crate::backup::{back_up, restore};
 use crate::catalogue::{Dirs, dir};
@@ -31,6 +31,10 @@ fn find(server: &Server, task: &Value) -> Value {
 
 fn records(server: &Server) -> Value {
     call(server.port, "GET", "/tasks?state=finished", "")["data"].take()
+}
+
+fn has_metric(server: &Server, sample: &str) -> bool {
+    server.get(&format!("/metrics?auth={API_TOKEN}")).text().lines().any(|line| line == sample)
 }
 
 /// Runs tasks until one leaves a complete record. The nodes learn of an upgrade at different times.
@@ -72,7 +76,9 @@ pub fn a_result_survives_a_kill_of_the_leader_but_is_in_no_backup(runtime: &Runt
     assert!(record["finishedAt"].as_u64().unwrap() > started["startedAt"].as_u64().unwrap());
     cluster.start(leader);
     cluster.ready();
-    until("every replica has both", || cluster.running().all(|server| server.metric("wrs_task_records") == 2).then_some(()));
+    until("every replica has both", || {
+        cluster.running().all(|server| has_metric(server, "wrs_task_records 2")).then_some(())
+    });
 
     let scratch = Scratch::new();
     let server = restored(runtime, cluster.node(other), runtime, &scratch);
@@ -107,7 +113,7 @@ pub fn records_and_traces_wait_for_released_nodes(runtime: &Runtime) {
     assert_eq!(json!([response["keep"], records(new), queue(new)["stalledFor"]]), json!([null, [], null]));
     assert_eq!(queue(cluster.node(2))["totals"]["succeeded"], 2);
     for server in cluster.running() {
-        assert_eq!(["undecodable_total", "faulty"].map(|name| server.metric(&format!("wrs_storage_{name}"))), [0; 2]);
+        assert!(has_metric(server, "wrs_storage_undecodable_total 0") && has_metric(server, "wrs_storage_faulty 0"));
     }
 
     cluster.kill(2);

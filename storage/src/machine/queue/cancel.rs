@@ -1,9 +1,8 @@
 //! Deletes tasks that have not been acknowledged, and works through the tasks of a list or a group in bounded steps.
 
 use super::dead::Sweep;
-use super::finished::End;
 use super::listing::{Selection, TaskReader};
-use super::rows::{Position, TaskState, read_body};
+use super::rows::{End, Position, TaskState, read_body};
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::sessions::Outcome;

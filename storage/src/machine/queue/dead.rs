@@ -5,9 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::finished::End;
 use super::groups::Joining;
-use super::rows::{Position, TaskState, read_body, state_key};
+use super::rows::{End, Position, TaskState, read_body, state_key};
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};

@@ -3,14 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use super::listing::TaskReader;
-use super::rows::{GroupId, Position, TaskState, read_body};
+use super::rows::{End, GroupId, Position, TaskState, read_body};
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::task_records::{self, record_key};
 use crate::machine::update::{Update, step_rows};
-use crate::protocol::{Blob, Cursor, Ending, Execution, Failure, ListPosition, TaskInfo, TaskResult, TaskStatus};
+use crate::protocol::{Blob, Cursor, Ending, Execution, Failure, ListPosition, TaskInfo, TaskStatus};
 
 /// Records expire up to this much late, so that those of a busy queue share a timer and a scan.
 const EXPIRY_DELAY_MS: u64 = 1_000;
@@ -26,18 +26,6 @@ struct RecordRow {
     error: Option<String>,
     failure: Failure,
     execution: Execution,
-}
-
-/// How a task ends.
-#[derive(Clone, Copy)]
-pub(super) enum End<'a> {
-    /// An ack is late if its lease has ended. The task may then have another worker's lease.
-    Acked {
-        result: Option<&'a TaskResult>,
-        is_late: bool,
-    },
-    Cancelled,
-    Replaced,
 }
 
 impl Queue {

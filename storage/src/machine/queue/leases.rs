@@ -1,9 +1,8 @@
 //! Leases: how they start, and each way in which they end.
 
 use super::errors::{ErrorRoom, ErrorRow};
-use super::finished::End;
 use super::groups::group_charge;
-use super::rows::{GroupId, IndexRow, LeaseStart, Position, TaskState, body_key, read_bodies, state_key};
+use super::rows::{End, GroupId, IndexRow, LeaseStart, Position, TaskState, body_key, read_bodies, state_key};
 use crate::machine::clock::{Moment, after};
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
@@ -138,7 +137,7 @@ impl Queue {
             }
             // The clocks of nodes differ, but a task must not seem to start before it was added.
             let start = LeaseStart { time: update.wall_time().map(|now| now.max(body.time)), worker };
-            self.relink_leased(update, offset, state, leased, update.has_format_5.then_some(start))?;
+            self.relink_with_start(update, offset, state, leased, update.has_format_5.then_some(start))?;
             self.note_progress(update);
             let task = update.cursor(offset);
             let serial =
@@ -258,7 +257,7 @@ impl Queue {
         };
         let (offset, leased) = (lease.task.offset, self.leased_position(update, lease_ms));
         let start = LeaseStart::read(update.map, update.channel, offset, state.position)?;
-        self.relink_leased(update, offset, state, leased, start.filter(|_| !mutant!(ExtensionForgetsWorker)))?;
+        self.relink_with_start(update, offset, state, leased, start.filter(|_| !mutant!(ExtensionForgetsWorker)))?;
         Ok(Ok(Written::Done))
     }
 

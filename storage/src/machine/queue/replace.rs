@@ -1,8 +1,7 @@
 //! Replaces a waiting task with a newer one.
 
-use super::finished::End;
 use super::groups::Replaceable;
-use super::rows::{GroupId, Position, TaskState, state_key};
+use super::rows::{End, GroupId, Position, TaskState, state_key};
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::rows;

@@ -5,7 +5,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::finished::End;
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -13,7 +12,7 @@ use crate::machine::map::{Direction, Map, Result};
 use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::update::Update;
-use crate::protocol::{Blob, ChannelKey, DeadReason};
+use crate::protocol::{Blob, ChannelKey, DeadReason, TaskResult};
 
 /// What a task is charged in addition to its frame.
 pub(super) const TASK_CHARGE: u64 = 128;
@@ -163,7 +162,7 @@ pub(super) struct IndexRow {
     pub(super) never_leased: Option<()>,
 }
 
-/// The value of a row in the leased index. It can also be read as just the offset. `S` is a string.
+/// The value of a row in the leased or the dead index. It can also be read as just the offset. `S` is a string.
 #[derive(Serialize, Deserialize)]
 #[serde(bound(deserialize = "S: Deserialize<'de>"))]
 struct LeasedRow<S> {
@@ -182,9 +181,9 @@ pub(super) struct LeaseStart<S = String> {
 }
 
 impl LeaseStart {
-    /// Returns `None` unless the task at this position has a lease that has started in format 5.
+    /// Returns the start of the last lease of a leased task or a dead letter, if that was in format 5.
     pub(super) fn read(map: &dyn Map, channel: ChannelKey, offset: u64, position: Position) -> Result<Option<Self>> {
-        let Position::Leased { .. } = position else { return Ok(None) };
+        let (Position::Leased { .. } | Position::Dead { .. }) = position else { return Ok(None) };
         Ok(rows::require::<LeasedRow<String>>(map, &position.key(channel, offset))?.start)
     }
 }
@@ -327,6 +326,18 @@ pub(super) fn read_bodies(map: &dyn Map, channel: ChannelKey, offsets: &[u64]) -
     Ok(page.bodies)
 }
 
+/// How a task ends.
+#[derive(Clone, Copy)]
+pub(super) enum End<'a> {
+    /// An ack is late if its lease has ended. The task may then have another worker's lease.
+    Acked {
+        result: Option<&'a TaskResult>,
+        is_late: bool,
+    },
+    Cancelled,
+    Replaced,
+}
+
 impl Queue {
     fn count(&mut self, position: Position) -> Option<&mut u64> {
         match position {
@@ -395,8 +406,13 @@ impl Queue {
 
     /// Moves a task to another position, and stores its state.
     pub(super) fn relink(&mut self, update: &mut Update, offset: u64, state: TaskState, to: Position) -> Result<()> {
-        self.unlink(update, offset, state.position)?;
-        self.link_with_state(update, offset, TaskState { position: to, ..state })?;
+        if let (Position::Dead { .. }, true) = (to, update.has_format_5) {
+            let start = LeaseStart::read(update.map, update.channel, offset, state.position)?;
+            self.relink_with_start(update, offset, state, to, start)?;
+        } else {
+            self.unlink(update, offset, state.position)?;
+            self.link_with_state(update, offset, TaskState { position: to, ..state })?;
+        }
         let stays_active = to.is_active() && !(mutant!(UnblocksOnFailure) && matches!(to, Position::Delayed { .. }));
         match state.extra.group {
             Some(group) if state.position.is_active() && !stays_active => self.leave_group(update, group),
@@ -404,8 +420,8 @@ impl Queue {
         }
     }
 
-    /// Like [`Queue::relink`], for a ready or leased task that moves to a position in the leased index.
-    pub(super) fn relink_leased(
+    /// Moves a task to the leased or the dead index, and stores its state. Unlike [`Queue::relink`], it frees no place in its group.
+    pub(super) fn relink_with_start(
         &mut self,
         update: &mut Update,
         offset: u64,

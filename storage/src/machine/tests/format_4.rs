@@ -62,7 +62,7 @@ fn a_long_group_keeps_its_order_through_the_upgrade_and_a_restore() {
     store.write(replacement(None)).unwrap();
     done.extend(store.work(100));
     assert_eq!(done, Vec::from_iter((1..=60).chain([62])));
-    let totals = store.machine.activity(&store.map, CHANNEL, 0).unwrap().totals;
+    let totals = store.machine.activity(&store.map, CHANNEL, &QueueStats::default(), 0, 0).unwrap().totals;
     assert_eq!((totals.added, totals.succeeded, store.machine.header(&store.map, CHANNEL).charged), (32, 59, 0));
 }
 

@@ -318,6 +318,7 @@ impl Channel {
             | Operation::AppendStrict(..)
             | Operation::Replace(..)
             | Operation::NackWithFailure { .. }
+            | Operation::AckWithResult(..)
             | Operation::NackWithin { .. }
             | Operation::Pause(_)
             | Operation::Resume

@@ -69,6 +69,19 @@ fn a_record_has_the_worker_the_times_and_the_first_result() {
 }
 
 #[test]
+fn a_dead_letter_has_the_start_and_the_worker_of_its_last_attempt() {
+    let mut jobs = Jobs::new(json!({"attempts": 1, "lease": "1s"}));
+    jobs.add(&["nacked", "expired"]);
+    let (time, tasks) = (jobs.app.node.seconds() * 1000, jobs.lease("limit=2&worker=w"));
+    jobs.settle(&tasks[0], "nack");
+    jobs.app.wait(2 * SECOND);
+    let start = |task: &Value| json!([task["startedAt"], task["worker"]]);
+    assert_eq!(Value::from_iter(jobs.dead().iter().map(start)), json!([[time, "w"], [time, "w"]]));
+    jobs.ok("POST", "/dead/all/retry", "");
+    assert_eq!(start(&jobs.record(&tasks[0])), json!([null, null]));
+}
+
+#[test]
 fn every_ending_is_listed_newest_first() {
     let mut jobs = Jobs::keeping();
     let task = jobs.start_task("running");
