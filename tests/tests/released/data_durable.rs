@@ -34,7 +34,10 @@ fn contents(server: &Server, name: &str) -> Value {
         Some(get("")).filter(|channel| channel["cursor"].is_string() || channel["ready"].is_u64())
     });
     // These change from one start to the next.
-    channel.as_object_mut().unwrap().retain(|field, _| field != "port" && field != "oldestReadyAge");
+    channel
+        .as_object_mut()
+        .unwrap()
+        .retain(|field, _| !["port", "oldestReadyAge", "stalledFor"].contains(&field.as_str()));
     if channel["pattern"] == "work-queue" {
         return json!({"channel": channel, "dead": get("/dead")});
     }
