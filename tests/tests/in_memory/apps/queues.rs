@@ -293,7 +293,7 @@ fn an_option_that_does_not_apply_gets_a_warning() {
         (of(&task, "extend"), r#"{"dead":true}"#, "only to a nack"),
         (of(&task, "nack"), r#"{"for":"1m"}"#, "Did you mean \"delay\"?"),
         (of(&task, "ack?dead=true"), "", "only to a nack"),
-        (of(&task, "ack"), r#"{"result":1}"#, "takes no fields"),
+        ("/resume".to_owned(), r#"{"result":1}"#, "takes no fields"),
         ("/leases?delay=1s".to_owned(), "", "only to a nack"),
         ("/messages?delay=30".to_owned(), "a", "\"30s\""),
         (format!("/messages?delay={}", in_a_year.max(1_700_000_001)), "a", "looks like a Unix timestamp"),
