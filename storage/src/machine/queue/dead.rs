@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::groups::Joining;
-use super::rows::{Position, TaskState, read_body, state_key};
+use super::rows::{End, Position, TaskState, read_body, state_key};
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -70,7 +70,7 @@ impl Queue {
                 let position = self.join_group(update, state.extra.group, task)?;
                 self.relink(update, offset, TaskState { attempts: 0, ..state }, position)
             }
-            Sweep::Discard => self.delete(update, offset, state),
+            Sweep::Discard => self.delete(update, offset, state, End::Cancelled),
         }
     }
 
