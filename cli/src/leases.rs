@@ -44,6 +44,8 @@ pub struct Task {
     pub user: Option<String>,
     pub name: Option<String>,
     pub group: Option<String>,
+    pub traceparent: Option<String>,
+    pub tracestate: Option<String>,
     lease: String,
     #[serde(default, rename = "leaseLost")]
     lease_lost: bool,

@@ -309,6 +309,9 @@ impl Worker<'_> {
         for (variable, value) in [("TASK_NAME", &task.name), ("TASK_USER", &task.user), ("TASK_GROUP", &task.group)] {
             command.env(variable, value.as_deref().filter(|value| !value.contains('\0')).unwrap_or_default());
         }
+        if let Some(parent) = &task.traceparent {
+            command.env("TRACEPARENT", parent).env("TRACESTATE", task.tracestate.as_deref().unwrap_or_default());
+        }
         command
     }
 }

@@ -54,9 +54,13 @@ impl Jobs {
 
     /// Sends a request to a path below the channel.
     fn post(&self, rest: &str, body: &str) -> Value {
+        self.post_with_headers(rest, "", body)
+    }
+
+    fn post_with_headers(&self, rest: &str, headers: &str, body: &str) -> Value {
         let mut stream = TcpStream::connect(self.node.url.strip_prefix("http://").unwrap()).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let headers = format!("Authorization: Bearer {}\r\nContent-Length: {}", self.token, body.len());
+        let headers = format!("{headers}Authorization: Bearer {}\r\nContent-Length: {}", self.token, body.len());
         write!(stream, "POST /channels/{}{rest} HTTP/1.0\r\n{headers}\r\n\r\n{body}", self.id).unwrap();
         serde_json::from_str(std::io::read_to_string(stream).unwrap().split_once("\r\n\r\n").unwrap().1).unwrap()
     }
@@ -392,4 +396,14 @@ fn leased_and_finished_tasks_show_their_workers_as_text() {
         jobs.run(&["tasks", action], &[]).done();
         assert_eq!(jobs.node.run(&["list"]).done().ends_with("  paused\n"), is_paused);
     }
+}
+
+#[test]
+fn a_command_gets_the_trace_context_of_its_task() {
+    const PARENT: &str = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
+    let jobs = Jobs::start("trace", "attempts=1");
+    jobs.post_with_headers("/messages", &format!("traceparent: {PARENT}\r\ntracestate: a=1\r\n"), "traced");
+    jobs.post("/messages", "plain");
+    jobs.work(&["--count", "2"], r#"echo "${TRACEPARENT-none} ${TRACESTATE-none}" >>seen"#).finish().done();
+    assert_eq!(std::fs::read_to_string(jobs.folder.join("seen")).unwrap(), format!("{PARENT} a=1\nnone none\n"));
 }
