@@ -102,6 +102,7 @@ def test_a_hopeless_task_is_not_retried(enqueue, text, signalled):
         run_tasks()
     assert (signalled[-1], refreshed(result).status) == (("finished", "FAILED", 1), "FAILED")
     assert text in result.errors[0].traceback
+    assert (result.worker_ids, bool(result.started_at)) == (["run_tasks"], True)
 
 
 def test_a_released_task_uses_no_attempt():
