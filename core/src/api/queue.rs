@@ -331,7 +331,6 @@ pub(crate) struct QueueCall<'p> {
 
 /// A [`QueueAction`] with valid parameters.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
 pub(crate) enum QueueRequest {
     Lease { limit: u32, lease_ms: Option<u64>, wait: Duration, acks: Option<Vec<Option<Lease>>>, details: TakeDetails },
     ListDead { after: Option<storage::Cursor>, limit: u32 },

@@ -39,6 +39,7 @@ pub(super) struct KeyWindow {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "each write copies its header, and a box would cost an allocation")]
 pub(super) enum Content {
     /// Nothing has been appended, so the settings are unknown.
     #[default]
