@@ -26,6 +26,7 @@ use crate::protocol::request::{
     HttpRequest, authenticate, is_queue, needs_upgrade, require_api_token, require_controls, require_tasks, wall_clock,
 };
 use crate::telemetry::event::Event;
+use crate::telemetry::metrics::Counter;
 use crate::users::schedules::Schedules;
 use crate::users::{Access, Principal};
 
@@ -251,6 +252,7 @@ impl Requests {
         }
         if wanted.has_results() && io.broker.active_keep_ms(channel).is_none() {
             warnings.push(task_results::NOT_KEPT.to_owned());
+            io.broker.metrics_mut().increase(Counter::TaskResultsDropped, 1);
         }
         io.transport.response_options().set_warnings(conn, warnings);
         let wait = match wanted {

@@ -20,6 +20,7 @@ use crate::codec::frame::{self, OpCode, text_frame};
 use crate::model::pattern::envelope;
 use crate::model::storage::{StorageRequest, StorageResponse};
 use crate::protocol::io::{AdapterTimer, Io};
+use crate::telemetry::metrics::Counter;
 
 /// A worker with this many unconfirmed commands is not read.
 const COMMANDS_MAX: usize = 2_048;
@@ -200,6 +201,9 @@ impl Worker {
             _ => record_use(io, &self.grant),
         }
         let bytes = command.result_bytes();
+        if bytes > 0 && io.broker.active_keep_ms(self.grant.channel()).is_none() {
+            io.broker.metrics_mut().increase(Counter::TaskResultsDropped, 1);
+        }
         self.command_bytes += bytes;
         let request = self.request(io, index, StorageRequest::Write(command));
         self.commands.push_back(Command { request, deadline, bytes, result: None });

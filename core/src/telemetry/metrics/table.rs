@@ -49,6 +49,7 @@ table! {
         TasksDiscarded => labelled("wrs_tasks_deleted_total", "reason=\"discarded\"", ""),
         TaskRecordsEvicted => series("wrs_task_records_evicted_total", "Records of finished tasks that were deleted early to make room."),
         TaskRecordsSkipped => series("wrs_task_records_skipped_total", "Records of finished tasks that were not stored for lack of room."),
+        TaskResultsDropped => series("wrs_task_results_dropped_total", "Requests and WebSocket acks with results for a queue that keeps no records."),
         PeerMessages => series("wrs_peer_messages_total", "Messages forwarded to other shards."),
         PeerBytes => series("wrs_peer_bytes_total", "Payload bytes forwarded to other shards."),
         HttpFaults => series("wrs_http_faults_total", "Malformed HTTP requests."),

@@ -162,6 +162,19 @@ fn a_websocket_worker_has_a_name_and_sends_results() {
 }
 
 #[test]
+fn a_result_for_a_queue_without_records_is_counted_on_each_transport() {
+    for (mut jobs, dropped) in [(Jobs::keeping(), 0), (Jobs::new(json!({})), 2)] {
+        let task = jobs.start_task("task");
+        jobs.ok("POST", &of(&task, "ack"), r#"{"result":1}"#);
+        let mut worker = jobs.socket("worker=w");
+        jobs.add(&["task"]);
+        let task = jobs.app.frames(&mut worker).remove(0);
+        jobs.app.call(&mut worker, &json!({"ack": task["lease"], "result": 1}));
+        assert_eq!(jobs.app.metric("wrs_task_results_dropped_total"), dropped);
+    }
+}
+
+#[test]
 fn a_websocket_worker_is_read_only_as_fast_as_its_results_are_stored() {
     let mut jobs = Jobs::keeping();
     jobs.add_lines("", 20);
