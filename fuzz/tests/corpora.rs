@@ -23,6 +23,7 @@ fn replay(name: &str, target: Target) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn every_seed_of_every_target_passes() {
     for &(name, target) in TARGETS {
         replay(name, target);

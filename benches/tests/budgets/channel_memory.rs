@@ -62,6 +62,7 @@ fn check(create: fn(&mut Backend, i64)) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_channel_with_an_id() {
     check(|backend, _| _ = backend.request("POST", "/channels", r#"{"pattern":"pub-sub"}"#));
 }
@@ -74,17 +75,20 @@ fn a_channel_with_a_name_and_a_timeout() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_channel_with_a_message_in_its_history() {
     check(|backend, _| backend.create_and_post(r#"{"pattern":"pub-sub","history":true}"#, "messages", "hello"));
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_channel_with_a_scoped_token() {
     check(|backend, _| backend.create_and_post(r#"{"pattern":"pub-sub"}"#, "tokens", r#"{"may":["receive"]}"#));
 }
 
 /// A million channels with a latest value must fit into 1 GiB, and the channels themselves take almost half of that.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_latest_value_adds_little_to_its_channel() {
     const DEVICES: i64 = 600;
     // With short lists, a few channels count as many.
@@ -139,6 +143,7 @@ fn check_keys(count: usize, key: fn(usize) -> String) -> i64 {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_records_of_publishers_count_what_they_allocate() {
     let [first, ..] = [1, 2, 16, 17, 60].map(|count| check_keys(count, |publisher| format!("~{publisher:022}.0.0")));
     assert!((64..=210).contains(&first), "the first record takes {first} B");
@@ -153,6 +158,7 @@ fn a_record_grows_only_with_unsettled_messages() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn idempotency_keys_count_what_they_allocate() {
     let [first, ..] = [1, 2, 16, 17, 60].map(|count| check_keys(count, |number| format!("order-{number}")));
     assert!((64..=220).contains(&first), "the first key takes {first} B");

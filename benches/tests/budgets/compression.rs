@@ -18,6 +18,7 @@ fn openapi() -> String {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn json_for_many_subscribers_is_as_small_as_with_zlib_level_6() {
     let openapi = openapi();
     for size in SIZES {

@@ -33,6 +33,7 @@ fn the_allocator_counts_allocations_growth_and_deallocations() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn no_case_exceeds_its_allocation_budget() {
     assert!(check_allocations(false) > 30);
 }
@@ -53,6 +54,7 @@ fn check_allocations(many_channels: bool) -> usize {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn idle_state_stays_within_its_memory_budget() {
     let holdings: Vec<_> = memory::HOLDINGS.iter().map(|one| (one, (one.measure)().unwrap())).collect();
     assert!(holdings.iter().all(|(_, bytes)| *bytes > 0), "something was counted");

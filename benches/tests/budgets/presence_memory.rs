@@ -38,6 +38,7 @@ fn per_user(room_size: usize, presence: bool) -> (i64, i64) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn presence_counts_at_least_a_third_of_its_memory() {
     for room_size in [1, 2, 5, 20, 100] {
         let ((without, _), (with, counted)) = (per_user(room_size, false), per_user(room_size, true));

@@ -422,6 +422,7 @@ const LOW_LIMITS: [Settings; 3] = [
 ];
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_limit_that_is_lowered_and_raised_at_once_brings_no_message_back() {
     // The deletion takes more than one round.
     const COUNT: u64 = 20_000;
@@ -475,6 +476,7 @@ fn raise_in_format_5(low: Settings) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn in_format_5_a_raised_limit_delays_no_write() {
     LOW_LIMITS.into_iter().for_each(raise_in_format_5);
     assert!(fails_with(Mutant::ForgetsRemovedMessages, || raise_in_format_5(LOW_LIMITS[0])));

@@ -103,6 +103,7 @@ pub(super) struct Chunk {
 #[cfg(test)]
 mod tests {
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn every_message_round_trips() {
         crate::protocol::round_trips::check::<super::PeerMessage>();
     }

@@ -186,6 +186,7 @@ pub(crate) fn check<T: Serialize + DeserializeOwned + Debug>() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn every_input_round_trips() {
     check::<Input>();
 }

@@ -247,6 +247,7 @@ pub(super) fn a_task_is_cancelled_by_its_cursor_from_before_a_restore() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_backup_among_random_faults_fails_or_is_complete() {
     let mut completed = 0;
     for seed in seeds(SEEDS) {

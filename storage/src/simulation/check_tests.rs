@@ -24,6 +24,7 @@ fn store_bytes(world: &World) -> u64 {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_node_serves_after_a_crash_before_it_has_read_its_store() {
     let mut world = World::new(1, 1);
     world.clients.load = Load::Short(2_000);

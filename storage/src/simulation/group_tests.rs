@@ -191,6 +191,7 @@ fn a_cluster_shrinks_to_one_node_by_removing_its_leaders() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn an_absent_voter_is_replaced_after_ten_minutes_and_deletes_its_files() {
     let mut world = running(11, 3);
     world.clients.load = Load::Idle;

@@ -133,6 +133,7 @@ pub(super) fn no_append_is_refused_with_the_recommended_room() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn appends_give_way_to_a_migration_that_has_only_the_required_room() {
     assert!(migrate_under_load(|room| room.required) > 0);
 }

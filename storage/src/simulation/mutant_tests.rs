@@ -56,6 +56,7 @@ fn recorded_tasks() {
 macro_rules! caught {
     ($($name:ident: $mutant:ident by $test:path;)*) => {$(
         #[test]
+        #[ignore = "long: scripts/test-long"]
         fn $name() {
             mutants::set(Some(Mutant::$mutant));
             let result = catch_unwind($test);

@@ -229,6 +229,7 @@ pub(super) fn run(seed: u64) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn operator_commands_destroy_nothing() {
     let fails = |seed: &u64| std::panic::catch_unwind(|| run(*seed)).is_err();
     let failed: Vec<u64> = seeds(if is_long() { 4 * SEEDS } else { SEEDS }).filter(fails).take(3).collect();

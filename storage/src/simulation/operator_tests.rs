@@ -173,6 +173,7 @@ fn a_spare_node_is_not_ready_before_the_new_voter_knows_of_its_vote() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_node_is_ready_in_the_end_if_the_storage_needs_an_operator() {
     let faults: [fn(&mut Operator); 2] = [
         |operator| operator.wipe(2, ""),

@@ -83,6 +83,7 @@ fn fill_up_and_delete(world: &mut World) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn deleting_channels_brings_writes_back() {
     let mut world = filled(5, 1);
     let free = world.sizes.low_disk + (256 << 10);
@@ -120,6 +121,7 @@ pub(super) fn small_followers_keep_room_for_deletes() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn one_small_follower_does_not_stop_writes() {
     let mut world = filled(8, 3);
     leave_free(&mut world, 3, 0);
@@ -129,6 +131,7 @@ fn one_small_follower_does_not_stop_writes() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn replicas_without_room_for_the_log_recover_after_a_deletion_and_reads_continue() {
     let mut world = filled(9, 3);
     // Something else has filled the disks, so that the deleted data is all the room there is.
@@ -188,6 +191,7 @@ fn files_that_cannot_be_opened_are_not_reported_as_a_full_disk() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn disk_use_levels_off() {
     let channels = if is_long() { 40 } else { 10 };
     let mut world = World::new(6, 0);

@@ -134,6 +134,7 @@ pub(super) fn run(seed: u64) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn groups_keep_their_order_and_cancelled_tasks_stay_deleted() {
     let fails = |seed: &u64| std::panic::catch_unwind(|| run(*seed)).is_err();
     let failed: Vec<u64> = seeds(if is_long() { 4 * SEEDS } else { SEEDS }).filter(fails).take(3).collect();

@@ -110,8 +110,9 @@ pub fn run_all(
                 }
             }
             Err(reason) => {
-                let description =
-                    format!("{reason}\n  again: WRS_SIM_SEED={seed} cargo test -p wrs-tests --test simulations {test}");
+                let description = format!(
+                    "{reason}\n  again: WRS_SIM_SEED={seed} cargo test -p wrs-tests --test simulations {test} -- --include-ignored"
+                );
                 eprintln!("{description}");
                 failures.push(description);
                 if std::env::var_os("WRS_SIM_FIRST").is_some() {

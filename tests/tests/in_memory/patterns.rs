@@ -226,6 +226,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn every_pattern_delivers_as_the_model_predicts(shards in 1u16..=3, steps in proptest::collection::vec(step(), 1..60)) {
         for pattern in Pattern::IN_MEMORY {
             run(pattern, shards, &steps)?;

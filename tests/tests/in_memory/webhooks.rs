@@ -251,6 +251,7 @@ fn a_refused_request_gets_the_status_for_its_cause() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn failing_endpoints_leave_request_slots_for_healthy_ones() {
     let mut rig = Rig::new(true);
     let channels = CALLS_MAX / 2 / HOOKS_PER_CHANNEL_MAX + 1;

@@ -8,6 +8,7 @@ use wrs_tests::cluster_sim::replay;
 use wrs_tests::shared_sim::accounts::{self, Report};
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn bans_precede_deliveries_and_each_user_gets_a_fair_share() {
     let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..1_000), accounts::run);
     let mut counts = Report::new();
@@ -19,6 +20,7 @@ fn bans_precede_deliveries_and_each_user_gets_a_fair_share() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn deliveries_wait_until_all_connections_of_a_banned_user_are_closed() {
     assert_eq!(accounts::ban_a_crowd(0), Ok(()));
 }

@@ -10,6 +10,7 @@ use wrs_tests::cluster_sim::replay;
 use wrs_tests::shared_sim::capacity;
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn service_returns_and_nothing_stays_beyond_the_limits() {
     let runs = replay::run_in_parallel(&replay::seeds(0..32, 0..10_000), capacity::run);
     let mut counts = BTreeMap::<_, usize>::new();

@@ -8,6 +8,7 @@
 use wrs_tests::cluster_sim::{closing, replay};
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn all_readers_see_the_same_end() {
     let runs = replay::run_in_parallel(&replay::seeds(0..3, 0..60), closing::run);
     let refused: usize = runs.iter().sum();

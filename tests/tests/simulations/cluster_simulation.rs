@@ -74,6 +74,7 @@ const REGRESSIONS_UPGRADING: &[(u64, &str)] =
     &[(90_967, "model: a healed disk stalled for so long that its node withdrew and responded with 503")];
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn regression_seeds_pass() {
     let plain = REGRESSIONS.iter().map(|(seed, bug)| (seed, bug, Aim::default()));
     // These seeds failed in clusters of a single version, so they are replayed without an upgrade.
@@ -90,6 +91,7 @@ fn regression_seeds_pass() {
 
 /// Every node has its log on a disk that can fail, hang or fill up. Faults hit one disk or all at once.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn invariants_hold_with_stalled_and_full_disks() {
     let range =
         if std::env::var_os("WRS_SIM_SEED").is_some() { 0..0 } else { 0..if replay::is_long() { 12 } else { 2 } };
@@ -109,6 +111,7 @@ fn a_new_node_learns_that_the_last_client_of_a_formerly_single_node_has_left() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn exactly_one_of_an_older_node_and_a_newer_channel_is_accepted() {
     let winners = replay::run_in_parallel(&replay::seeds(0..8, 0..40), version_race::run);
     assert!(
@@ -139,6 +142,7 @@ fn a_decision_for_a_failed_node_reaches_no_local_client() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn announcements_from_before_an_eviction_are_dropped() {
     replay::run_in_parallel(&replay::seeds(0..2, 0..20), races::a_shard_reads_announcements_after_an_eviction);
 }

@@ -5,6 +5,7 @@ use wrs_tests::cluster_sim::durable::crowd;
 use wrs_tests::cluster_sim::replay;
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn long_lists_cross_nodes_in_parts() {
     let records = replay::run_in_parallel(&replay::seeds(0..1, 0..6), crowd::run);
     assert!(records.iter().all(|count| *count > 0));

@@ -29,6 +29,7 @@ const COVERED: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn relays_behave_like_one_node() {
     let seeds = replay::seeds(0..8, 0..1_000);
     let runs = replay::run_in_parallel(&seeds, differential::run);
@@ -44,6 +45,7 @@ fn relays_behave_like_one_node() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_manual_lists_only_differences_that_exist() {
     if let Err(reason) = differential::check_listed_differences() {
         panic!("{reason}");
@@ -51,6 +53,7 @@ fn the_manual_lists_only_differences_that_exist() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn fixed_seeds_notice_each_mutant() {
     let mutants =
         [(Mutation::OpensWithoutEngine, 0), (Mutation::TrimsMarkedRows, 0), (Mutation::DeletesBeforeLastMessages, 17)];

@@ -23,6 +23,7 @@ fn nothing_confirmed_is_lost_or_duplicated() {
 
 /// Of the two nodes that do not lead, each shard sends its first write alone, and the others in two batches.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn writes_to_many_channels_share_messages_unless_a_node_is_older() {
     for (protocol, batches) in [(PROTOCOL, 8), (8, 0)] {
         assert_eq!(durable::write_batches::run(0, protocol), Ok(batches), "protocol version {protocol}");
@@ -30,16 +31,19 @@ fn writes_to_many_channels_share_messages_unless_a_node_is_older() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn pushed_tasks_all_arrive_in_the_order_of_their_groups() {
     replay::run_in_parallel(&replay::seeds(0..2, 0..30), durable::push_queue::run);
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn no_other_node_may_stop_until_a_restarted_one_has_its_replica() {
     replay::run_in_parallel(&replay::seeds(0..4, 0..20), durable::restart::run);
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn saturated_links_evict_no_node_and_depose_no_leader() {
     replay::run_in_parallel(&replay::seeds(0..2, 0..10), |seed| {
         let is_durable = seed % 2 == 0;
@@ -52,6 +56,7 @@ fn saturated_links_evict_no_node_and_depose_no_leader() {
 
 /// Shows that the load does saturate the links: in protocol version 6, heartbeats queue behind all other traffic.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn saturated_links_make_nodes_unready_in_protocol_version_6() {
     let seen = saturation::saturate(0, 6, true).unwrap();
     assert!(seen.unready > 0, "{seen:?}");

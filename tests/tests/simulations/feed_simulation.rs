@@ -7,6 +7,7 @@ use wrs_tests::cluster_sim::durable::feeds;
 use wrs_tests::cluster_sim::replay;
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_feed_has_every_message_in_order_and_its_occupancy_converges() {
     let runs = replay::run_in_parallel(&replay::seeds(0..2, 0..30), feeds::run);
     let messages: usize = runs.iter().map(|run| run.messages).sum();

@@ -24,6 +24,7 @@ const REGRESSIONS: [(u64, &str); 4] = [
 ];
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn every_missed_message_is_reported_as_a_gap() {
     let runs = replay::run_in_parallel(&replay::seeds(QUICK, LONG), histories::run);
     let [deliveries, with_meta, gaps, unknown] =
@@ -37,6 +38,7 @@ fn every_missed_message_is_reported_as_a_gap() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn regression_seeds_pass() {
     for (seed, found) in REGRESSIONS {
         histories::run(seed).unwrap_or_else(|reason| panic!("{found}: {reason}"));

@@ -10,6 +10,7 @@ use wrs_tests::cluster_sim::replay;
 use wrs_tests::shared_sim::limits;
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn only_the_highest_limits_remove_messages() {
     let runs = replay::run_in_parallel(&replay::seeds(0..32, 0..10_000), limits::run);
     let mut counts = BTreeMap::<_, usize>::new();

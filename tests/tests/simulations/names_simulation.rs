@@ -8,6 +8,7 @@
 use wrs_tests::cluster_sim::{names, replay};
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn names_and_revocations_survive() {
     let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..60), names::run);
     println!("{} seeds: {} named channels were created", runs.len(), runs.iter().sum::<usize>());

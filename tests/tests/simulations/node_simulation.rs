@@ -17,6 +17,7 @@ const REGRESSIONS: &[(u64, &str)] = &[];
 const REPLAY_INTERVAL: u64 = 50;
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn invariants_hold_for_every_seed() {
     let usual = || replay::seeds(QUICK, LONG).chain(REGRESSIONS.iter().map(|(seed, _)| *seed)).collect();
     let seeds: Vec<u64> = replay::requested_seeds().map_or_else(usual, Iterator::collect);

@@ -16,6 +16,7 @@ const QUICK: Range<u64> = 0..16;
 const LONG: Range<u64> = 0..200;
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn pusher_member_lists_converge() {
     let runs = replay::run_in_parallel(&replay::seeds(QUICK, LONG), pusher_presence::run);
     let events: u64 = runs.iter().sum();
@@ -24,6 +25,7 @@ fn pusher_member_lists_converge() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn lists_of_catalogue_channels_converge_on_every_node() {
     let runs = replay::run_in_parallel(&replay::seeds(0..4, LONG), presence::run);
     let changes: u64 = runs.iter().sum();
@@ -32,6 +34,7 @@ fn lists_of_catalogue_channels_converge_on_every_node() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn states_converge_on_three_nodes_with_kills_and_slow_readers() {
     let runs = replay::run_in_parallel(&replay::seeds(0..3, LONG), presence::run_with_states);
     let (states, lists) =

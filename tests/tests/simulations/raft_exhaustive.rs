@@ -16,6 +16,7 @@ fn is_thorough() -> bool {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn no_execution_of_a_tiny_cluster_violates_an_invariant() {
     let some: &[(u64, u8, u8)] = &[(1, 1, 1), (1, 2, 0), (2, 1, 0)];
     let more: &[(u64, u8, u8)] = &[(1, 2, 1), (2, 1, 1), (2, 2, 0)];
@@ -27,6 +28,7 @@ fn no_execution_of_a_tiny_cluster_violates_an_invariant() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn pruning_does_not_change_the_results_of_the_search() {
     for crashes in if is_thorough() { 0..=1 } else { 0..=0 } {
         let bounds = Bounds { outlined: true, ..Bounds::new(1, 1, crashes) };
@@ -46,6 +48,7 @@ fn pruning_does_not_change_the_results_of_the_search() {
 
 /// Checks that the search detects injected bugs. `raft_sim exhaust-mutants` tries all mutants.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_search_detects_mutants() {
     use wrs_raft::mutant::{Mutant, switch_on};
     for mutant in [

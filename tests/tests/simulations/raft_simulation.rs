@@ -40,6 +40,7 @@ fn invariants_hold_for_every_seed() {
 /// Regression seeds. The simulator's random draws have changed since they failed, so each also has a directed test in
 /// the Raft crate.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn regression_seeds_pass() {
     use wrs_tests::sim::{Scenario, Spec};
     let seeds = [

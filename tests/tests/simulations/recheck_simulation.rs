@@ -8,6 +8,7 @@
 use wrs_tests::cluster_sim::{rechecks, replay};
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn no_message_reaches_a_user_after_a_recheck() {
     let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..60), rechecks::run);
     let ended: u64 = runs.iter().sum();

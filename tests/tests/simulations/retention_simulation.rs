@@ -8,6 +8,7 @@
 use wrs_tests::cluster_sim::{replay, retention};
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn acknowledged_messages_survive() {
     let runs = replay::run_in_parallel(&replay::seeds(0..10, 0..400), retention::run);
     println!("{} seeds: {} acknowledged messages read back", runs.len(), runs.iter().sum::<usize>());

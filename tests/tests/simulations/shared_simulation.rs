@@ -8,6 +8,7 @@ use wrs_tests::shared_sim::application::{self, Failure};
 use wrs_tests::shared_sim::histories::{self, Report};
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn no_subscriber_stalls_skips_or_repeats_and_revocations_converge() {
     let runs = replay::run_in_parallel(&replay::seeds(0..8, 0..1_000), histories::run);
     let sum = |count: fn(&Report) -> usize| runs.iter().map(count).sum::<usize>();
@@ -24,6 +25,7 @@ fn no_subscriber_stalls_skips_or_repeats_and_revocations_converge() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn an_application_gets_the_documented_guarantees_under_failures() {
     let seeds = replay::seeds(0..5, 0..1_000);
     let runs = replay::run_in_parallel(&seeds, application::run);
@@ -55,6 +57,7 @@ fn an_application_gets_the_documented_guarantees_under_failures() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_seed_replays() {
     assert_eq!(histories::run(0), histories::run(0));
 }

@@ -7,6 +7,7 @@ use wrs_tests::cluster_sim::durable::wildcards;
 use wrs_tests::cluster_sim::replay;
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn no_cursor_goes_back_and_every_mirror_converges() {
     let runs = replay::run_in_parallel(&replay::seeds(0..2, 0..30), wildcards::run);
     let messages: usize = runs.iter().map(|run| run.messages).sum();

@@ -277,6 +277,7 @@ fn lists_of_tasks_end_at_256_kib_but_hold_one() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn retrying_and_discarding_all_take_effect_at_once_and_finish_in_steps() {
     let (mut store, tasks) = Store::with_dead_letters(6_000, 1);
     assert_eq!(store.write(Operation::Retry(None)), Ok(Written::Count(6_000)));
@@ -482,6 +483,7 @@ fn a_large_channel_is_deleted_in_steps() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_oldest_idempotency_key_is_evicted() {
     const KEYS_MAX: u64 = crate::protocol::KEYS_MAX as u64;
     let mut store = Store::new();

@@ -104,6 +104,7 @@ fn compare_keys_with_model() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn keys_match_their_model_across_formats_restarts_and_backups() {
     compare_keys_with_model();
     let mutants = [
@@ -127,6 +128,7 @@ fn with_format_3() -> Store {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_backup_has_exactly_the_rows_of_an_older_version() {
     let [older, newer] = [Store::new(), with_format_3()].map(|mut store| {
         store.apply(Some(Command::SetLeaseKey(LeaseKey([1; 32]))));

@@ -53,6 +53,7 @@ fn a_record_lasts_five_minutes_after_its_last_use() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn no_number_of_publishers_evicts_a_record() {
     let mut store = Store::new();
     for publisher in 0..=KEYS_MAX {
@@ -110,6 +111,7 @@ fn compare_with_model() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn records_match_their_model_whatever_is_cached_or_dropped() {
     compare_with_model();
     for mutant in [Mutant::NeverReadsRecords, Mutant::ReadsExpiredRecords, Mutant::SkipsPublisherFlush] {

@@ -430,6 +430,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn replicas_match_the_model_across_restarts(steps in steps()) {
         run(steps);
     }
@@ -444,6 +445,7 @@ fn a_cancel_that_is_repeated_after_a_recovery_spares_a_newer_task() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_model_catches_mutants() {
     let excluded =
         [Mutant::IgnoresChecksums, Mutant::IgnoresMissingRows, Mutant::ReadsWithoutIndex, Mutant::StampsOwnClock];

@@ -97,6 +97,7 @@ fn work_through_a_queue() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_queue_does_not_scan_its_finished_tasks() {
     work_through_a_queue();
     assert!(fails_with(Mutant::NeverScansIndexHeads, work_through_a_queue));
@@ -133,6 +134,7 @@ fn fire_timers() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn finding_the_next_timer_does_not_scan_those_that_have_fired() {
     fire_timers();
     assert!(fails_with(Mutant::KeepsRemovedSpans, fire_timers));

@@ -23,6 +23,7 @@ fn add(store: &mut Store, settings: Settings, groups: impl IntoIterator<Item = (
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_group_with_100_000_tasks_does_not_delay_another() {
     let mut store = store();
     add(&mut store, QUEUE, [("large".into(), 100_000)]);
@@ -53,6 +54,7 @@ fn costs(groups: u64) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_rows_that_an_operation_touches_do_not_depend_on_the_size_of_the_queue() {
     assert_eq!(costs(100), costs(3_000));
 }
@@ -100,6 +102,7 @@ fn cancel_all(list: TaskList) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn cancelling_all_takes_bounded_steps_and_spares_the_tasks_that_enter_meanwhile() {
     for list in [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked] {
         cancel_all(list);
@@ -153,6 +156,7 @@ fn steps(store: &mut Store, mut operation: Operation) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_group_is_listed_and_cancelled_in_bounded_steps_and_other_groups_stay() {
     for list in [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked, TaskList::Dead] {
         let mut store = with_two_groups(list);
@@ -188,6 +192,7 @@ fn a_dead_letter_that_fails_again_during_the_retry_of_its_group_stays_dead() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_dead_letter_that_a_sweep_has_yet_to_reach_is_delayed_or_gone() {
     for (operation, status) in
         [(Operation::Retry(None), Some(TaskStatus::Delayed { remaining_ms: 0 })), (Operation::Discard(None), None)]

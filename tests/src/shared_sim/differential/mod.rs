@@ -41,7 +41,9 @@ pub fn run(seed: u64) -> Result<Report, String> {
     let mut pair = Pair::start(kind, random);
     while let Some(step) = generator.next_step() {
         let observations = pair.compare(&step).map_err(|difference| {
-            let replay = format!("WRS_SIM_SEED={seed} cargo test -p wrs-tests --test simulations differential");
+            let replay = format!(
+                "WRS_SIM_SEED={seed} cargo test -p wrs-tests --test simulations differential -- --include-ignored"
+            );
             format!("seed {seed} on {kind:?}:\n{}\n{difference}\nagain: {replay}\n", pair.trace())
         })?;
         generator.learn(&observations, pair.seconds());

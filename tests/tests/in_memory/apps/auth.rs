@@ -624,6 +624,7 @@ fn unsafe_settings_stop_the_start() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_large_ban_closes_in_steps_and_is_confirmed_after_the_last() {
     let mut app = start(&["WRS_MAX_CLIENTS=10000"]);
     let token = app.jwt("ada", &all_rights());

@@ -375,6 +375,7 @@ fn a_url_has_64_requests_in_flight_and_others_wait_for_three_seconds() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn ten_thousand_clients_of_a_backend_that_hangs_stay_within_the_memory_and_delay_nobody_else() {
     let mut rig = Rig::start(&["other:1"], &["WRS_CLIENT_MEMORY=64MiB", "WRS_MAX_CLIENTS=20000"]);
     let mut waiting = Vec::new();

@@ -373,6 +373,7 @@ fn readers_do_not_keep_an_abandoned_durable_stream_from_expiring() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn streams_are_closed_in_the_same_way_in_every_store() {
     on_stores(
         &[Store::Disk, Store::Redis],

@@ -138,6 +138,7 @@ fn a_scan_of_many_connections_takes_several_iterations() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn pages_that_are_cut_by_size_omit_nobody() {
     let mut app = start(&["WRS_PUSHER_APP=3:key:secret"]);
     for _ in 0..24 {

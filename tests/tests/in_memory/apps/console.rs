@@ -119,6 +119,7 @@ fn a_search_pages_through_more_channels_than_one_step_examines() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_list_by_name_pages_through_the_names_and_then_the_other_channels() {
     let mut app = start(&["WRS_MAX_CREATE_RATE=1000000"]);
     let creator = app.node.open([192, 0, 2, 1].into(), false);

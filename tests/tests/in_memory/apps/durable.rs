@@ -97,6 +97,7 @@ fn the_first_key_switches_the_store_to_format_3() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn what_is_too_large_to_replicate_is_refused() {
     let mut app = start(&["WRS_MAX_MESSAGE_SIZE=64MiB", "WRS_CLIENT_MEMORY=1GiB"]);
     let limit = usize::try_from(wrs_storage::protocol::APPEND_BYTES_MAX).unwrap();

@@ -358,6 +358,7 @@ fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_a
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn durable_sources_and_feeds_behave_the_same() {
     on_stores(
         &[Store::Disk],
@@ -375,6 +376,7 @@ fn durable_sources_and_feeds_behave_the_same() {
 
 /// The simulator rarely has a source that expires while its messages wait.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn these_tests_notice_each_mutant_of_expiry() {
     use wrs_core::unstable::mutation::{Mutation::*, switch_on};
     let scenarios: [(_, _, fn()); _] = [
@@ -395,6 +397,7 @@ fn these_tests_notice_each_mutant_of_expiry() {
 
 /// The other scenarios with messages need a work queue or sources that expire.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn shared_sources_and_feeds_behave_the_same() {
     on_stores(
         &[Store::Redis],
@@ -474,6 +477,7 @@ fn occupancy_and_presence_follow_the_subscribers() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn subscriptions_to_more_new_channels_than_a_busy_node_creates_in_ten_seconds_all_occupy_their_sources() {
     const ROOMS: usize = 5_000;
     let mut app = start(json!({}), &[]);
@@ -547,6 +551,7 @@ fn occupancy_is_listed_in_pages() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn while_the_feed_is_full_changes_are_merged_and_beyond_their_limit_replaced_by_a_resync() {
     let mut app = start(json!({"presence": true}), &["WRS_CLIENT_MEMORY=16MiB"]);
     let feed = json!({"channels": "room:*", "events": "presence"});

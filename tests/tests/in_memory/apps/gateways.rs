@@ -49,6 +49,7 @@ fn frame(fields: &[(u8, &str)]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn sockjs_delivers_consecutive_bursts_in_order() {
     let (mut app, mut socket) = start(&[]);
     let stream = open_session(&mut app);

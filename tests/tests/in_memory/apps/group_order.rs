@@ -68,6 +68,7 @@ fn a_task_is_not_sent_while_the_outcome_of_the_previous_one_is_unknown() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn alternating_groups_keep_the_order_of_the_request_and_share_their_syncs() {
     for has_keys in [false, true] {
         let mut jobs = named_queue(&json!({"groupLimit": 1_000}));
@@ -195,6 +196,7 @@ fn edit_documents(seed: u64) -> Result<usize, String> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn each_document_ends_on_its_last_edit_in_a_full_queue() {
     let refusals = run_in_parallel(&seeds(0..24, 0..500), edit_documents);
     assert!(refusals.len() == 1 || refusals.iter().sum::<usize>() > refusals.len(), "the queue is hardly ever full");

@@ -97,6 +97,7 @@ fn read_to_the_end(app: &mut App, conn: Conn) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn watchers_that_arrive_together_share_the_list_and_take_turns() {
     const MEMBERS: usize = 400;
     const WATCHERS: usize = 160;
@@ -257,6 +258,7 @@ fn sockjs_sessions_get_small_pages_before_they_use_up_the_client_memory() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn channels_that_time_out_together_are_deleted_in_steps() {
     const CHANNELS: usize = 1_500;
     let mut app = start(&[]);

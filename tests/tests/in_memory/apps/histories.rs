@@ -89,6 +89,7 @@ fn a_retry_with_a_key_is_stored_once() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_subscriber_catches_up_over_several_pages_and_continues_live() {
     on_stores(
         ALL,

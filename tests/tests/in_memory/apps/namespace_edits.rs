@@ -96,6 +96,7 @@ fn every_difference_is_reported_and_can_be_applied() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn channels_are_counted_across_steps_and_namespaces() {
     let both = |fields: Value| json!({"a": room(fields.clone()), "b": room(json!({})), "room": room(fields)});
     let mut app = App::start(&both(json!({})), &[]);

@@ -47,6 +47,7 @@ fn removing_a_channel_resumes_its_publishers() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn removing_a_channel_resumes_its_publishers_in_every_store() {
     on_stores(&[Store::Disk, Store::Redis], &[removing_a_channel_resumes_its_publishers]);
 }

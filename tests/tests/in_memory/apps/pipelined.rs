@@ -179,6 +179,7 @@ fn keyed(data: &[&str]) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_retry_is_stored_once_however_it_is_batched() {
     on_stores(
         &[Store::Memory, Store::Disk, Store::Redis],

@@ -235,6 +235,7 @@ fn unsubscribing_ends_the_membership_and_the_events() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_long_list_comes_in_parts_of_500() {
     let mut app = start(&["WRS_MAX_CLIENTS=2000"]);
     let users: Vec<String> = (0..1_100).map(|number| format!("u{number:04}")).collect();
@@ -251,6 +252,7 @@ fn a_long_list_comes_in_parts_of_500() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_same_holds_on_shared_channels() {
     on_stores(
         &[Store::Redis],

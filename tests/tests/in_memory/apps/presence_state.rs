@@ -196,6 +196,7 @@ fn a_slow_subscriber_stays_and_then_gets_the_list_and_the_current_states() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_thousand_members_that_all_update_cause_bounded_work_per_step() {
     const MEMBERS: usize = 1_000;
     const SHARDS: usize = 2;
@@ -501,6 +502,7 @@ fn the_setting_needs_presence() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_same_holds_on_shared_channels() {
     on_stores(
         &[Store::Redis],

@@ -123,6 +123,7 @@ fn a_timeout_fails_the_attempt_and_pauses_the_webhook() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn an_outage_of_a_minute_costs_one_attempt_per_pause_and_no_task() {
     let mut jobs = Jobs::new(json!({}));
     jobs.add_lines("", 1_000);

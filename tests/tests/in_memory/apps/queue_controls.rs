@@ -287,6 +287,7 @@ fn every_kind_of_lease_says_whether_the_last_one_was_lost() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn stacks_leave_room_for_the_tasks_of_other_queues() {
     let limited = [(json!({"maxStorage": "256KiB"}), "WRS_MAX_STORAGE=1GiB"), (json!({}), "WRS_MAX_STORAGE=1MiB")];
     for (mut namespace, setting) in limited {

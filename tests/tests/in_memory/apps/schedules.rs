@@ -140,6 +140,7 @@ fn a_clock_that_steps_back_repeats_nothing_unless_it_was_over_an_hour_ahead() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_thousand_schedules_are_added_within_two_seconds() {
     let schedule =
         |number| (format!("s{number}"), json!({"queue": format!("jobs:{}", number % 10), "cron": "* * * * *"}));

@@ -77,6 +77,7 @@ fn a_refused_call_does_not_end_the_subscription_to_bans() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn an_address_gets_its_share_of_a_nearly_full_engine_again_after_ten_minutes() {
     let mut relays = start(Kind::Single);
     let publish = |relays: &mut Relays| relays.request(0, "POST", MESSAGES, "", "", &"x".repeat(1_000));
@@ -102,6 +103,7 @@ fn an_address_gets_its_share_of_a_nearly_full_engine_again_after_ten_minutes() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn abandoned_reads_of_one_user_leave_room_for_others() {
     let mut relays = start(Kind::Single);
     let [eve, ada] = ["eve", "ada"].map(|user| relays.jwt(user, &json!({})));
@@ -135,6 +137,7 @@ fn first_uses_of_one_user_leave_room_for_others() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn users_cannot_take_the_places_of_local_requests_or_of_the_operator() {
     let mut relays = start(Kind::Single);
     let other = relays.add_relay();

@@ -57,6 +57,7 @@ fn deliveries(relays: &mut Relays, seconds: u32) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn feeds_and_webhooks_continue_while_the_primary_with_the_leases_is_down() {
     let relays = &mut start(Kind::Cluster, 2);
     let primary = relays.engine().primary_of(LEASES);
@@ -84,6 +85,7 @@ fn feeds_and_webhooks_continue_while_the_primary_with_the_leases_is_down() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn an_owner_that_has_lost_all_primaries_does_not_resume_without_a_lease() {
     let relays = &mut start(Kind::Cluster, 1);
     create_feed(relays, FEED);
@@ -112,6 +114,7 @@ fn start_after_data_loss(kind: Kind) -> (Relays, usize) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_relay_that_has_published_before_a_lost_feed_was_restored_reports_a_gap_for_each_source() {
     on_each_engine(|kind| {
         let (mut relays, new) = start_after_data_loss(kind);

@@ -107,6 +107,7 @@ fn marks(relays: &Relays) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_feed_that_one_relay_creates_collects_from_all_and_is_read_on_all() {
     on_each_engine(|kind| {
         let mut relays = Relays::start_with_shards(kind, &[1, 2, 4], &namespaces(), &[]);
@@ -339,6 +340,7 @@ fn running_relays_write_lost_feeds_back_but_not_deleted_ones() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn another_relay_copies_what_waits_for_a_killed_owner() {
     on_each_engine(|kind| {
         let mut relays = start(kind, 2);
@@ -489,6 +491,7 @@ fn stored_rows(relays: &mut Relays, source: &str) -> i64 {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_mark_holds_its_messages_beyond_the_retention_where_readers_do_not_see_them() {
     on_each_engine(|kind| {
         let mut relays = start(kind, 2);
@@ -503,6 +506,7 @@ fn a_mark_holds_its_messages_beyond_the_retention_where_readers_do_not_see_them(
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_renewal_removes_the_expired_messages_that_no_mark_holds() {
     let brief = json!({"pattern": "pub-sub", "shared": true, "history": {"ttl": "10s"}});
     let mut relays = with_feed(Relays::start(Kind::Single, 1, &json!({"room": brief, "short": brief}), &[]));
@@ -547,6 +551,7 @@ fn a_source_holds_at_most_16_mib_and_nothing_in_an_engine_that_is_nearly_full() 
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_messages_of_deleted_sources_reach_every_feed_once_and_in_order() {
     on_each_engine(|kind| {
         let mut relays = start(kind, 2);
@@ -581,6 +586,7 @@ fn a_deletion_during_a_copy_causes_neither_a_repeat_nor_a_gap() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_mark_lists_100_deletions_and_counts_the_messages_of_further_ones() {
     let mut relays = with_feed(Relays::start(Kind::Single, 2, &namespaces(), &["WRS_MAX_CREATE_RATE=0"]));
     let copies = copy_late(&mut relays, |relays, other| {
@@ -613,6 +619,7 @@ fn messages_that_their_source_no_longer_stores_become_a_gap() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_marks_of_a_slot_move_with_it() {
     let mut relays = start(Kind::Cluster, 2);
     let (owner, other, mut published) = find_owner(&mut relays);
@@ -635,6 +642,7 @@ fn the_marks_of_a_slot_move_with_it() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn every_confirmed_message_is_copied_on_a_network_with_delays() {
     for seed in 0..2 {
         let mut relays = with_feed(Relays::start_with_small_limits(Kind::Single, &[1, 2, 2], &namespaces(), &[]));
@@ -665,6 +673,7 @@ fn every_confirmed_message_is_copied_on_a_network_with_delays() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_new_mark_is_noticed_although_its_notification_overtakes_a_reply() {
     let mut relays = start(Kind::Single, 2);
     let (owner, other, mut published) = find_owner(&mut relays);
@@ -709,6 +718,7 @@ fn a_publish_and_its_copy_stay_within_their_cost_in_the_engine() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation::*, OF_SHARED_FEEDS, switch_on};
     for (fault, what) in OF_SHARED_FEEDS {

@@ -229,6 +229,7 @@ fn a_malformed_ancestry_is_logged_and_the_position_is_kept() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_feed_gets_the_surviving_messages_under_their_cursors_and_a_gap_between_the_generations() {
     on_each_engine(|kind| {
         let mut relays = start(kind);
@@ -288,6 +289,7 @@ fn a_webhook_gets_a_gap_if_a_failover_has_replaced_the_end_of_a_stream() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_feed_gets_no_gap_after_the_end_of_a_stream() {
     on_each_engine(|kind| {
         let mut relays = start(kind);
@@ -372,6 +374,7 @@ fn a_header_of_an_older_relay_is_read_and_gets_generations() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation::*, OF_GENERATIONS, switch_on};
     for (fault, what) in OF_GENERATIONS {

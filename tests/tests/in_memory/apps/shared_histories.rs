@@ -111,6 +111,7 @@ fn publish_together(relays: &mut Relays) -> Vec<u16> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_refused_call_for_several_histories_is_split_and_logged_once() {
     for (code, statuses) in [("CROSSSLOT", [200; 4]), ("NOPERM", [200, 200, 503, 200])] {
         let (mut relays, _subscriber) = start(Kind::Single);
@@ -137,6 +138,7 @@ fn subscribe(relays: &mut Relays, since: &str) -> Socket {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn following_a_followed_channel_from_now_costs_the_engine_nothing() {
     on_each_engine(|kind| {
         let (mut relays, _subscriber) = start(kind);

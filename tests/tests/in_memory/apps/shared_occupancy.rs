@@ -307,6 +307,7 @@ fn changes_wait_for_an_unreachable_engine() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_reset_of_the_engine_causes_one_resync_and_then_all_arrivals() {
     type Reset = fn(&mut Relays);
     let resets: [(Kind, Reset); 4] = [
@@ -369,6 +370,7 @@ fn departures_continue_on_a_full_engine_and_arrivals_wait() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_change_costs_one_script_and_an_empty_set_does_not_expire() {
     let (relays, backend) = &mut start(Kind::Single, 1);
     relays.wait(210 * SECOND);
@@ -462,6 +464,7 @@ fn run_with_faults(seed: u64) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_backend_converges_and_gets_no_record_twice() {
     for seed in replay::seeds(1..2, 0..40) {
         run_with_faults(seed);

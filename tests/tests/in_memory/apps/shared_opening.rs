@@ -158,6 +158,7 @@ fn get_reports_the_engine_and_does_not_keep_a_channel() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn an_entry_does_not_outlive_its_history() {
     let mut relays = start(Kind::Single, &json!({"timeout": "1d"}), &["WRS_HOOKS=true"]);
     publish(&mut relays, 0, "room:1");
@@ -265,6 +266,7 @@ fn a_reload_applies_to_existing_channels() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_subscriber_renews_a_history_with_the_reloaded_limits() {
     let mut relays = Relays::start(Kind::Single, 1, &namespaces(&json!({"history": {"size": 2, "ttl": "1m"}})), &[]);
     let _subscriber = relays.socket(0, "/channels/room:1/connect", API_TOKEN);
@@ -293,6 +295,7 @@ fn the_history_of_an_idle_feed_does_not_expire() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation, OF_OPENING, switch_on};
     for (mutant, _) in OF_OPENING {

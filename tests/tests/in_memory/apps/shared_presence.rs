@@ -237,6 +237,7 @@ fn the_users_of_a_relay_that_has_just_started_are_not_removed() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn users_who_leave_a_stopping_relay_for_another_cause_no_event() {
     on_each_engine(|kind| {
         let relays = &mut start(kind, 3);
@@ -439,6 +440,7 @@ fn a_moved_slot_causes_no_event_and_loses_no_change() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn departures_continue_on_a_full_engine_and_arrivals_wait() {
     on_each_engine(|kind| {
         let relays = &mut start(kind, 4);
@@ -486,6 +488,7 @@ fn a_list_gets_503_while_the_primary_with_the_leases_is_down() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_rows_of_other_relays_count_towards_client_memory_until_they_leave() {
     let relays = &mut start(Kind::Single, 1);
     // Presence may use 3/8 of the memory, which is less than 560 of the rows below need.
@@ -544,6 +547,7 @@ pub fn cost(relays: &mut Relays, run: impl FnOnce(&mut Relays)) -> [usize; 2] {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_change_costs_one_script_and_an_idle_set_one_per_relay_in_200_seconds() {
     let relays = &mut start(Kind::Single, 2);
     let (_ada, bob) = ada_and_bob(relays);
@@ -685,6 +689,7 @@ fn run_with_faults(seed: u64) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn lists_converge_and_no_older_state_follows_a_newer_one() {
     for seed in replay::seeds(1..2, 0..40) {
         run_with_faults(seed);
@@ -692,6 +697,7 @@ fn lists_converge_and_no_older_state_follows_a_newer_one() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::Mutation::*;
     use wrs_core::unstable::mutation::{OF_ROW_SETS, switch_on};

@@ -178,6 +178,7 @@ fn only_a_redis_cluster_moves_the_histories_of_a_namespace_with_wildcards() {
 
 /// The snapshot has several pages of names, and steps that end at their limit in bytes.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_large_snapshot_keeps_each_channels_order_while_it_is_written_to() {
     let mut relays = start(Kind::Cluster);
     let names: Vec<_> = (0..600).map(|number| format!("device:{number:03}")).collect();
@@ -355,6 +356,7 @@ fn a_relay_without_a_lease_delivers_nothing_that_needs_authorize() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation, OF_SHARED_WILDCARDS, switch_on};
     for (mutant, _) in OF_SHARED_WILDCARDS {

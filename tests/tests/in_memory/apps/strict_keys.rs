@@ -142,6 +142,7 @@ fn a_retry_that_is_older_than_any_key_is_refused() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn numbered_keys_recognize_retries() {
     on_stores(
         &ALL_STORES,
@@ -157,6 +158,7 @@ fn numbered_keys_recognize_retries() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_flood_of_publishers_evicts_only_records_and_makes_their_retries_unknown() {
     on_stores(
         &[Store::Memory, Store::Redis],
@@ -177,6 +179,7 @@ fn a_flood_of_publishers_evicts_only_records_and_makes_their_retries_unknown() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_flood_of_publishers_evicts_nothing_on_disk() {
     on_stores(
         &[Store::Disk],
@@ -191,6 +194,7 @@ fn a_flood_of_publishers_evicts_nothing_on_disk() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_flood_of_own_keys_evicts_no_record_and_makes_their_retries_unknown() {
     on_stores(
         &ALL_STORES,
@@ -206,6 +210,7 @@ fn a_flood_of_own_keys_evicts_no_record_and_makes_their_retries_unknown() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_record_that_is_evicted_for_memory_makes_its_retry_unknown() {
     let mut client =
         Publisher::start(&json!({"pattern": "pub-sub", "history": {"size": 10}}), &["WRS_HISTORY_MEMORY=1MiB"]);

@@ -214,6 +214,7 @@ fn a_cancel_that_its_node_cannot_finish_is_logged() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_task_that_is_added_after_a_retry_of_all_follows_the_dead_letters_of_its_group() {
     let mut jobs = Jobs::new(json!({"attempts": 1}));
     for _ in 0..3 {

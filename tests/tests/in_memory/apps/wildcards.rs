@@ -130,6 +130,7 @@ fn measure_output(app: &mut App, act: impl FnOnce(&mut App)) -> (usize, usize, u
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_burst_a_reset_and_an_expiry_reach_many_subscribers_in_bounded_steps() {
     const CHANNELS: usize = 1_000;
     const SUBSCRIBERS: usize = 300;

@@ -43,6 +43,7 @@ fn finish_revocation(node: &mut Node, revocation: usize, conns: &[usize], step: 
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_revoked_token_closes_its_clients_in_steps() {
     let mut node = Node::with(|config| config.shards = 1);
     let channel = node.create(PUB_SUB);
@@ -58,6 +59,7 @@ fn a_revoked_token_closes_its_clients_in_steps() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_revoked_token_ends_multiplexed_subscriptions_in_steps() {
     let mut node = Node::with(|config| config.shards = 1);
     let channel = node.create(PUB_SUB);
@@ -73,6 +75,7 @@ fn a_revoked_token_ends_multiplexed_subscriptions_in_steps() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_deleted_channel_ends_multiplexed_subscriptions_in_steps() {
     let mut node = Node::with(|config| config.shards = 1);
     let channel = node.create(PUB_SUB);
@@ -88,6 +91,7 @@ fn a_deleted_channel_ends_multiplexed_subscriptions_in_steps() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn an_eviction_closes_clients_in_steps() {
     let mut node = Node::new();
     let channel = node.create(PUB_SUB);
@@ -97,6 +101,7 @@ fn an_eviction_closes_clients_in_steps() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn an_eviction_refuses_pending_handshakes_in_steps() {
     let mut node = Node::with(|config| config.list_chunk = 8);
     let channel = node.create(PUB_SUB);

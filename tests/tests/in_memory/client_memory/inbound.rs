@@ -46,6 +46,7 @@ fn uploads_beyond_the_limit_wait_and_all_succeed() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn websocket_messages_beyond_the_limit_wait_and_all_arrive() {
     let mut node = Node::with(|config| config.ping_interval = None);
     let channel = node.create(ECHO);
@@ -109,6 +110,7 @@ fn idle_senders_give_up_their_reservations() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn stalled_senders_are_closed_only_when_memory_is_nearly_full() {
     let mut node = Node::with(|config| config.ping_interval = None);
     let (channel, other) = (node.create(PUB_SUB), node.create(PUB_SUB));

@@ -63,6 +63,7 @@ fn requests_that_take_one_message_share_it() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn long_polls_get_their_responses_in_steps() {
     let mut node = Node::new();
     let channel = node.create(HISTORY);
@@ -73,6 +74,7 @@ fn long_polls_get_their_responses_in_steps() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn stalled_readers_share_pages_and_are_served_in_steps() {
     for resource in ["/events", "/stream", "/messages", "/connect"] {
         let mut node = Node::with(|config| config.shards = 1);
@@ -131,6 +133,7 @@ fn pages_wait_at_the_primary_while_the_reader_shard_is_behind() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_deleted_channel_closes_its_clients_in_steps() {
     let mut node = Node::with(|config| config.shards = 1);
     let channel = node.create(r#"{"pattern":"pub-sub"}"#);
@@ -148,6 +151,7 @@ fn a_deleted_channel_closes_its_clients_in_steps() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_drain_closes_clients_and_completes_polls_in_steps() {
     let mut node = Node::with(|config| config.shards = 1);
     let (channel, history) = (node.create(r#"{"pattern":"pub-sub"}"#), node.create(HISTORY));
@@ -159,6 +163,7 @@ fn a_drain_closes_clients_and_completes_polls_in_steps() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn timers_that_expire_together_run_in_steps() {
     let mut node = Node::with(|config| config.shards = 1);
     let channel = node.create(r#"{"pattern":"pub-sub"}"#);

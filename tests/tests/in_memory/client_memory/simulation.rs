@@ -63,6 +63,7 @@ impl Sender {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn every_byte_is_charged_and_no_sender_waits_forever() {
     let (paused, _) = run(QUICK_SEEDS);
     assert!(paused > 0, "the runs did not reach the limit");

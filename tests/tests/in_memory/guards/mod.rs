@@ -338,11 +338,13 @@ fn check_columns(columns: &[impl Into<Via> + Copy + std::fmt::Debug]) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn every_guard_holds_on_every_transport() {
     check_columns(Transport::ALL);
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn every_guard_holds_on_every_gateway() {
     check_columns(Gateway::ALL);
 }

@@ -274,6 +274,7 @@ fn every_guard_holds_on_the_bridge() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn every_guard_holds_on_shared_channels() {
     check_column::<Shared>("shared channels");
 }

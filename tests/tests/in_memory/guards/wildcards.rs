@@ -79,6 +79,7 @@ fn seen(world: &mut World, client: Client) -> Vec<&'static str> {
 const ACME: [&str; 2] = ["room:acme:7", "room:acme:secret"];
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_right_must_cover_the_whole_pattern() {
     for (via, resources) in columns().flat_map(|via| [(via, Some("manage")), (via, None)]) {
         let world = &mut start(via, resources);
@@ -122,6 +123,7 @@ fn a_rule_for_one_channel_hides_it_unless_the_subscriber_has_the_api_token() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_revocation_and_a_recheck_end_a_wildcard() {
     for (via, path) in columns().flat_map(|via| [(via, "/rechecks"), (via, "/revocations")]) {
         let world = &mut start(via, Some("manage"));

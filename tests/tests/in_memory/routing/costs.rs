@@ -94,6 +94,7 @@ fn on_one_node() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn on_three_nodes() {
     assert_eq!(measure(3, 1), with_one_shard(3));
     assert_eq!(measure(3, 16), with_many_shards(3));
@@ -101,6 +102,7 @@ fn on_three_nodes() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn on_fifteen_nodes() {
     assert_eq!(measure(15, 1), with_one_shard(15));
 }

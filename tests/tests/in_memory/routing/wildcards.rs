@@ -43,6 +43,7 @@ fn received(cluster: &mut Cluster, conn: Conn, field: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn opening_costs_the_same_with_any_number_of_channels() {
     let cost = |channels: usize| {
         let mut cluster = start(3, 2);
@@ -122,6 +123,7 @@ fn a_receipt_waits_for_the_shard_that_forwards_the_channel() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn publishers_are_paused_while_a_subscribers_shard_is_behind() {
     for name in ["live:1", "live:2", "live:3", "device:1"] {
         let mut cluster = start(1, 3);
