@@ -19,7 +19,7 @@
 //! ```
 //! It prints a Markdown table and exits with 1 if a budget is exceeded. Budgets cover allocations per unit, idle memory, and the
 //! instructions of a request with 100,000 channels relative to one channel. They are defined with the cases in [`micro`].
-//! `cargo test` enforces the memory budgets. The instruction budgets are an ignored test that needs an optimized build.
+//! `scripts/test-long` enforces the memory budgets. The instruction budgets are an ignored test that needs an optimized build.
 //! `scripts/check-instructions` compares the counts of the main cases with `benches/instructions.json`.
 //!
 //! # `socket_bench`

@@ -96,6 +96,7 @@ pub(super) fn every_replica_backs_up_what_was_confirmed_while_writes_continue() 
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 pub(super) fn a_replica_that_is_cut_off_waits_until_it_has_caught_up() {
     for is_leader in [false, true] {
         let mut world = running(4, 3);

@@ -67,6 +67,7 @@ fn a_node_stops_serving_when_its_check_finds_damage() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 pub(super) fn a_scrub_finds_damage_on_an_idle_follower() {
     let mut world = World::new(5, 0);
     world.sizes.scrub_interval_ms = 10_000;

@@ -81,6 +81,7 @@ pub(super) fn assert_only_reads_continue(world: &mut World) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 pub(super) fn a_late_checkpoint_holds_writes_back_but_no_read_or_heartbeat() {
     let limits: [fn(&mut Sizes); 2] = [|sizes| sizes.segment = 4 << 10, |sizes| sizes.changes = 8 << 10];
     for (nodes, limit) in [1, 3].into_iter().zip(limits) {

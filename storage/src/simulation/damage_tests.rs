@@ -78,6 +78,7 @@ fn damages(world: &mut World, disk: &SimulatedDisk, name: &str) -> Vec<Damage> {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 pub(super) fn a_damaged_file_of_a_single_node_is_harmless_or_refused() {
     let mut world = World::new(1, 1);
     world.run_for(8_000);

@@ -128,6 +128,7 @@ fn migrate_under_load(free: fn(MigrationRoom) -> u64) -> u64 {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 pub(super) fn no_append_is_refused_with_the_recommended_room() {
     assert_eq!(migrate_under_load(|room| room.recommended), 0);
 }

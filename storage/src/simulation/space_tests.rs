@@ -108,6 +108,7 @@ fn space_returns_after_a_deletion_without_further_writes() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 pub(super) fn small_followers_keep_room_for_deletes() {
     let mut world = filled(7, 3);
     let free = 2 * world.sizes.follower_reserve;

@@ -137,6 +137,7 @@ fn run_like_a_map(seed: u64) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 pub(super) fn the_store_behaves_like_a_map() {
     let fails = |seed: &u64| std::panic::catch_unwind(|| run_like_a_map(*seed)).is_err();
     assert_eq!(seeds(3).find(fails), None, "failed seed");
