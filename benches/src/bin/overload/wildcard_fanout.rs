@@ -172,6 +172,11 @@ fn wrs_fanout(setup: &Setup, channels: usize, work: Work) -> io::Result<(Server,
     let environment: Vec<_> = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let server = Server::start(&setup.command, SERVER_CORE, true, &environment)?;
     wait_until("the server is ready", || Ok(Client::connect(server.address)?.call("GET", "/readyz", b"").is_ok()))?;
+    // Without a history, a publish does not create its channel, and is much cheaper while the channel does not exist.
+    let mut backend = Client::connect(server.address)?;
+    for index in 0..channels {
+        backend.call("PUT", &format!("/channels/device:{index}?auth={API_TOKEN}"), b"{}")?;
+    }
     publish_to_all(&server, channels, "first")?;
     let subscribe = |_| {
         let mut client = Client::websocket(server.address, &wildcard_path("now"))?;
