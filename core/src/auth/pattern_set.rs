@@ -123,6 +123,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "long: scripts/test-long"]
         fn a_set_finds_the_same_patterns_as_trying_each_of_them(
             patterns in prop::collection::vec("(a|b|ab)(:(a|b|ab|\\*|\\*)){1,4}", 0..40),
             name in "(a|b|ab)(:(a|b|ab|c)){1,5}",

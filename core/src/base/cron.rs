@@ -250,6 +250,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn the_runs_do_not_depend_on_when_a_node_looks_for_them() {
         for expression in ["30 2 * * *", "0,30 1-3 * * *", "*/20 * * * *", "15 */2 * * *", "* 2 * * *", "0 0 29 2 *"] {
             let timetable = Timetable::parse(expression).unwrap().in_zone("Europe/Berlin").unwrap();

@@ -157,6 +157,7 @@ mod tests {
     proptest! {
         /// Inserts and removes whole ranges, so that blocks are split and emptied.
         #[test]
+        #[ignore = "long: scripts/test-long"]
         fn matches_btree_map(
             steps in proptest::collection::vec((any::<bool>(), 0u32..500, 0u32..200, 1usize..4), 0..24),
         ) {

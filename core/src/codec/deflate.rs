@@ -299,6 +299,7 @@ mod tests {
 
     /// zlib-rs 0.6.8 panicked here when compressed data had less room than it needed and the compressor was used again.
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn a_compressor_outlives_thousands_of_messages_that_do_not_compress() {
         let mut random = crate::base::random::Random::from_key([9; 32]);
         let mut deflate = Deflate::new();
@@ -504,6 +505,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
+        #[ignore = "long: scripts/test-long"]
         fn every_message_round_trips(
             payload in prop_oneof![
                 prop::collection::vec(any::<u8>(), 0..5000),
@@ -539,6 +541,7 @@ mod tests {
         }
 
         #[test]
+        #[ignore = "long: scripts/test-long"]
         fn zlib_output_of_any_level_fits_and_inflates(payload in prop::collection::vec(any::<u8>(), 0..20_000), level in 0u32..10) {
             let mut compress = Compress::new(Compression::new(level), false);
             let mut out = Vec::with_capacity(payload.len() * 2 + 100);

@@ -625,6 +625,7 @@ mod tests {
         }
 
         #[test]
+        #[ignore = "long: scripts/test-long"]
         fn tungstenite_reads_our_frames(text: bool, payload in prop::collection::vec(any::<u8>(), 0..70_000)) {
             let mut out = BytesMut::new();
             encode(&mut out, if text { OpCode::Text } else { OpCode::Binary }, &payload);

@@ -306,6 +306,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn messages_from_tungstenite_are_decoded_at_any_split(
         all in prop::collection::vec(sent(), 0..6),
         cuts in prop::collection::vec(prop_oneof![1usize..20, 1usize..2000, 1usize..100_000], 0..60),

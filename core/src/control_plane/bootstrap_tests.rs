@@ -266,6 +266,7 @@ fn two_nodes_recover_after_one_is_killed_and_restarted() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn survivors_recover_once_all_dead_nodes_are_replaced() {
     for seed in 0..seeds(20) {
         let mut sim = seeded(seed, 5);

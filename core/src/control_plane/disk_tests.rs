@@ -84,6 +84,7 @@ fn a_restarted_node_is_live_only_with_its_new_number_of_shards() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn nodes_that_crash_one_by_one_keep_their_membership() {
     for seed in 0..seeds(15) {
         let mut sim = cluster_with_disks(seed);

@@ -115,6 +115,7 @@ fn clusters_without_a_shared_domain_do_not_merge() {
 /// Whenever and wherever a channel is created during a merge, no acknowledged change is lost, and the nodes end up in
 /// one cluster.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_channel_that_is_created_during_a_merge_is_kept() {
     for seed in from()..seeds(25) {
         let mut sim = two_clusters(seed, 2 + (seed % 2) as usize, 3, seed % 4 == 0);
@@ -131,6 +132,7 @@ fn a_channel_that_is_created_during_a_merge_is_kept() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_merge_survives_leader_failures_and_partitions() {
     for seed in from()..seeds(25) {
         let kept = seed % 3 == 0;
@@ -180,6 +182,7 @@ fn a_merge_survives_leader_failures_and_partitions() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_node_isolated_during_a_merge_follows_afterwards() {
     for seed in from()..seeds(12) {
         let mut sim = two_clusters(seed, 3, 4, seed % 2 == 0);

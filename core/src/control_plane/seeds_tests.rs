@@ -56,6 +56,7 @@ fn a_node_with_an_ipv4_and_an_ipv6_address_counts_once() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn nodes_with_two_addresses_never_bootstrap_two_clusters() {
     for seed in 0..20 {
         let mut sim = with_two_addresses(seed, 3 + (seed % 3) as usize, seed % 2 == 0);

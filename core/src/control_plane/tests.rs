@@ -90,6 +90,7 @@ fn run_workload_except(sim: &mut Sim, span: Duration, idle: usize) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn invariants_hold_through_partitions_pauses_and_message_loss() {
     for seed in 0..seeds(20) {
         let mut sim = Sim::new(seed);
@@ -448,6 +449,7 @@ fn an_isolated_node_ends_its_session_in_time_and_starts_another() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn invariants_hold_while_nodes_join_and_leave() {
     for seed in 0..seeds(15) {
         let mut sim = Sim::new(seed);
@@ -492,6 +494,7 @@ fn invariants_hold_while_nodes_join_and_leave() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_minority_with_the_old_leader_has_no_leases_when_it_is_evicted() {
     for seed in 0..seeds(40) {
         let mut sim = Sim::new(seed);
@@ -514,6 +517,7 @@ fn a_minority_with_the_old_leader_has_no_leases_when_it_is_evicted() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_new_leader_waits_for_leases_granted_before_a_transfer() {
     for seed in 0..seeds(30) {
         let mut sim = Sim::new(seed);

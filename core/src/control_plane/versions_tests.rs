@@ -59,6 +59,7 @@ fn newer_changes_are_rejected_until_all_members_are_upgraded() {
 
 /// An older node requests to join while channels that it cannot read are being created.
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn an_older_node_and_a_newer_channel_are_never_both_accepted() {
     let (mut let_in, mut refused) = (0, 0);
     // Fewer seeds do not reach both outcomes.

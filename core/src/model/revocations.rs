@@ -123,6 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn a_full_list_accepts_repeats_and_makes_room_as_entries_expire() {
         let (mut list, until) = (Revocations::default(), |expires| Revocation { not_before: 1, expires });
         for number in 0..REVOCATIONS_MAX {

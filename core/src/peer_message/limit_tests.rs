@@ -228,6 +228,7 @@ fn check_lists(values: Values, length: usize) {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn lists_of_the_smallest_and_largest_entries_are_encoded_only_if_they_are_read() {
     let limits = BTreeSet::from([1, LIST_MAX, RECEIVED_LIST_MAX, LINK_LIST_MAX]);
     for length in limits.into_iter().flat_map(|limit| [limit - 1, limit, limit + 1]) {
@@ -241,6 +242,7 @@ proptest! {
 
     /// A length of 128 is the first that takes two bytes.
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn lists_of_any_entries_are_encoded_only_if_they_are_read(
         values in values(),
         length in prop_oneof![0..3usize, 126..130usize, LIST_MAX - 2..LIST_MAX + 3, 0..2 * LIST_MAX],

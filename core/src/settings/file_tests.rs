@@ -285,6 +285,7 @@ fn messages_with(value: &str, toml: &str) -> String {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn no_message_about_a_setting_shows_the_value_of_a_variable() {
     for key in table::rows().map(Variable::key) {
         let guarded: String =

@@ -188,6 +188,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn a_text_that_is_too_long_to_render_is_shown_as_it_is() {
         let long = "* <b>\n".repeat(MARKDOWN_BYTES_MAX / 6 + 1);
         let guide = render(&long);

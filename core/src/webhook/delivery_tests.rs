@@ -250,6 +250,7 @@ proptest! {
     /// The receiver gets every message, or a gap that covers it, in order. Only the previous request is ever repeated, and it keeps
     /// its id. A gap replaces it only if the history has evicted some of its messages in the meantime.
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn nothing_is_skipped_and_only_the_last_request_is_repeated(
         events in prop::collection::vec(event(), 1..120), size in 0..4u64,
     ) {

@@ -710,6 +710,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "long: scripts/test-long"]
         fn chunked_transfer_reproduces_the_log(
             batches in prop::collection::vec(1u64..700, 0..20), size in 1u64..9_000, keyed in any::<bool>(),
         ) {

@@ -326,6 +326,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "long: scripts/test-long"]
         fn a_field_block_behaves_like_a_map(fields in proptest::collection::vec(field(), 0..=HEADERS_MAX)) {
             let (mut text, mut map) = (String::new(), HeaderMap::new());
             for (name, value) in &fields {

@@ -717,6 +717,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn reliable_messages_arrive_once_and_in_order_across_reconnects(seed in any::<u64>()) {
         chaos(seed);
     }

@@ -259,6 +259,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn request_is_unchanged_except_for_its_origin((members, has_origin, text) in request()) {
         let Ok(Envelope::Request(request)) = parse(text.as_bytes()) else { panic!("no request: {text}") };
         let mut out = BytesMut::new();

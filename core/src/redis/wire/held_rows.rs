@@ -168,6 +168,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long: scripts/test-long"]
     fn pages_channels_and_the_whole_cache_have_limits() {
         let mut cache = RowCache::default();
         for channel in 0..10 {

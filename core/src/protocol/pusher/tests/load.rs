@@ -127,6 +127,7 @@ fn a_fallback_session_is_closed_when_the_node_has_no_memory_for_its_events() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn subscriptions_are_refused_at_the_memory_limit_and_leave_room_for_requests() {
     let mut node = Node::with_memory(Config::default(), 8 << 20);
     let conn = node.subscribe_to_many(0, 4_000);
@@ -178,6 +179,7 @@ fn a_flood_of_subscriptions_is_read_in_bounded_steps() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_wave_of_presence_changes_is_sent_in_batches() {
     let mut node = Node::new();
     let mut clients: Vec<_> = (0..300).map(|n| (n % 2, node.join(n % 2, &format!("u{n}")), BTreeSet::new())).collect();
@@ -202,6 +204,7 @@ fn a_wave_of_presence_changes_is_sent_in_batches() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
     let mut node = Node::new();
     let mut clients: Vec<_> = (0..20).map(|n| (node.join(0, &format!("u{n}")), BTreeSet::new())).collect();
