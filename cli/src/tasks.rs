@@ -23,11 +23,10 @@ use crate::stdio::{Input, Output};
 /// The grammar of `tasks`.
 pub const GRAMMAR: Grammar = Grammar {
     usage: "tasks list|pause|resume CHANNEL | show|run|cancel CHANNEL CURSOR [--state STATE]",
-    about: "Manages the tasks of a work queue. list prints the cursor, state, attempts, group, last error and data of each \
-            task in one state. Leased and finished tasks also have their worker and running time, and finished ones \
-            their end and result. show prints one task as JSON. cancel deletes a task, or with all as the CURSOR every \
-            task in --state, and prints the number of tasks. run ends a task's delay or backoff. After pause, no task \
-            starts until resume. Requires the channel's own token, or for a named queue the API token.",
+    about: "Manages a work queue. list prints each task's cursor, state, attempts, group, error and data, and if it \
+            is leased or finished its worker, times and result. show prints one as JSON. cancel deletes one, or with \
+            all as the CURSOR those in --state, and prints their number. run ends a delay. After pause, no task \
+            starts until resume. Requires the channel's own token, or for a name the API token.",
     flags: &[
         flag("--state", "STATE", "ready (default), delayed, leased, blocked, dead or finished"),
         flag("--finished", "", "show also finds a finished task, if its queue has keep"),
