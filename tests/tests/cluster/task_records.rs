@@ -42,7 +42,7 @@ fn await_record(server: &Server) {
     until("a task has a record", || {
         add(server);
         ack(server, &lease(server));
-        let newest = records(server)[0].take();
+        let newest = records(server).get(0)?.clone();
         (json!([newest["result"], newest["worker"], newest["traceparent"]]) == json!([[7], "w", PARENT])).then_some(())
     });
 }
