@@ -292,19 +292,19 @@ pub(crate) fn put_results<'r>(
     let failed = failures.clone().count();
     body.reserve(RESPONSE_BYTES + RESULT_BYTES * total);
     match failures.next() {
-        None => body.put_slice(br#"{"message":"Success: the messages were sent.""#),
+        None => body.extend_from_slice(br#"{"message":"Success: the messages were sent.""#),
         Some((channel, Problem { detail, .. })) => {
             put_message(body, &format!("{failed} of {total} messages failed. The first was for {channel}: {detail}"))
         }
     }
     if has_strict_keys {
-        body.put_slice(br#","keys":"strict""#);
+        body.extend_from_slice(br#","keys":"strict""#);
     }
-    body.put_slice(br#","failed":"#);
+    body.extend_from_slice(br#","failed":"#);
     put_decimal(body, failed as u64);
-    body.put_slice(br#","data":["#);
+    body.extend_from_slice(br#","data":["#);
     for (index, (channel, result)) in results.enumerate() {
-        body.put_slice(if index == 0 { br#"{"channel":"# } else { br#",{"channel":"# });
+        body.extend_from_slice(if index == 0 { br#"{"channel":"# } else { br#",{"channel":"# });
         put_json_text(body, channel);
         match result {
             Ok(receipt) => put_receipt_fields(body, receipt),
@@ -312,30 +312,30 @@ pub(crate) fn put_results<'r>(
         }
         body.put_u8(b'}');
     }
-    body.put_slice(b"]}");
+    body.extend_from_slice(b"]}");
 }
 
 fn put_receipt_fields(body: &mut BytesMut, receipt: &Receipt) {
-    body.put_slice(br#","status":200,"cursor":"#);
+    body.extend_from_slice(br#","status":200,"cursor":"#);
     put_cursor(body, receipt.cursor);
-    body.put_slice(br#","clients":"#);
+    body.extend_from_slice(br#","clients":"#);
     put_decimal(body, receipt.clients);
     if let Some(group) = &receipt.group {
-        body.put_slice(br#","group":"#);
+        body.extend_from_slice(br#","group":"#);
         put_json_text(body, group);
     }
 }
 
 fn put_failure_fields(body: &mut BytesMut, problem: &Problem) {
-    body.put_slice(br#","status":"#);
+    body.extend_from_slice(br#","status":"#);
     put_decimal(body, problem.status.as_u16().into());
-    body.put_slice(br#","code":"#);
+    body.extend_from_slice(br#","code":"#);
     match problem.code {
         Some(code) => put_json_text(body, code.as_str()),
-        None => body.put_slice(b"null"),
+        None => body.extend_from_slice(b"null"),
     }
     if let Some((_, seconds)) = problem.fields.iter().find(|(name, _)| *name == "Retry-After") {
-        body.put_slice(br#","retryAfter":"#);
-        body.put_slice(seconds.as_bytes());
+        body.extend_from_slice(br#","retryAfter":"#);
+        body.extend_from_slice(seconds.as_bytes());
     }
 }

@@ -57,7 +57,7 @@ impl Chunks {
     }
 
     /// Appends a chunk. A stalled connection stores it in `backlog`, or in a private copy if there is none.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, bytes: Bytes, backlog: Option<&mut Backlog>) {
         if self.len() == 0 && !self.is_held_up() {
             self.only = Some(bytes);

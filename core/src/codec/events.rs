@@ -29,9 +29,9 @@ pub struct DeliveredMessage<'m> {
 
 /// Appends a text message as a SockJS frame: an array with one string.
 pub fn put_quoted(out: &mut BytesMut, text: &[u8]) {
-    out.put_slice(b"a[");
+    out.extend_from_slice(b"a[");
     put_string(out, &String::from_utf8_lossy(text));
-    out.put_slice(b"]\n");
+    out.extend_from_slice(b"]\n");
 }
 
 /// A control event that a subscriber receives in addition to messages.
@@ -69,7 +69,7 @@ impl Note {
     /// Appends the event's JSON fields, each preceded by a comma. Server-Sent Events omit the cursor, because it is their `id`.
     fn put_members(self, out: &mut BytesMut, with_cursor: bool, fields: NoteFields) {
         if let (Note::Open(cursor, _), true) = (self, with_cursor) {
-            out.put_slice(b",\"cursor\":");
+            out.extend_from_slice(b",\"cursor\":");
             put_cursor(out, cursor);
         }
         match self {
@@ -103,9 +103,9 @@ impl Note {
         if let Note::Open(Some(cursor), _) | Note::Gap(Some(cursor), _) = self {
             put(out, format_args!("id: {cursor}\n"));
         }
-        out.put_slice(b"data: ");
+        out.extend_from_slice(b"data: ");
         self.put_object(out, false, fields);
-        out.put_slice(b"\n\n");
+        out.extend_from_slice(b"\n\n");
     }
 
     /// Appends this as a JSON line, such as `{"event":"gap","lost":3}`.
@@ -116,13 +116,13 @@ impl Note {
     pub(super) fn put_line_with(self, out: &mut BytesMut, fields: NoteFields) {
         put(out, format_args!("{{\"event\":\"{}\"", self.name()));
         self.put_members(out, true, fields);
-        out.put_slice(b"}\n");
+        out.extend_from_slice(b"}\n");
     }
 
     /// Appends the equivalent SockJS frame, if there is one.
     pub fn put_quoted(self, out: &mut BytesMut) {
         match self {
-            Note::Beat => out.put_slice(b"h\n"),
+            Note::Beat => out.extend_from_slice(b"h\n"),
             // For a normal close, the caller has already sent the reason.
             Note::Open(..) | Note::Gap(..) | Note::Close(1000) => {}
             Note::Close(code) => put(out, format_args!("c[{code},\"\"]\n")),
@@ -172,29 +172,29 @@ impl DeliveredMessage<'_> {
         let as_json = as_json || self.needs_json();
         out.reserve(payload.len() + payload.len() / 8 + 64);
         match (as_json, is_binary) {
-            (true, _) => out.put_slice(b"event: wrs.json\n"),
-            (false, true) => out.put_slice(b"event: wrs.binary\n"),
+            (true, _) => out.extend_from_slice(b"event: wrs.json\n"),
+            (false, true) => out.extend_from_slice(b"event: wrs.binary\n"),
             (false, false) => {}
         }
         if let Some(cursor) = self.cursor {
-            out.put_slice(b"id: ");
+            out.extend_from_slice(b"id: ");
             put_bare_cursor(out, cursor);
             out.put_u8(b'\n');
         }
         match (as_json, is_binary) {
             (true, _) => {
-                out.put_slice(b"data: ");
+                out.extend_from_slice(b"data: ");
                 put_line(out);
             }
             (false, true) => {
-                out.put_slice(b"data: ");
+                out.extend_from_slice(b"data: ");
                 put_base64(out, payload);
                 out.put_u8(b'\n');
             }
             (false, false) => {
                 for line in payload.split(|byte| *byte == b'\n') {
-                    out.put_slice(b"data: ");
-                    out.put_slice(line);
+                    out.extend_from_slice(b"data: ");
+                    out.extend_from_slice(line);
                     out.put_u8(b'\n');
                 }
             }
@@ -220,9 +220,9 @@ impl DeliveredMessage<'_> {
         let length = head.length + 1 + self.payload.len();
         out.reserve(frame::HEADER_BYTES_MAX + length);
         frame::encode_header(out, self.opcode, false, length);
-        out.put_slice(head.bytes.get(..head.length).unwrap_or_default());
+        out.extend_from_slice(head.bytes.get(..head.length).unwrap_or_default());
         out.put_u8(b'\n');
-        out.put_slice(self.payload);
+        out.extend_from_slice(self.payload);
     }
 
     /// Appends the JSON object `{"cursor","time","type","data"}`.
@@ -235,17 +235,17 @@ impl DeliveredMessage<'_> {
     /// Appends the fields of that object, without the braces.
     pub(super) fn put_members(&self, out: &mut BytesMut) {
         out.reserve(self.payload.len() + self.payload.len() / 8 + 95);
-        out.put_slice(b"\"cursor\":");
+        out.extend_from_slice(b"\"cursor\":");
         put_cursor(out, self.cursor);
-        out.put_slice(b",\"time\":");
+        out.extend_from_slice(b",\"time\":");
         put_decimal(out, self.time);
         match std::str::from_utf8(self.payload) {
             Ok(text) if self.opcode != OpCode::Binary => {
-                out.put_slice(b",\"type\":\"text\",\"data\":");
+                out.extend_from_slice(b",\"type\":\"text\",\"data\":");
                 put_string(out, text);
             }
             _ => {
-                out.put_slice(b",\"type\":\"binary\",\"data\":\"");
+                out.extend_from_slice(b",\"type\":\"binary\",\"data\":\"");
                 put_base64(out, self.payload);
                 out.put_u8(b'"');
             }
@@ -271,11 +271,11 @@ pub(crate) fn escape_line_separators(out: &mut BytesMut, start: usize) {
     out.truncate(start);
     let mut rest = json.as_slice();
     while let Some((at, (raw, escaped))) = find(rest) {
-        out.put_slice(rest.get(..at).unwrap_or_default());
-        out.put_slice(escaped.as_bytes());
+        out.extend_from_slice(rest.get(..at).unwrap_or_default());
+        out.extend_from_slice(escaped.as_bytes());
         rest = rest.get(at + raw.len()..).unwrap_or_default();
     }
-    out.put_slice(rest);
+    out.extend_from_slice(rest);
 }
 
 /// A stack buffer for the text of a cursor.
@@ -302,10 +302,10 @@ fn put(out: &mut BytesMut, text: std::fmt::Arguments<'_>) {
 
 /// Appends a cursor as a JSON string, or `null`.
 pub(crate) fn put_cursor(out: &mut BytesMut, cursor: Option<Cursor>) {
-    let Some(cursor) = cursor else { return out.put_slice(b"null") };
-    out.put_slice(b"\"");
+    let Some(cursor) = cursor else { return out.extend_from_slice(b"null") };
+    out.extend_from_slice(b"\"");
     put_bare_cursor(out, cursor);
-    out.put_slice(b"\"");
+    out.extend_from_slice(b"\"");
 }
 
 /// The size of what [`put_cursor`] appends.
@@ -315,15 +315,15 @@ pub(crate) fn cursor_len(cursor: Option<Cursor>) -> usize {
 
 /// The `Display` format of a cursor, without the cost of a formatter.
 fn put_bare_cursor(out: &mut BytesMut, cursor: Cursor) {
-    out.put_slice(&cursor.edition.letters());
-    out.put_slice(b"-");
+    out.extend_from_slice(&cursor.edition.letters());
+    out.extend_from_slice(b"-");
     put_decimal(out, cursor.offset);
 }
 
 fn put_lost(out: &mut BytesMut, lost: Option<u64>) {
     match lost {
         Some(lost) => put(out, format_args!(",\"lost\":{lost}")),
-        None => out.put_slice(b",\"lost\":null"),
+        None => out.extend_from_slice(b",\"lost\":null"),
     }
 }
 

@@ -249,16 +249,15 @@ pub(super) fn mask_from(mask: [u8; 4], offset: usize) -> [u8; 4] {
 /// Unmasks 64-byte blocks with vector instructions. Returns whether they are ASCII, which is optimized away if the caller ignores it.
 #[inline(always)]
 fn unmask_blocks(blocks: &mut [[u8; 64]], mask: [u8; 4]) -> bool {
-    // One accumulator for each word in a block lets the compiler keep the accumulators in vector registers too.
-    let mut lanes = [0; 16];
-    for block in blocks {
-        for (word, lane) in block.as_chunks_mut().0.iter_mut().zip(&mut lanes) {
-            let plain = u32::from_ne_bytes(*word) ^ u32::from_ne_bytes(mask);
-            *word = plain.to_ne_bytes();
-            *lane |= plain;
-        }
+    // One flat loop is vectorized at optimization level 2. A loop for each block would need level 3.
+    let mask = u64::from(u32::from_ne_bytes(mask)) * 0x1_0000_0001;
+    let mut bits = 0;
+    for word in blocks.as_flattened_mut().as_chunks_mut().0 {
+        let plain = u64::from_ne_bytes(*word) ^ mask;
+        *word = plain.to_ne_bytes();
+        bits |= plain;
     }
-    lanes.iter().fold(0, |bits, lane| bits | lane) & 0x8080_8080 == 0
+    bits & 0x8080_8080_8080_8080 == 0
 }
 
 /// Unmasks a whole payload. Returns whether it is ASCII, in which case it needs no second pass to validate UTF-8.
@@ -266,6 +265,9 @@ fn unmask_blocks(blocks: &mut [[u8; 64]], mask: [u8; 4]) -> bool {
 pub(super) fn unmask_and_check_ascii(payload: &mut [u8], mask: [u8; 4]) -> bool {
     let (blocks, rest) = payload.as_chunks_mut();
     let is_ascii = unmask_blocks(blocks, mask);
+    if rest.is_empty() {
+        return is_ascii;
+    }
     unmask(rest, mask, 0);
     is_ascii && rest.is_ascii()
 }
@@ -276,15 +278,16 @@ pub(super) fn unmask_and_check_ascii(payload: &mut [u8], mask: [u8; 4]) -> bool 
 #[inline(always)]
 pub fn encode_header(out: &mut BytesMut, opcode: OpCode, rsv1: bool, length: usize) {
     debug_assert!(!opcode.is_control() || length <= CONTROL_BYTES_MAX, "a control frame of {length} bytes");
+    // Unlike `put_slice`, `extend_from_slice` is inlined without LTO.
     let first = FIN | if rsv1 { RSV1 } else { 0 } | opcode.bits();
     if length <= CONTROL_BYTES_MAX {
-        out.put_slice(&[first, length as u8]);
+        out.extend_from_slice(&[first, length as u8]);
     } else if let Ok(length) = u16::try_from(length) {
         let [a, b] = length.to_be_bytes();
-        out.put_slice(&[first, LENGTH_IN_2_BYTES, a, b]);
+        out.extend_from_slice(&[first, LENGTH_IN_2_BYTES, a, b]);
     } else {
         let [a, b, c, d, e, f, g, h] = (length as u64).to_be_bytes();
-        out.put_slice(&[first, LENGTH_IN_8_BYTES, a, b, c, d, e, f, g, h]);
+        out.extend_from_slice(&[first, LENGTH_IN_8_BYTES, a, b, c, d, e, f, g, h]);
     }
 }
 
@@ -322,7 +325,7 @@ pub(crate) fn encoded_len(length: usize) -> usize {
 pub fn encode(out: &mut BytesMut, opcode: OpCode, payload: &[u8]) {
     out.reserve(HEADER_BYTES_MAX + payload.len());
     encode_header(out, opcode, false, payload.len());
-    out.put_slice(payload);
+    out.extend_from_slice(payload);
 }
 
 /// Appends a close frame. A `reason` longer than [`REASON_BYTES_MAX`] bytes is truncated at a character boundary.
@@ -332,7 +335,7 @@ pub fn encode_close(out: &mut BytesMut, code: CloseCode, reason: &str) {
     let (reason, _) = reason.split_at(reason.floor_char_boundary(REASON_BYTES_MAX));
     encode_header(out, OpCode::Close, false, 2 + reason.len());
     out.put_u16(code.0);
-    out.put_slice(reason.as_bytes());
+    out.extend_from_slice(reason.as_bytes());
 }
 
 /// Returns the first frame boundary at or after `position`, or else `bytes.len()`. `bytes` must start with a server frame.
@@ -373,11 +376,11 @@ pub(crate) fn encode_annotated(out: &mut BytesMut, annotation: Annotation<'_>, o
     }
     for value in [first, second] {
         out.put_u8(value.len() as u8);
-        out.put_slice(value);
+        out.extend_from_slice(value);
     }
     if !third.is_empty() {
-        out.put_slice(&[THIRD_VALUE, third.len() as u8]);
-        out.put_slice(third);
+        out.extend_from_slice(&[THIRD_VALUE, third.len() as u8]);
+        out.extend_from_slice(third);
     }
     encode(out, opcode, payload);
 }
@@ -477,7 +480,7 @@ mod tests {
         let (mut in_place, mut copied) = (BytesMut::new(), BytesMut::new());
         for length in [0, 125, 126, 65_535, 65_536] {
             let payload = vec![b'x'; length];
-            encode_text_with(&mut in_place, |out| out.put_slice(&payload));
+            encode_text_with(&mut in_place, |out| out.extend_from_slice(&payload));
             encode(&mut copied, OpCode::Text, &payload);
             assert!(in_place == copied, "{length} bytes");
         }

@@ -230,7 +230,7 @@ impl Line {
     }
 
     /// Records that the socket accepted `count` bytes of the last piece.
-    #[inline]
+    #[inline(always)]
     pub fn wrote(&mut self, count: usize) {
         match &mut self.encrypted {
             None => self.plain.consume(count),

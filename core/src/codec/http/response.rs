@@ -16,7 +16,7 @@ const CHUNK_SIZE: &[u8] = b"00000000\r\n";
 /// Appends the output of `write` as one chunk. Empty output appends nothing, because an empty chunk would end the body.
 pub fn put_chunk(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
-    out.put_slice(CHUNK_SIZE);
+    out.extend_from_slice(CHUNK_SIZE);
     write(out);
     let mut length = out.len() - start - CHUNK_SIZE.len();
     if length == 0 {
@@ -27,7 +27,7 @@ pub fn put_chunk(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
         *digit = hexadecimal((length % 16) as u8);
         length /= 16;
     }
-    out.put_slice(b"\r\n");
+    out.extend_from_slice(b"\r\n");
 }
 
 /// A builder that writes a response head. After the status, add each [`header`](ResponseHead::header), and finish with
@@ -44,12 +44,12 @@ impl<'a> ResponseHead<'a> {
     /// Writes the status line, and the `Date` header if `framing` includes a date.
     pub fn begin<'d>(out: &'a mut BytesMut, framing: impl Into<Dated<'d>>, status: StatusCode) -> Self {
         let Dated { terms: framing, date } = framing.into();
-        out.put_slice(b"HTTP/1.1 ");
-        out.put_slice(status.as_str().as_bytes());
+        out.extend_from_slice(b"HTTP/1.1 ");
+        out.extend_from_slice(status.as_str().as_bytes());
         out.put_u8(b' ');
-        out.put_slice(status.canonical_reason().unwrap_or("").as_bytes());
-        out.put_slice(b"\r\n");
-        out.put_slice(date.line());
+        out.extend_from_slice(status.canonical_reason().unwrap_or("").as_bytes());
+        out.extend_from_slice(b"\r\n");
+        out.extend_from_slice(date.line());
         ResponseHead { out, framing, status }
     }
 
@@ -58,10 +58,10 @@ impl<'a> ResponseHead<'a> {
     pub fn header(self, name: &'static str, value: &str) -> Self {
         // Check all bytes without an early exit, because nearly all values are valid.
         if value.bytes().fold(true, |good, byte| good & is_value_byte(byte)) {
-            self.out.put_slice(name.as_bytes());
-            self.out.put_slice(b": ");
-            self.out.put_slice(value.as_bytes());
-            self.out.put_slice(b"\r\n");
+            self.out.extend_from_slice(name.as_bytes());
+            self.out.extend_from_slice(b": ");
+            self.out.extend_from_slice(value.as_bytes());
+            self.out.extend_from_slice(b"\r\n");
         }
         self
     }
@@ -72,13 +72,13 @@ impl<'a> ResponseHead<'a> {
         if self.bodiless() {
             return self.empty();
         }
-        self.out.put_slice(b"Content-Length: ");
+        self.out.extend_from_slice(b"Content-Length: ");
         put_decimal(self.out, body.len() as u64);
-        self.out.put_slice(b"\r\n");
+        self.out.extend_from_slice(b"\r\n");
         let ResponseFraming { keep_alive, head_only, .. } = self.framing;
         let out = self.end(keep_alive);
         if !head_only {
-            out.put_slice(body);
+            out.extend_from_slice(body);
         }
     }
 
@@ -91,7 +91,7 @@ impl<'a> ResponseHead<'a> {
     /// Finishes a response without a body. It gets `Content-Length: 0`, unless its status allows no body (1xx, 204, 304).
     pub fn empty(self) {
         if !self.bodiless() {
-            self.out.put_slice(b"Content-Length: 0\r\n");
+            self.out.extend_from_slice(b"Content-Length: 0\r\n");
         }
         let keep_alive = self.framing.keep_alive;
         self.end(keep_alive);
@@ -104,7 +104,7 @@ impl<'a> ResponseHead<'a> {
         let silent = head_only || self.bodiless();
         let chunked = !http_1_0 && !silent;
         if chunked {
-            self.out.put_slice(b"Transfer-Encoding: chunked\r\n");
+            self.out.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
         }
         let closes = !keep_alive || !(chunked || silent);
         self.end(!closes);
@@ -114,7 +114,7 @@ impl<'a> ResponseHead<'a> {
     /// Finishes the head of a response whose body lasts as long as the connection, with or without chunked coding.
     pub fn endless(self, in_chunks: bool) {
         if in_chunks {
-            self.out.put_slice(b"Transfer-Encoding: chunked\r\n");
+            self.out.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
         }
         self.end(false);
     }
@@ -130,11 +130,11 @@ impl<'a> ResponseHead<'a> {
     fn end(self, keep_alive: bool) -> &'a mut BytesMut {
         match (keep_alive, self.framing.http_1_0) {
             _ if self.status.is_informational() => {}
-            (false, _) => self.out.put_slice(b"Connection: close\r\n"),
-            (true, true) => self.out.put_slice(b"Connection: keep-alive\r\n"),
+            (false, _) => self.out.extend_from_slice(b"Connection: close\r\n"),
+            (true, true) => self.out.extend_from_slice(b"Connection: keep-alive\r\n"),
             (true, false) => {}
         }
-        self.out.put_slice(b"\r\n");
+        self.out.extend_from_slice(b"\r\n");
         self.out
     }
 }
@@ -154,18 +154,18 @@ impl BodyStream {
             return;
         }
         if !self.chunked {
-            return out.put_slice(piece);
+            return out.extend_from_slice(piece);
         }
         put_hexadecimal(out, piece.len() as u64);
-        out.put_slice(b"\r\n");
-        out.put_slice(piece);
-        out.put_slice(b"\r\n");
+        out.extend_from_slice(b"\r\n");
+        out.extend_from_slice(piece);
+        out.extend_from_slice(b"\r\n");
     }
 
     /// Writes the end of the body. To abort a response, close the connection instead, so that the client notices the truncation.
     pub fn end(self, out: &mut BytesMut) {
         if self.chunked {
-            out.put_slice(LAST_CHUNK);
+            out.extend_from_slice(LAST_CHUNK);
         }
     }
 
@@ -211,7 +211,7 @@ fn put_digits<const BASE: u64>(out: &mut BytesMut, mut number: u64) {
             break;
         }
     }
-    out.put_slice(digits.get(start..).unwrap_or_default());
+    out.extend_from_slice(digits.get(start..).unwrap_or_default());
 }
 
 #[cfg(test)]

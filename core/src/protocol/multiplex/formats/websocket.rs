@@ -27,11 +27,11 @@ fn put_receipt(out: &mut BytesMut, id: &str, cursor: Option<Cursor>, clients: u6
     // A buffer without spare capacity becomes `Bytes` without another allocation.
     out.reserve(frame::encoded_len(length));
     frame::encode_header(out, OpCode::Text, false, length);
-    out.put_slice(ID);
-    out.put_slice(id.as_bytes());
-    out.put_slice(CURSOR);
+    out.extend_from_slice(ID);
+    out.extend_from_slice(id.as_bytes());
+    out.extend_from_slice(CURSOR);
     put_cursor(out, cursor);
-    out.put_slice(CLIENTS);
+    out.extend_from_slice(CLIENTS);
     put_decimal(out, clients);
     out.put_u8(b'}');
 }
