@@ -1,10 +1,10 @@
 //! What the application's backend has said about the rights of a token, and which of that a recheck withdraws.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::identity::TokenId;
 use super::tokens::Permissions;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 
 /// Why the backend has given no answer.
@@ -25,7 +25,7 @@ pub(crate) struct BackendResponses {
     pub(crate) token: TokenId,
     /// How often the shard had withdrawn answers when these were complete. They are void after the next time.
     pub(crate) generation: u64,
-    pub(crate) by_channel: BTreeMap<ChannelName, BackendResponse>,
+    pub(crate) by_channel: BoxedMap<ChannelName, BackendResponse>,
 }
 
 /// The answers that a recheck is about. The default is all of them.

@@ -5,6 +5,7 @@ pub mod mutation;
 
 pub(crate) mod allowance;
 pub(crate) mod backoff;
+pub(crate) mod boxed_map;
 pub(crate) mod cron;
 
 pub mod cursor;

@@ -1,12 +1,13 @@
 //! Collects incoming messages into batches, and limits how much is on its way to the shards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 
 use super::subscriptions::{Subscription, Subscriptions};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::codec::frame;
@@ -33,7 +34,7 @@ struct Batch {
 
 #[derive(Debug, Default)]
 pub(super) struct Inbound {
-    open: BTreeMap<Arc<str>, Batch>,
+    open: BoxedMap<Arc<str>, Batch>,
     /// The size of the open batches.
     open_bytes: usize,
     in_flight: usize,

@@ -1,6 +1,5 @@
 //! The state machine of a node's link: which server to use, what to publish, and which incoming messages to accept.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use super::reports::{DropReason, Reports};
 use super::subject::subject;
 use super::subscriptions::{Changes, Subscriptions};
 use crate::base::backoff::Backoff;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
@@ -33,7 +33,7 @@ pub struct Publication {
     /// The idempotency key of each message, if the batch has one.
     keys: Vec<String>,
     /// The users that need quotes, by the index of their message.
-    quoted_users: BTreeMap<usize, String>,
+    quoted_users: BoxedMap<usize, String>,
     payload_max: usize,
 }
 

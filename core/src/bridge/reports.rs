@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 use crate::base::throttle::Unlogged;
 use crate::base::time::Time;
@@ -45,7 +46,7 @@ pub(super) struct Reports {
     drops: BTreeMap<DropReason, Unlogged<ChannelName>>,
     errors: Unlogged<String>,
     /// The last logged failure of each URL since the last connection.
-    failures: BTreeMap<String, String>,
+    failures: BoxedMap<String, String>,
     events: Vec<LogEvent>,
 }
 

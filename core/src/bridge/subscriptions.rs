@@ -1,10 +1,11 @@
 //! The subjects that the shards want, and how far each is subscribed on the current connection.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::backoff::Backoff;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
@@ -64,7 +65,7 @@ pub struct Changes {
 /// The bridge's subscriptions: one per channel that this node owns, and those that the broker has yet to be told about.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
-    by_subject: BTreeMap<Arc<str>, Subscription>,
+    by_subject: BoxedMap<Arc<str>, Subscription>,
     /// The subjects that are wanted and unsent, or sent and no longer wanted.
     changed: BTreeSet<Arc<str>>,
     /// The refused subjects, by the time of their next attempt.

@@ -4,11 +4,10 @@
 //! nodes only while it hears from a majority, and when it regains contact, every node gets time to reconnect. This only
 //! delays evictions, so leases remain safe.
 
-use std::collections::BTreeMap;
-
 use wrs_raft::quorum::{self, VoteResult};
 
 use super::Cluster;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::NodeId;
 use crate::base::time::Time;
 
@@ -20,7 +19,7 @@ const EXTENSIONS_MAX: u8 = 3;
 #[derive(Debug)]
 pub(super) struct Contact {
     elected: Time,
-    nodes: BTreeMap<NodeId, LastContact>,
+    nodes: BoxedMap<NodeId, LastContact>,
     /// Whether a majority has been silent for two heartbeats.
     is_lost: bool,
 }
@@ -41,7 +40,7 @@ impl LastContact {
 
 impl Contact {
     pub(super) fn new(elected: Time) -> Self {
-        Contact { elected, nodes: BTreeMap::new(), is_lost: false }
+        Contact { elected, nodes: BoxedMap::new(), is_lost: false }
     }
 
     /// Whether the node may be evicted for being silent.

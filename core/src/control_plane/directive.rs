@@ -1,12 +1,12 @@
 //! The commands that the control plane issues, and the other types in its interface.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::auth::tokens::ScopedToken;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, DialId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::effect::Store;
@@ -132,7 +132,7 @@ pub(crate) struct State {
     /// The channels' scoped tokens.
     pub(crate) scoped_tokens: Vec<(ChannelId, ScopedToken)>,
     /// By user.
-    pub(crate) revocations: BTreeMap<Arc<str>, Revocation>,
+    pub(crate) revocations: BoxedMap<Arc<str>, Revocation>,
     pub(crate) storage: StorageState,
     /// Whether this node has left its cluster. Its previous state then belongs to another cluster and is not an older
     /// version of this state. The nodes of that cluster are still live, and may be encountered again.

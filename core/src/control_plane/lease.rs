@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::contact::Contact;
 use super::membership::MembershipState;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::members::NodeChange;
@@ -167,16 +168,16 @@ pub(super) struct Leadership {
     was_transferred: bool,
     /// Whether this leader has held a lease of its own.
     pub(super) had_lease: bool,
-    sessions: BTreeMap<NodeSession, LeaseRecord>,
+    sessions: BoxedMap<NodeSession, LeaseRecord>,
     /// Nodes that want to become live, each with its session and the index that it must apply first.
-    applicants: BTreeMap<NodeId, (NodeSession, u64)>,
+    applicants: BoxedMap<NodeId, (NodeSession, u64)>,
     /// Sessions that have been proposed as live.
     proposed: BTreeSet<NodeSession>,
     /// Reports of unreachable nodes: the time of the last report for each pair of reporter and subject.
     unreachable: BTreeMap<(NodeSession, NodeSession), Time>,
     /// Sessions with failing disks. A node repeats this report before each `Alive`, and the value is whether it has
     /// done so since the last one.
-    failing_disks: BTreeMap<NodeSession, bool>,
+    failing_disks: BoxedMap<NodeSession, bool>,
     /// Whether this leader has started to transfer leadership because of its disk.
     pub(super) is_stepping_down: bool,
     /// The index that all live nodes have applied, as last broadcast.
@@ -198,11 +199,11 @@ impl Leadership {
             start,
             was_transferred,
             had_lease: false,
-            sessions: BTreeMap::new(),
-            applicants: BTreeMap::new(),
+            sessions: BoxedMap::new(),
+            applicants: BoxedMap::new(),
             proposed: BTreeSet::new(),
             unreachable: BTreeMap::new(),
-            failing_disks: BTreeMap::new(),
+            failing_disks: BoxedMap::new(),
             is_stepping_down: false,
             confirmed: 0,
             last_eviction: 0,
@@ -383,7 +384,7 @@ impl Leadership {
             session == own || (linked(session) && sessions.get(&session).is_some_and(|record| !record.is_revoked))
         };
         self.unreachable.retain(|(from, about), at| now.since(*at) < REPORT_TTL && stays(*from) && stays(*about));
-        let mut against: BTreeMap<NodeSession, BTreeSet<NodeSession>> = BTreeMap::new();
+        let mut against: BoxedMap<NodeSession, BTreeSet<NodeSession>> = BoxedMap::new();
         for (from, about) in self.unreachable.keys() {
             against.entry(*from).or_default().insert(*about);
             against.entry(*about).or_default().insert(*from);

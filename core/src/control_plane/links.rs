@@ -1,9 +1,9 @@
 //! The control plane's view of its links, and of which node responds at which address.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{DialId, NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::link::{Introduction, LinkEnd};
@@ -26,9 +26,9 @@ impl Link {
 /// All links.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    up: BTreeMap<NodeSession, Link>,
+    up: BoxedMap<NodeSession, Link>,
     /// The newest link to each node.
-    nodes: BTreeMap<NodeId, NodeSession>,
+    nodes: BoxedMap<NodeId, NodeSession>,
 }
 
 impl Links {
@@ -82,11 +82,11 @@ impl Links {
 
 /// Tracks, for each key, since when some condition has been true.
 #[derive(Debug)]
-pub(super) struct Since<K>(BTreeMap<K, Time>);
+pub(super) struct Since<K: Ord>(BoxedMap<K, Time>);
 
-impl<K> Default for Since<K> {
+impl<K: Ord> Default for Since<K> {
     fn default() -> Self {
-        Since(BTreeMap::new())
+        Since(BoxedMap::new())
     }
 }
 
@@ -127,9 +127,9 @@ pub(super) struct Found {
 #[derive(Debug, Default)]
 pub(super) struct Discovery {
     last: u64,
-    in_flight: BTreeMap<DialId, NodeAddress>,
-    tried: BTreeMap<NodeAddress, Time>,
-    found: BTreeMap<NodeAddress, Found>,
+    in_flight: BoxedMap<DialId, NodeAddress>,
+    tried: BoxedMap<NodeAddress, Time>,
+    found: BoxedMap<NodeAddress, Found>,
 }
 
 impl Discovery {

@@ -2,7 +2,7 @@
 //!
 //! The leader reconciles: it compares the actual state with the desired state, and proposes at most one step at a time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use wrs_raft::{ChangeKind, ConfChange, Input, ProgressState};
@@ -12,6 +12,7 @@ use super::links::Since;
 use super::versions::Appended;
 use super::wire::{ControlMessage, JoinRequest, NODES_MAX};
 use super::{Cluster, VERSION_MIN};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::members::{Member, NodeChange, is_persistent};
@@ -52,7 +53,7 @@ pub(super) struct MembershipState {
     /// Nodes whose removal has been proposed.
     proposed: BTreeSet<NodeId>,
     /// New members that have never been live, and when each was last seen.
-    awaited: BTreeMap<NodeId, Time>,
+    awaited: BoxedMap<NodeId, Time>,
     /// Ended sessions whose clients may still be connected, and when this leader learned of each.
     lingering: Since<NodeSession>,
     closed: BTreeSet<NodeSession>,
@@ -270,7 +271,7 @@ impl Cluster {
     fn advance_departures(&mut self) {
         let Some(leadership) = &mut self.leadership else { return };
         let membership = &mut leadership.membership;
-        let departing: BTreeMap<NodeId, (bool, bool)> = membership
+        let departing: BoxedMap<NodeId, (bool, bool)> = membership
             .removing
             .iter()
             .map(|node| (*node, (false, false)))

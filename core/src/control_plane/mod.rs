@@ -75,13 +75,14 @@ mod tests;
 #[cfg(test)]
 mod versions_tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{DialId, NodeId, NodeSession, ShardId};
 use crate::base::random::Random;
 use crate::base::time::{Time, earlier};
@@ -203,7 +204,7 @@ pub struct Cluster {
     /// When this node next announces that it is leaving. `None` if it is not leaving.
     leaving: Option<Time>,
     /// Nodes that have announced that they are leaving, each with its session and whether it will return.
-    leavers: BTreeMap<NodeId, (NodeSession, bool)>,
+    leavers: BoxedMap<NodeId, (NodeSession, bool)>,
     has_left: bool,
     handover: Handover,
     /// The longest stall of this node that has not been reported yet.
@@ -211,7 +212,7 @@ pub struct Cluster {
     /// The earliest time of the next automatic attempt to join or bootstrap a cluster.
     next_join_attempt: Time,
     /// Ended sessions whose clients may still be connected, and the node of each.
-    ended: BTreeMap<NodeSession, NodeId>,
+    ended: BoxedMap<NodeSession, NodeId>,
     /// The offset from log indexes to change numbers. It keeps the numbers increasing when the node joins another
     /// cluster.
     base: u64,
@@ -242,7 +243,7 @@ pub struct Cluster {
     /// The protocol version required to read every entry that the log has ever contained.
     log_version: u8,
     /// The protocol versions of former members that are still in Raft's configuration.
-    departed: BTreeMap<NodeId, u8>,
+    departed: BoxedMap<NodeId, u8>,
     /// The fatal error that stopped this node.
     failed: Option<String>,
 }
@@ -297,12 +298,12 @@ impl Cluster {
             last_member_contact: None,
             dissolved: VecDeque::new(),
             leaving: None,
-            leavers: BTreeMap::new(),
+            leavers: BoxedMap::new(),
             has_left: false,
             handover: Handover::default(),
             stalled: Duration::ZERO,
             next_join_attempt: now,
-            ended: BTreeMap::new(),
+            ended: BoxedMap::new(),
             base: 0,
             dispatched: 0,
             applied: 0,
@@ -319,7 +320,7 @@ impl Cluster {
             needs_resend: false,
             channels: 0,
             log_version: VERSION_MIN,
-            departed: BTreeMap::new(),
+            departed: BoxedMap::new(),
             failed: None,
         };
         cluster.output.push_back(Directive::NodeSession(cluster.me.life));

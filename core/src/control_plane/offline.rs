@@ -1,6 +1,5 @@
 //! Converts between a catalogue and the control plane's stored formats, for backups. None of this involves a running cluster.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -8,6 +7,7 @@ use wrs_raft::EntryKind;
 
 use super::snapshot::{self, Builder};
 use super::{Cluster, Directive, Start, State, VERSION, disk};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::NodeId;
 use crate::base::random::Random;
 use crate::base::time::Time;
@@ -51,7 +51,7 @@ impl Iterator for Export {
         }
         builder.add_revocations(&self.catalogue);
         builder.add_storage(&self.catalogue);
-        builder.add_trailer(EXPORT_VERSION, &Members::new(), &BTreeMap::new());
+        builder.add_trailer(EXPORT_VERSION, &Members::new(), &BoxedMap::new());
         self.builder.take().map(|mut builder| builder.take())
     }
 }

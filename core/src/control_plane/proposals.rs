@@ -6,12 +6,13 @@
 //!
 //! Invariant: the response is 503 if the change was definitely not made, and 504 if the outcome is unknown.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::wire::Refusal;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::catalogue::Outcome;
@@ -55,7 +56,7 @@ pub(super) struct Proposals {
     pending: VecDeque<Pending>,
     applied: VecDeque<Applied>,
     /// The last applied sequence number of each live session. It is the same on all nodes.
-    seen: BTreeMap<NodeSession, u64>,
+    seen: BoxedMap<NodeSession, u64>,
     /// Every live node has applied all changes up to this number.
     confirmed: u64,
     responses: Vec<Response>,
@@ -203,7 +204,7 @@ impl Proposals {
     }
 
     /// Handles a snapshot that replaced log entries. `seen` is the last sequence number of each session in it.
-    pub(super) fn restored(&mut self, seen: BTreeMap<NodeSession, u64>, own: NodeSession) {
+    pub(super) fn restored(&mut self, seen: BoxedMap<NodeSession, u64>, own: NodeSession) {
         let last = seen.get(&own).copied().unwrap_or(0);
         while let Some(change) = self.pending.pop_front_if(|change| change.seq <= last) {
             self.respond(change.proposer, Outcome::Unknown);
@@ -254,7 +255,7 @@ impl Proposals {
     }
 
     /// Returns the last applied sequence number of each live session.
-    pub(super) fn seen(&self) -> &BTreeMap<NodeSession, u64> {
+    pub(super) fn seen(&self) -> &BoxedMap<NodeSession, u64> {
         &self.seen
     }
 }

@@ -6,7 +6,6 @@
 //!
 //! Invariant: automatic recovery waits while any voter is neither reachable nor permanently gone.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use wrs_raft::quorum::{self, VoteResult};
@@ -15,6 +14,7 @@ use wrs_raft::{Boot, EntryKind, HardState, Role, SnapshotMeta};
 use super::convert::raft_id;
 use super::wire::ControlMessage;
 use super::{Cluster, draw};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::operator::{Done, Refused};
@@ -33,7 +33,7 @@ pub(super) struct Recovery {
     since: Option<Time>,
     next_log_report: Time,
     /// The last log term and index of each other voter, and when it reported them.
-    logs: BTreeMap<NodeId, (u64, u64, Time)>,
+    logs: BoxedMap<NodeId, (u64, u64, Time)>,
     /// The cluster from which this one was recovered.
     pub(super) recovered_from: Option<u64>,
 }

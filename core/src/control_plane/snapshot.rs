@@ -27,7 +27,7 @@
 //! - 0: the trailer, with the epoch, the members, the ended sessions whose clients may still be connected, the last
 //!   sequence number of each session and, from version 4, the stopping sessions
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::{Input, SnapshotMeta};
@@ -39,6 +39,7 @@ use super::codec::{
 };
 use super::{Cluster, Directive, State, storage_codec};
 use crate::auth::tokens::ScopedToken;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, PRESENCE_STATE_SINCE, SHARED_SINCE};
@@ -101,7 +102,7 @@ impl Builder {
         self.out.split().freeze()
     }
 
-    pub(super) fn add_trailer(&mut self, log_version: u8, members: &Members, seen: &BTreeMap<NodeSession, u64>) {
+    pub(super) fn add_trailer(&mut self, log_version: u8, members: &Members, seen: &BoxedMap<NodeSession, u64>) {
         put_trailer(&mut self.out, members, seen);
         if log_version >= HANDOVER_SINCE {
             put_count(&mut self.out, members.stopping().len());
@@ -112,7 +113,7 @@ impl Builder {
     }
 
     /// Appends the trailer, and sets the protocol version required to read the snapshot.
-    fn finish(mut self, log_version: u8, members: &Members, seen: &BTreeMap<NodeSession, u64>) -> Bytes {
+    fn finish(mut self, log_version: u8, members: &Members, seen: &BoxedMap<NodeSession, u64>) -> Bytes {
         self.add_trailer(log_version, members, seen);
         if let Some(version) = self.out.first_mut() {
             *version = log_version;
@@ -245,7 +246,7 @@ fn put_tokens(out: &mut BytesMut, id: ChannelId, catalogue: &Catalogue) -> usize
     count
 }
 
-fn put_trailer(out: &mut BytesMut, members: &Members, seen: &BTreeMap<NodeSession, u64>) {
+fn put_trailer(out: &mut BytesMut, members: &Members, seen: &BoxedMap<NodeSession, u64>) {
     out.put_u8(TRAILER);
     out.put_u64_le(members.epoch());
     put_count(out, members.iter().count());
@@ -272,18 +273,18 @@ pub(super) struct Decoded {
     /// The decoded state, whose number is not set.
     pub(super) state: State,
     pub(super) members: Members,
-    pub(super) seen: BTreeMap<NodeSession, u64>,
+    pub(super) seen: BoxedMap<NodeSession, u64>,
 }
 
 /// Decodes a snapshot. Returns `None` if the bytes are invalid or have an unsupported version.
 pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
     let mut reader = Reader::new(bytes.clone());
     let log_version = reader.u8().filter(|version| (FIRST..=VERSION).contains(version))?;
-    let mut channels = BTreeMap::new();
-    let mut hooks_by_channel: BTreeMap<ChannelId, BTreeMap<HookId, Hook>> = BTreeMap::new();
+    let mut channels = BoxedMap::new();
+    let mut hooks_by_channel: BoxedMap<ChannelId, BoxedMap<HookId, Hook>> = BoxedMap::new();
     let mut last = None;
     let mut state = State::default();
-    let mut scoped_tokens: BTreeMap<ChannelId, Vec<ScopedToken>> = BTreeMap::new();
+    let mut scoped_tokens: BoxedMap<ChannelId, Vec<ScopedToken>> = BoxedMap::new();
     loop {
         match reader.u8()? {
             kind @ (CHANNEL | NEWER_CHANNEL) => {
@@ -341,7 +342,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
     let stopping = if log_version >= HANDOVER_SINCE { reader.list(8, Reader::life)? } else { Vec::new() };
     let members = members.with_stopping(stopping.into_iter().collect())?;
     state.channels = channels.into_iter().collect();
-    let of = |(channel, hooks): (ChannelId, BTreeMap<HookId, Hook>)| {
+    let of = |(channel, hooks): (ChannelId, BoxedMap<HookId, Hook>)| {
         hooks.into_iter().map(move |(id, hook)| (channel, id, hook))
     };
     state.hooks = hooks_by_channel.into_iter().flat_map(of).collect();
@@ -502,7 +503,7 @@ pub(super) mod tests {
         for n in 0..count {
             put_item(&mut builder.out, ChannelId::from_bits(n, 16), Some(&echo()));
         }
-        builder.finish(FIRST, members, &BTreeMap::new())
+        builder.finish(FIRST, members, &BoxedMap::new())
     }
 
     #[test]
@@ -515,7 +516,7 @@ pub(super) mod tests {
         members.apply(&crate::model::members::NodeChange::Join { node, member });
         members.apply(&crate::model::members::NodeChange::Live { node, life: session });
         members.apply(&crate::model::members::NodeChange::Closed(session));
-        let written = |version| Builder::new().finish(version, &members, &BTreeMap::new());
+        let written = |version| Builder::new().finish(version, &members, &BoxedMap::new());
         let (older, newer) = (written(HANDOVER_SINCE - 1), written(HANDOVER_SINCE));
         assert_eq!(newer[1..], [&older[1..], &[1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]].concat());
         assert_eq!(read(&newer).unwrap().members, members);
@@ -531,7 +532,7 @@ pub(super) mod tests {
         builder.note(&update);
         catalogue.apply(Time::ZERO, 2, &update);
         assert!(builder.slice(&catalogue));
-        let decoded = read(&builder.finish(VERSION, &Members::new(), &BTreeMap::new())).unwrap();
+        let decoded = read(&builder.finish(VERSION, &Members::new(), &BoxedMap::new())).unwrap();
         assert_eq!(decoded.state.channels, [(id, channel)]);
     }
 
@@ -583,9 +584,9 @@ pub(super) mod tests {
                 }
             }
             while !builder.slice(&catalogue) {}
-            let nodes: BTreeMap<_, _> = nodes.into_iter().map(|(node, member)| (NodeId(node), member)).collect();
+            let nodes = nodes.into_iter().map(|(node, member)| (NodeId(node), member)).collect();
             let members = Members::restore(9, nodes, BTreeSet::from([NodeSession(4)]));
-            let seen = BTreeMap::from([(NodeSession(1), 7)]);
+            let seen = BoxedMap::from([(NodeSession(1), 7)]);
             let decoded = read(&builder.finish(VERSION, &members, &seen)).unwrap();
             prop_assert_eq!(decoded.log_version, VERSION);
             let expected: Vec<_> = catalogue.range(None).map(|(id, entry)| (id, entry.channel.clone())).collect();

@@ -7,7 +7,6 @@
 //! Invariants: two leaders that send to the same node do not keep cancelling each other's transfers, and a finished
 //! transfer does not restart.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -17,6 +16,7 @@ use wrs_raft::{Body, Input, Message, Role, Term};
 use super::Cluster;
 use super::convert::{raft_id, raft_time};
 use super::wire::ControlMessage;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::NodeId;
 
 /// Bytes in one chunk of a transfer.
@@ -58,7 +58,7 @@ type Chunk = (u64, u32, Bytes);
 /// The transfers in progress.
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
-    sending: BTreeMap<NodeId, Sending>,
+    sending: BoxedMap<NodeId, Sending>,
     receiving: Option<Receiving>,
     /// The last completely received snapshot, with its encoded Raft message. A resent chunk of it only needs an
     /// acknowledgement.

@@ -32,13 +32,14 @@ mod tests;
 mod view;
 mod window;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use ring::hmac;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ConnId, DialId, NodeId, NodeSession};
 use crate::base::random::Random;
 use crate::base::time::Time;
@@ -185,10 +186,10 @@ pub struct PeerLinks {
     secrets: Vec<hmac::Key>,
     /// The longest frame that this node sends, and that it accepts from any node.
     frame_bytes_max: usize,
-    conns: BTreeMap<ConnId, Conn>,
-    peers: BTreeMap<NodeSession, Peer>,
+    conns: BoxedMap<ConnId, Conn>,
+    peers: BoxedMap<NodeSession, Peer>,
     /// Dials in progress.
-    dials: BTreeMap<DialId, Attempt>,
+    dials: BoxedMap<DialId, Attempt>,
     /// Dials that start with the next flush.
     queued_dials: Vec<(DialId, NodeAddress)>,
     last_dial: u64,
@@ -228,9 +229,9 @@ impl PeerLinks {
             config,
             introduction,
             random,
-            conns: BTreeMap::new(),
-            peers: BTreeMap::new(),
-            dials: BTreeMap::new(),
+            conns: BoxedMap::new(),
+            peers: BoxedMap::new(),
+            dials: BoxedMap::new(),
             queued_dials: Vec::new(),
             last_dial: 0,
             last_serial: 0,
@@ -293,7 +294,7 @@ impl PeerLinks {
     /// Sets the node sessions to maintain links to. Those without a link are dialed until they have one. Existing links
     /// to other sessions stay open.
     pub fn expect(&mut self, now: Time, expected: Vec<(NodeSession, NodeAddress)>) {
-        let mut expected: BTreeMap<NodeSession, NodeAddress> = expected.into_iter().take(NODES_MAX).collect();
+        let mut expected: BoxedMap<NodeSession, NodeAddress> = expected.into_iter().take(NODES_MAX).collect();
         expected.remove(&self.introduction.life);
         for (session, peer) in &mut self.peers {
             let Some(known) = &mut peer.expected else { continue };

@@ -1,12 +1,12 @@
 //! What all relays must know about a shared channel: its settings if it is a feed, and its webhooks.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::catalogue::{Catalogue, Command, Outcome, Removal, outcome_of};
 use super::channel::Channel;
 use super::feed::FeedKey;
 use super::name::ChannelName;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 use crate::webhook::{Hook, HookChange, HookId, Hooks, Unchanged};
@@ -25,7 +25,7 @@ pub(crate) struct Definition {
     pub(crate) revision: u64,
     /// A relay uses the id unless one of its own channels has it.
     pub(crate) feed: Option<(ChannelId, Channel)>,
-    pub(crate) hooks: BTreeMap<HookId, Hook>,
+    pub(crate) hooks: BoxedMap<HookId, Hook>,
 }
 
 /// A change of a definition.
@@ -119,7 +119,7 @@ impl Definition {
         Ok((new, outcome))
     }
 
-    fn changed_hooks(&self, id: HookId, change: &HookChange) -> Result<BTreeMap<HookId, Hook>, Unchanged> {
+    fn changed_hooks(&self, id: HookId, change: &HookChange) -> Result<BoxedMap<HookId, Hook>, Unchanged> {
         let channel = ChannelId::from_bits(0, 1);
         let mut hooks = Hooks::of_one_channel(channel, self.hooks.clone());
         hooks.apply(channel, id, change)?;

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeId, NodeSession};
 use crate::settings::{Config, NodeAddress};
 
@@ -80,7 +81,7 @@ pub struct Members {
     epoch: u64,
     nodes: BTreeMap<NodeId, Member>,
     /// The live sessions and their nodes.
-    sessions: BTreeMap<NodeSession, NodeId>,
+    sessions: BoxedMap<NodeSession, NodeId>,
     /// Ended sessions whose clients may still be connected. Their share of client limits is not reassigned.
     lingering: BTreeSet<NodeSession>,
     /// Live nodes that are about to stop. They own no channel, unless all live nodes are stopping.

@@ -3,11 +3,11 @@
 //! Presence is tracked per client and reported per user: a user is present while any of its clients is. Each client is
 //! added once and removed once, and client ids are never reused, so updates from different shards commute.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::presence_state::State;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::dense::DenseMap;
 use crate::base::id::{ClientId, NodeSession};
 
@@ -120,7 +120,7 @@ pub(crate) struct PresencePage {
 pub struct PresenceSet {
     clients: DenseMap<ClientId, Arc<Member>>,
     /// Each user's client count, and the member data of its first client unless [`PresenceSet::show`] has replaced that.
-    users: BTreeMap<String, (usize, Arc<Member>)>,
+    users: BoxedMap<String, (usize, Arc<Member>)>,
     /// The total length of the user id and the user info of all clients.
     text_bytes: usize,
 }

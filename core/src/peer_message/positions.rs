@@ -1,9 +1,8 @@
 //! The messages between a shard with webhooks and the link to Redis. They never leave the node.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::webhook::HookId;
 
@@ -17,7 +16,7 @@ pub(crate) enum Field {
     Ancestry,
 }
 
-pub(crate) type Fields = BTreeMap<Field, Bytes>;
+pub(crate) type Fields = BoxedMap<Field, Bytes>;
 
 /// A shard's right to change the positions of a channel. It ends when any relay claims them again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

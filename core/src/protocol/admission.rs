@@ -1,7 +1,5 @@
 //! HTTP requests that wait for the broker to admit their client, and the responses for those that it does not.
 
-use std::collections::BTreeMap;
-
 use super::adapter::NodeEvent;
 use super::io::{AdapterTimer, Io};
 use super::refusal_state::Caller;
@@ -10,6 +8,7 @@ use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::base::allowance::{is_overdue, next_iteration, step_size};
+use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{AdapterId, Admitted, Key, Notification, Rejection, Subscribing};
 use crate::client_memory::Exhausted;
@@ -33,14 +32,14 @@ struct Pending<T> {
 
 /// The pending handshakes of one adapter.
 #[derive(Debug)]
-pub(super) struct Handshakes<T> {
+pub(super) struct Handshakes<T: Boxable> {
     adapter: AdapterId,
-    pending: BTreeMap<Key, Pending<T>>,
+    pending: BoxedMap<Key, Pending<T>>,
 }
 
-impl<T> Handshakes<T> {
+impl<T: Boxable> Handshakes<T> {
     pub(super) fn new(adapter: AdapterId) -> Self {
-        Handshakes { adapter, pending: BTreeMap::new() }
+        Handshakes { adapter, pending: BoxedMap::new() }
     }
 
     pub(super) fn contains(&self, key: Key) -> bool {

@@ -1,7 +1,5 @@
 //! What adapters work with: the broker, the transport, and the services that they share.
 
-use std::collections::BTreeMap;
-
 use ::http::StatusCode;
 
 use super::page_cache::{PageCache, PageKey, SHARED_MIN, SWEEP_INTERVAL};
@@ -11,6 +9,7 @@ use super::tasks::{Task, Tasks};
 use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::auth::tokens::{Only, Permissions};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
@@ -65,7 +64,7 @@ pub(crate) struct Services {
     pub(super) tasks: Tasks,
     pub(super) refusals: Refusals,
     /// The names of removed channels, while tasks are still closing their clients.
-    pub(super) removed_names: BTreeMap<ChannelId, ChannelName>,
+    pub(super) removed_names: BoxedMap<ChannelId, ChannelName>,
     pub(super) page_cache: PageCache,
     pub(super) page_cache_timer: Option<Time>,
     pub(super) tasks_timer: Option<Time>,
@@ -78,7 +77,7 @@ impl Services {
             requests: PendingRequests::default(),
             tasks: Tasks::default(),
             refusals: Refusals::default(),
-            removed_names: BTreeMap::new(),
+            removed_names: BoxedMap::new(),
             page_cache: PageCache::new(memory, config.shards),
             page_cache_timer: None,
             tasks_timer: None,

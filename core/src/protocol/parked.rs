@@ -13,6 +13,7 @@ use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
 use crate::auth::backend_response::BackendResponses;
 use crate::auth::grant::Denied;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Key, Tag};
 use crate::client_memory::Charge;
@@ -45,7 +46,7 @@ pub(super) struct ParkedRequest {
 
 #[derive(Default)]
 pub(super) struct ParkedRequests {
-    requests: BTreeMap<Key, ParkedRequest>,
+    requests: BoxedMap<Key, ParkedRequest>,
     by_conn: BTreeMap<ConnId, Key>,
     last_key: u64,
     /// The request that is being routed again, how often it has waited, and what it has located.

@@ -1,6 +1,5 @@
 //! `GET /channels/{id}/messages`: a page of the history, a long poll for its next message, or one message from a queue.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +16,7 @@ use super::tasks::Task;
 use crate::api::problem::Problem;
 use crate::api::{Excerpt, RETRY_AFTER, ReadHistory, Response};
 use crate::auth::grant::Grant;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
@@ -61,7 +61,7 @@ struct Poll {
 
 #[derive(Debug)]
 pub(super) struct Polls {
-    polls: BTreeMap<Key, Poll>,
+    polls: BoxedMap<Key, Poll>,
     /// With the time for which each will wait.
     handshakes: Handshakes<Duration>,
 }
@@ -72,7 +72,7 @@ fn no_messages() -> Response {
 
 impl Polls {
     pub(super) fn new() -> Self {
-        Polls { polls: BTreeMap::new(), handshakes: Handshakes::new(ID) }
+        Polls { polls: BoxedMap::new(), handshakes: Handshakes::new(ID) }
     }
 
     pub(super) fn poll(

@@ -15,6 +15,7 @@ use crate::api::operator::row_limit;
 use crate::api::problem::Problem;
 use crate::api::{RETRY_AFTER, Response, feed};
 use crate::auth::grant::Intent;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::model::channel::Channel;
@@ -38,7 +39,7 @@ pub(super) enum List {
 /// The requests that wait for their page.
 #[derive(Debug, Default)]
 pub(super) struct PresenceApi {
-    pending: BTreeMap<Key, ConnId>,
+    pending: BoxedMap<Key, ConnId>,
 }
 
 impl PresenceApi {

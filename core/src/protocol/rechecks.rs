@@ -1,6 +1,5 @@
 //! `POST /rechecks`: makes every node ask the backend again, and responds when all of them have finished.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ::http::StatusCode;
@@ -13,6 +12,7 @@ use crate::api::create::check_content_type;
 use crate::api::problem::Problem;
 use crate::api::rechecks::read_scope;
 use crate::api::{RETRY_AFTER, Response};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
 use crate::broker::bus::outcomes::RecheckError;
@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Rechecks {
-    pending: BTreeMap<Key, ConnId>,
+    pending: BoxedMap<Key, ConnId>,
 }
 
 fn unconfirmed() -> Problem {

@@ -1,13 +1,12 @@
 //! gRPC server reflection: a bidirectional stream of questions about the services. Its caller is not a client of the broker.
 
-use std::collections::BTreeMap;
-
 use super::adapter::{Adapter, NodeEvent};
 use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
 use super::request::HttpRequest;
 use super::streaming;
 use crate::api::problem::Problem;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Sink};
@@ -39,7 +38,7 @@ struct Call {
 
 #[derive(Debug, Default)]
 pub(super) struct Reflection {
-    calls: BTreeMap<Key, Call>,
+    calls: BoxedMap<Key, Call>,
 }
 
 impl Reflection {

@@ -3,11 +3,12 @@
 //! New tasks run while the iteration's [`Allowance`] lasts, and the rest is deferred. There is at most one task for each connection
 //! and cause.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::api::problem::Problem;
 use crate::base::allowance::Allowance;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
@@ -40,7 +41,7 @@ pub(super) struct Tasks {
     allowance: Allowance,
     deferred: VecDeque<Task>,
     /// The queued [`Task::Close`] of each client.
-    closing: BTreeMap<ConnId, (CloseCode, &'static str)>,
+    closing: BoxedMap<ConnId, (CloseCode, &'static str)>,
 }
 
 impl Tasks {
@@ -94,7 +95,7 @@ impl Tasks {
     }
 }
 
-fn pop(queue: &mut VecDeque<Task>, closing: &mut BTreeMap<ConnId, (CloseCode, &'static str)>) -> Option<Task> {
+fn pop(queue: &mut VecDeque<Task>, closing: &mut BoxedMap<ConnId, (CloseCode, &'static str)>) -> Option<Task> {
     let task = queue.pop_front();
     if let Some(Task::Close(conn, ..) | Task::EndToken(conn)) = &task {
         closing.remove(conn);

@@ -6,7 +6,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ::http::StatusCode;
@@ -22,6 +21,7 @@ use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{HookCall, HookView, Progress, RETRY_AFTER, Response, WantedHook, Warnings, channel_path};
 use crate::auth::grant::{Grant, Intent};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Since};
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
@@ -75,7 +75,7 @@ struct Pending {
 
 #[derive(Debug, Default)]
 pub(super) struct WebhookApi {
-    pending: BTreeMap<Key, Pending>,
+    pending: BoxedMap<Key, Pending>,
 }
 
 fn not_found() -> Problem {

@@ -1,12 +1,12 @@
 //! What a shard asks of the link.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use wrs_storage::protocol::{Publisher, Wanted};
 
 use crate::auth::account::Account;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::model::channel::Retention;
@@ -165,7 +165,7 @@ pub(crate) enum Content {
     /// From shard 0: all subscriptions have been rechecked since this term of the lease began.
     Rechecked(u64),
     /// From shard 0: the limits of each shared namespace, at the start and after a reload.
-    Retentions(BTreeMap<String, Retention>),
+    Retentions(BoxedMap<String, Retention>),
     Ask(Ask),
     Respond(RequestId, RelayResponse),
     Erase(Erase),

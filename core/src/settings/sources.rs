@@ -3,7 +3,7 @@
 //! A flag overrides a variable, which overrides the file. A secret and the path of its file count as one setting, and only the file
 //! that takes effect is read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use super::table;
 use super::toml_json::KeyLines;
 use super::variable::Variable;
 use super::{Config, HostFacts, file};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::duration_scale::Scale;
 use crate::base::text::{self, shorten};
 
@@ -30,7 +31,7 @@ const NEEDS_SWITCH: [(&str, &str); 4] = [
 ];
 
 /// The texts of flags or variables, by the variable's name. None is empty.
-pub(super) type Texts = BTreeMap<&'static str, String>;
+pub(super) type Texts = BoxedMap<&'static str, String>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
@@ -66,7 +67,7 @@ pub(crate) struct Sources {
     is_file_empty: bool,
     /// The variables that the file refers to.
     expanded: BTreeSet<String>,
-    given: BTreeMap<&'static str, Given>,
+    given: BoxedMap<&'static str, Given>,
 }
 
 /// Shows no values, because some are secrets.

@@ -1,6 +1,5 @@
 //! Converts TOML values to the JSON that `WRS_NAMESPACES` and `WRS_JWT_AUDIENCE` take, and maps errors in that JSON back to lines.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::{Map, Number, Value};
@@ -8,6 +7,7 @@ use toml::Spanned;
 use toml::de::DeValue;
 
 use super::redaction::{Expanded, redact};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::text::{is_same_name, shorten};
 
 /// Finds the line of a byte offset.
@@ -49,13 +49,13 @@ struct Lines {
     /// The value if it is a string, and otherwise empty.
     text: String,
     /// By key, or by `[index]`.
-    children: BTreeMap<String, Lines>,
+    children: BoxedMap<String, Lines>,
 }
 
 /// Converts a value. An error has its line. The TOML parser limits the depth.
 fn convert(value: &Spanned<DeValue<'_>>, index: &LineIndex) -> Result<(Value, Lines), (usize, &'static str)> {
     let text = value.get_ref().as_str().unwrap_or_default().to_owned();
-    let mut lines = Lines { line: index.line(value.span().start), text, children: BTreeMap::new() };
+    let mut lines = Lines { line: index.line(value.span().start), text, children: BoxedMap::new() };
     let json = match value.get_ref() {
         DeValue::Table(table) => {
             let mut object = Map::new();

@@ -1,10 +1,10 @@
 //! Connects the control plane and the links to other nodes with the broker of shard 0. It contains no rules of its own.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::operator;
 use super::operator::{Operators, Requester};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{DialId, FIRST_SHARD};
 use crate::base::random::Random;
 use crate::base::time::{Time, earlier};
@@ -40,7 +40,7 @@ pub(super) struct Control {
     /// The number of the last change that this shard has applied.
     applied_here: u64,
     /// The control plane's ids for the dials of the links.
-    dials: BTreeMap<DialId, DialId>,
+    dials: BoxedMap<DialId, DialId>,
     /// The pending request to `WRS_DOMAIN`.
     probe: Option<Probe>,
     public_port: u16,
@@ -89,7 +89,7 @@ impl Control {
             operators: Operators::default(),
             applied: vec![0; usize::from(config.shards.max(1)) - 1],
             applied_here: 0,
-            dials: BTreeMap::new(),
+            dials: BoxedMap::new(),
             probe: None,
             public_port: boot.public_port,
             drained: 0,

@@ -1,8 +1,8 @@
 //! Operators' requests to the control plane, and the node's status as they see it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::context;
@@ -26,7 +26,7 @@ pub(super) struct Requester {
 /// On shard 0: the operations in progress.
 #[derive(Debug, Default)]
 pub(super) struct Operators {
-    pending: BTreeMap<Ticket, Requester>,
+    pending: BoxedMap<Ticket, Requester>,
     last_ticket: u64,
     /// Successful joins that wait until this node serves, with their deadlines.
     joins: Vec<(Requester, Time)>,

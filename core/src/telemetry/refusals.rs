@@ -3,11 +3,12 @@
 //! Both limits apply per reason, so that a flood of one kind does not hide the others.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::event::{Event, LIMIT_SILENCE};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ClientId;
 use crate::base::throttle::Throttle;
 use crate::base::time::Time;
@@ -103,7 +104,7 @@ struct Group {
 #[derive(Debug, Default)]
 pub(crate) struct RefusalLog {
     /// Reasons are constants of the program, so their number is bounded.
-    groups: BTreeMap<&'static str, Group>,
+    groups: BoxedMap<&'static str, Group>,
     count: usize,
     last_sequence: u64,
 }

@@ -2,13 +2,14 @@
 //!
 //! The connection has a session too. It is idle while it has no streams, so keep-alive and the drain treat it like any other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use ::http::request::Parts;
 
 use super::session::{Phase, Role, Session, Step};
 use super::{Connections, Translation, Transport};
 use crate::auth::admission::MessageRate;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ConnId;
 use crate::client_memory::{Charge, Exhausted, Trust};
 use crate::codec::http::{self, HttpFault, RequestHead};
@@ -90,8 +91,8 @@ struct Stream {
 
 #[derive(Debug, Default)]
 pub(super) struct Http2 {
-    connections: BTreeMap<ConnId, Connection>,
-    streams: BTreeMap<ConnId, Stream>,
+    connections: BoxedMap<ConnId, Connection>,
+    streams: BoxedMap<ConnId, Stream>,
 }
 
 impl Http2 {

@@ -1,12 +1,11 @@
 //! `WRS_NAMESPACES`: the channel settings and the rules for each first segment of a channel name.
 
-use std::collections::BTreeMap;
-
 use super::backend::Endpoint;
 use super::digest;
 use super::json::Node;
 use super::rules::Rules;
 use crate::auth::grant::Denied;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::text::{self, shorten};
 use crate::model::channel::Channel;
 use crate::model::feed::Feed;
@@ -197,7 +196,7 @@ impl Namespace {
 /// All namespaces of a node.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Namespaces {
-    by_name: BTreeMap<String, Namespace>,
+    by_name: BoxedMap<String, Namespace>,
     digest: u64,
 }
 
@@ -221,7 +220,7 @@ impl Namespaces {
             return Err(format!("the file exceeds {} MiB", NAMESPACES_BYTES_MAX >> 20));
         }
         let json = text::decode(bytes).map_err(|why| why.to_string())?;
-        let mut namespaces = BTreeMap::new();
+        let mut namespaces = BoxedMap::new();
         for (name, node) in Node::root(&json)?.entries()? {
             if !is_segment(&name) || name.len() + ":x".len() > NAME_BYTES_MAX {
                 let rule =

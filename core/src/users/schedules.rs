@@ -1,6 +1,5 @@
 //! `WRS_SCHEDULES`: the tasks that are added to work queues at fixed times.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -9,6 +8,7 @@ use serde_json::{Value, json};
 use super::digest;
 use super::json::Node;
 use super::namespaces::Namespaces;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cron::Timetable;
 use crate::base::name::ChannelName;
 use crate::base::text::{self, shorten};
@@ -107,7 +107,7 @@ fn parse_queue(node: &Node, namespaces: &Namespaces) -> Result<ChannelName, Stri
 
 /// All schedules of a node.
 #[derive(Default, Debug)]
-pub(crate) struct Schedules(BTreeMap<String, Arc<Schedule>>);
+pub(crate) struct Schedules(BoxedMap<String, Arc<Schedule>>);
 
 impl Schedules {
     /// The schedules of a configuration that [`prepare`](super::prepare) has accepted.

@@ -1,10 +1,11 @@
 //! Counts the channels whose settings differ from those of their namespace, in bounded steps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 
 use super::namespaces::Namespaces;
+use crate::base::boxed_map::BoxedMap;
 use crate::model::catalogue::Catalogue;
 use crate::model::inheritance::Comparison;
 use crate::model::name::ChannelName;
@@ -28,12 +29,12 @@ pub(crate) struct Survey {
     remaining: Vec<String>,
     /// The last channel of that one that was examined.
     after: Option<ChannelName>,
-    found: BTreeMap<String, Differing>,
+    found: BoxedMap<String, Differing>,
 }
 
 impl Survey {
     pub(crate) fn new<'a>(namespaces: impl Iterator<Item = &'a str>) -> Self {
-        Survey { remaining: namespaces.map(str::to_owned).collect(), after: None, found: BTreeMap::new() }
+        Survey { remaining: namespaces.map(str::to_owned).collect(), after: None, found: BoxedMap::new() }
     }
 
     /// Examines the next channels. Once the survey is complete, it returns the namespaces in which some differ.
@@ -42,7 +43,7 @@ impl Survey {
         namespaces: &Namespaces,
         catalogue: &Catalogue,
         config: &Config,
-    ) -> Option<BTreeMap<String, Differing>> {
+    ) -> Option<BoxedMap<String, Differing>> {
         let mut left = SURVEY_STEP;
         while let Some(name) = self.remaining.last() {
             if let Some(namespace) = namespaces.get(name) {

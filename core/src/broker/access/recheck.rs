@@ -3,10 +3,11 @@
 //! The members of the cluster get a recheck over their links, and all other relays through the engine. An evicted node may only be
 //! cut off, and serves its clients until it notices, so the report waits for that too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::auth::backend_response::Scope;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{FIRST_SHARD, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Notification, RECHECK, Tag};
@@ -36,7 +37,7 @@ struct Pending {
 #[derive(Debug, Default)]
 pub(in crate::broker) struct RecheckRequests {
     /// By the key of the caller.
-    pending: BTreeMap<Key, Pending>,
+    pending: BoxedMap<Key, Pending>,
     timer: Option<Time>,
 }
 

@@ -1,12 +1,13 @@
 //! Connections that use a JWT, indexed for expiry and revocation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
 use crate::auth::tokens::Permissions;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
 use crate::broker::bus::interface::BrokerEvent;
@@ -22,7 +23,7 @@ struct Connection {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct UserConnections {
-    by_conn: BTreeMap<ConnId, Connection>,
+    by_conn: BoxedMap<ConnId, Connection>,
     by_user: BTreeSet<(Arc<str>, ConnId)>,
 }
 

@@ -8,6 +8,7 @@ use super::Bus;
 use super::interface::{ControlRequest, Notification, Tag};
 use super::reservations::{Reservations, Resource};
 use crate::auth::admission::CreateRates;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::effect::Effect;
 use crate::model::catalogue::{Command, Outcome};
@@ -75,14 +76,14 @@ pub(in crate::broker) struct ControlRequests {
     proposals: BTreeMap<Ticket, Proposer>,
     operations: BTreeMap<Ticket, Tag>,
     /// The revocations and lifts that the engine's link has. A lift has its user.
-    in_engine: BTreeMap<Ticket, (Tag, Option<Arc<str>>)>,
+    in_engine: BoxedMap<Ticket, (Tag, Option<Arc<str>>)>,
     /// The proposals of clients that the engine's link has, each with the name of its definition.
-    edits: BTreeMap<Ticket, (Tag, ChannelName)>,
-    metrics: BTreeMap<Ticket, MetricsSum>,
+    edits: BoxedMap<Ticket, (Tag, ChannelName)>,
+    metrics: BoxedMap<Ticket, MetricsSum>,
     /// On shard 0: how fast each address creates channels.
     create_rates: CreateRates,
     /// On shard 0: the proposals that wait for each [`Proposer::Shared`]. The first is the one that was passed on.
-    shared: BTreeMap<ChannelName, Vec<(ShardId, Ticket)>>,
+    shared: BoxedMap<ChannelName, Vec<(ShardId, Ticket)>>,
     channel_reservations: Reservations<Proposal>,
     token_reservations: Reservations<Proposal>,
 }
@@ -93,11 +94,11 @@ impl ControlRequests {
         ControlRequests {
             proposals,
             operations,
-            in_engine: BTreeMap::new(),
-            edits: BTreeMap::new(),
+            in_engine: BoxedMap::new(),
+            edits: BoxedMap::new(),
             metrics,
             create_rates: CreateRates::new(config.create_rate_max, config.addresses_max),
-            shared: BTreeMap::new(),
+            shared: BoxedMap::new(),
             channel_reservations: Reservations::new(),
             token_reservations: Reservations::new(),
         }

@@ -12,6 +12,7 @@ use crate::auth::backend_response::{BackendError, BackendResponses};
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
 use crate::auth::tokens::Permissions;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Gap, Resume, Since};
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::history::page::{StoredBatch, batches};
@@ -268,9 +269,9 @@ pub(crate) struct Description {
     /// The channels whose stream is closed.
     pub(crate) closed: BTreeSet<ChannelId>,
     /// The tasks of each work queue.
-    pub(crate) queues: BTreeMap<ChannelId, QueueStats>,
+    pub(crate) queues: BoxedMap<ChannelId, QueueStats>,
     /// What each history or work queue stores, if that is known.
-    pub(crate) sizes: BTreeMap<ChannelId, Size>,
+    pub(crate) sizes: BoxedMap<ChannelId, Size>,
     /// The channels that are in the catalogue, but no longer in the store that decides whether they exist.
     pub(crate) absent: BTreeSet<ChannelId>,
 }

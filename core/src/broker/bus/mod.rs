@@ -25,6 +25,7 @@ use super::router::table::{ChannelEntry, FirstHop, Receiver, SlotIndex};
 use super::router::{Router, Sender};
 use crate::auth::tokens::ScopedTokenId;
 use crate::base::allowance::{scaled, step_size};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
@@ -171,7 +172,7 @@ pub(super) struct Common {
     /// On shard 0: the nodes that know all channels on which this node has subscribers.
     pub(super) known_nodes: BTreeSet<NodeSession>,
     /// At a directory: the channels that other nodes must be told about, and whether their count has changed.
-    pub(super) unreported: BTreeMap<ChannelId, bool>,
+    pub(super) unreported: BoxedMap<ChannelId, bool>,
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,
     /// The cost of the handled messages about row sets for which the link has no credit yet.

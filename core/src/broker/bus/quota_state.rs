@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::auth::account::Account;
 use crate::base::allowance::scaled;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId, ShardId};
 use crate::base::time::Time;
 use crate::model::catalogue::Catalogue;
@@ -28,10 +29,10 @@ struct Meter {
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Quotas {
     /// The namespaces that have any limit.
-    namespaces: BTreeMap<Arc<str>, NamespaceLimits>,
+    namespaces: BoxedMap<Arc<str>, NamespaceLimits>,
     limits_messages: bool,
     /// By serial number: the subscriptions in namespaces with a message rate, and on a relay all subscriptions, publishers and lists.
-    accounts: BTreeMap<u64, Account>,
+    accounts: BoxedMap<u64, Account>,
     /// The entries of `accounts` whose clients have left while a batch of theirs may still wait for the store.
     departed: BTreeSet<u64>,
     meters: BTreeMap<(Arc<str>, Account), Meter>,
@@ -39,16 +40,16 @@ pub(in crate::broker) struct Quotas {
     swept: Option<(Arc<str>, Account)>,
     pub(in crate::broker) timer: Option<Time>,
     /// This shard's connections that count towards `WRS_MAX_CLIENTS_PER_USER`.
-    users: BTreeMap<ConnId, Arc<str>>,
+    users: BoxedMap<ConnId, Arc<str>>,
     /// On shard 0: those of all shards.
-    node_users: BTreeMap<Arc<str>, BTreeSet<(ShardId, ConnId)>>,
+    node_users: BoxedMap<Arc<str>, BTreeSet<(ShardId, ConnId)>>,
 }
 
 impl Quotas {
     /// Returns whether a limit has changed.
     pub(in crate::broker) fn set_namespaces(&mut self, namespaces: &Namespaces) -> bool {
         let limited = namespaces.limits().filter(|(_, limits)| *limits != NamespaceLimits::default());
-        let new: BTreeMap<_, _> = limited.map(|(name, limits)| (name.into(), limits)).collect();
+        let new: BoxedMap<_, _> = limited.map(|(name, limits)| (name.into(), limits)).collect();
         self.limits_messages = new.values().any(|limits| limits.message_size.or(limits.message_rate).is_some());
         std::mem::replace(&mut self.namespaces, new) != self.namespaces
     }

@@ -1,11 +1,12 @@
 //! This shard's pending requests to other relays, and the namespaces that depend on the node's lease.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::Bus;
 use super::interface::Tag;
 use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::NodeSession;
 use crate::model::catalogue::Outcome;
 use crate::model::name::ChannelName;
@@ -28,7 +29,7 @@ pub(in crate::broker) enum Asker {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct RelayRequests {
-    pending: BTreeMap<Ticket, (Asker, Option<Account>)>,
+    pending: BoxedMap<Ticket, (Asker, Option<Account>)>,
     by_account: AccountCounts,
 }
 

@@ -1,7 +1,7 @@
 //! Frees large collections that are no longer in use, in bounded steps.
 
 use std::collections::{BTreeMap, VecDeque, btree_map};
-use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::panic::AssertUnwindSafe;
 
 use super::{Bus, StoreTimer, Timer};
 use crate::base::id::ChannelId;
@@ -11,16 +11,17 @@ use crate::broker::history::HistoryLog;
 const LOG_BYTES_PER_ITEM: usize = 4 << 10;
 
 /// The auto traits of a `Shard`, which a trait object does not have by itself.
-pub(in crate::broker) trait Portable: Send + Sync + UnwindSafe + RefUnwindSafe + 'static {}
+pub(in crate::broker) trait Portable: Send + Sync + 'static {}
 
-impl<T: Send + Sync + UnwindSafe + RefUnwindSafe + 'static> Portable for T {}
+impl<T: Send + Sync + 'static> Portable for T {}
 
 /// Frees an item on each call of `next`, and yields the work that this took.
-type Items = Box<dyn Iterator<Item = usize> + Send + Sync + UnwindSafe + RefUnwindSafe>;
+type Items = Box<dyn Iterator<Item = usize> + Send + Sync>;
 
 #[derive(Default)]
 pub(in crate::broker) struct Retired {
-    collections: VecDeque<Items>,
+    /// Their items are only dropped, so nobody can observe one that a panic has left inconsistent.
+    collections: AssertUnwindSafe<VecDeque<Items>>,
     /// Retired logs, whose timers are still set.
     logs: VecDeque<btree_map::IntoIter<ChannelId, HistoryLog>>,
 }

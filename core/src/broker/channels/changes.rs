@@ -1,9 +1,9 @@
 //! Derives catalogue changes from a snapshot, and reports applied ones.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::auth::tokens::ScopedToken;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::broker::bus::{Bus, Deferred};
 use crate::broker::consumers::webhooks::log as webhook_log;
@@ -16,7 +16,7 @@ use crate::webhook::{Hook, HookChange, HookId};
 
 /// The changes that turn the catalogue's channels into `wanted`. The deletions come first, because they free the names.
 pub(in crate::broker) fn channel_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, Channel)>) -> Vec<Command> {
-    let wanted: BTreeMap<_, _> = wanted.into_iter().collect();
+    let wanted: BoxedMap<_, _> = wanted.into_iter().collect();
     let is_kept = |id: &ChannelId, old: &Channel| wanted.get(id).is_some_and(|new| new.is_same_channel(old));
     let removed = catalogue.range(None).filter(|(id, entry)| !is_kept(id, &entry.channel));
     let mut changes: Vec<_> = removed.map(|(id, _)| Command::Delete { id, why: Removal::Deleted }).collect();
@@ -32,7 +32,7 @@ pub(in crate::broker) fn channel_changes(catalogue: &Catalogue, wanted: Vec<(Cha
 /// The changes that turn the catalogue's revocations into `wanted`.
 pub(in crate::broker) fn revocation_changes(
     catalogue: &Catalogue,
-    wanted: &BTreeMap<Arc<str>, Revocation>,
+    wanted: &BoxedMap<Arc<str>, Revocation>,
 ) -> Vec<Command> {
     let known = catalogue.revocations();
     // A revocation that has only moved ahead must not be lifted in between.
@@ -55,7 +55,7 @@ pub(in crate::broker) fn webhook_changes(
     catalogue: &Catalogue,
     wanted: Vec<(ChannelId, HookId, Hook)>,
 ) -> Vec<Command> {
-    let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(channel, id, hook)| ((channel, id), hook)).collect();
+    let wanted: BoxedMap<_, _> = wanted.into_iter().map(|(channel, id, hook)| ((channel, id), hook)).collect();
     let known = catalogue.hooks();
     let removed = known.all().filter(|(channel, id, hook)| wanted.get(&(*channel, *id)) != Some(hook));
     let mut changes: Vec<_> =
@@ -71,7 +71,7 @@ pub(in crate::broker) fn webhook_changes(
 
 /// The changes that turn the catalogue's scoped tokens into `wanted`.
 pub(in crate::broker) fn token_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, ScopedToken)>) -> Vec<Command> {
-    let wanted: BTreeMap<_, _> = wanted.into_iter().map(|(channel, token)| ((channel, token.id), token)).collect();
+    let wanted: BoxedMap<_, _> = wanted.into_iter().map(|(channel, token)| ((channel, token.id), token)).collect();
     let known = catalogue.passes();
     let removed = known.iter().filter(|(channel, token)| wanted.get(&(*channel, token.id)) != Some(token));
     let mut changes: Vec<_> =

@@ -3,11 +3,12 @@
 //! Each request has one step in progress, and every step ends with a result, so the requests that wait for responses limit their
 //! number. A deletion that fails after some steps is safe to repeat.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::Parts;
 use super::open::{Opener, known_absence};
 use crate::auth::grant::Denied;
+use crate::base::boxed_map::BoxedMap;
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::Proposer;
 use crate::broker::bus::interface::{DELETE, Key, Notification, Tag};
@@ -40,7 +41,7 @@ struct Pending {
 #[derive(Debug, Default)]
 pub(in crate::broker) struct DeleteRequests {
     /// By the key of their steps.
-    pending: BTreeMap<Key, Pending>,
+    pending: BoxedMap<Key, Pending>,
     last_key: u64,
 }
 

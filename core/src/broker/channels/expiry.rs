@@ -1,10 +1,11 @@
 //! The idle timeout of channels, which each channel's owner watches.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::statistics::local_count;
 use crate::base::allowance::next_iteration;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::{Bus, Timer};
@@ -28,7 +29,7 @@ pub(in crate::broker) struct Expiries {
     /// Channels that this shard owns or has owned.
     waiting: VecDeque<ChannelId>,
     /// When each one was started.
-    in_progress: BTreeMap<ChannelId, Time>,
+    in_progress: BoxedMap<ChannelId, Time>,
     timer: Option<Time>,
 }
 

@@ -8,13 +8,14 @@
 //! no quota. Where no quota applies, the same call creates an absent channel. Otherwise the store creates it after the catalogue has
 //! accepted the entry, so that a refused request leaves nothing behind.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::auth::account::Account;
 use crate::auth::grant::Denied;
 use crate::base::allowance::{Allowance, next_iteration};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::control::{ControlRequests, Proposer};
@@ -133,10 +134,10 @@ struct Pending {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Openings {
-    pending: BTreeMap<ChannelName, Pending>,
+    pending: BoxedMap<ChannelName, Pending>,
     queued: BTreeSet<(Time, ChannelName)>,
     /// The requests that the store has, by their numbers. The store limits them.
-    asked: BTreeMap<u64, ChannelName>,
+    asked: BoxedMap<u64, ChannelName>,
     proposals: usize,
     unconfirmed: BTreeSet<(u64, ChannelName)>,
     timeouts: BTreeSet<(Time, ChannelName)>,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use wrs_storage::protocol::{QueueStats, Size};
 
 use crate::auth::account::Account;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
 use crate::base::time::Time;
@@ -59,8 +60,8 @@ struct Incomplete {
 /// The pending queries of one shard.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Statistics {
-    queries: BTreeMap<Ticket, Query>,
-    incomplete: BTreeMap<Ticket, Incomplete>,
+    queries: BoxedMap<Ticket, Query>,
+    incomplete: BoxedMap<Ticket, Incomplete>,
 }
 
 /// A channel lists a node that has left until `departures` reaches it.

@@ -12,6 +12,7 @@ use wrs_storage::protocol::Refusal;
 use super::bridge::exports;
 use crate::auth::admission::MessageRate;
 use crate::auth::grant::Grant;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::name::ChannelName;
@@ -145,7 +146,7 @@ pub(in crate::broker) struct Publishes {
     /// The receipts in [`Stage::Assignment`], as the key of their client and their own.
     by_client: BTreeSet<(Key, Key)>,
     /// The message rate of each connection, if `WRS_MAX_MESSAGE_RATE` is set.
-    rates: BTreeMap<ConnId, MessageRate>,
+    rates: BoxedMap<ConnId, MessageRate>,
 }
 
 fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, FirstHop)> {

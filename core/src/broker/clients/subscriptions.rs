@@ -4,7 +4,6 @@
 //! client against the node's limits, the channel's owner admits it if the channel has a limit or a queue, and the primary sends the
 //! first page if there is a history. On a bridged channel it may also wait for the bridge, after the first step. A client may add subscriptions to further channels, which skip the second step.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::bridge::Waits;
@@ -13,6 +12,7 @@ use crate::auth::backend_response::Scope;
 use crate::auth::grant::Grant;
 use crate::auth::identity::TokenError;
 use crate::auth::tokens::Permissions;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, ShardId};
 use crate::broker::access::quotas;
@@ -93,9 +93,9 @@ pub(in crate::broker) struct CountRequest {
 /// The pending subscriptions of one shard.
 #[derive(Debug)]
 pub(in crate::broker) struct Subscriptions {
-    pending: BTreeMap<Key, Pending>,
+    pending: BoxedMap<Key, Pending>,
     /// The subscriptions of a node session that has ended, until it is their turn to be rejected.
-    evicted: BTreeMap<Key, Pending>,
+    evicted: BoxedMap<Key, Pending>,
     /// On shard 0: the clients of the whole node.
     count: Option<Headcount>,
     /// Makes client ids unguessable. Its key is drawn at the first use.
@@ -119,8 +119,8 @@ impl Subscriptions {
     pub(in crate::broker) fn new(shard: ShardId, config: &Config) -> Self {
         let count = (shard == FIRST_SHARD).then(|| Headcount::new(config.clients_max, config.clients_per_address_max));
         Subscriptions {
-            pending: BTreeMap::new(),
-            evicted: BTreeMap::new(),
+            pending: BoxedMap::new(),
+            evicted: BoxedMap::new(),
             count,
             cipher: None,
             bridge_waits: Waits::default(),

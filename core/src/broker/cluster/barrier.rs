@@ -5,8 +5,7 @@
 //! that its messages took. A shard that has heard the second announcement from all others knows the final queue position of each
 //! of its subscribers.
 
-use std::collections::BTreeMap;
-
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{NodeSession, ShardId};
 use crate::model::members::Members;
 use crate::peer_message::Step;
@@ -41,9 +40,9 @@ impl Barriers {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Barrier {
-    shards: BTreeMap<ShardId, Position>,
+    shards: BoxedMap<ShardId, Position>,
     /// On shard 0: the epoch of each other node, which may be ahead of this one.
-    nodes: BTreeMap<NodeSession, u64>,
+    nodes: BoxedMap<NodeSession, u64>,
     /// What all other nodes have reached, according to shard 0.
     others: Option<Position>,
     /// On shard 0: what it has last reported to the other nodes, and to its shards.

@@ -1,7 +1,8 @@
 //! Whether the node serves, and how often it was evicted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::model::operator::DiskTrouble;
 use crate::peer_message::PeerId;
@@ -13,7 +14,7 @@ pub(in crate::broker) struct Status {
     /// The number of evictions that this shard has handled.
     evictions: u64,
     /// The number of evictions that each sibling has handled. Shards do not learn of an eviction at the same moment.
-    siblings: BTreeMap<ShardId, u64>,
+    siblings: BoxedMap<ShardId, u64>,
     /// Why the node cannot store changes now.
     disk_trouble: Option<DiskTrouble>,
 }

@@ -3,8 +3,7 @@
 //! Shard 0 sends its summary to the other nodes when an epoch opens and when its namespaces change. It passes theirs on to its
 //! siblings, so that every shard can respond to `GET /cluster`. Older nodes send none, and count as unknown.
 
-use std::collections::BTreeMap;
-
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{FIRST_SHARD, NodeSession};
 use crate::broker::bus::Bus;
 use crate::peer_message::summary::{NodeSummary, SUMMARY_SINCE};
@@ -18,16 +17,16 @@ pub(in crate::broker) struct Summaries {
     own: NodeSummary,
     has_schedules: bool,
     /// By node session. Sessions that have ended are removed when an epoch opens.
-    others: BTreeMap<NodeSession, NodeSummary>,
+    others: BoxedMap<NodeSession, NodeSummary>,
     /// On shard 0: the differences that were logged last, for the nodes that have some.
-    logged: BTreeMap<NodeSession, Vec<&'static str>>,
+    logged: BoxedMap<NodeSession, Vec<&'static str>>,
 }
 
 impl Summaries {
     /// Takes the digests of this node's settings.
     pub(in crate::broker) fn new(namespaces: u64, schedules: u64, jwt: u64) -> Self {
         let own = NodeSummary { release: VERSION.to_owned(), namespaces: namespaces ^ schedules, jwt };
-        Summaries { own, has_schedules: schedules != 0, others: BTreeMap::new(), logged: BTreeMap::new() }
+        Summaries { own, has_schedules: schedules != 0, others: BoxedMap::new(), logged: BoxedMap::new() }
     }
 
     pub(in crate::broker) fn own(&self) -> &NodeSummary {

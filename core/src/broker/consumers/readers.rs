@@ -3,12 +3,13 @@
 //! A reader asks the store for a page. Once it has reached the end it joins this shard's live group, to which the
 //! store sends every new message. Each reader receives every message after its cursor once and in order, or is notified of a gap.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::auth::account::Account;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Gap, Resume, Since};
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
@@ -103,8 +104,8 @@ pub(in crate::broker) struct SendLimits {
 /// The readers of one shard.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Readers {
-    queries: BTreeMap<Ticket, Query>,
-    reads: BTreeMap<Key, Read>,
+    queries: BoxedMap<Ticket, Query>,
+    reads: BoxedMap<Key, Read>,
     resuming: Option<Resuming>,
 }
 
@@ -244,8 +245,8 @@ impl Readers {
     pub(in crate::broker) fn continue_resuming(&mut self, bus: &mut Bus, is_granted: impl Fn(Key) -> bool) {
         let Some(Resuming { last_old, mut slot }) = self.resuming else { return };
         for _ in 0..bus.step_size() {
-            let Some(oldest) = self.queries.first_entry().filter(|query| *query.key() <= last_old) else { break };
-            let Query { account, channel, reader, wanted, .. } = oldest.remove();
+            let Some((_, oldest)) = self.queries.pop_first_if(|ticket, _| *ticket <= last_old) else { break };
+            let Query { account, channel, reader, wanted, .. } = oldest;
             let repeats = match reader {
                 Reader::Group => false,
                 Reader::Pending(key) => is_granted(key),

@@ -8,7 +8,6 @@ mod membership;
 mod occupancy;
 mod presence;
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -23,6 +22,7 @@ use super::directory::interest;
 use super::presence::member_list::MemberList;
 use super::router::Sender;
 use super::router::table::{ChannelEntry, Entry, SlotIndex};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::scheduler::{Queued, STEP_INTERVAL, Scheduler, TASK_WORK_MIN};
 use crate::base::time::Time;
@@ -127,7 +127,7 @@ pub(crate) struct EphemeralChannel {
     has_presence: bool,
     slot: SlotIndex,
     /// `None` stands for a client that has unsubscribed while it waited.
-    waiting: BTreeMap<Key, Option<Box<Waiting>>>,
+    waiting: BoxedMap<Key, Option<Box<Waiting>>>,
     /// Whether a [`Task::Admit`] is pending.
     is_admitting: bool,
     /// The members in the whole cluster.
@@ -205,7 +205,7 @@ impl Queued for Task {
 /// The ephemeral channels of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct EphemeralChannels {
-    channels: BTreeMap<ChannelId, EphemeralChannel>,
+    channels: BoxedMap<ChannelId, EphemeralChannel>,
     /// `None` unless somebody needs [`EphemeralEvent::Occupancy`].
     occupancy: Option<Occupancy>,
     scheduler: Scheduler<Task>,
@@ -294,7 +294,7 @@ impl EphemeralChannels {
             encoding,
             has_presence: member.is_some(),
             slot,
-            waiting: BTreeMap::new(),
+            waiting: BoxedMap::new(),
             is_admitting: false,
             list: MemberList::default(),
             generation: self.sweep.generation(),
@@ -342,7 +342,7 @@ impl EphemeralChannels {
         let waiting = ephemeral.waiting.remove(&key).flatten();
         if ephemeral.waiting.is_empty() {
             // An emptied map keeps its last node.
-            ephemeral.waiting = BTreeMap::new();
+            ephemeral.waiting = BoxedMap::new();
         }
         let Some(waiting) = waiting else { return self.release(bus, channel) };
         // Earlier messages are not for this subscriber.

@@ -3,12 +3,13 @@
 //! The channel's owner does this from the reports of all shards with subscribers. If the owner dies, the shard with the oldest
 //! member tells the next owner which users were lost with it. What only the dead node knew is never reported.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::addressing;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{BrokerEvent, EphemeralEvent, OccupancyChange, ShardAddr};
@@ -58,7 +59,7 @@ impl Occupied {
 /// The occupied channels that this shard owns.
 #[derive(Debug, Default)]
 pub(super) struct Occupancy {
-    channels: BTreeMap<ChannelId, Occupied>,
+    channels: BoxedMap<ChannelId, Occupied>,
     /// When channels that have moved are dropped.
     timer: Option<Time>,
 }

@@ -1,12 +1,13 @@
 //! What the history store reports, whichever store a channel has. The events of a shard keep their order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use wrs_storage::protocol::{QueueStats, Size};
 
 use super::latest::{HistoryRef, LatestValue, Listed};
 use super::page::StoredBatch;
 use super::{NumberedBatch, Place};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
@@ -89,20 +90,20 @@ pub(in crate::broker) struct Extent {
     pub(in crate::broker) first: u64,
     pub(in crate::broker) end: Cursor,
     /// The progress of the consumers that may run elsewhere.
-    pub(in crate::broker) consumers: BTreeMap<HookId, Progress>,
+    pub(in crate::broker) consumers: BoxedMap<HookId, Progress>,
 }
 
 impl Extent {
     /// The extent of a history whose consumers run on this shard.
     pub(in crate::broker) fn new((first, end): (u64, Cursor)) -> Self {
-        Extent { first, end, consumers: BTreeMap::new() }
+        Extent { first, end, consumers: BoxedMap::new() }
     }
 }
 
 /// For the consumers of a channel. Each ticket is that of the request.
 #[derive(Debug)]
 pub(in crate::broker) enum ConsumerEvent {
-    Offsets(Ticket, BTreeMap<HookId, Offset>),
+    Offsets(Ticket, BoxedMap<HookId, Offset>),
     /// The consumers must stop and be released, because they may run elsewhere.
     Revoked(Ticket),
     Page(HookId, Box<Page>),

@@ -6,10 +6,11 @@
 //!
 //! A store without a primary retains its batches itself. They only *reserve* their part of the limit here.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::lookup_map::LookupMap;
 
@@ -51,9 +52,9 @@ pub struct Outgoing {
     last: u64,
     backlogs: LookupMap<ChannelId, Backlog>,
     /// Connections paused until their channel's backlog shrinks.
-    paused: BTreeMap<ConnId, ChannelId>,
+    paused: BoxedMap<ConnId, ChannelId>,
     /// The paused connections by channel, so that a confirmation does not visit the connections of other channels.
-    paused_by_channel: BTreeMap<ChannelId, BTreeSet<ConnId>>,
+    paused_by_channel: BoxedMap<ChannelId, BTreeSet<ConnId>>,
     backlog_bytes_max: usize,
     /// The total size of all backlogs.
     bytes: usize,
@@ -224,7 +225,7 @@ impl Outgoing {
         self.backlogs = LookupMap::default();
         self.bytes = 0;
         self.paused_by_channel.clear();
-        std::mem::take(&mut self.paused).into_keys().collect()
+        std::mem::take(&mut self.paused).keys().copied().collect()
     }
 }
 

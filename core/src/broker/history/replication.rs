@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Place;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
@@ -107,10 +108,10 @@ impl ShardReplication {
 /// On shard 0: the reports from local shards and other nodes during one node session.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterReplication {
-    shards: BTreeMap<ShardId, u64>,
-    nodes: BTreeMap<NodeSession, u64>,
+    shards: BoxedMap<ShardId, u64>,
+    nodes: BoxedMap<NodeSession, u64>,
     /// The epoch last reported to each other node.
-    notified: BTreeMap<NodeSession, u64>,
+    notified: BoxedMap<NodeSession, u64>,
     last_transfer: Time,
     /// The latest epoch that all nodes have reported, or 0.
     complete: u64,

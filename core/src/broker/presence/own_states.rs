@@ -2,11 +2,11 @@
 //!
 //! A member's first change is published at once. Later ones wait for the end of an interval, and only the newest is published.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
 use crate::broker::bus::interface::Key;
@@ -45,13 +45,13 @@ pub(super) struct OwnStates {
     /// Member ids are derived from it.
     secret: u128,
     /// An entry stays after its state is cleared, so that the interval also applies to the next one.
-    by_key: BTreeMap<Key, OwnState>,
+    by_key: BoxedMap<Key, OwnState>,
     charge: Charge,
 }
 
 impl OwnStates {
     pub(super) fn new(secret: u128, charge: Charge) -> Self {
-        OwnStates { secret, by_key: BTreeMap::new(), charge }
+        OwnStates { secret, by_key: BoxedMap::new(), charge }
     }
 
     pub(super) fn member_id(&self, key: Key) -> MemberId {

@@ -1,8 +1,9 @@
 //! Requests for one page of a channel's users. Every source is asked for its members, so the asking shard needs no subscribers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::peers::{Peers, member_in};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, NodeSession};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, ShardAddr, Tag};
@@ -32,7 +33,7 @@ struct Query {
     /// The shards that have not sent all members of the page yet.
     missing: BTreeSet<ShardAddr>,
     /// The first users so far. One more than `limit` shows that another page follows.
-    users: BTreeMap<String, User>,
+    users: BoxedMap<String, User>,
 }
 
 impl Query {
@@ -80,7 +81,7 @@ impl Query {
 /// The pending queries of one shard, by the keys of their tags.
 #[derive(Debug, Default)]
 pub(super) struct Queries {
-    pending: BTreeMap<u64, Query>,
+    pending: BoxedMap<u64, Query>,
 }
 
 impl Queries {
@@ -97,7 +98,7 @@ impl Queries {
         let has_states = bus.catalogue.is(channel, |channel| channel.presence_state);
         let peers = Peers::of(bus, channel);
         let missing = shards.iter().copied().collect();
-        let query = Query { tag, limit, has_states, peers, missing, users: BTreeMap::new() };
+        let query = Query { tag, limit, has_states, peers, missing, users: BoxedMap::new() };
         for shard in shards {
             query.request(bus, shard, channel, after.clone());
         }
@@ -118,7 +119,7 @@ impl Queries {
         let next = response.next();
         let MembersResponse { id, channel, members, .. } = response;
         let Some(query) = self.pending.get_mut(&id).filter(|query| query.missing.contains(&from)) else { return };
-        let mut states = BTreeMap::from_iter(states);
+        let mut states = BoxedMap::from_iter(states);
         for (serial, attendee) in members {
             query.add(ClientId { life: from.0, shard: from.1, serial }, attendee, states.remove(&serial));
         }

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::states::States;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::dense::DenseMap;
 use crate::broker::bus::interface::{AdapterId, Key, Tag};
 use crate::model::presence::{PresenceChange, PresencePart, PresenceSet};
@@ -114,7 +115,7 @@ impl Reader {
 pub(super) struct Watchers {
     /// The watchers that wait for the list to be complete.
     waiting: DenseMap<Key, Tag>,
-    reading: BTreeMap<Key, Reader>,
+    reading: BoxedMap<Key, Reader>,
     live: DenseMap<Key, Tag>,
     /// Empty unless somebody is reading.
     log: ChangeLog,
@@ -154,7 +155,7 @@ impl Watchers {
     fn stop_reading(&mut self, key: Key) -> Option<Tag> {
         let reader = self.reading.remove(&key)?;
         if self.reading.is_empty() {
-            self.reading = BTreeMap::new();
+            self.reading = BoxedMap::new();
             self.log.changes = VecDeque::new();
         }
         Some(reader.tag)

@@ -7,8 +7,9 @@
 //! Messages to a channel's directory have windows of their own. Two directories that relay to each other could otherwise both
 //! withhold the credit that the other waits for.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ConnId, NodeSession, ShardId};
 use crate::peer_message::PeerId;
 
@@ -41,7 +42,7 @@ pub struct Windows {
     /// One per shard, and then those of [`Windows::relay_peer`].
     shards: Vec<Window>,
     shard_count: u16,
-    nodes: BTreeMap<NodeSession, Window>,
+    nodes: BoxedMap<NodeSession, Window>,
     size: usize,
     /// The total bytes by which the windows exceed their size.
     excess: usize,
@@ -52,7 +53,7 @@ impl Windows {
     pub fn new(shards: u16, size: usize) -> Self {
         let count = if shards > 1 { 2 * usize::from(shards) } else { shards.into() };
         let windows = (0..count).map(|_| Window::default()).collect();
-        Windows { shards: windows, shard_count: shards, nodes: BTreeMap::new(), size, excess: 0 }
+        Windows { shards: windows, shard_count: shards, nodes: BoxedMap::new(), size, excess: 0 }
     }
 
     /// The peer that stands for the messages which are relayed to or from a sibling. It is not the address of a shard.

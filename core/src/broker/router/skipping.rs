@@ -1,10 +1,9 @@
 //! Slow subscribers of channels with `"slow":"skip"` and no history. Only the newest message is held for each of them.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::Router;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::broker::router::table::SlotIndex;
 use crate::client_memory::ClientMemory;
@@ -33,16 +32,16 @@ impl Missed {
 
 #[derive(Debug)]
 struct SlowSubscribers {
-    by_serial: BTreeMap<u64, Missed>,
+    by_serial: BoxedMap<u64, Missed>,
     memory: ClientMemory,
 }
 
 /// The slow subscribers of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Skipping {
-    channels: BTreeMap<ChannelId, SlowSubscribers>,
+    channels: BoxedMap<ChannelId, SlowSubscribers>,
     /// The number of messages that were skipped for each open connection, if any.
-    totals: BTreeMap<ConnId, u64>,
+    totals: BoxedMap<ConnId, u64>,
 }
 
 impl Skipping {
@@ -56,7 +55,7 @@ impl Skipping {
     }
 
     pub(crate) fn start(&mut self, channel: ChannelId, serial: u64, memory: &ClientMemory) {
-        let new = || SlowSubscribers { by_serial: BTreeMap::new(), memory: memory.clone() };
+        let new = || SlowSubscribers { by_serial: BoxedMap::new(), memory: memory.clone() };
         self.channels.entry(channel).or_insert_with(new).by_serial.entry(serial).or_default();
     }
 

@@ -3,9 +3,10 @@
 //! A consumer has one request at a time, so it stores each offset before it reads the messages after it. Responses to a consumer
 //! that has been restarted or released since are dropped here.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::{HistoryStore, Kind, Redis};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
@@ -25,7 +26,7 @@ struct Consumed {
     /// The request for the offsets. Earlier requests are void.
     since: Ticket,
     has_offsets: bool,
-    pending: BTreeMap<HookId, Pending>,
+    pending: BoxedMap<HookId, Pending>,
     /// The consumers that were last deleted. One returns if a relay has missed a version of it.
     deleted: VecDeque<HookId>,
 }
@@ -45,7 +46,7 @@ impl Consumed {
 
 /// The channels whose consumers run on this shard.
 #[derive(Debug, Default)]
-pub(super) struct Consumers(BTreeMap<ChannelId, Consumed>);
+pub(super) struct Consumers(BoxedMap<ChannelId, Consumed>);
 
 impl Consumers {
     pub(super) fn has(&self, channel: ChannelId) -> bool {
@@ -123,7 +124,7 @@ impl HistoryStore {
         let new = || Consumed {
             since: bus.next_ticket(),
             has_offsets: false,
-            pending: BTreeMap::new(),
+            pending: BoxedMap::new(),
             deleted: VecDeque::new(),
         };
         let &mut Consumed { since, has_offsets, .. } = self.consumers.0.entry(channel).or_insert_with(new);

@@ -26,8 +26,6 @@ mod redis;
 mod requests;
 mod wildcards;
 
-use std::collections::BTreeMap;
-
 pub(super) use channels::*;
 use consumers::Consumers;
 use disk::Disk;
@@ -45,6 +43,7 @@ use super::bus::interface::Key;
 use super::history::NumberedBatch;
 use super::history::event::{ConsumerEvent, StoreEvent};
 use super::history::page::after;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId};
 use crate::broker::history::stream_end::refusal;
@@ -95,7 +94,7 @@ pub(super) struct HistoryStore {
     redis: Redis,
     consumers: Consumers,
     /// The messages in `memory` that wait for each feed.
-    backlogs: BTreeMap<FeedKey, memory::Backlog>,
+    backlogs: BoxedMap<FeedKey, memory::Backlog>,
 }
 
 impl HistoryStore {
@@ -106,7 +105,7 @@ impl HistoryStore {
             disk: Box::new(Disk::new(config.storage_max)),
             redis: Redis::default(),
             consumers: Consumers::default(),
-            backlogs: BTreeMap::new(),
+            backlogs: BoxedMap::new(),
         }
     }
 

@@ -1,8 +1,7 @@
 //! What wildcards need of histories: the new messages of whole namespaces, and the latest message of many channels.
 
-use std::collections::BTreeMap;
-
 use super::{HistoryStore, Kind};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::broker::bus::interface::ShardAddr;
@@ -71,7 +70,7 @@ impl HistoryStore {
     /// Reads the latest message of some histories of one namespace. Returns how often `WatchEvent::Latest` follows with this ticket,
     /// unless the epoch ends or the namespace is interrupted. It takes the path of the new messages, so it cannot overtake them.
     pub(in crate::broker) fn read_latest(&mut self, bus: &mut Bus, ticket: u64, histories: &[HistoryRef]) -> usize {
-        let mut by_primary: BTreeMap<ShardAddr, Vec<ChannelId>> = BTreeMap::new();
+        let mut by_primary: BoxedMap<ShardAddr, Vec<ChannelId>> = BoxedMap::new();
         let (mut names, mut responses) = (Vec::new(), 0);
         for history in histories {
             let channel = match history {

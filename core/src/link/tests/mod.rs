@@ -4,6 +4,7 @@ mod harness;
 mod limits;
 mod secrets;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proptest::prelude::*;

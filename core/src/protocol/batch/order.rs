@@ -12,6 +12,7 @@ use ::http::StatusCode;
 
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
+use crate::base::boxed_map::BoxedMap;
 use crate::model::name::ChannelRef;
 
 type Group = Arc<str>;
@@ -28,7 +29,7 @@ struct Line {
     /// Whether one of those appends has several tasks. They return to `waiting` if it is refused, so nothing may pass it.
     is_joined: bool,
     /// The result of a group's remaining tasks.
-    failed: BTreeMap<Group, Problem>,
+    failed: BoxedMap<Group, Problem>,
     /// The pairs before this index were refused together, and are published one by one.
     split_end: usize,
 }

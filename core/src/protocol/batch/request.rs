@@ -1,6 +1,6 @@
 //! One `POST /messages`: which of its pairs starts next, the checks of a pair, and the results so far.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use crate::api::reason::Reason;
 use crate::api::{RETRY_AFTER, check_reply, is_guarded};
 use crate::auth::backend_response::BackendResponses;
 use crate::auth::grant::{Denied, Grant, Intent};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{Notification, Tag};
@@ -100,7 +101,7 @@ pub(super) struct Batch {
     /// The indices of the pairs that start before `unstarted`, because they have waited for their channel.
     resumed: VecDeque<usize>,
     /// The pairs that wait for each channel that is being created, or the failure to create it.
-    absent: BTreeMap<ChannelName, Result<Vec<usize>, Problem>>,
+    absent: BoxedMap<ChannelName, Result<Vec<usize>, Problem>>,
     /// `None` unless there are several pairs, and a group.
     order: Option<Box<GroupOrder>>,
     /// The number of pairs without a result.
@@ -121,7 +122,7 @@ impl Batch {
             states: (0..pairs).map(|_| State::Unsent).collect(),
             unstarted: 0..pairs,
             resumed: VecDeque::new(),
-            absent: BTreeMap::new(),
+            absent: BoxedMap::new(),
             order: (has_groups && !mutant!(OvertakesRefusedTasks)).then(Box::default),
             open: pairs,
             is_delayed,

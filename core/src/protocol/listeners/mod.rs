@@ -15,6 +15,7 @@ use super::tasks::Task;
 use crate::auth::grant::Grant;
 use crate::auth::tokens::Permissions;
 use crate::base::allowance::is_overdue;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Rejection, Replay, Subscribe, Subscribing, Tag};
@@ -41,10 +42,10 @@ struct Pending {
 #[derive(Default, Debug)]
 pub(super) struct Listeners {
     listeners: Vec<Listener>,
-    pending: BTreeMap<Key, Pending>,
+    pending: BoxedMap<Key, Pending>,
     /// The pending connections whose TLS handshake is not complete. The broker does not know them yet.
     handshaking: BTreeMap<ConnId, Key>,
-    clients: BTreeMap<Key, Client>,
+    clients: BoxedMap<Key, Client>,
     /// The client of each message that waits for its receipt.
     receipts: BTreeMap<Key, Key>,
     /// The batch that is being delivered to one subscriber after another.

@@ -1,7 +1,5 @@
 //! `GET /namespaces`: the namespaces that this node has loaded.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 
 use super::{Management, Pending};
@@ -9,6 +7,7 @@ use crate::api::Response;
 use crate::api::inspection::wants_differing;
 use crate::api::operator::row_limit;
 use crate::api::problem::Problem;
+use crate::base::boxed_map::BoxedMap;
 use crate::codec::http::Query;
 use crate::protocol::io::Io;
 use crate::protocol::tasks::Task;
@@ -41,7 +40,7 @@ impl Page {
         io.broker.namespaces().iter().skip_while(|(name, _)| *name <= self.after.as_str())
     }
 
-    fn response(&self, io: &Io, mut found: Option<BTreeMap<String, Differing>>) -> Response {
+    fn response(&self, io: &Io, mut found: Option<BoxedMap<String, Differing>>) -> Response {
         let mut rows = self.namespaces(io).map(|(name, namespace)| {
             let differing = found.as_mut().map(|found| found.remove(name).unwrap_or_default());
             NamespaceSummary::new(name, namespace, io.broker.catalogue(), differing)

@@ -3,9 +3,8 @@
 //! A connection is notified by a task, or before its next operation if that comes first. It therefore never uses a subscription that
 //! has ended. There is at most one entry for each subscription and cause.
 
-use std::collections::BTreeMap;
-
 use super::session::{Ending, Session};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::codec::frame::CloseCode;
 use crate::protocol::request::shutting_down;
@@ -23,7 +22,7 @@ pub(super) enum Ended {
 
 #[derive(Debug, Default)]
 pub(super) struct Endings {
-    by_conn: BTreeMap<ConnId, Vec<Ended>>,
+    by_conn: BoxedMap<ConnId, Vec<Ended>>,
 }
 
 impl Endings {

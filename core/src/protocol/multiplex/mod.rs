@@ -57,6 +57,7 @@ use crate::api::problem::Problem;
 use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
 use crate::base::allowance::Allowance;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::access::rights::Holder;
@@ -108,7 +109,7 @@ pub(super) struct Multiplex {
     clients: BTreeMap<ConnId, Box<Client>>,
     index: Index,
     /// The subscriptions of connections that are gone, until it is their turn to end.
-    departed: BTreeMap<Key, Vec<Sender>>,
+    departed: BoxedMap<Key, Vec<Sender>>,
     endings: Endings,
     /// The batch that is being delivered to streaming responses, in each of their formats.
     encoded: Vec<Encoded>,

@@ -13,6 +13,7 @@ use crate::api::problem::Problem;
 use crate::api::{RETRY_AFTER, Response};
 use crate::auth::account::Account;
 use crate::base::allowance::is_overdue;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ClientId, NodeId};
 use crate::base::time::{Time, earlier};
@@ -107,7 +108,7 @@ struct Query {
     reply: Reply,
     message: &'static str,
     /// The shards that have not responded, their nodes, and when each is given up.
-    waiting: BTreeMap<ShardAddr, (Option<NodeId>, Time)>,
+    waiting: BoxedMap<ShardAddr, (Option<NodeId>, Time)>,
     until: Time,
     failure: Option<Problem>,
 }
@@ -150,7 +151,7 @@ fn no_response() -> Problem {
 
 #[derive(Debug, Default)]
 pub(super) struct Queries {
-    pending: BTreeMap<u64, Query>,
+    pending: BoxedMap<u64, Query>,
     last_request: u64,
     /// How many of `pending` are in each pool.
     counts: BTreeMap<Pool, usize>,
@@ -181,7 +182,7 @@ impl Queries {
         *count += 1;
         self.last_request += 1;
         let caller = io.services.refusals.caller(stream.conn()).cloned().unwrap_or_default();
-        let (waiting, until) = (BTreeMap::new(), io.cx.now + WAIT_MAX);
+        let (waiting, until) = (BoxedMap::new(), io.cx.now + WAIT_MAX);
         let mut query = Query { pool, stream, caller, reply, message, waiting, until, failure: None };
         if let Reply::OfRelay(ClientId { life: node_session, shard, .. }) = query.reply {
             let tag = Tag { adapter: ID, key: Key(self.last_request) };

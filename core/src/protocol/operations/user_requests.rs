@@ -1,6 +1,6 @@
 //! `PUT /connections/{client}/token` and `…/state` at the shard of the connection. Both carry a JWT of the connection's user.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{ID, client_not_found};
@@ -8,6 +8,7 @@ use crate::api::operator::client_number;
 use crate::api::problem::Problem;
 use crate::auth::grant::Denied;
 use crate::auth::identity::{Identity, TokenError};
+use crate::base::boxed_map::BoxedMap;
 use crate::broker::bus::interface::{Key, ShardAddr, Tag};
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::presence_state::{StateError, StateValue};
@@ -80,7 +81,7 @@ impl Change {
 /// The requests that wait for a key that only the requester's node has loaded, or for the rights of their token.
 #[derive(Default)]
 pub(super) struct UserRequests {
-    waiting: BTreeMap<Key, UserRequest>,
+    waiting: BoxedMap<Key, UserRequest>,
 }
 
 impl UserRequests {

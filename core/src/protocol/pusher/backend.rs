@@ -2,7 +2,7 @@
 //!
 //! A query goes to every shard, because each knows only its own clients.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,7 @@ use super::{ID, Job, Pusher, app_label, app_not_found, codec, send_unicast};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{PusherOperation, Response};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
 use crate::base::text;
 use crate::broker::bus::interface::{Key, ShardAddr, Tag};
@@ -73,7 +74,7 @@ pub(super) struct Query {
     shape: Shape,
     missing: BTreeSet<ShardAddr>,
     /// The subscribers and users of each channel.
-    channels: BTreeMap<String, (u64, u64)>,
+    channels: BoxedMap<String, (u64, u64)>,
     users: BTreeSet<String>,
     /// The time and the frame of the latest cached event, for `info=cache`.
     cached: Option<(u64, Bytes)>,
@@ -388,7 +389,7 @@ impl Pusher {
             conn: stream.conn(),
             shape,
             missing: other_shards(io.broker),
-            channels: BTreeMap::new(),
+            channels: BoxedMap::new(),
             users: BTreeSet::new(),
             cached: None,
             charge,

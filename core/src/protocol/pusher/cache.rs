@@ -1,10 +1,11 @@
 //! The last events of cache channels, within a limit in bytes and in time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 
@@ -53,7 +54,7 @@ pub(super) fn time_to_live(time: u64, now: u64) -> Duration {
 /// One event per channel. The oldest is evicted first.
 #[derive(Debug, Default)]
 pub(super) struct EventCache {
-    entries: BTreeMap<ChannelId, Entry>,
+    entries: BoxedMap<ChannelId, Entry>,
     by_expiry: BTreeSet<(Time, ChannelId)>,
     bytes: usize,
 }

@@ -1,6 +1,5 @@
 //! Pusher's client protocol: connecting, signing in, subscribing and unsubscribing.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -9,6 +8,7 @@ use super::codec::{ClientEvent, ServerEvent, USER_PREFIX, channel_id, is_signed,
 use super::events::is_cache_channel;
 use super::users::user_key;
 use super::{Closure, ID, Pusher, codec};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::scheduler::TASK_WORK_MIN;
 use crate::broker::bus::interface::{Admitted, Key, Sink};
@@ -56,7 +56,7 @@ pub(super) struct PusherClient {
     /// `None` for a session of the HTTP fallback.
     websocket: Option<ConnId>,
     /// By channel name.
-    pub(super) subscriptions: BTreeMap<String, Subscription>,
+    pub(super) subscriptions: BoxedMap<String, Subscription>,
     /// Whether it has sent an event before its subscription was confirmed. Its later events then take the same way.
     pub(super) publishes_early: bool,
     /// The user that it has signed in as.
@@ -73,7 +73,7 @@ impl PusherClient {
             id,
             app,
             websocket,
-            subscriptions: BTreeMap::new(),
+            subscriptions: BoxedMap::new(),
             publishes_early: false,
             user: None,
             user_info: None,

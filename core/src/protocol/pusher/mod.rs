@@ -23,7 +23,6 @@ mod webhook_queue;
 mod webhook_sender;
 mod webhooks;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::adapter::{Adapter, NodeEvent};
@@ -38,6 +37,7 @@ use super::sessions::{Sessions, requests, session};
 use super::streaming;
 use crate::api::problem::Problem;
 use crate::api::{PusherCall, Response};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::scheduler::{Queued, STEP_INTERVAL, Scheduler, TASK_WORK_MIN};
 use crate::base::time::Time;
@@ -107,7 +107,7 @@ pub(super) struct Pusher {
     /// The key of each app, in the same order.
     keys: Arc<[SigningKey]>,
     handshakes: Handshakes<Connect>,
-    clients: BTreeMap<Key, PusherClient>,
+    clients: BoxedMap<Key, PusherClient>,
     users: UserIndex,
     sessions: Sessions,
     encoder: BatchEncoder,
@@ -115,12 +115,12 @@ pub(super) struct Pusher {
     stored: EventCache,
     /// Copies of the last events of cache channels with subscribers on this shard.
     copies: EventCache,
-    cache_queries: BTreeMap<ChannelId, CacheQuery>,
+    cache_queries: BoxedMap<ChannelId, CacheQuery>,
     recent_misses: RecentMisses,
     /// `WRS_PUSHER_CLIENT_EVENTS`.
     allows_client_events: bool,
     /// Backend requests that wait for other shards.
-    queries: BTreeMap<Key, Query>,
+    queries: BoxedMap<Key, Query>,
     watchers: Watchers,
     webhooks: Webhooks,
     scheduler: Scheduler<Job>,
@@ -151,16 +151,16 @@ impl Pusher {
             namespaces: config.pusher.iter().map(|app| app.id.as_str().into()).collect(),
             keys: config.pusher.iter().map(SigningKey::new).collect(),
             handshakes: Handshakes::new(ID),
-            clients: BTreeMap::new(),
+            clients: BoxedMap::new(),
             users: UserIndex::default(),
             sessions: Sessions::default(),
             encoder: BatchEncoder::default(),
             stored: EventCache::default(),
             copies: EventCache::default(),
-            cache_queries: BTreeMap::new(),
+            cache_queries: BoxedMap::new(),
             recent_misses: RecentMisses::default(),
             allows_client_events: true,
-            queries: BTreeMap::new(),
+            queries: BoxedMap::new(),
             watchers: Watchers::default(),
             webhooks: Webhooks::new(config),
             scheduler: Scheduler::default(),

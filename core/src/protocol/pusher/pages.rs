@@ -1,6 +1,5 @@
 //! Collects what all shards report about channels or users into one page of a sorted list.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -11,6 +10,7 @@ use crate::api::Response;
 use crate::api::inspection::SearchText;
 use crate::api::operator::{filter_text, row_limit};
 use crate::api::problem::Problem;
+use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::ClientId;
 use crate::codec::http::Query;
 use crate::model::presence::Member;
@@ -18,17 +18,17 @@ use crate::peer_message::ephemeral::RoomView;
 
 /// The first rows after a position, by name. Shards report in any order, and only one page is kept.
 #[derive(Debug)]
-struct Page<T> {
+struct Page<T: Boxable> {
     after: String,
     limit: usize,
     /// One more than the limit, which tells that another page follows.
-    rows: BTreeMap<String, T>,
+    rows: BoxedMap<String, T>,
 }
 
-impl<T> Page<T> {
+impl<T: Boxable> Page<T> {
     fn read(query: Query<'_>) -> Result<Self, Problem> {
         let after = filter_text(query, "after")?.unwrap_or_default();
-        Ok(Page { after, limit: row_limit(query)?, rows: BTreeMap::new() })
+        Ok(Page { after, limit: row_limit(query)?, rows: BoxedMap::new() })
     }
 
     /// Updates a row, which `new` creates if necessary. A row that is dropped can never return, so totals are exact.

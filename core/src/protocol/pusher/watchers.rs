@@ -3,13 +3,12 @@
 //! A watcher subscribes to the channel's *tap*, an internal channel to which every event is published too. It therefore does not
 //! occupy the channel itself: it appears in no subscription count or presence list, and causes no webhook.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::{Connect, ID, Pusher};
 use crate::api::Response;
 use crate::api::problem::Problem;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{Admitted, Key, Sink};
 use crate::broker::ephemeral::{EphemeralMessage, SubscribeEphemeral};
@@ -39,7 +38,7 @@ struct Watcher {
 
 /// The watchers on one shard.
 #[derive(Debug, Default)]
-pub(super) struct Watchers(BTreeMap<Key, Watcher>);
+pub(super) struct Watchers(BoxedMap<Key, Watcher>);
 
 impl Watchers {
     /// The name of the channel that a client watches, if it is a watcher.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::time::Time;
 
 const DELAY: Duration = Duration::from_secs(3);
@@ -29,7 +30,7 @@ impl Departure {
 #[derive(Debug, Default)]
 pub(super) struct Departures {
     /// By sequence number, each with the time at which it is due.
-    queue: BTreeMap<u64, (Time, Arc<Departure>)>,
+    queue: BoxedMap<u64, (Time, Arc<Departure>)>,
     numbers: BTreeMap<Arc<Departure>, u64>,
     last: u64,
     /// Departures up to this number are due at once.

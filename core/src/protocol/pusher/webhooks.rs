@@ -2,14 +2,13 @@
 //!
 //! Each app has its own queue, so a failing backend delays no other. A node that dies loses what it has queued.
 
-use std::collections::BTreeMap;
-
 use serde_json::{Value, json};
 
 use super::ID;
 use super::webhook_delay::{Departure, Departures};
 use super::webhook_queue::{QueueLimit, shard_bytes_max};
 use super::webhook_sender::{WebhookSender, count_dropped};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::scheduler::STEP_INTERVAL;
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, OccupancyChange};
@@ -23,7 +22,7 @@ const DEPARTURES_PER_STEP: usize = 512;
 #[derive(Debug)]
 pub(super) struct Webhooks {
     /// By the index of each app that has a URL.
-    senders: BTreeMap<usize, WebhookSender>,
+    senders: BoxedMap<usize, WebhookSender>,
     departures: Departures,
     timer: Option<Time>,
 }

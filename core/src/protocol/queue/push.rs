@@ -3,7 +3,6 @@
 //! A webhook has at most one request for tasks at the store, and makes it only while it could send them. Such a request may wait for
 //! days, so it reserves nothing. A task that cannot be sent after all is given back without using an attempt.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use super::push_request::{self, Endpoint, PushResult};
 use super::{ID, complete_nack, record_use, tag};
 use crate::api::queue::nack;
 use crate::auth::grant::Grant;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
@@ -89,8 +89,8 @@ enum Pending {
 
 #[derive(Debug, Default)]
 pub(super) struct Pushes {
-    webhooks: BTreeMap<WebhookId, Webhook>,
-    pending: BTreeMap<Key, Pending>,
+    webhooks: BoxedMap<WebhookId, Webhook>,
+    pending: BoxedMap<Key, Pending>,
 }
 
 /// The record of a webhook that exists and is enabled.

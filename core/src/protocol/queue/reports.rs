@@ -3,7 +3,6 @@
 //! The store marks new dead letters. They are listed, published to the target, and then unmarked, so a report may be repeated but is
 //! never lost. Nothing but the marks waits while the target refuses.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use super::{encode, tag};
 use crate::api::problem::Problem;
 use crate::api::queue::task_cursor;
 use crate::auth::grant::Grant;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Notification};
@@ -55,8 +55,8 @@ struct Progress {
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    queues: BTreeMap<ChannelId, Progress>,
-    steps: BTreeMap<Key, (ChannelId, Step)>,
+    queues: BoxedMap<ChannelId, Progress>,
+    steps: BoxedMap<Key, (ChannelId, Step)>,
     next_cleanup: Time,
 }
 

@@ -2,7 +2,6 @@
 //!
 //! The storage decides whether a run is new, so any node may repeat an offer. Nothing here has to survive a change of the leader.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use wrs_storage::protocol::{Offer, Offered, Offerer, Overdue, RunOffer, Written}
 use super::{ID, record_use, tag};
 use crate::api::problem::Problem;
 use crate::auth::grant::Grant;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::FIRST_SHARD;
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Notification};
@@ -68,7 +68,7 @@ impl Progress {
         }
     }
 
-    fn abandon(&mut self, io: &mut Io, requests: &mut BTreeMap<Key, String>) {
+    fn abandon(&mut self, io: &mut Io, requests: &mut BoxedMap<Key, String>) {
         if let Some((key, _)) = self.request.take() {
             requests.remove(&key);
             io.broker.end_storage_requests(&mut io.cx, tag(key));
@@ -76,7 +76,7 @@ impl Progress {
     }
 
     /// Makes an offer if one is needed.
-    fn advance(&mut self, io: &mut Io, requests: &mut BTreeMap<Key, String>) {
+    fn advance(&mut self, io: &mut Io, requests: &mut BoxedMap<Key, String>) {
         if io.cx.now < self.retry_at {
             return;
         }
@@ -198,9 +198,9 @@ impl Progress {
 pub(super) struct Scheduler {
     /// The schedules that this shard offers, or `None` unless it leads.
     offered: Option<Arc<Schedules>>,
-    progress: BTreeMap<String, Progress>,
+    progress: BoxedMap<String, Progress>,
     /// The schedule of each pending request.
-    requests: BTreeMap<Key, String>,
+    requests: BoxedMap<Key, String>,
     timer: Option<Time>,
 }
 

@@ -3,7 +3,6 @@
 //! A worker is a subscriber that receives nothing from the router. That makes it count towards the limits on clients, and ends it with
 //! its token or its channel.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -13,6 +12,7 @@ use super::{ID, command};
 use crate::api::problem::Problem;
 use crate::api::queue::WorkerOptions;
 use crate::auth::grant::Grant;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Since;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{Admitted, Key, Notification, Sink, Subscribe};
@@ -43,13 +43,13 @@ struct Negotiated {
 pub(super) struct Workers {
     handshakes: Handshakes<Negotiated>,
     /// By the key of the client.
-    workers: BTreeMap<Key, Worker>,
+    workers: BoxedMap<Key, Worker>,
     index: RequestIndex,
 }
 
 impl Workers {
     pub(super) fn new() -> Self {
-        Workers { handshakes: Handshakes::new(ID), workers: BTreeMap::new(), index: RequestIndex::default() }
+        Workers { handshakes: Handshakes::new(ID), workers: BoxedMap::new(), index: RequestIndex::default() }
     }
 
     pub(super) fn connect(&mut self, io: &mut Io, request: &HttpRequest, grant: Grant) -> Result<(), Problem> {

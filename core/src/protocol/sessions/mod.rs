@@ -14,12 +14,12 @@ pub(super) mod outbound;
 pub(super) mod requests;
 pub(super) mod session;
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 
 use super::io::Io;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::interface::{AdapterId, Key};
@@ -67,25 +67,25 @@ pub(super) trait Owner {
 /// One adapter's sessions and requests on one shard.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    sessions: BTreeMap<Key, Box<Session>>,
-    inboxes: BTreeMap<ChannelId, Key>,
+    sessions: BoxedMap<Key, Session>,
+    inboxes: BoxedMap<ChannelId, Key>,
     /// The requests that receive the messages of a session.
-    attached: BTreeMap<Key, Attached>,
+    attached: BoxedMap<Key, Attached>,
     bodies: SharedBodies,
 }
 
 impl Sessions {
     pub(super) fn get(&self, key: Key) -> Option<&Session> {
-        self.sessions.get(&key).map(|session| &**session)
+        self.sessions.get(&key)
     }
 
     fn get_mut(&mut self, key: Key) -> Option<&mut Session> {
-        self.sessions.get_mut(&key).map(|session| &mut **session)
+        self.sessions.get_mut(&key)
     }
 
     /// The session with the next higher key.
     pub(super) fn after(&self, key: Key) -> Option<&Session> {
-        self.sessions.range((Bound::Excluded(key), Bound::Unbounded)).next().map(|(_, session)| &**session)
+        self.sessions.range((Bound::Excluded(key), Bound::Unbounded)).next().map(|(_, session)| session)
     }
 
     /// The session on this shard that has this inbox.

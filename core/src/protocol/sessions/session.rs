@@ -165,7 +165,7 @@ pub(in crate::protocol) fn open<O: Owner>(
         timer: None,
         closed: None,
     };
-    owner.sessions().sessions.insert(key, Box::new(session));
+    owner.sessions().sessions.insert(key, session);
     owner.sessions().inboxes.insert(inbox, key);
 }
 
@@ -322,7 +322,7 @@ pub(in crate::protocol) fn forget_requests_on<O: Owner>(owner: &mut O, io: &mut 
     let lost = |session: &Session| {
         Some((session.inbox, session.reader.as_ref()?.request)).filter(|(_, request)| request.life == node)
     };
-    for (inbox, request) in owner.sessions().sessions.values().filter_map(|session| lost(session)).collect::<Vec<_>>() {
+    for (inbox, request) in owner.sessions().sessions.values().filter_map(lost).collect::<Vec<_>>() {
         on_inbox(owner, io, inbox, EphemeralBroadcast::TakesNoMore(request, O::DIALECT == Dialect::SockJs));
     }
 }

@@ -20,6 +20,7 @@ use super::tasks::Task;
 use crate::api::Response;
 use crate::api::problem::Problem;
 use crate::api::sockjs::{self, Resource, Route};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{AdapterId, EphemeralEvent, Key, Notification, Sink, Tag};
@@ -34,11 +35,11 @@ pub(super) const ID: AdapterId = AdapterId(14);
 pub(super) struct SockJs {
     sessions: Sessions,
     /// By the key of their session or WebSocket.
-    links: BTreeMap<Key, Link>,
+    links: BoxedMap<Key, Link>,
     /// The keys of the links, by their emulated connection.
     by_conn: BTreeMap<ConnId, Key>,
     /// The timers of deliveries that wait for room at a peer.
-    retries: BTreeMap<Key, Option<Time>>,
+    retries: BoxedMap<Key, Option<Time>>,
 }
 
 impl SockJs {

@@ -17,6 +17,7 @@ use super::request::shutting_down;
 use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
 use crate::auth::tokens::Permissions;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Key, Notification};
 use crate::codec::frame::{self, CloseCode, OpCode};
@@ -48,10 +49,10 @@ struct Tunnel {
 
 #[derive(Debug, Default)]
 pub(super) struct Tunnels {
-    openings: BTreeMap<Key, Opening>,
+    openings: BoxedMap<Key, Opening>,
     /// The opening that each pending admission is for.
     admissions: BTreeMap<Key, Key>,
-    tunnels: BTreeMap<Key, Tunnel>,
+    tunnels: BoxedMap<Key, Tunnel>,
     /// Both connections of each tunnel.
     by_conn: BTreeMap<ConnId, Key>,
 }

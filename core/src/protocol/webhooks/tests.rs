@@ -1,5 +1,6 @@
 //! Webhook tests that need the private state of a shard. The others are in `tests/tests/in_memory/webhooks.rs`.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 

@@ -4,9 +4,8 @@
 //! It also counts as a use of the key, which would mislead a primary that evicts the least used keys. Such a primary frees its own
 //! memory, so its histories are trimmed only after limits were lowered.
 
-use std::collections::BTreeMap;
-
 use super::policy::{Pressure, knows_feeds, limits};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::feed::FeedKey;
@@ -100,11 +99,11 @@ pub(in crate::redis) struct Step {
 #[derive(Debug, Default)]
 pub(in crate::redis) struct KeyScans {
     port: Port<Step>,
-    scans: BTreeMap<Address, Scan>,
+    scans: BoxedMap<Address, Scan>,
     /// How often limits had been lowered at the last tick.
     lowerings: u64,
     /// When the marks of each feed without a definition were first found.
-    unknown_feeds: BTreeMap<FeedKey, Time>,
+    unknown_feeds: BoxedMap<FeedKey, Time>,
 }
 
 fn evicts_keys(cx: &Context, primary: &Address) -> bool {

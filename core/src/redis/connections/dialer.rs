@@ -1,7 +1,6 @@
 //! Tries a list of servers in turn, with growing delays, until one is usable.
 
-use std::collections::BTreeMap;
-
+use crate::base::boxed_map::BoxedMap;
 use crate::base::time::Time;
 use crate::bridge::{RECONNECT, redact};
 use crate::redis::reports::Reports;
@@ -20,12 +19,12 @@ pub(in crate::redis) struct Dialer {
     /// When that has started, or when the next one starts.
     start: Time,
     /// The last logged failure of each URL since it was last usable.
-    failures: BTreeMap<String, String>,
+    failures: BoxedMap<String, String>,
 }
 
 impl Dialer {
     pub(in crate::redis) fn new(servers: Vec<BridgeServer>, start: Time) -> Self {
-        Dialer { servers, index: 0, rounds: 0, attempt: None, start, failures: BTreeMap::new() }
+        Dialer { servers, index: 0, rounds: 0, attempt: None, start, failures: BoxedMap::new() }
     }
 
     /// Starts an attempt if one is due.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::redis::wire::scripts::Reply;
 
 pub(in crate::redis) const SLOTS: u16 = 16_384;
@@ -69,9 +70,9 @@ impl Redirect {
 #[derive(PartialEq, Eq, Default, Debug)]
 pub(in crate::redis) struct SlotMap {
     /// The last slot and the primary of each range, by its first slot.
-    ranges: BTreeMap<u16, (u16, Address)>,
+    ranges: BoxedMap<u16, (u16, Address)>,
     /// What `MOVED` has corrected since.
-    moved: BTreeMap<u16, Address>,
+    moved: BoxedMap<u16, Address>,
 }
 
 impl SlotMap {
@@ -86,7 +87,7 @@ impl SlotMap {
             let [first, last, primary, ..] = range.items()? else { return None };
             Some((slot(first)?, (slot(last)?, Address::decode(primary, own_host)?)))
         };
-        let ranges: BTreeMap<_, _> = reply.items()?.iter().filter_map(range).collect();
+        let ranges: BoxedMap<_, _> = reply.items()?.iter().filter_map(range).collect();
         (!ranges.is_empty()).then(|| SlotMap { ranges, ..SlotMap::default() })
     }
 

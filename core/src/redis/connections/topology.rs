@@ -7,6 +7,7 @@ use super::locator::Locator;
 use super::primary::Primary;
 use super::slots::{Address, Redirect, SlotMap};
 use super::topics::Topics;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::time::Time;
 use crate::bridge::RECONNECT;
 use crate::model::engine_memory::EngineMemory;
@@ -46,9 +47,9 @@ pub(in crate::redis) struct Topology {
     /// `None` while the configured URLs are known to be those of a primary.
     locator: Option<Locator>,
     slots: SlotMap,
-    primaries: BTreeMap<Address, Primary>,
+    primaries: BoxedMap<Address, Primary>,
     /// The primaries that have no slots, and until when each stays.
-    spare: BTreeMap<Address, Time>,
+    spare: BoxedMap<Address, Time>,
     last_attempt: u64,
     started: Time,
     moves: u64,
@@ -60,8 +61,8 @@ impl Topology {
             settings: settings.clone(),
             locator: Some(Locator::new(settings, now)),
             slots: SlotMap::default(),
-            primaries: BTreeMap::new(),
-            spare: BTreeMap::new(),
+            primaries: BoxedMap::new(),
+            spare: BoxedMap::new(),
             last_attempt: 0,
             started: now,
             moves: 0,

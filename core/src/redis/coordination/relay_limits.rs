@@ -3,9 +3,9 @@
 //! Every lease has a digest of its relay's limits. While the digests differ, leases also carry the limits themselves. Those of 0.6.0
 //! never do, so their limits are known only if a later relay has had the same digest. Earlier versions have no digest.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::SEPARATOR;
 use crate::base::time::Time;
 use crate::model::channel::Retention;
@@ -62,7 +62,7 @@ fn differences(own: &NamespaceLimits, other: &NamespaceLimits) -> Vec<String> {
 #[derive(Debug, Default)]
 pub(in crate::redis) struct RelayLimits {
     /// The digests in the other leases at the last renewal, each with its limits if those are known. `None` before the first.
-    others: Option<BTreeMap<u64, Option<NamespaceLimits>>>,
+    others: Option<BoxedMap<u64, Option<NamespaceLimits>>>,
     differs_since: Option<Time>,
     /// The differences in the last warning, until the relays agree again.
     logged: Option<String>,
@@ -87,7 +87,7 @@ impl RelayLimits {
         engine_millis: u64,
     ) {
         let retentions = cx.scripts.retentions_mut();
-        let (mut known, mut others) = (self.others.take().unwrap_or_default(), BTreeMap::new());
+        let (mut known, mut others) = (self.others.take().unwrap_or_default(), BoxedMap::new());
         let mut have_all_digests = true;
         for pair in listed.chunks(2) {
             let text = |index: usize| pair.get(index).and_then(Reply::text);

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::deletion_fences::DeletionFences;
 use super::leases::topic_for_all;
 use crate::auth::account_counts::AccountCounts;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::peer_message::engine::EngineMessage;
@@ -63,7 +64,7 @@ struct Pending {
     repeat_at: Option<Time>,
     /// The recipients that have not responded. `None` until a list that is newer than the request has named them.
     missing: Option<BTreeSet<NodeSession>>,
-    responses: BTreeMap<NodeSession, RelayResponse>,
+    responses: BoxedMap<NodeSession, RelayResponse>,
 }
 
 impl Pending {
@@ -104,7 +105,7 @@ pub(in crate::redis) struct Requests {
     /// The session whose topic the port listens on.
     own: Option<NodeSession>,
     /// By number, which is a serial of the link. The shards limit how many there are.
-    pending: BTreeMap<u64, Pending>,
+    pending: BoxedMap<u64, Pending>,
     pending_by_account: AccountCounts,
     received: BTreeMap<RequestId, Received>,
     deletions: DeletionFences,
@@ -129,7 +130,7 @@ impl Requests {
         self.pending_by_account.add(ask.account.as_ref());
         let (number, deadline, repeat_at) = (cx.next_serial(), cx.now + TIMEOUT, Some(cx.now));
         self.pending
-            .insert(number, Pending { shard, ask, deadline, repeat_at, missing: None, responses: BTreeMap::new() });
+            .insert(number, Pending { shard, ask, deadline, repeat_at, missing: None, responses: BoxedMap::new() });
         self.send(cx, number);
         self.complete(cx, number);
     }

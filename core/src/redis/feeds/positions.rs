@@ -3,11 +3,11 @@
 //! A channel has one call in flight, with the latest value of each changed field. Repeating it is harmless, because only the holder of
 //! the claim writes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
 use crate::peer_message::engine::HistoryMessage;
@@ -24,7 +24,7 @@ const STATUS_SUFFIX: &str = ":status";
 const ANCESTRY: &str = "ancestry";
 
 /// Each value with the ticket that confirms it.
-type Changes = BTreeMap<Field, (Bytes, Option<u64>)>;
+type Changes = BoxedMap<Field, (Bytes, Option<u64>)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::redis) enum Operation {
@@ -54,7 +54,7 @@ pub(in crate::redis) enum Job {
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Positions {
     port: Port<Job>,
-    writers: BTreeMap<WriterId, Writer>,
+    writers: BoxedMap<WriterId, Writer>,
     /// The part of a claim's token that no other link has.
     link_id: Option<String>,
 }

@@ -4,11 +4,12 @@
 //! up to its end, and before any later one. Notifications are therefore held while such a read is in flight, and a page waits for the
 //! notifications before its end.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use wrs_storage::protocol::{Cursor, Page, Resume};
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ShardId};
 use crate::base::time::Time;
 use crate::codec::end::has_end;
@@ -32,7 +33,7 @@ pub(in crate::redis) struct Reader {
 
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Followers {
-    shards: BTreeMap<ShardId, (ChannelId, FollowId)>,
+    shards: BoxedMap<ShardId, (ChannelId, FollowId)>,
     /// The cursor after the last message that the shards were sent. It has no meaning without them.
     position: Option<Cursor>,
     /// Whether the stream ends there.

@@ -4,10 +4,11 @@
 //! [`PERIOD`] on this relay. That is a fixed window, which starts with the account's first publish. Publishes count at any level of
 //! memory, so the account that has filled the engine is the first to be refused. The share shrinks with the free memory.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::auth::account::Account;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::time::Time;
 use crate::model::engine_memory::EngineMemory;
 
@@ -22,7 +23,7 @@ const ACCOUNTS_MAX: usize = 1 << 16;
 #[derive(Debug, Default)]
 pub(in crate::redis) struct MemoryShares {
     /// The bytes that each account has published in its period.
-    used: BTreeMap<Account, u64>,
+    used: BoxedMap<Account, u64>,
     /// The start of each period, oldest first.
     periods: VecDeque<(Time, Account)>,
 }

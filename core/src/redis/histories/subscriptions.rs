@@ -3,12 +3,13 @@
 //! If the primary refuses a subscription, as a full Redis 8 does, the channel is polled: its reads go ahead, and a second later its
 //! followers read again, which asks for a new subscription.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use wrs_storage::protocol::{Cursor, Start};
 
 use super::channel::{Followers, Reader};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
@@ -50,16 +51,16 @@ struct Subscription {
 
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Subscriptions {
-    all: BTreeMap<ChannelName, Subscription>,
+    all: BoxedMap<ChannelName, Subscription>,
     timers: BTreeSet<(Time, ChannelName)>,
-    checks: BTreeMap<Address, VecDeque<ChannelName>>,
+    checks: BoxedMap<Address, VecDeque<ChannelName>>,
     /// The channels with a page that waits for notifications.
     waiting: BTreeSet<ChannelName>,
     held_bytes: usize,
     /// The reads that no longer wait for a confirmation.
     released: Vec<WaitingRead>,
     /// The followers of a lost connection that have not been told yet, and when the next ones may be.
-    interrupted: BTreeMap<ChannelName, Followers>,
+    interrupted: BoxedMap<ChannelName, Followers>,
     next_interruptions: Time,
 }
 

@@ -3,11 +3,12 @@
 //! A namespace has two topics on one connection: its changes, and this relay's values for snapshots. Redis sends both in the order of
 //! its scripts, so a value is never older than an earlier message of its channel, and never newer than a later one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::wildcard_calls::{self, decode_change, decode_latest, decode_names, decode_serial};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::peer_message::engine::HistoryMessage;
@@ -53,10 +54,10 @@ struct Namespace {
     /// Whether both topics are confirmed.
     is_started: bool,
     /// Each with the id of its request.
-    shards: BTreeMap<ShardId, u64>,
+    shards: BoxedMap<ShardId, u64>,
     waiting: VecDeque<Read>,
     /// By serial.
-    in_flight: BTreeMap<u64, Read>,
+    in_flight: BoxedMap<u64, Read>,
     /// No read starts before this time, because one has failed.
     paused_until: Time,
 }
@@ -122,7 +123,7 @@ type Job = (Arc<str>, u64);
 pub(in crate::redis) struct Wildcards {
     port: Port<Job>,
     /// One without shards stays until the next tick, because an interrupted shard starts again.
-    namespaces: BTreeMap<Arc<str>, Namespace>,
+    namespaces: BoxedMap<Arc<str>, Namespace>,
 }
 
 impl Wildcards {
@@ -139,9 +140,9 @@ impl Wildcards {
                 changes_topic,
                 values_topic,
                 is_started: false,
-                shards: BTreeMap::new(),
+                shards: BoxedMap::new(),
                 waiting: VecDeque::new(),
-                in_flight: BTreeMap::new(),
+                in_flight: BoxedMap::new(),
                 paused_until: Time::ZERO,
             }
         });

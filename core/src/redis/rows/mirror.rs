@@ -13,6 +13,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use bytes::Bytes;
 
 use super::suspects::has_ended;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ShardId};
 use crate::base::time::Time;
 use crate::model::leases::Leases;
@@ -37,7 +38,7 @@ struct Follower {
     /// Until it has all rows: the id of the last one that it has.
     listed: Option<Bytes>,
     /// The removal of each row that has changed since it was sent, and whether the shard has the row.
-    changed: BTreeMap<Bytes, (StoredRow, bool)>,
+    changed: BoxedMap<Bytes, (StoredRow, bool)>,
     /// Whether a call of [`Mirror::take_message`] will follow.
     is_scheduled: bool,
     /// The bytes that it was last told to charge.
@@ -53,7 +54,7 @@ pub(super) struct Mirror {
     round: u64,
     /// While a page is read: the ids that were removed meanwhile.
     removed: Option<BTreeSet<Bytes>>,
-    followers: BTreeMap<ShardId, Follower>,
+    followers: BoxedMap<ShardId, Follower>,
 }
 
 impl Mirror {
@@ -136,7 +137,7 @@ impl Mirror {
 
     pub(super) fn follow(&mut self, shard: ShardId, channel: ChannelId, sync_id: u64) {
         let listed = Some(Bytes::new());
-        let follower = Follower { channel, sync_id, listed, changed: BTreeMap::new(), is_scheduled: false, charged: 0 };
+        let follower = Follower { channel, sync_id, listed, changed: BoxedMap::new(), is_scheduled: false, charged: 0 };
         self.followers.insert(shard, follower);
     }
 

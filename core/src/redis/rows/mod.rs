@@ -31,6 +31,7 @@ use super::scheduling::port::{Failure, Port};
 use super::shard_request::RowsRequest;
 use super::state::context::Context;
 use super::wire::scripts::{Call, Reply};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::leases::Leases;
@@ -60,8 +61,8 @@ pub(super) enum Job {
 struct Io<'a> {
     cx: &'a mut Context,
     port: &'a mut Port<Job>,
-    topics: &'a mut BTreeMap<String, RowSet>,
-    nodes: &'a mut BTreeMap<NodeSession, Time>,
+    topics: &'a mut BoxedMap<String, RowSet>,
+    nodes: &'a mut BoxedMap<NodeSession, Time>,
     writer: Option<Writer>,
     ended_nodes: u64,
 }
@@ -109,16 +110,16 @@ pub(super) struct Rows {
     port: Port<Job>,
     /// Each set has the time of its entry in `timers`.
     sets: BTreeMap<RowSet, (Box<Set>, Option<Time>)>,
-    topics: BTreeMap<String, RowSet>,
+    topics: BoxedMap<String, RowSet>,
     timers: BTreeSet<(Time, RowSet)>,
     /// The sets that have a message for each shard.
-    undelivered: BTreeMap<ShardId, VecDeque<RowSet>>,
+    undelivered: BoxedMap<ShardId, VecDeque<RowSet>>,
 
     /// The leases before the latest.
     leases: Leases,
     writer: Option<Writer>,
     /// The nodes that may have rows, each with a time at which it was alive, and how many have ended.
-    nodes: BTreeMap<NodeSession, Time>,
+    nodes: BoxedMap<NodeSession, Time>,
     ended_nodes: u64,
     /// During a pass over all sets: the last one that it has visited.
     pass: Option<Option<RowSet>>,

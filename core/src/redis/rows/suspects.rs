@@ -3,11 +3,11 @@
 //! Only leases that were read after a row arrived can end its node. The row is then removed by its exact value, which includes the
 //! node's generation, so a node that has returned meanwhile keeps what it has written again.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::time::Time;
 use crate::model::leases::Leases;
 use crate::model::row_set::StoredRow;
@@ -36,8 +36,8 @@ struct Suspect {
 /// Both maps are by row id.
 #[derive(Debug, Default)]
 pub(super) struct Suspects {
-    waiting: BTreeMap<Bytes, Suspect>,
-    due: BTreeMap<Bytes, StoredRow>,
+    waiting: BoxedMap<Bytes, Suspect>,
+    due: BoxedMap<Bytes, StoredRow>,
 }
 
 impl Suspects {

@@ -1,9 +1,10 @@
 //! The topics of one [`Part`](super::part::Part). Each is subscribed on the primary of its slot, and again after it was lost.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::queue::{Queue, REDIRECT_DELAY, Route};
+use crate::base::boxed_map::BoxedMap;
 use crate::redis::connections::slots::{Address, slot_of};
 use crate::redis::connections::topics::Topic;
 use crate::redis::state::context::Context;
@@ -45,9 +46,9 @@ struct Fence {
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Listeners {
     /// A key without a subscription is in `waiting`.
-    all: BTreeMap<String, Option<Subscription>>,
+    all: BoxedMap<String, Option<Subscription>>,
     waiting: Queue<String>,
-    fences: BTreeMap<Address, VecDeque<Fence>>,
+    fences: BoxedMap<Address, VecDeque<Fence>>,
     /// The value of [`Topology::moves`](crate::redis::connections::topology::Topology::moves) when the subscriptions were last checked.
     moves: u64,
 }

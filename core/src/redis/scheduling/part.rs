@@ -4,6 +4,7 @@ use std::fmt::Debug;
 
 use super::listeners::TopicEvent;
 use super::port::{Failure, Port};
+use crate::base::boxed_map::Boxable;
 use crate::redis::connections::primary::Pipeline;
 use crate::redis::connections::slots::Address;
 use crate::redis::state::context::Context;
@@ -16,7 +17,7 @@ const PIPELINE_BYTES: usize = 1 << 20;
 /// A user of the engine with its own keys, scripts and topics. Its [`Port`] handles primaries, redirects and outages.
 pub(in crate::redis) trait Part {
     /// What one call is for.
-    type Job: Debug;
+    type Job: Debug + Boxable;
 
     /// Whether clients get what it reads. It then waits while the node [may have missed a ban](crate::redis::coordination::withholding).
     const IS_FOR_CLIENTS: bool = false;

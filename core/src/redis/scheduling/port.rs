@@ -1,11 +1,11 @@
 //! The calls and topics of one [`Part`](super::part::Part).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::listeners::Listeners;
 use super::queue::{Queue, REQUEST_WAIT, Route};
 use crate::auth::account::Account;
+use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::time::Time;
 use crate::redis::connections::primary::Pipeline;
 use crate::redis::connections::slots::Address;
@@ -40,19 +40,19 @@ pub(in crate::redis) struct Waiting<J> {
 
 /// The calls and topics of one part, which limits their number.
 #[derive(Debug)]
-pub(in crate::redis) struct Port<J> {
+pub(in crate::redis) struct Port<J: Boxable> {
     queue: Queue<Waiting<J>>,
-    in_flight: BTreeMap<Address, Vec<(Route, Waiting<J>)>>,
+    in_flight: BoxedMap<Address, Vec<(Route, Waiting<J>)>>,
     listeners: Listeners,
 }
 
-impl<J> Default for Port<J> {
+impl<J: Boxable> Default for Port<J> {
     fn default() -> Self {
-        Port { queue: Queue::default(), in_flight: BTreeMap::new(), listeners: Listeners::default() }
+        Port { queue: Queue::default(), in_flight: BoxedMap::new(), listeners: Listeners::default() }
     }
 }
 
-impl<J> Port<J> {
+impl<J: Boxable> Port<J> {
     /// Queues a job for the primary of a hash tag. Redirects can change the order of jobs.
     pub(in crate::redis) fn call(&mut self, cx: &Context, tag: &str, job: J) {
         self.call_after(cx, Duration::ZERO, tag, job);

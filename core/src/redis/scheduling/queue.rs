@@ -1,11 +1,11 @@
 //! Requests that wait for their primary, or for their next attempt.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::turns::Turns;
 use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;
+use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::redis::connections::slots::{Address, Redirect, slot_of};
@@ -67,19 +67,19 @@ impl Route {
 }
 
 #[derive(Debug)]
-pub(in crate::redis) struct Queue<T> {
+pub(in crate::redis) struct Queue<T: Boxable> {
     /// By primary. `None` holds the requests whose slot has none.
-    ready: BTreeMap<Option<Address>, Turns<(Route, T)>>,
-    delayed: BTreeMap<Time, Vec<(Route, T)>>,
+    ready: BoxedMap<Option<Address>, Turns<(Route, T)>>,
+    delayed: BoxedMap<Time, Vec<(Route, T)>>,
 }
 
-impl<T> Default for Queue<T> {
+impl<T: Boxable> Default for Queue<T> {
     fn default() -> Self {
-        Queue { ready: BTreeMap::new(), delayed: BTreeMap::new() }
+        Queue { ready: BoxedMap::new(), delayed: BoxedMap::new() }
     }
 }
 
-impl<T> Queue<T> {
+impl<T: Boxable> Queue<T> {
     pub(in crate::redis) fn push(&mut self, cx: &Context, route: Route, item: T) {
         self.ready.entry(route.target(cx).cloned()).or_default().push(route.account.clone(), (route, item));
     }
@@ -122,8 +122,8 @@ impl<T> Queue<T> {
     }
 
     pub(in crate::redis) fn release_due(&mut self, cx: &Context) {
-        while let Some(due) = self.delayed.first_entry().filter(|entry| *entry.key() <= cx.now) {
-            for (route, item) in due.remove() {
+        while let Some((_, due)) = self.delayed.pop_first_if(|time, _| *time <= cx.now) {
+            for (route, item) in due {
                 self.push(cx, route, item);
             }
         }

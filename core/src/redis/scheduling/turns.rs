@@ -4,31 +4,32 @@
 //! second turn because it serves many clients. An account that has [`CALLS_PER_ACCOUNT`] calls in a pipeline keeps its place for the
 //! next one. A primary has one pipeline at a time, so this limits the account's calls in flight.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;
+use crate::base::boxed_map::{Boxable, BoxedMap};
 
 /// The most calls of one account in a pipeline.
 const CALLS_PER_ACCOUNT: usize = 4;
 
 /// A round-robin queue of items by account. An account without items has no entry, so the limit on the items bounds it.
 #[derive(Debug)]
-pub(in crate::redis) struct Turns<T> {
+pub(in crate::redis) struct Turns<T: Boxable> {
     unlimited: VecDeque<T>,
-    accounts: BTreeMap<Account, VecDeque<T>>,
+    accounts: BoxedMap<Account, VecDeque<T>>,
     /// The keys of `accounts`, in the order of their turns.
     order: VecDeque<Account>,
     was_unlimited: bool,
 }
 
-impl<T> Default for Turns<T> {
+impl<T: Boxable> Default for Turns<T> {
     fn default() -> Self {
-        Turns { unlimited: VecDeque::new(), accounts: BTreeMap::new(), order: VecDeque::new(), was_unlimited: false }
+        Turns { unlimited: VecDeque::new(), accounts: BoxedMap::new(), order: VecDeque::new(), was_unlimited: false }
     }
 }
 
-impl<T> Turns<T> {
+impl<T: Boxable> Turns<T> {
     pub(in crate::redis) fn is_empty(&self) -> bool {
         self.unlimited.is_empty() && self.order.is_empty()
     }

@@ -1,8 +1,9 @@
 //! The work that waits for the [cleanup](crate::redis::cleanup). Any part of the link can add to it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::feed::{FEEDS_MAX, FeedKey};
@@ -72,7 +73,7 @@ pub(in crate::redis) struct CleanupQueue {
     deferred: BTreeSet<ChannelName>,
     /// Both are since they were last taken.
     counts: CleanupCounts,
-    removed_by_scans: BTreeMap<Address, u64>,
+    removed_by_scans: BoxedMap<Address, u64>,
 }
 
 impl CleanupQueue {
@@ -137,7 +138,7 @@ impl CleanupQueue {
         }
     }
 
-    pub(in crate::redis) fn take_removed_by_scans(&mut self) -> BTreeMap<Address, u64> {
+    pub(in crate::redis) fn take_removed_by_scans(&mut self) -> BoxedMap<Address, u64> {
         std::mem::take(&mut self.removed_by_scans)
     }
 

@@ -4,12 +4,13 @@
 //! wait for that, because the first start of an engine looks the same. So it remembers where it has published during its first seconds.
 //! If a feed then arrives that is older than the node, that feed gets a gap for each of those sources.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
 use wrs_storage::protocol::Cursor;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::definition::Definition;
@@ -39,7 +40,7 @@ pub(in crate::redis) struct LateFeeds {
     /// The engine's time of the node's first lease, in milliseconds.
     started: Option<u64>,
     /// The sources of the gaps that wait until a shard can write their feed.
-    gaps: BTreeMap<FeedKey, Vec<ChannelName>>,
+    gaps: BoxedMap<FeedKey, Vec<ChannelName>>,
 }
 
 impl LateFeeds {

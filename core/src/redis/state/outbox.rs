@@ -1,7 +1,6 @@
 //! The messages for the shards, and the flow control window of each.
 
-use std::collections::BTreeMap;
-
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::peer_message::engine::EngineMessage;
 
@@ -13,7 +12,7 @@ const WINDOW_BYTES: usize = 4 << 20;
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Outbox {
     messages: Vec<(ShardId, EngineMessage)>,
-    uncredited: BTreeMap<ShardId, usize>,
+    uncredited: BoxedMap<ShardId, usize>,
 }
 
 impl Outbox {
@@ -28,7 +27,9 @@ impl Outbox {
     }
 
     pub(in crate::redis) fn credit(&mut self, shard: ShardId, bytes: usize) {
-        self.uncredited.entry(shard).and_modify(|sent| *sent = sent.saturating_sub(bytes));
+        if let Some(sent) = self.uncredited.get_mut(&shard) {
+            *sent = sent.saturating_sub(bytes);
+        }
     }
 
     /// Reads wait earlier than live messages are stopped, so that they leave room for those.

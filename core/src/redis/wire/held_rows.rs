@@ -2,13 +2,14 @@
 //!
 //! The engine still decides what each page has. A cursor always names the same message, so held rows are never outdated.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use wrs_storage::protocol::Cursor;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 
@@ -80,7 +81,7 @@ impl HeldRows {
 #[derive(Debug, Default)]
 pub(in crate::redis) struct RowCache {
     /// A read in flight keeps the version that it has named.
-    channels: BTreeMap<ChannelName, Arc<HeldRows>>,
+    channels: BoxedMap<ChannelName, Arc<HeldRows>>,
     /// Each channel once, oldest first.
     ages: VecDeque<(Time, ChannelName)>,
     bytes: usize,

@@ -3,9 +3,9 @@
 //! The append script also writes the sets of names of a namespace with wildcards. In Redis Cluster, all histories of such a namespace
 //! therefore have the hash tag of these sets, such as `device:*`. No channel has that name.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 
 /// The hash tag of a namespace with wildcards.
@@ -16,7 +16,7 @@ pub(in crate::redis) fn wildcard_tag(namespace: &str) -> String {
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Layout {
     /// The hash tag of each namespace with wildcards.
-    tags: BTreeMap<Arc<str>, String>,
+    tags: BoxedMap<Arc<str>, String>,
     is_cluster: bool,
 }
 

@@ -7,8 +7,9 @@
 //! remembers when its lower limits became the highest. If they are raised again, each call also applies the low limits to the
 //! messages up to that time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 use crate::model::channel::Retention;
 use crate::model::members::mix;
@@ -17,7 +18,7 @@ use crate::model::members::mix;
 const LOWERED_MAX: usize = 8;
 
 /// The limits of one relay's shared namespaces.
-pub(in crate::redis) type NamespaceLimits = BTreeMap<String, Retention>;
+pub(in crate::redis) type NamespaceLimits = BoxedMap<String, Retention>;
 
 /// Identifies a relay's limits. Relays compare it through their leases, so its algorithm must not change.
 pub(in crate::redis) fn digest_of(namespaces: &NamespaceLimits) -> u64 {
@@ -80,8 +81,8 @@ impl Limits {
 
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Retentions {
-    namespaces: BTreeMap<String, Limits>,
-    feeds: BTreeMap<ChannelName, Limits>,
+    namespaces: BoxedMap<String, Limits>,
+    feeds: BoxedMap<ChannelName, Limits>,
     digest: u64,
     knows_all_relays: bool,
     lowerings: u64,

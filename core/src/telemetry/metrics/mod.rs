@@ -8,9 +8,9 @@ mod queues;
 mod table;
 mod usage;
 
-use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
+use crate::base::boxed_map::BoxedMap;
 use crate::model::pattern::Routing;
 
 pub(crate) use queues::QueueMetrics;
@@ -58,9 +58,9 @@ pub struct Metrics {
     responses: [u64; STATUS_CLASSES.len()],
     limits: [u64; LIMITS.len()],
     /// Refusals and forced closes, by reason.
-    reasons: BTreeMap<&'static str, u64>,
+    reasons: BoxedMap<&'static str, u64>,
     /// By the feed's name: its records, its lost messages, and the messages that wait for it.
-    feeds: BTreeMap<String, [u64; 3]>,
+    feeds: BoxedMap<String, [u64; 3]>,
     /// The largest named queues. Only shard 0 of the storage leader's node has any.
     queues: Vec<QueueMetrics>,
     /// The host reports it once for all shards.
@@ -77,8 +77,8 @@ impl Default for Metrics {
             refused: [0; _],
             responses: [0; _],
             limits: [0; _],
-            reasons: BTreeMap::new(),
-            feeds: BTreeMap::new(),
+            reasons: BoxedMap::new(),
+            feeds: BoxedMap::new(),
             queues: Vec::new(),
             usage: None,
         }
@@ -175,7 +175,7 @@ impl Metrics {
     }
 
     /// Replaces the values of all feeds: their records, their lost messages, and the messages that wait for them.
-    pub(crate) fn set_feeds(&mut self, feeds: BTreeMap<String, [u64; 3]>) {
+    pub(crate) fn set_feeds(&mut self, feeds: BoxedMap<String, [u64; 3]>) {
         self.feeds = feeds;
     }
 

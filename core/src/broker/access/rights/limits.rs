@@ -1,9 +1,10 @@
 //! The rate of each user's requests to backends, and the requests of each backend that wait or are in flight.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::throttle::Throttle;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -31,7 +32,7 @@ pub(super) enum Pace {
 #[derive(Debug, Default)]
 pub(super) struct UserRates {
     /// When each user has its whole burst again.
-    full_at: BTreeMap<Arc<str>, Time>,
+    full_at: BoxedMap<Arc<str>, Time>,
     prune_at: usize,
 }
 

@@ -14,7 +14,7 @@ mod questions;
 mod rechecks;
 mod requests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use crate::auth::backend_response::{BackendError, BackendResponse, BackendRespon
 use crate::auth::identity::Identity;
 use crate::auth::tokens::Permissions;
 use crate::base::allowance::next_iteration;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::{Notification, Tag};
@@ -112,7 +113,7 @@ impl BackendRights {
         identity: &Arc<Identity>,
         channels: BTreeSet<ChannelName>,
     ) {
-        let (mut known, mut missing) = (BTreeMap::new(), Vec::new());
+        let (mut known, mut missing) = (BoxedMap::new(), Vec::new());
         for channel in channels {
             match self.cache.get(bus.now, identity, &channel) {
                 Some(response) => _ = known.insert(channel, response),

@@ -1,12 +1,12 @@
 //! The questions of one shard that wait for answers from shard 0.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{send, unavailable};
 use crate::auth::backend_response::{BackendResponse, Scope};
 use crate::auth::identity::Identity;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ConnId, FIRST_SHARD};
 use crate::base::time::Time;
 use crate::broker::bus::interface::Tag;
@@ -37,7 +37,7 @@ pub(super) enum Asker {
 pub(super) struct Question {
     pub(super) asker: Asker,
     pub(super) identity: Arc<Identity>,
-    pub(super) responses: BTreeMap<ChannelName, BackendResponse>,
+    pub(super) responses: BoxedMap<ChannelName, BackendResponse>,
     /// The number of channels without an answer.
     missing: usize,
     deadline: Option<Time>,
@@ -49,7 +49,7 @@ pub(super) struct Question {
 #[derive(Debug, Default)]
 struct Budget {
     total: usize,
-    by_namespace: BTreeMap<String, usize>,
+    by_namespace: BoxedMap<String, usize>,
 }
 
 impl Budget {
@@ -77,7 +77,7 @@ impl Budget {
 
 #[derive(Debug, Default)]
 pub(super) struct Questions {
-    pending: BTreeMap<u64, Question>,
+    pending: BoxedMap<u64, Question>,
     last: u64,
     budget: Budget,
     /// The queries of the current input. They are sent together, so that they can share a request.
@@ -91,7 +91,7 @@ impl Questions {
         bus: &mut Bus,
         asker: Asker,
         identity: Arc<Identity>,
-        responses: BTreeMap<ChannelName, BackendResponse>,
+        responses: BoxedMap<ChannelName, BackendResponse>,
         missing: Vec<ChannelName>,
     ) -> Option<Question> {
         let mut question =

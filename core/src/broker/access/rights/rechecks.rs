@@ -3,13 +3,12 @@
 //! A subscription that a rule has admitted holds no answer. After a reload, a *review* gives a hold to those whose rule is gone.
 //! Rechecks wait for it.
 
-use std::collections::BTreeMap;
-
 use super::holds::{Hold, Holds};
 use super::questions::{Asker, Question, Questions};
 use super::send;
 use crate::auth::backend_response::Scope;
 use crate::base::allowance::Allowance;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ConnId, FIRST_SHARD};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{BrokerEvent, Notification, RightsChange, ShardAddr};
@@ -64,7 +63,7 @@ impl Run {
 /// The part of the rechecks that every shard has.
 #[derive(Debug, Default)]
 pub(super) struct Runs {
-    by_number: BTreeMap<u64, Run>,
+    by_number: BoxedMap<u64, Run>,
     /// The connections that the review has yet to look at. `None` once the adapters have handled all of them.
     review: Option<Vec<ConnId>>,
     allowance: Allowance,
@@ -115,7 +114,7 @@ impl Runs {
                 // The holds of a connection have one token, and each has another channel.
                 let Some(identity) = matching.first().map(|hold| hold.identity.clone()) else { continue };
                 let channels = matching.iter().map(|hold| hold.channel.clone()).collect();
-                questions.add(bus, Asker::Recheck(*number, conn), identity, BTreeMap::new(), channels);
+                questions.add(bus, Asker::Recheck(*number, conn), identity, BoxedMap::new(), channels);
                 run.questions += 1;
                 run.counts.checked += matching.len() as u64;
             }
@@ -201,7 +200,7 @@ struct Report {
 /// On shard 0: the rechecks that wait for the node's shards.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    by_number: BTreeMap<u64, Report>,
+    by_number: BoxedMap<u64, Report>,
     last: u64,
 }
 

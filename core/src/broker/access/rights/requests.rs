@@ -1,6 +1,6 @@
 //! On shard 0: the node's requests to backends. Queries about the same token share them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use super::{cache_response, send, unavailable};
 use crate::auth::backend_response::{BackendError, BackendResponse, Scope};
 use crate::auth::identity::{Identity, Rights, TokenId};
 use crate::auth::tokens::Permissions;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::base::timers::Timers;
@@ -54,7 +55,7 @@ struct Request {
     identity: Arc<Identity>,
     url: Url,
     timeout: Duration,
-    channels: BTreeMap<ChannelName, Vec<Waiter>>,
+    channels: BoxedMap<ChannelName, Vec<Waiter>>,
     /// When it must have started. `None` for a recheck.
     deadline: Option<Time>,
     stage: Stage,
@@ -75,11 +76,11 @@ impl Request {
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    all: BTreeMap<u64, Request>,
+    all: BoxedMap<u64, Request>,
     last: u64,
     by_token: BTreeSet<(TokenId, u64)>,
     /// By URL.
-    backends: BTreeMap<String, Backend>,
+    backends: BoxedMap<String, Backend>,
     rates: UserRates,
     timers: Timers<u64>,
 }
@@ -166,7 +167,7 @@ impl Requests {
             identity: identity.clone(),
             url: url.clone(),
             timeout: Duration::ZERO,
-            channels: BTreeMap::new(),
+            channels: BoxedMap::new(),
             deadline,
             stage: Stage::Gathering,
             timer: None,
@@ -296,7 +297,7 @@ impl Requests {
     }
 }
 
-type Discarded = (Arc<Identity>, BTreeMap<ChannelName, Vec<Waiter>>);
+type Discarded = (Arc<Identity>, BoxedMap<ChannelName, Vec<Waiter>>);
 
 fn not_started() -> Arc<str> {
     format!("the request could not start within {} s", WAIT_MAX.as_secs()).into()

@@ -4,7 +4,7 @@
 //! stopped, so no message arrives twice. Every confirmation of a subscription is reported as a gap. A new channel has no subscribers
 //! to report it to, because they still wait.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::report_gap_here;
 use super::waits::WAIT_MAX;
 use crate::base::allowance::next_iteration;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
@@ -51,7 +52,7 @@ struct Import {
 /// The channels that this shard has subscribed to.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Imports {
-    channels: BTreeMap<ChannelId, Import>,
+    channels: BoxedMap<ChannelId, Import>,
     /// During a pass through the catalogue: the last channel that it has reviewed.
     pass: Option<Option<ChannelId>>,
     /// The weight of the batches that are not credited to the link yet.

@@ -3,9 +3,10 @@
 //! A message that is published on the external broker after a client's `open` therefore reaches that client. After [`WAIT_MAX`]
 //! the client is admitted anyway, and gets a gap once the subscription exists.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
@@ -20,7 +21,7 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pending subscriptions of one shard that wait for the bridge.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Waits {
-    channels: BTreeMap<ChannelId, (Time, Vec<Key>)>,
+    channels: BoxedMap<ChannelId, (Time, Vec<Key>)>,
     deadlines: BTreeSet<(Time, ChannelId)>,
     timer: Option<Time>,
 }

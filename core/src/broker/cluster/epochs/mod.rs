@@ -13,9 +13,10 @@ mod opening;
 mod reporting;
 mod sealing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::barrier::{Barriers, Position};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::broker::bus::Bus;
 use crate::broker::directory::interest;
@@ -33,7 +34,7 @@ const REPORT_ITEMS: usize = 1024;
 
 #[derive(Debug, Default)]
 struct Reports {
-    by_shard: BTreeMap<ShardId, Ledger>,
+    by_shard: BoxedMap<ShardId, Ledger>,
     complete: BTreeSet<NodeSession>,
 }
 
@@ -49,9 +50,9 @@ impl Reports {
 pub(in crate::broker) struct Epochs {
     barriers: Barriers,
     /// On shard 0: what each shard knew at the end of the last epoch.
-    sealed: BTreeMap<ShardId, (u64, Ledger)>,
+    sealed: BoxedMap<ShardId, (u64, Ledger)>,
     /// On shard 0: the reports by epoch. Other nodes may be ahead of this one.
-    reports: BTreeMap<u64, Reports>,
+    reports: BoxedMap<u64, Reports>,
     /// On shard 0: the nodes that do not have all interests of this node yet. The next epoch continues an unfinished introduction.
     newcomers: BTreeSet<NodeSession>,
     /// On shard 0: how often siblings have yet to confirm that they know the interests which other nodes have reported.
@@ -76,8 +77,8 @@ fn take_part(ledger: &mut Ledger) -> Ledger {
 }
 
 /// Splits subscriptions and logs by the owner of their channel.
-fn by_owner<K: Ord>(ledger: Ledger, owner: impl Fn(ChannelId) -> K) -> BTreeMap<K, Ledger> {
-    let mut parts: BTreeMap<K, Ledger> = BTreeMap::new();
+fn by_owner<K: Ord>(ledger: Ledger, owner: impl Fn(ChannelId) -> K) -> BoxedMap<K, Ledger> {
+    let mut parts: BoxedMap<K, Ledger> = BoxedMap::new();
     for subscription in ledger.seats {
         parts.entry(owner(subscription.channel)).or_default().seats.push(subscription);
     }

@@ -2,10 +2,9 @@
 //!
 //! The feed's primary responds only while it knows all rows, so a request is repeated until it has a response. A store responds once.
 
-use std::collections::BTreeMap;
-
 use super::REPEAT;
 use super::registry::Registry;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -40,8 +39,8 @@ impl Listing {
 #[derive(Debug, Default)]
 pub(super) struct Listings {
     /// By the ticket of the request for their next part.
-    pending: BTreeMap<u64, Listing>,
-    tickets: BTreeMap<Key, u64>,
+    pending: BoxedMap<u64, Listing>,
+    tickets: BoxedMap<Key, u64>,
     repeated_at: Time,
 }
 

@@ -26,11 +26,11 @@ mod registry;
 mod reporter;
 mod rows;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::auth::identity::Identity;
 use crate::base::allowance::next_iteration;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
 use crate::base::name::ChannelName;
 use crate::base::time::{Time, earlier};
@@ -75,7 +75,7 @@ pub(in crate::broker) struct Parts<'a> {
 /// The feeds of one shard.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Feeds {
-    lanes: BTreeMap<FeedKey, Box<Lane>>,
+    lanes: BoxedMap<FeedKey, Lane>,
     listings: Listings,
     timer: Option<Time>,
 }
@@ -122,7 +122,7 @@ impl Feeds {
         for (id, feed) in catalogue.feeds().all() {
             self.lanes.entry(feed.key).or_insert_with(|| {
                 parts.store.add_feed(bus, *id, feed);
-                Box::new(Lane::new(bus, *id, feed))
+                Lane::new(bus, *id, feed)
             });
         }
         self.wake_now(bus);

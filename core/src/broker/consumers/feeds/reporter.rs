@@ -3,13 +3,14 @@
 //! A subscription holds one row: that of its user if the feed shows it, and otherwise that of its source. It keeps the row for
 //! [`LINGER`] after it has ended.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::LINGER;
 use super::registry::{Pending, Registry};
 use super::rows::Rows;
 use crate::auth::identity::Identity;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::time::{Time, earlier};
@@ -29,7 +30,7 @@ const HERE: ShardAddr = (NodeSession(0), ShardId(0));
 pub(super) struct Reporter {
     feed: Arc<Feed>,
     rows: Rows,
-    subscribers: BTreeMap<Key, Row>,
+    subscribers: BoxedMap<Key, Row>,
     /// Ended subscriptions, in the order of the times at which they give up their rows.
     lingering: VecDeque<(Time, Row, Key)>,
     /// The rows whose state the registry does not have.

@@ -6,10 +6,11 @@
 
 pub(in crate::broker) mod log;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::base::allowance::is_overdue;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
 use crate::broker::bus::calls::{Caller, Calls};
@@ -41,9 +42,9 @@ type WebhookId = (ChannelId, HookId);
 /// The webhooks that this shard delivers, and all of its outgoing requests.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Webhooks {
-    deliveries: BTreeMap<WebhookId, Delivery>,
+    deliveries: BoxedMap<WebhookId, Delivery>,
     /// Deliveries of an earlier epoch, whose timers and requests are still to be cancelled.
-    stopping: VecDeque<BTreeMap<WebhookId, Delivery>>,
+    stopping: VecDeque<BoxedMap<WebhookId, Delivery>>,
     /// While the histories with webhooks are being started: the last channel that was visited.
     resuming: Option<Option<ChannelId>>,
     calls: Calls,
@@ -52,7 +53,7 @@ pub(in crate::broker) struct Webhooks {
     /// The work queues whose webhooks an adapter of this shard delivers.
     queues: BTreeSet<ChannelId>,
     /// Adapters' queries for the state of a channel's webhooks.
-    queries: BTreeMap<Ticket, (Tag, ChannelId)>,
+    queries: BoxedMap<Ticket, (Tag, ChannelId)>,
 }
 
 fn of_channel(channel: ChannelId) -> std::ops::RangeInclusive<WebhookId> {
@@ -270,7 +271,7 @@ impl Webhooks {
 
     pub(in crate::broker) fn continue_stopping(&mut self, bus: &mut Bus) {
         for _ in 0..bus.step_size() {
-            let Some((webhook, delivery)) = self.stopping.front_mut().and_then(BTreeMap::pop_first) else { return };
+            let Some((webhook, delivery)) = self.stopping.front_mut().and_then(BoxedMap::pop_first) else { return };
             self.stopping.pop_front_if(|rest| rest.is_empty());
             self.cancel(bus, webhook, delivery);
         }

@@ -19,10 +19,11 @@ mod snapshots;
 mod versions;
 mod walk;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::base::allowance::next_iteration;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::base::name::{ChannelName, SEPARATOR};
 use crate::base::time::{Time, earlier};
@@ -79,10 +80,10 @@ struct Subscriber {
 /// The wildcard subscriptions of one shard.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Wildcards {
-    subscribers: BTreeMap<Key, Subscriber>,
+    subscribers: BoxedMap<Key, Subscriber>,
     patterns: Patterns,
     /// The number of subscribers in each namespace.
-    namespaces: BTreeMap<String, usize>,
+    namespaces: BoxedMap<String, usize>,
     /// Subscribers that may have become connected.
     to_connect: BTreeSet<Key>,
     snapshots: Snapshots,

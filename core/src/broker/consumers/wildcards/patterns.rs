@@ -1,7 +1,8 @@
 //! The patterns of this shard's subscribers, and their announcement to all nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::FIRST_SHARD;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
@@ -28,9 +29,9 @@ struct Round {
 
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
-    groups: BTreeMap<ChannelName, Group>,
+    groups: BoxedMap<ChannelName, Group>,
     /// What the next rounds have to say: whether this shard has subscribers of each pattern.
-    changes: BTreeMap<ChannelName, bool>,
+    changes: BoxedMap<ChannelName, bool>,
     round: Option<Round>,
 }
 

@@ -3,10 +3,11 @@
 //! A step asks the store about some channels, and before that for more names if necessary. The subscriber's adapter asks for the next step when its
 //! connection has room. Subscribers take turns, and a shard has only a few steps in flight.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::walk::Walk;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -68,11 +69,11 @@ fn page_size(bus: &Bus) -> usize {
 /// The snapshots that are in progress on one shard.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
-    running: BTreeMap<Key, Snapshot>,
+    running: BoxedMap<Key, Snapshot>,
     /// The snapshots whose connection has room, by the time from which they may continue.
     turns: BTreeSet<(Time, Key)>,
     /// By ticket.
-    steps: BTreeMap<u64, Step>,
+    steps: BoxedMap<u64, Step>,
     /// What has to be reported to the subscribers.
     events: Vec<(Key, WildcardEvent)>,
 }

@@ -3,7 +3,6 @@
 //! It tells the thread who the members are, records the thread's founding in the control log, tells all nodes and shards who
 //! leads, and has the data of deleted channels removed. It does nothing until the first durable channel exists.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use wrs_storage::protocol::{DiskStatus, Founding, Health, Input, Member, Status, View};
@@ -12,6 +11,7 @@ use super::CHECK_INTERVAL;
 use super::messages;
 use super::monitor::{self, Monitor, STALL_AFTER};
 use super::tombstones::{Step, Tombstones};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{FIRST_SHARD, NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -39,7 +39,7 @@ pub(super) struct Coordinator {
     is_proposing: bool,
     tombstones: Tombstones,
     /// Until when each node is marked as leaving.
-    removing: BTreeMap<u64, Time>,
+    removing: BoxedMap<u64, Time>,
 }
 
 fn own_node(bus: &Bus) -> Option<u64> {

@@ -46,6 +46,7 @@ use std::time::Duration;
 use wrs_storage::protocol::{ChannelKey, Input, Leadership, Output, Response};
 
 use crate::base::allowance::next_iteration;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeId, NodeSession, ShardId};
 use crate::base::throttle::Unlogged;
 use crate::base::time::{Time, earlier};
@@ -135,8 +136,8 @@ pub(in crate::broker) struct Disk {
     follows_all: FollowsAll,
     /// The watched namespaces that have had a durable channel.
     watched: BTreeSet<String>,
-    backlogs: BTreeMap<FeedKey, Backlog>,
-    recoveries: BTreeMap<u64, Tag>,
+    backlogs: BoxedMap<FeedKey, Backlog>,
+    recoveries: BoxedMap<u64, Tag>,
     backups: Backups,
     /// The rest of one output of the leader. It is empty between two inputs of the shard.
     responses: VecDeque<(Leadership, Response)>,

@@ -6,7 +6,6 @@
 //! While earlier writes have no result, an append is numbered at once but leaves at the end of the iteration, in one message with
 //! those of all other channels. Any other request takes the waiting appends along, so the leader gets all requests in order.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Request, Response, ShardAddr, Write};
@@ -15,6 +14,7 @@ use super::lease_key::KeyOffers;
 use super::messages;
 use super::turns::Turns;
 use super::window::{Window, WriteSize};
+use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::NodeSession;
 use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
@@ -58,7 +58,7 @@ struct PendingQuery<Q> {
 
 /// `W` and `Q` say what a write and another request are for.
 #[derive(Debug)]
-pub(super) struct Session<W, Q> {
+pub(super) struct Session<W, Q: Boxable> {
     leader: Option<Leadership>,
     /// A write is boxed, because moving it from queue to queue costs more than the allocation.
     unsent: Turns<Box<PendingWrite<W>>>,
@@ -68,7 +68,7 @@ pub(super) struct Session<W, Q> {
     last_flushed: u64,
     flush_timer: Option<Time>,
     window: Window,
-    queries: BTreeMap<u64, PendingQuery<Q>>,
+    queries: BoxedMap<u64, PendingQuery<Q>>,
     /// The cost of the responses for which the leader has no credit yet.
     uncredited: u64,
     key_offers: KeyOffers,
@@ -76,7 +76,7 @@ pub(super) struct Session<W, Q> {
     reported_clock: u64,
 }
 
-impl<W, Q> Default for Session<W, Q> {
+impl<W, Q: Boxable> Default for Session<W, Q> {
     fn default() -> Self {
         Session {
             leader: None,
@@ -86,7 +86,7 @@ impl<W, Q> Default for Session<W, Q> {
             last_flushed: 0,
             flush_timer: None,
             window: Window::default(),
-            queries: BTreeMap::new(),
+            queries: BoxedMap::new(),
             uncredited: 0,
             key_offers: KeyOffers::default(),
             reported_clock: 0,
@@ -116,7 +116,7 @@ fn count_fitting(sizes: impl Iterator<Item = usize>) -> usize {
     fitting.count()
 }
 
-impl<W, Q> Session<W, Q> {
+impl<W, Q: Boxable> Session<W, Q> {
     pub(super) fn leader(&self) -> Option<Leadership> {
         self.leader
     }

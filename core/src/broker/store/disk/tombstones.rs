@@ -4,9 +4,10 @@
 //! feeds have copied it. The partition is asked about that once every node has applied the removal, because no publisher gets a
 //! receipt after that. Only a channel that a client has deleted is purged at once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::model::catalogue::Catalogue;
@@ -43,7 +44,7 @@ pub(super) struct Tombstones {
     purged: Vec<u64>,
     /// The keys of channels that a client has deleted. After a restart they are unknown, and wait like the others.
     discarded: BTreeSet<u64>,
-    awaited: BTreeMap<u64, Awaited>,
+    awaited: BoxedMap<u64, Awaited>,
 }
 
 fn has_message_feeds(catalogue: &Catalogue) -> bool {

@@ -8,6 +8,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use super::Memory;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
@@ -158,7 +159,7 @@ impl Backlog {
             return Some(due);
         }
         self.saved_at = bus.now;
-        let mut by_replica: BTreeMap<ShardAddr, Vec<(ChannelId, Cursor)>> = BTreeMap::new();
+        let mut by_replica: BoxedMap<ShardAddr, Vec<(ChannelId, Cursor)>> = BoxedMap::new();
         for source in std::mem::take(&mut self.unsaved) {
             let replica = memory.replica(bus, source);
             if let Some((replica, position)) = replica.zip(memory.position(source, self.feed)) {

@@ -17,13 +17,14 @@ mod primary;
 mod progress;
 mod retry_after;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 
 pub(super) use backlog::Backlog;
 use pages::PageRequests;
 use retry_after::RetryAfters;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::throttle::Throttle;
 use crate::base::time::Time;
@@ -42,10 +43,10 @@ use crate::webhook::{ConsumerOffset, HookId};
 pub(in crate::broker::store) struct Memory {
     histories: Histories,
     /// The offsets of consumers, which are stored and moved with each log.
-    offsets: BTreeMap<(ChannelId, HookId), ConsumerOffset>,
+    offsets: BoxedMap<(ChannelId, HookId), ConsumerOffset>,
     retry_afters: RetryAfters,
     /// The records of the logs whose first piece is still to come.
-    arriving_records: BTreeMap<ChannelId, Keys>,
+    arriving_records: BoxedMap<ChannelId, Keys>,
     /// This shard's part in the node's memory budget.
     budget: Budget,
     pages: PageRequests,
@@ -66,9 +67,9 @@ impl Memory {
         let budget = Budget::new(config.history_bytes_max, config.shards);
         Memory {
             histories: Histories::new(budget.limit()),
-            offsets: BTreeMap::new(),
+            offsets: BoxedMap::new(),
             retry_afters: RetryAfters::default(),
-            arriving_records: BTreeMap::new(),
+            arriving_records: BoxedMap::new(),
             budget,
             pages: PageRequests::default(),
             shard: ShardReplication::default(),

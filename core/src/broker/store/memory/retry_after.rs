@@ -3,9 +3,9 @@
 //! They are stored and moved with a log, like the webhooks' offsets, so that a new primary keeps them. The released `ConsumerOffset` has no
 //! field for them, so they have a message of their own.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -25,7 +25,7 @@ pub(in crate::broker::store) struct RetryAfter {
 
 /// The last wait of each webhook whose log this shard has.
 #[derive(Debug, Default)]
-pub(in crate::broker::store) struct RetryAfters(BTreeMap<ChannelId, BTreeMap<HookId, RetryAfter>>);
+pub(in crate::broker::store) struct RetryAfters(BoxedMap<ChannelId, BoxedMap<HookId, RetryAfter>>);
 
 impl RetryAfters {
     pub(in crate::broker::store) fn get(&self, channel: ChannelId, hook: HookId) -> Option<RetryAfter> {

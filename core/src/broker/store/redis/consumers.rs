@@ -3,7 +3,6 @@
 //! The leases select a channel's owner, where the channel's directory shard claims the positions. A later claim stops an earlier
 //! owner at its next position. The owner also stores each consumer's status, so that any relay can report it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{Blob, decode, encode};
 
 use super::{Purpose, Redis};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, NodeSession};
 use crate::base::time::Time;
@@ -58,7 +58,7 @@ pub(super) struct Consumers {
     /// Whether a claim was lost since the last renewal of the lease.
     has_lost_claim: bool,
     /// Queries that wait for the positions, each with its sender's ticket.
-    queries: BTreeMap<u64, (ChannelId, ShardAddr, Ticket)>,
+    queries: BoxedMap<u64, (ChannelId, ShardAddr, Ticket)>,
 }
 
 fn send(bus: &mut Bus, channel: ChannelId, request: PositionRequest) {
@@ -75,7 +75,7 @@ fn decode_status(bus: &Bus, hook: &Hook, stored: &Bytes) -> Option<Status> {
         .then(|| Status { last: LastTry { status, error }, next_try: next_try.filter(|_| !hook.is_disabled) })
 }
 
-fn decode_progress(bus: &Bus, channel: ChannelId, fields: &Fields) -> BTreeMap<HookId, Progress> {
+fn decode_progress(bus: &Bus, channel: ChannelId, fields: &Fields) -> BoxedMap<HookId, Progress> {
     let progress = |(id, hook): (HookId, &Hook)| {
         let offset =
             fields.get(&Field::Position(id)).and_then(|bytes| decode_offset(bus, Some(hook), &Blob(bytes.clone())));
@@ -95,8 +95,8 @@ fn decode_progress(bus: &Bus, channel: ChannelId, fields: &Fields) -> BTreeMap<H
     bus.catalogue.hooks().of(channel).map(progress).collect()
 }
 
-fn decode_offsets(bus: &mut Bus, channel: ChannelId, fields: Fields) -> BTreeMap<HookId, Offset> {
-    let mut offsets = BTreeMap::new();
+fn decode_offsets(bus: &mut Bus, channel: ChannelId, fields: Fields) -> BoxedMap<HookId, Offset> {
+    let mut offsets = BoxedMap::new();
     for (field, stored) in fields {
         let Field::Position(id) = field else { continue };
         let offset = decode_offset(bus, bus.catalogue.hooks().get(channel, id), &Blob(stored));

@@ -1,10 +1,11 @@
 //! On shard 0: makes the catalogue's shared feeds and their webhooks, and those of other shared channels, equal to the engine's
 //! definitions. It proposes ordinary commands, one at a time for each name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::base::allowance::next_iteration;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::control::{ControlRequests, Proposer};
@@ -55,11 +56,11 @@ pub(in crate::broker) struct AppliedDefinitions {
     is_connected: bool,
     /// The names that may differ: those to compare now, those to compare later, and those with a proposal.
     due: BTreeSet<ChannelName>,
-    delayed: BTreeMap<ChannelName, Time>,
+    delayed: BoxedMap<ChannelName, Time>,
     proposed: BTreeSet<ChannelName>,
     /// The names that cannot be applied. Each has been logged.
     blocked: BTreeSet<ChannelName>,
-    requests: BTreeMap<ChannelName, Vec<Request>>,
+    requests: BoxedMap<ChannelName, Vec<Request>>,
     has_caught_up: bool,
     timer: Option<Time>,
 }

@@ -3,11 +3,12 @@
 //! The engine treats the cursor of an earlier generation like any other unknown one, and lists the generations with each page.
 //! A reader gets that page, and its translated cursor. A webhook gets the rest of its generation under the old log id, and then a gap.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use wrs_storage::protocol::{Cursor, Page, Resume, decode, encode};
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
 use crate::broker::store::convert;
@@ -62,7 +63,7 @@ type StoredParent = (u64, u64, u64);
 /// where that generation had started. The ancestry is stored beside the positions, so that the next owner can do the same.
 #[derive(Debug, Default)]
 pub(super) struct Ancestry {
-    parents: BTreeMap<ChannelId, VecDeque<(u64, Cursor)>>,
+    parents: BoxedMap<ChannelId, VecDeque<(u64, Cursor)>>,
 }
 
 impl Ancestry {

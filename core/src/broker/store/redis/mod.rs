@@ -11,8 +11,6 @@ pub(super) mod occupancy;
 mod wildcards;
 mod withheld;
 
-use std::collections::BTreeMap;
-
 use consumers::Consumers;
 use generations::{Ancestry, Next};
 use wildcards::Watches;
@@ -21,6 +19,7 @@ use wrs_storage::protocol::{APPEND_BYTES_MAX, Publisher, Resume, ShardAddr};
 use super::{Kind, convert, finish_append};
 use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::serial_map::SerialMap;
@@ -49,7 +48,7 @@ enum Purpose {
     /// A consumer in an earlier generation, with what it has asked for and that generation's log id.
     OldMessages(HookId, Wanted, u64),
     /// The query of a shard, with what it has read so far.
-    Extent(Place, Ticket, BTreeMap<HookId, Progress>),
+    Extent(Place, Ticket, BoxedMap<HookId, Progress>),
 }
 
 #[derive(Debug)]
@@ -75,16 +74,16 @@ struct Followed {
 pub(super) struct Redis {
     /// The batches that the link has, by their numbers.
     appends: SerialMap<u64, NumberedBatch>,
-    reads: BTreeMap<u64, PendingRead>,
+    reads: BoxedMap<u64, PendingRead>,
     reads_by_account: AccountCounts,
     /// The reads of established subscribers that wait for the node's lease.
-    withheld: BTreeMap<u64, PendingRead>,
-    followed: BTreeMap<ChannelId, Followed>,
+    withheld: BoxedMap<u64, PendingRead>,
+    followed: BoxedMap<ChannelId, Followed>,
     watches: Watches,
     consumers: Consumers,
     ancestry: Ancestry,
     uncredited: usize,
-    backlogs: BTreeMap<FeedKey, backlog::Backlog>,
+    backlogs: BoxedMap<FeedKey, backlog::Backlog>,
 }
 
 fn history(bus: &Bus, channel: ChannelId) -> Option<History> {

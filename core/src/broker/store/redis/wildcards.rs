@@ -3,9 +3,10 @@
 //! A relay has no entry for most shared channels, so these use names. The link sends the values of snapshots and the new messages in
 //! the order in which Redis has produced them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
 use crate::broker::history::event::{StoreEvent, WatchEvent};
@@ -27,8 +28,8 @@ enum Watch {
 #[derive(Debug, Default)]
 pub(in crate::broker::store) struct Watches {
     /// The shared namespaces with wildcards, each with the `ttl` of its messages.
-    namespaces: BTreeMap<Arc<str>, u64>,
-    watched: BTreeMap<Arc<str>, Watch>,
+    namespaces: BoxedMap<Arc<str>, u64>,
+    watched: BoxedMap<Arc<str>, Watch>,
 }
 
 fn send(bus: &mut Bus, request: WatchRequest) {

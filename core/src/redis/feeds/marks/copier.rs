@@ -3,12 +3,13 @@
 //! Each hash of marks has its own cycle, so a primary that is down holds up no other: read the messages of some sources, wait
 //! until the shard has stored their records, and advance the marks.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::calls::{self, Position, Source};
 use super::hashes;
 use super::sources::Sources;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::model::feed::FeedKey;
@@ -85,11 +86,11 @@ pub(super) struct Copier {
     /// Tells its calls from those of an earlier term as the owner.
     pub(super) term: u64,
     /// The hashes with known marks. Each is either in `ready` or in its cycle.
-    hashes: BTreeMap<Tag, Sources>,
+    hashes: BoxedMap<Tag, Sources>,
     ready: VecDeque<Tag>,
     known_sources: usize,
     window_used: usize,
-    pages: BTreeMap<u64, Page>,
+    pages: BoxedMap<u64, Page>,
     /// The hashes that need a scan from the start, those whose scan has started, and the steps of these that are not sent.
     unscanned: BTreeSet<Tag>,
     scanning: BTreeSet<Tag>,
@@ -110,11 +111,11 @@ impl Copier {
             feed,
             shard,
             term,
-            hashes: BTreeMap::new(),
+            hashes: BoxedMap::new(),
             ready: VecDeque::new(),
             known_sources: 0,
             window_used: 0,
-            pages: BTreeMap::new(),
+            pages: BoxedMap::new(),
             unscanned: BTreeSet::new(),
             scanning: BTreeSet::new(),
             scan_steps: VecDeque::new(),

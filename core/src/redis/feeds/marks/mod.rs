@@ -17,9 +17,9 @@ mod copier;
 mod hashes;
 mod sources;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
@@ -49,8 +49,8 @@ pub(in crate::redis) struct Job {
 pub(in crate::redis) struct FeedCopiers {
     port: Port<Job>,
     /// The feeds that a shard can write, each with its name and that shard.
-    writers: BTreeMap<FeedKey, (ChannelName, ShardId)>,
-    owned: BTreeMap<FeedKey, Copier>,
+    writers: BoxedMap<FeedKey, (ChannelName, ShardId)>,
+    owned: BoxedMap<FeedKey, Copier>,
     /// Since when the node has held its lease.
     leased_since: Option<Time>,
 }
@@ -124,7 +124,7 @@ impl Part for FeedCopiers {
         let is_known = self.leased_since.is_some_and(|since| cx.now >= since + TAKEOVER_DELAY);
         let may_own = !cx.is_stopping && (is_known || cx.leases.nodes().len() == 1 || !self.owned.is_empty());
         let is_owner = |(name, _): &(ChannelName, _)| may_own && cx.leases.owns(name.as_str(), cx.now);
-        let wanted: BTreeMap<_, _> = self
+        let wanted: BoxedMap<_, _> = self
             .writers
             .iter()
             .filter(|(_, writer)| is_owner(writer))

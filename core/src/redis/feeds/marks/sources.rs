@@ -1,9 +1,9 @@
 //! What a feed's owner knows of one hash of marks.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::calls::Source;
+use crate::base::boxed_map::BoxedMap;
 
 #[derive(Debug)]
 struct SourceBacklog {
@@ -17,7 +17,7 @@ struct SourceBacklog {
 /// The sources that may have a mark. They are read round-robin.
 #[derive(Debug, Default)]
 pub(super) struct Sources {
-    marks: BTreeMap<Source, SourceBacklog>,
+    marks: BoxedMap<Source, SourceBacklog>,
     /// The source that was read last.
     after: Option<Source>,
 }
