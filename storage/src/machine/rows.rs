@@ -66,12 +66,13 @@ pub(super) fn put(map: &mut dyn Map, key: &[u8], record: &impl Serialize, raw: &
 /// Returns the value of a row.
 pub(super) fn encode(key: &[u8], record: &impl Serialize, raw: &[u8]) -> Result<Box<[u8]>> {
     let mut buffer = [0; RECORD_BYTES];
-    let large;
+    let mut large;
     let record = match postcard::to_slice(record, &mut buffer) {
-        Ok(record) => &*record,
+        Ok(record) => record,
         Err(_) => {
-            large = postcard::to_extend(record, Vec::new()).map_err(|_| damaged(key, "cannot be encoded"))?;
-            &large
+            // A growing buffer would need another compiled encoder for each type of record.
+            large = vec![0; crate::protocol::encoded_len(record)];
+            postcard::to_slice(record, &mut large).map_err(|_| damaged(key, "cannot be encoded"))?
         }
     };
     let mut value = Vec::with_capacity(record.len() + raw.len() + size_of::<u32>());
