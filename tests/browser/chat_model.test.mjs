@@ -17,7 +17,9 @@ const SEEDS_PER_MUTANT = 200;
 // A chat never loaded again if its user changed before the view of the previous user's channel had lost its data.
 const REGRESSION_SEEDS = ['713', '971'];
 
-test('conversations keep their invariants under faults, and each mutant breaks one', async () => {
-  const mutants = Object.entries(MUTANTS).map(([name, seed]) => `${name}=${seed}..${seed + SEEDS_PER_MUTANT}`);
-  await promisify(execFile)(process.execPath, [MAIN, '0..12', ...REGRESSION_SEEDS, ...mutants], { timeout: RUN_MS_MAX }).catch(({ stdout, message }) => assert.fail(stdout + message));
-});
+const run = (seeds) => promisify(execFile)(process.execPath, [MAIN, ...seeds], { timeout: RUN_MS_MAX }).catch(({ stdout, message }) => assert.fail(stdout + message));
+
+test('conversations keep their invariants under faults', () => run(['0..12', ...REGRESSION_SEEDS]));
+
+test('each mutant breaks an invariant', { skip: !process.env.WRS_TEST_NIGHTLY && 'WRS_TEST_NIGHTLY is not set' }, () =>
+  run(Object.entries(MUTANTS).map(([name, seed]) => `${name}=${seed}..${seed + SEEDS_PER_MUTANT}`)));

@@ -24,6 +24,14 @@ def pytest_runtest_makereport(item):
     return report
 
 
+def pytest_collection_modifyitems(config, items):
+    """Deselects the nightly tests unless WRS_TEST_NIGHTLY is set."""
+    if not os.environ.get("WRS_TEST_NIGHTLY"):
+        nightly = [item for item in items if item.get_closest_marker("nightly")]
+        config.hook.pytest_deselected(items=nightly)
+        items[:] = [item for item in items if item not in nightly]
+
+
 @pytest.fixture(scope="session")
 def binary():
     """The program: the one that WRS_BIN names, or the workspace's own, built now."""

@@ -37,9 +37,9 @@ def unshared(*options: str) -> list[str]:
 
 
 def recent_releases() -> list[str]:
-    """The last two releases, whose servers CI builds. With WRS_TEST_ALL_RELEASES, all that have the packages' streams."""
+    """The last release, whose server CI builds. With WRS_TEST_NIGHTLY, all that have the packages' streams."""
     commits = (ROOT / "tests/released/RELEASES").read_text().split()
-    return commits[commits.index("12afee6") if os.environ.get("WRS_TEST_ALL_RELEASES") else -2 :]
+    return commits[commits.index("12afee6") if os.environ.get("WRS_TEST_NIGHTLY") else -1 :]
 
 
 def released(script: str, commit: str = "") -> str:

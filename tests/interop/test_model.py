@@ -72,6 +72,7 @@ def test_each_side_keeps_the_released_guarantees_with_the_released_other_side(st
     require_passed(run_drivers(stack, [pair + RELEASED_SEEDS for pair in pairs]))
 
 
+@pytest.mark.nightly
 def test_each_mutant_fails_a_seed(stack: ExitStack, binary: str) -> None:
     # A mutant may never settle, and its violation shows without that.
     options = ["--server", binary, "--shrink", "0", "--heal", "10"]

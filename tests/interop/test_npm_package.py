@@ -72,11 +72,12 @@ def project(built: pathlib.Path, tmp_path_factory: pytest.TempPathFactory) -> pa
     return folder
 
 
-@pytest.mark.parametrize("file", sorted(path.name for path in TESTS.glob("*.test.mjs") if path.name != "jobs.test.mjs"))
+@pytest.mark.parametrize("file", sorted(path.name for path in TESTS.glob("*.test.mjs")))
 def test_the_sources(binary: str, file: str) -> None:
     run(TESTS, "node", "--test", file, WRS_BIN=os.path.abspath(binary))
 
 
+@pytest.mark.nightly
 def test_jobs_on_this_server_and_on_one_without_acks(binary: str) -> None:
     run(TESTS, "node", "--test", "jobs.test.mjs", WRS_BIN=os.path.abspath(binary), WRS_RELEASED_BIN=released("build-released", "6f57215"))
 

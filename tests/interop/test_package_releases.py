@@ -10,6 +10,8 @@ from python_package import tasks, unique
 from wrs_client import AsyncRelay, Nack, Relay, RelayError
 from wrs_client.testing import Server
 
+pytestmark = pytest.mark.nightly
+
 
 @pytest.fixture(scope="module")
 def old_wrs():
