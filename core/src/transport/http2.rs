@@ -2,7 +2,7 @@
 //!
 //! The connection has a session too. It is idle while it has no streams, so keep-alive and the drain treat it like any other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ::http::request::Parts;
 
@@ -92,7 +92,7 @@ struct Stream {
 #[derive(Debug, Default)]
 pub(super) struct Http2 {
     connections: BoxedMap<ConnId, Connection>,
-    streams: BoxedMap<ConnId, Stream>,
+    streams: BTreeMap<ConnId, Stream>,
 }
 
 impl Http2 {

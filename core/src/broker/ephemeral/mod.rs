@@ -127,7 +127,7 @@ pub(crate) struct EphemeralChannel {
     has_presence: bool,
     slot: SlotIndex,
     /// `None` stands for a client that has unsubscribed while it waited.
-    waiting: BoxedMap<Key, Option<Box<Waiting>>>,
+    waiting: BoxedMap<Key, Option<Waiting>>,
     /// Whether a [`Task::Admit`] is pending.
     is_admitting: bool,
     /// The members in the whole cluster.
@@ -304,7 +304,7 @@ impl EphemeralChannels {
         });
         ephemeral.update_charge();
         let key = Key::of(client);
-        if ephemeral.waiting.insert(key, Some(Box::new(Waiting { client, adapter, sink, member }))).is_some() {
+        if ephemeral.waiting.insert(key, Some(Waiting { client, adapter, sink, member })).is_some() {
             // It takes the place of its own cancelled subscription.
             return Ok(());
         }

@@ -190,7 +190,7 @@ impl EphemeralChannels {
         &mut self,
         bus: &mut Bus,
         channel: ChannelId,
-        admitted: &[(Arc<Member>, Box<Waiting>)],
+        admitted: &[(Arc<Member>, Waiting)],
     ) -> Option<usize> {
         self.report_to_owner(bus, channel);
         let ephemeral = self.channels.get_mut(&channel)?;

@@ -3,6 +3,7 @@
 //! A webhook has at most one request for tasks at the store, and makes it only while it could send them. Such a request may wait for
 //! days, so it reserves nothing. A task that cannot be sent after all is given back without using an attempt.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -90,7 +91,7 @@ enum Pending {
 #[derive(Debug, Default)]
 pub(super) struct Pushes {
     webhooks: BoxedMap<WebhookId, Webhook>,
-    pending: BoxedMap<Key, Pending>,
+    pending: BTreeMap<Key, Pending>,
 }
 
 /// The record of a webhook that exists and is enabled.

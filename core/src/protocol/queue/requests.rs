@@ -1,5 +1,6 @@
 //! The HTTP routes for leases, tasks, dead letters and schedules. Most make one request to the store.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,6 @@ use crate::api::problem::Problem;
 use crate::api::queue::{QueueAction, QueueCall, QueueRequest, dead_position};
 use crate::api::{Response, Warnings, is_guarded, task_results};
 use crate::auth::grant::Intent;
-use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::Key;
 use crate::model::name::ChannelRef;
@@ -100,7 +100,7 @@ fn visible(task: TaskInfo, owner: Option<&str>) -> Option<TaskInfo> {
 /// The requests that wait for the store.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    pending: BoxedMap<Key, Pending>,
+    pending: BTreeMap<Key, Pending>,
 }
 
 fn success(operation: &Operation) -> &'static str {
