@@ -136,3 +136,17 @@ pub(super) fn first<T: DeserializeOwned>(map: &dyn Map, range: &Range<Key>, limi
     }
     Ok(found)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_on_both_sides_of_the_buffer_size_are_read_back() {
+        for length in (RECORD_BYTES - 4..RECORD_BYTES + 4).chain([0, 100 * RECORD_BYTES]) {
+            let record = "x".repeat(length);
+            let value = encode(b"key", &record, b"raw").unwrap();
+            assert_eq!(decode::<String>(b"key", &value).unwrap(), (record, &b"raw"[..]));
+        }
+    }
+}
