@@ -12,7 +12,7 @@ const QUICK: Range<u64> = 0..40;
 /// The seeds of `scripts/test-long`.
 const LONG: Range<u64> = 0..300;
 /// Regression seeds outside those ranges, each with the bug that it found.
-const REGRESSIONS: &[(u64, &str)] = &[];
+const REGRESSIONS: &[(u64, &str)] = &[(813, "a channel expired early if its last subscriber left during the check")];
 /// One in this many seeds is run twice, to check that it replays identically.
 const REPLAY_INTERVAL: u64 = 50;
 

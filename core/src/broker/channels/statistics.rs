@@ -189,9 +189,11 @@ impl Statistics {
     ) {
         let Some(query) = self.queries.get_mut(&ticket) else { return };
         for (index, count) in query.missing.remove(&peer).unwrap_or_default().into_iter().zip(counts) {
-            if let Some(sum) = query.counts.get_mut(index) {
+            if let (Some(sum), Some(channel)) = (query.counts.get_mut(index), query.channels.get(index)) {
+                // A peer whose last subscriber has left during the query has reported its last use here, and may have forgotten it.
+                let reported = bus.router.table.last_use(*channel).unwrap_or(Time::ZERO);
                 sum.clients += count.clients;
-                sum.active = sum.active.max(count.active);
+                sum.active = sum.active.max(count.active).max(reported);
             }
         }
         if query.missing.is_empty()
