@@ -249,6 +249,8 @@ def a_batch_of_short_blocking_handlers_does_not_delay_extensions(trial: Trial) -
     trial.reaches(leased=1)
     trial.go()
     trial.reaches()
+    # The last line of output may be read after the server has the ack.
+    eventually(lambda: len(steps(worker)) >= 2 * (len(batch) + 1), lambda: worker.lines)
     assert sorted(steps(worker)) == sorted(["start wait 1", "end wait", *["start spin 1", "end spin"] * len(batch)])
 
 
