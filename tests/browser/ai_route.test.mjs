@@ -277,6 +277,8 @@ describe('chatRoute', { concurrency: true }, () => {
       assert.equal((await app.load()).stream, stream);
       await relay.cancel(app.queue, cursor);
       await soon(async () => (await app.load()).wrs.error, 'The answer was interrupted.');
+      // The route closes the stream after its response.
+      await Promise.all(app.background);
       assert.deepEqual([(await relay.task(app.queue, cursor)).state, (await relay.history(stream)).isClosed], ['cancelled', true]);
     });
   }
