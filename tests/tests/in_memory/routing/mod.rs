@@ -7,6 +7,7 @@ mod bridge;
 mod bridged;
 mod clients;
 mod costs;
+mod expiry;
 mod order;
 mod receipts;
 mod wildcards;
