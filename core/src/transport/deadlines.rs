@@ -96,9 +96,12 @@ impl Connections<'_> {
             Phase::Client(_) if !session.framing.is_raw() => self.ping(session, has_stalled),
             Phase::Client(_) | Phase::Stream(_) => self.heartbeat(session, has_stalled),
             Phase::Asked => {}
-            Phase::Head { idle: true, .. } | Phase::Listing(..) | Phase::Discarding(_) | Phase::Closing(_) => {
+            Phase::Listing(..) => {
+                let detail = "the next part of a list or backup was not ready in time";
+                self.emit(TransportEvent::Dropped(session.from, "no-response", detail.into()));
                 return false;
             }
+            Phase::Head { idle: true, .. } | Phase::Discarding(_) | Phase::Closing(_) => return false,
         }
         true
     }

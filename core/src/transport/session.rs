@@ -25,6 +25,8 @@ use crate::settings::Config;
 
 /// The maximum size of a ping on the wire, including TLS overhead.
 const PING_BYTES_MAX: u32 = 64;
+/// How long a list or backup waits for its next part, from another node or the disk, if `WRS_KEEPALIVE_TIMEOUT` is shorter.
+const PART_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
 /// Why reading from a connection is paused. The router tracks flow control pauses separately.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -600,9 +602,11 @@ impl Session {
     /// Returns the next deadline, or `None` while the connection is waiting for this node.
     pub(crate) fn next_deadline(&self, config: &Config) -> Option<Time> {
         let phase = match &self.phase {
-            Phase::Head { idle: true, .. } | Phase::Listing(..) | Phase::Discarding(None) => {
+            Phase::Head { idle: true, .. } | Phase::Discarding(None) => {
                 Some(self.read_rate.since + config.keepalive_timeout)
             }
+            // This limits the wait for the node. While bytes are unsent, `read_deadline` limits the wait for the client.
+            Phase::Listing(..) => Some(self.read_rate.since + config.keepalive_timeout.max(PART_TIMEOUT_MIN)),
             Phase::Head { since, .. } => Some(*since + config.handshake_timeout),
             Phase::Body(_) if self.is_waiting() => None,
             Phase::Body(arriving) => Some(arriving.since + config.handshake_timeout),

@@ -12,7 +12,10 @@ const QUICK: Range<u64> = 0..40;
 /// The seeds of `scripts/test-long`.
 const LONG: Range<u64> = 0..300;
 /// Regression seeds outside those ranges, each with the bug that it found.
-const REGRESSIONS: &[(u64, &str)] = &[(813, "a channel expired early if its last subscriber left during the check")];
+const REGRESSIONS: &[(u64, &str)] = &[
+    (813, "a channel expired early if its last subscriber left during the check"),
+    (8332, "the keepalive timeout ended a list that was waiting for another shard"),
+];
 /// One in this many seeds is run twice, to check that it replays identically.
 const REPLAY_INTERVAL: u64 = 50;
 

@@ -16,8 +16,8 @@ fn start(settings: &[&str]) -> App {
 }
 
 /// A node with 4 MB of messages.
-fn filled() -> App {
-    let mut app = start(&[]);
+fn filled(settings: &[&str]) -> App {
+    let mut app = start(settings);
     for _ in 0..40 {
         app.manage("POST", "/channels/log:a/messages", &"x".repeat(100_000));
     }
@@ -78,7 +78,7 @@ fn a_catalogue_of_many_parts_is_backed_up_without_a_data_directory() {
 
 #[test]
 fn a_slow_client_holds_up_only_other_backups() {
-    let mut app = filled();
+    let mut app = filled(&[]);
     let conn = stalled(&mut app);
     assert!(app.node.text(conn).len() < 3_000_000, "more than one part is queued");
     // Connections alternate between the shards.
@@ -100,7 +100,7 @@ fn a_slow_client_holds_up_only_other_backups() {
 
 #[test]
 fn an_aborted_backup_reports_its_cause_and_makes_room_for_the_next() {
-    let mut app = filled();
+    let mut app = filled(&[]);
     let conn = stalled(&mut app);
     app.node.disconnect(conn);
     assert!(app.node.lines.iter().any(|line| line.contains("backup-failed")));
@@ -127,4 +127,31 @@ fn a_backup_is_refused_while_the_disk_hangs() {
     assert_eq!(body(&app.node.response(conn).unwrap())["code"], "storage-unavailable");
     app.node.holds_storage = false;
     assert!(back_up(&mut app).1 > 0);
+}
+
+/// Starts a backup whose disk hangs after the first part, for longer than the keepalive timeout.
+fn waiting_for_the_disk() -> (App, Conn) {
+    let mut app = filled(&["WRS_KEEPALIVE_TIMEOUT=5s"]);
+    let conn = stalled(&mut app);
+    app.node.holds_storage = true;
+    app.node.resume_reading(conn);
+    app.wait(10 * SECOND);
+    assert!(!app.node.has_ended(conn) && app.node.response(conn).is_none());
+    (app, conn)
+}
+
+#[test]
+fn a_backup_waits_for_the_disk_beyond_the_keepalive_timeout() {
+    let (mut app, conn) = waiting_for_the_disk();
+    app.node.holds_storage = false;
+    app.wait(SECOND);
+    assert!(verify(&app.node.response(conn).unwrap().body).1 > 4_000_000);
+}
+
+#[test]
+fn a_backup_ends_with_a_log_event_when_the_disk_has_hung_for_a_minute() {
+    let (mut app, conn) = waiting_for_the_disk();
+    app.wait(51 * SECOND);
+    assert!(app.node.has_ended(conn) && app.node.response(conn).is_none());
+    assert!(app.node.lines.iter().any(|line| line.contains(r#"reason="no-response""#)), "{:?}", app.node.lines);
 }

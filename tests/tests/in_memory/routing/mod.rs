@@ -8,6 +8,7 @@ mod bridged;
 mod clients;
 mod costs;
 mod expiry;
+mod lists;
 mod order;
 mod receipts;
 mod wildcards;
