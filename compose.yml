@@ -5,7 +5,7 @@
 # The first start creates the API token, the JWT secret and the cluster secret in deploy/secrets.
 
 x-node: &node
-  image: ${WRS_IMAGE:-wrs:0.7.0}
+  image: ${WRS_IMAGE:-wrs:0.8.0}
   restart: unless-stopped
   environment: &environment
     WRS_SEEDS: wrs-1:4000 wrs-2:4000 wrs-3:4000
