@@ -13,3 +13,4 @@ pub mod real;
 #[expect(missing_docs, reason = "only the tests of this package use it")]
 pub mod shared_sim;
 pub mod sim;
+pub mod waiting_sim;

@@ -126,6 +126,12 @@ impl Problem {
         Problem::not_found("The channel was deleted or has expired.").because(Reason::ChannelDeleted)
     }
 
+    /// 503 for a request that has waited for a named channel, which its retry creates again.
+    pub(crate) fn deleted_again() -> Self {
+        let detail = "The channel was deleted again before it could be used. Retry, or increase its timeout.";
+        Problem::unavailable(detail, RETRY_AFTER)
+    }
+
     /// For a path whose channel has the form of neither an id nor a name: 404 if it resembles an id, and otherwise 400.
     pub(crate) fn not_a_channel(channel: &str) -> Self {
         let detail =

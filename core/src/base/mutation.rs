@@ -104,6 +104,15 @@ faults! {
         ConfirmsBeforeRoutes, "a subscription is confirmed before the other shards with subscribers know of it";
     }
 
+    /// Faults that delete a channel which is in use, with their descriptions.
+    OF_WAITING {
+        IgnoresWorkersWithoutTimeout, "a lease request is no use of a queue that has no timeout";
+        SweepsByOwnNode, "a node deletes an empty channel without knowing of its use on other nodes";
+        IgnoresWaitingRequests, "a long poll does not keep its channel while it waits";
+        DeletesWithoutFence, "a channel accepts requests while its expiry is proposed";
+        ConfirmsBehindFence, "a publish by id is confirmed while the expiry of its channel is proposed";
+    }
+
     /// Faults of closing a stream, with their descriptions.
     OF_CLOSING {
         AppendsAfterEnd, "a primary appends messages after the end";

@@ -55,6 +55,7 @@ use channels::acknowledgements::Acknowledgements;
 use channels::define::DefineRequests;
 use channels::delete::DeleteRequests;
 use channels::expiry::Expiries;
+use channels::fencing::Fencing;
 use channels::namespace_check::NamespaceCheck;
 use channels::open::Openings;
 use channels::removals::Removals;
@@ -72,8 +73,8 @@ use consumers::feeds::Feeds;
 use consumers::readers::Readers;
 use consumers::webhooks::Webhooks;
 use consumers::wildcards::Wildcards;
-use directory::countdown::PublisherReports;
 use directory::departures::Departures;
+use directory::publisher_reports::PublisherReports;
 use directory::recounts::Recounts;
 use ephemeral::EphemeralChannels;
 use presence::Presence;
@@ -146,6 +147,7 @@ pub(crate) struct Broker {
     entry_updates: EntryUpdates,
     definitions: Box<AppliedDefinitions>,
     expiries: Expiries,
+    fencing: Fencing,
     unused: UnusedChannels,
     publisher_reports: PublisherReports,
     epochs: Epochs,
@@ -200,6 +202,7 @@ impl Broker {
             entry_updates: EntryUpdates::default(),
             definitions: Box::default(),
             expiries: Expiries::default(),
+            fencing: Fencing::default(),
             unused: UnusedChannels::default(),
             publisher_reports: PublisherReports::default(),
             epochs: Epochs::default(),

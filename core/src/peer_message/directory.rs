@@ -9,6 +9,8 @@ use crate::base::time::Time;
 
 /// The first protocol version with [`Unicast::Usage`](super::Unicast::Usage).
 pub(crate) const USAGE_SINCE: u8 = 6;
+/// The first protocol version with [`Unicast::Fence`](super::Unicast::Fence).
+pub(crate) const FENCES_SINCE: u8 = 12;
 
 /// Where a channel has subscribers, as seen from one shard.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -79,8 +81,17 @@ pub(crate) struct Usage {
     pub(crate) active: u64,
 }
 
+/// What one shard knows about the use of a channel.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct LocalUse {
+    pub(crate) has_waiters: bool,
+    /// The nanoseconds since the last use.
+    pub(crate) age: Option<u64>,
+}
+
 struct_fields! {
     Usage { channel, clients, active }
+    LocalUse { has_waiters, age }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
-use super::directory::Usage;
+use super::directory::{LocalUse, Usage};
 use super::ephemeral::{EphemeralUnicast, RoomView, Rooms};
 use super::feeds::{FeedMessage, Report};
 use super::field::{RECEIVED_LIST_MAX, Tagged};
@@ -113,6 +113,9 @@ fn unicasts(v: Values, n: usize) -> Vec<Unicast> {
     };
     vec![
         Unicast::Usage(vec![Usage { channel, clients: v.optional(id), active: id }; n]),
+        Unicast::Fence(id, vec![channel; n]),
+        Unicast::Fenced(id, vec![LocalUse { has_waiters: v.is_set, age: v.optional(id) }; n]),
+        Unicast::Unfence(vec![channel; n]),
         Unicast::Subscribers(channel, id, vec![v.client(); n]),
         EphemeralUnicast::Who(id, channel, v.is_set, vec![(v.client(), v.member()); n]).into(),
         EphemeralUnicast::AskRooms(id, v.text(), Rooms::Named(vec![v.text(); n])).into(),

@@ -304,6 +304,9 @@ fn unicasts_keep_their_bytes() {
         ("unicast Recheck", Unicast::Recheck(id, Some("ada".to_owned()), ChannelName::parse("room:1").ok())),
         ("unicast Rechecked", Unicast::Rechecked(id, 2, 1)),
         ("unicast RecheckRefused", Unicast::RecheckRefused(id)),
+        ("unicast Fence", Unicast::Fence(id, vec![channel])),
+        ("unicast Fenced", Unicast::Fenced(id, vec![super::directory::LocalUse { has_waiters: true, age: Some(5) }])),
+        ("unicast Unfence", Unicast::Unfence(vec![channel])),
         ("unicast HistorySizeQuery", Unicast::HistorySizeQuery(id, channel)),
         ("unicast HistorySize", Unicast::HistorySize(id, channel, 5, 70_000)),
         (

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::LinkMessage;
 use super::codec::Part;
-use super::directory::Usage;
+use super::directory::{LocalUse, Usage};
 use super::ephemeral::{CacheMiss, EphemeralBroadcast, EphemeralUnicast};
 use super::feeds::FeedMessage;
 use super::field::{Field, Sink, Tagged, read_after_tag};
@@ -96,6 +96,11 @@ table! {
         /// To a history's primary: asks for `HistorySize`.
         [0xD0, 3] HistorySizeQuery(ticket: u64, channel: ChannelId)
         [0xD0, 4] HistorySize(ticket: u64, channel: ChannelId, messages: u64, bytes: u64)
+        /// To every shard: sets the sender's fence on channels that it may delete, and asks for `Fenced`.
+        [0xD0, 5] Fence(ticket: u64, channels: Vec<ChannelId>)
+        [0xD0, 6] Fenced(ticket: u64, uses: Vec<LocalUse>)
+        /// To every shard: lifts the sender's fence.
+        [0xD0, 7] Unfence(channels: Vec<ChannelId>)
         /// To shard 0 of the other nodes, which passes it on to its siblings.
         [0xE0] Summary(summary: NodeSummary)
     } groups {

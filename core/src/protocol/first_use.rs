@@ -1,4 +1,4 @@
-//! Requests to a channel name without a confirmed entry. Their rights are checked first, and then they open the channel.
+//! Requests to a channel name whose entry is absent, unconfirmed or fenced. Their rights are checked first, and then they open the channel.
 
 use super::io::Io;
 use super::keys::applies_strict_keys;
@@ -69,6 +69,17 @@ pub(super) fn check_publisher(broker: &mut Broker, head: &RequestHead, channel: 
     result.or_else(|problem| if problem.awaits_rights() { Ok(()) } else { Err(problem) })
 }
 
+/// The route of a confirmed name has its id. A request must use the name instead if it has to wait for a fence.
+#[inline]
+pub(super) fn by_name_if_fenced(broker: &Broker, channel: ChannelRef) -> ChannelRef {
+    match channel {
+        ChannelRef::Id(id) if broker.is_fenced(id) => {
+            broker.catalogue().name_of(id).cloned().map_or(channel, ChannelRef::Name)
+        }
+        channel => channel,
+    }
+}
+
 /// Whether the first use of a name creates a work queue.
 pub(super) fn creates_queue(broker: &Broker, name: &ChannelName) -> bool {
     broker
@@ -105,7 +116,7 @@ pub(super) fn serve(
         identity = principal.identity().cloned();
         opener = Opener::client(io.broker.namespaces(), &principal, &name, request.from);
         let access = io.broker.authorize_as(&principal, &ChannelRef::Name(name.clone()), intent)?;
-        debug_assert!(matches!(access, Access::Create(_)), "{name} is neither absent nor unconfirmed");
+        debug_assert!(matches!(access, Access::Create(_)), "{name} is not absent, unconfirmed or fenced");
     }
     // A request that would be refused anyway creates nothing.
     match call {

@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use super::io::Io;
 use super::request::{HttpRequest, authenticate};
-use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
 use crate::auth::backend_response::BackendResponses;
 use crate::auth::grant::Denied;
@@ -64,8 +63,7 @@ impl ParkedRequests {
     ) -> Result<Tag, Problem> {
         let waits = self.resumed.filter(|(conn, ..)| *conn == stream.conn()).map_or(0, |(_, waits, _)| waits);
         if waits >= WAITS_MAX {
-            let detail = "The channel was deleted again before it could be used. Retry, or increase its timeout.";
-            return Err(Problem::unavailable(detail, RETRY_AFTER));
+            return Err(Problem::deleted_again());
         }
         let bytes = size_of::<ParkedRequest>() + head.size + body.len();
         let charge = io.cx.env.memory.try_charge(bytes).map_err(|_| io.memory_exhausted())?;

@@ -140,7 +140,7 @@ impl Publishers {
         let has_strict_keys = parameters.is_strict && io.broker.stores_strict_keys();
         match FirstHop::for_channel(channel(io.broker, id)?) {
             FirstHop::Plain(To::Sender) => {
-                io.broker.record_use(&mut io.cx, &grant);
+                io.broker.record_use(&mut io.cx, grant.channel());
                 return Ok(Some(Response::echoed(&posted)));
             }
             FirstHop::Envelopes(_) => posted.require_replies()?,

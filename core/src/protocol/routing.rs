@@ -442,9 +442,11 @@ impl Adapters {
                 if is_deletion {
                     refuse_head(request)?;
                 }
-                let result = match channel {
+                let result = match first_use::by_name_if_fenced(io.broker, channel) {
                     ChannelRef::Id(id) => self.route_channel(io, request, id, call),
-                    ChannelRef::Name(_) if is_deletion => management.delete(io, request, channel).map(|()| None),
+                    channel @ ChannelRef::Name(_) if is_deletion => {
+                        management.delete(io, request, channel).map(|()| None)
+                    }
                     ChannelRef::Name(name) => {
                         let await_receipt =
                             |io: &mut Io, publisher| self.publishers.await_receipt(io, request, publisher);

@@ -62,7 +62,7 @@ impl World {
     }
 
     /// Creates the world for a given plan.
-    pub(super) fn with_plan(plan: Plan, root: &Random) -> World {
+    pub(crate) fn with_plan(plan: Plan, root: &Random) -> World {
         let mut random = root.branch(2);
         let faults = LinkFaults { delay_min: plan.delay.0, delay_mean: plan.delay.1, ..LinkFaults::none(plan.delay.0) };
         let nodes = (0..plan.slots)

@@ -5,6 +5,7 @@
 
 pub mod client;
 pub mod cluster;
+pub mod init;
 pub mod jwt;
 pub mod node;
 pub mod shards;

@@ -18,4 +18,5 @@ mod raft_simulation;
 mod recheck_simulation;
 mod retention_simulation;
 mod shared_simulation;
+mod waiting_simulation;
 mod wildcard_simulation;

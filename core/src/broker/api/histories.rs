@@ -8,7 +8,7 @@ use crate::base::cursor::{Cursor, Resume};
 use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::interface::{Key, Tag};
-use crate::broker::directory::counts;
+use crate::broker::directory::usage;
 use crate::context::Cx;
 use crate::peer_message::Wanted;
 
@@ -26,7 +26,7 @@ impl Broker {
 
     fn read_for(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, account: Option<Account>, wanted: Wanted) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
-        counts::record_read(&mut self.shared.bus(cx), grant.channel());
+        usage::record_read(&mut self.shared.bus(cx), grant.channel());
         self.readers.start_read(&mut self.shared.bus(cx), tag, account, grant.channel(), wanted);
     }
 

@@ -13,5 +13,6 @@ mod publishing;
 mod relays;
 mod rights;
 mod storage;
+mod usage;
 mod users;
 mod wildcards;

@@ -8,7 +8,6 @@ use crate::broker::access::quotas;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::clients::publishes;
 use crate::broker::clients::publishes::Publisher;
-use crate::broker::directory::counts;
 use crate::broker::router::{BatchOptions, NewMessage, Sender};
 use crate::broker::{Broker, store};
 use crate::codec::message::Kind;
@@ -203,10 +202,5 @@ impl Broker {
 
     pub(crate) fn end_publish(&mut self, cx: &mut Cx, publisher: &Publisher) {
         self.publishes.end(&mut self.shared.bus(cx), publisher.tag.key, publisher.grant.channel());
-    }
-
-    /// Resets a channel's idle timeout.
-    pub(crate) fn record_use(&mut self, cx: &mut Cx, grant: &Grant) {
-        counts::record_use(&mut self.shared.bus(cx), grant.channel(), None);
     }
 }

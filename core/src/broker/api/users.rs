@@ -65,9 +65,16 @@ impl Broker {
         intent: Intent,
     ) -> Result<Access, Denied> {
         let current = self.shared.current();
-        authorization::authorize(&self.namespaces, current, principal, channel, intent, |identity, name| {
-            self.rights.cache().get(current.now, identity, name)
-        })
+        let access =
+            authorization::authorize(&self.namespaces, current, principal, channel, intent, |identity, name| {
+                self.rights.cache().get(current.now, identity, name)
+            });
+        match (&access, channel) {
+            (Ok(Access::Granted(grant)), ChannelRef::Name(name)) if self.is_fenced(grant.channel()) => {
+                Ok(Access::Create(name.clone()))
+            }
+            _ => access,
+        }
     }
 
     /// The channel of a client that has a single one. `None` if its access rests on another token than its JWT.

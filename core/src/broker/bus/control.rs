@@ -30,7 +30,7 @@ const IN_ENGINE_MAX: usize = 4_096;
 #[derive(Debug)]
 pub(in crate::broker) enum Proposer {
     Adapter(Tag),
-    /// The channel was idle for too long.
+    /// The channel is unused, and has a fence.
     Expiry(ChannelId),
     /// The webhook is deleted or disabled because of its endpoint's responses.
     Webhook(ChannelId, HookId),
@@ -46,8 +46,6 @@ pub(in crate::broker) enum Proposer {
     Shared(ChannelName),
     /// On shard 0: a shard's creation of a token or of a channel without a name.
     Reserving(Resource, ShardId, Ticket),
-    /// On shard 0: this inspection has found an empty and unused channel.
-    Inspection(Ticket),
     /// On shard 0: a relay has deleted the channel everywhere.
     Relay(RequestId),
     /// On shard 0: the catalogue lacks this definition of the engine.

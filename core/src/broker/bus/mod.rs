@@ -2,6 +2,7 @@
 
 pub(crate) mod calls;
 pub(super) mod control;
+pub(super) mod fences;
 pub(crate) mod interface;
 pub(super) mod lingering;
 pub(crate) mod outcomes;
@@ -68,6 +69,7 @@ pub(super) enum Timer {
     Channel(ChannelId),
     /// Channels that have timed out wait for their turn.
     Expiries,
+    Fencing,
     /// Publish-only clients keep a named channel from expiring.
     PublisherReport(ChannelId),
     Openings,
@@ -137,6 +139,8 @@ pub(super) enum Deferred {
         asked: Time,
         active: Time,
     },
+    /// A round of fences has ended.
+    Fenced(Vec<fences::Fenced>),
     /// The statistics query of this inspection of unused channels is complete.
     Inspected(Ticket, Box<Description>),
     /// Tell shard 0 about a connection that counts towards `WRS_MAX_CLIENTS_PER_USER`.
@@ -175,6 +179,7 @@ pub(super) struct Common {
     pub(super) unreported: BoxedMap<ChannelId, bool>,
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,
+    pub(super) fences: fences::Fences,
     /// The cost of the handled messages about row sets for which the link has no credit yet.
     pub(super) uncredited_rows: usize,
     pub(super) engine_revocations: EngineRevocations,

@@ -134,7 +134,7 @@ impl NewChannel {
                 parts.open(bus, tag, name, Opener::explicit(self.from));
                 Ok(Progress::Waits(Stage::Opening))
             }
-            (Placement::Catalogue, Some(id), _) if !catalogue.is_confirmed(id) => {
+            (Placement::Catalogue, Some(id), _) if !catalogue.is_confirmed(id) || bus.common.fences.contains(id) => {
                 parts.open(bus, tag, name, Opener::NODE.without_creation());
                 Ok(Progress::Waits(Stage::Confirming))
             }

@@ -3,19 +3,16 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::statistics::local_count;
 use crate::base::allowance::next_iteration;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::{Bus, Timer};
+use crate::broker::directory::usage;
 use crate::broker::store;
-use crate::model::channel::Channel;
 
 /// The pause before an idle channel is checked again that the cluster has failed to delete.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// A named channel is checked once per timeout for as long as it has clients, so a shorter timeout counts as this one.
-const NAMED_TIMEOUT_MS_MIN: u64 = 250;
 /// The most expiries that the shards of a node have in progress together. Every shard of the cluster applies each deletion, and
 /// all deletions that are committed together in one iteration.
 pub(in crate::broker) const IN_PROGRESS_MAX: usize = 512;
@@ -104,12 +101,12 @@ pub(in crate::broker) fn start(bus: &mut Bus, channel: ChannelId) {
     }
 }
 
-/// Returns whether a channel that was last used at `active` had timed out at `at`. Otherwise its timer is armed again.
+/// Returns whether a channel that other shards have last used at `active` had timed out at `at`. Otherwise its timer is armed again.
 pub(in crate::broker) fn check(bus: &mut Bus, channel: ChannelId, at: Time, active: Time) -> bool {
-    let Some(timeout) = bus.catalogue.channel(channel).and_then(Channel::idle_timeout_ms) else { return false };
-    let timeout = if bus.catalogue.name_of(channel).is_some() { timeout.max(NAMED_TIMEOUT_MS_MIN) } else { timeout };
-    let active = if store::is_kept_by_webhooks(bus.catalogue, channel) { bus.now } else { active };
-    let deadline = active + Duration::from_millis(timeout);
+    let Some(timeout) = bus.catalogue.channel(channel).and_then(usage::timeout) else { return false };
+    let is_kept = store::is_kept_by_webhooks(bus.catalogue, channel);
+    let active = if is_kept { bus.now } else { active.max(usage::local_tally(bus, channel).active) };
+    let deadline = active + timeout;
     if deadline > at {
         set_timer(bus, channel, Some(deadline).filter(|deadline| *deadline < Time::MAX));
     }
@@ -118,7 +115,7 @@ pub(in crate::broker) fn check(bus: &mut Bus, channel: ChannelId, at: Time, acti
 
 /// Returns whether the channel has timed out as far as this shard knows.
 fn has_timed_out(bus: &mut Bus, channel: ChannelId) -> bool {
-    check(bus, channel, bus.now, local_count(bus, channel).active)
+    check(bus, channel, bus.now, Time::ZERO)
 }
 
 pub(in crate::broker) fn retry(bus: &mut Bus, channel: ChannelId) {

@@ -1,4 +1,4 @@
-//! Opens a name that has no confirmed entry in the catalogue: finds out whether its channel exists, and creates it on first use.
+//! Opens a name whose entry in the catalogue is absent, unconfirmed or fenced: finds out whether its channel exists, and creates it on first use.
 //!
 //! A shard opens each name once, however many clients wait for it. Every client is notified exactly once, and in bounded steps.
 //! That takes at most [`WAIT_MAX`], unless the client is *patient*. Thousands of subscriptions can arrive at once, and each would only
@@ -96,6 +96,8 @@ enum Stage {
     Proposed,
     /// The change with this number has created the channel with this id.
     Unconfirmed(u64, ChannelId),
+    /// The channel may be about to expire.
+    Fenced,
 }
 
 /// What is known about a name in a store that decides whether it exists.
@@ -213,7 +215,7 @@ impl Openings {
         };
         self.pending.insert(name.clone(), pending);
         self.timeouts.insert((timeout, name.clone()));
-        if !self.follow_catalogue(bus.catalogue, name) {
+        if !self.follow_catalogue(bus, name) {
             self.queued.insert((deadline, name.clone()));
         }
     }
@@ -245,7 +247,7 @@ impl Openings {
     ) {
         self.proposals -= 1;
         let is_waiting = self.pending.get(name).is_some_and(|pending| pending.stage == Stage::Proposed);
-        if !is_waiting || self.follow_catalogue(bus.catalogue, name) {
+        if !is_waiting || self.follow_catalogue(bus, name) {
             return;
         }
         let has_attempts = self.pending.get(name).is_some_and(|pending| pending.attempts < ATTEMPTS_MAX);
@@ -267,6 +269,13 @@ impl Openings {
             if let Some(Stage::Unconfirmed(_, id)) = self.pending.get(&name).map(|pending| pending.stage) {
                 self.on_entry(&name, id);
             }
+        }
+    }
+
+    /// The channel with this name has no fence any more, or is deleted.
+    pub(in crate::broker) fn on_unfenced(&mut self, name: &ChannelName) {
+        if self.pending.get(name).is_some_and(|pending| pending.stage == Stage::Fenced) {
+            self.queue(name);
         }
     }
 
@@ -323,7 +332,7 @@ impl Openings {
         let Some(in_store) = self.pending.get(&name).map(|pending| pending.in_store) else { return };
         match in_store {
             InStore::Admitted => self.ask_store(bus, name, |_, _| true),
-            _ if self.follow_catalogue(bus.catalogue, &name) => {}
+            _ if self.follow_catalogue(bus, &name) => {}
             InStore::Unknown if store::decides_existence(namespaces, &name) => {
                 let pending = self.pending.len() as u64;
                 self.ask_store(bus, name.clone(), |bus, opener| creates_freely(bus, namespaces, &name, opener, pending))
@@ -386,10 +395,11 @@ impl Openings {
         control.propose(bus, Proposer::FirstUse(name, address), command, address);
     }
 
-    /// Continues with the entry of a name, or waits for its confirmation. Returns false if there is none.
-    fn follow_catalogue(&mut self, catalogue: &Catalogue, name: &ChannelName) -> bool {
-        let Some(id) = catalogue.find(name.as_str()) else { return false };
-        match (catalogue.unconfirmed(id), self.pending.get_mut(name)) {
+    /// Continues with the entry of a name, or waits for its confirmation or the end of its fence. Returns false if there is none.
+    fn follow_catalogue(&mut self, bus: &Bus, name: &ChannelName) -> bool {
+        let Some(id) = bus.catalogue.find(name.as_str()) else { return false };
+        match (bus.catalogue.unconfirmed(id), self.pending.get_mut(name)) {
+            (_, Some(pending)) if bus.common.fences.contains(id) => pending.stage = Stage::Fenced,
             (Some(number), Some(pending)) => {
                 pending.stage = Stage::Unconfirmed(number, id);
                 self.unconfirmed.insert((number, name.clone()));
@@ -441,7 +451,7 @@ impl Openings {
             Stage::Queued => _ = self.queued.remove(&(deadline, name.clone())),
             Stage::Asked { number, .. } => _ = self.asked.remove(&number),
             Stage::Unconfirmed(number, _) => _ = self.unconfirmed.remove(&(number, name.clone())),
-            Stage::Proposed => {}
+            Stage::Proposed | Stage::Fenced => {}
         }
         let mut is_created = in_store == InStore::Settled { is_created: true };
         for Waiter { tag, opener } in waiters.into_iter().chain(late) {

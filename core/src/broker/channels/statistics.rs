@@ -9,15 +9,14 @@ use wrs_storage::protocol::{QueueStats, Size};
 use crate::auth::account::Account;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Since};
-use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
+use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Description, Notification, Tag};
 use crate::broker::bus::{Bus, Deferred};
 use crate::broker::consumers::readers::{Reader, Readers};
-use crate::broker::directory::counts::is_kept_by_readers;
+use crate::broker::directory::usage::{is_live, local_tally};
 use crate::broker::history::event::HistorySummary;
 use crate::broker::history::request::position_of;
-use crate::broker::router::table::{ChannelEntry, Nodes};
 use crate::broker::store;
 use crate::codec::end::has_end;
 use crate::peer_message::{LinkMessage, Page, PeerId, Tally, Ticket};
@@ -62,30 +61,6 @@ struct Incomplete {
 pub(in crate::broker) struct Statistics {
     queries: BoxedMap<Ticket, Query>,
     incomplete: BoxedMap<Ticket, Incomplete>,
-}
-
-/// A channel lists a node that has left until `departures` reaches it.
-fn is_live(bus: &Bus, node: NodeSession) -> bool {
-    bus.members().node_of(node).is_some()
-}
-
-/// What this shard knows about a channel.
-pub(in crate::broker) fn local_count(bus: &Bus, channel: ChannelId) -> Tally {
-    let has_departure = |nodes: &Nodes| nodes.interested.iter().any(|node| !is_live(bus, *node));
-    let is_in_use = |table_entry: &ChannelEntry| {
-        !table_entry.receivers.is_empty() || table_entry.nodes.as_deref().is_some_and(has_departure)
-    };
-    match bus.router.table.get(channel) {
-        // The countdown of a named channel stops while it has subscribers, and restarts when their node is removed from it.
-        Some(table_entry) if is_in_use(table_entry) && is_kept_by_readers(bus, channel) => {
-            Tally { clients: table_entry.receivers.len() as u64, active: bus.now }
-        }
-        Some(table_entry) => Tally { clients: table_entry.receivers.len() as u64, active: table_entry.active },
-        None => {
-            let changed = bus.catalogue.get(channel).map(|entry| entry.since);
-            Tally { clients: 0, active: bus.router.table.last_use(channel).max(changed).unwrap_or(Time::ZERO) }
-        }
-    }
 }
 
 /// The peers that know something about these channels.
@@ -149,7 +124,7 @@ impl Statistics {
     ) {
         // Shard 0 includes the subscribers of the sibling that asks it.
         let own = |count: Tally| if bus.is_first_shard() { count } else { Tally { clients: 0, ..count } };
-        let counts = channels.iter().map(|channel| own(local_count(bus, *channel))).collect();
+        let counts = channels.iter().map(|channel| own(local_tally(bus, *channel))).collect();
         let query = Query { purpose, account, counts, missing: peers_to_ask(bus, purpose, &channels), channels };
         if query.missing.is_empty() {
             return self.complete(bus, readers, query);
@@ -174,7 +149,7 @@ impl Statistics {
         if bus.is_first_shard() {
             return self.query(bus, readers, Purpose::Peer { peer, ticket }, channels);
         }
-        let tallies = channels.into_iter().map(|channel| local_count(bus, channel)).collect();
+        let tallies = channels.into_iter().map(|channel| local_tally(bus, channel)).collect();
         bus.send_to(peer, LinkMessage::Surveyed { ticket, tallies });
     }
 

@@ -22,7 +22,7 @@ use crate::broker::access::quotas;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Sink, Tag};
 use crate::broker::bus::{Bus, Deferred, Recipient};
 use crate::broker::directory::forwarding::Recipients;
-use crate::broker::directory::{counts, forwarding};
+use crate::broker::directory::{forwarding, usage};
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::stream_end::{REFUSED_OFFSET, outcome_unknown};
 use crate::broker::router::membership::ShardAddr;
@@ -112,13 +112,8 @@ enum Count {
     Here,
     Requested,
     Known(u64),
-}
-
-impl Count {
-    /// Records the use of a channel, and asks its directory for the count.
-    fn request(bus: &mut Bus, channel: ChannelId, receipt: Key) -> Self {
-        if counts::record_use(bus, channel, Some(receipt)) { Count::Requested } else { Count::Here }
-    }
+    /// The channel has a fence. The count is requested if it is lifted, and otherwise the publish is refused.
+    Held,
 }
 
 #[derive(Debug)]
@@ -145,6 +140,8 @@ pub(in crate::broker) struct Publishes {
     by_batch: BTreeMap<u64, Key>,
     /// The receipts in [`Stage::Assignment`], as the key of their client and their own.
     by_client: BTreeSet<(Key, Key)>,
+    /// The receipts in [`Count::Held`].
+    held: BTreeSet<(ChannelId, Key)>,
     /// The message rate of each connection, if `WRS_MAX_MESSAGE_RATE` is set.
     rates: BoxedMap<ConnId, MessageRate>,
 }
@@ -202,7 +199,7 @@ fn route<'m>(
 /// Publishes a request. Its replies arrive as [`Notification::Messages`].
 pub(in crate::broker) fn send_request(bus: &mut Bus, publisher: &Publisher, meta: MetaRef, request: &[u8]) {
     if let Some((sender, _)) = open(bus, publisher) {
-        counts::record_use(bus, sender.channel, None);
+        usage::record(bus, sender.channel);
         bus.router.admit(sender.slot, sender.client.serial);
         let message = NewMessage { kind: Kind::Text, payload: request, meta };
         let result = publisher
@@ -257,10 +254,11 @@ impl Publishes {
         if options.is_receipt_first
             && first_hop == FirstHop::Plain(To::Everyone)
             && bus.membership().is_directory(sender.channel)
+            && !bus.common.fences.contains(sender.channel)
             && Recipients::of_channel(bus, sender.channel).is_none()
         {
             // The backend can prepare its next request while this shard writes to the subscribers.
-            counts::on_use(bus, sender.channel, bus.now);
+            usage::on_use(bus, sender.channel, bus.now);
             let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, &options, messages, bus.out)?;
             bus.defer(Deferred::Publish(sender, frames, count));
             return Some(Sent { tag: publisher.tag, channel: sender.channel, cursor: None, clients: None });
@@ -295,7 +293,7 @@ impl Publishes {
         frames.extend_from_slice(END_FRAME);
         bus.router.store(sender, options, frames.freeze(), bus.out);
         let Tag { adapter, key } = publisher.tag;
-        let count = Count::request(bus, sender.channel, key);
+        let count = self.request_count(bus, sender.channel, key);
         self.pending.insert(key, Pending { adapter, channel: sender.channel, stage: Stage::Storage, count });
     }
 
@@ -328,6 +326,59 @@ impl Publishes {
         )
     }
 
+    /// Records the use of a channel, and asks its directory for the count.
+    #[inline]
+    fn request_count(&mut self, bus: &mut Bus, channel: ChannelId, receipt: Key) -> Count {
+        if bus.common.fences.contains(channel) && !mutant!(ConfirmsBehindFence) {
+            usage::record(bus, channel);
+            self.held.insert((channel, receipt));
+            return Count::Held;
+        }
+        if usage::record_publish(bus, channel, Some(receipt)) { Count::Requested } else { Count::Here }
+    }
+
+    fn take_held(&mut self, channel: ChannelId) -> Vec<Key> {
+        let held = self.held.extract_if((channel, Key(0))..=(channel, Key(u64::MAX)), |_| true);
+        held.map(|(_, key)| key).collect()
+    }
+
+    /// The channel's fence is lifted. Returns the receipts that have waited only for that.
+    pub(in crate::broker) fn release_held(&mut self, bus: &mut Bus, channel: ChannelId) -> Vec<Sent> {
+        let keys = self.take_held(channel);
+        let release = |key| {
+            let count = self.request_count(bus, channel, key);
+            let pending = self.pending.get_mut(&key)?;
+            pending.count = count;
+            let Stage::Count(cursor) = pending.stage else { return None };
+            self.take(key, cursor)
+        };
+        keys.into_iter().filter_map(release).collect()
+    }
+
+    /// The channel was deleted behind its fence.
+    pub(in crate::broker) fn refuse_held(&mut self, bus: &mut Bus, channel: ChannelId) {
+        for key in self.take_held(channel) {
+            if let Some(Pending { adapter, .. }) = self.remove(key) {
+                refuse(bus, Tag { adapter, key }, PublishError::ChannelRemoved);
+            }
+        }
+    }
+
+    /// The node session has ended, so it is unknown whether the fenced channels stay. The adapters have ended their requests.
+    pub(in crate::broker) fn forget_held(&mut self) {
+        self.held.clear();
+    }
+
+    fn remove(&mut self, key: Key) -> Option<Pending> {
+        let pending = self.pending.remove(&key)?;
+        match pending.stage {
+            Stage::SubscriberStorage(number) => _ = self.by_batch.remove(&number),
+            Stage::Assignment(client) => _ = self.by_client.remove(&(client, key)),
+            _ => {}
+        }
+        Some(pending)
+    }
+
     /// Routes a batch. Returns it if its receipt is due at once, and otherwise records what the receipt waits for.
     fn send<'m>(
         &mut self,
@@ -343,10 +394,10 @@ impl Publishes {
         let is_subscriber = Key::of(sender.client) != tag.key;
 
         // The directory needs the previous use, which publishing replaces.
-        let count = bus.membership().is_directory(channel).then(|| Count::request(bus, channel, tag.key));
+        let count = bus.membership().is_directory(channel).then(|| self.request_count(bus, channel, tag.key));
         let awaited_shards = route(bus, sender, is_subscriber, first_hop, options, messages);
         // A request to another shard follows the batch, so its response shows that the directory has passed the batch on.
-        let count = count.unwrap_or_else(|| Count::request(bus, channel, tag.key));
+        let count = count.unwrap_or_else(|| self.request_count(bus, channel, tag.key));
 
         let stage = Stage::first(bus, sender.client, is_subscriber, first_hop, awaited_shards.len());
         match stage {
@@ -388,10 +439,9 @@ impl Publishes {
 
     /// The adapter no longer waits for a receipt or for replies.
     pub(in crate::broker) fn end(&mut self, bus: &mut Bus, key: Key, channel: ChannelId) {
-        match self.pending.remove(&key).map(|pending| pending.stage) {
-            Some(Stage::SubscriberStorage(number)) => _ = self.by_batch.remove(&number),
-            Some(Stage::Assignment(client)) => _ = self.by_client.remove(&(client, key)),
-            _ => {}
+        self.remove(key);
+        if !self.held.is_empty() {
+            self.held.remove(&(channel, key));
         }
         if bus.common.recipients.remove(&key).is_some() {
             bus.router.dismiss(channel, key.0);
@@ -406,7 +456,7 @@ impl Publishes {
         let clients = match pending.count {
             Count::Here => None,
             Count::Known(clients) => Some(clients),
-            Count::Requested => {
+            Count::Requested | Count::Held => {
                 self.pending.insert(key, Pending { stage: Stage::Count(cursor), ..pending });
                 return None;
             }

@@ -21,8 +21,7 @@ use crate::broker::bus::interface::{
 };
 use crate::broker::bus::{Bus, Recipient};
 use crate::broker::consumers::readers::{Reader, Readers, following};
-use crate::broker::directory::counts;
-use crate::broker::directory::interest;
+use crate::broker::directory::{counts, interest, usage};
 use crate::broker::router::Sender;
 use crate::broker::router::owner::needs_approval;
 use crate::broker::router::table::{Entry, FirstHop, Receiver, SlotIndex};
@@ -493,9 +492,9 @@ impl Subscriptions {
             // Some subscribers are recipients too. Their departure must not keep an abandoned stream from expiring.
             if bus.router.is_admitted(channel, client.serial) {
                 bus.router.dismiss(channel, client.serial);
-                counts::record_named_use(bus, channel);
+                usage::record_named(bus, channel);
             } else {
-                counts::record_read(bus, channel);
+                usage::record_read(bus, channel);
             }
         }
         if !bus.router.skipping.is_empty() {

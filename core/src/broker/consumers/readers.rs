@@ -14,6 +14,7 @@ use crate::base::cursor::{Cursor, Gap, Resume, Since};
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
 use crate::broker::bus::{Bus, Deferred, Recipient};
+use crate::broker::directory::usage;
 use crate::broker::history::page::{StoredBatch, after, batches, shorten};
 use crate::broker::history::request;
 use crate::broker::history::stream_end::{take_end, take_end_of_batch};
@@ -222,6 +223,9 @@ impl Readers {
         let read = self.reads.remove(&key)?;
         if reading(bus, read.channel).is_some_and(|(reading, _)| reading.polls.remove(&key.0)) {
             self.unfollow_if_idle(bus, read.channel);
+        }
+        if read.waits_at.is_some() {
+            usage::record_read(bus, read.channel);
         }
         bus.end_request(read.channel, key);
         read.waits_at

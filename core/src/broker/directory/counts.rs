@@ -7,7 +7,6 @@ use std::time::Duration;
 use crate::base::allowance::next_iteration;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::{Time, earlier};
-use crate::broker::bus::interface::Key;
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::router::registrations::Registrations;
 use crate::broker::router::table::{ChannelEntry, InterestState};
@@ -16,8 +15,6 @@ use crate::peer_message::{LinkMessage, Message, PeerId, Unicast};
 
 /// How long a report waits for others. The manual allows 250 ms until it has arrived.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
-/// The report of a use waits for at most this fraction of the time that was left until the channel would have expired.
-const EXPIRY_DIVISOR: u32 = 20;
 
 fn is_alone(bus: &Bus) -> bool {
     bus.members().lives().nth(1).is_none()
@@ -79,65 +76,15 @@ pub(in crate::broker) fn on_node_change(bus: &mut Bus, channel: ChannelId) {
     }
 }
 
-/// Records that a request has used a channel. With a `receipt`, [`DirectoryMessage::Counted`] follows unless this shard is the
-/// directory. Returns whether it does.
-pub(in crate::broker) fn record_use(bus: &mut Bus, channel: ChannelId, receipt: Option<Key>) -> bool {
-    let now = bus.now;
-    if bus.membership().is_directory(channel) {
-        on_use(bus, channel, now);
-        return false;
-    }
-    match bus.entry(channel).filter(|entry| receipt.is_none() && !entry.receivers.is_empty()) {
-        // A shard with subscribers is asked for its last use.
-        Some(entry) => entry.active = now,
-        None => bus.send_to_directory(channel, DirectoryMessage::Used(channel, now, receipt.map(|key| key.0))),
-    }
-    receipt.is_some()
-}
-
-/// Like [`record_use`], for a use that only counts on a channel with a name.
-pub(in crate::broker) fn record_named_use(bus: &mut Bus, channel: ChannelId) {
-    if bus.catalogue.name_of(channel).is_some() {
-        record_use(bus, channel, None);
-    }
-}
-
-/// Whether subscribers stop the channel's countdown, and reads restart it.
-///
-/// The readers of a closable stream do not, so that its timeout ends their wait if the publisher has died. The exceptions are streams
-/// whose messages can arrive without restarting the countdown: shared channels, feeds, and channels that a bridge writes to.
-pub(in crate::broker) fn is_kept_by_readers(bus: &Bus, channel: ChannelId) -> bool {
-    let is_imported =
-        || bus.router.exports.as_ref().is_some_and(|exports| exports.imported(bus.catalogue, channel).is_some());
-    bus.catalogue.is(channel, |settings| {
-        let is_stream = settings.closable && settings.timeout_ms.is_some();
-        settings.name.is_some() && (!is_stream || settings.has_indirect_writers() || is_imported())
-    })
-}
-
-/// Like [`record_use`], for a read of the channel's history.
-pub(in crate::broker) fn record_read(bus: &mut Bus, channel: ChannelId) {
-    if is_kept_by_readers(bus, channel) {
-        record_use(bus, channel, None);
-    }
-}
-
-/// At the directory: a channel was used at this time.
-pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
-    let Some(entry) = bus.catalogue.get(channel) else { return };
-    let slot = bus.router.place(bus.catalogue, channel, entry);
-    let Some(table_entry) = bus.router.table.at(slot) else { return };
-    let previous = table_entry.active;
-    table_entry.active = previous.max(at);
-    if let Some(timeout) = entry.channel.idle_timeout_ms()
-        && !is_alone(bus)
-    {
-        let left = (previous + Duration::from_millis(timeout)).since(bus.now);
-        report(bus, channel, false, REPORT_DELAY.min(left / EXPIRY_DIVISOR));
-    }
-}
-
 // From the directory to the other nodes.
+
+/// At the directory: tells the other nodes of a use, after at most `delay_max`.
+#[inline]
+pub(super) fn report_use(bus: &mut Bus, channel: ChannelId, delay_max: impl FnOnce(Time) -> Duration) {
+    if !is_alone(bus) {
+        report(bus, channel, false, REPORT_DELAY.min(delay_max(bus.now)));
+    }
+}
 
 fn report(bus: &mut Bus, channel: ChannelId, with_count: bool, delay: Duration) {
     *bus.common.unreported.entry(channel).or_default() |= with_count;

@@ -5,6 +5,7 @@
 //! shards with a route know whether any is, and send it one copy for all of them.
 
 use super::counts;
+use super::usage::restart_countdown;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -79,15 +80,6 @@ pub(in crate::broker) fn withdraw(bus: &mut Bus, channel: ChannelId) {
         entry.abroad = false;
     }
     bus.remove_if_idle(channel);
-}
-
-/// The countdown of a named channel starts when its subscribers are gone. Returns the time if they have stopped it.
-fn restart_countdown(bus: &mut Bus, channel: ChannelId) -> Option<Time> {
-    if !counts::is_kept_by_readers(bus, channel) {
-        return None;
-    }
-    bus.entry(channel)?.active = bus.now;
-    Some(bus.now)
 }
 
 /// Ends a pending subscription's entry in the subscription table.

@@ -7,13 +7,14 @@
 //! A req-repl channel has its route on every shard instead, because a request without a recipient is refused at once. Its
 //! directory only [`counts`].
 
-pub(super) mod countdown;
 pub(super) mod counts;
 pub(super) mod departures;
 pub(super) mod forwarding;
 pub(super) mod interest;
+pub(super) mod publisher_reports;
 pub(super) mod recounts;
 pub(super) mod relay;
+pub(super) mod usage;
 
 use super::bus::Bus;
 use super::bus::interface::{ShardAddr, Tag};

@@ -8,6 +8,7 @@ use crate::base::id::{ChannelId, ClientId};
 use crate::broker::Broker;
 use crate::broker::access::rights::Requester;
 use crate::broker::bus::interface::{BrokerEvent, EphemeralEvent, Key, ShardAddr};
+use crate::broker::channels::fencing;
 use crate::broker::clients::bridge;
 use crate::broker::directory::counts;
 use crate::broker::directory::recounts;
@@ -116,6 +117,12 @@ impl Broker {
                 }
             }
             Unicast::Subscribers(channel, epoch, clients) => recounts::on_report(bus, channel, epoch, clients),
+            Unicast::Fence(ticket, channels) => fencing::on_fence(bus, from, ticket, &channels),
+            Unicast::Fenced(ticket, uses) => self.fencing.on_response(bus, ticket, &uses),
+            Unicast::Unfence(mut channels) => {
+                channels.retain(|channel| bus.common.fences.lift(*channel, from));
+                self.on_unfenced(cx, channels);
+            }
             Unicast::Summary(summary) => self.summaries.on_summary(bus, from.0, summary),
             Unicast::Usage(list) => {
                 if let PeerId::Node(node) = peer {

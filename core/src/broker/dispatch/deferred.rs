@@ -26,8 +26,10 @@ impl Broker {
                 bus.remove_if_idle(channel);
             }
             Deferred::Expire { channel, asked, active } => self.expire(cx, channel, asked, active),
+            Deferred::Fenced(results) => self.on_fenced(cx, results),
             Deferred::Inspected(id, description) => {
-                self.with_unused(cx, |unused, bus, parts| unused.on_described(bus, parts, id, &description))
+                self.with_unused(cx, |unused, bus, parts| unused.on_described(bus, parts, id, &description));
+                self.fencing.advance(&mut self.shared.bus(cx));
             }
 
             Deferred::UserJoined(user, conn) => bus.send_to_shard(FIRST_SHARD, NodeCommand::UserJoined(user, conn)),

@@ -3,7 +3,7 @@
 use crate::base::id::{ChannelId, ShardId};
 use crate::broker::Broker;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
-use crate::broker::directory::{self, counts, relay};
+use crate::broker::directory::{self, counts, relay, usage};
 use crate::context::Cx;
 use crate::peer_message::PeerId;
 use crate::peer_message::directory::DirectoryMessage;
@@ -17,7 +17,7 @@ impl Broker {
                 let (channel, weight) = (message.channel, message.weight());
                 let full = if is_stale { None } else { relay::forward(bus, from, message) };
                 relay::credit(bus, from, weight, full);
-                counts::on_use(bus, channel, bus.now);
+                usage::on_use(bus, channel, bus.now);
             }
             _ if is_stale => {}
             DirectoryMessage::Credit(bytes) => bus.take_credit(bus.router.windows.relay_peer(from), bytes),
@@ -41,7 +41,7 @@ impl Broker {
             DirectoryMessage::Subscribers(channel, count) => counts::on_shard_count(bus, from, channel, count),
             DirectoryMessage::RemoteSubscribers(channel, count) => counts::on_remote_count(bus, channel, count),
             DirectoryMessage::Used(channel, at, receipt) => {
-                counts::on_use(bus, channel, at);
+                usage::on_use(bus, channel, at);
                 if let Some(key) = receipt {
                     bus.send_to_shard(from, DirectoryMessage::Counted(key, counts::total(bus, channel)));
                 }

@@ -124,9 +124,13 @@ impl Broker {
         }
     }
 
-    fn with_unused(&mut self, cx: &mut Cx, run: impl FnOnce(&mut UnusedChannels, &mut Bus, &mut Parts)) {
-        let Broker { unused, shared, control, statistics, store, readers, namespaces, .. } = self;
-        run(unused, &mut shared.bus(cx), &mut Parts { control, statistics, store, readers, namespaces });
+    pub(in crate::broker) fn with_unused(
+        &mut self,
+        cx: &mut Cx,
+        run: impl FnOnce(&mut UnusedChannels, &mut Bus, &mut Parts),
+    ) {
+        let Broker { unused, shared, control, fencing, statistics, store, readers, namespaces, .. } = self;
+        run(unused, &mut shared.bus(cx), &mut Parts { control, fencing, statistics, store, readers, namespaces });
     }
 
     /// Returns a message's weight, unless this shard has sent it to itself.

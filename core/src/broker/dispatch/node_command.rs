@@ -6,7 +6,6 @@ use crate::broker::access::quotas;
 use crate::broker::bus::control::{Proposal, Proposer};
 use crate::broker::bus::interface::{ControlRequest, Key, Notification};
 use crate::broker::bus::reservations::Resource;
-use crate::broker::channels::expiry;
 use crate::broker::clients::subscriptions::CountRequest;
 use crate::broker::cluster::barrier::Position;
 use crate::broker::directory::interest;
@@ -66,10 +65,6 @@ impl Broker {
                     self.openings.advance(bus, &mut self.control, &self.namespaces);
                 }
                 (Some(Proposer::EntryUpdate), _) => self.entry_updates.on_settled(bus, outcome),
-                (Some(Proposer::Inspection(id)), _) => {
-                    let is_deleted = matches!(outcome, Outcome::Deleted | Outcome::Absent);
-                    self.with_unused(cx, |unused, bus, parts| unused.on_settled(bus, parts, id, is_deleted));
-                }
                 (Some(Proposer::Relay(id)), _) => {
                     let response = match outcome {
                         Outcome::Deleted => RelayResponse::Done,
@@ -84,12 +79,7 @@ impl Broker {
                 (Some(Proposer::Storage), _) => self.store.partition_mut().on_settled(bus, outcome == Outcome::Noted),
                 (Some(Proposer::LeaseKey), Outcome::Noted) => {}
                 (Some(Proposer::LeaseKey), _) => self.store.partition_mut().on_lease_key_unrecorded(bus),
-                (Some(Proposer::Expiry(channel)), _) => {
-                    self.expiries.finish(bus, channel);
-                    if matches!(outcome, Outcome::NoLeader | Outcome::Unknown) {
-                        expiry::retry(bus, channel);
-                    }
-                }
+                (Some(Proposer::Expiry(channel)), _) => self.on_expiry_settled(cx, channel, outcome),
                 (None, _) | (Some(Proposer::Webhook(..)), Outcome::Hooked) => {}
                 (Some(Proposer::Webhook(channel, id)), _) => self.webhooks.retry(bus, channel, id),
             },

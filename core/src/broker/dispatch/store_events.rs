@@ -48,8 +48,8 @@ impl Broker {
             StoreEvent::Opened(caller, result, history) => self.on_opened(cx, caller, result, history),
             StoreEvent::Sizes(ticket, sizes) => self.statistics.on_sizes(ticket, sizes),
             StoreEvent::Closed(ticket, channel, is_closed) => {
-                let closed = is_closed.then_some(channel);
-                self.with_unused(cx, |unused, bus, parts| unused.on_inspected(bus, parts, ticket, closed))
+                self.with_unused(cx, |unused, bus, parts| unused.on_closed(bus, parts, ticket, channel, is_closed));
+                self.fencing.advance(&mut self.shared.bus(cx));
             }
             StoreEvent::MayDeliver(channel) => {
                 self.webhooks.open(bus, &mut self.store, channel);

@@ -31,6 +31,10 @@ impl Broker {
                     self.statistics.query(bus, &mut self.readers, Purpose::Expire(bus.now), vec![channel]);
                 }
             }
+            Timer::Fencing => {
+                self.fencing.on_timer(bus, &mut self.control);
+                self.fencing.advance(bus);
+            }
             Timer::Token(channel, token) => self.token_users.on_timer(bus, channel, token),
             Timer::User(conn) => self.users.on_timer(bus, conn),
             Timer::Keys => self.key_waiters.on_timer(bus),

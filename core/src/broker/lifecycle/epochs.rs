@@ -55,6 +55,9 @@ impl Broker {
         self.webhooks.stop_all(bus, &mut self.store);
         self.feeds.on_epoch_ended();
         self.wildcards.on_epoch_ended(bus);
+        self.fencing.on_epoch_ended(bus);
+        let unfenced = bus.common.fences.lift_ended(|node| ended.contains(&node));
+        self.on_unfenced(cx, unfenced);
         self.retry_postponed(cx);
         let bus = &mut self.shared.bus(cx);
         bus.remove_windows_of_ended_nodes();

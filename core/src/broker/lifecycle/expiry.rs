@@ -1,15 +1,14 @@
-//! Deletes a channel that has timed out, unless its messages wait for a feed, or it is a queue that is held back.
+//! Starts the deletion of a channel that has timed out, unless its messages wait for a feed, or it is a queue that is held back.
 
 use std::time::Duration;
 
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::Broker;
-use crate::broker::bus::control::Proposer;
+use crate::broker::bus::fences::Cause;
 use crate::broker::channels::expiry;
 use crate::broker::consumers::feeds::expiry::waiting_feeds;
 use crate::context::Cx;
-use crate::model::catalogue::{Command, Removal};
 
 /// How long the cluster's report that a channel is unused stays valid.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(1);
@@ -44,11 +43,10 @@ impl Broker {
             expiry::set_timer(bus, channel, Some(bus.now + AWAITED_PAUSE));
             return self.expiries.finish(bus, channel);
         }
-        self.control.propose(
-            bus,
-            Proposer::Expiry(channel),
-            Command::Delete { id: channel, why: Removal::TimedOut },
-            None,
-        );
+        if !self.fencing.add(channel, Cause::Timeout) {
+            expiry::retry(bus, channel);
+            self.expiries.finish(bus, channel);
+        }
+        self.fencing.advance(bus);
     }
 }

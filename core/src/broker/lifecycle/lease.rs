@@ -91,6 +91,10 @@ impl Broker {
         if !mutant!(KeepsAnswersWhenEvicted) {
             self.rights.clear(bus, &self.namespaces);
         }
+        self.fencing.reset();
+        let unfenced = bus.common.fences.lift_ended(|_| true);
+        self.publishes.forget_held();
+        self.on_unfenced(cx, unfenced);
         self.drop_history_queries(cx, None);
         self.report_evictions(cx);
         self.schedule_steps(cx);

@@ -5,6 +5,7 @@ mod catalogue;
 mod epochs;
 mod expiry;
 mod feeds;
+mod fences;
 mod lease;
 mod removals;
 mod status;

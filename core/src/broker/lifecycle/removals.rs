@@ -49,6 +49,13 @@ impl Broker {
         }
         expiry::disown(bus, channel);
         self.unused.remove(channel);
+        if bus.common.fences.remove(channel) {
+            self.publishes.refuse_held(bus, channel);
+            if let Some(name) = &removed.name {
+                self.openings.on_unfenced(name);
+                self.openings.advance(bus, &mut self.control, &self.namespaces);
+            }
+        }
         self.publisher_reports.remove_channel(bus, channel);
         let expired = removed.name.as_ref().filter(|_| why == Removal::TimedOut);
         self.feeds.remove_source(bus, &mut self.store, channel, expired);

@@ -185,6 +185,11 @@ impl ChannelEntry {
         self.requests.one.map(NonZeroU64::get).into_iter().chain(others)
     }
 
+    /// Whether a request waits on the channel. The key 0 only keeps the entry.
+    pub(in crate::broker) fn has_pending_requests(&self) -> bool {
+        self.requests().any(|key| key != 0)
+    }
+
     pub(in crate::broker) fn remove_request(&mut self, key: u64) {
         self.requests.one.take_if(|one| one.get() == key);
         self.requests.others.take_if(|others| others.remove(&key) && others.is_empty());

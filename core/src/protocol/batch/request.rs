@@ -270,7 +270,7 @@ impl Batch {
         let group = task_group(io, &grant, (entry.group.as_ref(), replaces), || principal.has_api_token())?;
         match FirstHop::for_channel(channel(io.broker, grant.channel())?) {
             FirstHop::Plain(To::Sender) => {
-                io.broker.record_use(&mut io.cx, &grant);
+                io.broker.record_use(&mut io.cx, grant.channel());
                 return Ok(Started::Done(NOBODY));
             }
             FirstHop::Envelopes(_) => check_reply(payload)?,

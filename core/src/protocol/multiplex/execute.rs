@@ -137,7 +137,7 @@ impl Session<'_, '_> {
                 }
                 Err(problem) => problem,
             },
-            Ok(Started::Absent(_)) => Problem::no_channel(),
+            Ok(Started::Absent(_)) => Problem::deleted_again(),
             Err(problem) if problem.awaits_rights() => return self.ask_backend(operation, attempt, problem),
             Err(problem) => problem,
         };

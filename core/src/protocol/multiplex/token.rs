@@ -205,6 +205,10 @@ impl Session<'_, '_> {
         held: Option<Permissions>,
     ) -> Result<Grant, Denied> {
         let (broker, principal) = (&*self.io.broker, &self.client.principal);
+        // A subscription continues while its channel has a fence, which only names wait for.
+        let by_id = if let ChannelRef::Name(name) = channel { broker.catalogue().find(name.as_str()) } else { None };
+        let by_id = by_id.map(ChannelRef::Id);
+        let channel = by_id.as_ref().unwrap_or(channel);
         let access = match held {
             Some(backend_rights) => broker.authorize_held(principal, channel, intent_of(had), backend_rights),
             None => broker.authorize_as(principal, channel, intent_of(had)),

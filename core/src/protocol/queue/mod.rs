@@ -54,13 +54,6 @@ fn not_confirmed() -> Problem {
     Problem::new(StatusCode::GATEWAY_TIMEOUT, detail).coded(ErrorCode::NotConfirmed)
 }
 
-/// Restarts the idle timeout of a queue that has one.
-fn record_use(io: &mut Io, grant: &Grant) {
-    if io.broker.catalogue().get(grant.channel()).is_some_and(|entry| entry.channel.timeout_ms.is_some()) {
-        io.broker.record_use(&mut io.cx, grant);
-    }
-}
-
 /// Adds the time to a nack, or removes what some node does not support. Any other command stays as it is.
 fn complete_nack(broker: &Broker, command: Operation) -> Operation {
     let Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure } = command else { return command };

@@ -10,9 +10,8 @@ use std::time::Duration;
 use wrs_storage::protocol::{Lease, Operation, Task};
 
 use super::push_request::{self, Endpoint, PushResult};
-use super::{ID, complete_nack, record_use, tag};
+use super::{ID, complete_nack, tag};
 use crate::api::queue::nack;
-use crate::auth::grant::Grant;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
@@ -232,7 +231,7 @@ impl Pushes {
                     }
                 }
                 if !tasks.is_empty() {
-                    record_use(io, &Grant::by_api_token(id.0));
+                    io.broker.record_use(&mut io.cx, id.0);
                 }
             }
             _ => webhook.not_before = io.cx.now + RECHECK_AFTER,

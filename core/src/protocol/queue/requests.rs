@@ -9,7 +9,7 @@ use serde_json::json;
 use wrs_storage::protocol::{Execution, Failure, Operation, Refusal, TaskInfo, TaskList, Written};
 
 use super::acks::{Acks, Step, StorageRequests};
-use super::{CONFIRM_TIMEOUT, encode, not_confirmed, record_use, supported, tag};
+use super::{CONFIRM_TIMEOUT, encode, not_confirmed, supported, tag};
 use crate::api::problem::Problem;
 use crate::api::queue::{QueueAction, QueueCall, QueueRequest, dead_position};
 use crate::api::{Response, Warnings, is_guarded, task_results};
@@ -264,7 +264,7 @@ impl Requests {
         };
         let (purpose, requests) = plan(io, channel, wanted, owner)?;
         if !action.is_management() {
-            record_use(io, &grant);
+            io.broker.record_use(&mut io.cx, channel);
         }
         io.note_user(conn, grant.identity().map(|identity| identity.user().clone()));
         let key = self.defer(io, request, channel, purpose, wait);
@@ -286,6 +286,9 @@ impl Requests {
     ) -> Key {
         let (key, waits) = (io.broker.next_key(&mut io.cx), !wait.is_zero());
         self.pending.insert(key, Pending { conn: Some(request.conn()), waits, channel, purpose });
+        if waits {
+            io.broker.begin_wait(&mut io.cx, channel, key);
+        }
         io.defer(request.stream, tag(key), channel, io.cx.now + if waits { wait } else { CONFIRM_TIMEOUT });
         key
     }
@@ -310,7 +313,7 @@ impl Requests {
     }
 
     pub(super) fn on_response(&mut self, io: &mut Io, key: Key, response: StorageResponse) {
-        let Some(Pending { conn, channel, purpose, .. }) = self.pending.remove(&key) else { return };
+        let Some(Pending { conn, channel, purpose, .. }) = self.take(io, key) else { return };
         let now = io.broker.millis();
         let mut continue_with = |io: &mut Io, purpose, request| {
             self.pending.insert(key, Pending { conn, waits: false, channel, purpose });
@@ -412,10 +415,11 @@ impl Requests {
 
     /// Returns whether the request was waiting for a task.
     fn stop_waiting(&mut self, io: &mut Io, key: Key) -> bool {
-        let Some(Pending { conn: Some(conn), waits: waits @ true, .. }) = self.pending.get_mut(&key) else {
+        let Some(Pending { conn: Some(conn), waits: waits @ true, channel, .. }) = self.pending.get_mut(&key) else {
             return false;
         };
         *waits = false;
+        io.broker.end_wait(&mut io.cx, *channel, key);
         io.set_deadline(*conn, io.cx.now + CONFIRM_TIMEOUT);
         io.broker.cancel_take(&mut io.cx, tag(key));
         true
@@ -435,8 +439,16 @@ impl Requests {
         }
     }
 
-    fn remove(&mut self, io: &mut Io, key: Key) -> Option<Pending> {
+    fn take(&mut self, io: &mut Io, key: Key) -> Option<Pending> {
         let pending = self.pending.remove(&key)?;
+        if pending.waits {
+            io.broker.end_wait(&mut io.cx, pending.channel, key);
+        }
+        Some(pending)
+    }
+
+    fn remove(&mut self, io: &mut Io, key: Key) -> Option<Pending> {
+        let pending = self.take(io, key)?;
         io.broker.end_storage_requests(&mut io.cx, tag(key));
         Some(pending)
     }

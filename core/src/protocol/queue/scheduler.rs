@@ -8,9 +8,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use wrs_storage::protocol::{Offer, Offered, Offerer, Overdue, RunOffer, Written};
 
-use super::{ID, record_use, tag};
+use super::{ID, tag};
 use crate::api::problem::Problem;
-use crate::auth::grant::Grant;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::FIRST_SHARD;
 use crate::base::time::Time;
@@ -112,7 +111,8 @@ impl Progress {
     fn send(&self, io: &mut Io, offer: RunOffer) -> Result<Key, Problem> {
         require_controls(io.broker, "schedules")?;
         let (key, schedule) = (io.broker.next_key(&mut io.cx), &self.schedule);
-        let Some(queue) = io.broker.catalogue().find(schedule.queue.as_str()) else {
+        let Some(queue) = io.broker.catalogue().find(schedule.queue.as_str()).filter(|id| !io.broker.is_fenced(*id))
+        else {
             io.broker.open(&mut io.cx, tag(key), &schedule.queue, Opener::NODE);
             return Ok(key);
         };
@@ -124,7 +124,7 @@ impl Progress {
         }
         let (mut frame, meta) = (BytesMut::new(), MetaRef { user: None, name: Some(&schedule.name) });
         meta.encode(&mut frame, OpCode::Text, schedule.payload(offer.run.due).as_bytes());
-        record_use(io, &Grant::by_api_token(queue));
+        io.broker.record_use(&mut io.cx, queue);
         let request = StorageRequest::Offer { offer, group: schedule.group(), frame: frame.freeze() };
         io.broker.storage_request(&mut io.cx, tag(key), queue, request);
         Ok(key)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use wrs_storage::protocol::{Lease, Operation, Task};
 
-use super::{CONFIRM_TIMEOUT, ID, encode, not_confirmed, record_use, supported, tag};
+use super::{CONFIRM_TIMEOUT, ID, encode, not_confirmed, supported, tag};
 use crate::api::problem::Problem;
 use crate::api::queue::WorkerOptions;
 use crate::auth::grant::Grant;
@@ -179,7 +179,7 @@ impl Worker {
         self.last_delivery = frames.len();
         io.broker.metrics_mut().messages_out(tasks.len() as u64, 0);
         io.conns().send(self.conn, frames.freeze());
-        record_use(io, &self.grant);
+        io.broker.record_use(&mut io.cx, self.grant.channel());
     }
 
     pub(super) fn execute(&mut self, io: &mut Io, index: &mut RequestIndex, command: Operation) {
@@ -198,7 +198,7 @@ impl Worker {
         };
         match command.lease() {
             Some(lease) if !matches!(command, Operation::Extend { .. }) => _ = self.leases.remove(&lease),
-            _ => record_use(io, &self.grant),
+            _ => io.broker.record_use(&mut io.cx, self.grant.channel()),
         }
         let bytes = command.result_bytes();
         if bytes > 0 && io.broker.active_keep_ms(self.grant.channel()).is_none() {

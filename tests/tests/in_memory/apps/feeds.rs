@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use wrs_tests::kit::node::Node;
 
 use super::app::{API_TOKEN, App, Socket, body};
-use super::stores::{Store, choose_storage, on_stores};
+use super::stores::{Store, choose_storage, on_stores, with_protocol};
 use super::webhook_options::{header, status};
 
 const FEED: &str = "/channels/feed:app";
@@ -318,6 +318,13 @@ fn lowering_the_bytes_of_a_feed_replaces_waiting_records_with_notices() {
 
 #[test]
 fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost() {
+    // That happens only during an upgrade, while some node has no fences.
+    assert!(with_protocol(11, race_with_expiries) > 0, "no confirmed message has met the expiry of its source");
+    assert_eq!(race_with_expiries(), 0);
+}
+
+/// Checks that the feed gets every confirmed message. Returns how many sources have expired right after a confirmation.
+fn race_with_expiries() -> usize {
     let mut app = start(json!({"history": true, "timeout": "2s"}), &["WRS_CLIENT_MEMORY=16MiB"]);
     let settings = json!({"pattern": "work-queue", "queue": {"size": 1}, "feed": {"channels": "room:*"}});
     app.manage("PUT", FEED, &settings.to_string());
@@ -351,10 +358,10 @@ fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_a
         let has_expired = outcome(&mut app, "GET", &format!("/channels/{source}"), API_TOKEN, "") != "200";
         overtaken += usize::from(is_early && has_expired);
     }
-    assert!(overtaken > 0, "no confirmed message has met the expiry of its source");
     let copies: Vec<_> = work(&mut app).iter().map(summary).collect();
     assert!(confirmed.iter().all(|message| copies.contains(message)), "{confirmed:?}");
     assert_eq!((metric(&mut app, "wrs_feed_lost_total"), metric(&mut app, "wrs_feed_lag_messages")), (0, 0));
+    overtaken
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Finds out which of some channels are empty and unused in the whole cluster, and deletes them.
 //!
 //! It asks for the ends of their histories first and for their last use second, so a message that arrives in between counts as a
-//! use. A channel about which anything is unknown stays. The store closes a channel before it is deleted.
+//! use. A channel about which anything is unknown stays. A channel gets a fence, and the store closes it, before it is deleted.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use super::Parts;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
-use crate::broker::bus::control::Proposer;
+use crate::broker::bus::fences::Cause;
 use crate::broker::bus::interface::Description;
-use crate::broker::channels::statistics::{Purpose, local_count};
+use crate::broker::channels::statistics::Purpose;
+use crate::broker::directory::usage;
 use crate::broker::store;
-use crate::model::catalogue::{Command, Removal};
 use crate::model::inheritance::Comparison;
-use crate::peer_message::Ticket;
+use crate::peer_message::{Tally, Ticket};
 use crate::users::namespaces::{Namespace, Namespaces};
 
 /// The most channels of one inspection.
@@ -35,12 +35,14 @@ enum Stage {
 pub(super) struct Inspection {
     id: Ticket,
     stage: Stage,
-    deadline: Time,
+    started: Time,
     /// For how long a channel must have been unused.
     idle_min: Duration,
     /// The most channels to delete.
     wanted: usize,
     deleted: usize,
+    /// The channels that replace those that turn out to be in use. The last is the least recently used.
+    spare: Vec<ChannelId>,
 }
 
 /// Whether a channel may be deleted, as far as shard 0 knows by itself.
@@ -56,16 +58,12 @@ pub(super) fn is_candidate(bus: &Bus, namespaces: &Namespaces, channel: ChannelI
         settings.revision > 0 && !comparison().difference(settings).fields.is_empty()
     };
     !bus.router.table.get(channel).is_some_and(|table_entry| table_entry.is_wanted_here() || table_entry.abroad)
-        && bus.now.since(local_count(bus, channel).active) >= idle_min
+        && bus.now.since(usage::local_tally(bus, channel).active) >= idle_min
         && catalogue.is_confirmed(channel)
         && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some() && !has_own_settings(namespace))
         && catalogue.hooks().of(channel).next().is_none()
         && catalogue.passes().of(channel).next().is_none()
         && store::can_close(bus, channel)
-}
-
-pub(super) fn delete(bus: &mut Bus, parts: &mut Parts, inspection: Ticket, id: ChannelId) {
-    parts.control.propose(bus, Proposer::Inspection(inspection), Command::Delete { id, why: Removal::TimedOut }, None);
 }
 
 impl Inspection {
@@ -78,7 +76,7 @@ impl Inspection {
     ) -> Self {
         let id = bus.next_ticket();
         parts.statistics.add_history_ends(bus, parts.readers, None, Purpose::Inspect(id), channels, Vec::new());
-        Inspection { id, stage: Stage::HistoryEnds, deadline: bus.now + TIMEOUT, idle_min, wanted, deleted: 0 }
+        Inspection { id, stage: Stage::HistoryEnds, started: bus.now, idle_min, wanted, deleted: 0, spare: Vec::new() }
     }
 
     pub(super) fn id(&self) -> Ticket {
@@ -87,7 +85,7 @@ impl Inspection {
 
     /// When it is given up. Returns `None` if it has ended.
     pub(super) fn deadline(&self, now: Time) -> Option<Time> {
-        (self.stage != Stage::Deleting(0) && now < self.deadline).then_some(self.deadline)
+        Some(self.started + TIMEOUT).filter(|deadline| self.stage != Stage::Deleting(0) && now < *deadline)
     }
 
     pub(super) fn deleted(&self) -> usize {
@@ -97,7 +95,7 @@ impl Inspection {
     pub(super) fn on_described(&mut self, bus: &mut Bus, parts: &mut Parts, description: &Description) {
         let channels = description.channels.iter().copied();
         match self.stage {
-            _ if bus.now >= self.deadline => {}
+            _ if self.deadline(bus.now).is_none() => {}
             Stage::HistoryEnds => {
                 let is_empty = |channel: &ChannelId| {
                     !store::deletes_messages(bus, *channel)
@@ -108,27 +106,37 @@ impl Inspection {
                 parts.statistics.query(bus, parts.readers, Purpose::Inspect(self.id), empty);
             }
             Stage::Usage => {
-                let mut unused: Vec<_> = channels.zip(&description.counts).collect();
-                unused.retain(|(channel, count)| {
-                    count.clients == 0
-                        && bus.now.since(count.active) >= self.idle_min
-                        && is_candidate(bus, parts.namespaces, *channel, self.idle_min)
-                });
-                unused.sort_by_key(|(_, count)| count.active);
-                unused.truncate(self.wanted);
-                self.stage = Stage::Deleting(unused.len());
-                for (id, _) in unused {
-                    parts.store.close_if_empty(bus, self.id, id);
-                }
+                let mut unused: Vec<_> = channels.zip(description.counts.iter().copied()).collect();
+                unused.retain(|(channel, tally)| self.is_unused(bus, parts, *channel, *tally));
+                unused.sort_by_key(|(_, tally)| tally.active);
+                self.spare = unused.into_iter().rev().map(|(channel, _)| channel).collect();
+                let fenced = (0..self.wanted).take_while(|_| self.fence_next(parts)).count();
+                self.stage = Stage::Deleting(fenced);
             }
             Stage::Deleting(_) => debug_assert!(false, "no query is pending"),
         }
     }
 
-    pub(super) fn on_settled(&mut self, is_deleted: bool) {
-        if let Stage::Deleting(pending) = &mut self.stage {
-            *pending = pending.saturating_sub(1);
-            self.deleted += usize::from(is_deleted);
+    /// A use since the start may have been a message, which the end of the history did not show.
+    pub(super) fn is_unused(&self, bus: &Bus, parts: &Parts, channel: ChannelId, tally: Tally) -> bool {
+        tally.clients == 0
+            && tally.active < self.started
+            && bus.now.since(tally.active) >= self.idle_min
+            && is_candidate(bus, parts.namespaces, channel, self.idle_min)
+    }
+
+    /// Returns false if no channel is left.
+    fn fence_next(&mut self, parts: &mut Parts) -> bool {
+        let cause = Cause::Inspection(self.id);
+        std::iter::from_fn(|| self.spare.pop()).any(|channel| parts.fencing.add(channel, cause))
+    }
+
+    pub(super) fn on_settled(&mut self, parts: &mut Parts, is_deleted: bool) {
+        self.deleted += usize::from(is_deleted);
+        if let Stage::Deleting(pending) = self.stage
+            && (is_deleted || !self.fence_next(parts))
+        {
+            self.stage = Stage::Deleting(pending.saturating_sub(1));
         }
     }
 }

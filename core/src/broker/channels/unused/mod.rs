@@ -10,6 +10,7 @@ mod sweep;
 
 use std::collections::BTreeMap;
 
+use super::fencing::Fencing;
 use super::statistics::Statistics;
 use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
@@ -20,7 +21,7 @@ use crate::broker::consumers::readers::Readers;
 use crate::broker::store::{self, HistoryStore};
 use crate::model::catalogue::Command;
 use crate::model::channel::Channel;
-use crate::peer_message::Ticket;
+use crate::peer_message::{Tally, Ticket};
 use crate::users::namespaces::Namespaces;
 use inspection::Inspection;
 use search::Search;
@@ -29,6 +30,7 @@ use sweep::Sweep;
 /// The other parts of the broker that this one uses.
 pub(in crate::broker) struct Parts<'a> {
     pub(in crate::broker) control: &'a mut ControlRequests,
+    pub(in crate::broker) fencing: &'a mut Fencing,
     pub(in crate::broker) statistics: &'a mut Statistics,
     pub(in crate::broker) store: &'a mut HistoryStore,
     pub(in crate::broker) readers: &'a mut Readers,
@@ -101,10 +103,27 @@ impl UnusedChannels {
         }
     }
 
-    /// A deletion that an inspection has proposed has its outcome.
+    /// A channel of an inspection has its fence. `tally` is `None` if its use is unknown.
+    pub(in crate::broker) fn on_fenced(
+        &mut self,
+        bus: &mut Bus,
+        parts: &mut Parts,
+        id: Ticket,
+        channel: ChannelId,
+        tally: Option<Tally>,
+    ) {
+        let inspection = self.inspection(id).zip(tally);
+        if inspection.is_some_and(|(inspection, tally)| inspection.is_unused(bus, parts, channel, tally)) {
+            parts.store.close_if_empty(bus, id, channel);
+        } else {
+            self.on_closed(bus, parts, id, channel, false);
+        }
+    }
+
+    /// A channel of an inspection is deleted, or stays.
     pub(in crate::broker) fn on_settled(&mut self, bus: &mut Bus, parts: &mut Parts, id: Ticket, is_deleted: bool) {
         if let Some(inspection) = self.inspection(id) {
-            inspection.on_settled(is_deleted);
+            inspection.on_settled(parts, is_deleted);
             self.advance(bus, parts);
         }
     }
@@ -115,17 +134,20 @@ impl UnusedChannels {
     }
 
     /// The store has closed a channel of an inspection, or has not.
-    pub(in crate::broker) fn on_inspected(
+    pub(in crate::broker) fn on_closed(
         &mut self,
         bus: &mut Bus,
         parts: &mut Parts,
         id: Ticket,
-        closed: Option<ChannelId>,
+        channel: ChannelId,
+        is_closed: bool,
     ) {
-        match closed {
-            Some(channel) => inspection::delete(bus, parts, id, channel),
-            None => self.on_settled(bus, parts, id, false),
+        if is_closed {
+            let is_irrevocable = bus.catalogue.is(channel, store::is_permanent);
+            return parts.fencing.delete(bus, parts.control, channel, is_irrevocable);
         }
+        parts.fencing.lift(channel);
+        self.on_settled(bus, parts, id, false);
     }
 
     fn inspection(&mut self, id: Ticket) -> Option<&mut Inspection> {

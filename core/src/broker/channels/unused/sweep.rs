@@ -11,9 +11,8 @@ use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Description;
+use crate::broker::directory::usage::SWEEP_AFTER;
 
-/// How long a channel must be idle before it is deleted. This equals the default timeout in a namespace.
-const IDLE_MIN: Duration = Duration::from_secs(600);
 /// The time between two passes.
 const INTERVAL: Duration = Duration::from_secs(60);
 
@@ -32,7 +31,7 @@ impl Sweep {
     /// Returns when [`Sweep::advance`] must be called.
     pub(super) fn add(&mut self, now: Time, channel: ChannelId) -> Time {
         self.channels.insert(channel);
-        *self.next_step.get_or_insert(now + IDLE_MIN)
+        *self.next_step.get_or_insert(now + SWEEP_AFTER)
     }
 
     pub(super) fn remove(&mut self, channel: ChannelId) {
@@ -70,9 +69,9 @@ impl Sweep {
             Some(_) => Some(next_iteration(bus.now)),
             None => (!self.channels.is_empty()).then(|| bus.now + INTERVAL),
         };
-        sample.retain(|channel| self.after.is_some() && is_candidate(bus, parts.namespaces, *channel, IDLE_MIN));
+        sample.retain(|channel| self.after.is_some() && is_candidate(bus, parts.namespaces, *channel, SWEEP_AFTER));
         if !sample.is_empty() {
-            self.inspection = Some(Inspection::start(bus, parts, sample, IDLE_MIN, CHANNELS_MAX));
+            self.inspection = Some(Inspection::start(bus, parts, sample, SWEEP_AFTER, CHANNELS_MAX));
         }
     }
 }

@@ -41,6 +41,12 @@ impl Disk {
                 if result == Err(StorageError::Refused(Refusal::GroupFull)) {
                     bus.limit_reached(Limit::NamespaceStorage);
                 }
+                // The store has closed an empty channel, whose deletion is still to come. A retry will get the next channel of its name.
+                let is_replaced = |error| {
+                    error == StorageError::Refused(Refusal::Deleted)
+                        && bus.catalogue.is(batch.channel, |channel| channel.is_created_on_use())
+                };
+                let result = result.map_err(|error| if is_replaced(error) { StorageError::Unavailable } else { error });
                 let result = result.and_then(|written| match written {
                     Written::Appended(end) | Written::Recorded(end, _) => Ok(convert::cursor(end)),
                     Written::Count(_)

@@ -1,17 +1,14 @@
-//! Stops the idle timeout of a named channel while publish-only clients are connected.
+//! Keeps a named channel in use while publish-only clients are connected.
 //!
-//! The channel's owner asks only shards with subscribers, and the directory. A shard with publish-only clients therefore reports a use twice per
-//! timeout.
+//! Such clients are not announced to other nodes, so a shard that has some reports a use twice per [`usage::lifetime`]. The channel
+//! then outlives a crash of their node for long enough that they can reconnect.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use super::counts;
+use super::usage;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::{Bus, Timer};
-
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct PublisherReports {
@@ -24,12 +21,12 @@ impl PublisherReports {
         let mut timer = self.timers.remove(&channel).flatten();
         let has_publishers = bus.router.table.get(channel).is_some_and(|table_entry| table_entry.guests.is_some());
         let is_due = has_publishers && bus.catalogue.name_of(channel).is_some();
-        let timeout = bus.catalogue.get(channel).and_then(|entry| entry.channel.idle_timeout_ms()).filter(|_| is_due);
-        let at = timeout.map(|timeout| bus.now + Duration::from_millis(timeout / 2).max(INTERVAL_MIN));
+        let lifetime = bus.catalogue.channel(channel).and_then(usage::lifetime).filter(|_| is_due);
+        let at = lifetime.map(|lifetime| bus.now + lifetime / 2);
         bus.set_timer(&mut timer, Timer::PublisherReport(channel), at);
         if timer.is_some() {
             self.timers.insert(channel, timer);
-            counts::record_use(bus, channel, None);
+            usage::record(bus, channel);
         }
     }
 

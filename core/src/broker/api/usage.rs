@@ -1,0 +1,41 @@
+//! Reports the uses of a channel that the broker cannot see by itself, and tells adapters about fences.
+
+use crate::base::id::ChannelId;
+use crate::broker::Broker;
+use crate::broker::bus::interface::Key;
+use crate::broker::directory::usage;
+use crate::context::Cx;
+
+impl Broker {
+    /// A request has used a channel without publishing to it or reading its history.
+    pub(crate) fn record_use(&mut self, cx: &mut Cx, channel: ChannelId) {
+        if !self.ignores_workers(channel) {
+            usage::record(&mut self.shared.bus(cx), channel);
+        }
+    }
+
+    /// A request waits for a task, which keeps a named queue in use until [`Broker::end_wait`].
+    pub(crate) fn begin_wait(&mut self, cx: &mut Cx, channel: ChannelId, key: Key) {
+        if !self.ignores_workers(channel) {
+            self.shared.bus(cx).begin_request(channel, key);
+        }
+    }
+
+    pub(crate) fn end_wait(&mut self, cx: &mut Cx, channel: ChannelId, key: Key) {
+        if !self.ignores_workers(channel) {
+            let bus = &mut self.shared.bus(cx);
+            usage::record_read(bus, channel);
+            bus.end_request(channel, key);
+        }
+    }
+
+    fn ignores_workers(&self, channel: ChannelId) -> bool {
+        mutant!(IgnoresWorkersWithoutTimeout) && self.catalogue().is(channel, |channel| channel.timeout_ms.is_none())
+    }
+
+    /// Whether a channel may be about to be deleted as unused. A request to its name must then wait in [`Broker::open`].
+    #[inline]
+    pub(crate) fn is_fenced(&self, channel: ChannelId) -> bool {
+        self.shared.common.fences.contains(channel)
+    }
+}

@@ -1,0 +1,238 @@
+//! Deletes a channel that seems unused, without losing a use that comes at the same time.
+//!
+//! A deletion takes effect only when the cluster has committed it, so a check that precedes it can be out of date by then. This
+//! module therefore first sets a [fence](crate::broker::bus::fences) on every shard of the cluster, and only then asks for the last use:
+//!
+//! 1. Every shard sets the fence, and responds.
+//! 2. Every shard is asked again. A publish that one shard has confirmed before its fence may have reached its directory after the
+//!    directory's first response.
+//! 3. The caller decides. The fence is lifted, or stays until the deletion has been applied.
+//!
+//! A shard runs one such round at a time, and the channels that arrive meanwhile form the next one.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::base::boxed_map::BoxedMap;
+use crate::base::id::{ChannelId, NodeSession, ShardId};
+use crate::base::time::{Time, earlier};
+use crate::broker::bus::control::{ControlRequests, Proposer};
+use crate::broker::bus::fences::{Cause, Fenced};
+use crate::broker::bus::interface::ShardAddr;
+use crate::broker::bus::{Bus, Deferred, Timer};
+use crate::broker::directory::usage;
+use crate::model::catalogue::{Command, Outcome, Removal};
+use crate::peer_message::directory::{FENCES_SINCE, LocalUse};
+use crate::peer_message::{Tally, Ticket, Unicast};
+
+/// The channels of a round stay if some shard has not responded by then.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause before a deletion is proposed again.
+const REPEAT_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// Waits for a round, or is part of one.
+    Checking,
+    /// The caller has the result, and decides.
+    Fenced,
+    /// `is_irrevocable`: the store has closed the channel, or an earlier proposal may still be committed.
+    Deleting { is_irrevocable: bool },
+}
+
+#[derive(Debug)]
+struct Round {
+    /// Each of the two requests has its own.
+    ticket: Ticket,
+    is_second: bool,
+    started: Time,
+    channels: Vec<ChannelId>,
+    tallies: Vec<Tally>,
+    missing: usize,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Fencing {
+    attempts: BoxedMap<ChannelId, (Cause, Stage)>,
+    waiting: VecDeque<ChannelId>,
+    round: Option<Round>,
+    /// The fences that are lifted with the next message.
+    lifted: Vec<ChannelId>,
+    /// The deletions to propose again, each with its time.
+    repeats: VecDeque<(Time, ChannelId)>,
+    timer: Option<Time>,
+}
+
+/// The shards that know fences. During an upgrade, only the survey that precedes a round covers the older nodes.
+fn shards(bus: &Bus) -> Vec<ShardAddr> {
+    if bus.config.protocol < FENCES_SINCE {
+        return Vec::new();
+    }
+    let own = bus.node_session();
+    let has_fences = |version: u8| version >= FENCES_SINCE && !mutant!(SweepsByOwnNode);
+    let members = bus.members().iter().filter(|(_, member)| has_fences(member.version));
+    let others =
+        members.filter_map(|(_, member)| Some((member.life.filter(|node| *node != own)?, member.shards.max(1))));
+    let on_node = |(node, shards): (NodeSession, u16)| (0..shards).map(move |shard| (node, ShardId(shard)));
+    others.chain([(own, bus.shards())]).flat_map(on_node).collect()
+}
+
+/// Returns the number of shards that get the message.
+fn send_to_all(bus: &mut Bus, message: &Unicast) -> usize {
+    shards(bus).into_iter().map(|to| bus.unicast(None, to, message.clone())).count()
+}
+
+/// Handles [`Unicast::Fence`].
+pub(in crate::broker) fn on_fence(bus: &mut Bus, from: ShardAddr, ticket: u64, channels: &[ChannelId]) {
+    let mut uses = Vec::with_capacity(channels.len());
+    for &channel in channels {
+        // Nothing would lift the fence of a channel that is deleted already.
+        if bus.catalogue.get(channel).is_some() && !mutant!(DeletesWithoutFence) {
+            bus.common.fences.set(channel, from);
+        }
+        let age = usage::last_use(bus, channel).map(|at| bus.now.as_nanos().saturating_sub(at.as_nanos()));
+        uses.push(LocalUse { has_waiters: usage::has_waiters(bus, channel), age });
+    }
+    bus.unicast(None, from, Unicast::Fenced(ticket, uses));
+}
+
+/// Call [`Fencing::advance`] after the other methods.
+impl Fencing {
+    /// Returns false if this shard is checking or deleting the channel already. Otherwise [`Deferred::Fenced`] follows, and
+    /// [`Fencing::lift`] or [`Fencing::delete`] must follow that.
+    pub(in crate::broker) fn add(&mut self, channel: ChannelId, cause: Cause) -> bool {
+        if self.attempts.contains_key(&channel) {
+            return false;
+        }
+        self.attempts.insert(channel, (cause, Stage::Checking));
+        self.waiting.push_back(channel);
+        true
+    }
+
+    /// The channel stays.
+    pub(in crate::broker) fn lift(&mut self, channel: ChannelId) {
+        if self.attempts.remove(&channel).is_some() {
+            self.lifted.push(channel);
+        }
+    }
+
+    /// Proposes the deletion of a fenced channel. [`Fencing::on_settled`] returns its result.
+    pub(in crate::broker) fn delete(
+        &mut self,
+        bus: &mut Bus,
+        control: &mut ControlRequests,
+        id: ChannelId,
+        is_irrevocable: bool,
+    ) {
+        if let Some((_, stage)) = self.attempts.get_mut(&id) {
+            *stage = Stage::Deleting { is_irrevocable };
+            control.propose(bus, Proposer::Expiry(id), Command::Delete { id, why: Removal::TimedOut }, None);
+        }
+    }
+
+    /// A proposal has its outcome. Returns whom it was for and whether the channel is gone, unless it will be repeated.
+    pub(in crate::broker) fn on_settled(
+        &mut self,
+        bus: &Bus,
+        channel: ChannelId,
+        outcome: Outcome,
+    ) -> Option<(Cause, bool)> {
+        let &(cause, Stage::Deleting { is_irrevocable }) = self.attempts.get(&channel)? else { return None };
+        match outcome {
+            // The deletion has removed the fences.
+            Outcome::Deleted => _ = self.attempts.remove(&channel),
+            Outcome::Absent => self.lift(channel),
+            _ if (is_irrevocable || outcome == Outcome::Unknown) && !mutant!(ExpiresOnceOnly) => {
+                self.repeats.push_back((bus.now + REPEAT_AFTER, channel));
+                return None;
+            }
+            _ => self.lift(channel),
+        }
+        Some((cause, matches!(outcome, Outcome::Deleted | Outcome::Absent)))
+    }
+
+    /// Handles [`Unicast::Fenced`].
+    pub(in crate::broker) fn on_response(&mut self, bus: &mut Bus, ticket: u64, uses: &[LocalUse]) {
+        let Some(round) = self.round.as_mut().filter(|round| round.ticket.0 == ticket) else { return };
+        for (tally, LocalUse { has_waiters, age }) in round.tallies.iter_mut().zip(uses) {
+            let used = age.map_or(0, |age| bus.now.as_nanos().saturating_sub(age));
+            tally.clients += u64::from(*has_waiters);
+            tally.active = tally.active.max(Time::from_nanos(used));
+        }
+        round.missing -= 1;
+        match (round.missing, round.is_second) {
+            (0, false) => {
+                round.is_second = true;
+                round.ask(bus);
+            }
+            (0, true) => self.end_round(bus, true),
+            _ => {}
+        }
+    }
+
+    /// The live nodes have changed. A round may wait for one that has left, and a new one must not serve a channel that is being
+    /// deleted. It gets these fences before this node's messages of the barrier, so before it serves.
+    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus) {
+        let fenced = self.attempts.iter().filter(|(_, (_, stage))| *stage != Stage::Checking);
+        let fenced: Vec<_> = fenced.map(|(channel, _)| *channel).collect();
+        for channels in fenced.chunks(bus.list_max()) {
+            let ticket = bus.next_ticket().0;
+            send_to_all(bus, &Unicast::Fence(ticket, channels.to_vec()));
+        }
+        self.end_round(bus, false);
+    }
+
+    /// The node session has ended. The other nodes lift its fences by themselves.
+    pub(in crate::broker) fn reset(&mut self) {
+        *self = Fencing { timer: self.timer, ..Fencing::default() };
+    }
+
+    pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
+        self.timer = None;
+        if self.round.as_ref().is_some_and(|round| round.started + ROUND_TIMEOUT <= bus.now) {
+            self.end_round(bus, false);
+        }
+        while let Some((_, channel)) = self.repeats.pop_front_if(|(at, _)| *at <= bus.now) {
+            self.delete(bus, control, channel, true);
+        }
+    }
+
+    /// Sends what waits, and starts the next round.
+    pub(in crate::broker) fn advance(&mut self, bus: &mut Bus) {
+        for channels in std::mem::take(&mut self.lifted).chunks(bus.list_max()) {
+            send_to_all(bus, &Unicast::Unfence(channels.to_vec()));
+        }
+        if self.round.is_none() && !self.waiting.is_empty() {
+            let channels: Vec<_> = self.waiting.drain(..self.waiting.len().min(bus.list_max())).collect();
+            let tallies = vec![Tally { clients: 0, active: Time::ZERO }; channels.len()];
+            let round = Round { ticket: Ticket(0), is_second: false, started: bus.now, channels, tallies, missing: 0 };
+            let round = self.round.insert(round);
+            if bus.is_epoch_open() {
+                round.ask(bus);
+            }
+            if round.missing == 0 {
+                self.end_round(bus, bus.is_epoch_open());
+            }
+        }
+        let deadline = self.round.as_ref().map(|round| round.started + ROUND_TIMEOUT);
+        let at = earlier(deadline, self.repeats.front().map(|(at, _)| *at));
+        bus.set_timer(&mut self.timer, Timer::Fencing, at);
+    }
+
+    fn end_round(&mut self, bus: &mut Bus, is_complete: bool) {
+        let Some(Round { started, channels, tallies, .. }) = self.round.take() else { return };
+        let results = channels.into_iter().zip(tallies).filter_map(|(channel, tally)| {
+            let (cause, stage) = self.attempts.get_mut(&channel)?;
+            *stage = Stage::Fenced;
+            Some(Fenced { channel, cause: *cause, asked: started, tally: is_complete.then_some(tally) })
+        });
+        bus.defer(Deferred::Fenced(results.collect()));
+    }
+}
+
+impl Round {
+    fn ask(&mut self, bus: &mut Bus) {
+        self.ticket = bus.next_ticket();
+        self.missing = send_to_all(bus, &Unicast::Fence(self.ticket.0, self.channels.clone()));
+    }
+}

@@ -1,0 +1,138 @@
+//! Decides what counts as a use of a channel, and records it. Expiry, the sweep and eviction all rely on this one definition.
+//!
+//! A use is an event, such as a publish, or a state: a client that waits. Events go to the channel's directory, which reports them to
+//! the other nodes. A state is known only to the shard that has the client, which is asked before the channel is deleted.
+//! `docs/design/expiry.md` has the whole mechanism.
+
+use std::time::Duration;
+
+use super::counts;
+use crate::base::id::{ChannelId, NodeSession};
+use crate::base::time::Time;
+use crate::broker::bus::Bus;
+use crate::broker::bus::interface::Key;
+use crate::broker::router::table::{ChannelEntry, Nodes};
+use crate::model::channel::Channel;
+use crate::peer_message::Tally;
+use crate::peer_message::directory::DirectoryMessage;
+
+/// How long an empty channel without a timeout must be unused before the sweep deletes it. This equals the default timeout in a
+/// namespace.
+pub(in crate::broker) const SWEEP_AFTER: Duration = Duration::from_secs(600);
+/// A named channel is checked once per timeout for as long as it has clients, so a shorter timeout counts as this one.
+const NAMED_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+/// The report of a use waits for at most this fraction of the time that was left until the channel would have expired.
+const REPORT_DIVISOR: u32 = 20;
+
+/// How long a channel may be unused before it expires.
+pub(in crate::broker) fn timeout(channel: &Channel) -> Option<Duration> {
+    let timeout = Duration::from_millis(channel.idle_timeout_ms()?);
+    Some(if channel.name.is_some() { timeout.max(NAMED_TIMEOUT_MIN) } else { timeout })
+}
+
+/// How long a use keeps a channel, unless room is needed. `None` if its use does not matter, because only a request deletes it.
+#[inline]
+pub(in crate::broker) fn lifetime(channel: &Channel) -> Option<Duration> {
+    timeout(channel).or_else(|| channel.is_created_on_use().then_some(SWEEP_AFTER))
+}
+
+/// Whether waiting clients stop the channel's countdown, and reads restart it.
+///
+/// The readers of a closable stream do not, so that its timeout ends their wait if the publisher has died. The exceptions are streams
+/// whose messages can arrive without restarting the countdown: shared channels, feeds, and channels that a bridge writes to.
+pub(in crate::broker) fn is_kept_by_readers(bus: &Bus, channel: ChannelId) -> bool {
+    let is_imported =
+        || bus.router.exports.as_ref().is_some_and(|exports| exports.imported(bus.catalogue, channel).is_some());
+    bus.catalogue.is(channel, |settings| {
+        let is_stream = settings.closable && settings.timeout_ms.is_some();
+        settings.name.is_some() && (!is_stream || settings.has_indirect_writers() || is_imported())
+    })
+}
+
+/// Records that a request has used a channel.
+pub(in crate::broker) fn record(bus: &mut Bus, channel: ChannelId) {
+    if bus.catalogue.channel(channel).and_then(lifetime).is_some() {
+        record_publish(bus, channel, None);
+    }
+}
+
+/// Like [`record`], for a use that only counts on a channel with a name.
+pub(in crate::broker) fn record_named(bus: &mut Bus, channel: ChannelId) {
+    if bus.catalogue.name_of(channel).is_some() {
+        record(bus, channel);
+    }
+}
+
+/// Like [`record`], for a read of the channel, and for the end of a wait.
+pub(in crate::broker) fn record_read(bus: &mut Bus, channel: ChannelId) {
+    if is_kept_by_readers(bus, channel) {
+        record(bus, channel);
+    }
+}
+
+/// Like [`record`]. With a `receipt`, [`DirectoryMessage::Counted`] follows unless this shard is the directory. Returns whether it
+/// does. The directory therefore knows of every confirmed publish.
+pub(in crate::broker) fn record_publish(bus: &mut Bus, channel: ChannelId, receipt: Option<Key>) -> bool {
+    let now = bus.now;
+    if bus.membership().is_directory(channel) {
+        on_use(bus, channel, now);
+        return false;
+    }
+    match bus.entry(channel).filter(|entry| receipt.is_none() && !entry.receivers.is_empty()) {
+        // A shard with subscribers is asked for its last use.
+        Some(entry) => entry.active = now,
+        None => bus.send_to_directory(channel, DirectoryMessage::Used(channel, now, receipt.map(|key| key.0))),
+    }
+    receipt.is_some()
+}
+
+/// At the directory: a channel was used at this time.
+pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
+    let Some(entry) = bus.catalogue.get(channel) else { return };
+    let slot = bus.router.place(bus.catalogue, channel, entry);
+    let Some(table_entry) = bus.router.table.at(slot) else { return };
+    let previous = table_entry.active;
+    table_entry.active = previous.max(at);
+    if let Some(lifetime) = lifetime(&entry.channel)
+        && !(mutant!(SweepsByOwnNode) && entry.channel.timeout_ms.is_none())
+    {
+        counts::report_use(bus, channel, |now| (previous + lifetime).since(now) / REPORT_DIVISOR);
+    }
+}
+
+/// The countdown of a named channel starts when its subscribers are gone. Returns the time if they have stopped it.
+pub(in crate::broker) fn restart_countdown(bus: &mut Bus, channel: ChannelId) -> Option<Time> {
+    if !is_kept_by_readers(bus, channel) {
+        return None;
+    }
+    bus.entry(channel)?.active = bus.now;
+    Some(bus.now)
+}
+
+/// A channel lists a node that has left until `departures` reaches it.
+pub(in crate::broker) fn is_live(bus: &Bus, node: NodeSession) -> bool {
+    bus.members().node_of(node).is_some()
+}
+
+/// Whether a client of this shard waits on a channel, or one of a node that has just left.
+pub(in crate::broker) fn has_waiters(bus: &Bus, channel: ChannelId) -> bool {
+    let has_departure = |nodes: &Nodes| nodes.interested.iter().any(|node| !is_live(bus, *node));
+    bus.router.table.get(channel).is_some_and(|entry: &ChannelEntry| {
+        entry.is_announced()
+            || entry.has_pending_requests() && !mutant!(IgnoresWaitingRequests)
+            || entry.nodes.as_deref().is_some_and(has_departure)
+    })
+}
+
+/// The last use of a channel that this shard knows of.
+pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time> {
+    let is_in_use = has_waiters(bus, channel) && is_kept_by_readers(bus, channel);
+    if is_in_use { Some(bus.now) } else { bus.router.table.last_use(channel) }
+}
+
+/// This shard's subscribers of a channel, and its last use. The creation or a change of the channel counts as one.
+pub(in crate::broker) fn local_tally(bus: &Bus, channel: ChannelId) -> Tally {
+    let changed = bus.catalogue.get(channel).map(|entry| entry.since);
+    let active = last_use(bus, channel).max(changed).unwrap_or(Time::ZERO);
+    Tally { clients: bus.subscriber_count(channel) as u64, active }
+}

@@ -1,0 +1,34 @@
+//! Simulates clients that wait for about as long as the server's timers, on a node, a cluster and relays.
+
+// Tests report failures by panicking.
+#![allow(clippy::print_stdout)]
+
+use wrs_core::unstable::mutation::{OF_WAITING, switch_on};
+use wrs_tests::cluster_sim::replay;
+use wrs_tests::waiting_sim;
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn waiting_changes_nothing() {
+    let runs = replay::run_in_parallel(&replay::seeds(1..13, 0..10_000), waiting_sim::run);
+    let evictions: usize = runs.iter().sum();
+    println!("{} seeds: {evictions} evictions", runs.len());
+    assert!(evictions > 0 || runs.len() == 1, "no namespace has reached its limit");
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_crash_during_an_expiry_loses_no_confirmed_publish() {
+    replay::run_in_parallel(&replay::seeds(0..2, 0..300), waiting_sim::crash::run);
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn the_simulator_notices_each_mutant() {
+    for (mutant, _) in OF_WAITING {
+        switch_on(Some(*mutant));
+        let failure = (1..200).find_map(|seed| waiting_sim::run(seed).err());
+        switch_on(None);
+        println!("{mutant:?}: {}", failure.unwrap_or_else(|| panic!("{mutant:?} was not detected")));
+    }
+}
