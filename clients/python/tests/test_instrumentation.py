@@ -53,6 +53,15 @@ def test_one_line_lets_wrs_through_a_mock_of_all_httpx(wrs, kind):
     assert (replies, tasks(wrs, jobs)) == ([202], [])
 
 
+@both_clients
+@pytest.mark.parametrize(("level", "paths"), [("INFO", ["/readyz"]), ("DEBUG", ["/messages", "/readyz"])])
+def test_httpx_logs_the_requests_of_the_package_only_at_debug(wrs, kind, caplog, level, paths):
+    with caplog.at_level(level):
+        sign_up(kind, wrs, unique("jobs"))
+        httpx.get(f"{wrs.url}/readyz", trust_env=False)
+    assert [record.args[1].path for record in caplog.records if record.name == "httpx"] == paths
+
+
 @pytest.fixture
 def tracing():
     provider, spans = TracerProvider(), InMemorySpanExporter()

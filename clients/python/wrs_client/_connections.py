@@ -5,6 +5,7 @@ import functools
 import ipaddress
 import ssl
 import time
+import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Generic, TypeVar
 
@@ -35,7 +36,11 @@ class Connections:
         # A proxy from the environment would see the token, and its loopback address is another machine.
         local = {url.host for url in self._urls if _is_local(url.host)}
         direct = {f"all://[{host}]" if ":" in host else f"all://{host}": None for host in local}
-        return {"verify": certificates, "mounts": direct, "limits": httpx.Limits(max_connections=None, keepalive_expiry=IDLE_SECONDS_MAX)}
+        # httpx refuses a SOCKS proxy, or an IPv6 range in NO_PROXY, even if no request would use it.
+        proxies = urllib.request.getproxies()
+        has_proxy = any(url.host not in local and (url.scheme in proxies or "all" in proxies) for url in self._urls)
+        limits = httpx.Limits(max_connections=None, keepalive_expiry=IDLE_SECONDS_MAX)
+        return {"verify": certificates, "trust_env": has_proxy, "mounts": direct, "limits": limits}
 
 
 def _is_local(host: str) -> bool:

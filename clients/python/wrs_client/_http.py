@@ -16,6 +16,7 @@ import httpx
 from ._errors import RelayError
 from ._io import Io, Lines
 from ._keys import PublisherPool
+from ._request_log import logged_only_at_debug
 
 # The server gives up on its storage and on other nodes after 10 seconds.
 RESPONSE_SECONDS = 15
@@ -111,7 +112,7 @@ class Http:
         index = self._current
         url = self._urls[index]
         try:
-            response = await self.io.send(lambda: self._request(method, url, path + query(), body, key, timeout))
+            response = await logged_only_at_debug(self.io.send(lambda: self._request(method, url, path + query(), body, key, timeout)))
             _check(response)
         except Exception:
             # Entering the context only now keeps its cost out of successful requests.
@@ -154,7 +155,7 @@ class Http:
         """Starts a streaming response."""
         index = self._current
         with self._node(index) as url:
-            lines = await self.io.open(self._request("GET", url, path, None, None, RESPONSE_SECONDS))
+            lines = await logged_only_at_debug(self.io.open(self._request("GET", url, path, None, None, RESPONSE_SECONDS)))
             _check(lines.response)
         return Frames(lines, lambda: self._node(index))
 
