@@ -59,6 +59,9 @@ def handle(task):
             with relay.stream(arguments[0], task=task) as out:
                 out.write("hello")
                 say("cancelled", task.cancelled.wait(600))
+        case "converter":
+            CONVERTER.terminate()
+            say("converter", CONVERTER.wait())
         case "terminate":
             forked = multiprocessing.get_context("fork").Process(target=time.sleep, args=[600])
             forked.start()
@@ -83,6 +86,9 @@ if __name__ == "__main__":
     relay.work(sys.argv[1], globals().get("handle_elsewhere", handle), **json.loads(sys.argv[2]))
 elif os.environ["START"] == "exit":
     sys.exit(7)
+elif os.environ["START"] == "converter":
+    CONVERTER = subprocess.Popen(["sleep", "600"])
+    say("imported", CONVERTER.pid)
 elif os.environ["START"] == "slow":
     say("starting", os.getpid())
     wait_for("start")

@@ -1,4 +1,4 @@
-"""Django and Sentry around a task. Each case is a program of its own, because both are configured for a whole process."""
+"""Django, Flask and Sentry around a task. Each case is a program of its own, because they are configured for a whole process."""
 
 import json
 
@@ -129,3 +129,28 @@ running and asyncio.run(running)
 print(json.dumps(events))
 """)
     assert json.loads(events) == [["a", ["a", "service"], 1], ["b", ["b", "service"], 1]]
+
+
+@both_kinds
+def test_each_task_has_its_own_flask_context_with_the_values_of_g(run, kind):
+    assert run(kind, "ab", """
+import flask
+app, stop, seen, closed = flask.Flask("shop"), threading.Event(), [], []
+app.teardown_appcontext(lambda error: closed.append((dict(vars(flask.g)), type(error).__name__)))
+
+def handle(task):
+    seen.append(dict(vars(flask.g)))
+    flask.g.session = task.data
+    if task.data == "b":
+        stop.set()
+        raise Nack("declined")
+
+with app.app_context():
+    flask.g.tenant = "acme"
+    working = (Relay if os.environ["KIND"] == "threads" else AsyncRelay)(URL, API).work(os.environ["QUEUE"], handle, stop=stop)
+    if working:
+        asyncio.run(working)
+    assert seen == [vars(flask.g)] * 2 == [{"tenant": "acme"}] * 2, seen
+    assert closed == [({"session": "a"}, "NoneType"), ({"session": "b"}, "Nack")], closed
+print("done")
+""") == ("done", [("dead", 1)])

@@ -9,7 +9,7 @@ import subprocess
 import sys
 
 import pytest
-from support import PACKAGE, PATIENCE, Process, tasks, unique, until
+from support import PACKAGE, PATIENCE, Process, script, tasks, unique, until
 
 
 class Trial:
@@ -121,8 +121,8 @@ def test_a_child_that_ignores_its_cancellation_is_killed_with_its_descendants_an
 def test_children_survive_a_signal_to_all_processes_and_the_parent_stops_them(trial, number):
     trial.add("wait", "next")
     worker = trial.work(start="slow")
-    child = int(worker.logged(r"starting (\d+)")[1])
-    os.kill(child, number)
+    os.kill(int(worker.logged(r"starting (\d+)")[1]), number)
+    child = int(worker.logged(r"(?s)while it started.*starting (\d+)")[1])
     trial.signal("start")
     worker.logged("start wait")
     for pid in (child, worker.process.pid):
@@ -144,6 +144,19 @@ def test_a_stop_does_not_wait_for_a_child_that_is_still_starting(trial):
 def test_the_processes_that_a_handler_starts_can_be_terminated(trial):
     trial.add("terminate")
     trial.work().logged(f"terminated -{signal.SIGTERM:d} -{signal.SIGTERM:d}")
+
+
+def test_a_program_that_is_started_at_import_can_be_terminated_and_ends_with_its_child(trial):
+    trial.add("exit", "converter")
+    worker = trial.work(start="converter")
+    worker.logged(f"converter -{signal.SIGTERM:d}")
+    until(lambda: alive(worker.logged(r"imported (\d+)")[1]), [])
+
+
+def test_gevent_is_refused(wrs, stack):
+    program = script(stack, wrs, "from gevent import monkey; monkey.patch_all(ssl=False); Relay(URL, API).work('jobs:none', print, processes=1)")
+    assert program.ended() == 1
+    program.logged("ValueError: processes does not work with gevent")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="Elsewhere, the child needs the GIL to notice the end of its parent.")

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import decimal
 import signal
 import socket
 import threading
@@ -96,6 +97,21 @@ def test_each_task_starts_in_a_copy_of_the_context_of_the_caller(wrs, kind):
 
 
 @both_clients
+def test_each_task_has_its_own_copy_of_the_decimal_context(wrs, kind):
+    seen, stop = [], threading.Event()
+
+    def handle(task):
+        seen.append(decimal.getcontext().prec)
+        decimal.getcontext().prec = 2
+        if task.data == "b":
+            stop.set()
+
+    with decimal.localcontext(decimal.Context(prec=50)) as context:
+        work(kind, wrs, filled(wrs, "jobs", "a", "b"), handle, stop=stop)
+    assert (seen, context.prec) == ([50, 50], 50)
+
+
+@both_clients
 def test_a_stream_stays_open_after_a_time_limit_and_fails_with_the_last_attempt(wrs, kind):
     jobs, channel, was_closed = filled(wrs, "jobs", "one"), unique("stream"), []
 
@@ -130,9 +146,62 @@ def test_the_time_limit_does_not_count_while_a_task_waits_for_the_event_loop(wrs
         until(lambda: tasks(wrs, jobs), [])
 
 
+def test_a_hung_event_loop_loses_its_tasks_and_takes_none_until_it_runs_again(wrs, monkeypatch, caplog):
+    monkeypatch.setattr("wrs_client._work.worker.SILENT_LEASES_MAX", 1)
+    jobs, finish = filled(wrs, "once", "hangs", "has not begun"), threading.Event()
+    with working(AsyncRelay, wrs, jobs, lambda _: finish.wait(PATIENCE), concurrency=3, lease=3):
+        until(lambda: tasks(wrs, jobs), [("ready", 0), ("dead", 1)])
+        finish.set()
+        until(lambda: tasks(wrs, jobs), [])
+    assert caplog.text.count("The event loop has been blocked") == 1
+
+
+STUCK = """
+from concurrent.futures import ThreadPoolExecutor
+from wrs_client._work import attempt, forced_exit
+attempt.GRACE_SECONDS = forced_exit.EXIT_SECONDS = 0.5
+finish, options = threading.Event(), {"queue": os.environ["QUEUE"], "time_limit": 0.1, "handler": lambda _: finish.wait()}
+"""
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "asyncio.run(AsyncRelay(URL, API).work(**options))",
+        "ThreadPoolExecutor().submit(Relay(URL, API).work, **options, stop=threading.Event()); finish.wait()",
+        "Relay(URL, API).work(**options | {'handler': lambda _: ThreadPoolExecutor().submit(finish.wait)})",
+    ],
+    ids=["blocked loop", "work in an executor", "handler in an executor"],
+)
+def test_a_stuck_worker_ends_its_process(wrs, stack, code):
+    program = script(stack, wrs, STUCK + code, QUEUE=filled(wrs, "once", "one"))
+    assert program.ended() == 1
+    program.logged("The process exits, because the handler of task .* is still stuck")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [("signal.signal(signal.SIGTERM, print)", "pass"), ("forced_exit.EXIT_SECONDS = 3", "finish.set()"), ("forced_exit.postponed.acquire()", "pass")],
+    ids=["own signal handler", "the handler ends", "other queues still finish"],
+)
+def test_a_stuck_worker_does_not_end_every_program(wrs, stack, before, after):
+    program = script(stack, wrs, f"""{STUCK}
+{before}
+try:
+    with Relay(URL, API) as relay:
+        relay.work(**options)
+except RuntimeError:
+    {after}
+    time.sleep(forced_exit.EXIT_SECONDS + 1)
+    print("continued")
+""", QUEUE=filled(wrs, "once", "one"))
+    assert (program.ended(), program.lines[-1]) == (0, "continued\n")
+
+
 def test_the_lease_of_a_stuck_handler_is_kept_after_work_has_raised_and_its_late_result_counts(wrs, monkeypatch):
     monkeypatch.setattr("wrs_client._work.attempt.GRACE_SECONDS", 0.1)
     monkeypatch.setattr("wrs_client._work.worker.EXTENSION_SECONDS", 0.1)
+    monkeypatch.setattr("wrs_client._work.forced_exit.EXIT_SECONDS", 3 * PATIENCE)
     jobs, finish = filled(wrs, "once", "stuck", "next"), threading.Event()
 
     def leased():

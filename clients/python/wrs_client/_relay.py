@@ -131,6 +131,7 @@ class AsyncRelay(Client):
 
         A handler is cancelled `time_limit` seconds after its start, which fails the attempt, or `stop_timeout` seconds after a stop, which
         gives the task back. If it still runs 10 seconds later, the other handlers finish, and this raises `RuntimeError`.
+        After 10 more seconds the process exits, unless the program has its own signal handler.
 
         With `results`, a queue with `keep` stores what the handler returns. A value that is not JSON or exceeds 16 KiB is logged and omitted.
         """

@@ -15,9 +15,8 @@ from wrs_client.django._handler import Handler
 
 MANAGE = """
 from django.core.management import execute_from_command_line
-from wrs_client._work import attempt, requests
-from wrs_client.django.management.commands import wrs_worker
-attempt.GRACE_SECONDS, requests.WAIT, wrs_worker.EXIT_SECONDS = 0.1, "100ms", 0.1
+from wrs_client._work import attempt, forced_exit, requests
+attempt.GRACE_SECONDS, requests.WAIT, forced_exit.EXIT_SECONDS = 0.1, "100ms", 3
 execute_from_command_line()
 """
 

@@ -1,6 +1,7 @@
 """`Relay.work`: starts a worker, and waits for it in the caller's thread."""
 
 import inspect
+import sys
 import threading
 
 from .._connections import Connections
@@ -45,6 +46,8 @@ def work(http: Http, connections: Connections, handler: Handler, options: Option
 def _handlers(handler: Handler, options: Options) -> Handlers:
     if options.processes is None:
         return ThreadHandlers(handler, options)
+    if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("socket"):
+        raise ValueError("processes does not work with gevent's monkey patching. Use concurrency, or do not patch this program.")
     # Most programs do not need `multiprocessing`, which takes time to import.
     from .processes import ProcessHandlers
 

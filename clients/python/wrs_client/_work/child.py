@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 
 from .._cancellation import Cancellation
 from .._events import Task
-from .._signals import NUMBERS, signals
+from .._signals import signals
 from .failure import stack_text
+from .forced_exit import flush_output
 from .threads import call_handler
 
 
@@ -36,8 +37,6 @@ def main(connection: Any, pickled_handler: bytes, stores_results: bool) -> None:
     tasks: queue.SimpleQueue[tuple[Task, Cancellation] | None] = queue.SimpleQueue()
     # systemd sends its signal to all processes of a service. The parent decides when a task must end.
     with signals.ignored(), contextlib.suppress(ConnectionError):
-        if sys.platform != "win32":
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, NUMBERS)
         threading.Thread(target=_receive, args=[connection, tasks], name="wrs_client-parent", daemon=True).start()
         connection.send(None)
         process = os.getpid()
@@ -46,7 +45,8 @@ def main(connection: Any, pickled_handler: bytes, stores_results: bool) -> None:
             if os.getpid() != process:
                 # The handler has forked, and the copy has returned or raised `SystemExit`.
                 os._exit(0)
-            _flush_output()
+            # The output of a finished task must not be lost if a later one kills the process.
+            flush_output()
             connection.send(outcome)
 
 
@@ -70,19 +70,10 @@ def task_message(task: Task) -> dict[str, Any]:
 _TASK_FIELDS = [field.name for field in dataclasses.fields(Task) if field.name != "cancelled"]
 
 
-def _flush_output() -> None:
-    """The output of a finished task must not be lost if a later one kills the process."""
-    for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(AttributeError, ValueError, OSError):
-            stream.flush()
-
-
 def _end_with_parent() -> None:
-    """Makes this process the leader of a group, which is killed when the parent has ended for any reason."""
+    """This process leads a group, which is killed when the parent has ended for any reason."""
     parent = multiprocessing.parent_process()
     assert parent
-    if sys.platform != "win32":
-        os.setsid()
     if sys.platform == "linux":
         import fcntl
 

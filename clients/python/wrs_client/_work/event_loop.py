@@ -170,6 +170,8 @@ class TaskHandlers:
         self._waiting: collections.deque[Call] = collections.deque()
         self._is_waking = False
         self._running: dict[Call, _Running] = {}
+        # Only the worker's thread sets this, and only the event loop clears it.
+        self._pinged_at: float | None = None
 
     def capacity(self) -> int:
         if self._loop.is_closed():
@@ -178,6 +180,12 @@ class TaskHandlers:
             raise RuntimeError("The event loop is closed.")
         # A stopped loop may never run again.
         return self._options.concurrency if self._loop.is_running() and not self._loop.is_cancelled else 0
+
+    def silent_seconds(self, now: float) -> float:
+        if (pinged_at := self._pinged_at) is None:
+            self._pinged_at = pinged_at = now
+            self._loop.call(self._on_progress)
+        return now - pinged_at
 
     def start(self, call: Call) -> None:
         self._waiting.append(call)
@@ -193,6 +201,9 @@ class TaskHandlers:
 
     def close(self) -> None:
         """The tasks belong to the event loop, and end with it."""
+
+    def _on_progress(self) -> None:
+        self._pinged_at = None
 
     def _create_tasks(self) -> None:
         self._is_waking = False
@@ -220,6 +231,8 @@ class TaskHandlers:
             running.call.end(running.outcome or INTERRUPTED)
 
     async def _run(self, running: _Running) -> None:
+        # A ping waits for a whole iteration of the loop, in which many handlers can each block for a short time.
+        self._on_progress()
         # After a cancellation, the worker withdraws this call.
         if self._loop.is_cancelled or not running.call.begin():
             return
@@ -232,10 +245,11 @@ class TaskHandlers:
         with frameworks.error_scope(task), frameworks.sharing_orm_thread(), tracer().process(task) as span:
             try:
                 await frameworks.close_stale_connections_in_orm_thread()
-                result = self._handler(task)
-                # A decorator may return the handler's coroutine without awaiting it.
-                while result is not None and (inspect.isawaitable(result) or isinstance(result, concurrent.futures.Future)):
-                    result = await (result if inspect.isawaitable(result) else asyncio.wrap_future(result))
+                with frameworks.task_state():
+                    result = self._handler(task)
+                    # A decorator may return the handler's coroutine without awaiting it.
+                    while result is not None and (inspect.isawaitable(result) or isinstance(result, concurrent.futures.Future)):
+                        result = await (result if inspect.isawaitable(result) else asyncio.wrap_future(result))
                 check_not_generator(result)
             except (KeyboardInterrupt, GeneratorExit):
                 raise

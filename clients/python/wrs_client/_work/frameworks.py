@@ -1,4 +1,4 @@
-"""Gives a task what Django and Sentry give a web request. This imports neither, and does nothing unless the application has loaded them."""
+"""Gives a task what Django, Flask and Sentry give a web request. This imports none of them, and does nothing unless the application has."""
 
 import contextlib
 import sys
@@ -25,6 +25,30 @@ def error_scope(task: Task) -> Iterator[None]:
 def report_exception(error: BaseException) -> None:
     if capture := getattr(sys.modules.get("sentry_sdk"), "capture_exception", None):
         capture(error)
+
+
+def task_state() -> contextlib.AbstractContextManager[object]:
+    """Replaces the mutable objects that copies of a context are known to share: that of `decimal`, and Flask's, which owns `db.session`."""
+    # Another thread may still be importing these modules.
+    decimal, flask = sys.modules.get("decimal"), sys.modules.get("flask")
+    if decimal and hasattr(decimal, "setcontext"):
+        decimal.setcontext(decimal.getcontext().copy())
+    if not (flask and hasattr(flask, "g") and flask.current_app):
+        return contextlib.nullcontext()
+    inherited = dict(vars(flask.g))
+    stack = contextlib.ExitStack()
+    stack.enter_context(flask.current_app.app_context())
+    own = vars(flask.g)
+    own.update(inherited)
+
+    # The application's teardown functions must not close what belongs to the caller of `work`.
+    @stack.callback
+    def forget_inherited() -> None:
+        for name in inherited.keys() & own.keys():
+            if own[name] is inherited[name]:
+                del own[name]
+
+    return stack
 
 
 def _uses_django() -> bool:

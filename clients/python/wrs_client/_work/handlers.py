@@ -19,9 +19,9 @@ class Call:
     def __init__(self, task: Task, cancellation: Cancellation, on_end: Callable[[Outcome], None]) -> None:
         self.task = task
         self.cancellation = cancellation
-        self.end = on_end
-        """Must be called once, if `begin` has returned true."""
         self.began_at: float | None = None
+        self.has_ended = False
+        self._on_end = on_end
         # A call can wait for a blocked event loop or a new process. Whichever side takes this first decides whether it runs.
         self._claim = threading.Lock()
 
@@ -31,6 +31,11 @@ class Call:
             return False
         self.began_at = time.monotonic()
         return True
+
+    def end(self, outcome: Outcome) -> None:
+        """Must be called once, if `begin` has returned true."""
+        self.has_ended = True
+        self._on_end(outcome)
 
     def withdraw(self) -> bool:
         """Returns false if the call has begun."""
@@ -45,6 +50,9 @@ class Handlers(Protocol):
 
     def capacity(self) -> int:
         """How many calls can run now, including those that do. Raises if the worker must end."""
+
+    def silent_seconds(self, now: float) -> float:
+        """How long the event loop of the handlers has not responded. Call it regularly."""
 
     def start(self, call: Call) -> None: ...
 

@@ -12,6 +12,7 @@ import signal
 import sys
 import threading
 import time
+from typing import Any
 
 from .._http import log
 from .._signals import NUMBERS
@@ -24,20 +25,29 @@ from .outcome import INTERRUPTED, Outcome
 CHECK_SECONDS = 0.1
 
 
+# In its own session, a child gets no Ctrl-C, and the programs that it starts can be killed with it.
+_NEW_SESSION = "import os\nif hasattr(os, 'setsid') and os.getsid(0) != os.getpid(): os.setsid()"
+
+
+class _SessionLeaderName(str):
+    """A process name whose unpickling starts a session.
+
+    That must precede the import of the main module, which may start programs. `multiprocessing` has no hook there, but it has unpickled the
+    name by then. This package cannot be imported yet, because `sys.path` is not set.
+    """
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return eval, (f"exec({_NEW_SESSION!r}) or {str(self)!r}", {})
+
+
 class _Child:
     def __init__(self, pickled_handler: bytes, stores_results: bool) -> None:
         # A fork would copy the locks of the other threads, and the application's connections.
         context = multiprocessing.get_context("spawn")
         self._connection, other_end = context.Pipe()
-        self._process = context.Process(target=child.main, args=[other_end, pickled_handler, stores_results], name="wrs_client-task")
+        self._process = context.Process(target=child.main, args=[other_end, pickled_handler, stores_results], name=_SessionLeaderName("wrs_client-task"))
         self._has_ended = False
         with other_end:
-            if sys.platform != "win32":
-                from multiprocessing import resource_tracker
-
-                # The child inherits this thread's mask, so it survives signals while it starts. Starting the tracker would reset that mask.
-                resource_tracker.ensure_running()
-                signal.pthread_sigmask(signal.SIG_BLOCK, NUMBERS)
             self._process.start()
 
     @property
@@ -45,7 +55,7 @@ class _Child:
         return not self._has_ended and self._process.is_alive()
 
     def wait_until_ready(self, closing: threading.Event) -> bool:
-        """Returns false if `closing` is set first."""
+        """Returns false if `closing` is set first, or if a signal to stop has ended the child."""
         try:
             while not self._has_message():
                 if closing.is_set():
@@ -54,6 +64,10 @@ class _Child:
             reason = self._connection.recv()
         except (EOFError, OSError):
             reason = f"It {self.stop()}. The program must call `work` under `if __name__ == '__main__':`."
+            # Blocking these signals until the child is ready would also block them in the programs that its imports start.
+            if -(self._process.exitcode or 0) in NUMBERS:
+                log.warning("A process of the handler %s while it started, and is replaced.", self.kill())
+                return False
         if reason:
             raise RuntimeError(f"A process for the handler cannot start. {reason}")
         return True
@@ -164,6 +178,9 @@ class ProcessHandlers:
         if self._error:
             raise self._error
         return len(self._ready)
+
+    def silent_seconds(self, now: float) -> float:
+        return 0
 
     def start(self, call: Call) -> None:
         self._waiting.put(call)

@@ -27,8 +27,9 @@ def call_handler(handler: Handler, task: Task, cancellation: Cancellation, store
     with frameworks.error_scope(task), tracer().process(task) as span:
         try:
             frameworks.close_stale_connections()
-            if (result := handler(task)) is not None:
-                result = _resolve(result)
+            with frameworks.task_state():
+                if (result := handler(task)) is not None:
+                    result = _resolve(result)
         except BaseException as error:  # noqa: BLE001
             outcome = record_exception(task, cancellation, span, error)
         else:
@@ -64,6 +65,9 @@ class ThreadHandlers:
 
     def capacity(self) -> int:
         return self._concurrency
+
+    def silent_seconds(self, now: float) -> float:
+        return 0
 
     def start(self, call: Call) -> None:
         self._pool.submit(functools.partial(self._run, call))

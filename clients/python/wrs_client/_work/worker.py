@@ -2,7 +2,7 @@
 
 One thread owns all state of a worker, for every kind of handler. It never waits for a handler or a request: both run elsewhere, and post
 their results to its `Inbox`. The caller of `work` only waits. So neither a silent server, a signal handler nor a blocked event loop delays
-an extension or a limit, and a cancellation of the caller cannot interrupt the cleanup.
+an extension or a limit, and a cancellation of the caller cannot interrupt the cleanup. Only a loop that seems to hang loses its leases.
 """
 
 import functools
@@ -16,6 +16,7 @@ from .._http import Http, log
 from .._io import REQUESTS_MAX
 from .._io_blocking import BlockingIo
 from .._signals import Stop
+from . import forced_exit
 from .attempt import Attempt
 from .fetcher import Fetcher
 from .handlers import GRACE_SECONDS, Handlers
@@ -31,6 +32,8 @@ EXTENSIONS_PER_LEASE = 3
 # Only an extension tells a worker that its task was cancelled. They are sent this often, within a limit for the whole worker.
 EXTENSION_SECONDS = 2
 EXTENSIONS_PER_SECOND = 50
+# An event loop that is silent for this many leases counts as hung, and its tasks go to other workers.
+SILENT_LEASES_MAX = 5
 # Short handlers of one response end at almost the same time. Their acks wait up to this long after their start, to share one request.
 GATHER_SECONDS = 0.005
 # How long a worker that must end now waits for responses after its last handler has ended. This is longer than a request for tasks waits.
@@ -64,6 +67,7 @@ class Worker:
         self._newest: set[Attempt] = set()
         self._gather_until = math.inf
         self._checked_at = -math.inf
+        self._is_loop_hung = False
         self._is_stopping = False
         self._is_aborted = False
         self._have_handlers_failed = False
@@ -101,6 +105,7 @@ class Worker:
         finally:
             on_end()
         if self._stuck:
+            forced_exit.schedule([attempt.call for attempt in self._stuck])
             while self._held and not (self._connections.is_closed or self._have_handlers_failed):
                 self._step()
             self._close()
@@ -113,6 +118,7 @@ class Worker:
                 self._gather_until = math.inf
             if now >= self._checked_at + ROUND_SECONDS:
                 self._checked_at = now
+                self._check_loop(now)
                 self._check_attempts(now)
             self._advance(now)
         except Exception as error:  # noqa: BLE001
@@ -152,11 +158,12 @@ class Worker:
 
     def _capacity(self) -> int:
         try:
-            return self._handlers.capacity()
+            capacity = self._handlers.capacity()
         except Exception as error:  # noqa: BLE001
             self._have_handlers_failed = True
             self.fail(error)
             return 0
+        return 0 if self._is_loop_hung else capacity
 
     # Stopping
 
@@ -221,6 +228,16 @@ class Worker:
             # No thread could be started.
             self.fail(error)
 
+    def _check_loop(self, now: float) -> None:
+        seconds_max = SILENT_LEASES_MAX * self._fetcher.lease_seconds
+        was_hung = self._is_loop_hung
+        # An idle worker does not wake the loop.
+        self._is_loop_hung = bool(self._running or was_hung) and self._handlers.silent_seconds(now) >= seconds_max
+        if self._is_loop_hung and not was_hung:
+            log.error("The event loop has been blocked for %g seconds. The worker of %s no longer takes or extends leases.", seconds_max, self._options.queue)
+            for attempt in self._running:
+                attempt.withdraw()
+
     def _check_attempts(self, now: float) -> None:
         seconds = self._fetcher.lease_seconds
         interval = min(seconds / EXTENSIONS_PER_LEASE, max(EXTENSION_SECONDS, len(self._held) / EXTENSIONS_PER_SECOND))
@@ -230,7 +247,7 @@ class Worker:
                 error = RuntimeError(f"The handler of task {attempt.cursor} is stuck: it still runs {GRACE_SECONDS:g} seconds after {limit}.")
                 log.error("%s", error)
                 self.fail(error)
-            if timeout := attempt.begin_extension(now, interval):
+            if not self._is_loop_hung and (timeout := attempt.begin_extension(now, interval)):
                 self._extend(attempt, seconds, timeout)
 
     def _extend(self, attempt: Attempt, seconds: float, timeout: float) -> None:

@@ -2,8 +2,6 @@
 
 # mypy: disable-error-code="import-untyped", allow-subclassing-any
 
-import os
-import sys
 import threading
 from argparse import ArgumentParser
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
@@ -14,6 +12,7 @@ from django.core.management.base import BaseCommand, CommandError
 
 from wrs_client._errors import RelayError
 from wrs_client._signals import signals
+from wrs_client._work import forced_exit
 from wrs_client._work.blocking import SIGNAL_CHECK_SECONDS
 from wrs_client.django._backend import Backend, get_backend
 from wrs_client.django._checks import queue_name_problem
@@ -21,8 +20,6 @@ from wrs_client.django._handler import Handler
 from wrs_client.django._invocation import CHANNEL_PREFIX
 
 WORK_OPTIONS = ("concurrency", "processes", "max_tasks_per_process", "time_limit", "stop_timeout")
-# How long the interpreter has to exit by itself after a failure.
-EXIT_SECONDS = 5
 
 
 class Command(BaseCommand):
@@ -38,17 +35,6 @@ class Command(BaseCommand):
         parser.add_argument("--time-limit", type=float, metavar="SECONDS", help="Fail an attempt that runs for longer.")
         parser.add_argument("--stop-timeout", type=float, metavar="SECONDS", help="Give back the tasks that still run this long after SIGTERM.")
 
-    def run_from_argv(self, argv: list[str]) -> None:
-        try:
-            super().run_from_argv(argv)
-        except BaseException:
-            # At exit, Python waits for the threads of a stuck task, such as the one that runs an asynchronous task's event loop.
-            sys.stdout.flush()
-            timer = threading.Timer(EXIT_SECONDS, os._exit, [1])
-            timer.daemon = True
-            timer.start()
-            raise
-
     def handle(self, *args: Any, **options: Any) -> None:
         try:
             backend = get_backend(options["backend"])
@@ -58,7 +44,7 @@ class Command(BaseCommand):
 
     def _work(self, backend: Backend, queues: list[str], options: dict[str, Any]) -> None:
         relay, stop = backend.relay, threading.Event()
-        with signals.unless(None) as signalled, ThreadPoolExecutor(len(queues), "wrs_client-queue") as threads:
+        with forced_exit.postponed, signals.unless(None) as signalled, ThreadPoolExecutor(len(queues), "wrs_client-queue") as threads:
             try:
                 workers = [
                     threads.submit(relay.work, CHANNEL_PREFIX + queue, Handler(backend.alias, queue), stop=stop, results=True, **options)
