@@ -198,6 +198,8 @@ export function dispatch(dispatcher, origin, path, { method, headers, body }) {
   const reader = new ResponseReader();
   // Unlike `fetch`, a dispatcher does not decompress. An interceptor may change the headers.
   const options = { origin, path, method, headers: { 'user-agent': 'wrs-client', 'accept-encoding': 'identity', ...headers }, body: body ?? null, maxRedirections: 0 };
+  // With HTTP/2, a timeout would close only the request's stream, and all retries would use the same dead connection.
+  if (dispatcherInterface === 2) Object.assign(options, { allowH2: false });
   if (isImmediateFake()) Object.assign(options, optionsForFakeTimers(dispatcher, origin));
   try {
     dispatcher.dispatch(options, dispatcherInterface === 1 ? new LegacyHandler(reader) : reader);

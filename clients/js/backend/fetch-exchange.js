@@ -22,7 +22,8 @@ export class FetchExchange {
   /** @param {Fetch} fetch @param {string} url @param {HttpRequest} request */
   constructor(fetch, url, { method, headers, body }) {
     this.#fetch = fetch;
-    this.#request = new Request(url, { method, headers, body, redirect: 'manual' });
+    // While Next.js renders a page, it answers a repeated GET with the first response. `keepalive` prevents that, and has no other effect on a server.
+    this.#request = new Request(url, { method, headers, body, redirect: 'manual', keepalive: method === 'GET' });
   }
 
   get status() {

@@ -159,7 +159,8 @@ export interface WorkOptions {
   concurrency?: number;
   /** How soon the tasks of a crashed worker run again. The default is the queue's `lease`, or 30 if the token cannot read that. */
   lease?: number;
-  /** Cancels a handler that has run for this long, and fails its attempt. If it still runs 10 seconds later, `work` rejects. */
+  /** Cancels a handler that has run for this long, and fails its attempt. If it still runs 10 seconds later, `work` rejects.
+   * After 10 more seconds the process exits, unless the program has its own signal handler. */
   timeLimit?: number;
   /** Cancels the handlers that still run this long after a stop, and releases their tasks. If one still runs 10 seconds later, `work` rejects. */
   stopTimeout?: number;

@@ -13,6 +13,7 @@ import { Lease } from './lease.js';
 import { checkOptions } from './options.js';
 import { Pacer } from './pacer.js';
 import { isSuspect, quarantine } from './quarantine.js';
+import { prepareForcedExit } from './signals.js';
 import { Slots } from './slots.js';
 import { tracer } from './tracing.js';
 
@@ -80,10 +81,19 @@ function outcomeOf(task, error) {
   return { action: 'nack', options: { error: errorText(describe(error)), stack } };
 }
 
+/** Deno refuses to tell it without `--allow-sys`. */
+function hostName() {
+  try {
+    return hostname();
+  } catch {
+    return 'unknown';
+  }
+}
+
 /** The host and the process id. A long host name is truncated. */
 function workerName() {
   const suffix = `:${process.pid}`;
-  return truncate(hostname(), NAME_BYTES_MAX - suffix.length) + suffix;
+  return truncate(hostName(), NAME_BYTES_MAX - suffix.length) + suffix;
 }
 
 const generatorError = () => new TypeError('The handler is a generator, which a call does not run. Pass a function, or an async function.');
@@ -142,8 +152,13 @@ export class Worker {
   }
 
   #runSlots() {
-    // A stuck handler keeps its lease for as long as the process lives, but that must not keep the process alive.
-    return this.#slots.run().finally(() => this.#timers.unref());
+    // Only stuck handlers outlive the slots.
+    const exitIfStuck = prepareForcedExit(() => this.#running.size > 0);
+    return this.#slots.run().finally(() => {
+      // A stuck handler keeps its lease for as long as the process lives, but that must not keep the process alive.
+      this.#timers.unref();
+      exitIfStuck();
+    });
   }
 
   /** Keeps the lease of a task that has just arrived, and runs it in its turn. @param {Leased} message @param {number} seconds @returns {Promise<Outcome | null>} */

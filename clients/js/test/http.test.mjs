@@ -5,7 +5,7 @@ import { execFile } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import http from 'node:http';
-import https from 'node:https';
+import http2 from 'node:http2';
 import net from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -140,14 +140,14 @@ test('a response that arrives while the event loop is blocked is no timeout', as
   assert.deepEqual(await client.send('POST', '/', {}, { timeout: 1 }), JSON.parse(BODY));
 });
 
-test('TLS checks the certificate and its name, and an idle client lets the process exit', async (t) => {
+test('TLS checks the certificate and its name, avoids HTTP/2, and an idle client lets the process exit', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'wrs-tls-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const [key, cert] = [join(folder, 'key'), join(folder, 'cert')];
   await run('openssl', ['req', '-x509', '-newkey', 'ed25519', '-nodes', '-subj', '/CN=localhost', '-keyout', key, '-out', cert]);
   const names = [];
-  const { port } = await listen(t, https.createServer({ key: readFileSync(key), cert: readFileSync(cert) }, (request, response) => {
-    names.push(request.socket.servername);
+  const { port } = await listen(t, http2.createSecureServer({ key: readFileSync(key), cert: readFileSync(cert), allowHTTP1: true }, (request, response) => {
+    names.push(`${request.socket.servername} ${request.httpVersion}`);
     request.pipe(response);
   }));
   await assert.rejects(new Http(`https://localhost:${port}`, 'token', 0).send('POST', '/'), { code: 'unreachable', isUncertain: false, message: /SELF_SIGNED/ });
@@ -162,7 +162,7 @@ test('TLS checks the certificate and its name, and an idle client lets the proce
     await new Promise(setImmediate);
     console.log(JSON.stringify([results, process.getActiveResourcesInfo().filter((name) => /TCP|Timeout/.test(name))]));
   `, { NODE_EXTRA_CA_CERTS: cert });
-  assert.deepEqual([JSON.parse(stdout), names], [[['unreachable', true, true], []], ['localhost', 'localhost']]);
+  assert.deepEqual([JSON.parse(stdout), names], [[['unreachable', true, true], []], ['localhost 1.1', 'localhost 1.1']]);
 });
 
 test('the option fetch gets every request', async (t) => {

@@ -398,8 +398,7 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
 
   for (const [title, setup, wanted] of [
     ['a server in the same process still ends at SIGTERM', '', [null, 'SIGTERM']],
-    ['so does a process that has only a timer', 'server.unref(); setInterval(() => {}, 1000);', [null, 'SIGTERM']],
-    ['a program with its own signal handler decides when it ends', 'process.once("SIGTERM", () => setTimeout(() => server.close(), 5000));', [0, null]],
+    ['a program with its own signal handler decides when it ends', 'process.once("SIGTERM", () => setTimeout(() => server.close(), 13000));', [0, null]],
   ]) {
     test(title, async (t) => {
       const jobs = unique('jobs');

@@ -23,6 +23,31 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     return cursor;
   }
 
+  test('result polls past a fetch that reuses responses, as that of Next.js does', async (t) => {
+    const [responses, realFetch] = [new Map(), fetch];
+    t.mock.method(globalThis, 'fetch', async (request, options) => {
+      if (request.method !== 'GET' || request.keepalive || !responses.has(request.url)) responses.set(request.url, await realFetch(request, options));
+      return responses.get(request.url).clone();
+    });
+    const [{ relay }, jobs] = [server, unique('jobs')];
+    const { cursor } = await relay.publish(jobs, 'data');
+    assert.equal((await relay.task(jobs, cursor)).state, 'ready');
+    await relay.cancel(jobs, cursor);
+    await assert.rejects(relay.result(jobs, cursor, { timeout: 1 }), { reason: 'cancelled' });
+  });
+
+  test('a worker runs where the host name is secret, as in Deno', async (t) => {
+    const [{ relay }, jobs, stop] = [server, unique('jobs'), new AbortController()];
+    const { cursor } = await relay.publish(jobs, 'data');
+    const refusing = t.mock.method(os, 'hostname', () => assert.fail('Requires sys access to "hostname"'));
+    syncBuiltinESMExports();
+    const working = relay.work(jobs, ({ worker }) => stop.abort() ?? worker, { results: true, stop: stop.signal });
+    refusing.mock.restore();
+    syncBuiltinESMExports();
+    await working;
+    assert.equal(await relay.result(jobs, cursor), `unknown:${process.pid}`);
+  });
+
   test('a task is found from its publish to its result', async () => {
     const [{ relay }, jobs, stop] = [server, unique('jobs'), new AbortController()];
     const { cursor } = await relay.publish(jobs, { n: 1 }, { name: 'count', group: 7 });

@@ -88,6 +88,30 @@ describe('with a server', { concurrency: true, timeout: 2 * PATIENCE_MS }, () =>
     assert.equal((await get()).leased, 1);
   });
 
+  for (const [title, setup, wanted] of [
+    ['a stuck handler ends a process that catches the error', '', [1, true]],
+    ['a stuck handler does not end a program with its own signal handler', "process.on('SIGTERM', () => {});", [0, false]],
+  ]) {
+    test(title, async () => {
+      const { name } = await openQueue({}, 'task');
+      const { code = 0, stderr } = await script(`${setup}
+        await relay.work('${name}', () => new Promise(() => {}), { lease: 60, timeLimit: 0.1 }).catch(() => {});
+        await sleep(12000);`).catch((error) => error);
+      assert.deepEqual([code, stderr.includes('The process exits')], wanted);
+    });
+  }
+
+  test('a cleanup after SIGTERM has time, and the forced exit is logged', async () => {
+    const { name } = await openQueue({}, 'task');
+    const { signal, stdout, stderr } = await script(`
+      setInterval(() => {}, 1000);
+      await relay.work('${name}', () => process.kill(process.pid, 'SIGTERM'));
+      await sleep(4000);
+      console.log('cleaned up');`).catch((error) => error);
+    assert.deepEqual([signal, stdout], ['SIGTERM', 'cleaned up\n']);
+    assert.match(stderr, /ended by SIGTERM, because it still runs 10 seconds after/);
+  });
+
   test('a batch of handlers that compute keeps its leases', async () => {
     const { name, get } = await openQueue({}, ...Array(16).fill('task'));
     const { stdout } = await script(`
