@@ -41,7 +41,7 @@ export class Relay {
 
   /** @param {string | readonly string[]} channel @param {unknown} data @param {PublishOptions} options @returns {Promise<any>} */
   async publish(channel, data, options = {}) {
-    const span = tracer()?.startSend(channel);
+    const span = tracer()?.startSend(channel, options?.name);
     if (!span) return this.#publish(channel, data, options);
     try {
       const receipt = await span.run(() => this.#publish(channel, data, options, span));

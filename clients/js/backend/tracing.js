@@ -69,6 +69,9 @@ export class Span {
   }
 }
 
+/** @param {string | null} [name] */
+const nameAttribute = (name) => (name ? { 'messaging.wrs.name': name } : {});
+
 class Tracer {
   #api;
   #tracer;
@@ -79,17 +82,17 @@ class Tracer {
     this.#tracer = api.trace.getTracer('wrs-client');
   }
 
-  /** @param {string | readonly string[]} channel */
-  startSend(channel) {
+  /** @param {string | readonly string[]} channel @param {string | null} [name] */
+  startSend(channel, name) {
     const [kind, parent] = [this.#api.SpanKind.PRODUCER, this.#api.context.active()];
-    if (!Array.isArray(channel)) return this.#start('send', String(channel), { kind }, parent);
-    return this.#start('send', null, { kind, attributes: { 'messaging.batch.message_count': channel.length } }, parent);
+    if (!Array.isArray(channel)) return this.#start('send', String(channel), { kind, attributes: nameAttribute(name) }, parent);
+    return this.#start('send', null, { kind, attributes: { ...nameAttribute(name), 'messaging.batch.message_count': channel.length } }, parent);
   }
 
   /** @param {Task} task */
-  startProcess({ queue, cursor, attempt, traceparent, tracestate }) {
+  startProcess({ queue, cursor, name, attempt, traceparent, tracestate }) {
     const { ROOT_CONTEXT, SpanKind, createTraceState, trace } = this.#api;
-    const options = { kind: SpanKind.CONSUMER, attributes: { 'messaging.message.id': String(cursor), 'messaging.wrs.attempt': attempt } };
+    const options = { kind: SpanKind.CONSUMER, attributes: { ...nameAttribute(name), 'messaging.message.id': String(cursor), 'messaging.wrs.attempt': attempt } };
     // Such a task starts a trace, instead of joining that of `work`'s caller.
     if (!traceparent) return this.#start('process', queue, options, ROOT_CONTEXT);
     // The server has validated both fields.

@@ -77,7 +77,7 @@ function outcomeOf(task, error) {
   if (isRelease(error)) return { action: 'release', options: { delay: delayOf(task, error.delay) } };
   const stack = stackText(error);
   if (isNack(error)) return { action: 'nack', options: { delay: delayOf(task, error.delay), dead: error.dead, error: errorText(error.message), stack } };
-  warn(`Task ${task.cursor} failed in attempt ${task.attempt}.`, error);
+  warn(`Task ${task.cursor}${task.name ? ` (${task.name})` : ''} failed in attempt ${task.attempt}.`, error);
   return { action: 'nack', options: { error: errorText(describe(error)), stack } };
 }
 

@@ -35,7 +35,7 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
 
   test('each attempt is a child of the publish', async () => {
     const jobs = unique('jobs');
-    const [caller, { cursor }] = await tracer.startActiveSpan('sign up', async (span) => [span, await server.relay.publish(jobs, 'data')]);
+    const [caller, { cursor }] = await tracer.startActiveSpan('sign up', async (span) => [span, await server.relay.publish(jobs, 'data', { name: 'welcome' })]);
     for (const error of [new Release(), new RangeError('no')]) await workOnce(jobs, () => Promise.reject(error));
     await workOnce(jobs, () => Promise.resolve().then(() => tracer.startSpan('query').end()));
     const [[send], attempts, [query]] = [`send ${jobs}`, `process ${jobs}`, 'query'].map(spans);
@@ -46,7 +46,9 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
       'messaging.operation.type': 'send',
       'messaging.destination.name': jobs,
       'messaging.message.id': cursor,
+      'messaging.wrs.name': 'welcome',
     });
+    assert.equal(attempts[0].attributes['messaging.wrs.name'], 'welcome');
     for (const span of attempts) assert.deepEqual([span.kind, parentOf(span), span.links[0].context.spanId], [api.SpanKind.CONSUMER, idOf(send), idOf(send)]);
     assert.deepEqual(attempts.map((span) => [span.attributes['messaging.wrs.attempt'], failure(span), span.events.length]), [[1, null, 0], [1, 'RangeError', 1], [2, null, 0]]);
   });

@@ -35,7 +35,7 @@ def failure(span):
 def test_each_attempt_is_a_child_of_the_publish(wrs, kind, provider, spans):
     tracer, jobs, stop, errors = provider.get_tracer("shop"), unique("jobs"), threading.Event(), [Release(), ValueError("no")]
     with tracer.start_as_current_span("sign up") as caller:
-        receipt = kind(wrs.url, wrs.api_token).publish(jobs, "data")
+        receipt = kind(wrs.url, wrs.api_token).publish(jobs, "data", name="welcome")
         cursor = (receipt if kind is Relay else asyncio.run(receipt)).cursor
 
     def handle(_):
@@ -53,7 +53,9 @@ def test_each_attempt_is_a_child_of_the_publish(wrs, kind, provider, spans):
         "messaging.operation.type": "send",
         "messaging.destination.name": jobs,
         "messaging.message.id": cursor,
+        "messaging.wrs.name": "welcome",
     }
+    assert attempts[0].attributes["messaging.wrs.name"] == "welcome"
     assert {(span.kind, span.parent.span_id, span.links[0].context.span_id) for span in attempts} == {(SpanKind.CONSUMER, *[send.context.span_id] * 2)}
     assert [(span.attributes["messaging.wrs.attempt"], failure(span), len(span.events)) for span in attempts] == [(1, None, 0), (1, "ValueError", 1), (2, None, 0)]
 

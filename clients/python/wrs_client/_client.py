@@ -61,7 +61,7 @@ class Client:
         """
         message = encode(data, name, user, key, delay, group, replace)
         destination = channel if isinstance(channel, str) else list(channel)
-        with tracer().send(destination) as span:
+        with tracer().send(destination, name) as span:
             message |= present({"traceparent": traceparent, "tracestate": tracestate}) if traceparent else span.trace_context()
             if not isinstance(destination, str):
                 return await publish_many(self._http, destination, message)

@@ -24,7 +24,7 @@ NO_SPAN = contextlib.nullcontext(Span())
 class Tracer:
     """A span is current inside its block, and fails if the block raises."""
 
-    def send(self, channel: str | Sequence[str]) -> contextlib.AbstractContextManager[Span]:
+    def send(self, channel: str | Sequence[str], name: str | None) -> contextlib.AbstractContextManager[Span]:
         return NO_SPAN
 
     def process(self, task: Task) -> contextlib.AbstractContextManager[Span]:

@@ -56,17 +56,17 @@ class _Tracer(_tracing.Tracer):
     def __init__(self, tracer: trace.Tracer) -> None:
         self._tracer = tracer
 
-    def send(self, channel: str | Sequence[str]) -> contextlib.AbstractContextManager[_tracing.Span]:
+    def send(self, channel: str | Sequence[str], name: str | None) -> contextlib.AbstractContextManager[_tracing.Span]:
         if isinstance(channel, str):
-            return self._span("send", channel, {}, kind=trace.SpanKind.PRODUCER)
-        return self._span("send", None, {"messaging.batch.message_count": len(channel)}, kind=trace.SpanKind.PRODUCER)
+            return self._span("send", channel, {"messaging.wrs.name": name}, kind=trace.SpanKind.PRODUCER)
+        return self._span("send", None, {"messaging.wrs.name": name, "messaging.batch.message_count": len(channel)}, kind=trace.SpanKind.PRODUCER)
 
     def process(self, task: Task) -> contextlib.AbstractContextManager[_tracing.Span]:
         carrier = present({"traceparent": task.traceparent, "tracestate": task.tracestate})
         # Without a trace context this span is invalid, so the task starts a trace instead of joining that of `work`'s caller.
         producer = trace.get_current_span(_propagator.extract(carrier))
         links = [trace.Link(producer.get_span_context())] if producer.get_span_context().is_valid else []
-        attributes = {"messaging.message.id": task.cursor, "messaging.wrs.attempt": task.attempt}
+        attributes = {"messaging.message.id": task.cursor, "messaging.wrs.name": task.name, "messaging.wrs.attempt": task.attempt}
         return self._span("process", task.queue, attributes, kind=trace.SpanKind.CONSUMER, context=trace.set_span_in_context(producer), links=links)
 
     @contextlib.contextmanager

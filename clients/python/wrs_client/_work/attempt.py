@@ -9,6 +9,7 @@ from .._cancellation import Cancellation
 from .._errors import RelayError
 from .._events import parse_task
 from .._http import RESPONSE_SECONDS, Backoff, log
+from .failure import task_label
 from .handlers import GRACE_SECONDS, Call, Handlers
 from .options import Options
 from .outcome import INTERRUPTED, RELEASE, Outcome
@@ -65,10 +66,10 @@ class Attempt:
         began_at = self.call.began_at
         deadline = math.inf if began_at is None or self._time_limit is None else began_at + self._time_limit
         if not self._cause and now >= deadline:
-            log.warning("Task %s has exceeded its time limit of %g seconds. Its handler is cancelled.", self.cursor, self._time_limit)
+            log.warning("Task %s has exceeded its time limit of %g seconds. Its handler is cancelled.", task_label(self.call.task), self._time_limit)
             self.cancel("time-limit", now)
         elif not self._cause and now >= stop_deadline:
-            log.warning("Task %s has not finished within the stop timeout. Its handler is cancelled.", self.cursor)
+            log.warning("Task %s has not finished within the stop timeout. Its handler is cancelled.", task_label(self.call.task))
             self.cancel("stop", now)
         if self._handlers.can_kill:
             return None

@@ -3,6 +3,7 @@
 import traceback
 
 from .._errors import Nack
+from .._events import Task
 
 ERROR_BYTES_MAX = 1024
 STACK_BYTES_MAX = 4096
@@ -11,6 +12,11 @@ ENTRY_BYTES_MAX = 512
 CHAIN_MAX = 4
 OMISSION = b"[...]\n"
 SEPARATOR = b"\nThe exception above has led to this one:\n\n"
+
+
+def task_label(task: Task) -> str | None:
+    """Identifies a task in the log."""
+    return f"{task.cursor} ({task.name})" if task.name else task.cursor
 
 
 def error_text(error: BaseException) -> str | None:

@@ -9,7 +9,7 @@ from .._events import Task
 from .._http import duration, log
 from .._tracing import Span
 from . import frameworks
-from .failure import error_text, stack_text
+from .failure import error_text, stack_text, task_label
 from .results import encode_result
 
 
@@ -70,7 +70,7 @@ def _record_failure(task: Task, cancellation: Cancellation, error: BaseException
     is_expected = was_interrupted or (is_cancelled and cancellation.was_used) or isinstance(error, Nack | Release)
     if not is_expected:
         frameworks.report_exception(error)
-        log.error("Task %s failed in attempt %d.", task.cursor, task.attempt, exc_info=error)
+        log.error("Task %s failed in attempt %d.", task_label(task), task.attempt, exc_info=error)
     if is_cancelled:
         return Outcome("interrupted", stack=stack_text(error))
     if isinstance(error, Release):

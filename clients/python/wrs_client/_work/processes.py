@@ -17,6 +17,7 @@ from typing import Any
 from .._http import log
 from .._signals import NUMBERS
 from . import child
+from .failure import task_label
 from .handlers import GRACE_SECONDS, Call
 from .options import Handler
 from .outcome import INTERRUPTED, Outcome
@@ -81,14 +82,14 @@ class _Child:
                     kill_at = time.monotonic() + GRACE_SECONDS
                     self._connection.send(child.Cancel(call.cancellation.is_time_limit))
                 elif time.monotonic() >= kill_at:
-                    log.error("The handler of task %s still runs %g seconds after its cancellation. Its process is killed.", call.task.cursor, GRACE_SECONDS)
+                    log.error("The handler of task %s still runs %g seconds after its cancellation. Its process is killed.", task_label(call.task), GRACE_SECONDS)
                     self.kill()
                     return INTERRUPTED
             outcome: Outcome = self._connection.recv()
             return outcome
         except (EOFError, OSError):
             error = f"The handler's process {self.stop()}"
-            log.error("Task %s failed in attempt %d. %s.", call.task.cursor, call.task.attempt, error)
+            log.error("Task %s failed in attempt %d. %s.", task_label(call.task), call.task.attempt, error)
             return Outcome("nack", error) if kill_at == math.inf else INTERRUPTED
 
     def stop(self) -> str:
