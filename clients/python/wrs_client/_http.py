@@ -80,6 +80,7 @@ class Http:
     def __init__(self, io: Io, urls: list[str], token: str | None, retry_for: float) -> None:
         self.io = io
         self.retry_for = retry_for
+        self.timeout_max = math.inf
         self.publishers = PublisherPool()
         self._urls = urls
         self._current = 0
@@ -164,6 +165,7 @@ class Http:
         content = None
         if body is not None:
             headers, content = headers | {"Content-Type": "application/json"}, body if isinstance(body, Encoded) else to_json(body).encode()
+        timeout = min(timeout, self.timeout_max)
         limits = {"connect": min(timeout, CONNECT_SECONDS), "read": timeout, "write": timeout, "pool": timeout}
         return httpx.Request(method, url + path, headers=headers, content=content, extensions={"timeout": limits})
 

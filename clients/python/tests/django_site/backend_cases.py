@@ -1,12 +1,19 @@
 """Enqueuing, results, signals, and the helpers for tests."""
 
 import asyncio
+import os
+import socket
+import subprocess
+import unittest
+from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 
+import httpx
 import pytest
 import site_tasks
 from django.conf import settings
-from django.test import override_settings
+from django.test import SimpleTestCase, override_settings
 from django.utils import timezone
 from site_tasks import (
     Refused,
@@ -18,10 +25,12 @@ from site_tasks import (
     return_a_set,
     sleep,
 )
-from support import until
-from wrs_client import Nack, RelayError
+from support import PATIENCE, Process, until, working
+from wrs_client import Nack, Relay, RelayError
 from wrs_client.django._api import InvalidTask, TaskResultDoesNotExist
-from wrs_client.django.testing import run_tasks
+from wrs_client.django._handler import Handler
+from wrs_client.django._invocation import read_invocation
+from wrs_client.django.testing import run_tasks, task_server
 
 
 def refreshed(result):
@@ -47,6 +56,58 @@ def test_a_task_from_its_enqueue_to_its_result(server, signalled):
     assert refreshed(result).return_value == [[text, 2**70], {"rows": [1.5, None]}]
     assert (result.errors, result.worker_ids, result.started_at <= result.finished_at) == ([], ["run_tasks"], True)
     assert signalled == [("enqueued", "READY", 0), ("started", "RUNNING", 1), ("finished", "SUCCESSFUL", 1)]
+
+
+def test_a_task_is_named_after_its_function(server, caplog):
+    long = site_tasks.größe_of_a_function_whose_path_is_longer_than_the_name_of_a_message
+    stored = [server.relay.task("jobs:default", cursor(result)) for result in (long.enqueue(), fail.enqueue("own"))]
+    assert [task.name for task in stored] == ["_e_of_a_function_whose_path_is_longer_than_the_name_of_a_message", "site_tasks.fail"]
+    with pytest.raises(Refused):
+        run_tasks()
+    assert f"Task {stored[1].cursor} (site_tasks.fail) failed" in caplog.text
+    # wrs reserves this prefix.
+    assert replace(read_invocation(stored[0], "default", {}), path="wrs.tasks.run").name == "_tasks.run"
+
+
+@pytest.mark.parametrize("is_hung", [False, True])
+def test_retry_for_limits_the_wait_for_a_server(is_hung, monkeypatch):
+    # Without the option, a caller would outlast the test.
+    monkeypatch.setattr("wrs_client.django._backend.RETRY_SECONDS", 3600)
+    monkeypatch.setattr("wrs_client.django._backend.TIMEOUT_SECONDS_MIN", 0)
+    timeouts, send = [], httpx.Client.send
+    monkeypatch.setattr(httpx.Client, "send", lambda client, request: timeouts.extend(request.extensions["timeout"].values()) or send(client, request))
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        if is_hung:
+            silent.listen()
+        with with_options(URL=f"http://127.0.0.1:{silent.getsockname()[1]}", RETRY_FOR=0.2):
+            for call in (echo.enqueue, lambda: echo.get_result("default:q8Zt1LmC-7:n")):
+                with pytest.raises(RelayError):
+                    call()
+    assert set(timeouts) == {0.2}
+
+
+def test_retry_for_does_not_apply_in_a_worker(monkeypatch):
+    limits, publish = [], Relay.publish
+    monkeypatch.setattr(Relay, "publish", lambda relay, *args, **kwargs: limits.append(relay._http.retry_for) or publish(relay, *args, **kwargs))
+    with with_options(RETRY_FOR=29):
+        count_down.enqueue(1)
+        run_tasks()
+        count_down.enqueue(0)
+    assert limits == [29, 30, 29]
+
+
+def test_an_id_finds_its_result_after_a_restore(server, stack, tmp_path):
+    result, binary, backup, data = echo.enqueue(7), os.environ["WRS_BIN"], tmp_path / "backup", tmp_path / "data"
+    backup.write_bytes(httpx.get(f"{server.url}/backup", headers={"Authorization": f"Bearer {server.api_token}"}, timeout=PATIENCE, trust_env=False).content)
+    subprocess.run([binary, "restore", backup, "--data-dir", data], check=True, timeout=PATIENCE)
+    node = Process(stack, [binary, "--data-dir", data, "--port-api", "0", "--port-node", "0", "--shards", "1"], {"WRS_AUTH_TOKEN": server.api_token})
+    url = node.logged(r"listening on (http://127\.0\.0\.1:\d+)")[1]
+    with with_options(URL=url):
+        assert echo.get_result(result.id) == result
+        with working(Relay, SimpleNamespace(relay=echo.get_backend().relay), "jobs:default", Handler("default", "default"), results=True):
+            until(lambda: refreshed(result).status, "SUCCESSFUL")
+        assert result.return_value == [[7], {}]
 
 
 def test_an_asynchronous_task():
@@ -180,6 +241,37 @@ def test_run_tasks_reports_a_task_that_is_held_back(server, monkeypatch):
     server.relay.request("PATCH", "/channels/jobs:default", {"queue": {"rate": "1/1h"}})
     with pytest.raises(RuntimeError, match="rate"):
         run_tasks()
+
+
+def test_task_server_decorates_a_class_and_an_asynchronous_test(server):
+    urls = []
+
+    def use_server():
+        urls.append(settings.TASKS["default"]["OPTIONS"]["URL"])
+        echo.enqueue()
+        assert run_tasks() == 1
+
+    @task_server()
+    class Decorated(SimpleTestCase):
+        @classmethod
+        def setUpClass(cls):
+            super().setUpClass()
+            use_server()
+            echo.enqueue()
+
+        def test(self):
+            use_server()
+
+    class Asynchronous(SimpleTestCase):
+        @task_server()
+        async def test(self):
+            await asyncio.to_thread(use_server)
+
+    outcome = unittest.TestSuite([Decorated("test"), Asynchronous("test")]).run(unittest.TestResult())
+    assert (outcome.errors, outcome.failures, len(urls), server.url in urls) == ([], [], 3, False)
+    assert settings.TASKS["default"]["OPTIONS"]["URL"] == server.url
+    with pytest.raises(TypeError, match="parentheses"):
+        task_server(Asynchronous)
 
 
 def test_run_tasks_refuses_a_server_that_is_not_its_own(wrs):

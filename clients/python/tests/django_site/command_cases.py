@@ -8,7 +8,7 @@ from django.conf import settings
 from django.core import checks
 from django.core.management import CommandError, call_command
 from django.test import override_settings
-from site_tasks import describe, sleep, wait_for_cancellation
+from site_tasks import crash, describe, has_urlconf, sleep, wait_for_cancellation
 from support import Process, tasks, until, working
 from wrs_client import Relay
 from wrs_client.django._handler import Handler
@@ -44,6 +44,7 @@ def start(stack, server):
         ({"QUEUES": ["jobs:ocr"]}, {}, "E002) The queue name 'jobs:ocr'"),
         *(({}, {"URL": url}, "E003) The option URL") for url in (None, [], [7], "wrs", "http://", "http://wrs:port")),
         *(({}, {"TOKEN": token}, "E003) The option TOKEN") for token in (None, " ", b"x")),
+        *(({}, {"RETRY_FOR": seconds}, "E003) The option RETRY_FOR") for seconds in (None, "5", -1, True, float("nan"))),
         ({}, {"SCHEDULES": ["nightly"]}, "E004) The option SCHEDULES"),
         ({}, {"SCHEDULES": {"nightly": "site_tasks.missing"}}, "E004) Cannot import"),
         ({}, {"SCHEDULES": {"nightly": "site_tasks.undecorated"}}, "not decorated with @task"),
@@ -94,6 +95,15 @@ def test_processes_start_django_and_a_stop_gives_their_task_back(start, server):
     described.refresh()
     assert described.return_value["is_ready"] and described.return_value["pid"] not in (os.getpid(), worker.process.pid)
     assert described.worker_ids[0].endswith(f":{worker.process.pid}")
+
+
+@pytest.mark.parametrize("flag", ["", "--skip-checks"])
+def test_a_process_loads_the_urlconf_like_its_parent_and_a_crash_names_the_function(start, flag):
+    result = has_urlconf.enqueue()
+    crash.enqueue()
+    start(f"default --processes 1 {flag}").logged(r"\(site_tasks.crash\) failed in attempt 1. .* status 3")
+    until(lambda: has_urlconf.get_result(result.id).is_finished, True)
+    assert has_urlconf.get_result(result.id).return_value == (not flag)
 
 
 def test_a_stuck_thread_ends_the_workers_of_all_queues(start):

@@ -3,6 +3,8 @@
 import os
 
 SECRET_KEY = "the first key"
+ROOT_URLCONF = "site_urls"
+DATABASES = {alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"} for alias in ("default", "other")}
 INSTALLED_APPS = ["wrs_client.django"]
 TASKS = {
     "default": {

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import sys
 
 import django
 from django.apps import apps
@@ -61,6 +62,21 @@ def fail_in_stream(context):
 def wait_for_cancellation(context):
     print("waiting", flush=True)
     context.wrs_task.cancelled.wait()
+
+
+@task
+def has_urlconf():
+    return "site_urls" in sys.modules
+
+
+@task
+def crash():
+    os._exit(3)
+
+
+@task
+def größe_of_a_function_whose_path_is_longer_than_the_name_of_a_message():
+    pass
 
 
 def undecorated():

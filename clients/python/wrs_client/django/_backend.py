@@ -2,6 +2,7 @@
 
 # mypy: disable-error-code="import-untyped"
 
+import contextvars
 import functools
 import math
 import time
@@ -16,6 +17,7 @@ from .._blocking import Relay
 from .._errors import RelayError
 from .._events import TaskInfo
 from .._http import node_urls
+from . import _transactions
 from ._api import (
     BaseTaskBackend,
     InvalidTask,
@@ -46,12 +48,21 @@ from ._result import (
 DEFER_DAYS_MAX = 30
 NONCE_LENGTH = 16
 RELAYS_MAX = 16
+RETRY_SECONDS = 30
+# Even without retries, a request needs time for its response.
+TIMEOUT_SECONDS_MIN = 1
+
+is_in_worker = contextvars.ContextVar("wrs_client.django.is_in_worker", default=False)
 
 
 @functools.lru_cache(RELAYS_MAX)
-def _shared_relay(urls: tuple[str, ...], token: str) -> Relay:
+def _shared_relay(urls: tuple[str, ...], token: str, retry_for: float) -> Relay:
     """Django creates a backend for each thread or asynchronous request, and they share their connections."""
-    return Relay(urls, token)
+    relay = Relay(urls, token, retry_for=retry_for)
+    if retry_for < RETRY_SECONDS:
+        # A server that hangs must not block the caller for longer than one that is down.
+        relay._http.timeout_max = max(retry_for, TIMEOUT_SECONDS_MIN)
+    return relay
 
 
 class Backend(BaseTaskBackend):
@@ -69,9 +80,21 @@ class Backend(BaseTaskBackend):
     @functools.cached_property
     def relay(self) -> Relay:
         """A client with the backend's URL and token. It is shared, so do not close it."""
+        return self._connect(RETRY_SECONDS)
+
+    @functools.cached_property
+    def _site_relay(self) -> Relay:
+        return self._connect(self.options.get("RETRY_FOR", RETRY_SECONDS))
+
+    @property
+    def _caller_relay(self) -> Relay:
+        """No visitor waits for a worker, where a failed `enqueue` would repeat the whole task."""
+        return self.relay if is_in_worker.get() else self._site_relay
+
+    def _connect(self, retry_for: float) -> Relay:
         if problems := " ".join(connection_problems(self.options)):
             raise ImproperlyConfigured(f"TASKS[{self.alias!r}]: {problems}")
-        return _shared_relay(tuple(node_urls(self.options["URL"])), self.options["TOKEN"])
+        return _shared_relay(tuple(node_urls(self.options["URL"])), self.options["TOKEN"], retry_for)
 
     @property
     def schedules(self) -> Mapping[str, str]:
@@ -82,7 +105,7 @@ class Backend(BaseTaskBackend):
         return list(check_backend(self.alias, self._params))
 
     def enqueue(self, task: "Task[..., Any]", args: Any, kwargs: Any) -> Result:
-        """Returns once the task is on disk, or raises `RelayError`."""
+        """Returns once the task is on disk, or raises `RelayError`. Inside a transaction, the task starts when that ends."""
         self.validate_task(task)
         _check_runnable(task)
         now = math.floor(time.time() * 1000)
@@ -96,8 +119,14 @@ class Backend(BaseTaskBackend):
             run_after=run_after,
             nonce=get_random_string(NONCE_LENGTH),
         )
-        receipt = self.relay.publish(CHANNEL_PREFIX + task.queue_name, invocation.sign(), delay=_delay(task))
-        result = new_result(task, self.alias, invocation, receipt.cursor)
+        relay, channel, delay = self._caller_relay, CHANNEL_PREFIX + task.queue_name, _delay(task)
+        # wrs can end a delay but not shorten it, so a deferred task keeps its own.
+        hold = _transactions.HOLD_SECONDS if delay is None and _transactions.open_transactions() else None
+        sent_at = time.monotonic()
+        cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=hold or delay).cursor
+        result = new_result(task, self.alias, invocation, cursor)
+        if hold and cursor:
+            _transactions.start_at_commit(result.id, _transactions.HeldTask(relay, channel, cursor, sent_at + hold))
         # The task will run, so a receiver's exception must not tell the caller otherwise. Django logs it.
         signals.task_enqueued.send_robust(type(self), task_result=result)
         return result
@@ -105,6 +134,7 @@ class Backend(BaseTaskBackend):
     def get_result(self, result_id: str) -> Result:
         """A task that has succeeded or was cancelled can be found for as long as its queue's `keep`."""
         missing = TaskResultDoesNotExist(f"There is no task {result_id!r}. wrs remembers a finished task only for its queue's `keep`.")
+        _transactions.start_if_awaited(str(result_id))
         parts = RESULT_ID.fullmatch(str(result_id))
         if not parts or not (stored := self._find(parts["queue"], parts["cursor"])):
             raise missing
@@ -112,9 +142,10 @@ class Backend(BaseTaskBackend):
             invocation = read_invocation(stored, parts["queue"], self.schedules)
         except UntrustedMessage as error:
             raise missing from error
-        if not constant_time_compare(result_id, result_id_of(invocation, stored.cursor)):
+        # After a restore the task has a new cursor, and wrs also finds it by the one in the id.
+        if not constant_time_compare(result_id, result_id_of(invocation, parts["cursor"])):
             raise missing
-        result = load_result(self.alias, invocation, stored.cursor)
+        result = load_result(self.alias, invocation, parts["cursor"])
         set_stored_state(result, stored)
         return result
 
@@ -122,7 +153,7 @@ class Backend(BaseTaskBackend):
         if self.queues and queue not in self.queues:
             return None
         try:
-            return self.relay.task(CHANNEL_PREFIX + queue, cursor)
+            return self._caller_relay.task(CHANNEL_PREFIX + queue, cursor)
         except RelayError as error:
             # The cursor is malformed.
             if error.status != 400:

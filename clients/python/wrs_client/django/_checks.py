@@ -16,7 +16,7 @@ from ._api import IS_BUILT_IN
 from ._invocation import QUEUE_NAME, import_task
 
 KEYS = ("BACKEND", "QUEUES", "OPTIONS")
-OPTIONS = ("URL", "TOKEN", "SCHEDULES")
+OPTIONS = ("URL", "TOKEN", "RETRY_FOR", "SCHEDULES")
 
 
 def check_backend(alias: str, params: Mapping[str, Any]) -> Iterator[checks.CheckMessage]:
@@ -42,6 +42,9 @@ def connection_problems(options: Mapping[str, Any]) -> Iterator[str]:
     token = options.get("TOKEN")
     if not (isinstance(token, str) and token.strip()):
         yield "The option TOKEN must be the API token of wrs."
+    retry_for = options.get("RETRY_FOR", 0)
+    if isinstance(retry_for, bool) or not (isinstance(retry_for, int | float) and retry_for >= 0):
+        yield "The option RETRY_FOR must be a number of seconds, at least 0."
 
 
 def _are_urls(value: Any) -> bool:

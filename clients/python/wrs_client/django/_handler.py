@@ -2,12 +2,15 @@
 
 # mypy: disable-error-code="import-untyped"
 
+import sys
 import traceback
 from dataclasses import dataclass
 from typing import Any
 
 import django
 from django.apps import apps
+from django.conf import settings
+from django.core import checks
 from django.utils import timezone
 
 from .._blocking import Stream
@@ -20,7 +23,7 @@ from .._io_blocking import run
 from .._work.failure import error_text
 from . import _api
 from ._api import TaskError, TaskResultStatus, normalize_json, signals
-from ._backend import Backend, get_backend, load_result
+from ._backend import Backend, get_backend, is_in_worker, load_result
 from ._invocation import Invocation, UntrustedMessage, read_invocation
 from ._result import Result, plain_error, set_attempt, update
 
@@ -45,9 +48,13 @@ class Handler:
         self._queue = queue
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _start_in_child, (self._alias, self._queue)
+        # With --skip-checks the parent has not imported the URLconf, which may not even work on this machine.
+        urlconf = getattr(settings, "ROOT_URLCONF", None)
+        return _start_in_child, (self._alias, self._queue, not isinstance(urlconf, str) or urlconf in sys.modules)
 
     def __call__(self, attempt: WrsTask) -> Any:
+        # Each attempt has a context of its own.
+        is_in_worker.set(True)
         backend = get_backend(self._alias)
         # A failed import is retried, because during a deployment only the new workers may have the function.
         result = load_result(self._alias, self._verify(backend, attempt), attempt.cursor)
@@ -80,10 +87,13 @@ class Handler:
         return invocation
 
 
-def _start_in_child(alias: str, queue: str) -> Handler:
+def _start_in_child(alias: str, queue: str, runs_checks: bool) -> Handler:
     """This runs before the child gets a task, so an application that cannot start uses no attempts."""
     if not apps.ready:
         django.setup()
+    if runs_checks:
+        # The parent has reported their messages. They also import the URLconf and other modules, which register receivers and hooks.
+        checks.run_checks()
     return Handler(alias, queue)
 
 

@@ -23,6 +23,8 @@ from ._api import Task
 CHANNEL_PREFIX = "jobs:"
 # A channel's name has at most 200 bytes. A colon would make the id of a result ambiguous.
 QUEUE_NAME = re.compile(r"[A-Za-z0-9_.@|=+~-]{1,195}")
+# The server's limit for the name of a message.
+NAME_LENGTH_MAX = 64
 # It keeps a value that the application signs for another purpose from being a valid task.
 SALT = "wrs_client.django"
 
@@ -47,6 +49,11 @@ class Invocation:
     @property
     def is_scheduled(self) -> bool:
         return self.nonce is None
+
+    @property
+    def name(self) -> str:
+        """As much of the path's end as is a valid name for a message. It is not signed, so it serves only as a label."""
+        return re.sub(r"^wrs\.|[^A-Za-z0-9_.]", "_", self.path[-NAME_LENGTH_MAX:])
 
     def sign(self) -> str:
         """JSON, a colon and the signature. Unlike the output of `signing.dumps`, an operator can read it."""

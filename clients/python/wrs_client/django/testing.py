@@ -1,6 +1,6 @@
 """Runs Django's tasks in a test, against a private wrs."""
 
-# mypy: disable-error-code="import-untyped"
+# mypy: disable-error-code="import-untyped", allow-subclassing-any
 
 import contextlib
 import contextvars
@@ -11,6 +11,7 @@ from typing import Any
 
 from django.conf import settings
 from django.test import override_settings
+from django.test.utils import TestContextDecorator
 
 from .._cancellation import Cancellation
 from .._errors import Release
@@ -23,6 +24,7 @@ from ._api import task_backends
 from ._backend import Backend, get_backend
 from ._handler import Handler
 from ._invocation import CHANNEL_PREFIX
+from ._transactions import start_held_tasks
 
 __all__ = ["run_tasks", "task_server"]
 
@@ -39,9 +41,43 @@ WORKER = "run_tasks"
 _server_urls: list[str] = []
 
 
+class task_server(TestContextDecorator):
+    """Starts a `Server`, and makes every wrs backend in TASKS use it. As a decorator of a test or a `TestCase`, it gives each test its own."""
+
+    def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
+        if callable(config):
+            raise TypeError("Write @task_server() with parentheses.")
+        super().__init__()
+        self._config = config
+        self._entered: list[contextlib.AbstractContextManager[Server]] = []
+
+    def __enter__(self) -> Server:
+        return self.enable()
+
+    def enable(self) -> Server:
+        context = _redirect_tasks(self._config)
+        server = context.__enter__()
+        self._entered.append(context)
+        return server
+
+    def disable(self) -> None:
+        self._entered.pop().__exit__(None, None, None)
+
+    def decorate_class(self, cls: Any) -> Any:
+        set_up_class = super().decorate_class(cls).setUpClass.__func__
+
+        # Django's decorator covers only the tests, so `setUpTestData` would enqueue to the real server.
+        def set_up_with_server(test_class: Any) -> None:
+            self.enable()
+            test_class.addClassCleanup(self.disable)
+            set_up_class(test_class)
+
+        cls.setUpClass = classmethod(set_up_with_server)
+        return cls
+
+
 @contextlib.contextmanager
-def task_server(config: str | os.PathLike[str] | None = None) -> Iterator[Server]:
-    """Starts a `Server`, and makes every wrs backend in TASKS use it. This is also a decorator for a synchronous test."""
+def _redirect_tasks(config: str | os.PathLike[str] | None) -> Iterator[Server]:
     with Server(config) as server:
         address = {"URL": server.url, "TOKEN": server.api_token}
         redirected = {
@@ -79,6 +115,8 @@ def run_tasks(*, deferred: bool = False, backend: str = "default") -> int:
 
 def _channels_with(backend: Backend, state: str) -> list[str]:
     """The backend's queues that are not paused, and have tasks in this state."""
+    # The tasks will run in this thread, so they need not wait for its commit.
+    start_held_tasks()
     queues = backend.relay.request("GET", "/channels?queues=true")["data"]
     # A count of `None` is unknown, not 0.
     names = (queue.get("name") or "" for queue in queues if queue[state] != 0 and not queue["paused"])

@@ -1,0 +1,3 @@
+"""Only Django's checks import this module."""
+
+urlpatterns = []
