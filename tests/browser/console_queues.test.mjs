@@ -93,6 +93,15 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
     return (await manage(node, 'POST', `/channels/${queue}/leases?for=1h&worker=${encodeURIComponent(worker)}`))[0];
   }
 
+  test("Django's id finds its task from any queue", async (t) => {
+    const { cursor } = await relay.publish('jobs:imports', 'contacts');
+    await relay.publish('jobs:django', 'other');
+    t.after(() => Promise.all(['jobs:imports', 'jobs:django'].map((queue) => relay.deleteChannel(queue))));
+    const { find, text } = await openConsole(t, 'channel?id=jobs:django', /status of 404/);
+    await find(`"imports:${cursor}:Jx9QpL2mZak3Vb7c"`);
+    assert.equal(await text('Data'), 'contacts');
+  });
+
   async function finish(queue, data, ack) {
     const { cursor, lease } = await start(queue, data, MARKUP);
     await manage(node, 'POST', `/channels/${queue}/leases/${lease}/ack`, ack);
