@@ -286,6 +286,14 @@ mod switch {
         CreditsLateAckToNewWorker,
         /// An extended lease loses its start and its worker.
         ExtensionForgetsWorker,
+        /// A new record is skipped while older ones exceed the room, as in format 5.
+        SkipsRecordsAfterShrink,
+        /// A replica follows the rules of format 6 before the switch.
+        UsesFormat6Early,
+        /// A command of format 5 takes the store back to that format.
+        LeavesFormat6,
+        /// A backup reads the records that it leaves out.
+        BackupReadsRecords,
     }
 
     impl Mutant {

@@ -146,14 +146,17 @@ fn put_task_counts(out: &mut BytesMut, tasks: Option<QueueStats>) {
 }
 
 fn put_activity(out: &mut BytesMut, activity: Option<QueueActivity>) {
-    let Some(QueueActivity { is_paused, waiting_workers, totals, stalled_ms }) = activity else {
-        return out.put_slice(br#","paused":null,"stalledFor":null,"waitingWorkers":null,"totals":null"#);
+    let Some(QueueActivity { is_paused, waiting_workers, totals, stalled_ms, failing_ms }) = activity else {
+        return out
+            .put_slice(br#","paused":null,"stalledFor":null,"failingFor":null,"waitingWorkers":null,"totals":null"#);
     };
     out.put_slice(if is_paused { b",\"paused\":true" } else { b",\"paused\":false" });
-    out.put_slice(b",\"stalledFor\":");
-    match stalled_ms {
-        Some(millis) => put_decimal(out, millis),
-        None => out.put_slice(b"null"),
+    for (name, millis) in [(",\"stalledFor\":", stalled_ms), (",\"failingFor\":", failing_ms)] {
+        out.put_slice(name.as_bytes());
+        match millis {
+            Some(millis) => put_decimal(out, millis),
+            None => out.put_slice(b"null"),
+        }
     }
     let QueueTotals { added, succeeded, failed, dead } = totals;
     for (name, count) in [

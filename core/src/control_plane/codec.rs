@@ -15,7 +15,8 @@ use crate::base::id::{ChannelId, NodeSession};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE, UPDATES_SINCE};
 use crate::model::channel::{
-    CONTROLS_SINCE, FEATURE_UPDATES_SINCE, FORMAT_5_SINCE, GROUP_FILTERS_SINCE, RECORDS_SINCE, TASKS_SINCE,
+    CONTROLS_SINCE, FEATURE_UPDATES_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, GROUP_FILTERS_SINCE, RECORDS_SINCE,
+    TASKS_SINCE,
 };
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
@@ -96,6 +97,7 @@ impl Logged {
             Command::Storage(StorageCommand::Version9Used) => RECORDS_SINCE,
             Command::Storage(StorageCommand::Version10Used) => CONTROLS_SINCE,
             Command::Storage(StorageCommand::Version11Used) => FORMAT_5_SINCE,
+            Command::Storage(StorageCommand::Version12Used) => FORMAT_6_SINCE,
             Command::Storage(_) => STORAGE_SINCE,
         }
     }
@@ -281,7 +283,7 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             Command::RevokeUser { user, revocation, at: reader.u64()? }
         }
         LIFT_REVOCATION => Command::LiftRevocation { user: read_user(reader)? },
-        kind @ storage_codec::FOUND..=storage_codec::VERSION_11_USED => {
+        kind @ storage_codec::FOUND..=storage_codec::VERSION_12_USED => {
             Command::Storage(storage_codec::read_command(kind, reader)?)
         }
         JOIN => Command::Node(NodeChange::Join { node: reader.node()?, member: reader.member()? }),

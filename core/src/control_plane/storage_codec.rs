@@ -13,7 +13,8 @@ const LEASE_KEY_OFFERED: u8 = 0x73;
 const VERSION_8_USED: u8 = 0x74;
 const VERSION_9_USED: u8 = 0x75;
 const VERSION_10_USED: u8 = 0x76;
-pub(super) const VERSION_11_USED: u8 = 0x77;
+const VERSION_11_USED: u8 = 0x77;
+pub(super) const VERSION_12_USED: u8 = 0x78;
 
 pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
     match command {
@@ -30,6 +31,7 @@ pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
         StorageCommand::Version9Used => out.put_u8(VERSION_9_USED),
         StorageCommand::Version10Used => out.put_u8(VERSION_10_USED),
         StorageCommand::Version11Used => out.put_u8(VERSION_11_USED),
+        StorageCommand::Version12Used => out.put_u8(VERSION_12_USED),
         StorageCommand::Replace(state) => {
             out.put_u8(REPLACE);
             put_state(out, state);
@@ -46,6 +48,7 @@ pub(super) fn read_command(kind: u8, reader: &mut Reader) -> Option<StorageComma
         VERSION_9_USED => StorageCommand::Version9Used,
         VERSION_10_USED => StorageCommand::Version10Used,
         VERSION_11_USED => StorageCommand::Version11Used,
+        VERSION_12_USED => StorageCommand::Version12Used,
         REPLACE => StorageCommand::Replace(read_state(reader)?),
         _ => return None,
     })

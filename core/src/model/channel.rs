@@ -39,6 +39,8 @@ pub(crate) const RECORDS_SINCE: u8 = 9;
 pub(crate) const CONTROLS_SINCE: u8 = 10;
 /// The version that introduced storage format 5, with lost leases, schedules by their names, and the records of tasks.
 pub(crate) const FORMAT_5_SINCE: u8 = 11;
+/// The version that introduced storage format 6, which changes how records are evicted, and tracks the failures of a queue.
+pub(crate) const FORMAT_6_SINCE: u8 = 12;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// The longest `keep` of a work queue, in milliseconds.

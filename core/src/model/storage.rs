@@ -32,6 +32,8 @@ pub(crate) enum StorageCommand {
     Version10Used,
     /// The partition may have storage format 5, which needs protocol version 11. Like `LeaseKeyOffered`, this changes no state.
     Version11Used,
+    /// The partition may have storage format 6, which needs protocol version 12. Like `LeaseKeyOffered`, this changes no state.
+    Version12Used,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),
 }
@@ -65,7 +67,8 @@ impl StorageState {
             | StorageCommand::Version8Used
             | StorageCommand::Version9Used
             | StorageCommand::Version10Used
-            | StorageCommand::Version11Used => {}
+            | StorageCommand::Version11Used
+            | StorageCommand::Version12Used => {}
             StorageCommand::Purged(keys) => {
                 for key in keys {
                     self.tombstones.remove(key);

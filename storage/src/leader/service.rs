@@ -40,6 +40,8 @@ pub(crate) struct Leader {
     has_format_4: bool,
     /// Whether the machine uses storage format 5, or will before any later command.
     has_format_5: bool,
+    /// Whether the machine uses storage format 6, or will before any later command.
+    has_format_6: bool,
     is_overloaded: bool,
 }
 
@@ -62,6 +64,7 @@ impl Leader {
             has_format_3: machine.has_format_3(),
             has_format_4: machine.has_format_4(),
             has_format_5: machine.has_format_5(),
+            has_format_6: machine.has_format_6(),
             is_overloaded: false,
         }
     }
@@ -168,6 +171,12 @@ impl Leader {
                 if !std::mem::replace(&mut self.has_format_5, true) {
                     self.has_format_4 = true;
                     self.proposals.push(Command::UseFormat5);
+                }
+            }
+            Request::UseFormat6 => {
+                if !std::mem::replace(&mut self.has_format_6, true) {
+                    (self.has_format_4, self.has_format_5) = (true, true);
+                    self.proposals.push(Command::UseFormat6);
                 }
             }
             Request::OfferLeaseKey(key) => {
@@ -300,6 +309,7 @@ impl Leader {
                     let mut activity =
                         machine.activity(map, channel, &stats, self.takes.count_waiting(channel), time)?;
                     activity.stalled_ms = activity.stalled_ms.filter(|_| self.has_format_5);
+                    activity.failing_ms = activity.failing_ms.filter(|_| self.has_format_6);
                     Ok((end, stats, activity))
                 };
                 let queues = channels.into_iter().map(describe).collect::<Result<_, StoreError>>()?;

@@ -64,6 +64,8 @@ pub(crate) enum Command {
         lease_ms: Option<u64>,
         details: TakeDetails,
     },
+    /// Switches the store to format 6, which includes the earlier formats.
+    UseFormat6,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

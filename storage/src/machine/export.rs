@@ -2,6 +2,7 @@
 //! a limit, or the rows of a history that was just shortened are still being deleted.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::header::{Content, KeyWindow, QueueTracking};
 use super::key_log::{self, KeyLog, LoggedKey};
@@ -34,7 +35,10 @@ pub(crate) struct Export {
 }
 
 impl Export {
-    /// Converts the next rows. It must get all rows of the checkpoint, in the order of their keys.
+    /// The keys that a backup leaves out altogether, and so need not read.
+    pub(crate) const OMITTED: Range<&[u8]> = task_records::KEYS;
+
+    /// Converts the next rows. It must get all rows of the checkpoint outside [`Export::OMITTED`], in the order of their keys.
     pub(crate) fn convert(&mut self, rows: Vec<(Blob, Blob)>) -> Result<Vec<(Blob, Blob)>> {
         let mut converted = Vec::with_capacity(rows.len());
         for (key, value) in rows {
@@ -70,7 +74,7 @@ impl Export {
             && !Space::KeyPages.contains(key)
             && !Space::ScheduleImport.contains(key)
             && !Space::WallClock.contains(key)
-            && (!task_records::owns(key) || mutant!(ExportsTaskRecords))
+            && (!Export::OMITTED.contains(&key) || mutant!(ExportsTaskRecords))
             && expiry(key, value).is_none_or(|expires| self.time < expires)
     }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::clock::Moment;
+use super::failure_streak::FailureStreak;
 use super::rows;
 use super::throttle::Throttle;
 use crate::protocol::{Kind, LeaseLimits, QueueCounts, QueueOptions, QueueTotals, Settings, Size};
@@ -108,7 +109,7 @@ impl Queue {
     }
 }
 
-/// The part of a queue that format 5 has added.
+/// The part of a queue that formats 5 and 6 have added.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(super) struct QueueTracking {
     /// How long the records of finished tasks are kept, or 0 if there are none.
@@ -117,6 +118,9 @@ pub(super) struct QueueTracking {
     pub(super) oldest_record: Option<u64>,
     /// The log time of the last lease, success or resume.
     pub(super) progressed_at: u64,
+    /// Format 6 stores it after the other fields.
+    #[serde(skip)]
+    pub(super) failures: FailureStreak,
 }
 
 /// The part of a queue that format 4 has added.

@@ -2,6 +2,7 @@
 
 use serde::Deserialize;
 
+use super::failure_streak::FailureStreak;
 use super::header::{Content, Header, Queue, QueueControls, QueueExtra, QueueTracking};
 use super::key_log::KeyLog;
 use super::keys::{Key, Space};
@@ -22,6 +23,8 @@ struct Stored {
     removed: u64,
     #[serde(deserialize_with = "rows::trailing_or_default")]
     tracking: QueueTracking,
+    #[serde(deserialize_with = "rows::trailing_or_default")]
+    failures: FailureStreak,
 }
 
 fn key(channel: ChannelKey) -> Key {
@@ -37,7 +40,10 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
         rows::encode(key, &(start, key_log, None::<QueueControls>, Some(header.removed())), &[])
     } else if header.queue_tracking() != QueueTracking::default() {
         let end = (Some(header.queue_controls()), None::<u64>, Some(header.queue_tracking()));
-        rows::encode(key, &(start, key_log, end), &[])
+        match header.queue_tracking().failures {
+            failures if failures == FailureStreak::default() => rows::encode(key, &(start, key_log, end), &[]),
+            failures => rows::encode(key, &(start, key_log, end, Some(failures)), &[]),
+        }
     } else if header.queue_controls() != QueueControls::default() && !mutant!(ForgetsControls) {
         rows::encode(key, &(start, key_log, Some(header.queue_controls())), &[])
     } else if key_log.is_some() {
@@ -50,7 +56,8 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
 }
 
 pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Header, KeyLog)> {
-    let (Stored { mut header, extra, key_log, controls, removed, tracking }, _) = rows::decode(key, value)?;
+    let (Stored { mut header, extra, key_log, controls, removed, tracking, failures }, _) = rows::decode(key, value)?;
+    let tracking = QueueTracking { failures, ..tracking };
     match &mut header.content {
         Content::Queue(queue) => *queue = Queue { extra: extra.unwrap_or_default(), controls, tracking, ..*queue },
         Content::History(history) => history.removed = removed,

@@ -23,6 +23,9 @@
 //! Format 5 also adds the records of finished tasks, the wall clock, and optional last fields to a queue's header and to the leased
 //! and dead indexes. A backup has none of those.
 //!
+//! Format 6 starts with `Command::UseFormat6`. A new record then replaces older ones even if they exceed their room. The format adds
+//! optional last fields to a queue's header and to its index of records. A backup has neither.
+//!
 //! A **log entry** is an `entry::Entry` in postcard.
 //!
 //! A **key** is a sequence of big-endian integers. Keys that start with 0 are reserved for the replica's own state.
@@ -64,7 +67,7 @@
 //! | 14 | the offset of the `wall_clock` | |
 //! | 15 | `task_records::Summary` | |
 //! | 16, sequence | `task_records::IndexRow`: the records of all queues by age | |
-//! | 17, channel, sequence | `task_records::IndexRow`: the records of one queue by age | |
+//! | 17, channel, sequence | `task_records::QueueIndexRow`: the records of one queue by age | |
 //! | 18, channel, offset | `queue::finished::RecordRow` | frame |
 //!
 //! The rows that start with 1, 2, 3, 9 and 15 change with almost every write, so they are kept in memory and written by `flush`.
@@ -79,6 +82,7 @@ mod clock;
 mod earlier_logs;
 mod entry;
 mod export;
+mod failure_streak;
 mod feeds;
 mod groups;
 mod header;

@@ -12,7 +12,7 @@ use super::queue::ScheduleImport;
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Outcome, Sessions};
-use super::summary::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_WITH_KEY, Summary, Totals};
+use super::summary::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_WITH_KEY, Summary, Totals};
 use super::task_records::{StoreUsage, TaskRecords};
 use super::timers::Timers;
 use super::update::{Update, step_rows};
@@ -154,7 +154,7 @@ impl Machine {
                 effects.extend([Effect::Acked { id, results }, Effect::Leased { id, tasks }]);
             }
             Command::LeaseWith { id, channel, acks, limit, lease_ms, details } => {
-                self.format = FORMAT_5;
+                self.format = self.format.max(FORMAT_5);
                 let results =
                     acks.map(|acks| self.ack_all(map, channel, &acks, &details.results, effects)).transpose()?;
                 let tasks = self.lease(map, channel, limit, lease_ms, details.worker.as_deref(), effects)?;
@@ -162,7 +162,7 @@ impl Machine {
                 effects.push(Effect::Leased { id, tasks });
             }
             Command::SetClockOffset(offset) => {
-                self.format = FORMAT_5;
+                self.format = if mutant!(LeavesFormat6) { FORMAT_5 } else { self.format.max(FORMAT_5) };
                 self.wall_clock.set_offset(map, offset)?;
             }
             Command::SetLeaseKey(key) => {
@@ -171,7 +171,8 @@ impl Machine {
             }
             Command::UseFormat3 => self.format = self.format.max(FORMAT_3),
             Command::UseFormat4 => self.format = self.format.max(FORMAT_4),
-            Command::UseFormat5 => self.format = FORMAT_5,
+            Command::UseFormat5 => self.format = self.format.max(FORMAT_5),
+            Command::UseFormat6 => self.format = FORMAT_6,
         }
         Ok(())
     }
@@ -330,6 +331,7 @@ impl Machine {
                 has_format_3: self.format >= FORMAT_3,
                 has_format_4: self.format >= FORMAT_4,
                 has_format_5: self.format >= FORMAT_5,
+                has_format_6: self.format >= FORMAT_6 || mutant!(UsesFormat6Early),
                 publishers: &mut self.publishers,
                 task_records: &mut self.task_records,
                 usage: StoreUsage { bytes: self.totals.bytes, bytes_max: self.bytes_max },
@@ -403,6 +405,10 @@ impl Machine {
 
     pub(crate) fn has_format_5(&self) -> bool {
         self.format >= FORMAT_5
+    }
+
+    pub(crate) fn has_format_6(&self) -> bool {
+        self.format >= FORMAT_6
     }
 
     pub(crate) fn generation(&self) -> u64 {

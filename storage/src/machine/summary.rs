@@ -15,6 +15,7 @@ pub(super) const FORMAT_WITH_KEY: u32 = 2;
 pub(super) const FORMAT_3: u32 = 3;
 pub(super) const FORMAT_4: u32 = 4;
 pub(super) const FORMAT_5: u32 = 5;
+pub(super) const FORMAT_6: u32 = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Totals {
@@ -66,9 +67,9 @@ impl Summary {
     pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
         let (Stored { summary, newer_format }, _) = rows::decode(key, value)?;
         let format = newer_format.unwrap_or(summary.format);
-        if !(FORMAT_WITHOUT_KEY..=FORMAT_5).contains(&format) {
+        if !(FORMAT_WITHOUT_KEY..=FORMAT_6).contains(&format) {
             return Err(StoreError::Damaged(format!(
-                "it has format {format}, and this version reads format {FORMAT_5}"
+                "it has format {format}, and this version reads format {FORMAT_6}"
             )));
         }
         Ok(Summary { format, ..summary })
@@ -78,7 +79,7 @@ impl Summary {
         rows::put(map, &Key::new(Space::Summary), self, &[])
     }
 
-    /// Returns the summary that a backup stands for. The rows of format 5 are safe to ignore, so it claims at most format 4.
+    /// Returns the summary that a backup stands for. The rows of later formats are left out or safe to ignore, so it claims at most format 4.
     pub(super) fn for_backup(self) -> Self {
         Summary { format: self.format.min(FORMAT_4), ..self }
     }

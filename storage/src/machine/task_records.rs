@@ -4,9 +4,10 @@
 //! leave free. Each decision follows from the limit in the log entry, so all replicas make the same one.
 //!
 //! That limit comes from one node's setting and from the disks. A lower one therefore deletes nothing by itself: only a write evicts
-//! records, and while work has room, only in proportion to its own size.
+//! records, and while work has room, only in proportion to its own size. Until the records fit again, each new one replaces older ones.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +28,7 @@ const REFUSAL_BYTES: u64 = 256 << 10;
 /// The most records that one write evicts. That makes room for a task of the default maximum size.
 const EVICTED_MAX: usize = 8_192;
 
-/// The value of a record's row in each of the two indexes. Both keys end with its sequence number.
+/// The start of a record's row in each of the two indexes. Both keys end with its sequence number.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct IndexRow {
     channel: ChannelKey,
@@ -35,6 +36,31 @@ struct IndexRow {
     charge: u64,
     /// The log time at which its task has ended.
     time: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct QueueIndexRow {
+    record: IndexRow,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
+    group_hash: Option<u32>,
+}
+
+/// A record as its queue's index lists it.
+pub(super) struct ListedRecord {
+    pub(super) sequence: u64,
+    pub(super) offset: u64,
+    /// A hash of its task's group, so that a search need not read the records of other groups. Records from before format 6 have none.
+    pub(super) group_hash: Option<u32>,
+}
+
+pub(super) struct NewRecord {
+    pub(super) channel: ChannelKey,
+    pub(super) offset: u64,
+    /// The value for [`record_key`].
+    pub(super) value: Box<[u8]>,
+    pub(super) group_hash: u32,
+    /// The log time.
+    pub(super) time: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -72,19 +98,16 @@ fn queue_index(channel: ChannelKey) -> Key {
     Key::new(Space::TaskRecordsByQueue).with(channel.0)
 }
 
-/// Returns whether a row belongs to this module.
-pub(super) fn owns(key: &[u8]) -> bool {
-    let spaces = [Space::TaskRecordSummary, Space::TaskRecordsByAge, Space::TaskRecordsByQueue, Space::TaskRecords];
-    spaces.into_iter().any(|space| space.contains(key))
-}
+/// The keys of all rows that belong to this module.
+pub(super) const KEYS: Range<&[u8]> = &[Space::TaskRecordSummary as u8]..&[Space::TaskRecords as u8 + 1];
 
-/// Returns the sequence numbers and the offsets of a queue's newest records before a sequence number. `limit` is at least 1.
-pub(super) fn newest(map: &dyn Map, channel: ChannelKey, before: u64, limit: usize) -> Result<Vec<(u64, u64)>> {
+/// Returns a queue's newest records before a sequence number. `limit` is at least 1.
+pub(super) fn newest(map: &dyn Map, channel: ChannelKey, before: u64, limit: usize) -> Result<Vec<ListedRecord>> {
     let mut found = Vec::new();
     let range = queue_index(channel)..queue_index(channel).with(before);
-    rows::scan(map, &range, Direction::Backward, |key, row: IndexRow, _| {
+    rows::scan(map, &range, Direction::Backward, |key, QueueIndexRow { record, group_hash }, _| {
         let [sequence] = keys::suffix(key);
-        found.push((sequence, row.offset));
+        found.push(ListedRecord { sequence, offset: record.offset, group_hash });
         Ok(found.len() < limit)
     })?;
     Ok(found)
@@ -111,38 +134,43 @@ impl TaskRecords {
         self.summary.totals.count == 0
     }
 
-    /// Stores the value for [`record_key`], or counts it as skipped. `time` is the log time.
+    /// Stores a record, or counts it as skipped.
     pub(super) fn insert(
         &mut self,
         map: &mut dyn Map,
-        (channel, offset): (ChannelKey, u64),
-        value: Box<[u8]>,
-        time: u64,
+        NewRecord { channel, offset, value, group_hash, time }: NewRecord,
         usage: StoreUsage,
+        has_format_6: bool,
     ) -> Result<()> {
         let charge = RECORD_CHARGE + value.len() as u64;
-        if !self.admit(map, charge, usage)? {
+        if !self.admit(map, charge, usage, has_format_6)? {
             self.summary.totals.skipped += u64::from(!mutant!(HidesSkippedRecords));
             return Ok(());
         }
         self.summary.last_sequence += 1;
         self.summary.totals.count += 1;
         self.summary.totals.bytes += charge;
-        for index in [store_index(), queue_index(channel)] {
-            rows::put(map, &index.with(self.summary.last_sequence), &IndexRow { channel, offset, charge, time }, &[])?;
-        }
+        let (sequence, record) = (self.summary.last_sequence, IndexRow { channel, offset, charge, time });
+        rows::put(map, &store_index().with(sequence), &record, &[])?;
+        let listed = QueueIndexRow { record, group_hash: has_format_6.then_some(group_hash) };
+        rows::put(map, &queue_index(channel).with(sequence), &listed, &[])?;
         map.insert_owned(&record_key(channel, offset), value)
     }
 
     /// Evicts older records for a new one, and returns whether that fits.
-    fn admit(&mut self, map: &mut dyn Map, charge: u64, usage: StoreUsage) -> Result<bool> {
+    fn admit(&mut self, map: &mut dyn Map, charge: u64, usage: StoreUsage, has_format_6: bool) -> Result<bool> {
         let budget = if mutant!(RecordsIgnoreBudget) { u64::MAX } else { task_record_budget(usage.bytes_max) };
-        let limit = budget.min(usage.room());
-        if charge > limit {
+        let (limit, stored) = (budget.min(usage.room()), self.summary.totals.bytes);
+        // After the limit was lowered, new records still replace old ones while the total shrinks. Format 5 allows that only while
+        // the old ones fit beside the channels, and its logs must replay with the same result.
+        let allowed = if has_format_6 && !mutant!(SkipsRecordsAfterShrink) {
+            limit.max(stored)
+        } else {
+            budget.max(stored).min(usage.room())
+        };
+        if charge > budget.min(allowed) {
             return Ok(false);
         }
-        // After the budget was lowered, new records still replace old ones while the total shrinks.
-        let allowed = budget.max(self.summary.totals.bytes).min(usage.room());
         self.make_room(map, charge, limit)?;
         Ok(self.summary.totals.bytes + charge <= allowed)
     }

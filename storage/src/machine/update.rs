@@ -32,6 +32,7 @@ pub(super) struct Update<'a> {
     pub(super) has_format_3: bool,
     pub(super) has_format_4: bool,
     pub(super) has_format_5: bool,
+    pub(super) has_format_6: bool,
     pub(super) publishers: &'a mut Publishers,
     pub(super) task_records: &'a mut TaskRecords,
     /// As it was before this change.

@@ -88,7 +88,7 @@ impl Backup {
     /// Starts to read if the store's last checkpoint, which has this `index`, is recent enough.
     pub(super) fn try_read(&mut self, cx: &mut Context<'_>, store: &Store, index: u64, bytes: u64) {
         if matches!(self.stage, Stage::Confirmed(needed) if needed <= index) && store.is_checked() {
-            self.stage = Stage::Reading { rows: Box::new(store.snapshot()) };
+            self.stage = Stage::Reading { rows: Box::new(store.snapshot().without(Export::OMITTED)) };
             self.emit(cx, BackupEvent::Started { bytes: Some(bytes) });
         }
     }

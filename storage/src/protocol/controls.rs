@@ -44,6 +44,9 @@ pub struct QueueActivity {
     /// format 5 on, and encoded by `Response::QueuesWithStalls`.
     #[serde(skip)]
     pub stalled_ms: Option<u64>,
+    /// For how long every attempt has failed. It is present from storage format 6 on, and encoded by `Response::QueuesWithFailures`.
+    #[serde(skip)]
+    pub failing_ms: Option<u64>,
 }
 
 /// When and where a task's attempt has failed.

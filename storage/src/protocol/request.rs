@@ -162,6 +162,8 @@ pub enum Request {
         channel: ChannelKey,
         task: Cursor,
     },
+    /// The partition switches to storage format 6, unless it has it. It needs protocol version 12 on every node.
+    UseFormat6,
 }
 
 impl Request {

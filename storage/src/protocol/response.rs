@@ -134,6 +134,11 @@ pub enum Response {
         ticket: u64,
         queues: Vec<(Cursor, QueueStats, QueueActivity, Option<u64>)>,
     },
+    /// The encoding of `QueuesDescribed` from storage format 6 on, with `stalled_ms` and `failing_ms`. See [`Response::queues`].
+    QueuesWithFailures {
+        ticket: u64,
+        queues: Vec<(Cursor, QueueStats, QueueActivity, [Option<u64>; 2])>,
+    },
 }
 
 /// The oldest messages of one source that wait for a feed.
@@ -201,6 +206,12 @@ impl Response {
         if queues.iter().all(|(.., activity)| activity.stalled_ms.is_none()) {
             return Response::QueuesWithActivity { ticket, queues };
         }
+        if queues.iter().any(|(.., activity)| activity.failing_ms.is_some()) {
+            let split = |(end, stats, activity): (_, _, QueueActivity)| {
+                (end, stats, activity, [activity.stalled_ms, activity.failing_ms])
+            };
+            return Response::QueuesWithFailures { ticket, queues: queues.into_iter().map(split).collect() };
+        }
         let queues = queues.into_iter().map(|(end, stats, activity)| (end, stats, activity, activity.stalled_ms));
         Response::QueuesWithStalls { ticket, queues: queues.collect() }
     }
@@ -243,6 +254,12 @@ impl Response {
                 };
                 Response::QueuesDescribed { ticket, queues: queues.into_iter().map(join).collect() }
             }
+            Response::QueuesWithFailures { ticket, queues } => {
+                let join = |(end, stats, activity, [stalled_ms, failing_ms]): (_, _, _, [_; 2])| {
+                    (end, QueueStats { activity: Some(QueueActivity { stalled_ms, failing_ms, ..activity }), ..stats })
+                };
+                Response::QueuesDescribed { ticket, queues: queues.into_iter().map(join).collect() }
+            }
             Response::LastRuns { ticket, runs } => {
                 let runs = runs.into_iter().map(|due| LastRun { due, state: RunState::Unknown }).collect();
                 Response::LastRunStates { ticket, runs }
@@ -273,6 +290,7 @@ impl Response {
                 let stack = |failure: &Failure| failure.stack.as_ref().map_or(0, String::len);
                 tasks.iter().map(|(task, failure, execution)| task.bytes() + stack(failure) + execution.bytes()).sum()
             }
+            Response::QueuesWithFailures { queues, .. } => queues.len() * QUEUE_COST,
             Response::QueuesWithStalls { queues, .. } => queues.len() * QUEUE_COST,
             Response::QueuesDescribed { queues, .. } => queues.len() * QUEUE_COST,
             Response::QueuesWithActivity { queues, .. } => queues.len() * QUEUE_COST,

@@ -33,7 +33,7 @@ fn request(world: &mut World, id: u64, command: BackupCommand) -> Option<BackupE
 }
 
 /// The rows of a backup, if it succeeds. `meanwhile` runs before each part.
-fn back_up(world: &mut World, id: u64, mut meanwhile: impl FnMut(&mut World)) -> Option<Vec<Blob>> {
+pub(super) fn back_up(world: &mut World, id: u64, mut meanwhile: impl FnMut(&mut World)) -> Option<Vec<Blob>> {
     let BackupEvent::Started { .. } = request(world, id, BackupCommand::Start)? else { return None };
     let mut parts = Vec::new();
     loop {

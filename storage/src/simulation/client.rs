@@ -25,6 +25,7 @@ pub(super) struct Client {
     writes: VecDeque<(Write, u64)>,
     queries: BTreeMap<u64, (Request, u64)>,
     unsent: Vec<Request>,
+    uses_format_6: bool,
     now: u64,
 }
 
@@ -40,6 +41,12 @@ impl Client {
 
     pub(super) fn pending_queries(&self) -> usize {
         self.queries.len()
+    }
+
+    /// Asks this leader and all later ones for the format.
+    pub(super) fn use_format_6(&mut self) {
+        self.uses_format_6 = true;
+        self.unsent.push(Request::UseFormat6);
     }
 
     pub(super) fn write(&mut self, channel: ChannelKey, operation: Operation) {
@@ -75,7 +82,7 @@ impl Client {
         };
         if self.leadership.replace(leadership) != Some(leadership) {
             self.last_resent = self.last_number;
-            self.unsent = vec![Request::UseFormat4];
+            self.unsent = vec![if self.uses_format_6 { Request::UseFormat6 } else { Request::UseFormat4 }];
             self.unsent.extend(self.writes.iter().map(|(write, _)| Request::Write(write.clone())));
             self.unsent.extend(self.queries.values().map(|(request, _)| request.clone()));
         }

@@ -53,6 +53,10 @@ fn recorded_tasks() {
     }
 }
 
+fn shrinking_room() {
+    (0..task_records::SEEDS).for_each(task_records::shrink);
+}
+
 macro_rules! caught {
     ($($name:ident: $mutant:ident by $test:path;)*) => {$(
         #[test]
@@ -102,6 +106,9 @@ caught! {
     forgetting_the_totals_of_records: ForgetsRecordTotals by recorded_tasks;
     ignoring_the_budget_of_records: RecordsIgnoreBudget by recorded_tasks;
     hiding_skipped_records: HidesSkippedRecords by recorded_tasks;
+    skipping_records_after_a_shrink: SkipsRecordsAfterShrink by shrinking_room;
+    using_format_6_early: UsesFormat6Early by shrinking_room;
+    reading_records_for_a_backup: BackupReadsRecords by task_records::a_backup_does_not_read_the_records;
     log_time_from_the_clock: StampsOwnClock by random_faults;
     applying_a_repeated_write: ReappliesRepeats by group_tests::a_write_whose_result_is_lost_is_applied_once;
     ignoring_idempotency_keys: IgnoresKeys by random_faults;

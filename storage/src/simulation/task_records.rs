@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::backup_tests::back_up;
 use super::client::{Client, Reply};
+use super::disk::Trip;
 use super::shard::Load;
 use super::world::World;
 use super::{is_long, random, seeds};
@@ -25,6 +27,13 @@ struct Run {
 }
 
 impl Run {
+    fn new(seed: u64) -> Run {
+        let (client, added, held, results, cancelled, records) = Default::default();
+        let mut world = random::world(seed);
+        world.clients.load = Load::Idle;
+        Run { world, client, added, held, results, cancelled, records }
+    }
+
     fn result(&mut self, lease: Lease) -> TaskResult {
         // Some exceed the smaller budgets.
         let digits = *self.world.rng.pick(&[1, 1, 50, 300, 1_500]);
@@ -78,6 +87,24 @@ impl Run {
         }
     }
 
+    fn list_records(&mut self) {
+        let list = TaskList::Finished;
+        self.client.query(|ticket| Request::ListTasks { ticket, channel: QUEUE, list, after: None, limit: 1_000 });
+        self.await_responses();
+    }
+
+    /// Adds and cancels tasks, and returns the last one.
+    fn finish(&mut self, count: usize, size: u32) -> Cursor {
+        self.client.write(QUEUE, Operation::Append(messages(keeping(86_400_000), count, size)));
+        self.await_responses();
+        let last = *self.added.last().unwrap();
+        for offset in last.offset + 1 - count as u64..=last.offset {
+            self.client.write(QUEUE, Operation::Cancel(Cursor { offset, ..last }));
+        }
+        self.await_responses();
+        last
+    }
+
     fn check(&self, is_roomy: bool) {
         for record in &self.records {
             let expected = match self.cancelled.contains(&record.cursor) {
@@ -98,15 +125,16 @@ impl Run {
 }
 
 pub(super) fn run(seed: u64) {
-    let (client, added, held, results, cancelled, records) = Default::default();
-    let mut run = Run { world: random::world(seed), client, added, held, results, cancelled, records };
+    let mut run = Run::new(seed);
     let has_small_limits = seed % 3 < 2;
     if has_small_limits {
         run.world.bytes_max = |node| 3_000 * (1 + node);
     }
-    run.world.clients.load = Load::Idle;
     run.world.start_together([3, 1, 3, 3][seed as usize % 4]);
-    for _ in 0..4 {
+    for round in 0..4 {
+        if round == seed % 5 {
+            run.client.use_format_6();
+        }
         for _ in 0..20 {
             run.act();
             run.exchange();
@@ -116,11 +144,61 @@ pub(super) fn run(seed: u64) {
     }
     random::calm(&mut run.world);
     run.await_responses();
-    let list = TaskList::Finished;
-    run.client.query(|ticket| Request::ListTasks { ticket, channel: QUEUE, list, after: None, limit: 1_000 });
-    run.await_responses();
+    run.list_records();
     run.world.verify();
     run.check(!has_small_limits && run.world.count_log("fills up") == 0);
+}
+
+/// Lowers the limit far below the stored records, and switches to format 6 between faults.
+pub(super) fn shrink(seed: u64) {
+    let mut run = Run::new(seed);
+    run.world.start_together([3, 1, 3, 3][seed as usize % 4]);
+    run.client.query(|ticket| {
+        let (channel, details) = (QUEUE, TakeDetails::default());
+        Request::TakeWith { ticket, channel, limit: 1, lease_ms: None, waits: false, acks: Some(Vec::new()), details }
+    });
+    run.await_responses();
+    run.finish(40, 1_000);
+    run.world.bytes_max = |node| 3_000 * (1 + node);
+    run.world.publish_views();
+    for has_format_6 in [false, true] {
+        if has_format_6 {
+            run.client.use_format_6();
+        }
+        random::disturb(&mut run.world);
+        run.exchange();
+        random::calm(&mut run.world);
+        let task = run.finish(2, 300);
+        run.list_records();
+        assert!(run.records.len() > 20, "the old records have gone at once");
+        assert_eq!(run.records[0].cursor == task, has_format_6, "whether the newest task has a record");
+    }
+    // A restart replays the entries from before and after the switch.
+    let listed = run.records.clone();
+    run.world.ids().into_iter().for_each(|id| run.world.crash(id, Trip::PowerLoss));
+    random::calm(&mut run.world);
+    run.list_records();
+    assert_eq!(run.records, listed);
+    run.world.verify();
+}
+
+#[test]
+fn new_records_replace_old_ones_after_the_room_has_shrunk() {
+    let fails = |seed: &u64| std::panic::catch_unwind(|| shrink(*seed)).is_err();
+    let failed: Vec<u64> = seeds(if is_long() { 8 * SEEDS } else { SEEDS }).filter(fails).take(3).collect();
+    assert_eq!(failed, [0; 0], "failed seeds");
+}
+
+/// Each part of a backup stands for the same number of bytes that were read.
+#[test]
+pub(super) fn a_backup_does_not_read_the_records() {
+    let mut run = Run::new(1);
+    run.world.sizes.backup_part = 4 << 10;
+    run.world.start_together(1);
+    run.finish(100, 1_000);
+    run.list_records();
+    assert!(!run.records.is_empty());
+    assert_eq!(back_up(&mut run.world, 1, |_| ()).unwrap().len(), 1);
 }
 
 #[test]

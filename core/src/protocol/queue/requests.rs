@@ -48,6 +48,8 @@ enum Purpose {
         list: TaskList,
         group: Option<String>,
         limit: u32,
+        /// How many requests to the store it has made.
+        steps: u32,
     },
     /// Reads a task, and then possibly cancels it. With an `owner`, the task must be that user's.
     Task {
@@ -63,6 +65,10 @@ enum Purpose {
     /// overtakes them.
     Sweep(u64),
 }
+
+/// The most requests to the store for one page of a group's finished tasks. Each examines up to 1,024 records. Unlike a backlog,
+/// millions of records are normal, so the client decides how far to search.
+const RECORD_SEARCH_STEPS_MAX: u32 = 16;
 
 const CANCELLED: &str = "Success: the tasks are cancelled.";
 const RETRIED: &str = "Success: the dead letters are ready again.";
@@ -142,7 +148,10 @@ fn plan(
     owner: Option<Arc<str>>,
 ) -> Result<(Purpose, StorageRequests), Problem> {
     let list_tasks = |list, group: Option<String>, after, limit| {
-        (Purpose::List { list, group: group.clone(), limit }, StorageRequest::ListTasks { list, group, after, limit })
+        (
+            Purpose::List { list, group: group.clone(), limit, steps: 1 },
+            StorageRequest::ListTasks { list, group, after, limit },
+        )
     };
     let (purpose, request) = match wanted {
         QueueRequest::Lease { limit, lease_ms, wait, acks: Some(leases), details } => {
@@ -347,11 +356,12 @@ impl Requests {
             (_, StorageResponse::Failed(error)) => Err(Problem::storage(error)),
             (_, StorageResponse::Tasks(tasks)) => Ok(encode::tasks(&tasks, io.broker.active_keep_ms(channel))),
             (_, StorageResponse::DeadLetters { letters, more }) => Ok(encode::dead_letters(&letters, more)),
-            (Purpose::List { list, group, limit }, StorageResponse::Listed { tasks, next }) => {
+            (Purpose::List { list, group, limit, steps }, StorageResponse::Listed { tasks, next }) => {
+                let may_continue = list != TaskList::Finished || steps < RECORD_SEARCH_STEPS_MAX;
                 // The store has examined only tasks of other groups so far.
-                if tasks.is_empty() && next.is_some() {
+                if tasks.is_empty() && next.is_some() && may_continue {
                     let request = StorageRequest::ListTasks { list, group: group.clone(), after: next, limit };
-                    return continue_with(io, Purpose::List { list, group, limit }, request);
+                    return continue_with(io, Purpose::List { list, group, limit, steps: steps + 1 }, request);
                 }
                 Ok(encode::task_list(list, group.as_deref(), &tasks, next, now))
             }

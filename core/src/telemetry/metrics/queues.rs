@@ -28,6 +28,7 @@ pub(super) fn write(queues: &[QueueMetrics], text: &mut Exposition) {
     const TASKS: &str = "wrs_queue_tasks";
     const AGE: &str = "wrs_queue_oldest_ready_seconds";
     const STALL: &str = "wrs_queue_stalled_seconds";
+    const FAILING: &str = "wrs_queue_failing_seconds";
     text.family(TASKS, "gauge", "The tasks of each of the largest named queues, by state.");
     for QueueMetrics { name, stats } in queues {
         let QueueCounts { ready, delayed, leased, dead } = stats.counts;
@@ -44,6 +45,10 @@ pub(super) fn write(queues: &[QueueMetrics], text: &mut Exposition) {
     text.family(STALL, "gauge", "How long a task has waited while its unpaused queue has leased and finished none.");
     for (name, millis) in queues.iter().filter_map(|queue| Some((&queue.name, queue.stats.activity?.stalled_ms?))) {
         text.sample(STALL, &format!("queue=\"{name}\""), millis as f64 / 1_000.0);
+    }
+    text.family(FAILING, "gauge", "For how long every attempt in an unpaused queue has failed.");
+    for (name, millis) in queues.iter().filter_map(|queue| Some((&queue.name, queue.stats.activity?.failing_ms?))) {
+        text.sample(FAILING, &format!("queue=\"{name}\""), millis as f64 / 1_000.0);
     }
     for (family, kind, help, value) in ACTIVITY {
         text.family(family, kind, help);

@@ -8,7 +8,7 @@ use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::page::page_bytes;
 use crate::machine::rows;
-use crate::machine::task_records::{self, record_key};
+use crate::machine::task_records::{self, ListedRecord, NewRecord, record_key};
 use crate::machine::update::{Update, step_rows};
 use crate::protocol::{Blob, Cursor, Ending, Execution, Failure, ListPosition, TaskInfo, TaskStatus};
 
@@ -26,6 +26,11 @@ struct RecordRow {
     error: Option<String>,
     failure: Failure,
     execution: Execution,
+}
+
+/// Different groups can have the same hash.
+fn hash_of(group: Option<GroupId>) -> u32 {
+    group.map_or(0, GroupId::short)
 }
 
 impl Queue {
@@ -48,9 +53,11 @@ impl Queue {
         // The clocks of nodes differ, but a task must not seem to end before it has started.
         let finished_at = update.wall_time().map(|now| now.max(attempt.started_at.unwrap_or(time)));
         let execution = Execution { finished_at, result, ..attempt };
+        let group_hash = hash_of(group.as_deref().map(GroupId::of));
         let row = RecordRow { ending, attempts, leases, time, group, error, failure, execution };
         let value = rows::encode(&record_key(update.channel, offset), &row, &frame.0)?;
-        update.task_records.insert(update.map, (update.channel, offset), value, update.now.time, update.usage)?;
+        let record = NewRecord { channel: update.channel, offset, value, group_hash, time: update.now.time };
+        update.task_records.insert(update.map, record, update.usage, update.has_format_6)?;
         self.tracking.oldest_record.get_or_insert(update.now.time);
         self.wake_for_records(update);
         Ok(())
@@ -105,9 +112,13 @@ impl TaskReader<'_> {
         let before = after.map_or(u64::MAX, |ListPosition([sequence, ..])| sequence);
         let newest = task_records::newest(self.map, self.channel, before, examined_max + 1)?;
         let (mut records, mut bytes, mut last) = (Vec::new(), 0, after);
-        for (examined, (sequence, offset)) in newest.into_iter().enumerate() {
+        for (examined, ListedRecord { sequence, offset, group_hash }) in newest.into_iter().enumerate() {
             if examined == examined_max || records.len() == limit {
                 return Ok((records, last));
+            }
+            if group.is_some() && group_hash.is_some_and(|hash| hash != hash_of(group)) {
+                last = Some(ListPosition([sequence, 0, 0]));
+                continue;
             }
             let record = self.get_record(self.now.cursor(self.channel, offset))?;
             let record = record.ok_or_else(|| rows::damaged(&record_key(self.channel, offset), "is missing"))?;

@@ -4,6 +4,7 @@ use super::errors::{ErrorRoom, ErrorRow};
 use super::groups::group_charge;
 use super::rows::{End, GroupId, IndexRow, LeaseStart, Position, TaskState, body_key, read_bodies, state_key};
 use crate::machine::clock::{Moment, after};
+use crate::machine::failure_streak::FailureStreak;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;
@@ -199,6 +200,7 @@ impl Queue {
                 self.leave_sweep(update, state.position)?;
                 self.delete(update, lease.task.offset, state, End::Acked { result, is_late })?;
                 self.note_progress(update);
+                self.tracking.failures = FailureStreak::default();
                 self.controls.totals.succeeded += u64::from(update.has_format_4);
             }
             Lookup::Deleted => self.controls.totals.succeeded += u64::from(mutant!(CountsRepeatedAcks)),
@@ -289,6 +291,9 @@ impl Queue {
 
     fn count_failure(&mut self, update: &Update, state: &mut TaskState) {
         self.controls.totals.failed += u64::from(update.has_format_4);
+        if update.has_format_6 {
+            self.tracking.failures.on_failure(update.now.time);
+        }
         state.failed_at = None;
     }
 

@@ -139,6 +139,12 @@ impl GroupId {
         GroupId([high, low])
     }
 
+    /// Returns the last 32 bits.
+    pub(super) fn short(self) -> u32 {
+        let GroupId([_, low]) = self;
+        low as u32
+    }
+
     pub(super) fn at_end_of(key: &[u8]) -> Self {
         GroupId(keys::suffix(key))
     }

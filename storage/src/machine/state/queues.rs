@@ -94,7 +94,10 @@ impl Machine {
         let progressed_at = header.queue_tracking().progressed_at;
         let since = throttle.next_lease(progressed_at).unwrap_or(progressed_at);
         let stalled_ms = Some(waited_ms.min(time.saturating_sub(since)));
-        Ok(QueueActivity { is_paused: throttle.is_paused(), waiting_workers, totals, stalled_ms })
+        // An operator has dealt with a queue that is paused, and nothing can succeed in one that has only dead letters.
+        let is_working = !throttle.is_paused() && stats.counts.ready + stats.counts.delayed + stats.counts.leased > 0;
+        let failing_ms = Some(if is_working { header.queue_tracking().failures.duration_ms(time) } else { 0 });
+        Ok(QueueActivity { is_paused: throttle.is_paused(), waiting_workers, totals, stalled_ms, failing_ms })
     }
 
     /// Returns dead letters, and whether there are more. After a cursor of another log, the list starts over.

@@ -42,6 +42,7 @@ struct Run {
     tasks: Vec<(ChannelKey, Cursor)>,
     /// The records that must exist, oldest first.
     records: VecDeque<Record>,
+    has_format_6: bool,
 }
 
 impl Run {
@@ -85,8 +86,12 @@ impl Run {
         self.records.drain(..(after.evicted - before.evicted) as usize);
         let ended = info.filter(|info| queue.keep_ms > 0 && self.task(queue, info.cursor).is_none());
         assert!(after.skipped - before.skipped <= u64::from(ended.is_some()));
+        if self.has_format_6 && after.skipped > before.skipped {
+            assert!(after.bytes.min(budget) < CHARGE_MAX, "a new record is skipped while old ones stay");
+        }
         if let Some(info) = ended.filter(|_| after.skipped == before.skipped) {
-            assert!(after.bytes <= budget.max(before.bytes).min(room), "a record is stored without room");
+            assert!(after.bytes <= budget.min(room).max(before.bytes), "a record is stored without room");
+            assert!(self.has_format_6 || after.bytes <= room, "a replica of the previous release skips this record");
             self.records.push_back(Record {
                 queue: queue.key,
                 time,
@@ -206,6 +211,14 @@ impl Run {
         }
     }
 
+    fn switch_to_format_6(&mut self) {
+        self.has_format_6 = true;
+        for store in &mut self.stores {
+            store.apply(Some(Command::UseFormat6));
+            store.apply(Some(Command::SetClockOffset(CLOCK_OFFSET)));
+        }
+    }
+
     fn check_lists(&self) {
         let Store { machine, map, time, .. } = &self.stores[0];
         for queue in self.queues {
@@ -232,8 +245,12 @@ fn run(seed: u64) {
     });
     let queues = [(0, 2_000), (1, 60_000)].map(|(key, keep_ms)| Queue { key: ChannelKey(key), keep_ms });
     let (attempts, leases, tasks, records) = Default::default();
-    let mut run = Run { rng, stores, queues, serial: 1, attempts, leases, tasks, records };
-    for _ in 0..STEPS {
+    let mut run = Run { rng, stores, queues, serial: 1, attempts, leases, tasks, records, has_format_6: false };
+    for step in 0..STEPS {
+        // A third of the runs never switch.
+        if step == seed % 3 * STEPS / 2 {
+            run.switch_to_format_6();
+        }
         let before = run.totals();
         run.step();
         assert_eq!(run.totals().count, run.records.len() as u64);
@@ -275,6 +292,9 @@ fn every_mutant_of_records_is_caught() {
         ExportsTaskRecords,
         CreditsLateAckToNewWorker,
         ExtensionForgetsWorker,
+        SkipsRecordsAfterShrink,
+        UsesFormat6Early,
+        LeavesFormat6,
     ] {
         let seed = (0..500).find(|seed| fails_with(mutant, || run(*seed)));
         // The same seed must pass without it.

@@ -1,6 +1,7 @@
 //! The rows of the store, as the state machine, a backup and a copy see them.
 
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::cache::Cache;
@@ -121,11 +122,17 @@ impl Map for Rows<'_> {
 pub(in crate::partition) struct Snapshot {
     version: Arc<Version>,
     position: KeyBytes,
+    omitted: Range<&'static [u8]>,
 }
 
 impl Snapshot {
     pub(super) fn new(version: Arc<Version>) -> Snapshot {
-        Snapshot { version, position: KeyBytes::new() }
+        Snapshot { version, position: KeyBytes::new(), omitted: END..END }
+    }
+
+    /// Leaves out a range of keys without reading its rows.
+    pub(in crate::partition) fn without(self, omitted: Range<&'static [u8]>) -> Snapshot {
+        Snapshot { omitted, ..self }
     }
 
     /// The size of its files that the store has replaced since.
@@ -140,7 +147,9 @@ impl Snapshot {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while bytes < bytes_min {
             let Some(span) = layers.next()? else { return Ok((rows, true)) };
-            if let Some(value) = span.value {
+            if self.omitted.contains(&span.key) && !mutant!(BackupReadsRecords) {
+                layers.skip_to(self.omitted.end);
+            } else if let Some(value) = span.value {
                 verify_row("the store", span.key, value)?;
                 bytes += (span.key.len() + value.len()) as u64;
                 rows.push((Blob(span.key.to_vec().into()), Blob(value.to_vec().into())));

@@ -268,3 +268,51 @@ fn a_queue_is_stalled_while_tasks_wait_and_none_starts_or_succeeds() {
     jobs.set_queue(json!({"rate": "1/1h"}));
     assert_eq!(five_seconds_after(&mut jobs, "/leases"), 0);
 }
+
+#[test]
+fn a_queue_is_failing_while_attempts_fail_and_none_succeeds() {
+    let mut jobs = Jobs { app: start(&[]), path: "/channels/jobs:a".to_owned(), token: API_TOKEN.to_owned() };
+    let seconds = |jobs: &mut Jobs| jobs.ok("GET", "", "")["data"]["failingFor"].as_u64().unwrap() / 1000;
+    let fail = |jobs: &mut Jobs| {
+        let task = jobs.start_task("fails");
+        jobs.settle(&task, "nack?delay=1h");
+        jobs.app.wait(6 * SECOND);
+        seconds(jobs)
+    };
+    assert_eq!([(); 3].map(|()| fail(&mut jobs)), [0, 6, 12]);
+    let metrics = jobs.app.request("GET", "/metrics", API_TOKEN, "", "").body;
+    assert!(String::from_utf8_lossy(&metrics).contains("wrs_queue_failing_seconds{queue=\"jobs:a\"} 12"));
+    let after = ["/pause", "/resume", "/tasks/all/cancel?state=delayed"].map(|request| {
+        jobs.ok("POST", request, "");
+        seconds(&mut jobs)
+    });
+    assert_eq!(after, [0, 12, 0]);
+    let task = jobs.start_task("succeeds");
+    jobs.settle(&task, "ack");
+    assert_eq!(fail(&mut jobs), 0);
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_page_of_the_finished_tasks_of_a_group_examines_a_limited_number_of_records() {
+    let mut jobs = Jobs::keeping();
+    let path = jobs.add_with("group=ada", "oldest");
+    jobs.ok("POST", &format!("{path}/cancel"), "");
+    let target = format!("{}/messages", jobs.path);
+    for _ in 0..17 {
+        let response = jobs.app.request(
+            "POST",
+            &target,
+            &jobs.token,
+            "Content-Type: application/x-ndjson\r\n",
+            &"1\n".repeat(1_000),
+        );
+        assert_eq!(response.status, 200);
+    }
+    assert_eq!(jobs.ok("POST", "/tasks/all/cancel?state=ready", "")["data"]["count"], 17_000);
+    let first = jobs.ok("GET", "/tasks?state=finished&group=ada", "");
+    assert_eq!(first["data"], json!([]));
+    let last =
+        jobs.ok("GET", &format!("/tasks?state=finished&group=ada&after={}", first["next"].as_str().unwrap()), "");
+    assert_eq!(json!([last["data"][0]["data"], last["next"]]), json!(["oldest", null]));
+}

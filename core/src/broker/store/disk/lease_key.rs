@@ -2,7 +2,7 @@
 //!
 //! Older replicas cannot apply it, so it is offered only once every member supports it. The leader keeps the first offer of any
 //! shard. The control log then records that the key exists, which keeps older nodes out of the cluster. The switches to storage
-//! formats 3 to 5 work in the same way.
+//! formats 3 to 6 work in the same way.
 
 use wrs_storage::protocol::{LeaseKey, Operation, Request};
 
@@ -10,12 +10,15 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::control_plane::LEASE_KEY_SINCE;
 use crate::model::catalogue::Command;
-use crate::model::channel::{APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, RECORDS_SINCE};
+use crate::model::channel::{APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, RECORDS_SINCE};
 use crate::model::storage::StorageCommand;
 
 /// The requests for the formats that only work queues and changed histories need, each with its protocol version. The newest is first.
-static OPTIONAL_FORMATS: [(u8, Request); 2] =
-    [(FORMAT_5_SINCE, Request::UseFormat5), (CONTROLS_SINCE, Request::UseFormat4)];
+static OPTIONAL_FORMATS: [(u8, Request); 3] = [
+    (FORMAT_6_SINCE, Request::UseFormat6),
+    (FORMAT_5_SINCE, Request::UseFormat5),
+    (CONTROLS_SINCE, Request::UseFormat4),
+];
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum Record {
@@ -76,10 +79,11 @@ impl KeyOffers {
         Some(Request::UseFormat3)
     }
 
-    /// Returns the request for a newer format, the first time after all nodes support it.
-    pub(super) fn newest_format_request(&mut self, bus: &Bus) -> Option<Request> {
+    /// Returns the request for a newer format up to that of `version_max`, the first time after all nodes support it.
+    pub(super) fn newer_format_request(&mut self, bus: &Bus, version_max: u8) -> Option<Request> {
+        let is_newer = |version| self.version_used < version && version <= version_max;
         let (version, request) =
-            OPTIONAL_FORMATS.iter().find(|(version, _)| self.version_used < *version && bus.all_support(*version))?;
+            OPTIONAL_FORMATS.iter().find(|(version, _)| is_newer(*version) && bus.all_support(*version))?;
         self.use_version(*version);
         Some(request.clone())
     }
@@ -109,6 +113,7 @@ impl KeyOffers {
         if self.record == Record::Needed {
             self.record = Record::Proposed;
             let record = match self.version_used {
+                FORMAT_6_SINCE => StorageCommand::Version12Used,
                 FORMAT_5_SINCE => StorageCommand::Version11Used,
                 CONTROLS_SINCE => StorageCommand::Version10Used,
                 RECORDS_SINCE => StorageCommand::Version9Used,

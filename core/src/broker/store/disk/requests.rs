@@ -17,7 +17,9 @@ use crate::broker::history::stream_end::refusal;
 use crate::broker::history::{Batch, NumberedBatch};
 use crate::broker::store::{convert, finish_append};
 use crate::codec::batch_keys::BatchKeys;
-use crate::model::channel::{APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, RECORDS_SINCE, TASKS_SINCE};
+use crate::model::channel::{
+    APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, RECORDS_SINCE, TASKS_SINCE,
+};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::peer_message::Ticket;
 
@@ -33,7 +35,7 @@ impl Disk {
         }
         if operation.configures_history() && bus.all_support(FORMAT_5_SINCE) {
             // In earlier formats, a raised limit can delay all writes.
-            self.use_newest_format(bus);
+            self.use_format_up_to(bus, FORMAT_5_SINCE);
         }
         if let Some(request) = self.session.key_offers().format_request(bus, &operation) {
             self.session.notify(bus, request);
@@ -56,7 +58,11 @@ impl Disk {
 
     /// Precedes each request about a work queue. A cluster that needs no newer storage format keeps its own, and can be rolled back.
     pub(super) fn use_newest_format(&mut self, bus: &mut Bus) {
-        if let Some(request) = self.session.key_offers().newest_format_request(bus) {
+        self.use_format_up_to(bus, FORMAT_6_SINCE);
+    }
+
+    fn use_format_up_to(&mut self, bus: &mut Bus, version_max: u8) {
+        if let Some(request) = self.session.key_offers().newer_format_request(bus, version_max) {
             self.session.notify(bus, request);
             // The control log must record it.
             self.wake_at(bus, bus.now);

@@ -149,6 +149,7 @@ impl Disk {
             | Response::QueuesWithActivity { ticket, .. }
             | Response::ListedWithExecutions { ticket, .. }
             | Response::QueuesWithStalls { ticket, .. }
+            | Response::QueuesWithFailures { ticket, .. }
             | Response::LastRuns { ticket, .. }
             | Response::LastRunStates { ticket, .. }
             | Response::Listed { ticket, .. }
