@@ -157,6 +157,22 @@ groups:
         annotations:
           summary: "Tasks are ready in {{ $labels.queue }}, but none has started or succeeded for {{ $value | humanizeDuration }}"
           action: "A task may have hung. The console lists the leased tasks with their workers and running times. Restart that worker, or add workers if the tasks are just slow."
+      # With many attempts, the first dead letter comes hours later. The metric is 0 during a pause.
+      - alert: WrsQueueFailing
+        expr: max by (job, queue) (wrs_queue_failing_seconds) > 240
+        for: 1m
+        annotations:
+          summary: "Every attempt in {{ $labels.queue }} has failed for {{ $value | humanizeDuration }}"
+          action: "The console shows the errors of the delayed tasks. Pause the queue so that they keep their attempts, fix the worker or what it depends on, and resume it."
+      # Every replica stores these counts, and reports 0 until it has opened its store. `increase` would take that for a new loss.
+      - alert: WrsResultsLostEarly
+        expr: |
+          max by (job) (wrs_task_records_evicted_total) > max by (job) (max_over_time(wrs_task_records_evicted_total[1h] offset 10m))
+          or max by (job) (wrs_task_records_skipped_total) > max by (job) (max_over_time(wrs_task_records_skipped_total[1h] offset 10m))
+        for: 1m
+        annotations:
+          summary: "Records and results of finished tasks are lost before their `keep` ends, for lack of room"
+          action: "Raise WRS_MAX_STORAGE, free disk space, or shorten the `keep` of the busiest queue."
       # A node counts the runs of an outage before its first scrape, where `increase` cannot see them.
       # So any count alerts on a node that has just restarted or appeared.
       - alert: WrsScheduleMissed

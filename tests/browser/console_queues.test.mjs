@@ -238,6 +238,45 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
     assert.ok(!await page.getByRole('region', { name: ATTENTION }).isVisible());
   });
 
+  test('a queue that fails every task is flagged before it has a dead letter', async (t) => {
+    for (const queue of ['kept:broken', 'kept:flaky', 'kept:broken']) {
+      const { lease } = await start(queue, 'task', 'worker');
+      await manage(node, 'POST', `/channels/${queue}/leases/${lease}/nack?delay=1h&error=unreachable`);
+    }
+    const { page, cells, pretend } = await openConsole(t, 'overview');
+    t.after(() => Promise.all(['broken', 'flaky'].map((name) => manage(node, 'DELETE', `/channels/kept:${name}`))));
+    for (const path of ['/channels', '/channels/kept:broken']) await pretend(path, ({ failingFor }) => ({ failingFor: failingFor > 0 ? 241000 : 239000 }));
+    await soon(() => cells(ATTENTION, 'Queue'), ['kept:broken']);
+    await page.getByRole('link', { name: 'failing for 4 min' }).click();
+    await page.getByText('Every attempt has failed for 4 min.').waitFor();
+    await soon(() => page.locator('table[aria-label="Delayed tasks"] .task-error').allTextContents(), ['unreachable', 'unreachable']);
+  });
+
+  test("the search for a group's finished tasks continues through empty pages, and is repeated only on request", async (t) => {
+    for (const [data, group] of [['found', 'ada'], ['other', 'bob'], ['other', 'bob']]) {
+      const { cursor } = await manage(node, 'POST', `/channels/kept:groups/messages?group=${group}`, data);
+      await manage(node, 'POST', `/channels/kept:groups/tasks/${cursor}/cancel`);
+    }
+    const { page, open, cells } = await openConsole(t, 'queues');
+    let requests = 0;
+    // Each page examines one record here, and 16,384 on the server.
+    await page.route(({ searchParams }) => searchParams.get('state') === 'finished', async (route) => {
+      requests++;
+      const url = new URL(route.request().url());
+      url.searchParams.delete('group');
+      url.searchParams.set('limit', '1');
+      const json = await (await route.fetch({ url: url.href })).json();
+      await route.fulfill({ json: { ...json, data: json.data.filter(({ group }) => group === 'ada') } });
+    });
+    await open('channel?id=kept:groups&state=finished&group=ada');
+    await soon(() => cells('Finished tasks', 'Task'), ['found']);
+    await page.evaluate(() => document.dispatchEvent(new Event('visibilitychange')));
+    for (let count = 0; count < 3; count++) await page.waitForResponse((response) => decodeURIComponent(new URL(response.url()).pathname) === '/channels/kept:groups');
+    assert.equal(requests, 3);
+    await page.getByRole('button', { name: /^Finished/ }).click();
+    await soon(() => requests, 6);
+  });
+
   test("with a queue's own token, an operator replaces a task, runs it now and pauses", async (t) => {
     const { data: { id }, token } = await (await call(node, 'POST', '/channels', '{"pattern":"work-queue"}')).json();
     const { page, cells, fact, counts, change, showsOnlyText } = await openConsole(t, `channel?id=${id}&state=delayed`, /status of 40[134]/);

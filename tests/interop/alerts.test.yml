@@ -89,6 +89,51 @@ tests:
     alert_rule_test:
       - {eval_time: 7m, alertname: WrsQueueStalled, exp_alerts: *stalled}
 
+  - name: a queue that fails every task alerts until one succeeds, also on a new storage leader, but a short outage does not
+    interval: 1m
+    input_series:
+      - {series: 'wrs_queue_failing_seconds{instance="a",queue="jobs:broken"}', values: 0+60x6 stale}
+      - {series: 'wrs_queue_failing_seconds{instance="b",queue="jobs:broken"}', values: _x7 420 0}
+      - {series: 'wrs_queue_failing_seconds{instance="a",queue="jobs:outage"}', values: 0x2 0+60x4 0}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: WrsQueueFailing, exp_alerts: []}
+      - eval_time: 7m
+        alertname: WrsQueueFailing
+        exp_alerts:
+          - exp_labels: {queue: "jobs:broken"}
+            exp_annotations:
+              summary: "Every attempt in jobs:broken has failed for 7m 0s"
+              action: "The console shows the errors of the delayed tasks. Pause the queue so that they keep their attempts, fix the worker or what it depends on, and resume it."
+      - {eval_time: 8m, alertname: WrsQueueFailing, exp_alerts: []}
+
+  - name: evicted and skipped records each alert for ten minutes, once for all replicas
+    interval: 1m
+    input_series:
+      - {series: 'wrs_task_records_evicted_total{instance="a"}', values: 0x19 7x40}
+      - {series: 'wrs_task_records_evicted_total{instance="b"}', values: 0x19 7x40}
+      - {series: 'wrs_task_records_skipped_total{instance="a"}', values: 0x39 1x20}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: WrsResultsLostEarly, exp_alerts: []}
+      - eval_time: 21m
+        alertname: WrsResultsLostEarly
+        exp_alerts: &lost-early
+          - exp_annotations:
+              summary: "Records and results of finished tasks are lost before their `keep` ends, for lack of room"
+              action: "Raise WRS_MAX_STORAGE, free disk space, or shorten the `keep` of the busiest queue."
+      - {eval_time: 31m, alertname: WrsResultsLostEarly, exp_alerts: []}
+      - {eval_time: 41m, alertname: WrsResultsLostEarly, exp_alerts: *lost-early}
+      - {eval_time: 51m, alertname: WrsResultsLostEarly, exp_alerts: []}
+
+  - name: earlier losses of records do not alert again after a restart or on a new replica
+    interval: 1m
+    input_series:
+      - {series: 'wrs_task_records_evicted_total{instance="a"}', values: 7x19 stale 0x2 7x20}
+      - {series: 'wrs_task_records_skipped_total{instance="a"}', values: 1x40}
+      - {series: 'wrs_task_records_skipped_total{instance="b"}', values: _x20 0x3 1x16}
+    alert_rule_test:
+      - {eval_time: 26m, alertname: WrsResultsLostEarly, exp_alerts: []}
+      - {eval_time: 33m, alertname: WrsResultsLostEarly, exp_alerts: []}
+
   - name: a missed run alerts for ten minutes
     interval: 1m
     input_series:

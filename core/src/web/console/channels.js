@@ -33,9 +33,10 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
  * @property {number | null} [dead]
  * @property {number | null} [blocked]
  * @property {number | null} [oldestReadyAge]
- * @property {boolean | null} [paused] Like the next three, also null while a node runs an older version.
+ * @property {boolean | null} [paused] Like the next four, also null while a node runs an older version.
  * @property {number | null} [waitingWorkers]
  * @property {number | null} [stalledFor]
+ * @property {number | null} [failingFor]
  * @property {{ added: number, succeeded: number, failed: number, dead: number } | null} [totals]
  */
 /** @typedef {{ name: string, clients: number, users: number | null }} PusherChannel */

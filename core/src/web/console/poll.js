@@ -10,26 +10,30 @@ export const POLL_MS = 2000;
  * @param {AbortSignal} signal Stops polling.
  * @param {(signal: AbortSignal) => Promise<void>} load
  * @param {(error: unknown) => void} report Receives the error of each run, or null.
+ * @param {number} interval With `Infinity`, a run that has ended is repeated only on request.
  */
 export function poll(signal, load, report, interval = POLL_MS) {
   let run = new AbortController();
   let timer = 0;
+  let isDone = false;
   const stop = () => {
     run.abort();
     clearTimeout(timer);
   };
   const start = async () => {
     stop();
+    isDone = false;
     if (signal.aborted || document.hidden) return;
     const own = run = new AbortController();
     const error = await load(own.signal).then(() => null, (error) => error);
     if (own.signal.aborted) return;
+    isDone = interval === Infinity;
     // Each repetition of a refused request would appear among the refusals.
-    if (!isPermanent(error)) timer = setTimeout(start, interval);
+    if (!isDone && !isPermanent(error)) timer = setTimeout(start, interval);
     report(error);
   };
   signal.addEventListener('abort', stop);
-  document.addEventListener('visibilitychange', start, { signal });
+  document.addEventListener('visibilitychange', () => isDone || start(), { signal });
   start();
   return start;
 }

@@ -8,7 +8,7 @@ import { filters, liveList, searchInput } from './list.js';
 import { address, saveParams } from './route.js';
 import { Table } from './table.js';
 import { plural, stateButtons, taskButtons } from './task_actions.js';
-import { requestTasks } from './task_requests.js';
+import { findTasks } from './task_requests.js';
 import { taskSearch } from './task_search.js';
 import { failure, fromNow, retention, runningTime, stateBadge, taskResult } from './task_state.js';
 import { badge, card, code, field } from './widgets.js';
@@ -105,6 +105,8 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
     const isFinished = state === 'finished';
     const size = state === 'leased' ? LEASED_PAGE_SIZE : PAGE_SIZE;
     const group = params.get('group') || undefined;
+    // Finding a group's records can take the server through millions of others.
+    const isSearch = isFinished && group !== undefined;
     /** @type {Table<Task>} */
     const table = new Table(`${STATES[state].label} tasks`, ({ cursor }) => cursor, [
       { title: 'Task', kind: 'wide', cell: content },
@@ -121,27 +123,28 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
     const [resource, filter] = state === 'dead' ? ['dead', {}] : ['tasks', { state }];
     /** @type {string | undefined} */
     let next;
+    let isFirstPage = true;
     const list = liveList(table, AbortSignal.any([signal, shown.signal]), {
       size,
       arrange: state === 'leased' ? longestRunningFirst : undefined,
       after: () => next,
-      // The server examines a limited number of tasks for each page of a group.
-      empty: () => next ? `This page has no ${plural(state, group)}, but the next ones may.` : `There are no ${plural(state, group)}.`,
+      interval: isSearch ? Infinity : undefined,
+      empty: () => `There are no ${isFirstPage ? '' : 'more '}${plural(state, group)}.`,
       async load({ after }, signal) {
-        /** @type {Promise<{ data: Task[], group?: string, next?: string | null }>} */
-        const page = requestTasks(path('channels', id, resource), { query: { ...filter, group, after, limit: size, token }, signal });
+        const page = findTasks(path('channels', id, resource), { query: { ...filter, group, after, limit: size, token }, signal });
         const response = await page.catch((error) => {
           onError(error);
           throw error;
         });
         // A node of version 0.4.0 ignores the group, and would change the tasks of all groups.
         all.hidden = response.data.length === 0 || response.group !== group;
+        isFirstPage = after === undefined;
         next = response.next ?? undefined;
         return { data: response.data, isCut: next !== undefined };
       },
     });
     refresh = list.refresh;
-    const hint = html('p', { class: 'hint' }, STATES[state].hint, ' ', isFinished && kept);
+    const hint = html('p', { class: 'hint' }, STATES[state].hint, ' ', isFinished && kept, isSearch && ' Select Finished to repeat this search.');
     body.replaceChildren(html('div', { class: `state-head ${state}` }, hint, all), list.element);
   }
 

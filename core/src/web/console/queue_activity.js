@@ -3,7 +3,7 @@
 import { chart } from './chart.js';
 import { html, update } from './dom.js';
 import { duration, exact } from './format.js';
-import { isStalled, isUnattended } from './queue_state.js';
+import { isFailing, isStalled, isUnattended } from './queue_state.js';
 import { Samples } from './samples.js';
 import { notice } from './widgets.js';
 
@@ -23,7 +23,8 @@ function warning(queue) {
   if (!queue.totals) return 'Workers, totals and Pause are available once all nodes are upgraded.';
   if (queue.paused) return 'This queue is paused. It accepts tasks, but workers get none until you resume it.';
   if (isUnattended(queue)) return 'Tasks are ready, but this queue has no workers.';
-  return isStalled(queue) ? `Tasks are ready, but none has started or succeeded for ${duration(queue.stalledFor ?? 0)}. A leased task may have hung.` : '';
+  if (isStalled(queue)) return `Tasks are ready, but none has started or succeeded for ${duration(queue.stalledFor ?? 0)}. A leased task may have hung.`;
+  return isFailing(queue) ? `Every attempt has failed for ${duration(queue.failingFor ?? 0)}. The delayed tasks show their errors.` : '';
 }
 
 /**

@@ -7,7 +7,7 @@ import { describe, request } from './api.js';
 import { html, update } from './dom.js';
 import { counted, exact } from './format.js';
 import { poll } from './poll.js';
-import { isStalled, isUnattended, oldestReady, stoppedBadge, workers } from './queue_state.js';
+import { isFailing, isStalled, isUnattended, oldestReady, stoppedBadge, workers } from './queue_state.js';
 import { address } from './route.js';
 import { Table } from './table.js';
 import { badge, card, channelLink, notice } from './widgets.js';
@@ -21,8 +21,8 @@ const REFRESH_MS = 5000;
 const PAGE_SIZE = 1000;
 const ROWS_MAX = 10;
 
-/** @param {Channel} queue A queue that runs nothing is more urgent than one with dead letters. */
-const urgency = (queue) => isUnattended(queue) || isStalled(queue) ? 2 : Number(queue.paused === true);
+/** @param {Channel} queue A queue that finishes nothing is more urgent than one with dead letters. */
+const urgency = (queue) => isUnattended(queue) || isStalled(queue) || isFailing(queue) ? 2 : Number(queue.paused === true);
 
 /** @param {Channel[]} queues */
 const mostUrgent = (queues) => [...queues].sort((a, b) => urgency(b) - urgency(a) || (b.dead ?? 0) - (a.dead ?? 0)).slice(0, ROWS_MAX);

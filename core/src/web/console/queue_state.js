@@ -11,6 +11,8 @@ import { badge } from './widgets.js';
 const UNATTENDED_MS = 60000;
 /** All workers may be busy this long. The alert `WrsQueueStalled` uses the same time. */
 const STALLED_MS = 300000;
+/** Retries may bridge an outage of this length. The alert `WrsQueueFailing` uses the same time. */
+const FAILING_MS = 240000;
 
 /** @param {Channel} queue A busy worker does not wait, but holds a lease. */
 const hasNoWorkers = ({ waitingWorkers, leased }) => waitingWorkers === 0 && leased === 0;
@@ -28,14 +30,22 @@ export const isUnattended = (queue) => !queue.paused && hasNoWorkers(queue) && (
 export const isStalled = (queue) => (queue.stalledFor ?? 0) > STALLED_MS;
 
 /**
- * A badge with the reason why no task starts, if there is one.
+ * Whether attempts have failed for long while none has succeeded. The server does not count a pause.
+ * @param {Channel} queue
+ */
+export const isFailing = (queue) => (queue.failingFor ?? 0) > FAILING_MS;
+
+/**
+ * A badge with the reason why no task succeeds, if there is one.
  * @param {Channel} queue
  */
 export function stoppedBadge(queue) {
   if (queue.paused) return badge('paused', 'warn');
   if (isUnattended(queue)) return badge('no workers', 'bad');
-  const href = address('channel', { id: queue.name ?? queue.id, state: 'leased' });
-  return isStalled(queue) && html('a', { href }, badge(`no progress for ${duration(queue.stalledFor ?? 0)}`, 'bad'));
+  /** @type {(state: string, text: string) => HTMLElement} */
+  const link = (state, text) => html('a', { href: address('channel', { id: queue.name ?? queue.id, state }) }, badge(text, 'bad'));
+  if (isStalled(queue)) return link('leased', `no progress for ${duration(queue.stalledFor ?? 0)}`);
+  return isFailing(queue) && link('delayed', `failing for ${duration(queue.failingFor ?? 0)}`);
 }
 
 /** @param {Channel} queue */

@@ -65,3 +65,19 @@ function quoteResults(json) {
 export async function requestTasks(resource, options) {
   return JSON.parse(quoteResults(await requestText(resource, options)));
 }
+
+/**
+ * Returns the next page of a list that has a task, or its last page. The server examines a limited number of tasks for each page of
+ * a group, so that can be empty although more follow.
+ * @param {string} resource
+ * @param {import('./api.js').RequestOptions} options
+ * @returns {Promise<{ data: Task[], group?: string, next?: string | null }>}
+ */
+export async function findTasks(resource, options) {
+  for (let { query } = options; ;) {
+    /** @type {Awaited<ReturnType<typeof findTasks>>} */
+    const page = await requestTasks(resource, { ...options, query });
+    if (page.data.length > 0 || !page.next) return page;
+    query = { ...query, after: page.next };
+  }
+}
