@@ -153,11 +153,6 @@ pub(super) fn run(seed: u64) {
 pub(super) fn shrink(seed: u64) {
     let mut run = Run::new(seed);
     run.world.start_together([3, 1, 3, 3][seed as usize % 4]);
-    run.client.query(|ticket| {
-        let (channel, details) = (QUEUE, TakeDetails::default());
-        Request::TakeWith { ticket, channel, limit: 1, lease_ms: None, waits: false, acks: Some(Vec::new()), details }
-    });
-    run.await_responses();
     run.finish(40, 1_000);
     run.world.bytes_max = |node| 3_000 * (1 + node);
     run.world.publish_views();

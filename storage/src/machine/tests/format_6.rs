@@ -98,14 +98,15 @@ fn one_write_evicts_a_limited_number_of_records() {
     store.bytes_max = 9 << 20;
     assert_eq!(store.finish(large), (true, 8_192));
     assert_eq!((store.finish(huge), store.machine.task_record_totals().skipped), ((false, 8_192), 1));
-    // Small records replace twice their size until the rest fits, and then evict in batches of 64 KiB.
-    let mut batches = 0;
-    while batches < 3 {
+    // Each new record replaces twice its size until the rest fits. From then on, one eviction makes room for several.
+    let mut evictions = Vec::new();
+    for _ in 0..3_000 {
         let task = store.add_kept(1, 2_000, None);
         let (is_stored, evicted) = store.finish(task);
-        assert!(is_stored && evicted < 400, "{evicted}");
-        batches += u64::from(evicted > 300);
+        assert!(is_stored && evicted < 30, "{evicted}");
+        evictions.push(evicted);
     }
+    assert!(!evictions[..1_000].contains(&0) && evictions[2_900..].contains(&0));
     assert!(store.machine.task_record_totals().bytes <= task_record_budget(store.bytes_max));
 }
 
