@@ -275,11 +275,12 @@ fn a_queue_is_failing_while_attempts_fail_and_none_succeeds() {
     let seconds = |jobs: &mut Jobs| jobs.ok("GET", "", "")["data"]["failingFor"].as_u64().unwrap() / 1000;
     let fail = |jobs: &mut Jobs| {
         let task = jobs.start_task("fails");
-        jobs.settle(&task, "nack?delay=1h");
         jobs.app.wait(6 * SECOND);
+        jobs.settle(&task, "nack?delay=1h");
         seconds(jobs)
     };
     assert_eq!([(); 3].map(|()| fail(&mut jobs)), [0, 6, 12]);
+    jobs.app.wait(6 * SECOND);
     let metrics = jobs.app.request("GET", "/metrics", API_TOKEN, "", "").body;
     assert!(String::from_utf8_lossy(&metrics).contains("wrs_queue_failing_seconds{queue=\"jobs:a\"} 12"));
     let after = ["/pause", "/resume", "/tasks/all/cancel?state=delayed"].map(|request| {
