@@ -17,6 +17,7 @@
 
 mod load;
 mod upgrade_durable;
+mod upgrade_records;
 
 /// Declares the modules of scenarios, and a test for each scenario on each server.
 macro_rules! scenarios {

@@ -14,6 +14,7 @@ use wrs_tests::real::{
 
 use crate::load::{Creator, DEFAULT_TIMES, Load, ids};
 use crate::upgrade_durable::DurableTraffic;
+use crate::upgrade_records::{RECORDS_SINCE, RecordTraffic};
 
 /// How long the load runs before and after a node is replaced.
 const LOAD_TIME: Duration = Duration::from_millis(700);
@@ -121,6 +122,8 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
     let released_version = view(cluster.node(0))["version"].as_u64().unwrap();
     let has_storage = released_version >= DURABLE_SINCE;
     let mut traffic = (has_storage && !own.is_empty()).then(|| DurableTraffic::new(&cluster));
+    let has_records = released_version >= RECORDS_SINCE;
+    let mut records = (has_records && !own.is_empty()).then(|| RecordTraffic::new(cluster.node(0)));
     each_is_replaced(&mut cluster, |cluster, index| {
         if has_histories {
             history_crosses_versions(cluster)
@@ -139,6 +142,9 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
         if let Some(traffic) = &mut traffic {
             traffic.before_replacing(cluster, index);
         }
+        if let Some(records) = &mut records {
+            records.run_stage(cluster);
+        }
         cluster.run_as(index, *runtime);
         if has_histories {
             for setting in ["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1"] {
@@ -150,10 +156,17 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
     assert!(cluster.running().all(|server| server.runtime.kind == runtime.kind), "no released node is left");
     if let Some(traffic) = traffic {
         traffic.finish(&cluster);
+        if let Some(records) = &mut records {
+            records.run_stage(&cluster);
+        }
         let scratch = Scratch::new();
         let directory = format!("WRS_DATA_DIR={}", scratch.path().display());
-        // The queues now have the newest store format, which no released version can read.
-        older_node_is_refused(&mut cluster, runtime, &[&directory]);
+        if has_records {
+            released_node_joins_unless_the_format_is_newer(&mut cluster, runtime, &[&directory], released_version);
+        } else {
+            // The queues now have a store format that this release cannot read.
+            older_node_is_refused(&mut cluster, runtime, &[&directory]);
+        }
     } else if has_histories {
         released_node_joins(&mut cluster, runtime, &[]);
     } else {
@@ -184,22 +197,47 @@ fn history_crosses_versions(cluster: &Cluster) {
 /// An upgrade can be rolled back as long as the cluster uses no feature that the released version lacks.
 #[track_caller]
 fn released_node_joins(cluster: &mut Cluster, runtime: &Runtime, settings: &[&str]) {
+    let (late, response) = add_released_node(cluster, runtime, settings);
+    assert_joined(cluster, late, &response);
+}
+
+/// Starts a released node, and returns its index and the response to its request to join.
+fn add_released_node(cluster: &mut Cluster, runtime: &Runtime, settings: &[&str]) -> (usize, Response) {
     let late =
         cluster.add_place(&Runtime { kind: Kind::Released, ..*runtime }, &[&DEFAULT_TIMES[..], settings].concat());
     cluster.start(late);
-    let response = cluster.node(late).post(&format!("/cluster/join/{}", cluster.address(0)), "");
+    (late, cluster.node(late).post(&format!("/cluster/join/{}", cluster.address(0)), ""))
+}
+
+#[track_caller]
+fn assert_joined(cluster: &mut Cluster, late: usize, response: &Response) {
     assert_eq!(response.status, 200, "{}", response.text());
     cluster.ready();
     assert_eq!(ids(cluster.node(late)), ids(cluster.node(0)));
 }
 
+/// A newer protocol may have changed the store's format, and then the refusal names the version. Otherwise the node joins.
+#[track_caller]
+fn released_node_joins_unless_the_format_is_newer(
+    cluster: &mut Cluster,
+    runtime: &Runtime,
+    settings: &[&str],
+    released_version: u64,
+) {
+    let is_newer = view(cluster.node(0))["version"].as_u64().unwrap() > released_version;
+    let (late, response) = add_released_node(cluster, runtime, settings);
+    if is_newer && response.status != 200 {
+        let why = response.problem(502);
+        assert!(why.contains("version"), "{why}");
+    } else {
+        assert_joined(cluster, late, &response);
+    }
+}
+
 /// Once the log has held an entry in a newer format, a node that cannot read it must not be able to join.
 #[track_caller]
 fn older_node_is_refused(cluster: &mut Cluster, runtime: &Runtime, settings: &[&str]) {
-    let late = cluster.add_place(&Runtime { kind: Kind::Released, ..*runtime }, settings);
-    cluster.start(late);
-    let path = format!("/cluster/join/{}", cluster.address(0));
-    let why = cluster.node(late).post(&path, "").problem(502);
+    let why = add_released_node(cluster, runtime, settings).1.problem(502);
     assert!(why.contains("version"), "{why}");
 }
 

@@ -43,7 +43,7 @@ fn post(port: u16, path: &str, body: &str) -> Option<Value> {
     (response.status == 200).then(|| response.json()["data"].take())
 }
 
-fn insist(port: u16, path: &str, body: &str) -> Value {
+pub fn insist(port: u16, path: &str, body: &str) -> Value {
     until(&format!("{path} succeeds"), || post(port, path, body))
 }
 

@@ -60,6 +60,12 @@ impl Queue<'_> {
             .iter()
             .filter_map(|schedule| Some(json!([schedule["name"], {"due": due(schedule)?, "data": schedule["data"]}])));
         assert_contains(&found.collect(), &runs.collect());
+
+        let shown = self.node.manage("/schedules");
+        for schedule in schedules.iter().filter(|schedule| schedule.get("state").is_some()) {
+            let found = items(&shown).iter().find(|found| found["name"] == schedule["name"]).unwrap();
+            assert_eq!(found["lastState"], schedule["state"], "{found}");
+        }
     }
 
     /// The totals continue, and a restore adds the leases that it has ended. A paused queue leases nothing.
@@ -93,7 +99,7 @@ impl Queue<'_> {
     }
 
     /// Returns the status of a request with the API token.
-    fn manage(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> u16 {
+    pub fn manage(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> u16 {
         let bearer = format!("Bearer {API_TOKEN}");
         let headers = [headers, &[("Authorization", &bearer)]].concat();
         self.node.server.send(method, &format!("{}{path}", self.channel.resource()), &headers, body).status

@@ -46,6 +46,7 @@ mod embed_c2d0500;
 #[expect(deprecated, reason = "a released program may get deprecation warnings")]
 mod embed_d8e5f08;
 mod format_10;
+mod format_11;
 mod format_9;
 mod multiplexed;
 mod release;
@@ -66,6 +67,8 @@ release::release_tests!(data_12afee6, folder: "12afee6", namespaces: "jobs, room
 release::release_tests!(data_6f57215, folder: "6f57215", namespaces: "jobs, room, stream, user");
 // The pauses, limits and totals of queues, replacements, schedules, and a store that was killed just after its upgrade.
 release::release_tests!(data_4a74399, folder: "4a74399", namespaces: "jobs, room, stream, user");
+// The records of tasks, traces, schedules by their names, and a backup of a history that is being trimmed.
+release::release_tests!(data_ecce06d, folder: "ecce06d", namespaces: "jobs, room, stream, user");
 
 #[test]
 fn a_program_written_against_d8e5f08_builds_and_runs() {
@@ -125,6 +128,7 @@ fn every_folder_opens(kind: Kind) {
             data_6f57215::FOLDER,
             data_81942de::FOLDER,
             data_c2d0500::FOLDER,
+            data_ecce06d::FOLDER,
             data_names::FOLDER,
             data_durable::FOLDER,
             data_tasks::FOLDER,

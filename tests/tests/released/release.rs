@@ -17,6 +17,7 @@ use crate::data_durable::{assert_contains, contains};
 use crate::duplicates::Duplicates;
 use crate::format_9::{check_bulk, check_generations, check_numbered_keys};
 use crate::format_10::Queue;
+use crate::format_11::{check_record_count, remove_workers};
 use crate::multiplexed::{check_batch_keys, check_presence, check_wildcard};
 use crate::{released, start_copy, text};
 
@@ -213,6 +214,9 @@ fn start(settings: &[String]) -> Server {
 fn check_store(servers: &[&Server], store: &Value) {
     let is_restored = store.get("backup").is_some();
     let node = |number: usize| Node { server: servers[number % servers.len()], env: &store["env"] };
+    if let Some(count) = store.get("taskRecords") {
+        check_record_count(servers, count);
+    }
     for (number, wanted) in items(&store["channels"]).iter().enumerate() {
         println!("  {}", wanted["name"]);
         let (server, channel) = (node(number).server, node(number).check_settings(wanted));
@@ -245,6 +249,10 @@ fn check_store(servers: &[&Server], store: &Value) {
         }
     }
     node(0).check_catalogue(store);
+    if store["taskRecords"].as_u64() > Some(0) {
+        let (channel, wanted) = find(store, |channel| channel["finished"].is_array() && channel["drops"] != true);
+        Queue { node: node(0), channel: &channel, wanted, ended_leases: 0 }.check_eviction();
+    }
     if let Some(quota) = store.get("quota") {
         check_quota(&node(0), quota);
     }
@@ -443,6 +451,7 @@ impl Stored<'_> {
         }
         let mut lists = self.wanted["lists"].clone();
         if self.is_restored {
+            remove_workers(&mut lists);
             for mut task in lists["leased"].as_array_mut().unwrap().split_off(0) {
                 task["state"] = "ready".into();
                 lists["ready"].as_array_mut().unwrap().push(task);
@@ -456,6 +465,10 @@ impl Stored<'_> {
             }
         }
         self.queue(store).check_controls();
+        if let Some(records) = self.wanted.get("finished") {
+            // A backup has no records.
+            self.queue(store).check_records(if self.is_restored { &[] } else { items(records) });
+        }
         if let Some(order) = self.wanted.get("order") {
             self.check_order(order);
         }
