@@ -59,9 +59,8 @@ impl Problem {
 impl From<TokenError> for Problem {
     fn from(error: TokenError) -> Self {
         match error {
-            TokenError::Invalid(check) | TokenError::InvalidFor(_, check) => {
-                Problem::unauthorized(check).coded(ErrorCode::TokenInvalid)
-            }
+            TokenError::Invalid(check) => Problem::unauthorized(check).coded(ErrorCode::TokenInvalid),
+            TokenError::InvalidFor(_, check) => Problem::unauthorized(check).coded(ErrorCode::TokenInvalid),
             TokenError::Expired(_) => Problem::jwt_expired(),
             TokenError::Revoked(_) => Problem::jwt_revoked(),
             TokenError::KeysPending => {

@@ -101,7 +101,7 @@ impl Problem {
     }
 
     /// 401 with a Bearer challenge.
-    pub(crate) fn unauthorized(detail: &'static str) -> Self {
+    pub(crate) fn unauthorized(detail: impl Into<Cow<'static, str>>) -> Self {
         Problem::new(StatusCode::UNAUTHORIZED, detail).with("WWW-Authenticate", "Bearer realm=\"wrs\"")
     }
 

@@ -1,5 +1,6 @@
 //! A user, as a verified JWT describes it, and the reasons for refusing a JWT.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ pub(crate) enum TokenError {
     /// The check that failed, as a sentence.
     Invalid(&'static str),
     /// A check has failed for a token that is correctly signed and names this user.
-    InvalidFor(Arc<str>, &'static str),
+    InvalidFor(Arc<str>, Cow<'static, str>),
     Expired(Arc<str>),
     Revoked(Arc<str>),
     /// The key may be in the next key set. Call `Broker::await_keys` and verify again.

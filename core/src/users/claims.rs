@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
+use super::claim_names::{INFO, OWN, RIGHTS, miscased_rights};
 use crate::auth::channel_pattern::{ChannelPattern, ClaimPath};
 use crate::auth::identity::TokenError::{self, Invalid};
 use crate::auth::identity::{Identity, Rights, Validity};
@@ -41,23 +42,26 @@ impl ClaimsReader {
     /// Checks everything but expiry and revocation. `millis` is the Unix time.
     pub(super) fn read(&self, claims: Value, millis: u64) -> Result<Identity, TokenError> {
         let user = self.user(&claims)?;
+        if let Some(reason) = miscased_rights(&claims) {
+            return Err(TokenError::InvalidFor(user, reason.into()));
+        }
         self.read_for(user.clone(), claims, millis).map_err(|error| match error {
-            Invalid(check) => TokenError::InvalidFor(user, check),
+            Invalid(check) => TokenError::InvalidFor(user, check.into()),
             other => other,
         })
     }
 
     fn read_for(&self, user: Arc<str>, claims: Value, millis: u64) -> Result<Identity, TokenError> {
         let validity = self.validity(&claims, millis)?;
-        let own = match claims.get("wrs") {
+        let own = match claims.get(OWN) {
             None | Some(Value::Null) => &Value::Null,
             Some(own) if own.is_object() => own,
             Some(_) => return Err(Invalid("The token's claim \"wrs\" is not an object.")),
         };
-        let info = self.info(own.get("info"), &claims);
-        let rights = match (own.get("receive"), own.get("send")) {
-            (None, None) => Rights::Rules(claims),
-            (receive, send) => {
+        let info = self.info(own.get(INFO), &claims);
+        let rights = match RIGHTS.map(|right| own.get(right)) {
+            [None, None] => Rights::Rules(claims),
+            [receive, send] => {
                 let (receive, send) = (patterns(receive)?, patterns(send)?);
                 if receive.len() + send.len() > PATTERNS_MAX {
                     return Err(Invalid("The token's claims \"wrs.receive\" and \"wrs.send\" exceed 128 patterns."));
@@ -206,6 +210,34 @@ mod tests {
         assert_eq!(listed(json!({"receive": ["a:*", "b:1"]})), Some((2, 0)));
         assert_eq!([json!({"send": []}), json!({"receive": null})].map(listed), [Some((0, 0)); 2]);
         assert_eq!([json!(null), json!({}), json!({"info": 1})].map(listed), [None; 3]);
+    }
+
+    #[test]
+    fn rights_under_another_letter_case_are_refused_and_the_key_is_named() {
+        for (claim, key, value) in [
+            ("wrs", "Receive", json!(["a:1"])),
+            ("wrs", "SEND", json!([])),
+            ("wrs", "Send", json!(null)),
+            ("wrs", "Send", json!(false)),
+            ("wrs", "ſend", json!(["a:1"])),
+            ("Wrs", "receive", json!(["a:1", "*"])),
+            ("WRS", "Receive", json!(null)),
+            ("WRS", "send", json!("a:1")),
+        ] {
+            let error = read(json!({claim: {"info": 1, key: value}})).unwrap_err();
+            assert_eq!(error.user().map(|user| &**user), Some("ada"));
+            assert_invalid::<()>(Err(error), &format!("\"{claim}.{key}\" must be written"));
+        }
+        assert_invalid(read(json!({"wrs": {"receive": ["a:*"], "Receive": ["a:1"]}})), "\"wrs.Receive\"");
+        assert_invalid(read(json!({"wrs": {"send": ["a:*"]}, "WRS": {"send": ["a:1"]}})), "\"WRS.send\"");
+    }
+
+    #[test]
+    fn an_unrelated_claim_with_a_similar_name_is_accepted() {
+        let objects = [json!({"Info": 1, "roles": ["a:1"]}), json!({"send": true, "Receive": "weekly", "Send": [1]})];
+        for value in objects.into_iter().chain([json!("a:1"), json!(7), json!(null), json!(["a:1"])]) {
+            assert!(matches!(identity(json!({"WRS": value})).rights(), Rights::Rules(_)), "{value}");
+        }
     }
 
     #[test]

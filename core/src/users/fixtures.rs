@@ -99,7 +99,8 @@ pub(super) fn revoke(catalogue: &mut Catalogue, user: &str, not_before: u64) {
 #[track_caller]
 pub(super) fn assert_invalid<T: std::fmt::Debug>(result: Result<T, TokenError>, check: &str) {
     match result {
-        Err(TokenError::Invalid(reason) | TokenError::InvalidFor(_, reason)) if reason.contains(check) => {}
+        Err(TokenError::Invalid(reason)) if reason.contains(check) => {}
+        Err(TokenError::InvalidFor(_, reason)) if reason.contains(check) => {}
         other => panic!("expected an invalid token with {check:?} in its reason, but got {other:?}"),
     }
 }

@@ -53,7 +53,8 @@ pub(crate) fn sign(
     let millis = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
     let verified = Verifier::new(settings).verify(&token, Time::ZERO);
     match verified.and_then(|claims| ClaimsReader::new(settings).read(claims, millis)) {
-        Err(TokenError::Invalid(check) | TokenError::InvalidFor(_, check)) => Err(check.to_owned()),
+        Err(TokenError::Invalid(check)) => Err(check.to_owned()),
+        Err(TokenError::InvalidFor(_, check)) => Err(check.into_owned()),
         _ => Ok(token),
     }
 }

@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::audience::Audiences;
 use super::key_cache::KeyCache;
 use super::key_set::KeySet;
+use super::payload::Payload;
 use super::public_key::PublicKey;
 use super::{crypto, secret};
 use crate::auth::identity::TokenError::{self, Invalid};
@@ -140,8 +141,8 @@ fn decode<'k>(
     validation.validate_aud = false;
     validation.required_spec_claims.clear();
     for key in keys {
-        match jsonwebtoken::decode::<Value>(token, key, &validation) {
-            Ok(decoded) => return Ok(decoded.claims),
+        match jsonwebtoken::decode::<Payload>(token, key, &validation) {
+            Ok(decoded) => return decoded.claims.into_claims(),
             Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {}
             Err(_) => return Err(MALFORMED),
         }

@@ -36,6 +36,12 @@ impl Broker {
         Authorizer::new(&mut self.authenticator, &self.namespaces, self.rights.cache(), self.shared.current())
     }
 
+    /// Call this after each input. Tokens are verified in many places that cannot log.
+    #[inline]
+    pub(crate) fn log_unknown_claims(&mut self, cx: &mut Cx) {
+        self.authenticator.log_unknown_claims(cx.out);
+    }
+
     /// After `TokenError::KeysPending`. `Notification::VerifyToken` follows within five seconds.
     pub(crate) fn await_keys(&mut self, cx: &mut Cx, tag: Tag) {
         let until = self.authenticator.wait_for_keys(cx.now, cx.out);

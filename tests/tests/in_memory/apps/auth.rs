@@ -12,7 +12,7 @@ use wrs_core::access::Reload;
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_tests::kit::node::Conn;
 
-use super::app::{API_TOKEN, App, SECRET, body, sign};
+use super::app::{API_TOKEN, App, SECRET, body, request_text, sign};
 
 const SECOND: Duration = Duration::from_secs(1);
 const KEYS: &str = "WRS_JWT_KEYS=keys.json";
@@ -205,6 +205,55 @@ fn an_expired_scoped_token_is_reported_as_expired() {
     app.wait(2 * SECOND);
     assert_has(&attempt(&mut app, "GET", &messages, &scoped), &["401 token-expired"]);
     assert_has(&attempt(&mut app, "GET", &messages, "ABCD"), &["401 - The token is not valid for this channel"]);
+}
+
+#[test]
+fn miscased_rights_are_refused_in_a_request_and_on_an_open_connection() {
+    let mut app = start(&[]);
+    let unrestricted = app.jwt("ada", &json!({"org_id": "acme", "WRS": {"level": 3}}));
+    assert_eq!(rights(&mut app, "room:acme:1", &unrestricted), "rs");
+    let restricted = app.jwt("ada", &json!({"org_id": "acme", "wrs": {"Receive": ["room:acme:mine"]}}));
+    let refusal = attempt(&mut app, "GET", "/channels/room:acme:1/messages", &restricted);
+    assert_has(&refusal, &["401 token-invalid", "\"wrs.Receive\" must be written \"wrs.receive\""]);
+
+    let mut socket = app.socket("/connect", &unrestricted);
+    let responses = app.call(&mut socket, &json!({"op": "token", "id": 1, "token": restricted}));
+    assert_has(&json!(responses).to_string(), &["token-invalid", "wrs.Receive"]);
+}
+
+/// Uses a token with these claims, and returns the `jwt-claim-unknown` lines that result.
+fn unknown_claim_lines(app: &mut App, user: &str, claims: &Value) -> Vec<String> {
+    let (token, before) = (app.jwt(user, claims), app.node.lines.len());
+    let conn = app.node.open_on(0, [192, 0, 2, 1].into());
+    app.node.write(conn, request_text("GET", "/channels/news:top/messages", &token, "", "").as_bytes());
+    settle(app, conn);
+    assert_eq!(summary(app, conn), "ok");
+    app.node.lines[before..].iter().filter(|line| line.contains("jwt-claim-unknown")).cloned().collect()
+}
+
+#[test]
+fn each_unknown_claim_is_logged_once_an_hour_up_to_a_limit() {
+    let mut app = start(&[]);
+    let known = json!({"wrs": {"receive": [], "send": [], "info": 1}, "WRS": {"a": 1}, "send": true, "roles": ["a"]});
+    assert_eq!(unknown_claim_lines(&mut app, "ada", &known), [""; 0]);
+    let misspelled = json!({"wrs": {"recieve": ["room:1"]}});
+    for (claims, path) in [
+        (&misspelled, "/wrs/recieve"),
+        (&json!({"wrs": {"Info": 1}}), "/wrs/Info"),
+        (&json!({"wrs.send": []}), "/wrs.send"),
+        (&json!({"Receive": ["room:1"]}), "/Receive"),
+    ] {
+        let lines = unknown_claim_lines(&mut app, "ada", claims);
+        assert_has(&lines.concat(), &[&format!("warn jwt-claim-unknown claim={path:?} user=\"ada\"")]);
+        assert_eq!(unknown_claim_lines(&mut app, "bob", claims), [""; 0]);
+    }
+
+    let many: Value = (0..30).map(|number| (format!("{number}\n{}", "x".repeat(100)), number)).collect();
+    let lines = unknown_claim_lines(&mut app, "ada", &json!({"wrs": many}));
+    assert_eq!(lines.len(), 16 - 4);
+    assert!(lines.iter().all(|line| !line.contains('\n') && !line.contains(&"x".repeat(100))), "{lines:?}");
+    app.node.advance(3_600 * SECOND);
+    assert_eq!(unknown_claim_lines(&mut app, "ada", &misspelled).len(), 1);
 }
 
 #[test]

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use serde_json::json;
 use wrs_tests::backend::BOTH;
+use wrs_tests::kit::jwt;
 
 use super::gateway::{Gateway, Via};
 use super::transport::Transport;
-use super::world::{API_TOKEN, Client, Identity, OWNER, World};
+use super::world::{API_TOKEN, Client, Identity, JWT_SECRET, OWNER, World};
 use super::{Guard, Sign};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -20,6 +21,7 @@ pub fn check(guard: Guard, via: Via, sign: Sign) {
             admission(world, None, &intruders, sign);
         }
         Guard::Token => token(via, sign),
+        Guard::MiscasedRights => miscased_rights(via, sign),
         Guard::MayReceive => permission(via, "receive", sign),
         Guard::MayPublish => permission(via, "send", sign),
         Guard::Feed => feed(via, sign),
@@ -100,6 +102,15 @@ fn admitted(world: &mut World, identity: &Identity) -> Client {
 #[track_caller]
 fn assert_blocked(world: &mut World, client: Client) {
     assert!(!world.directions(client).contains(&true), "a message got past the guard:\n{}", world.received(client));
+}
+
+/// The backend allows the user everything, so only the token's own list could restrict it.
+fn miscased_rights(via: Via, sign: Sign) {
+    let mut world = World::with_backend(via, &[]);
+    let (member, now) = (world.user("ada", BOTH), world.node.seconds());
+    let claims = json!({"sub": "ada", "iat": now, "exp": now + 3_600, "wrs": {"Receive": ["room:other"]}});
+    let restricted = Identity { token: jwt::sign(JWT_SECRET, &claims), ..member.clone() };
+    admission(world, Some(member), &[restricted], sign);
 }
 
 /// No intruder gets a message through, and the permitted client, by default one that may do everything, does.

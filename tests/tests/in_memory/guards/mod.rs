@@ -46,6 +46,8 @@ enumerate! {
         ApiToken,
         /// The channel token, or the key of a Pusher app.
         Token,
+        /// A JWT has its rights under another letter case, such as `wrs.Receive`.
+        MiscasedRights,
         MayReceive,
         MayPublish,
         /// The channel is a feed, which only the relay writes.
@@ -139,6 +141,12 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             PusherStreaming | PusherPolling => code(404),
             Lines => LISTENER,
             Worker | Lease => code(401),
+        },
+        MiscasedRights => match transport {
+            WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch
+            | Request | Worker | Lease => code(401),
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_JWT,
+            Lines => LISTENER,
         },
         MayReceive => match transport {
             WebSocket => Enforced(Silent),

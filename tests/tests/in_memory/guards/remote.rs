@@ -187,6 +187,7 @@ fn check<R: Remote>(guard: Guard) -> Option<&'static str> {
             refuses_publish::<R>(&settings, ("auth=wrong", ""), 401, (&format!("auth={API_TOKEN}"), ""));
         }
         Token => refuses_publish::<R>(&[], ("token=wrong", ""), 401, (&member, "")),
+        MiscasedRights => refuses_publish::<R>(&[], (&user(&["Receive"], 600), ""), 401, (&member, "")),
         MayPublish => refuses_publish::<R>(&[], (&user(&["receive"], 600), ""), 403, (&member, "")),
         CorsOrigins => {
             refuses_publish::<R>(&["WRS_CORS_ORIGINS=https://good.example"], (&member, evil), 403, (&member, good))
