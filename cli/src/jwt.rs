@@ -44,7 +44,8 @@ pub async fn run(mut arguments: Arguments, options: &Options) -> Result<(), Fail
         .map_err(|_| arguments.wrong("--claims", "a JSON object such as {\"org_id\":\"acme\"}"))?;
     let mut own = Map::new();
     for (flag, right) in [("--receive", "receive"), ("--send", "send")] {
-        if let Some(patterns) = arguments.text(flag) {
+        // An empty value, as from an empty shell variable, grants nothing. Without the list, the rules would apply.
+        if let Some(patterns) = arguments.data(flag).map(text::value) {
             own.insert(right.to_owned(), patterns.split([',', ' ']).filter(|pattern| !pattern.is_empty()).collect());
         }
     }

@@ -407,7 +407,10 @@ def test_wrs_jwt_signs_a_token_that_pyjwt_and_the_node_accept(binary, start):
     }
     assert (decoded["exp"] - decoded["iat"], decoded["o"]) == (900, 2)
     assert_accepted(start(**SETTINGS | signing), token, "ada")
+    without_rooms = run("jwt", "ada", "--receive", "", **signing).stdout.strip()
+    assert jwt.decode(without_rooms, SECRET, ["HS256"], audience=AUDIENCE)["wrs"] == {"receive": []}
     for done, expected in [
+        (run("jwt", "ada", "--claims", '{"wrs":{"Send":[]}}', **signing), "wrs.Send"),
         (run("jwt", "ada"), "WRS_JWT_SECRET"),
         (run("jwt", "ada", "--ttl", "8d", **signing), "WRS_JWT_MAX_TTL"),
         (run("jwt", "ada", "--send", "room", **signing), "patterns"),

@@ -78,6 +78,7 @@ const TOKEN: Schema = Schema {
     ],
     ..Schema::of(&scoped_tokens::MEMBERS)
 };
+const TOKEN_QUERY: Schema = Schema { hints: &[("may ttl", Hint::Sentence("Send it in the body."))], ..Schema::of(&[]) };
 
 const WEBHOOK: Schema = Schema {
     names: &hooks::FIELDS,
@@ -204,7 +205,10 @@ impl Warnings {
             Route::CreateChannelByGet => {
                 warnings.check_query(query, &Schema { names: &create::QUERY_FIELDS, ..CHANNEL })
             }
-            Route::Channel(_, ChannelCall::CreateToken) => warnings.check_body(body, &TOKEN),
+            Route::Channel(_, ChannelCall::CreateToken) => {
+                warnings.check_query(query, &TOKEN_QUERY);
+                warnings.check_body(body, &TOKEN);
+            }
             Route::Channel(_, ChannelCall::Hooks(HookCall::Create | HookCall::Replace(_))) => {
                 warnings.check_body(body, &WEBHOOK)
             }

@@ -39,6 +39,7 @@ fn each_mistake_is_named_with_its_likely_meaning() {
         ("GET /channels/create?pattern=pub-sub&histroy=1", "", "\"histroy\"", "Did you mean \"history\"?"),
         (tokens, r#"{"may":"send","expires":"1h"}"#, "\"expires\"", "Did you mean \"ttl\"?"),
         (tokens, r#"{"may":"send","ttl":3600}"#, "\"ttl\"", "\"3600s\""),
+        ("POST /channels/room:1/tokens?ttl=1h", r#"{"may":"send"}"#, "\"ttl\"", "Send it in the body."),
         ("POST /revocations", r#"{"user":"eve","ban":600}"#, "\"ban\"", "\"600s\""),
         ("PUT /log-level", r#"{"level":"info","node":"1"}"#, "\"node\"", "The known fields are level."),
         ("GET /connections?limit=5000", "", "\"limit\"", "maximum, 1000."),
