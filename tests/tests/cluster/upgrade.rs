@@ -161,12 +161,8 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
         }
         let scratch = Scratch::new();
         let directory = format!("WRS_DATA_DIR={}", scratch.path().display());
-        if has_records {
-            released_node_joins_unless_the_format_is_newer(&mut cluster, runtime, &[&directory], released_version);
-        } else {
-            // The queues now have a store format that this release cannot read.
-            older_node_is_refused(&mut cluster, runtime, &[&directory]);
-        }
+        // The queues now have the newest store format, which no released version can read.
+        older_node_is_refused(&mut cluster, runtime, &[&directory]);
     } else if has_histories {
         released_node_joins(&mut cluster, runtime, &[]);
     } else {
@@ -198,7 +194,9 @@ fn history_crosses_versions(cluster: &Cluster) {
 #[track_caller]
 fn released_node_joins(cluster: &mut Cluster, runtime: &Runtime, settings: &[&str]) {
     let (late, response) = add_released_node(cluster, runtime, settings);
-    assert_joined(cluster, late, &response);
+    assert_eq!(response.status, 200, "{}", response.text());
+    cluster.ready();
+    assert_eq!(ids(cluster.node(late)), ids(cluster.node(0)));
 }
 
 /// Starts a released node, and returns its index and the response to its request to join.
@@ -207,31 +205,6 @@ fn add_released_node(cluster: &mut Cluster, runtime: &Runtime, settings: &[&str]
         cluster.add_place(&Runtime { kind: Kind::Released, ..*runtime }, &[&DEFAULT_TIMES[..], settings].concat());
     cluster.start(late);
     (late, cluster.node(late).post(&format!("/cluster/join/{}", cluster.address(0)), ""))
-}
-
-#[track_caller]
-fn assert_joined(cluster: &mut Cluster, late: usize, response: &Response) {
-    assert_eq!(response.status, 200, "{}", response.text());
-    cluster.ready();
-    assert_eq!(ids(cluster.node(late)), ids(cluster.node(0)));
-}
-
-/// A newer protocol may have changed the store's format, and then the refusal names the version. Otherwise the node joins.
-#[track_caller]
-fn released_node_joins_unless_the_format_is_newer(
-    cluster: &mut Cluster,
-    runtime: &Runtime,
-    settings: &[&str],
-    released_version: u64,
-) {
-    let is_newer = view(cluster.node(0))["version"].as_u64().unwrap() > released_version;
-    let (late, response) = add_released_node(cluster, runtime, settings);
-    if is_newer && response.status != 200 {
-        let why = response.problem(502);
-        assert!(why.contains("version"), "{why}");
-    } else {
-        assert_joined(cluster, late, &response);
-    }
 }
 
 /// Once the log has held an entry in a newer format, a node that cannot read it must not be able to join.
