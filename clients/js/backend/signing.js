@@ -16,8 +16,13 @@ export function signToken(secret, user, options = {}) {
   const { ttl = 300, receive, send, info, claims } = checkOptions('signToken', options);
   if (!secret) throw new TypeError('The secret is empty.');
   const now = Math.floor(Date.now() / 1000);
-  const wrs = receive || send || info !== undefined ? { receive, send, info } : undefined;
-  const parts = [{ alg: 'HS256', typ: 'JWT' }, { sub: user, iat: now, exp: now + Math.round(ttl), wrs, ...claims }];
+  // A token without a list gets all that the rules allow, so no list may be dropped here.
+  const miscased = Object.keys(options).find((key) => /^(receive|send)$/i.test(key) && key !== key.toLowerCase());
+  if (miscased) throw new TypeError(`The option ${miscased} must be written in lower case.`);
+  const given = Object.entries({ receive, send, info }).filter(([, value]) => value !== undefined);
+  const hasOwn = (receive ?? send ?? null) !== null || info !== undefined;
+  const own = hasOwn ? { wrs: { .../** @type {{}} */ (claims?.wrs), ...Object.fromEntries(given) } } : {};
+  const parts = [{ alg: 'HS256', typ: 'JWT' }, { sub: user, iat: now, exp: now + Math.round(ttl), ...claims, ...own }];
   const signed = parts.map((part) => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
   return `${signed}.${createHmac('sha256', secret).update(signed).digest('base64url')}`;
 }

@@ -50,3 +50,10 @@ test('a group cannot be paused or resumed', async (t) => {
   for (const method of ['pause', 'resume']) await assert.rejects(relay[method]('jobs:a', { group: 'acme' }), { name: 'TypeError', message: /whole queue/ });
   assert.equal(fetch.mock.callCount(), 0);
 });
+
+test('signToken drops no list of rights', () => {
+  const own = (options) => JSON.parse(Buffer.from(signToken('secret', 'ada', options).split('.')[1], 'base64url')).wrs;
+  assert.deepEqual(own({ receive: ['a:1'], claims: { wrs: { info: 1, receive: ['*'] } } }), { info: 1, receive: ['a:1'] });
+  assert.deepEqual([{ claims: { wrs: { send: [] } } }, { receive: '' }, { receive: null }].map(own), [{ send: [] }, { receive: '' }, undefined]);
+  assert.throws(() => own({ Receive: ['a:1'] }), /Receive must be written in lower case/);
+});

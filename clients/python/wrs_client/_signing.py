@@ -53,7 +53,10 @@ def sign_token(
         raise ValueError("The secret is empty.")
     now = int(time.time())
     rights = present({"receive": receive, "send": send, "info": info})
-    payload = {"sub": user, "iat": now, "exp": now + round(ttl), **({"wrs": rights} if rights else {}), **(claims or {})}
+    payload: dict[str, Any] = {"sub": user, "iat": now, "exp": now + round(ttl), **(claims or {})}
+    if rights:
+        # A token without a list gets all that the rules allow, so `claims` must not replace one.
+        payload["wrs"] = {**(payload.get("wrs") or {}), **rights}
     signed = ".".join(_base64url(json.dumps(part, separators=(",", ":")).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, payload))
     return f"{signed}.{_base64url(hmac.digest(secret.encode(), signed.encode(), 'sha256'))}"
 
