@@ -410,6 +410,18 @@ faults! {
         TransfersNoRecords, "a log transfer omits the records of publishers, and the times of evictions";
     }
 
+    /// Faults that keep a consumer from recovering under load, with their descriptions.
+    OF_RECOVERY {
+        ResumesAtOldestMessage, "after a gap, a webhook continues with the message that is evicted next";
+        CatchesUpInFixedPages, "a reader gets at most one ordinary page per round trip to the store";
+        KeepsConcurrencyWhenRefused, "each refusal pauses a queue's webhook, which then returns to its full concurrency";
+        WaitsOutFailingTasks, "each task that always fails doubles the pause of a queue's webhook";
+        ChargesEveryProbe, "each probe during an outage uses an attempt of its task";
+        IgnoresRetryAfter, "a queue's webhook sends other tasks before the time that the endpoint has asked for";
+        JoinsDistantOutages, "the outage of a queue's webhook continues while it has no tasks";
+        KeepsFailuresWhileIdle, "a raw webhook counts as failing after the messages that failed have expired";
+    }
+
     /// Faults of the order in a group of tasks, with their descriptions.
     OF_GROUP_ORDER {
         OvertakesRefusedTasks, "a batch publishes a task although an earlier one of its group will be retried";

@@ -10,7 +10,7 @@
 //! | `address` | the addresses that may be called, which keeps requests out of private networks |
 //! | `agreed` | all webhooks, as stored in the catalogue |
 //! | `options` | custom headers, Basic auth and the body format |
-//! | `pause` | how a work queue's webhook waits out an outage |
+//! | `pacing` | how fast a work queue's webhook sends, and how it waits out an outage |
 //! | `pusher_urls` | the URLs in `WRS_PUSHER_HOOK` |
 //! | `signing` | keys and signatures according to Standard Webhooks 1.0 |
 //! | `body`, `request` | the requests and their bodies |
@@ -37,7 +37,7 @@ mod body;
 mod catalogue;
 mod delivery;
 mod options;
-mod pause;
+mod pacing;
 mod pusher_urls;
 mod request;
 mod retry;
@@ -56,7 +56,7 @@ pub(crate) use catalogue::{HookChange, Hooks};
 pub use delivery::{Ahead, Delivery, LastTry, RequestOutcome, Step};
 pub(crate) use delivery::{RETRY, RETRY_AFTER_MAX, describe_status};
 pub(crate) use options::{BasicAuth, BodyFormat, Headers, PushOptions, RequestOptions};
-pub(crate) use pause::Pause;
+pub(crate) use pacing::{Attempt, Pacing};
 pub(crate) use pusher_urls::pusher_urls;
 pub use request::{CALL_TIMEOUT, CallId, Callable, RESPONSE_BYTES_MAX, UrlRequest, UrlResponse};
 pub use retry::retry_after;

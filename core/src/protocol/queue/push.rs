@@ -25,7 +25,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::protocol::request::SHUTTING_DOWN;
 use crate::telemetry::metrics::{Counter, Limit};
-use crate::webhook::{CallId, Hook, HookChange, HookId, Pause};
+use crate::webhook::{Attempt, CallId, Hook, HookChange, HookId, Pacing};
 
 /// The most requests in flight on a node, and for one queue.
 const NODE_REQUESTS_MAX: usize = 1_024;
@@ -48,9 +48,9 @@ struct Webhook {
     /// The key of its timer.
     key: Key,
     timer: Option<Time>,
-    /// The version that `pause` is about.
+    /// The version that `pacing` is about.
     version: u64,
-    pause: Pause,
+    pacing: Pacing,
     not_before: Time,
     /// The webhook's request for tasks.
     take: Option<Key>,
@@ -66,7 +66,7 @@ struct Webhook {
 struct Delivery {
     webhook: WebhookId,
     version: u64,
-    round: u64,
+    attempt: Attempt,
     lease: Lease,
     call: CallId,
     timeout: Duration,
@@ -121,12 +121,14 @@ impl Pushes {
 
     /// A queue's webhooks or its owner may have changed.
     pub(super) fn on_changed(&mut self, io: &mut Io, queue: ChannelId) {
-        let versions: Vec<_> =
-            io.broker.catalogue().hooks().of(queue).map(|(id, hook)| ((queue, id), hook.version)).collect();
-        for (id, version) in versions {
+        let describe = |(id, hook): (HookId, &Hook)| {
+            ((queue, id), hook.version, Pacing::new(hook.options.push.map_or(1, |push| push.concurrency)))
+        };
+        let current: Vec<_> = io.broker.catalogue().hooks().of(queue).map(describe).collect();
+        for (id, version, pacing) in current {
             if let Some(webhook) = self.webhooks.get_mut(&id) {
                 if std::mem::replace(&mut webhook.version, version) != version {
-                    webhook.pause = Pause::default();
+                    webhook.pacing = pacing;
                     // It asks for tasks with the earlier concurrency and timeout.
                     if let Some(take) = webhook.take {
                         io.broker.cancel_take(&mut io.cx, tag(take));
@@ -136,10 +138,21 @@ impl Pushes {
             }
             let key = self.add(io, Pending::Timer(id));
             let not_before = Time::ZERO;
-            let (timer, pause, take, in_flight, is_ending, last_status, last_error) = Default::default();
+            let (timer, take, in_flight, is_ending, last_status, last_error) = Default::default();
             self.webhooks.insert(
                 id,
-                Webhook { key, timer, version, pause, not_before, take, in_flight, is_ending, last_status, last_error },
+                Webhook {
+                    key,
+                    timer,
+                    version,
+                    pacing,
+                    not_before,
+                    take,
+                    in_flight,
+                    is_ending,
+                    last_status,
+                    last_error,
+                },
             );
         }
         for id in self.webhooks.range(of_queue(queue)).map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -149,10 +162,10 @@ impl Pushes {
 
     /// How many more requests a webhook's own state allows. `None` if it is not to send any.
     fn free_slots(&self, io: &Io, id: WebhookId) -> Option<u32> {
-        let (webhook, push) = (self.webhooks.get(&id)?, enabled(io, id)?.options.push?);
-        let limit = webhook.pause.limit(io.cx.now, push.concurrency);
-        let may_send = limit > 0 && !webhook.is_ending && !io.cx.is_draining() && io.cx.now >= webhook.not_before;
-        may_send.then(|| limit.saturating_sub(webhook.in_flight))
+        let webhook =
+            self.webhooks.get(&id).filter(|_| enabled(io, id).is_some_and(|hook| hook.options.push.is_some()))?;
+        let may_send = !webhook.is_ending && !io.cx.is_draining() && io.cx.now >= webhook.not_before;
+        webhook.pacing.free_slots(io.cx.now, webhook.in_flight).filter(|_| may_send)
     }
 
     /// How many requests the node may have in flight when a webhook sends another, and how many more the queue may have.
@@ -172,7 +185,7 @@ impl Pushes {
         let room = if io.broker.is_serving(now) { queue_room.min(node_room as u32) } else { 0 };
         let timeout_ms = enabled(io, id).and_then(|hook| hook.options.push).map_or(0, |push| push.timeout_ms);
         let Some(webhook) = self.webhooks.get_mut(&id) else { return };
-        let mut wake_at = webhook.pause.until(now).max(Some(webhook.not_before).filter(|time| now < *time));
+        let mut wake_at = webhook.pacing.paused_until(now).max(Some(webhook.not_before).filter(|time| now < *time));
         match (webhook.take, free) {
             (Some(take), None) => io.broker.cancel_take(&mut io.cx, tag(take)),
             (None, Some(1..)) if room == 0 => wake_at = Some(now + RECHECK_AFTER),
@@ -214,8 +227,9 @@ impl Pushes {
         let call = io.broker.push_task(&mut io.cx, tag(key), request);
         io.set_timer(&mut timer, ID, AdapterTimer::Client(key), Some(io.cx.now + timeout));
         io.count(Counter::HookCalls);
-        let (version, round, lease) = (webhook.version, webhook.pause.round(), task.lease);
-        let delivery = Delivery { webhook: id, version, round, lease, call, timeout, timer, _reserved: (charge, slot) };
+        let (version, attempt, lease) = (webhook.version, webhook.pacing.on_send(io.cx.now), task.lease);
+        let delivery =
+            Delivery { webhook: id, version, attempt, lease, call, timeout, timer, _reserved: (charge, slot) };
         self.pending.insert(key, Pending::Delivery(delivery));
         Some(())
     }
@@ -240,10 +254,10 @@ impl Pushes {
     }
 
     fn on_result(&mut self, io: &mut Io, key: Key, mut delivery: Delivery, result: PushResult) {
-        let Delivery { webhook: id @ (channel, hook), version, round, lease, .. } = delivery;
+        let Delivery { webhook: id @ (channel, hook), version, attempt, lease, .. } = delivery;
         io.set_timer(&mut delivery.timer, ID, AdapterTimer::Client(key), None);
         drop(delivery);
-        self.write(io, channel, result.operation(lease));
+        self.write(io, channel, result.operation(lease, attempt));
         io.broker.metrics_mut().increase(Counter::HookFailures, u64::from(result.error.is_some()));
         let Some(webhook) = self.webhooks.get_mut(&id) else { return };
         webhook.in_flight -= 1;
@@ -257,11 +271,11 @@ impl Pushes {
             let change = match result.endpoint {
                 Endpoint::Gone => Some(HookChange::Gone(version)),
                 Endpoint::Unavailable => webhook
-                    .pause
-                    .on_unavailable(io.cx.now, round, result.retry_after)
+                    .pacing
+                    .on_unavailable(io.cx.now, attempt, webhook.in_flight, result.retry_after)
                     .then_some(HookChange::Disable(version)),
                 Endpoint::Available => {
-                    webhook.pause.on_available(round);
+                    webhook.pacing.on_available(io.cx.now, attempt);
                     None
                 }
             };
@@ -288,7 +302,7 @@ impl Pushes {
             reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
             let at = Cursor { offset: webhook.map_or(0, |webhook| webhook.in_flight.into()), ..record.start };
             let next_ms = webhook
-                .and_then(|webhook| webhook.pause.until(io.cx.now))
+                .and_then(|webhook| webhook.pacing.paused_until(io.cx.now))
                 .map(|until| until.since(io.cx.now).as_millis() as u64);
             HookState {
                 hook,
@@ -315,6 +329,7 @@ impl Pushes {
             (Some(Pending::Ending(id)), _) => {
                 if let Some(webhook) = self.webhooks.get_mut(&id) {
                     webhook.is_ending = false;
+                    webhook.pacing.end_probe();
                     webhook.not_before = io.cx.now + RECHECK_AFTER;
                 }
                 self.advance(io, id);

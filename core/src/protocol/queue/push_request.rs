@@ -9,7 +9,8 @@ use super::encode;
 use crate::api::queue::{nack, task_cursor};
 use crate::codec::{frame, trace};
 use crate::webhook::{
-    BodyFormat, Hook, RETRY_AFTER_MAX, UrlRequest, UrlResponse, describe_status, put_head, raw_body, retry_after,
+    Attempt, BodyFormat, Hook, RETRY, RETRY_AFTER_MAX, UrlRequest, UrlResponse, describe_status, put_head, raw_body,
+    retry_after,
 };
 
 /// `millis` is the time since 1970.
@@ -90,10 +91,15 @@ impl PushResult {
         PushResult { endpoint, status: Some(status), error, retry_after, is_dead }
     }
 
-    /// The ack or the nack of the task.
-    pub(super) fn operation(&self, lease: Lease) -> Operation {
+    /// What becomes of the task.
+    pub(super) fn operation(&self, lease: Lease, attempt: Attempt) -> Operation {
         match &self.error {
             None => Operation::Ack(lease),
+            // The delay puts it behind the other ready tasks, so that the next probe tries one of those.
+            Some(_) if attempt == Attempt::FreeProbe && self.endpoint == Endpoint::Unavailable => {
+                let delay = self.retry_after.unwrap_or_default().max(RETRY.min);
+                Operation::GiveBack { lease, delay_ms: delay.as_millis() as u64 }
+            }
             Some(_) => nack(
                 lease,
                 self.retry_after.map(|delay| delay.as_millis() as u64),

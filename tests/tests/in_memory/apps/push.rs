@@ -124,22 +124,23 @@ fn a_timeout_fails_the_attempt_and_pauses_the_webhook() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn an_outage_of_a_minute_costs_one_attempt_per_pause_and_no_task() {
+fn an_outage_of_a_minute_costs_one_attempt_per_retry_delay_and_no_task() {
     let mut jobs = Jobs::new(json!({}));
     jobs.add_lines("", 1_000);
     jobs.hook(json!({"concurrency": 8}));
-    let (mut failed, mut delivered) = (0, BTreeSet::new());
+    let (mut failed, mut used, mut delivered) = (0, 0, BTreeSet::new());
     for tick in 0..700 {
         while let Some(call) = jobs.app.node.calls.pop_front() {
             let is_down = tick < 600;
             failed += usize::from(is_down);
+            used += if is_down { 0 } else { task(&call)["attempt"].as_u64().unwrap() - 1 };
             assert!(is_down || delivered.insert(task(&call)["cursor"].to_string()));
             jobs.app.node.respond(&call, if is_down { Err("connection refused".into()) } else { status(200) });
         }
         jobs.app.wait(SECOND / 10);
     }
-    // The pauses end after 1, 3, 7, 15, 31 and 63 seconds.
-    assert_eq!((failed, delivered.len(), jobs.counts()), (8 + 5, 1_000, [0; 4]));
+    // The retry delays end after 1, 3, 7, 15, 31 and 63 seconds. There are 24 probes a second apart, and then one every two seconds.
+    assert_eq!((used, failed, delivered.len(), jobs.counts()), (8 + 5, 8 + 24 + 17, 1_000, [0; 4]));
 }
 
 #[test]

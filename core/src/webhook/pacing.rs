@@ -1,0 +1,228 @@
+//! How fast a work queue's webhook sends: its concurrency follows what the endpoint accepts, and it probes during an outage.
+//!
+//! The limit works like TCP's congestion window (RFC 5681). Each failure lowers it, and successes raise it gradually. After an outage
+//! it doubles with each round of requests, until the first failure.
+//!
+//! An *outage* lasts from a failure to the next success. During it, the webhook pauses and then sends one *probe* at a time. A row of
+//! tasks that always fail looks like an outage too, so probes are frequent enough to get past them. Only one probe per retry delay uses
+//! an attempt of its task. The others are *free*, so that frequent probes do not turn tasks into dead letters.
+
+use std::time::Duration;
+
+use super::delivery::RETRY;
+use crate::base::time::Time;
+
+/// A webhook is disabled after an outage of this length.
+const OUTAGE_MAX: Duration = Duration::from_secs(86_400);
+/// An outage is forgotten after this long without a task to probe with. It exceeds the default backoff of a task.
+const SILENCE_MAX: Duration = Duration::from_secs(3_600);
+/// The pause between probes doubles after this many of them.
+const PROBES_PER_STEP: u32 = 24;
+/// The limit grows by one after this many successes. An endpoint at its capacity therefore refuses one in nine requests.
+const SUCCESSES_PER_SLOT: u32 = 8;
+/// After a `Retry-After`, the limit does not grow for this many times its delay, because the next refusal would cost another pause.
+const HOLD_FACTOR: u32 = 10;
+
+/// The role of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Attempt {
+    Regular,
+    Probe,
+    /// If the endpoint is unavailable, the task is given back without using an attempt.
+    FreeProbe,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    since: Time,
+    probes: u32,
+    probe_at: Time,
+    /// The number of retry delays so far.
+    delays: u32,
+    /// The end of the current retry delay.
+    free_until: Time,
+}
+
+#[derive(Debug)]
+pub(crate) struct Pacing {
+    /// The webhook's setting.
+    concurrency: u32,
+    /// The most requests in flight, from 1 to `concurrency`.
+    limit: u32,
+    /// Successes since the limit last changed.
+    successes: u32,
+    /// Whether no request has failed since a probe ended an outage.
+    is_recovering: bool,
+    hold_until: Time,
+    /// The end of the latest `Retry-After`. A success does not shorten it.
+    retry_at: Time,
+    outage: Option<Outage>,
+    is_probing: bool,
+}
+
+impl Pacing {
+    pub(crate) fn new(concurrency: u32) -> Self {
+        Pacing {
+            concurrency,
+            limit: concurrency,
+            successes: 0,
+            is_recovering: false,
+            hold_until: Time::ZERO,
+            retry_at: Time::ZERO,
+            outage: None,
+            is_probing: false,
+        }
+    }
+
+    fn resumes_at(&self) -> Time {
+        self.outage.map_or(self.retry_at, |outage| outage.probe_at.max(self.retry_at))
+    }
+
+    /// When the current pause ends.
+    pub(crate) fn paused_until(&self, now: Time) -> Option<Time> {
+        Some(self.resumes_at()).filter(|until| now < *until)
+    }
+
+    /// How many more requests may start, or `None` during a pause.
+    pub(crate) fn free_slots(&self, now: Time, in_flight: u32) -> Option<u32> {
+        let free = self.limit.saturating_sub(in_flight);
+        let free = if self.outage.is_some() { free.min(u32::from(!self.is_probing)) } else { free };
+        self.paused_until(now).is_none().then_some(free)
+    }
+
+    /// A request starts. Pass the returned value with its result.
+    pub(crate) fn on_send(&mut self, now: Time) -> Attempt {
+        if now.since(self.resumes_at()) >= SILENCE_MAX && !mutant!(JoinsDistantOutages) {
+            self.is_recovering |= self.outage.take().is_some();
+        }
+        let Some(outage) = self.outage else { return Attempt::Regular };
+        self.is_probing = true;
+        if now < outage.free_until && !mutant!(ChargesEveryProbe) { Attempt::FreeProbe } else { Attempt::Probe }
+    }
+
+    /// The webhook continues after a failed deletion. The response that asked for it may have been to a probe.
+    pub(crate) fn end_probe(&mut self) {
+        self.is_probing = false;
+    }
+
+    pub(crate) fn on_available(&mut self, now: Time, attempt: Attempt) {
+        if attempt != Attempt::Regular {
+            (self.is_probing, self.is_recovering, self.hold_until) = (false, true, now);
+        } else if mutant!(KeepsConcurrencyWhenRefused) {
+            return;
+        }
+        self.outage = None;
+        self.successes = self.successes.saturating_add(1);
+        if now >= self.hold_until && (self.is_recovering || self.successes >= SUCCESSES_PER_SLOT) {
+            self.limit = self.concurrency.min(self.limit + 1);
+            self.successes = 0;
+        }
+    }
+
+    /// `in_flight` counts the other requests. Returns whether the outage has lasted so long that the webhook must be disabled.
+    pub(crate) fn on_unavailable(
+        &mut self,
+        now: Time,
+        attempt: Attempt,
+        in_flight: u32,
+        retry_after: Option<Duration>,
+    ) -> bool {
+        if !mutant!(KeepsConcurrencyWhenRefused) {
+            // The requests that are still in flight are those that the endpoint has accepted.
+            self.limit = in_flight.max(self.limit / 2).min(self.limit.saturating_sub(1)).max(1);
+        }
+        (self.successes, self.is_recovering) = (0, false);
+        self.is_probing &= attempt == Attempt::Regular;
+        let retry_after = retry_after.filter(|_| !mutant!(IgnoresRetryAfter));
+        if let Some(wait) = retry_after {
+            self.retry_at = self.retry_at.max(now + wait);
+            self.hold_until = now + wait.saturating_mul(HOLD_FACTOR).min(RETRY.max);
+        }
+        // A regular request that fails during an outage was sent before it, and tells nothing new.
+        if attempt == Attempt::Regular && self.outage.is_some() {
+            return false;
+        }
+        let outage =
+            self.outage.get_or_insert(Outage { since: now, probes: 0, probe_at: now, delays: 0, free_until: now });
+        let after = |default: Duration| now + retry_after.unwrap_or(default).max(RETRY.min);
+        if now >= outage.free_until && attempt != Attempt::FreeProbe {
+            outage.free_until = after(RETRY.next(&mut outage.delays));
+        }
+        let pause = RETRY.delay(outage.probes / PROBES_PER_STEP);
+        outage.probe_at = if mutant!(WaitsOutFailingTasks) { outage.free_until } else { after(pause) };
+        outage.probes = outage.probes.saturating_add(1);
+        now.since(outage.since) >= OUTAGE_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn secs(secs: u64) -> Time {
+        Time::from_millis(secs * 1_000)
+    }
+
+    /// Fails a request as soon as one may start. Returns its time, its role, and whether the webhook is to be disabled.
+    fn fail(pacing: &mut Pacing, now: Time) -> (Time, Attempt, bool) {
+        let now = pacing.paused_until(now).unwrap_or(now);
+        let attempt = pacing.on_send(now);
+        (now, attempt, pacing.on_unavailable(now, attempt, 0, None))
+    }
+
+    #[test]
+    fn a_refusal_lowers_the_limit_to_what_was_accepted_and_successes_raise_it() {
+        let (mut pacing, now) = (Pacing::new(64), secs(1));
+        for in_flight in (3..64).rev() {
+            pacing.on_unavailable(now, Attempt::Regular, in_flight, None);
+        }
+        assert_eq!(pacing.free_slots(now, 3), None);
+        let mut succeed = || {
+            pacing.on_available(now, Attempt::Regular);
+            pacing.free_slots(now, 0).unwrap()
+        };
+        assert_eq!([(); 9].map(|()| succeed()), [3, 3, 3, 3, 3, 3, 3, 4, 4]);
+        assert_eq!((0..1_000).map(|_| succeed()).max(), Some(64));
+    }
+
+    #[test]
+    fn an_outage_uses_one_attempt_per_retry_delay_and_ends_with_a_quick_recovery() {
+        let (mut pacing, mut now, mut charged) = (Pacing::new(4), secs(0), Vec::new());
+        while now < secs(60) {
+            let attempt;
+            (now, attempt, _) = fail(&mut pacing, now);
+            charged.extend((attempt != Attempt::FreeProbe).then_some(now));
+        }
+        assert_eq!(charged, [0, 1, 3, 7, 15, 32].map(secs));
+        now = pacing.paused_until(now).unwrap();
+        let probe = pacing.on_send(now);
+        assert_eq!(pacing.free_slots(now, 1), Some(0));
+        let limits = [probe, Attempt::Regular, Attempt::Regular, Attempt::Regular].map(|attempt| {
+            pacing.on_available(now, attempt);
+            pacing.free_slots(now, 0).unwrap()
+        });
+        assert_eq!(limits, [2, 3, 4, 4]);
+    }
+
+    #[test]
+    fn a_success_does_not_shorten_retry_after_and_the_limit_is_held_after_it() {
+        let mut pacing = Pacing::new(4);
+        pacing.on_unavailable(secs(0), Attempt::Regular, 3, Some(Duration::from_secs(2)));
+        pacing.on_available(secs(1), Attempt::Regular);
+        assert_eq!(pacing.paused_until(secs(1)), Some(secs(2)));
+        for (second, limit) in (2..=20).map(|second| (second, if second < 20 { 3 } else { 4 })) {
+            pacing.on_available(secs(second), Attempt::Regular);
+            assert_eq!(pacing.free_slots(secs(second), 0), Some(limit));
+        }
+    }
+
+    #[test]
+    fn only_a_continuous_outage_of_a_day_disables() {
+        let mut pacing = Pacing::new(4);
+        fail(&mut pacing, secs(0));
+        assert_eq!(fail(&mut pacing, secs(90_000)), (secs(90_000), Attempt::Regular, false));
+        // A single task with the longest default backoff.
+        let disabled = (1..200).find(|step| fail(&mut pacing, secs(90_000 + step * 900)).2);
+        assert_eq!(disabled, Some(96));
+    }
+}
