@@ -7,11 +7,11 @@ use super::header::History;
 use super::history::{MessageRow, message_key, scan_messages};
 use super::map::{Direction, Map, Result};
 use super::rows;
-use crate::protocol::{Batch, Blob, ChannelKey, Page, Resume, Start, Wanted};
+use crate::protocol::{Batch, Blob, ChannelKey, PAGE_BYTES, Page, Resume, Start, Wanted, page_scale};
 
-/// The most bytes of frames in a page or a list of tasks, unless the first frame alone is longer.
+/// The most bytes of frames in an ordinary page or a list of tasks, unless the first frame alone is longer.
 pub(crate) fn page_bytes() -> usize {
-    crate::steps::scaled(256 << 10, 256)
+    crate::steps::scaled(PAGE_BYTES, 256)
 }
 
 /// A message and its frame.
@@ -96,7 +96,7 @@ impl Reader<'_> {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         scan_messages(self.map, self.channel, start + 1..upto + 1, direction, |_, row, frame| {
             bytes += frame.len();
-            let fits = bytes <= page_bytes() || messages.len() < count_min;
+            let fits = bytes <= page_bytes() * page_scale(wanted.limit) || messages.len() < count_min;
             if fits {
                 messages.push((row, frame.to_vec()));
             }

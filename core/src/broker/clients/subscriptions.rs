@@ -500,6 +500,7 @@ impl Subscriptions {
         if !bus.router.skipping.is_empty() {
             bus.router.skipping.stop(channel, client.serial);
         }
+        readers.remove_subscriber(Key::of(client));
         if bus.router.table.find(channel) != Some(slot) {
             return;
         }

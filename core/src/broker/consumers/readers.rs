@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use wrs_storage::protocol::PAGE_MESSAGES;
 
 use crate::auth::account::Account;
 use crate::base::boxed_map::BoxedMap;
@@ -16,6 +17,7 @@ use crate::broker::bus::interface::{AdapterId, BrokerEvent, Key, NewMessages, No
 use crate::broker::bus::{Bus, Deferred, Recipient};
 use crate::broker::directory::usage;
 use crate::broker::history::page::{StoredBatch, after, batches, shorten};
+use crate::broker::history::page_size::PageSize;
 use crate::broker::history::request;
 use crate::broker::history::stream_end::{take_end, take_end_of_batch};
 use crate::broker::history::{CatchUpState, CatchingUp, Reading};
@@ -28,9 +30,7 @@ use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::{Page, Ticket, Wanted};
 use crate::telemetry::metrics::Counter;
 
-/// The most messages in a page for a subscriber that catches up.
-const CATCH_UP_MESSAGES: u64 = 1_024;
-/// Such a subscriber gets its next page when fewer bytes than this are unsent.
+/// A subscriber that catches up gets its next page when fewer bytes than this are unsent.
 pub(in crate::broker) const CATCH_UP_BELOW: usize = 64 << 10;
 /// The three limits for catching up while [`needs_small_pages`] holds.
 const SMALL_PAGE_MESSAGES: u64 = 64;
@@ -59,6 +59,8 @@ struct Query {
     wanted: Wanted,
     /// See [`Gap::translated`]. The store reports it just before the page.
     translated: Option<Cursor>,
+    /// For a live group that needs several pages.
+    group_pages: PageSize,
 }
 
 /// A single read by an adapter.
@@ -107,6 +109,8 @@ pub(in crate::broker) struct SendLimits {
 pub(in crate::broker) struct Readers {
     queries: BoxedMap<Ticket, Query>,
     reads: BoxedMap<Key, Read>,
+    /// For the subscribers that need several pages.
+    page_sizes: BoxedMap<Key, PageSize>,
     resuming: Option<Resuming>,
 }
 
@@ -121,7 +125,7 @@ struct Resuming {
 
 /// Asks for everything after `since`, including future messages.
 pub(in crate::broker) fn following(since: Since) -> Wanted {
-    Wanted { since, before: None, limit: CATCH_UP_MESSAGES, newest: false, follow: true }
+    Wanted { since, before: None, limit: PAGE_MESSAGES, newest: false, follow: true }
 }
 
 /// Whether the node is short of memory for output. Readers at different cursors share no pages, and thousands of them must fit into
@@ -158,7 +162,9 @@ impl Readers {
         wanted: Wanted,
     ) -> Ticket {
         let ticket = bus.next_ticket();
-        self.queries.insert(ticket, Query { account: account.clone(), channel, reader, wanted, translated: None });
+        let (translated, group_pages) = Default::default();
+        self.queries
+            .insert(ticket, Query { account: account.clone(), channel, reader, wanted, translated, group_pages });
         // Established subscribers wait for as long as it takes.
         let persists = matches!(reader, Reader::Group | Reader::Subscriber(_));
         store::read(bus, request::Read { channel, ticket, wanted, persists }, account);
@@ -167,6 +173,9 @@ impl Readers {
 
     /// Drops the queries about one channel, or about all. Returns whom they were for.
     pub(in crate::broker) fn drop_queries(&mut self, channel: Option<ChannelId>) -> Vec<(ChannelId, Reader)> {
+        if channel.is_none() {
+            self.page_sizes.clear();
+        }
         let queries = self.queries.extract_if(.., |_, query| channel.is_none_or(|channel| query.channel == channel));
         queries.map(|(_, query)| (query.channel, query.reader)).collect()
     }
@@ -193,7 +202,7 @@ impl Readers {
         let Some((reading, subscribers)) = reading(bus, channel) else { return };
         reading.follows = false;
         if let Some(at) = reading.at.filter(|_| !reading.is_idle(subscribers) && reading.asked.is_none()) {
-            self.query_for_group(bus, channel, at);
+            self.query_for_group(bus, channel, at, PageSize::default());
         }
     }
 
@@ -276,13 +285,19 @@ impl Readers {
             reading.followed = Ticket(0);
         }
         match (entry.id, reading.at) {
-            (channel, Some(at)) if !reading.is_idle(entry.receivers.len()) => self.query_for_group(bus, channel, at),
+            (channel, Some(at)) if !reading.is_idle(entry.receivers.len()) => {
+                self.query_for_group(bus, channel, at, PageSize::default())
+            }
             _ => reading.at = None,
         }
     }
 
-    fn query_for_group(&mut self, bus: &mut Bus, channel: ChannelId, at: Cursor) {
-        let ticket = self.query(bus, channel, Reader::Group, following(Since::Cursor(at)));
+    fn query_for_group(&mut self, bus: &mut Bus, channel: ChannelId, at: Cursor, mut size: PageSize) {
+        let limit = size.next_limit(bus.now, bus.config.send_buffer_bytes_max);
+        let ticket = self.query(bus, channel, Reader::Group, Wanted { limit, ..following(Since::Cursor(at)) });
+        if let Some(query) = self.queries.get_mut(&ticket) {
+            query.group_pages = size;
+        }
         if let Some((reading, _)) = reading(bus, channel) {
             reading.asked = Some(ticket);
         }
@@ -291,11 +306,19 @@ impl Readers {
     fn query_for_subscriber(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, at: Cursor) {
         if let Some((reading, _)) = reading(bus, channel) {
             reading.apart.insert(key.0, CatchingUp { at, standing: CatchUpState::Asked });
-            let limit = if needs_small_pages(bus) { SMALL_PAGE_MESSAGES } else { CATCH_UP_MESSAGES };
+            let limit = match self.page_sizes.get_mut(&key) {
+                _ if needs_small_pages(bus) => SMALL_PAGE_MESSAGES,
+                Some(size) => size.next_limit(bus.now, bus.config.send_buffer_bytes_max),
+                None => PAGE_MESSAGES,
+            };
             let (account, wanted) =
                 (bus.common.quotas.account(key.0), Wanted { limit, ..following(Since::Cursor(at)) });
             self.query_for(bus, account, channel, Reader::Subscriber(key), wanted);
         }
+    }
+
+    pub(in crate::broker) fn remove_subscriber(&mut self, key: Key) {
+        self.page_sizes.remove(&key);
     }
 
     pub(in crate::broker) fn on_translated(&mut self, ticket: Ticket, cursor: Cursor) {
@@ -319,9 +342,9 @@ impl Readers {
         }
         // A pending subscription joins the group only when its adapter activates it.
         bus.defer(Deferred::UnfollowIfIdle(channel));
-        let Query { reader, translated, .. } = self.queries.remove(&page.ticket)?;
+        let Query { reader, translated, group_pages, .. } = self.queries.remove(&page.ticket)?;
         match reader {
-            Reader::Group => self.continue_group(bus, channel, page, translated),
+            Reader::Group => self.continue_group(bus, channel, page, translated, group_pages),
             Reader::Subscriber(key) => self.continue_subscriber(bus, channel, key, page, translated),
             Reader::Read(key) => self.continue_read(bus, key, page, translated),
             Reader::Pending(_) | Reader::Statistics(_) => return Some((reader, page, translated)),
@@ -372,7 +395,14 @@ impl Readers {
         }
     }
 
-    fn continue_group(&mut self, bus: &mut Bus, channel: ChannelId, mut page: Box<Page>, translated: Option<Cursor>) {
+    fn continue_group(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        mut page: Box<Page>,
+        translated: Option<Cursor>,
+        mut size: PageSize,
+    ) {
         let Some(slot) = bus.router.table.find(channel) else { return };
         let Some((reading, subscribers)) =
             reading(bus, channel).filter(|(reading, _)| reading.asked == Some(page.ticket))
@@ -405,7 +435,10 @@ impl Readers {
         }
         match page.follows || is_idle {
             true => self.unpark(bus, channel),
-            false => self.query_for_group(bus, channel, end),
+            false => {
+                size.on_page(bus.now, &page);
+                self.query_for_group(bus, channel, end, size);
+            }
         }
     }
 
@@ -436,8 +469,13 @@ impl Readers {
         subscriber: Receiver,
         mut page: Box<Page>,
     ) -> Replay {
-        if needs_small_pages(bus) {
+        let is_small = needs_small_pages(bus);
+        if is_small {
             shorten(&mut page, SMALL_PAGE_MESSAGES as usize, SMALL_PAGE_BYTES);
+        }
+        match page.follows || is_small {
+            true => _ = self.page_sizes.remove(&key),
+            false => self.page_sizes.entry(key).or_default().on_page(bus.now, &page),
         }
         if let Some(end) = take_end(&mut page) {
             end_subscriber(bus, channel, key, subscriber, end);

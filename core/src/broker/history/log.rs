@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use wrs_storage::protocol::Verdict;
+use wrs_storage::protocol::{PAGE_BYTES, Verdict, page_scale};
 
 use super::Place;
 use super::duplicates::Senders;
@@ -28,8 +28,6 @@ use crate::peer_message::{Key, Page, PageRun, Piece, Ticket, Wanted};
 const SENDER_AGE_MAX: Duration = Duration::from_secs(60);
 /// Expired keys and counters are collected this much later, so that a timer collects many at once.
 const COLLECTION_DELAY: Duration = Duration::from_secs(1);
-/// Maximum bytes of frames per page, unless its first message alone is longer.
-const PAGE_BYTES: usize = 256 << 10;
 /// Maximum messages per chunk of a log transfer.
 const CHUNK_MESSAGES: u64 = 1_024;
 /// Memory charged per batch in addition to its frames: its deque entry, its share of the spare capacity, and the
@@ -445,7 +443,7 @@ impl HistoryLog {
         let mut skipped = 0;
         // The end of a stream must not displace the newest message.
         let is_end_first = newest && end == self.last && self.closed_at().is_some();
-        while bytes > PAGE_BYTES && frames.len() - skipped > 1 + usize::from(is_end_first) {
+        while bytes > PAGE_BYTES * page_scale(limit) && frames.len() - skipped > 1 + usize::from(is_end_first) {
             let gone = if newest { frames.get(skipped) } else { frames.last() };
             bytes -= gone.map_or(0, |(_, (range, _))| size(range));
             if newest { skipped += 1 } else { frames.truncate(frames.len() - 1) }

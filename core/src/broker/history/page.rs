@@ -1,4 +1,4 @@
-//! Splits a page of a history into its batches.
+//! Splits a page of a history into its batches, or into smaller pages.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use crate::base::cursor::Cursor;
 use crate::base::id::ClientId;
 use crate::codec::frame;
 use crate::codec::object::{self, Message};
-use crate::peer_message::Page;
+use crate::peer_message::{Page, PageRun};
 
 /// Messages of one publisher that were stored together.
 #[derive(Debug)]
@@ -66,19 +66,41 @@ pub(crate) fn timed_frames(page: &Page) -> impl Iterator<Item = (u64, &[u8])> + 
     })
 }
 
-/// Shortens a page to at most `messages` messages and about `bytes` bytes, as if the rest had not fitted. One message always stays.
+/// The length of the first `messages` messages, or of as many as fit into `bytes`. The first one always fits.
+fn fitting_length(frames: &[u8], messages: usize, bytes: usize) -> usize {
+    let ends = frame::ranges(frames).map(|range| range.end).take(messages);
+    ends.enumerate().take_while(|(index, end)| *index == 0 || *end <= bytes).last().map_or(0, |(_, end)| end)
+}
+
+/// A page of at most `messages` messages and about `bytes` bytes, as if the rest had not fitted. It shares the memory of `page`.
+pub(in crate::broker) fn first_messages(page: &Page, messages: usize, bytes: usize) -> Page {
+    let length = fitting_length(&page.frames, messages, bytes);
+    let (is_whole, mut left) = (length == page.frames.len(), length);
+    let runs = page.runs.iter().map_while(|run| {
+        let bytes = run.bytes.min(left);
+        left -= bytes;
+        (bytes > 0).then_some(PageRun { bytes, ..*run })
+    });
+    let (more, follows) = (page.more || !is_whole, page.follows && is_whole);
+    Page { more, follows, runs: runs.collect(), frames: page.frames.slice(..length), ..*page }
+}
+
+/// Shortens a page to its [`first_messages`], and frees the rest.
 pub(in crate::broker) fn shorten(page: &mut Page, messages: usize, bytes: usize) {
-    let ends = frame::ranges(&page.frames).map(|range| range.end).take(messages);
-    let fitting = ends.enumerate().take_while(|(index, end)| *index == 0 || *end <= bytes).last();
-    let Some((_, length)) = fitting.filter(|(_, length)| *length < page.frames.len()) else { return };
-    // A slice would keep the whole page in memory.
-    page.frames = Bytes::copy_from_slice(page.frames.get(..length).unwrap_or_default());
-    let mut left = length;
+    let first = first_messages(page, messages, bytes);
+    if first.frames.len() < page.frames.len() {
+        *page = Page { frames: Bytes::copy_from_slice(&first.frames), ..first };
+    }
+}
+
+/// Removes the first `messages` messages of a page.
+pub(in crate::broker) fn skip(page: &mut Page, messages: usize) {
+    let skipped = page.frames.split_to(fitting_length(&page.frames, messages, usize::MAX));
+    page.before = after(page.before, &skipped);
+    let mut left = skipped.len();
     page.runs.retain_mut(|run| {
-        run.bytes = run.bytes.min(left);
-        left -= run.bytes;
+        let bytes = run.bytes.min(left);
+        (run.bytes, left) = (run.bytes - bytes, left - bytes);
         run.bytes > 0
     });
-    page.more = true;
-    page.follows = false;
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use wrs_storage::protocol::{Start, Wanted};
+use wrs_storage::protocol::{Start, Wanted, page_scale};
 
 use super::channel::Reader;
 use super::subscriptions::{Subscriptions, WaitingRead};
@@ -20,7 +20,7 @@ use crate::redis::state::context::Context;
 use crate::redis::wire::held_rows::{HeldRows, RowCache};
 use crate::redis::wire::scripts::{Call, Reply, decode_page, needs_trim};
 
-/// The most reads in a pipeline, and likewise the most checks. A page has up to 256 KiB.
+/// The most reads in a pipeline, and likewise the most checks. A read counts once for each 256 KiB that its page may have.
 const PIPELINE_READS: usize = 64;
 /// The most reads of a shard that one pipeline looks at, including those that then wait for their subscription.
 const PIPELINE_SUBSCRIPTIONS: usize = 1_024;
@@ -138,7 +138,7 @@ impl Reads {
                     false => Some(((route, read), None)),
                 };
                 let Some((waiting, serial)) = ready else { continue };
-                taken += 1;
+                taken += page_scale(waiting.1.request.wanted.limit);
                 let same = sent.iter_mut().find_map(|sent| match sent {
                     SentRead::Page(reads, _) if reads.first().is_some_and(|(first, _)| is_same(first, &waiting)) => {
                         Some(reads)

@@ -1,8 +1,10 @@
 -- Reads a page, like storage/src/machine/page.rs. It declares no flags, so that it also runs on a primary that refuses writes.
-local PAGE_BYTES, ROW_BYTES, ROWS_PER_CALL = 262144, 35, 16
+local PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, ROW_BYTES, ROWS_PER_CALL = 262144, 1024, 16, 35, 16
 local kind, start_log, number = ARGV[6], tonumber(ARGV[7]), tonumber(ARGV[8])
 local before_log, before_offset = tonumber(ARGV[9]), tonumber(ARGV[10])
 local limit, newest = tonumber(ARGV[11]), ARGV[12] == '1'
+-- See `page_scale` in storage/src/protocol/request.rs.
+local page_bytes = PAGE_BYTES * math.max(1, math.min(math.floor(limit / PAGE_MESSAGES), PAGE_SCALE_MAX))
 -- The relay has the rows of this log after the first offset and up to the second. The reply leaves them out.
 local held_log, held_after, held_last = tonumber(ARGV[13]), tonumber(ARGV[14]), tonumber(ARGV[15])
 
@@ -51,7 +53,7 @@ while held + #rows < wanted and not is_full do
   for index = 1, count do
     local row = range[newest and count + 1 - index or index]
     size = size + #row - ROW_BYTES
-    is_full = size > PAGE_BYTES and #rows >= count_min
+    is_full = size > page_bytes and #rows >= count_min
     if is_full then
       break
     end

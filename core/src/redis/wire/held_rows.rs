@@ -15,8 +15,6 @@ use crate::base::time::Time;
 
 /// The bytes of a row before its frame.
 pub(in crate::redis) const ROW_BYTES: usize = 35;
-/// The size limit of a page. It must equal the one in `read.lua`.
-const PAGE_BYTES: usize = 256 << 10;
 /// The rows of a smaller page are held only if they continue others.
 const FIRST_PAGE_BYTES_MIN: usize = 1 << 10;
 /// The memory for the rows of one channel, and for those of all.
@@ -50,14 +48,21 @@ impl HeldRows {
         [self.before.log, self.before.offset, self.last()]
     }
 
-    /// Joins `count` rows after an offset and those that the engine has sent. Also returns whether some did not fit into the page.
-    pub(in crate::redis) fn complete(&self, after: u64, count: u64, sent: &Bytes) -> Option<(Vec<u8>, bool)> {
+    /// Joins `count` rows after an offset and those that the engine has sent. Also returns whether some did not fit into `bytes_max`,
+    /// which must equal the limit in `read.lua`.
+    pub(in crate::redis) fn complete(
+        &self,
+        after: u64,
+        count: u64,
+        sent: &Bytes,
+        bytes_max: usize,
+    ) -> Option<(Vec<u8>, bool)> {
         let start = usize::try_from(after.checked_sub(self.before.offset)?).ok()?;
         let end = start.checked_add(usize::try_from(count).ok()?).filter(|end| *end <= self.rows.len())?;
         let (mut page, mut size) = (Vec::new(), 0);
         for row in self.rows.range(start..end).cloned().chain(split(sent.clone())) {
             size += row.len().saturating_sub(size_of::<u32>() + ROW_BYTES);
-            if size > PAGE_BYTES && !page.is_empty() {
+            if size > bytes_max && !page.is_empty() {
                 return Some((page, true));
             }
             page.extend_from_slice(&row);
@@ -129,6 +134,8 @@ impl RowCache {
 mod tests {
     use std::ops::Range;
 
+    use wrs_storage::protocol::PAGE_BYTES;
+
     use super::*;
 
     /// Rows of `bytes` that consist of their offsets.
@@ -160,8 +167,8 @@ mod tests {
         assert_eq!(add(&mut cache, "a:1", 7, 7..10, 500), Some([7, 4, 9]));
         assert_eq!(add(&mut cache, "a:1", 7, 11..14, 500), Some([7, 4, 9]));
         let held = cache.get(&ChannelName::parse("a:1").unwrap()).unwrap();
-        assert_eq!(held.complete(5, 4, &rows(10..12, 500)), Some((rows(6..12, 500).to_vec(), false)));
-        assert_eq!(held.complete(5, 5, &Bytes::new()), None);
+        assert_eq!(held.complete(5, 4, &rows(10..12, 500), PAGE_BYTES), Some((rows(6..12, 500).to_vec(), false)));
+        assert_eq!(held.complete(5, 5, &Bytes::new(), PAGE_BYTES), None);
         assert_eq!(add(&mut cache, "a:1", 7, 2..4, 500), Some([7, 1, 3]));
         assert_eq!(add(&mut cache, "a:1", 8, 4..5, 500), Some([8, 3, 4]));
         cache.expire(Time::ZERO + AGE_MAX);
@@ -177,6 +184,6 @@ mod tests {
         }
         assert_eq!(cache.channels.len(), 8);
         let held = cache.get(&ChannelName::parse("a:9").unwrap()).unwrap();
-        assert_eq!(held.complete(9, 41, &Bytes::new()), Some((rows(10..12, 100_000).to_vec(), true)));
+        assert_eq!(held.complete(9, 41, &Bytes::new(), PAGE_BYTES), Some((rows(10..12, 100_000).to_vec(), true)));
     }
 }

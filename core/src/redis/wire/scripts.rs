@@ -6,7 +6,8 @@ use std::sync::OnceLock;
 use bytes::{Buf, BufMut, Bytes};
 use sha1::{Digest, Sha1};
 use wrs_storage::protocol::{
-    Batch, Blob, Cursor, LOG_IDS, Page, Publisher, Refusal, Resume, ShardAddr, Start, StrictKeys, Wanted,
+    Batch, Blob, Cursor, LOG_IDS, PAGE_BYTES, Page, Publisher, Refusal, Resume, ShardAddr, Start, StrictKeys, Wanted,
+    page_scale,
 };
 
 use super::held_rows::{HeldRows, ROW_BYTES};
@@ -564,7 +565,7 @@ pub(in crate::redis) fn decode_page(
     let ((batches, count), is_shortened) = match omitted {
         0 => (decode_rows(rows)?, false),
         _ => held?
-            .complete(before, omitted, rows)
+            .complete(before, omitted, rows, PAGE_BYTES * page_scale(wanted.limit))
             .and_then(|(rows, is_shortened)| Some((decode_rows(&rows)?, is_shortened)))?,
     };
     let page = Page {
