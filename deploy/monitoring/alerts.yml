@@ -128,6 +128,19 @@ groups:
         annotations:
           summary: "Messages were evicted or deleted before a feed copied them"
           action: "Give the sources a longer history, or make the feed keep up."
+      - alert: WrsWebhookGaps
+        expr: increase(wrs_hook_gaps_total[10m]) > 0
+        for: 1m
+        annotations:
+          summary: "Messages expired before a webhook on {{ $labels.instance }} delivered them"
+          action: "The event webhook-gap in that node's log names it. Repair its endpoint, give it a batch, or give its channel a longer history."
+      # The sum over the nodes does not grow when a webhook moves. A burst that drains does not raise the minimum for long enough.
+      - alert: WrsWebhookLagGrows
+        expr: sum by (job) (min_over_time(wrs_hook_lag_messages[5m])) > sum by (job) (max_over_time(wrs_hook_lag_messages[5m] offset 10m))
+        for: 5m
+        annotations:
+          summary: "Webhooks keep falling behind, and {{ $value }} messages wait"
+          action: "The console's Webhooks view shows each lag and last error. Repair the endpoint, or give the webhook a batch. Waiting messages are lost when the history evicts them."
       # Only the storage leader reports dead letters, so a change of leaders must not look like growth.
       - alert: WrsDeadLetters
         expr: max by (job) (wrs_tasks_dead) > max by (job) (max_over_time(wrs_tasks_dead[2m] offset 10m))

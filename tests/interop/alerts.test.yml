@@ -38,6 +38,41 @@ tests:
               action: "Start the workers, or check their logs and tokens. If they are stopped on purpose, pause the queue."
       - {eval_time: 8m, alertname: WrsQueueWithoutWorkers, exp_alerts: []}
 
+  - name: a gap of a webhook alerts, but not an old one or a restart
+    interval: 1m
+    input_series:
+      - {series: 'wrs_hook_gaps_total{instance="a"}', values: 0x4 1x20}
+      - {series: 'wrs_hook_gaps_total{instance="b"}', values: 7x4 0x20}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: WrsWebhookGaps, exp_alerts: []}
+      - eval_time: 7m
+        alertname: WrsWebhookGaps
+        exp_alerts:
+          - exp_labels: {instance: a}
+            exp_annotations:
+              summary: "Messages expired before a webhook on a delivered them"
+              action: "The event webhook-gap in that node's log names it. Repair its endpoint, give it a batch, or give its channel a longer history."
+      - {eval_time: 20m, alertname: WrsWebhookGaps, exp_alerts: []}
+
+  - name: a growing lag of webhooks alerts, but not one that is steady, drains or moves
+    interval: 1m
+    input_series:
+      - {series: 'wrs_hook_lag_messages{job="growing",instance="a"}', values: 0x15 10+10x14 0x10}
+      - {series: 'wrs_hook_lag_messages{job="steady",instance="a"}', values: 30 50 40 30 50 40 30 50 40 30 50 40 30 50 40 30 50 40 30 50 40 30 50 40 30 50 40 30}
+      - {series: 'wrs_hook_lag_messages{job="draining",instance="a"}', values: 0x15 900-150x6 0x15}
+      - {series: 'wrs_hook_lag_messages{job="moving",instance="a"}', values: 50x15 0x20}
+      - {series: 'wrs_hook_lag_messages{job="moving",instance="b"}', values: 0x15 50x20}
+    alert_rule_test:
+      - {eval_time: 24m, alertname: WrsWebhookLagGrows, exp_alerts: []}
+      - eval_time: 27m
+        alertname: WrsWebhookLagGrows
+        exp_alerts:
+          - exp_labels: {job: growing}
+            exp_annotations:
+              summary: "Webhooks keep falling behind, and 70 messages wait"
+              action: "The console's Webhooks view shows each lag and last error. Repair the endpoint, or give the webhook a batch. Waiting messages are lost when the history evicts them."
+      - {eval_time: 32m, alertname: WrsWebhookLagGrows, exp_alerts: []}
+
   - name: the alert continues on a new storage leader
     interval: 1m
     input_series:

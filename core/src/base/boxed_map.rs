@@ -237,6 +237,13 @@ impl<K: Ord, V: Boxable> BoxedMap<K, V> {
     {
         self.entries.range((range.start_bound(), range.end_bound())).map(|(key, value)| (key, typed_ref(value)))
     }
+
+    pub(crate) fn range_mut(
+        &mut self,
+        range: impl RangeBounds<K>,
+    ) -> Typed<btree_map::RangeMut<'_, K, Erased>, (&K, &mut V)> {
+        self.entries.range_mut(range).map(|(key, value)| (key, typed_mut(value)))
+    }
 }
 
 /// The place of one key in a [`BoxedMap`], which may have no value yet.

@@ -18,6 +18,8 @@ const JITTER_PERCENT: u64 = 20;
 pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(86_400);
 /// A webhook is disabled after it has failed continuously for this many milliseconds.
 const FAILING_MS_MAX: u64 = 86_400_000;
+/// It must also have failed for this long since its delivery last started, because the node may have been down for the rest of the day.
+const FAILING_MIN: Duration = Duration::from_secs(600);
 /// After a 413 has reduced the batch size, it doubles again after this many successful requests.
 const SUCCESSES_TO_GROW: u32 = 64;
 
@@ -93,6 +95,8 @@ pub struct Delivery {
     stage: Stage,
     /// The number of consecutive failures.
     failures: u32,
+    /// When the first of them happened. Unlike the offset's `failing_since`, this does not survive a restart.
+    first_failure: Time,
     /// The reduced batch size after a 413 response. It is `u64::MAX` until the first one.
     size_limit: u64,
     /// Successful requests since `size_limit` last changed.
@@ -103,6 +107,8 @@ pub struct Delivery {
     pub timer: Option<Time>,
     /// The request in flight. The caller maintains this field.
     pub call: Option<CallId>,
+    /// The messages after its cursor, including expired ones. The caller maintains this field.
+    pub(crate) lag: u64,
 }
 
 impl Delivery {
@@ -119,11 +125,13 @@ impl Delivery {
             is_replicated: false,
             stage: Stage::Idle,
             failures: 0,
+            first_failure: Time::ZERO,
             size_limit: u64::MAX,
             successes: 0,
             last: LastTry::default(),
             timer: None,
             call: None,
+            lag: 0,
         }
     }
 
@@ -179,6 +187,11 @@ impl Delivery {
                 return Step::Call(range);
             }
             Ok(range) => self.mark.next = Some(range),
+            // The messages that failed have expired, and the format has no request for their gap. A later failure starts a new series.
+            Err(None) if self.is_failing() && !mutant!(KeepsFailuresWhileIdle) => {
+                self.mark = ConsumerOffset { next: None, failing_since: 0, ..self.mark };
+                self.failures = 0;
+            }
             Err(until) if self.is_replicated => {
                 let full = ahead.before.offset + self.lookahead(hook);
                 self.stage = until.map_or(Stage::Idle, |until| Stage::Gathering(until, full));
@@ -283,11 +296,16 @@ impl Delivery {
             RequestOutcome::Nothing(why) => (None, why, None),
         };
         self.last = LastTry { status, error: Some(error) };
+        if self.failures == 0 {
+            self.first_failure = now;
+        }
         self.failures += 1;
         if self.mark.failing_since == 0 {
             self.mark.failing_since = wall.max(1);
             self.is_replicated = false;
-        } else if wall.saturating_sub(self.mark.failing_since) >= FAILING_MS_MAX {
+        } else if wall.saturating_sub(self.mark.failing_since) >= FAILING_MS_MAX
+            && now.since(self.first_failure) >= FAILING_MIN
+        {
             self.stage = Stage::Ending;
             return Step::Disable;
         }

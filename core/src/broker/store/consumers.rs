@@ -154,6 +154,11 @@ impl HistoryStore {
         }
     }
 
+    /// Whether a consumer waits for a response.
+    pub(in crate::broker) fn is_pending(&self, channel: ChannelId, consumer: HookId) -> bool {
+        self.consumers.0.get(&channel).is_some_and(|consumed| consumed.pending.contains_key(&consumer))
+    }
+
     /// [`ConsumerEvent::Page`] follows, and then [`ConsumerEvent::Advanced`] for new messages. It does nothing while the consumer
     /// waits for another response.
     pub(in crate::broker) fn read_next(&mut self, bus: &mut Bus, channel: ChannelId, consumer: HookId, wanted: Wanted) {

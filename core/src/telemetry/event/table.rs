@@ -241,7 +241,7 @@ events! {
     Warn "webhook-failed" WebhookFailed { channel: String, hook: String, host: String, reason: String }
     /// A webhook request has succeeded after a failure.
     Info "webhook-recovered" WebhookRecovered { channel: String, hook: String, host: String }
-    /// Messages expired before a webhook with the raw format had delivered them.
+    /// Messages expired before a webhook had delivered them.
     Warn "webhook-gap" WebhookGap { channel: String, hook: String, lost: Option<u64> }
     /// This many of the three events above were not logged.
     Warn "webhook-lines-suppressed" WebhookLinesSuppressed { times: u64 }

@@ -230,6 +230,45 @@ fn the_raw_format_logs_a_gap_instead_of_sending_it() {
 }
 
 #[test]
+fn after_a_gap_a_webhook_gets_the_messages_that_are_evicted_meanwhile() {
+    on_stores(
+        &[Store::Memory, Store::Disk, Store::Redis],
+        &[|| {
+            let mut rig = Rig::new(10);
+            rig.create(json!({"batch": {"size": 4, "delay": 0}}));
+            let metrics = |rig: &mut Rig| {
+                let text = String::from_utf8(rig.app.request("GET", "/metrics", API_TOKEN, "", "").body).unwrap();
+                let value =
+                    |name| text.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse::<u64>().unwrap();
+                ["wrs_hook_gaps_total ", "wrs_hook_lag_messages "].map(value)
+            };
+            rig.publish_lines(1);
+            rig.publish_lines(20);
+            rig.respond(200);
+            assert_eq!(metrics(&mut rig), [1, 20]);
+            // Three messages are evicted during each request, starting with that of the gap.
+            let (mut offsets, mut lost) = (Vec::new(), Vec::new());
+            for round in 0..100 {
+                if round < 12 {
+                    rig.publish_lines(3);
+                } else if rig.app.node.calls.is_empty() {
+                    break;
+                }
+                let data = serde_json::from_slice::<Value>(&rig.respond(200).request.bytes[1]).unwrap()["data"].take();
+                let offset = |message: &Value| message["cursor"].as_str().unwrap()[9..].parse::<u64>().unwrap();
+                offsets.extend(data.as_array().into_iter().flatten().map(offset));
+                lost.extend(data["lost"].as_u64());
+            }
+            assert_eq!((&offsets[..10], offsets.last()), (&Vec::from_iter(12..22)[..], Some(&57)));
+            assert!(offsets.is_sorted_by(|one, next| one < next), "{offsets:?}");
+            assert_eq!(offsets.len() as u64 + lost.iter().sum::<u64>(), 56);
+            assert_eq!(metrics(&mut rig), [lost.len() as u64, 0]);
+            assert_eq!(rig.logged("webhook-gap").len(), lost.len());
+        }],
+    );
+}
+
+#[test]
 fn a_batch_that_gets_413_is_halved_and_grows_again() {
     let mut rig = Rig::new(2_000);
     let (hook, _) = rig.create(json!({"batch": {"size": 40}}));

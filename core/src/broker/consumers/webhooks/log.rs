@@ -15,7 +15,7 @@ pub(in crate::broker) enum DeliveryEvent {
     /// A request has failed for another reason than the one before it.
     Failed(String),
     Recovered,
-    /// Messages have expired, and the webhook's format cannot tell the endpoint.
+    /// Messages have expired before their delivery.
     Gap(Option<u64>),
 }
 

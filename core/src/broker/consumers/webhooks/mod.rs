@@ -5,6 +5,7 @@
 //! adapter on its owner.
 
 pub(in crate::broker) mod log;
+mod read_ahead;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -33,6 +34,7 @@ use crate::webhook::{
     HookId, RequestOutcome, Step, UrlRequest, UrlResponse, put_closed, put_gap, put_messages, raw_body, retry_after,
 };
 use log::{DeliveryEvent, WebhookLog};
+use read_ahead::{Next, ReadAhead};
 
 /// The pause before a webhook is checked again that found no free request or no lease, or that the cluster failed to end.
 pub(crate) const RECHECK_AFTER: Duration = Duration::from_secs(1);
@@ -47,6 +49,9 @@ pub(in crate::broker) struct Webhooks {
     stopping: VecDeque<BoxedMap<WebhookId, Delivery>>,
     /// While the histories with webhooks are being started: the last channel that was visited.
     resuming: Option<Option<ChannelId>>,
+    read_ahead: ReadAhead,
+    /// The sum of the deliveries' lags.
+    lag: u64,
     calls: Calls,
     log: WebhookLog,
 
@@ -74,6 +79,12 @@ fn status_of(delivery: &Delivery) -> Status {
         reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
     }
     Status { last, next_try: delivery.next_try() }
+}
+
+/// Updates a webhook's lag, and with it the `total` of the shard.
+fn set_lag(bus: &mut Bus, total: &mut u64, delivery: &mut Delivery, lag: u64) {
+    *total = total.saturating_sub(std::mem::replace(&mut delivery.lag, lag)).saturating_add(lag);
+    bus.metrics().set_gauge(Gauge::HookLag, *total);
 }
 
 fn send_query(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
@@ -179,11 +190,15 @@ impl Webhooks {
                 }
             }
             ConsumerEvent::Advanced(offset) => {
-                let due = self
-                    .deliveries
-                    .range(of_channel(channel))
-                    .filter(|(_, delivery)| delivery.is_curious(bus.now, offset));
-                for webhook in due.map(|(webhook, _)| *webhook).collect::<Vec<_>>() {
+                let mut due = Vec::new();
+                for (webhook, delivery) in self.deliveries.range_mut(of_channel(channel)) {
+                    if delivery.is_curious(bus.now, offset) {
+                        due.push(*webhook);
+                    } else if offset != u64::MAX {
+                        set_lag(bus, &mut self.lag, delivery, offset.saturating_sub(delivery.mark.at.offset));
+                    }
+                }
+                for webhook in due {
                     self.advance(bus, store, webhook, None);
                 }
             }
@@ -244,6 +259,8 @@ impl Webhooks {
     }
 
     fn cancel(&mut self, bus: &mut Bus, webhook: WebhookId, mut delivery: Delivery) {
+        self.read_ahead.remove(webhook);
+        set_lag(bus, &mut self.lag, &mut delivery, 0);
         bus.set_timer(&mut delivery.timer, Timer::Webhook(webhook.0, webhook.1), None);
         if let Some(call) = delivery.call {
             self.calls.cancel(bus.out, call);
@@ -298,9 +315,23 @@ impl Webhooks {
             // Another node may be the owner by now.
             return bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), Some(now + RECHECK_AFTER));
         }
-        let Some(mut page) = page else {
-            let wanted = Wanted { limit: delivery.lookahead(hook), ..position_of(Since::Cursor(delivery.mark.at)) };
-            return store.read_next(bus, channel, id, wanted);
+        let (ConsumerOffset { at, next: planned, .. }, limit) = (delivery.mark, delivery.lookahead(hook));
+        if let Some(page) = &page {
+            let done = if at.edition == page.end.edition { at } else { page.before };
+            let lag = if hook.is_disabled { 0 } else { page.end.offset.saturating_sub(done.offset) };
+            set_lag(bus, &mut self.lag, delivery, lag);
+        }
+        let next = match page {
+            Some(page) if hook.is_disabled || delivery.next_try().is_some_and(|time| now < time) => Next::Deliver(page),
+            Some(page) => self.read_ahead.on_page(now, webhook, delivery, limit, page),
+            None if store.is_pending(channel, id) => return,
+            None => self.read_ahead.page(now, webhook, at, limit).map_or(Next::Read(limit), Next::Deliver),
+        };
+        let mut page = match next {
+            Next::Deliver(page) => page,
+            Next::Read(limit) => {
+                return store.read_next(bus, channel, id, Wanted { limit, ..position_of(Since::Cursor(at)) });
+            }
         };
         isolate_end(&mut page);
         let ahead =
@@ -308,6 +339,12 @@ impl Webhooks {
         let until = match delivery.next_step(now, hook, &ahead) {
             Step::Rest(until) => until,
             Step::Mark => {
+                if let Some(DeliveryRange { what: Contents::Gap(lost), .. }) =
+                    delivery.mark.next.filter(|next| Some(*next) != planned)
+                {
+                    bus.metrics().increase(Counter::HookGaps, 1);
+                    self.log.record(bus, channel, id, DeliveryEvent::Gap(lost));
+                }
                 return store.set_offset(bus, channel, id, Offset { consumer_offset: Some(delivery.mark), wait: None });
             }
             Step::Call(_) if !self.calls.has_room(delivery.is_failing()) => {
@@ -317,9 +354,6 @@ impl Webhooks {
             Step::Call(range) => {
                 let name = delivery.mark.name(id, &range);
                 let Some(request) = build_request(hook, name, &range, &page, bus.millis()) else {
-                    if let Contents::Gap(lost) = range.what {
-                        self.log.record(bus, channel, id, DeliveryEvent::Gap(lost));
-                    }
                     delivery.skip();
                     return self.advance(bus, store, webhook, None);
                 };
@@ -360,6 +394,10 @@ impl Webhooks {
         delivery.call = None;
         let (has_retry_after, previous) = (matches!(result, RequestOutcome::Status(_, Some(_))), delivery.last.clone());
         let step = delivery.answered(bus.now, millis, result, jitter);
+        if delivery.is_failing() {
+            // The retry may be a day later, and reads what the history has then.
+            self.read_ahead.remove((channel, id));
+        }
         if delivery.last != previous || delivery.is_failing() {
             store.set_status(bus, channel, id, status_of(delivery));
         }
