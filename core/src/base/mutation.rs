@@ -416,6 +416,7 @@ faults! {
         CatchesUpInFixedPages, "a reader gets at most one ordinary page per round trip to the store";
         KeepsConcurrencyWhenRefused, "each refusal pauses a queue's webhook, which then returns to its full concurrency";
         WaitsOutFailingTasks, "each task that always fails doubles the pause of a queue's webhook";
+        PausesForEachFailingTask, "tasks that always fail pause a queue's webhook whenever they return";
         ChargesEveryProbe, "each probe during an outage uses an attempt of its task";
         IgnoresRetryAfter, "a queue's webhook sends other tasks before the time that the endpoint has asked for";
         JoinsDistantOutages, "the outage of a queue's webhook continues while it has no tasks";

@@ -6,6 +6,9 @@
 //! An *outage* lasts from a failure to the next success. During it, the webhook pauses and then sends one *probe* at a time. A row of
 //! tasks that always fail looks like an outage too, so probes are frequent enough to get past them. Only one probe per retry delay uses
 //! an attempt of its task. The others are *free*, so that frequent probes do not turn tasks into dead letters.
+//!
+//! Once a probe has succeeded, such tasks are the likelier cause of the next gateway errors. For a while, probes then follow those
+//! errors at once, and their tasks are *set aside*. Otherwise each failing task would cost a pause whenever it returns.
 
 use std::time::Duration;
 
@@ -22,6 +25,19 @@ const PROBES_PER_STEP: u32 = 24;
 const SUCCESSES_PER_SLOT: u32 = 8;
 /// After a `Retry-After`, the limit does not grow for this many times its delay, because the next refusal would cost another pause.
 const HOLD_FACTOR: u32 = 10;
+
+/// How long after a successful probe a gateway error is blamed on its task.
+const SUSPICION: Duration = Duration::from_secs(60);
+/// How long the task of a free probe then waits. It returns within [`SUSPICION`], so that the next row of such tasks is quick too.
+const SET_ASIDE: Duration = Duration::from_secs(30);
+
+/// A response that may mean that the endpoint is overloaded or down.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Unavailable {
+    pub(crate) retry_after: Option<Duration>,
+    /// Whether it is 502 or 504, which a task causes if it crashes its handler or takes too long.
+    pub(crate) is_gateway_error: bool,
+}
 
 /// The role of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,6 +74,7 @@ pub(crate) struct Pacing {
     retry_at: Time,
     outage: Option<Outage>,
     is_probing: bool,
+    suspects_until: Time,
 }
 
 impl Pacing {
@@ -71,6 +88,7 @@ impl Pacing {
             retry_at: Time::ZERO,
             outage: None,
             is_probing: false,
+            suspects_until: Time::ZERO,
         }
     }
 
@@ -107,7 +125,7 @@ impl Pacing {
 
     pub(crate) fn on_available(&mut self, now: Time, attempt: Attempt) {
         if attempt != Attempt::Regular {
-            (self.is_probing, self.is_recovering, self.hold_until) = (false, true, now);
+            (self.is_probing, self.is_recovering, self.suspects_until) = (false, true, now + SUSPICION);
         } else if mutant!(KeepsConcurrencyWhenRefused) {
             return;
         }
@@ -119,24 +137,37 @@ impl Pacing {
         }
     }
 
+    fn blames_task(&self, now: Time, response: Unavailable) -> bool {
+        let is_short = self.outage.is_none_or(|outage| outage.probes < PROBES_PER_STEP);
+        response.is_gateway_error && now < self.suspects_until && is_short && !mutant!(PausesForEachFailingTask)
+    }
+
+    /// How long the task of a failed free probe waits. That puts it behind the other ready tasks, so that the next probe tries one of those.
+    pub(crate) fn task_delay(&self, now: Time, response: Unavailable) -> Duration {
+        let default = if self.blames_task(now, response) { SET_ASIDE } else { RETRY.min };
+        response.retry_after.unwrap_or(default).max(RETRY.min)
+    }
+
     /// `in_flight` counts the other requests. Returns whether the outage has lasted so long that the webhook must be disabled.
     pub(crate) fn on_unavailable(
         &mut self,
         now: Time,
         attempt: Attempt,
         in_flight: u32,
-        retry_after: Option<Duration>,
+        response: Unavailable,
     ) -> bool {
+        let blames_task = self.blames_task(now, response);
         if !mutant!(KeepsConcurrencyWhenRefused) {
             // The requests that are still in flight are those that the endpoint has accepted.
             self.limit = in_flight.max(self.limit / 2).min(self.limit.saturating_sub(1)).max(1);
         }
         (self.successes, self.is_recovering) = (0, false);
         self.is_probing &= attempt == Attempt::Regular;
-        let retry_after = retry_after.filter(|_| !mutant!(IgnoresRetryAfter));
+        let retry_after = response.retry_after.filter(|_| !mutant!(IgnoresRetryAfter));
         if let Some(wait) = retry_after {
             self.retry_at = self.retry_at.max(now + wait);
-            self.hold_until = now + wait.saturating_mul(HOLD_FACTOR).min(RETRY.max);
+            // If the endpoint has accepted nothing, the concurrency is not the cause.
+            self.hold_until = if in_flight > 0 { now + wait.saturating_mul(HOLD_FACTOR).min(RETRY.max) } else { now };
         }
         // A regular request that fails during an outage was sent before it, and tells nothing new.
         if attempt == Attempt::Regular && self.outage.is_some() {
@@ -148,8 +179,11 @@ impl Pacing {
         if now >= outage.free_until && attempt != Attempt::FreeProbe {
             outage.free_until = after(RETRY.next(&mut outage.delays));
         }
-        let pause = RETRY.delay(outage.probes / PROBES_PER_STEP);
-        outage.probe_at = if mutant!(WaitsOutFailingTasks) { outage.free_until } else { after(pause) };
+        outage.probe_at = match blames_task {
+            _ if mutant!(WaitsOutFailingTasks) => outage.free_until,
+            true => now,
+            false => after(RETRY.delay(outage.probes / PROBES_PER_STEP)),
+        };
         outage.probes = outage.probes.saturating_add(1);
         now.since(outage.since) >= OUTAGE_MAX
     }
@@ -167,14 +201,14 @@ mod tests {
     fn fail(pacing: &mut Pacing, now: Time) -> (Time, Attempt, bool) {
         let now = pacing.paused_until(now).unwrap_or(now);
         let attempt = pacing.on_send(now);
-        (now, attempt, pacing.on_unavailable(now, attempt, 0, None))
+        (now, attempt, pacing.on_unavailable(now, attempt, 0, Unavailable::default()))
     }
 
     #[test]
     fn a_refusal_lowers_the_limit_to_what_was_accepted_and_successes_raise_it() {
         let (mut pacing, now) = (Pacing::new(64), secs(1));
         for in_flight in (3..64).rev() {
-            pacing.on_unavailable(now, Attempt::Regular, in_flight, None);
+            pacing.on_unavailable(now, Attempt::Regular, in_flight, Unavailable::default());
         }
         assert_eq!(pacing.free_slots(now, 3), None);
         let mut succeed = || {
@@ -207,13 +241,33 @@ mod tests {
     #[test]
     fn a_success_does_not_shorten_retry_after_and_the_limit_is_held_after_it() {
         let mut pacing = Pacing::new(4);
-        pacing.on_unavailable(secs(0), Attempt::Regular, 3, Some(Duration::from_secs(2)));
+        pacing.on_unavailable(
+            secs(0),
+            Attempt::Regular,
+            3,
+            Unavailable { retry_after: Some(Duration::from_secs(2)), is_gateway_error: false },
+        );
         pacing.on_available(secs(1), Attempt::Regular);
         assert_eq!(pacing.paused_until(secs(1)), Some(secs(2)));
         for (second, limit) in (2..=20).map(|second| (second, if second < 20 { 3 } else { 4 })) {
             pacing.on_available(secs(second), Attempt::Regular);
             assert_eq!(pacing.free_slots(secs(second), 0), Some(limit));
         }
+    }
+
+    #[test]
+    fn after_a_successful_probe_a_limited_row_of_gateway_errors_causes_no_pause() {
+        let (mut pacing, error) = (Pacing::new(4), Unavailable { retry_after: None, is_gateway_error: true });
+        assert_eq!(pacing.task_delay(secs(0), error), RETRY.min);
+        pacing.on_available(secs(0), Attempt::Probe);
+        assert_eq!([error, Unavailable::default()].map(|it| pacing.task_delay(secs(1), it)), [SET_ASIDE, RETRY.min]);
+        assert_eq!(pacing.task_delay(secs(60), error), RETRY.min);
+        let first_pause = (0..100).find(|_| {
+            let attempt = pacing.on_send(secs(1));
+            pacing.on_unavailable(secs(1), attempt, 0, error);
+            pacing.paused_until(secs(1)).is_some()
+        });
+        assert_eq!(first_pause, Some(PROBES_PER_STEP));
     }
 
     #[test]

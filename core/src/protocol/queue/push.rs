@@ -257,7 +257,17 @@ impl Pushes {
         let Delivery { webhook: id @ (channel, hook), version, attempt, lease, .. } = delivery;
         io.set_timer(&mut delivery.timer, ID, AdapterTimer::Client(key), None);
         drop(delivery);
-        self.write(io, channel, result.operation(lease, attempt));
+        let response = result.unavailable();
+        let operation = match self.webhooks.get(&id) {
+            Some(webhook) if attempt == Attempt::FreeProbe && result.endpoint == Endpoint::Unavailable => {
+                Operation::GiveBack {
+                    lease,
+                    delay_ms: webhook.pacing.task_delay(io.cx.now, response).as_millis() as u64,
+                }
+            }
+            _ => result.operation(lease),
+        };
+        self.write(io, channel, operation);
         io.broker.metrics_mut().increase(Counter::HookFailures, u64::from(result.error.is_some()));
         let Some(webhook) = self.webhooks.get_mut(&id) else { return };
         webhook.in_flight -= 1;
@@ -272,7 +282,7 @@ impl Pushes {
                 Endpoint::Gone => Some(HookChange::Gone(version)),
                 Endpoint::Unavailable => webhook
                     .pacing
-                    .on_unavailable(io.cx.now, attempt, webhook.in_flight, result.retry_after)
+                    .on_unavailable(io.cx.now, attempt, webhook.in_flight, response)
                     .then_some(HookChange::Disable(version)),
                 Endpoint::Available => {
                     webhook.pacing.on_available(io.cx.now, attempt);

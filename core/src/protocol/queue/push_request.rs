@@ -9,7 +9,7 @@ use super::encode;
 use crate::api::queue::{nack, task_cursor};
 use crate::codec::{frame, trace};
 use crate::webhook::{
-    Attempt, BodyFormat, Hook, RETRY, RETRY_AFTER_MAX, UrlRequest, UrlResponse, describe_status, put_head, raw_body,
+    BodyFormat, Hook, RETRY_AFTER_MAX, Unavailable, UrlRequest, UrlResponse, describe_status, put_head, raw_body,
     retry_after,
 };
 
@@ -59,7 +59,7 @@ pub(super) struct PushResult {
     pub(super) status: Option<u16>,
     /// `None` for a success.
     pub(super) error: Option<String>,
-    pub(super) retry_after: Option<Duration>,
+    retry_after: Option<Duration>,
     is_dead: bool,
 }
 
@@ -91,15 +91,14 @@ impl PushResult {
         PushResult { endpoint, status: Some(status), error, retry_after, is_dead }
     }
 
-    /// What becomes of the task.
-    pub(super) fn operation(&self, lease: Lease, attempt: Attempt) -> Operation {
+    pub(super) fn unavailable(&self) -> Unavailable {
+        Unavailable { retry_after: self.retry_after, is_gateway_error: matches!(self.status, Some(502 | 504)) }
+    }
+
+    /// The ack or the nack of the task.
+    pub(super) fn operation(&self, lease: Lease) -> Operation {
         match &self.error {
             None => Operation::Ack(lease),
-            // The delay puts it behind the other ready tasks, so that the next probe tries one of those.
-            Some(_) if attempt == Attempt::FreeProbe && self.endpoint == Endpoint::Unavailable => {
-                let delay = self.retry_after.unwrap_or_default().max(RETRY.min);
-                Operation::GiveBack { lease, delay_ms: delay.as_millis() as u64 }
-            }
             Some(_) => nack(
                 lease,
                 self.retry_after.map(|delay| delay.as_millis() as u64),
