@@ -10,6 +10,7 @@ pub mod memory_disk;
 pub mod patterns;
 pub mod raft_sim;
 pub mod real;
+pub mod recovery_sim;
 #[expect(missing_docs, reason = "only the tests of this package use it")]
 pub mod shared_sim;
 pub mod sim;

@@ -27,6 +27,7 @@
 //! | `rechecks`, `backend` | Rights from the backend |
 //! | `pusher_presence`, `presence` | Presence on Pusher's channels, and on channels in the catalogue |
 //! | `durable`, `storage_thread` | Durable histories and work queues, and each node's part of the partition |
+//! | `driven` | A cluster whose clients and endpoints are those of another simulation |
 //! | `version_race` | A race between the join of an older node and the creation of a newer channel |
 //! | `races` | Staged races around the start or the eviction of a node |
 
@@ -37,6 +38,7 @@ pub mod checks;
 pub mod clients;
 pub mod closing;
 pub mod data_directory;
+pub(crate) mod driven;
 pub mod durable;
 mod endpoint;
 pub mod event_reader;

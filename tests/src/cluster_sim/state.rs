@@ -354,6 +354,8 @@ pub struct State {
     pub backend: Option<Backend>,
     /// The URL of the run's work queue, if that has a webhook.
     pub(super) endpoint: Option<Endpoint>,
+    /// The outgoing requests of a `driven` run that its driver has yet to take.
+    pub(super) calls: Option<Vec<super::driven::Call>>,
     /// The state of a run about a Pusher presence channel.
     pub pusher_presence: Option<Box<PusherPresenceRun>>,
     /// The users of a run about presence on channels of the catalogue.

@@ -123,6 +123,9 @@ impl HistoryRun {
 impl State {
     /// Passes a shard's outgoing HTTP request to the run's simulated server, and schedules the response.
     pub(super) fn on_url_request(&mut self, (slot, shard): (usize, usize), call: CallId, request: &UrlRequest) {
+        if let Some(calls) = &mut self.calls {
+            return calls.push(super::driven::Call { slot, shard, id: call, request: request.clone() });
+        }
         let result = match (&self.backend, &mut self.histories, &mut self.endpoint) {
             (Some(backend), ..) => Ok(backend.on_request(&mut self.random, request)),
             (None, Some(histories), _) => histories.on_webhook_request(request),

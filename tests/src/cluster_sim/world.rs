@@ -119,6 +119,7 @@ impl World {
                 histories: None,
                 backend: None,
                 endpoint: None,
+                calls: None,
                 pusher_presence: None,
                 presence: None,
                 recorded: Default::default(),

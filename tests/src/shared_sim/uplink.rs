@@ -16,6 +16,8 @@ pub struct Faults {
     pub delays: bool,
     /// Without `delays`, one packet in eight takes this many milliseconds.
     pub jitter: u64,
+    /// Every packet takes this many further milliseconds.
+    pub latency: u64,
     /// The notifications of the topics that this selects can vanish while their connection stays open.
     pub drops: Option<fn(&str) -> bool>,
     /// What arrives on the connection for subscriptions is this many milliseconds late.
@@ -84,7 +86,7 @@ impl Network {
         } else {
             0
         };
-        wire.0.push_back((self.now + delay, packet));
+        wire.0.push_back((self.now + self.faults.latency + delay, packet));
     }
 }
 

@@ -21,7 +21,7 @@ mod observations;
 mod pair;
 mod permitted;
 mod report;
-mod settings;
+pub(crate) mod settings;
 
 use super::redis::Kind;
 use crate::sim::random::Random;

@@ -1,0 +1,87 @@
+//! Simulates a fault under a load that continues, on a node, a cluster and relays. Every consumer must recover.
+//!
+//! `WRS_SIM_SEEDS=from..to` runs other seeds, and `WRS_SIM_SEED=n` runs one.
+
+// Tests report failures by panicking.
+#![allow(clippy::panic, clippy::print_stdout)]
+
+use wrs_core::unstable::mutation::{self, Mutation};
+use wrs_tests::cluster_sim::replay;
+use wrs_tests::recovery_sim::{self, Consumer, Deployment, Fault, Plan};
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn every_consumer_recovers_while_the_load_continues() {
+    let seeds = replay::seeds(0..20, 0..2_000);
+    let runs = replay::run_in_parallel(&seeds, recovery_sim::run);
+    if runs.len() > 1 {
+        assert_eq!(recovery_sim::run(seeds.start).as_ref(), Ok(&runs[0]), "the first seed does not replay");
+    }
+    let gaps: u64 = runs.iter().map(|run| run.gaps).sum();
+    println!("{} seeds: {gaps} gaps. The slowest: {:?}", runs.len(), runs.iter().max_by_key(|run| run.recovery));
+    assert!(gaps > 0 || runs.len() < 20, "no fault has caused a gap");
+}
+
+#[test]
+fn the_seeds_cover_every_consumer_on_every_deployment() {
+    let plans: Vec<_> = (0..3_000).map(Plan::of).collect();
+    for deployment in [Deployment::Node, Deployment::Cluster, Deployment::Relays] {
+        for consumer in Consumer::ALL {
+            let is_covered =
+                plans.iter().any(|plan| plan.deployment == deployment && plan.consumers.contains(&consumer));
+            assert!(is_covered, "{consumer:?} on {deployment:?}");
+        }
+    }
+}
+
+/// Fails unless one of the first seeds that `matters` selects fails with the mutant, and passes without it.
+fn assert_noticed(mutant: Mutation, matters: impl Fn(&Plan) -> bool) {
+    let noticed = (0..10_000).filter(|seed| matters(&Plan::of(*seed))).take(20).find_map(|seed| {
+        mutation::switch_on(Some(mutant));
+        let result = recovery_sim::run(seed);
+        mutation::switch_on(None);
+        Some((seed, result.err()?))
+    });
+    let Some((seed, why)) = noticed else { panic!("{mutant:?} survives") };
+    println!("{mutant:?}: {why}");
+    assert_eq!(recovery_sim::run(seed).err(), None);
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn the_property_notices_each_mutant() {
+    for (mutant, _) in mutation::OF_RECOVERY {
+        assert_noticed(*mutant, |plan| {
+            let has = |consumer| plan.deployment == Deployment::Node && plan.consumers.contains(&consumer);
+            match mutant {
+                Mutation::ResumesAtOldestMessage => has(Consumer::BatchWebhook) && plan.fault == Fault::Burst,
+                Mutation::CatchesUpInFixedPages => plan.has_small_pages,
+                Mutation::WaitsOutFailingTasks | Mutation::PausesForEachFailingTask => {
+                    has(Consumer::PushQueue) && plan.fault == Fault::FailingTasks
+                }
+                Mutation::JoinsDistantOutages => has(Consumer::PushQueue) && plan.fault == Fault::TwoOutages,
+                Mutation::KeepsFailuresWhileIdle => has(Consumer::RawWebhook) && plan.fault == Fault::TwoOutages,
+                _ => has(Consumer::PushQueue) && matches!(plan.fault, Fault::Outage(_, 10_000..)),
+            }
+        });
+    }
+}
+
+/// Shows that the seeds exercise each store. Only the long run has time for a cluster, and for real pages of 256 KiB.
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn the_property_notices_gaps_and_fixed_pages_on_every_store() {
+    let deployments: &[_] =
+        if replay::is_long() { &[Deployment::Cluster, Deployment::Relays] } else { &[Deployment::Relays] };
+    for deployment in deployments {
+        for is_durable in [false, true] {
+            let is_there = |plan: &Plan| plan.deployment == *deployment && plan.is_durable() == is_durable;
+            assert_noticed(Mutation::ResumesAtOldestMessage, |plan| {
+                is_there(plan) && plan.consumers.contains(&Consumer::BatchWebhook) && plan.fault == Fault::Burst
+            });
+            if replay::is_long() {
+                assert_noticed(Mutation::CatchesUpInFixedPages, |plan| is_there(plan) && plan.padding > 1_000);
+            }
+        }
+    }
+}
