@@ -189,10 +189,11 @@ impl Run {
     }
 
     fn run_until_well(&mut self) -> Result<(), String> {
-        let start = self.servers.now();
+        // Subscribers have no retry delays to wait for, and a heavy load is expensive to simulate.
+        let (start, deadline) = (self.servers.now(), if self.plan.padding > 0 { DEADLINE / 4 } else { DEADLINE });
         self.ledger.start_window(start);
         while let Some(trouble) = self.ledger.trouble(self.servers.now()) {
-            if self.servers.now() > start + DEADLINE {
+            if self.servers.now() > start + deadline {
                 return Err(trouble.to_owned());
             }
             self.step(TICK)?;

@@ -67,21 +67,30 @@ fn the_property_notices_each_mutant() {
     }
 }
 
-/// Shows that the seeds exercise each store. Only the long run has time for a cluster, and for real pages of 256 KiB.
+/// The stores that a node's seeds do not have: memory and disk on another node, and Redis.
+const DISTANT_STORES: [(Deployment, bool); 3] =
+    [(Deployment::Relays, false), (Deployment::Cluster, false), (Deployment::Cluster, true)];
+
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn the_property_notices_gaps_and_fixed_pages_on_every_store() {
-    let deployments: &[_] =
-        if replay::is_long() { &[Deployment::Cluster, Deployment::Relays] } else { &[Deployment::Relays] };
-    for deployment in deployments {
-        for is_durable in [false, true] {
-            let is_there = |plan: &Plan| plan.deployment == *deployment && plan.is_durable() == is_durable;
-            assert_noticed(Mutation::ResumesAtOldestMessage, |plan| {
-                is_there(plan) && plan.consumers.contains(&Consumer::BatchWebhook) && plan.fault == Fault::Burst
-            });
-            if replay::is_long() {
-                assert_noticed(Mutation::CatchesUpInFixedPages, |plan| is_there(plan) && plan.padding > 1_000);
-            }
-        }
+fn the_mutant_of_gaps_fails_on_every_store() {
+    for store in DISTANT_STORES {
+        assert_noticed(Mutation::ResumesAtOldestMessage, |plan| {
+            (plan.deployment, plan.is_durable()) == store
+                && plan.consumers.contains(&Consumer::BatchWebhook)
+                && plan.fault == Fault::Burst
+        });
+    }
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn the_mutant_of_pages_fails_with_real_sizes_on_every_store() {
+    for store in DISTANT_STORES {
+        assert_noticed(Mutation::CatchesUpInFixedPages, |plan| {
+            (plan.deployment, plan.is_durable()) == store
+                && plan.padding > 1_000
+                && matches!(plan.fault, Fault::Outage(..))
+        });
     }
 }
