@@ -1,22 +1,28 @@
 //! The namespaces of the file that `wrs init` writes.
 
-use serde_json::{Map, Value};
+use std::path::Path;
+use std::sync::LazyLock;
 
-const FILE: &str = include_str!("../../../cli/src/init.toml");
+use serde_json::Value;
+use wrs_core::access::prepare;
+use wrs_core::config::{HostFacts, Options};
+use wrs_core::unstable::settings::namespaces_json;
+
+/// The content of each secret's file.
+const SECRET: &str = "0123456789abcdef0123456789abcdef";
+
+static NAMESPACES: LazyLock<Value> = LazyLock::new(|| {
+    // The command appends this line to its template.
+    let queue = include_str!("../../../cli/src/init.rs").lines().find(|line| line.starts_with("queue = "));
+    let file = [include_str!("../../../cli/src/init.toml"), &queue.unwrap().replace('\\', "")].concat();
+    let read = |path: &Path, _| Ok(if path.ends_with("wrs.toml") { file.as_str() } else { SECRET }.into());
+    let arguments = ["--config", "wrs.toml"].map(Into::into);
+    let (parsed, mut options) = Options::load(arguments, [], &HostFacts::default(), read).unwrap();
+    prepare(&mut options, &parsed.config, read).unwrap();
+    serde_json::from_str(namespaces_json(&options).unwrap()).unwrap()
+});
 
 /// Returns them in the form of `WRS_NAMESPACES`.
 pub fn namespaces() -> Value {
-    let parse = |table: &str| {
-        let (name, lines) = table.split_once("]\n").unwrap();
-        let fields: Vec<_> = lines.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-        // These tables differ from JSON only in how they write their keys.
-        let mut json = String::new();
-        let text = format!("{{ {} }}", fields.join(", "));
-        let mut words = text.split(' ').peekable();
-        while let Some(word) = words.next() {
-            json += &if words.next_if_eq(&"=").is_some() { format!("\"{word}\":") } else { word.to_owned() };
-        }
-        (name.to_owned(), serde_json::from_str(&json).unwrap())
-    };
-    FILE.split("[namespaces.").skip(1).map(parse).collect::<Map<_, _>>().into()
+    NAMESPACES.clone()
 }
