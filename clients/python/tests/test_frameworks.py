@@ -154,3 +154,27 @@ with app.app_context():
     assert closed == [({"session": "a"}, "NoneType"), ({"session": "b"}, "Nack")], closed
 print("done")
 """) == ("done", [("dead", 1)])
+
+
+@both_kinds
+def test_a_flask_application_can_push_contexts_and_fill_g_itself(run, kind):
+    assert run(kind, "ab", """
+import flask, itertools
+app, stop, numbers, seen = flask.Flask("shop"), threading.Event(), itertools.count(), []
+
+@flask.appcontext_pushed.connect_via(app)
+def connect(_):
+    flask.g.connection = next(numbers)
+
+def handle(task):
+    seen.append(flask.g.connection)
+    if task.data == "b":
+        stop.set()
+        app.app_context().push()
+
+with app.app_context():
+    working = (Relay if os.environ["KIND"] == "threads" else AsyncRelay)(URL, API).work(os.environ["QUEUE"], handle, stop=stop)
+    if working:
+        asyncio.run(working)
+print(seen)
+""") == ("[1, 2]", [])

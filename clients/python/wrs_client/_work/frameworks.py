@@ -3,6 +3,7 @@
 import contextlib
 import sys
 from collections.abc import Iterator
+from types import ModuleType, TracebackType
 
 from .._events import Task
 from .._http import log
@@ -33,22 +34,32 @@ def task_state() -> contextlib.AbstractContextManager[object]:
     decimal, flask = sys.modules.get("decimal"), sys.modules.get("flask")
     if decimal and hasattr(decimal, "setcontext"):
         decimal.setcontext(decimal.getcontext().copy())
-    if not (flask and hasattr(flask, "g") and flask.current_app):
-        return contextlib.nullcontext()
-    inherited = dict(vars(flask.g))
-    stack = contextlib.ExitStack()
-    stack.enter_context(flask.current_app.app_context())
-    own = vars(flask.g)
-    own.update(inherited)
+    return _FlaskContext(flask) if flask and hasattr(flask, "g") and flask.current_app else contextlib.nullcontext()
 
-    # The application's teardown functions must not close what belongs to the caller of `work`.
-    @stack.callback
-    def forget_inherited() -> None:
-        for name in inherited.keys() & own.keys():
-            if own[name] is inherited[name]:
+
+class _FlaskContext:
+    """A new application context, whose `g` starts with the values of the current one."""
+
+    def __init__(self, flask: ModuleType) -> None:
+        self._flask = flask
+        self._inherited = dict(vars(flask.g))
+        self._context = flask.current_app.app_context()
+
+    def __enter__(self) -> None:
+        # A receiver of `appcontext_pushed` may replace these.
+        vars(self._context.g).update(self._inherited)
+        self._context.push()
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+        own = vars(self._context.g)
+        # If the handler has left a context of its own on top, `pop` would fail the finished task. Both end with the task's context variables.
+        if not self._flask.current_app or vars(self._flask.g) is not own:
+            return
+        # The application's teardown functions must not close what belongs to the caller of `work`.
+        for name in self._inherited.keys() & own.keys():
+            if own[name] is self._inherited[name]:
                 del own[name]
-
-    return stack
+        self._context.pop(error)
 
 
 def _uses_django() -> bool:
