@@ -113,6 +113,13 @@ def test_a_stuck_thread_ends_the_workers_of_all_queues(start):
     worker.logged("CommandError: The handler of task .* is stuck")
 
 
+def test_a_failed_worker_exits_despite_the_threads_and_signal_handlers_of_libraries(stack, server):
+    library = "import signal, threading; signal.signal(signal.SIGTERM, print); threading.Thread(target=threading.Event().wait).start()"
+    worker = Process(stack, [sys.executable, "-c", library + MANAGE, "wrs_worker"], {"RELAY_URL": server.url, "RELAY_TOKEN": "a-wrong-token"})
+    assert worker.ended() == 1
+    worker.logged("(?s)CommandError: .*The process exits, because")
+
+
 def test_a_return_because_of_the_time_limit_is_no_success(server, signalled):
     result = wait_for_cancellation.enqueue()
     with working(Relay, server, "jobs:default", Handler("default", "default"), time_limit=0.05):

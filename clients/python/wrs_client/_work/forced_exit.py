@@ -8,7 +8,7 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from .._http import log
 from .._signals import signals
@@ -23,27 +23,35 @@ postponed = threading.Lock()
 """The countdown waits for this. Hold it while other workers finish their tasks."""
 
 
-def schedule(stuck: Sequence[Call]) -> None:
+def if_still_stuck(stuck: Sequence[Call]) -> None:
     """A program with its own signal handler, such as a web server, decides itself when it ends."""
-    if signals.has_program_handler():
-        return
+
+    def reason() -> str | None:
+        cursors = [call.task.cursor for call in stuck if not call.has_ended]
+        return f"the handler of task {cursors[0]} is still stuck" if cursors and not signals.has_program_handler() else None
+
+    if not signals.has_program_handler():
+        schedule(reason)
+
+
+def schedule(reason: Callable[[], str | None]) -> None:
+    """Exits with status 1 after the countdown, if there is a `reason` then."""
     try:
-        threading.Thread(target=_count_down, args=[stuck], name="wrs_client-exit", daemon=True).start()
+        threading.Thread(target=_count_down, args=[reason], name="wrs_client-exit", daemon=True).start()
     except RuntimeError:
-        _count_down(stuck)
+        _count_down(reason)
 
 
-def _count_down(stuck: Sequence[Call]) -> None:
+def _count_down(reason: Callable[[], str | None]) -> None:
     with postponed:
         pass
     time.sleep(EXIT_SECONDS)
-    cursors = [call.task.cursor for call in stuck if not call.has_ended]
-    if not cursors or signals.has_program_handler():
+    if not (text := reason()):
         return
     try:
         with contextlib.suppress(RuntimeError):
             threading.Timer(OUTPUT_SECONDS, os._exit, [1]).start()
-        log.critical("The process exits, because the handler of task %s is still stuck %g seconds after its worker has ended.", cursors[0], EXIT_SECONDS)
+        log.critical("The process exits, because %s %g seconds after its worker has ended.", text, EXIT_SECONDS)
         flush_output()
     finally:
         os._exit(1)

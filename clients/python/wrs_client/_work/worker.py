@@ -105,7 +105,7 @@ class Worker:
         finally:
             on_end()
         if self._stuck:
-            forced_exit.schedule([attempt.call for attempt in self._stuck])
+            forced_exit.if_still_stuck([attempt.call for attempt in self._stuck])
             while self._held and not (self._connections.is_closed or self._have_handlers_failed):
                 self._step()
             self._close()

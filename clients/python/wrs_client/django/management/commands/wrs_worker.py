@@ -35,6 +35,14 @@ class Command(BaseCommand):
         parser.add_argument("--time-limit", type=float, metavar="SECONDS", help="Fail an attempt that runs for longer.")
         parser.add_argument("--stop-timeout", type=float, metavar="SECONDS", help="Give back the tasks that still run this long after SIGTERM.")
 
+    def run_from_argv(self, argv: list[str]) -> None:
+        try:
+            super().run_from_argv(argv)
+        except BaseException:
+            # At exit, Python waits for the threads of libraries and of stuck tasks. This command owns its process, whoever else handles signals.
+            forced_exit.schedule(lambda: "a thread still runs")
+            raise
+
     def handle(self, *args: Any, **options: Any) -> None:
         try:
             backend = get_backend(options["backend"])
