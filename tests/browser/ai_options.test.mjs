@@ -5,7 +5,7 @@ import { describe, test } from 'node:test';
 import { chatTransport } from '../../clients/js/ai/index.js';
 import { PACKAGES, runAgent } from './agent.mjs';
 import { ANSWERED, Application, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
-import { importFirstChatRoute, importServer } from './chat_packages.mjs';
+import { importReleasedChat, importServer } from './chat_packages.mjs';
 import { describeOnTransports } from './transports.mjs';
 
 const { Request, Response } = globalThis;
@@ -13,7 +13,7 @@ const PHOTO_BYTES = 1_000_000;
 const PHOTO = { type: 'file', mediaType: 'image/jpeg', url: `data:image/jpeg;base64,${'x'.repeat(PHOTO_BYTES)}` };
 
 const servers = { 6: await importServer(6), 7: await importServer(7) };
-const released = await importFirstChatRoute();
+const released = await importReleasedChat('0.6');
 
 const prompt = (text) => ({ id: text, role: 'user', parts: [{ type: 'text', text }] });
 const withOptions = (more) => ({ createTransport: (client, options) => chatTransport(client, { ...options, ...more }) });

@@ -2,14 +2,16 @@
 
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
+import { chatTransport } from '../../clients/js/ai/index.js';
 import { UNSENT_PROMPTS_MAX } from '../../clients/js/ai/unsent.js';
 import { PACKAGES, runAgent } from './agent.mjs';
 import { ANSWERED, DURING_TOOL, deferred, lines, show, soon } from './ai_application.mjs';
 import { RouteApplication } from './ai_route_application.mjs';
-import { importFirstChatRoute, importReleasedTransport } from './chat_packages.mjs';
+import { importReleasedChat, importReleasedTransport } from './chat_packages.mjs';
 
 const { Response } = globalThis;
-const released = await importFirstChatRoute();
+const released = await importReleasedChat('0.6');
+const version07 = await importReleasedChat('0.7');
 const transportOf05 = await importReleasedTransport();
 
 const prompt = (text) => ({ id: text, role: 'user', parts: [{ type: 'text', text }] });
@@ -57,21 +59,39 @@ for (const version of Object.keys(PACKAGES)) {
       assert.deepEqual([app.turns.map(({ body }) => body), checked], [bodies, bodies]);
     });
 
-    test('a failed answer is an error after a reload, once, until another turn replaces it', async (t) => {
+    test("a tab's default body changes only an answer that this tab has started", async (t) => {
+      const app = new RouteApplication(t, version);
+      const open = async (body) => (await app.openTabs(1, { createTransport: (client, options) => chatTransport(client, { ...options, body }) }))[0];
+      let nonce = 0;
+      const tabs = [await open(() => ({ model: 'large', effort: 1, nonce: ++nonce })), await open({ model: 'small', effort: 2, zone: 'CET' })];
+      const shown = [];
+      for (const { chat } of tabs) {
+        await tabs[0].chat.sendMessage({ text: 'locate me' });
+        await app.agree(tabs, [...shown, 'locate me', DURING_TOOL[1]]);
+        await chat.addToolOutput({ toolCallId: callOf(chat.lastMessage).toolCallId, output: 'Oslo' });
+        await chat.sendMessage(undefined, { body: { effort: 3 } });
+        shown.push('locate me', ANSWERED[1]);
+        await app.agree(tabs, shown);
+      }
+      assert.deepEqual([app.turns[1].body, app.turns[3].body], [{ model: 'large', effort: 3, nonce: 2 }, { model: 'large', effort: 3, nonce: 3, zone: 'CET' }]);
+    });
+
+    test('after a reload, a chat is ready and has the error of its last turn, once, until another turn replaces it', async (t) => {
       const app = new RouteApplication(t, version, { run: answerOrFail });
       const [sender] = await app.openTabs(1);
       await sender.chat.sendMessage({ text: 'bad' });
       const [dismissing, waiting] = [await app.openTab(), await app.openTab()];
-      await show([dismissing, waiting], 'error', ['bad', 'Fine.']);
+      await soon(() => [dismissing, waiting].map(({ chat }) => chat.error?.message), ['Rejected.', 'Rejected.']);
+      await show([dismissing, waiting], 'ready', ['bad', 'Fine.']);
       dismissing.chat.clearError();
       await app.reloaded();
-      await show([dismissing], 'ready', ['bad', 'Fine.']);
+      assert.deepEqual([dismissing.chat.status, dismissing.chat.error], ['ready', undefined]);
       waiting.unsync();
       await sender.chat.sendMessage({ text: 'good' });
       waiting.sync();
       const tabs = [sender, dismissing, waiting];
       await app.agree(tabs, ['bad', 'Fine.', 'good', 'Fine.']);
-      assert.deepEqual(tabs.map(({ errors }) => errors), tabs.map(() => ['Rejected.']));
+      assert.deepEqual(tabs.map(({ errors, chat }) => [errors, chat.error]), tabs.map(() => [['Rejected.'], undefined]));
     });
 
     test('a chat that has never loaded has an error, until it has', async (t) => {
@@ -174,11 +194,12 @@ describe('a page', { concurrency: 4 }, () => {
     const statuses = [
       await post([{ ...prompt('a'), role: 'system' }], { unsentIds }), await post([{ ...prompt('a'), role: 'assistant' }], { unsentIds }),
       await post([{ ...prompt('a'), parts: [{}] }], { unsentIds }), await post([], { unsentIds: ['last'] }), await post([], { heldIds: 'a' }),
+      await post([], { droppedIds: 'a' }), await post([], { defaultFields: 1 }),
       await post([prompt('a')], { unsentIds: Array(UNSENT_PROMPTS_MAX + 1).fill('a') }),
       await post([prompt('a'), prompt('b'), prompt('a')], { unsentIds: ['a', 'a'] }),
     ];
     await Promise.all(app.background);
-    assert.deepEqual([statuses, lines(app.conversation.messages)], [[400, 400, 400, 400, 400, 400, 200], ['a', 'last', 'Fine.']]);
+    assert.deepEqual([statuses, lines(app.conversation.messages)], [[...Array(8).fill(400), 200], ['a', 'last', 'Fine.']]);
   });
 
   test('does not get a saved system message, and cannot remove it', async (t) => {
@@ -194,7 +215,59 @@ describe('a page', { concurrency: 4 }, () => {
     assert.deepEqual(lines(app.turns[1].messages), ['Be brief.', 'good']);
   });
 
+  /** Adds a message as the application would, without announcing it. */
+  function append(app, role = 'assistant') {
+    const { version, value } = app.store.load(app.user, 'a chat');
+    app.store.save(app.user, 'a chat', { ...value, messages: [...value.messages, { ...prompt('Added.'), role }] }, version);
+  }
+
+  /** Returns a tab that has finished loading after a good and a failed turn. */
+  async function openAfterFailure(app, options) {
+    const [tab] = await app.openTabs(1, options);
+    for (const text of ['good', 'bad']) await tab.chat.sendMessage({ text });
+    await app.reloaded();
+    return tab;
+  }
+
+  // The last element is what the row keeps between the first turn and the next prompt.
+  const RECOVERIES = [
+    ['keeps', {}, {}, 'assistant', false, ['bad', 'Fine.', 'Added.']],
+    ['removes', {}, {}, 'assistant', true, ['Added.']],
+    ['of version 0.7 keeps', {}, { createTransport: version07.chatTransport }, 'user', false, ['bad', 'Fine.', 'Added.']],
+    ['of version 0.7 removes', {}, { createTransport: version07.chatTransport }, 'assistant', true, ['Added.']],
+    ['with the route of version 0.7 keeps', { server: version07 }, {}, 'assistant', false, ['bad', 'Fine.', 'Added.']],
+    ['with the route of version 0.7 removes', { server: version07 }, {}, 'assistant', true, ['Added.']],
+  ];
+  for (const [name, routeOptions, tabOptions, role, removes, kept] of RECOVERIES) {
+    test(`${name} a failed turn, and does not lose a message that the application has added after it`, async (t) => {
+      const app = new RouteApplication(t, 7, { ...routeOptions, run: answerOrFail });
+      const tab = await openAfterFailure(app, tabOptions);
+      if (removes) tab.chat.messages = tab.chat.messages.slice(0, 2);
+      append(app, role);
+      await app.reloaded();
+      if (!tabOptions.createTransport) await show([tab], 'error', ['good', 'Fine.', ...kept]);
+      await tab.chat.sendMessage({ text: 'next' });
+      await app.agree([tab], ['good', 'Fine.', ...kept, 'next', 'Fine.']);
+    });
+  }
+
+  test('cannot regenerate over an added message before it has shown that message', async (t) => {
+    const app = new RouteApplication(t, 7, { run: answerOrFail });
+    const [tab] = await app.openTabs(1);
+    await tab.chat.sendMessage({ text: 'good' });
+    app.intercept = ({ method }) => (method === 'GET' ? new Response('', { status: 503 }) : undefined);
+    append(app);
+    await tab.chat.regenerate();
+    assert.equal(tab.chat.error.code, 'outdated');
+    app.intercept = () => {};
+    await show([tab], 'error', ['good', 'Fine.', 'Added.']);
+    await tab.chat.regenerate({ messageId: tab.chat.messages[0].id });
+    await app.agree([tab], ['good', 'Fine.']);
+  });
+
   const PAIRS = {
+    'of version 0.7 works with the route': [{}, () => ({ createTransport: version07.chatTransport }), 'output-available'],
+    'works with the route of version 0.7': [{ server: version07 }, () => ({}), 'output-available'],
     'of version 0.5 works with the route': [{}, (app) => ({ createTransport: transportOf05, sync: `conversations:${app.user}` }), 'output-available'],
     'of version 0.6 works with the route': [{}, () => ({ createTransport: released.chatTransport }), 'output-error'],
     'works with the route of version 0.6': [{ server: released }, () => ({}), 'output-error'],

@@ -6,7 +6,7 @@ import { Relay } from '../../clients/js/backend/index.js';
 import { PACKAGES, runAgent } from './agent.mjs';
 import { ANSWERED, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
 import { RouteApplication } from './ai_route_application.mjs';
-import { importFirstChatRoute, importReleasedRoute, importReleasedTransport } from './chat_packages.mjs';
+import { importReleasedChat, importReleasedRoute, importReleasedTransport } from './chat_packages.mjs';
 import { freePort } from './ports.mjs';
 import { describeOnTransports } from './transports.mjs';
 import { sign } from './users.mjs';
@@ -269,7 +269,7 @@ describe('chatRoute', { concurrency: true }, () => {
 
   for (const name of ['current', 'released']) {
     test(`the ${name} route ends a turn whose cancelled task has a record`, async (t) => {
-      const app = new RouteApplication(t, 7, { hasQueue: true, server: name === 'released' ? await importFirstChatRoute() : undefined });
+      const app = new RouteApplication(t, 7, { hasQueue: true, server: name === 'released' ? await importReleasedChat('0.6') : undefined });
       await relay.request('PUT', `/channels/${app.queue}`, { queue: { keep: '1h' } });
       await app.post(prompt('weather Oslo'));
       await Promise.all(app.background);

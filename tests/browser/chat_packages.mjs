@@ -12,8 +12,7 @@ import { ROOT } from './installed.mjs';
 
 // The release whose guide had a route to copy.
 const RELEASE = '6f57215';
-// The first release with `chatRoute`, version 0.6.
-const ROUTE_RELEASE = '4a74399';
+const ROUTE_RELEASES = { 0.6: '4a74399', 0.7: 'ecce06d' };
 
 const parent = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
 process.on('exit', () => rmSync(parent, { recursive: true }));
@@ -44,10 +43,10 @@ export async function importReleasedTransport() {
   return (await import(pathToFileURL(join(folder, 'ai/index.js')))).chatTransport;
 }
 
-/** Imports the transport and the route of version 0.6. */
-export async function importFirstChatRoute() {
+/** Imports the transport and the route of a release with `chatRoute`. */
+export async function importReleasedChat(release) {
   const folder = mkdtempSync(join(parent, 'released-'));
-  execFileSync('tar', ['-x', '-C', folder], { input: git('archive', `${ROUTE_RELEASE}:clients/js`, 'ai', 'backend', 'package.json') });
+  execFileSync('tar', ['-x', '-C', folder], { input: git('archive', `${ROUTE_RELEASES[release]}:clients/js`, 'ai', 'backend', 'src', 'package.json') });
   mkdirSync(join(folder, 'node_modules'));
   symlinkSync(join(ROOT, 'tests/browser/node_modules/ai'), join(folder, 'node_modules/ai'));
   return { ...await import(pathToFileURL(join(folder, 'ai/index.js'))), ...await import(pathToFileURL(join(folder, 'ai/server/index.js'))) };

@@ -1,6 +1,6 @@
 // Turns the events of an answer's stream into the chunk streams that the SDK reads. A chunk stream carries one attempt, from its start.
 import { joinDeltas } from './chunks.js';
-import { OmittedOutputs } from './omitted-outputs.js';
+import { OMITTED, OmittedOutputs } from './omitted-outputs.js';
 
 /** @import { UIMessage, UIMessageChunk } from 'ai' */
 /** @import { Client } from '../store/types.js' */
@@ -8,7 +8,7 @@ import { OmittedOutputs } from './omitted-outputs.js';
 
 /**
  * @typedef {object} ReadListener
- * @property {(toolCallId: string) => void} onToolCall The SDK is about to pass this call to the page.
+ * @property {(chunk: UIMessageChunk) => void} onChunk The SDK is about to read this chunk.
  * @property {(signal: AbortSignal) => Promise<UIMessage[]>} loadMessages Returns the saved conversation.
  * @property {(hasReachedEnd: boolean) => void} onEnd Called once, however the chunk stream ends.
  */
@@ -125,9 +125,10 @@ export class Answer {
   }
 
   /** `signal` stops the reading, and not the answer. @param {AbortSignal | undefined} signal @param {ReadListener} listener @returns {ReadableStream<UIMessageChunk>} */
-  read(signal, { onToolCall, loadMessages, onEnd }) {
+  read(signal, { onChunk, loadMessages, onEnd }) {
     let attempt = 0;
     let delivered = 0;
+    let fragments = '';
     let hasEnded = false;
     let wake = () => {};
     const notify = () => wake();
@@ -166,14 +167,22 @@ export class Answer {
         // The events after a hole would not fit the chunks before it.
         const isReadable = !isInterrupted && view.status !== 'incomplete';
         if (isReadable && delivered < view.events.length) {
-          const { chunk, next } = chunkAt(view.events, delivered);
+          const { chunk: event, next } = chunkAt(view.events, delivered);
           delivered = next;
-          if (chunk.type === 'tool-input-available') onToolCall(chunk.toolCallId);
+          // Large transient data arrives in fragments of its JSON.
+          const { fragment, isLast } = event.type === OMITTED ? Object(event.data) : {};
+          fragments += fragment ?? '';
+          if (fragment && !isLast) continue;
+          const chunk = fragment ? JSON.parse(fragments) : event;
+          fragments = '';
+          onChunk(chunk);
           omitted.note(chunk);
           controller.enqueue(chunk);
           return;
         }
-        const outcome = isInterrupted ? interruption('The answer is no longer read.') : outcomeOf(view);
+        // A stream expires soon after its answer is saved. A tab that was offline until then takes the ending from the route.
+        const known = view.status === 'incomplete' ? this.#waitLimit?.error : undefined;
+        const outcome = isInterrupted ? interruption('The answer is no longer read.') : known ?? outcomeOf(view);
         const output = outcome === null && omitted.take();
         if (output) {
           controller.enqueue(output);

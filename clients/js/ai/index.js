@@ -57,10 +57,10 @@ export function chatTransport(client, options = {}) {
     const answer = messages.at(-1)?.role === 'user' ? messages.findLast(({ role }) => role === 'assistant') : undefined;
     const hasResponses = answer && unsent.mayRepeat(answer) && mayHaveResponses(answer, sync?.loadedMessages ?? []);
     const responses = hasResponses ? [{ ...answer, parts: answer.parts.filter(isToolCall) }] : [];
-    return {
-      messages: [...responses, ...repeatedPromptsOf(request), ...messages.slice(-1)],
-      wrs: { ...tabStateOf(request, sync), ...(sync && { heldIds: messages.map(({ id }) => id) }) },
-    };
+    const droppedIds = sync?.droppedIds(messages);
+    // A route of version 0.7 removes whatever `heldIds` lacks, so it gets them only if the page has dropped something.
+    const heldIds = droppedIds?.length ? messages.map(({ id }) => id) : undefined;
+    return { messages: [...responses, ...repeatedPromptsOf(request), ...messages.slice(-1)], wrs: { ...tabStateOf(request, sync), droppedIds, heldIds } };
   }
 
   /** The POST ignores the SDK's abort signal, so that a prompt is not lost at an unmount. @param {SendRequest} request @param {ChatSync | undefined} sync */
@@ -71,7 +71,9 @@ export function chatTransport(client, options = {}) {
     const { messages, wrs } = route.checksRequests ? changesOf(request, sync) : { messages: request.messages, wrs: tabStateOf(request, sync) };
     if (isResponse(request) && !route.checksRequests) await assertResponseIsCurrent(request);
     const defaults = await (typeof options.body === 'function' ? options.body() : options.body);
-    return route.start({ ...defaults, ...body, id: chatId, messages, trigger, messageId, wrs }, headers);
+    const isOthersAnswer = isResponse(request) && sync && !sync.hasStarted(request.messages.at(-1));
+    const defaultFields = isOthersAnswer ? Object.keys(defaults ?? {}).filter((name) => !Object.hasOwn(body ?? {}, name)) : undefined;
+    return route.start({ ...defaults, ...body, id: chatId, messages, trigger, messageId, wrs: { ...wrs, defaultFields } }, headers);
   }
 
   /** @param {SendRequest} request */
@@ -83,6 +85,7 @@ export function chatTransport(client, options = {}) {
     // Several chats can have the same id. A sync can also be replaced during the request.
     const chat = syncsOf(chatId).find((sync) => sync.chat.messages === request.messages)?.chat;
     const sender = () => syncsOf(chatId).find((sync) => (chat ? sync.chat === chat : sync.chat.status === 'submitted'));
+    sender()?.onRequest(messages);
     const prompt = { chatId, request: post(request, sender()) };
     prompts.add(prompt);
     try {
@@ -90,7 +93,7 @@ export function chatTransport(client, options = {}) {
       const answer = new Answer(client, stream);
       unsent.onSuccess(messages);
       if (abortSignal?.aborted) sender()?.onAbandon(answer);
-      else sender()?.onAnswerStart(answer, revision);
+      else sender()?.onAnswerStart({ answer, revision, isOwn: !isResponse({ ...request, messages }) });
       return answer;
     } catch (error) {
       const { status, code } = Object(error);
@@ -119,7 +122,7 @@ export function chatTransport(client, options = {}) {
   function read(answer, { chatId, headers, abortSignal }) {
     abortSignal?.addEventListener('abort', () => syncsOf(chatId).filter((sync) => sync.reads(answer)).forEach((sync) => sync.onAbandon(answer)));
     return answer.read(abortSignal, {
-      onToolCall: (toolCallId) => syncsOf(chatId).forEach((sync) => sync.onToolCall(toolCallId)),
+      onChunk: (chunk) => syncsOf(chatId).forEach((sync) => sync.onChunk(answer, chunk)),
       loadMessages: async (signal) => (await route.load(chatId, { headers, signal }, syncsOf(chatId)[0]?.loadOptions)).messages,
       onEnd: (hasReachedEnd) => syncsOf(chatId).forEach((sync) => sync.onReadEnd(answer, hasReachedEnd)),
     });
@@ -133,7 +136,6 @@ export function chatTransport(client, options = {}) {
     },
 
     async reconnectToStream(request) {
-      for (const sync of syncsOf(request.chatId)) sync.throwReportedError();
       const answer = takeHandover(request.chatId) ?? await findRunning(request);
       return answer && read(answer, request);
     },

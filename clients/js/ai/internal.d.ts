@@ -7,8 +7,12 @@ export interface TabState {
   user?: string | null;
   /** The latest revision up to which the tab has shown everything. A chat without `sync` does not know it. */
   seen?: string;
-  /** The messages that the chat holds. They show which failed turns the page has removed. */
+  /** The messages that the chat has shown, and no longer holds. A request removes no others. */
+  droppedIds?: string[];
+  /** The messages that the chat holds. Version 0.7 has this instead of `droppedIds`. */
   heldIds?: string[];
+  /** The fields of the body that are only defaults of a tab that has not started the answer. */
+  defaultFields?: string[];
   /** The posted messages before the last one that are prompts whose own requests have failed. */
   unsentIds?: string[];
   /** The stream of an answer that the SDK has stopped reading, and that this request replaces. */
@@ -23,7 +27,7 @@ export interface LoadDetails {
   revision: string;
   /** Why the last turn has failed. */
   error: string | null;
-  /** The prompts whose last turn has failed. */
+  /** The prompts whose last turn has failed, and the answers of those turns. */
   failedIds: string[];
   /** Whether the running turn could not be checked. */
   isRelayDown: boolean;
@@ -67,6 +71,8 @@ export interface Ending {
   isComplete: boolean;
   /** A turn that is incomplete without an error was stopped. */
   error: string | null;
+  /** In a row, the turn's own prompt and answer. The application can add other messages. Routes before version 0.8 do not save this. */
+  messageIds?: string[];
 }
 
 export interface State {
@@ -81,7 +87,7 @@ export interface State {
   rebuilt: { stream: string; lastId: string | undefined }[];
   /** The prompts that edits have removed, so that a repeated request does not bring one back. */
   removedIds: string[];
-  /** The prompts whose last turn has failed, or that could not be sent. For the last prompt, `ending` counts instead. */
+  /** The messages of failed turns, and the prompts that could not be sent. For the last turn, `ending` counts instead. */
   failedIds: string[];
   /** The body of the turn that has ended last. A continuation inherits it. */
   lastBody: Record<string, unknown>;

@@ -1,21 +1,28 @@
-// Keeps one of the SDK's chats in step with the saved conversation and its running answer.
+// Keeps one of the SDK's chats in step with the saved conversation and its running answer. docs/design/chats.md has the rules.
+//
+// A busy chat reads a stream, and a load only limits its wait. An idle chat shows what the last load has returned.
 import { Answer, interruption } from './answer.js';
 import { removedByPage } from './failed-turns.js';
 import { Loader } from './loader.js';
-import { mayConcern } from './notification.js';
+import { makeReady } from './restored-error.js';
+import { SessionWatch } from './session-watch.js';
 import { isToolCall, withResponses } from './tool-calls.js';
 
-/** @import { UIMessage } from 'ai' */
+/** @import { UIMessage, UIMessageChunk } from 'ai' */
 /** @import { Client } from '../store/types.js' */
 /** @import { Conversation, Route } from './route.js' */
 /** @import { SyncOptions, SyncedChat } from './types.js' */
 /** @import { Unsent } from './unsent.js' */
 
+/** @typedef {{ answer: Answer, revision?: string, isOwn?: boolean, isStopped?: boolean }} Reading The chat has seen `revision` at the answer's end. */
+
 /**
  * @typedef {object} Contents What a chat holds.
  * @property {string | null} user
  * @property {string} seen The latest revision up to which the chat has shown everything.
- * @property {{ answer: Answer, revision?: string, isStopped?: boolean } | null} reading The answer that the chat reads or has read last, and what it has seen at its end.
+ * @property {Set<string>} shownIds The messages that the chat was last given, and those that it has posted or read since.
+ * @property {string} [ownAnswerId] The last answer that this chat has started.
+ * @property {Reading | null} reading The answer that the chat reads or has read last.
  * @property {{ stream: string, seen?: string } | null} abandoned The answer that the SDK's `stop` has left, until the chat shows something else.
  * @property {{ error: Error, revision: string | null } | null} reported The error that the sync has given the chat, for a failed turn or, with `null`, a load.
  * @property {Conversation | null} loaded The result of the last load. The next one transfers only what has changed since.
@@ -34,7 +41,9 @@ const OTHER_USER = new Error("The route's user is not the user of the client's t
 /** A chat outlives its sync, as when a component mounts again. @type {WeakMap<SyncedChat, Contents>} */
 const contentsOf = new WeakMap();
 /** @returns {Contents} */
-const noContents = () => ({ user: null, seen: '', reading: null, abandoned: null, reported: null, loaded: null, toolCallIds: new Set() });
+const noContents = () => ({
+  user: null, seen: '', shownIds: new Set(), reading: null, abandoned: null, reported: null, loaded: null, toolCallIds: new Set(),
+});
 
 export class ChatSync {
   #client;
@@ -46,21 +55,12 @@ export class ChatSync {
   #loader = new Loader((signal) => this.#load(signal), () => this.#isBusy || this.#isTurnRunning);
   #isTurnRunning = false;
   #isClosed = false;
-  /** Whether the client has lost its user or its right. The backend's session can outlast that, so loads wait for the next user or subscription. */
-  #isSuspended = false;
-  /** @type {Pick<Client, 'user' | 'relay'>} */
-  #login = { user: null, relay: null };
-  /** @type {string | undefined} */
-  #channel;
+  #session;
   /** The conversation that the chat was last given, as JSON, unless it has read an answer since. @type {string | null} */
   #shown = null;
-  /** The answer for the call that the chat is about to make to its transport. @type {Answer | null} */
+  /** The result of the call that the chat is about to make to its transport. @type {Answer | Error | null} */
   #handover = null;
-  /** The error with which that call is to fail. @type {Error | null} */
-  #handoverError = null;
   #stopWaiting = () => {};
-  #unwatchChannel = () => {};
-  #unwatchClient;
 
   /** @param {{ client: Client, route: Route, unsent: Unsent }} transport @param {SyncedChat} chat @param {SyncOptions} options */
   constructor({ client, route, unsent }, chat, options) {
@@ -71,8 +71,17 @@ export class ChatSync {
     this.#options = options;
     this.#contents = contentsOf.get(chat) ?? noContents();
     contentsOf.set(chat, this.#contents);
-    this.#unwatchClient = client.subscribe((login) => this.#onLogin(login));
-    if (options.channel) this.#watch(options.channel);
+    this.#session = new SessionWatch(client, chat.id, {
+      onChange: () => this.#loader.request(),
+      onUser: (user) => this.#onLogin(user),
+      onSuspend: () => {
+        this.#loader.cancel();
+        this.#clear();
+      },
+      onProblem: (problem) => this.#warn(problem),
+    });
+    this.#session.start();
+    if (options.channel) this.#session.watch(options.channel);
     else this.reload();
   }
 
@@ -108,29 +117,33 @@ export class ChatSync {
 
   close() {
     this.#isClosed = true;
-    this.#unwatchClient();
-    this.#unwatchChannel();
+    this.#session.close();
     this.#stopWaiting();
     this.#loader.cancel();
   }
 
   /** Loads once the chat has changed its status, which it does a few microtasks after a request ends. */
   reload() {
-    if (!this.#isSuspended) this.#loader.restart(0);
+    if (!this.#session.isSuspended) this.#loader.restart(0);
   }
 
-  /** Returns the answer if the transport is being called because this sync resumes it. */
+  /** Returns the answer that this sync resumes, or throws the error that it reports, if that is why the transport is being called. */
   takeHandover() {
-    const answer = this.#handover;
+    const handover = this.#handover;
     this.#handover = null;
-    return answer;
+    if (handover instanceof Error) throw handover;
+    return handover;
   }
 
-  /** Throws if the transport is being called because this sync reports an error. */
-  throwReportedError() {
-    const error = this.#handoverError;
-    this.#handoverError = null;
-    if (error) throw error;
+  /** The messages that the chat has shown, and that `held` lacks. @param {UIMessage[]} held */
+  droppedIds(held) {
+    const heldIds = new Set(held.map(({ id }) => id));
+    return [...this.#contents.shownIds].filter((id) => !heldIds.has(id));
+  }
+
+  /** @param {UIMessage | undefined} answer */
+  hasStarted(answer) {
+    return answer?.id === this.#contents.ownAnswerId;
   }
 
   /** @param {Answer} answer */
@@ -159,18 +172,23 @@ export class ChatSync {
     await Promise.race([stopping, new Promise((resolve) => { setTimeout(resolve); })]);
   }
 
-  /** @param {Answer} answer @param {string | undefined} revision */
-  onAnswerStart(answer, revision) {
-    this.#follow({ answer, revision });
+  /** @param {UIMessage[]} messages */
+  onRequest(messages) {
+    for (const { id } of messages) this.#contents.shownIds.add(id);
+  }
+
+  /** @param {Reading} reading */
+  onAnswerStart(reading) {
+    this.#follow(reading);
     this.#loader.restart();
   }
 
   /** The application itself resumes the answer. @param {Answer} answer @param {Conversation} conversation */
   onResume(answer, { messages, user, revision }) {
     if (user) this.#setUser(user);
-    if (this.#isBusy) return this.onAnswerStart(answer, undefined);
-    this.#chat.messages = messages;
-    this.onAnswerStart(answer, revision);
+    if (this.#isBusy) return this.onAnswerStart({ answer });
+    this.#setMessages(messages);
+    this.onAnswerStart({ answer, revision });
   }
 
   /** @param {string | undefined} code */
@@ -179,9 +197,12 @@ export class ChatSync {
     else if (code === 'outdated' || code === 'superseded') this.#shown = null;
   }
 
-  /** @param {string} toolCallId */
-  onToolCall(toolCallId) {
-    this.#contents.toolCallIds.add(toolCallId);
+  /** @param {Answer} answer @param {UIMessageChunk} chunk */
+  onChunk(answer, chunk) {
+    if (chunk.type === 'tool-input-available') this.#contents.toolCallIds.add(chunk.toolCallId);
+    if (chunk.type !== 'start' || !chunk.messageId || !this.reads(answer)) return;
+    this.#contents.shownIds.add(chunk.messageId);
+    if (this.#contents.reading?.isOwn) this.#contents.ownAnswerId = chunk.messageId;
   }
 
   /** @param {Answer} answer @param {boolean} hasReachedEnd */
@@ -191,18 +212,12 @@ export class ChatSync {
     this.reload();
   }
 
-  /** @param {Pick<Client, 'user' | 'relay'>} login */
-  #onLogin({ user, relay }) {
-    const before = this.#login;
-    this.#login = { user, relay };
-    // The client drops its connection when the user changes. While wrs is down, that is the only sign, because `user` is not verified.
-    if (before.relay && !relay) this.#suspend();
-    if (!user || user === before.user) return;
-    this.#isSuspended = false;
+  /** @param {string} user */
+  #onLogin(user) {
     if (user === this.#contents.user) return;
     this.#setUser(user);
     // The route's channel is the previous user's. Its view can report the loss of its data only now, which would suspend the chat for good.
-    if (!this.#options.channel) this.#unwatch();
+    if (!this.#options.channel) this.#session.unwatch();
     // A load that is in flight may have the previous user's credentials.
     this.reload();
   }
@@ -211,31 +226,6 @@ export class ChatSync {
   #setUser(user) {
     if (this.#contents.user && user !== this.#contents.user) this.#clear();
     this.#contents.user = user;
-  }
-
-  /** A live view knows when a change may have been missed, and loses its data with its user or its right. @param {string} channel */
-  #watch(channel) {
-    if (channel === this.#channel) return;
-    this.#unwatch();
-    this.#channel = channel;
-    const load = () => {
-      this.#isSuspended = false;
-      this.#loader.request();
-      return true;
-    };
-    const live = this.#client.live(channel, { load, apply: (data, message) => (mayConcern(message, this.#chat.id) ? load() : data) });
-    let before = live.get();
-    this.#unwatchChannel = live.subscribe((view) => {
-      if (view.error && view.error !== before.error) this.#warn(`${channel}: ${view.error.message}`);
-      if (before.data && !view.data) this.#suspend();
-      before = view;
-    });
-  }
-
-  #unwatch() {
-    this.#unwatchChannel();
-    this.#unwatchChannel = () => {};
-    this.#channel = undefined;
   }
 
   /** @param {AbortSignal} signal */
@@ -268,13 +258,12 @@ export class ChatSync {
     }
     this.#setUser(user ?? this.#client.user);
     const channel = this.#options.channel ?? conversation.channel;
-    if (channel) this.#watch(channel);
+    if (channel) this.#session.watch(channel);
     else this.#warn('The route names no channel, so pass one to sync.');
     this.#isTurnRunning = stream !== null && this.#route.checksRequests;
     this.#unsent.forget(conversation.messages);
     if (this.#isBusy) return this.#limitWait(conversation);
-    this.#recover(conversation);
-    this.#withdrawReport(conversation);
+    this.#withdrawErrors(conversation);
     if (!stream) this.#showEnded(conversation);
     else if (!this.#unsent.promptsAmong(this.#chat.messages).length) this.#resume(conversation, stream);
     // The SDK would clear the error of an unsent prompt, and put the answer after it. The chat therefore waits until that answer is saved.
@@ -283,28 +272,27 @@ export class ChatSync {
   }
 
   /** A chat has no setter for its error, so it gets one from a resumption that fails. @param {Error} error @param {string | null} revision */
-  #report(error, revision) {
+  async #report(error, revision) {
     if (this.#chat.status !== 'ready') return;
     this.#contents.reported = { error, revision };
-    this.#handoverError = error;
-    this.#chat.resumeStream();
+    this.#handover = error;
+    await this.#chat.resumeStream();
+    // A turn that has failed earlier must not lock the page at every reload.
+    if (revision !== null && this.#chat.error === error) makeReady(this.#chat);
   }
 
-  /** @param {Conversation} conversation */
-  #withdrawReport({ revision }) {
-    const { reported } = this.#contents;
-    if (!reported || reported.revision === revision) return;
-    if (this.#chat.error === reported.error) this.#chat.clearError?.();
-    this.#contents.reported = null;
-  }
-
-  /** Clears an error that concerned only the reading of an answer, once that answer is saved or can be read again. @param {Conversation} conversation */
-  #recover({ stream, error, isRelayDown }) {
-    const readError = this.#contents.reading?.answer.error;
-    const hasRecovered = stream ? readError === RELAY_DOWN && !isRelayDown : error === null;
-    if (!readError || !hasRecovered) return;
-    if (this.#chat.error === readError) this.#chat.clearError?.();
-    this.#follow(null);
+  /** Clears a reported error once the conversation has changed, and a read error once its answer is saved or can be read again. @param {Conversation} conversation */
+  #withdrawErrors({ stream, revision, error, isRelayDown }) {
+    const { reported, reading } = this.#contents;
+    if (reported && reported.revision !== revision) {
+      if (this.#chat.error === reported.error) this.#chat.clearError?.();
+      this.#contents.reported = null;
+    }
+    const readError = reading?.answer.error;
+    if (readError && (stream ? readError === RELAY_DOWN && !isRelayDown : error === null)) {
+      if (this.#chat.error === readError) this.#chat.clearError?.();
+      this.#follow(null);
+    }
   }
 
   /** Ends the wait for a stream that has expired, cannot be reached, or was never closed. @param {Conversation} conversation */
@@ -320,7 +308,7 @@ export class ChatSync {
     this.#contents.seen = revision;
     this.#contents.abandoned = null;
     // The route removes these with the next request. They must not come back before it.
-    const removed = hasShownAll ? removedByPage(messages, failedIds, this.#chat.messages.map(({ id }) => id)) : [];
+    const removed = hasShownAll ? removedByPage(messages, failedIds, this.droppedIds(this.#chat.messages)) : [];
     if (this.#show(messages, removed)) this.#offerPendingToolCalls();
     if (error && !hasShownAll) this.#report(new Error(error), revision);
   }
@@ -336,8 +324,14 @@ export class ChatSync {
     const messages = saved.filter((message) => !removed.includes(message));
     const last = messages.at(-1);
     const responded = withResponses(last, this.#chat.messages.find(({ id }) => id === last?.id));
-    this.#chat.messages = [...(responded ? [...messages.slice(0, -1), responded] : messages), ...this.#unsent.promptsAmong(this.#chat.messages)];
+    this.#setMessages([...(responded ? [...messages.slice(0, -1), responded] : messages), ...this.#unsent.promptsAmong(this.#chat.messages)], removed);
     return true;
+  }
+
+  /** @param {UIMessage[]} messages @param {UIMessage[]} removed The saved messages that stay dropped. */
+  #setMessages(messages, removed = []) {
+    this.#contents.shownIds = new Set([...messages, ...removed].map(({ id }) => id));
+    this.#chat.messages = messages;
   }
 
   #offerPendingToolCalls() {
@@ -366,7 +360,7 @@ export class ChatSync {
     }
     this.#follow({ answer, revision });
     this.#limitWait(conversation);
-    this.#chat.messages = messages;
+    this.#setMessages(messages);
     this.#handover = answer;
     // `resumeStream` makes the chat busy only later, but the loader must already poll.
     this.#isTurnRunning = true;
@@ -376,19 +370,13 @@ export class ChatSync {
     else this.#chat.resumeStream();
   }
 
-  /** @param {Contents['reading']} reading */
+  /** @param {Reading | null} reading */
   #follow(reading) {
     this.#stopWaiting();
     if (this.#contents.reading?.answer !== reading?.answer) this.#contents.reading?.answer.close();
     this.#contents.reading = reading;
     this.#contents.abandoned = null;
     this.#shown = null;
-  }
-
-  #suspend() {
-    this.#isSuspended = true;
-    this.#loader.cancel();
-    this.#clear();
   }
 
   #clear() {

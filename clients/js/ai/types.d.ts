@@ -7,7 +7,10 @@ export interface ChatTransportOptions {
   api?: string;
   /** Sends the requests to that route. Wrap the global `fetch` to add headers or credentials. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
-  /** Extra fields for every POST. A function is called for each one. The `body` of a call such as `sendMessage` overrides fields of the same name. */
+  /**
+   * Extra fields for every POST. A function is called for each one. The `body` of a call such as `sendMessage` overrides fields of the same name.
+   * So do the fields of an answer that another tab has started, when this one continues it.
+   */
   body?: object | PromiseLike<object> | (() => object | PromiseLike<object>);
   /** The request of `stop`, which must reach the route's handler `DELETE`. The defaults are the option `api` and `DELETE`. */
   stopRequest?: { api?: string; method?: string };

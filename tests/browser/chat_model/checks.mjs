@@ -110,6 +110,13 @@ export class Checks {
     return this.#values.get(user) ?? { messages: [], stream: null };
   }
 
+  /** The application has added the last message. */
+  onNote(user, after) {
+    this.#values.set(user, after);
+    this.#everSaved.add(after.messages.at(-1).id);
+    this.#log(`added for ${user}: ${describe(after.messages)}`);
+  }
+
   onSave(user, after, cause) {
     const before = this.savedOf(user);
     this.#values.set(user, after);
@@ -122,8 +129,10 @@ export class Checks {
     const isEdit = post && (post.trigger === 'regenerate-message' || (post.messageId && post.messages.at(-1).role === 'user'));
     for (const old of before.messages) {
       const kept = after.messages.find(({ id }) => id === old.id);
+      // The edits of version 0.5 are not checked, and those of 0.6 and 0.7 only against other turns.
+      const isTrusted = isEdit && (cause.release === '0.5' || (cause.release && old.id.startsWith('note')));
       if (kept && textOf(kept).startsWith(textOf(old))) this.#checkCalls(old, kept);
-      else this.#expect((isEdit || this.#isRecovery(before, old, cause)) && (cause.isReleased || cause.shown.has(old.id)), 'nothing-lost', `"${textOf(old)}" was removed`);
+      else this.#expect(isTrusted || ((isEdit || this.#isRecovery(before, old, cause)) && cause.shown.has(old.id)), 'nothing-lost', `"${textOf(old)}" was removed`);
     }
     if (post && !isEdit) this.#checkStart(before.messages.at(-1), post.messages.at(-1));
     this.#trackPrompts(before, after);

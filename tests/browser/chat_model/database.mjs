@@ -84,6 +84,15 @@ export class Database {
     throw new DatabaseError('The response of the database was lost.');
   }
 
+  /** The application's own write, which waits for the running turn as the manual asks. */
+  append(user, message) {
+    const { store, checks } = this.#world;
+    const row = store.load(user, 'main');
+    if (!row || row.value.stream || this.#condition) return;
+    store.save(user, 'main', { ...row.value, messages: [...row.value.messages, message] }, row.version);
+    checks.onNote(user, store.load(user, 'main').value);
+  }
+
   async #startOutage() {
     if (this.#condition || ++this.#outages > OUTAGES_MAX) return;
     const seconds = this.#random.pick(OUTAGE_SECONDS);

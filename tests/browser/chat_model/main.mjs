@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { Random } from '../../interop/model/random.mjs';
 import { NAMESPACES, PACKAGES } from '../agent.mjs';
-import { importFirstChatRoute, importReleasedRoute, importReleasedTransport, importServer } from '../chat_packages.mjs';
+import { importReleasedChat, importReleasedRoute, importReleasedTransport, importServer } from '../chat_packages.mjs';
 import { startNode } from '../node_of_wrs.mjs';
 import { SETTINGS } from '../users.mjs';
 
@@ -18,6 +18,8 @@ const MUTANTS = {
   'no-version-check': { rule: 'nothing-lost', edits: [['memory-store.js', '(rows.get(key)?.version ?? null) !== version', 'false']] },
   'no-claim': { rule: 'run-once', edits: [['conversation.js', 'isClaimed: true', 'isClaimed: false']] },
   'no-seen-check': { rule: 'nothing-lost', edits: [['state.js', 'tab.seen === revision', 'true']] },
+  'no-dropped-check': { rule: 'nothing-lost', edits: [['state.js', 'losesUnseen || ', '']] },
+  'no-own-check': { rule: 'nothing-lost', edits: [['state.js', '.filter(({ id }) => failedIds.includes(id))', '']] },
   'no-user-check': { rule: 'same-user', edits: [['index.js', 'expectedUser !== user', 'false']] },
   'no-deadline': { rule: 'wait-ends', edits: [['inspect.js', 'Date.now() - SILENCE_MS_MAX', '0']] },
   'no-rebuild': { rule: 'partial-is-kept', edits: [['inspect.js', 'draft.add(chunk)', '']] },
@@ -35,7 +37,8 @@ process.on('exit', () => {
   rmSync(dataDir, { recursive: true, maxRetries: 5 });
 });
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
-const releasedTransports = { 0.5: await importReleasedTransport(), 0.6: (await importFirstChatRoute()).chatTransport };
+const releasedTransports = { 0.5: await importReleasedTransport() };
+for (const release of ['0.6', '0.7']) releasedTransports[release] = (await importReleasedChat(release)).chatTransport;
 const releasedRoute = await importReleasedRoute();
 // These modules replace the timers, which the server's start still needs.
 const { simulate } = await import('./clock.mjs');

@@ -24,7 +24,7 @@ export class Tab {
   /** What happens to the next POST: `repeat` or `lose-response`. */
   mishap = null;
 
-  constructor(world, name, user, isReleased) {
+  constructor(world, name, user, isReleased, { mayResumeTools = true } = {}) {
     const { origin, random, product: { Chat, ai }, releasedTransport, checks, tokens } = world;
     this.#world = world;
     Object.assign(this, { name, user, isReleased });
@@ -46,7 +46,12 @@ export class Tab {
       for (const { id } of this.chat.messages) this.#shown.add(id);
       checks.onShow(this);
     });
-    this.#unsync = this.#transport.sync(this.chat, isReleased ? `conversations:${user}` : { onPendingToolCall: random.pick([onToolCall, undefined]) });
+    this.#unsync = this.#transport.sync(this.chat, isReleased ? `conversations:${user}` : { onPendingToolCall: mayResumeTools ? random.pick([onToolCall, undefined]) : undefined });
+  }
+
+  /** Versions before 0.7 cannot remove a failed turn. */
+  get canRecover() {
+    return !this.isReleased || this.#world.release === '0.7';
   }
 
   get isBusy() {
@@ -111,7 +116,7 @@ export class Tab {
 
   async #exchange(url, method, body) {
     const world = this.#world;
-    const cause = { user: this.user, isReleased: this.isReleased, shown: new Set(this.#shown), held: body && new Set(this.chat.messages.map(({ id }) => id)) };
+    const cause = { user: this.user, release: this.isReleased ? world.release : null, shown: new Set(this.#shown), held: body && new Set(this.chat.messages.map(({ id }) => id)) };
     const lag = () => sleep(0.005 + this.lagSeconds * world.random.fraction());
     const deliver = () => world.pickBackend().handle(url, method, { ...cause, post: body && { ...JSON.parse(body), request: world.nextNumber() } });
     const mishap = body && this.mishap;

@@ -1,4 +1,4 @@
-// One seed: three tabs of two users, two backends and one database. Random steps are followed by healing, after which all tabs must agree.
+// One seed: three tabs of two users, two backends, and one database that the application also writes to. Random steps are followed by healing, after which all tabs must agree.
 
 import { isDeepStrictEqual } from 'node:util';
 import { Random } from '../../interop/model/random.mjs';
@@ -14,7 +14,9 @@ const STEPS = 14;
 const PAUSES = [0, 0.03, 0.2, 0.4, 0.7, 1, 1.5, 3];
 const TOOLS = ['talk', 'talk', 'mail', 'draw', 'locate', 'locate', 'locate', 'book', 'book', 'book', 'book', 'throw'];
 const TAB_STEPS = ['ask', 'ask', 'ask', 'ask', 'race', 'approve', 'approve', 'edit', 'stop', 'reload', 'offline', 'cut', 'lag', 'mishap', 'login'];
+const WRITER_STEPS = ['append', 'fail'];
 const FAULTS = ['crash', 'crash', 'freeze', 'outage', 'expire', 'redeliver'];
+const RELEASES = ['0.7', '0.7', '0.6', '0.5', '0.7', '0.6', '0.7', '0.5', '0.6'];
 const WAIT_SECONDS_MAX = 45;
 // A slow tool, or the backoff of a load or a connection, can follow a wait.
 const HEALING_SECONDS_MAX = 120;
@@ -32,6 +34,7 @@ export class World {
   #tabs;
   #backends;
   #isRelayUp = true;
+  #isHealing = false;
   #hasEnded = false;
   /** When each user's conversation last had a sign of life, or a reason to wait. */
   #excusedAt = new Map();
@@ -44,7 +47,8 @@ export class World {
     this.options = { queue: plan.chance(0.5) && !product.releasedRoute ? `jobs:answers${this.#name}` : undefined, retry: plan.chance(0.25), maxChunkBytes: 1000 };
     // An application's hook widens the gap between a request's load and its save.
     if (seed % 3 === 1) this.options.beforeTurn = ({ body }) => sleep(this.random.pick([0.002, 0.3])).then(() => ({ request: body.request }));
-    this.releasedTransport = product.releasedTransports[seed % 3 === 2 && !product.releasedRoute ? '0.6' : '0.5'];
+    this.release = product.releasedRoute ? '0.5' : RELEASES[seed % RELEASES.length];
+    this.releasedTransport = product.releasedTransports[this.release];
     this.checks = new Checks((text) => this.log(text), this.options.retry);
     // The database has a generator of its own too, and is faulty in two of five seeds.
     this.database = new Database(this, [0, 2].includes(seed % 5) && !product.releasedRoute ? new Random(seed + 1e9) : null);
@@ -54,8 +58,8 @@ export class World {
     });
     this.tokens = Object.fromEntries(this.#users.map((user) => [user, sign(user)]));
     this.#backends = [new Backend(this), new Backend(this)];
-    this.#tabs = [false, false, plan.chance(0.3)].map((isReleased, index) => new Tab(this, `tab${index}`, this.#users[0], isReleased || Boolean(product.releasedRoute)));
-    this.log(JSON.stringify({ ...this.options, released: this.#tabs.map(({ isReleased }) => isReleased) }));
+    this.#tabs = [false, false, plan.chance(this.release === '0.7' ? 0.6 : 0.3)].map((isReleased, index) => new Tab(this, `tab${index}`, this.#users[0], isReleased || Boolean(product.releasedRoute)));
+    this.log(JSON.stringify({ ...this.options, release: this.release, released: this.#tabs.map(({ isReleased }) => isReleased) }));
   }
 
   log(text) {
@@ -74,9 +78,14 @@ export class World {
 
   async run() {
     // In every fifth seed, only the database fails, so that each loss is the route's fault.
-    const kinds = this.#plan.chance(0.3) || this.#seed % 5 === 0 ? TAB_STEPS : [...TAB_STEPS, ...FAULTS];
+    const faults = this.#plan.chance(0.3) || this.#seed % 5 === 0 ? [] : FAULTS;
+    // In two of three seeds, the application adds messages to the row.
+    const hasWriter = this.#seed % 3 !== 2 && !this.product.releasedRoute;
+    const kinds = [...TAB_STEPS, ...faults, ...hasWriter ? WRITER_STEPS : []];
     this.#watchWaits();
     await sleep(this.#plan.pick([0, 0.5, 0.5]));
+    // Later, other steps usually disturb this sequence.
+    if (hasWriter && this.#plan.chance(0.5)) await this.#steps.fail(this.#tabs[2], new Random(this.#plan.integer(0, 1e9))).then(() => sleep(0.03));
     for (let step = 0; step < STEPS; step++) {
       const [kind, index] = [step ? this.#plan.pick(kinds) : 'ask', this.#plan.integer(0, 2)];
       this.log(`STEP ${kind} ${index}`);
@@ -89,7 +98,7 @@ export class World {
     if (this.checks.mayInterrupt && this.#plan.chance(0.4)) await this.#abandonTurn();
     else if (this.checks.mayLoseWriter && this.#plan.chance(0.3)) await this.#thawAfterTurn();
     if (!this.checks.violations.length) await this.#heal();
-    this.#hasEnded = true;
+    this.#isHealing = this.#hasEnded = true;
     for (const tab of this.#tabs) tab.close();
     for (const backend of this.#backends) {
       backend.crash();
@@ -102,7 +111,7 @@ export class World {
     ask: (tab, random) => {
       if (tab.isBusy && !tab.chat.queueEnabled) return;
       const tool = random.chance(0.04) ? 'slow' : random.pick(TOOLS);
-      if (tab.chat.status === 'error' && !tab.isReleased && random.chance(0.4)) tab.removeLastTurn();
+      if (tab.chat.error && tab.canRecover && random.chance(0.4)) tab.removeLastTurn();
       tab.ask(this.database.pickTool(tool));
     },
     race: (tab, random) => this.#tabs.forEach((each) => this.#steps.ask(each, random)),
@@ -122,6 +131,25 @@ export class World {
       tab.close();
       const next = this.#tabs[this.#tabs.indexOf(tab)] = new Tab(this, tab.name, tab.user, tab.isReleased);
       next.line.setUp(this.#isRelayUp);
+    },
+    // The application adds a message, such as a job's result. A tab can act before the announcement reaches it.
+    append: async (tab, random) => {
+      const { user } = tab;
+      this.database.append(user, { id: `note${this.nextNumber()}`, role: random.pick(['assistant', 'assistant', 'user']), parts: [{ type: 'text', text: `${user} note` }] });
+      await sleep(random.pick([0, 0, 1]));
+      if (this.#hasEnded) return;
+      this.server.manage('POST', `/channels/conversations:${user}/messages`, 'changed');
+    },
+    // Random steps rarely follow a failed turn closely enough.
+    fail: async (tab, random) => {
+      if (tab.isBusy) return;
+      tab.ask('throw');
+      await sleep(0.6);
+      for (const kind of [random.pick(['append', 'append', 'reload']), random.pick(['ask', 'ask', 'edit', 'reload'])]) {
+        await sleep(random.pick([0.3, 1.2, 1.2, 1.2]));
+        if (this.#isHealing) return;
+        this.#steps[kind](this.#tabs.find(({ name }) => name === tab.name), random);
+      }
     },
     offline: (tab) => {
       tab.reachesBackend = !tab.reachesBackend;
@@ -223,6 +251,7 @@ export class World {
 
   async #heal() {
     this.log('HEAL');
+    this.#isHealing = true;
     for (const backend of this.#backends) backend.heal();
     this.#restartBackends();
     this.database.heal();
@@ -241,6 +270,18 @@ export class World {
     }
   }
 
+  /** A new page is ready, and has the saved messages and the error of the last turn. */
+  async #checkReload(user) {
+    const tab = new Tab(this, 'new tab', user, false, { mayResumeTools: false });
+    const isRestored = () => {
+      const { messages, ending } = this.checks.savedOf(user);
+      return tab.chat.status === 'ready' && tab.chat.error?.message === (ending?.error ?? undefined) && isDeepStrictEqual(tab.chat.messages, messages);
+    };
+    await sleep(1);
+    if (!await within(HEALING_SECONDS_MAX, isRestored)) this.checks.fail('reload-restores', `a new tab is ${tab.chat.status} (${tab.chat.error}): ${describe(tab.chat.messages)}`);
+    tab.close();
+  }
+
   async #checkRecovery(user, tabs) {
     const expect = async (rule, condition) => {
       if (await within(HEALING_SECONDS_MAX, condition)) return;
@@ -255,6 +296,7 @@ export class World {
       if (!isIdle()) busyAt = performance.now();
       return performance.now() - busyAt > 25_000;
     });
+    await this.#checkReload(user);
     // The SDK's queue would hold the prompt back while a tool waits.
     tabs[0].chat.queueEnabled = false;
     const text = tabs[0].ask('talk');

@@ -7,7 +7,7 @@ import { randomId } from '../../backend/random-id.js';
 import { CHANGE_NAME } from '../notification.js';
 import { compareDigest } from './digest.js';
 import { askBeforeTurn, newMessageId } from './hooks.js';
-import { closeAs, healthOf, rebuild } from './inspect.js';
+import { closeAs, expireSoon, healthOf, rebuild } from './inspect.js';
 import { Refusal } from './refusal.js';
 import { Row } from './row.js';
 import { saveAnswer } from './save-answer.js';
@@ -43,7 +43,10 @@ export class Conversation {
     this.#user = user;
     this.#id = id;
     this.#channel = `${settings.namespaces.conversations}:${user}`;
-    this.#row = new Row(settings.store, user, id, () => background.add(`notify ${this.#channel}`, settings.relay.publish(this.#channel, id, { name: CHANGE_NAME })));
+    this.#row = new Row(settings.store, user, id, ({ stream }, after) => {
+      background.add(`notify ${this.#channel}`, settings.relay.publish(this.#channel, id, { name: CHANGE_NAME }));
+      if (stream && stream !== after.stream) background.add(`shorten the timeout of ${stream}`, expireSoon(settings.relay, stream));
+    });
   }
 
   /** @param {string | null} tabDigest Describes the messages that the tab has from its last load. */

@@ -1,4 +1,4 @@
-// Asks wrs about a turn that another process runs: whether it is alive, and what it has written.
+// Asks wrs whether a turn in another process is alive and what it has written, and ends a turn's stream.
 import { sleep } from '../../backend/clock.js';
 import { channelPath, warn } from '../../backend/http.js';
 import { Draft } from './message.js';
@@ -13,6 +13,8 @@ export const SILENCE_MS_MAX = 30_000;
 // A node can lag behind the one that has closed the stream.
 const READS_MAX = 5;
 const READ_PAUSE_MS = 200;
+// Long enough for a slow tab to finish reading. A later one loads the saved answer.
+const ENDED_STREAM_TIMEOUT = '5m';
 
 /** @param {any} error */
 function nullIfMissing(error) {
@@ -38,6 +40,12 @@ export async function healthOf(relay, stream, { isClaimed, task, since }) {
 /** @param {Relay} relay @param {string} stream @param {Ending} ending */
 export function closeAs(relay, stream, { error }) {
   return relay.closeStream(stream, error === null ? {} : { error }).catch(nullIfMissing);
+}
+
+/** Call it only once the saved conversation no longer names the stream, which may be the only copy of an answer. @param {Relay} relay @param {string} stream */
+export function expireSoon(relay, stream) {
+  // On relays, a channel cannot have settings of its own.
+  return relay.request('PATCH', channelPath(stream), { timeout: ENDED_STREAM_TIMEOUT }).catch((error) => error.code === 'shared-channel' || nullIfMissing(error));
 }
 
 /** @param {Relay} relay @param {string} stream */

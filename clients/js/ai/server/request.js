@@ -62,7 +62,7 @@ export async function readPost(request, bytesMax) {
   const message = Array.isArray(messages) ? messages.at(-1) : undefined;
   if (!await isValid(message)) throw new Refusal('invalid', 'The last of the messages must be a valid message of the user or the assistant.');
   checkId(message.id);
-  const tab = isObject(wrs) ? { ...wrs, heldIds: checkIds(wrs.heldIds) } : undefined;
+  const tab = isObject(wrs) ? { ...wrs, heldIds: checkIds(wrs.heldIds), droppedIds: checkIds(wrs.droppedIds), defaultFields: checkIds(wrs.defaultFields) } : undefined;
   /** @type {any[]} */
   const earlier = messages.slice(0, -1).filter((/** @type {any} */ each) => each?.id !== message.id);
   const answer = earlier.findLast((each) => each?.role === 'assistant');

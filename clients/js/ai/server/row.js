@@ -25,7 +25,7 @@ export class Row {
   #onChange;
   #hasStartedUpdate = false;
 
-  /** @param {ChatStore<unknown>} store @param {string} user @param {string} id @param {() => void} onChange Called after a change that tabs can see. */
+  /** @param {ChatStore<unknown>} store @param {string} user @param {string} id @param {(before: State, after: State) => void} onChange Called after a change that tabs can see. */
   constructor(store, user, id, onChange) {
     this.#store = store;
     this.#user = user;
@@ -51,7 +51,7 @@ export class Row {
       if (!next) return null;
       const saved = await this.#write(next, version);
       if (!saved) continue;
-      if (next.messages !== state.messages || next.stream !== state.stream) this.#onChange();
+      if (next.messages !== state.messages || next.stream !== state.stream) this.#onChange(state, next);
       return saved;
     }
     throw new Refusal('unavailable', `The store has refused ${CONFLICTS_MAX} saves in a row.`);

@@ -11,7 +11,7 @@ import { Refusal } from './refusal.js';
 const ATTEMPTS_MAX = 3;
 const REBUILT_MAX = 8;
 const REMOVED_IDS_MAX = 100;
-const FAILED_IDS_MAX = 100;
+const FAILED_IDS_MAX = 200;
 
 export const COMPLETE = { isComplete: true, error: null };
 export const STOPPED = { isComplete: false, error: null };
@@ -29,11 +29,13 @@ export function toState(value = {}) {
 /** A system message in the row is for `run` alone. @param {State} state */
 export const visibleMessagesOf = ({ messages }) => messages.filter(({ role }) => role !== 'system');
 
-/** The prompts whose last turn has failed. @param {State} state */
+/** @param {UIMessage[]} messages */
+const lastPromptOf = (messages) => messages.findLast(({ role }) => role === 'user');
+
+/** The prompts whose last turn has failed, and the answers of those turns. @param {State} state */
 export function failedIdsOf({ messages, failedIds, ending }) {
-  const lastId = messages.findLast(({ role }) => role === 'user')?.id;
-  const earlier = failedIds.filter((id) => id !== lastId && messages.some((message) => message.id === id));
-  return lastId && ending?.error ? [...earlier, lastId] : earlier;
+  const lastIds = ending?.messageIds ?? [lastPromptOf(messages)?.id];
+  return messages.map(({ id }) => id).filter((id) => (lastIds.includes(id) ? ending?.error : failedIds.includes(id)));
 }
 
 /** Whether the request continues an answer. @param {Post} post */
@@ -41,7 +43,10 @@ export const isContinuation = ({ message, isRegeneration }) => message.role === 
 
 /** Only the tab that has started an answer knows its body, and any tab can continue it. @param {State} state @param {Post} post */
 export function bodyOf({ turn, lastBody }, post) {
-  return isContinuation(post) ? { ...turn?.body ?? lastBody, ...post.body } : post.body;
+  if (!isContinuation(post)) return post.body;
+  const defaults = new Set(post.tab?.defaultFields);
+  const overrides = Object.entries(post.body).filter(([name]) => !defaults.has(name));
+  return { ...post.body, ...turn?.body ?? lastBody, ...Object.fromEntries(overrides) };
 }
 
 /** @param {string} revision */
@@ -60,10 +65,18 @@ export function accept(state, post) {
   return { ...next, failedIds: [...failedIdsOf(state), ...unsentIds].slice(-FAILED_IDS_MAX), lastBody: {} };
 }
 
+/** @param {State} state @param {Post} post */
+function removedBy(state, { tab: { droppedIds, heldIds } = {} }) {
+  const [messages, failedIds] = [visibleMessagesOf(state), failedIdsOf(state)];
+  if (droppedIds || !heldIds) return removedByPage(messages, failedIds, droppedIds ?? []);
+  // A page of version 0.7 names what it holds, so it also lacks the messages that it has never shown.
+  const held = new Set(heldIds);
+  return removedByPage(messages, failedIds, messages.map(({ id }) => id).filter((id) => !held.has(id))).filter(({ id }) => failedIds.includes(id));
+}
+
 /** @param {State} state @param {Post} post @returns {State} */
 function withoutRemovedTurns(state, post) {
-  const heldIds = post.tab?.heldIds;
-  const removed = heldIds && hasShownAll(state, post) ? removedByPage(visibleMessagesOf(state), failedIdsOf(state), heldIds) : [];
+  const removed = hasShownAll(state, post) ? removedBy(state, post) : [];
   if (!removed.length) return state;
   // A late writer must not bring a removed answer back.
   const affectedIds = state.messages.slice(Math.max(0, state.messages.indexOf(removed[0]) - 1)).map(({ id }) => id);
@@ -109,7 +122,10 @@ function isOutdated(state, post) {
 function acceptEdit(state, post, index) {
   const replaced = state.messages.slice(index);
   const losesNothing = isDeepStrictEqual(replaced, [post.message]);
-  if (isOutdated(state, post) && !losesNothing) throw new Refusal('outdated');
+  // The revision stays when the application adds a message.
+  const dropped = post.tab?.droppedIds && new Set(post.tab.droppedIds);
+  const losesUnseen = dropped && replaced.slice(1).some(({ id, role }) => role !== 'system' && !dropped.has(id));
+  if (losesUnseen || (isOutdated(state, post) && !losesNothing)) throw new Refusal('outdated');
   const message = post.message.role === 'user' && replaced[0].role === 'user' ? post.message : replaced[0];
   const kept = state.messages.slice(0, index);
   const removedIds = replaced.filter(({ id, role }) => role === 'user' && id !== message.id).map(({ id }) => id);
@@ -153,7 +169,9 @@ export function mayRetry({ turn, messages }) {
 /** @param {State} state @param {UIMessage | undefined} answer @param {Ending} ending @returns {State} */
 export function endTurn(state, answer, ending) {
   const messages = answer ? [...state.messages.filter(({ id }) => id !== answer.id), answer] : state.messages;
-  return { ...state, messages: ending.isComplete ? messages : messages.map(closeParts), stream: null, turn: null, ending, lastBody: state.turn?.body ?? {} };
+  const messageIds = [lastPromptOf(messages), answer].flatMap((message) => message?.id ?? []);
+  const saved = ending.isComplete ? messages : messages.map(closeParts);
+  return { ...state, messages: saved, stream: null, turn: null, ending: { ...ending, messageIds }, lastBody: state.turn?.body ?? {} };
 }
 
 /** Stops an agent whose turn has ended with tool calls, so that no tab continues it by itself. @param {State} state @returns {State | null} */

@@ -63,7 +63,7 @@ export interface ChatRouteOptions<Message extends UIMessage = UIMessage, Context
   retry?: boolean;
   /** A request that would take the conversation past this size gets 413. The default is 8 MiB. */
   maxBytes?: number;
-  /** A larger chunk is saved, but not streamed. Keep it below the server's message limit. The default is 60,000. */
+  /** A larger chunk is saved, but not streamed, except for transient data of up to 1 MiB. Keep it below the server's message limit. The default is 60,000. */
   maxChunkBytes?: number;
   /** The namespaces of the answers and of the notifications. The defaults are `stream` and `conversations`. */
   namespaces?: { stream?: string; conversations?: string };

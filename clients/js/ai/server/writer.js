@@ -3,9 +3,10 @@ import { warn } from '../../backend/http.js';
 import { randomId } from '../../backend/random-id.js';
 import { SENDER } from '../../backend/stream-sender.js';
 import { Draft } from './message.js';
-import { placeholderOf } from './placeholder.js';
+import { substitutesFor } from './placeholder.js';
 import { saveAnswer } from './save-answer.js';
 import { COMPLETE, INTERRUPTED, STOPPED, failure, saveWritten } from './state.js';
+import { Throttle } from './throttle.js';
 import { Watchdog } from './watchdog.js';
 
 /** @import { UIMessageChunk } from 'ai' */
@@ -66,11 +67,13 @@ export class Writer {
     const interrupt = () => sender.interrupt(cancelled?.reason);
     if (cancelled?.aborted) interrupt();
     else cancelled?.addEventListener('abort', interrupt);
+    const throttle = new Throttle((chunk, bytes) => this.#send(out, sender, chunk, bytes));
     let cause;
-    const wanted = await Promise.race([interrupted, this.#copyChunks(out, sender, watchdog.signal)]).catch((error) => {
+    const wanted = await Promise.race([interrupted, this.#copyChunks(throttle, sender, watchdog.signal)]).catch((error) => {
       cause = error;
       return failure();
     });
+    throttle.flush();
     cancelled?.removeEventListener('abort', interrupt);
     watchdog.end(wanted.isComplete);
     const ending = await this.#save(wanted);
@@ -79,12 +82,12 @@ export class Writer {
     if (ending.error !== null) throw cause ?? new Error(ending.error);
   }
 
-  /** @param {StreamWriter} out @param {StreamSender} sender @param {AbortSignal} signal @returns {Promise<Ending>} */
-  async #copyChunks(out, sender, signal) {
+  /** @param {Throttle} throttle @param {StreamSender} sender @param {AbortSignal} signal @returns {Promise<Ending>} */
+  async #copyChunks(throttle, sender, signal) {
     if (signal.aborted) return INTERRUPTED;
     // A stream sends one message per round trip, so their size limits its speed.
     sender.add((outbox) => outbox.allowEventBytes(this.#settings.maxChunkBytes));
-    this.#add(out, { type: 'start' });
+    this.#add(throttle, { type: 'start' });
     const result = await this.#settings.run({ ...structuredClone(this.#input), signal });
     /** @type {Ending} */
     let ending = COMPLETE;
@@ -95,18 +98,30 @@ export class Writer {
       // A tab can send again as soon as it sees an error, so errors wait for the save.
       if (chunk.type === 'error') ending = failure(chunk.errorText);
       else if (chunk.type === 'abort') ending = INTERRUPTED;
-      else this.#add(out, chunk);
+      else this.#add(throttle, chunk);
     }
     return ending;
   }
 
-  /** @param {StreamWriter} out @param {UIMessageChunk} chunk */
-  #add(out, chunk) {
+  /** @param {Throttle} throttle @param {UIMessageChunk} chunk */
+  #add(throttle, chunk) {
     const json = JSON.stringify(chunk.type === 'start' ? { ...chunk, messageId: this.#messageId } : chunk);
     // The draft gets what tabs get, even if a tool returns a class instance or changes its output later.
     const copy = JSON.parse(json);
     this.#draft.add(copy);
-    out.event(Buffer.byteLength(json) > this.#settings.maxChunkBytes ? placeholderOf(copy) : copy);
+    throttle.add(copy, Buffer.byteLength(json));
+  }
+
+  /** Returns how many bytes were sent. @param {StreamWriter} out @param {StreamSender} sender @param {UIMessageChunk} chunk @param {number} bytes */
+  #send(out, sender, chunk, bytes) {
+    const { maxChunkBytes } = this.#settings;
+    const events = bytes > maxChunkBytes ? substitutesFor(chunk, bytes, maxChunkBytes) : [chunk];
+    try {
+      for (const event of events) out.event(event);
+    } catch (error) {
+      sender.interrupt(error);
+    }
+    return bytes > maxChunkBytes ? JSON.stringify(events).length : bytes;
   }
 
   /** Returns how the turn has ended. If nothing was saved, the next request takes the answer from the stream. @param {Ending} ending */
