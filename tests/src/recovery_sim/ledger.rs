@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::plan::{Consumer, Plan, QUEUE};
+use super::plan::{CONCURRENCY, Consumer, Plan, QUEUE};
 
 /// The consumers are well after this long without trouble. It has at least two messages at the lowest rate.
 const WINDOW: u64 = 2_500;
 /// A message is late after this long, and after twelve further round trips between the servers. A feed's webhook needs that many.
 const LATE: u64 = 700;
+/// A webhook finds its endpoint's capacity by exceeding it now and then. The refused task waits for its backoff and for one pause.
+const RETRY: u64 = 2_000;
 
 struct Message {
     sent_at: u64,
@@ -29,9 +31,10 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) fn new(plan: &Plan) -> Self {
+        let may_be_refused = plan.consumers == [Consumer::PushQueue] && plan.capacity.0 < CONCURRENCY;
         Ledger {
             is_queue: plan.channel == QUEUE,
-            late_after: LATE + 24 * plan.latency,
+            late_after: LATE + 24 * plan.latency + if may_be_refused { RETRY } else { 0 },
             messages: Vec::new(),
             consumers: plan.consumers.iter().map(|kind| (*kind, BTreeSet::new())).collect(),
             unchecked: 0,

@@ -215,7 +215,8 @@ impl Plan {
     }
 
     fn with_heavy_load(self, random: &mut Random) -> Plan {
-        Plan { padding: 60_000, ..self.with_distant_readers(random, &[Socket]) }
+        // With a durable channel, a cluster at this latency does not carry the load even before the fault.
+        Plan { channel: HISTORIES[0], padding: 60_000, ..self.with_distant_readers(random, &[Socket]) }
     }
 
     fn with_small_pages(self, random: &mut Random) -> Plan {

@@ -83,10 +83,11 @@ fn the_mutant_of_gaps_fails_on_every_store() {
     }
 }
 
+/// The seeds with small pages cover the disk.
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn the_mutant_of_pages_fails_with_real_sizes_on_every_store() {
-    for store in DISTANT_STORES {
+fn the_mutant_of_pages_fails_with_real_sizes_in_memory_and_on_redis() {
+    for store in DISTANT_STORES.into_iter().filter(|(_, is_durable)| !is_durable) {
         assert_noticed(Mutation::CatchesUpInFixedPages, |plan| {
             (plan.deployment, plan.is_durable()) == store
                 && plan.padding > 1_000
