@@ -69,7 +69,9 @@ pub(crate) struct Pacing {
     successes: u32,
     /// Whether no request has failed since a probe ended an outage.
     is_recovering: bool,
+    /// Until `hold_until`, the limit does not grow beyond `accepted`, which the last `Retry-After` has left.
     hold_until: Time,
+    accepted: u32,
     /// The end of the latest `Retry-After`. A success does not shorten it.
     retry_at: Time,
     outage: Option<Outage>,
@@ -85,6 +87,7 @@ impl Pacing {
             successes: 0,
             is_recovering: false,
             hold_until: Time::ZERO,
+            accepted: concurrency,
             retry_at: Time::ZERO,
             outage: None,
             is_probing: false,
@@ -131,7 +134,8 @@ impl Pacing {
         }
         self.outage = None;
         self.successes = self.successes.saturating_add(1);
-        if now >= self.hold_until && (self.is_recovering || self.successes >= SUCCESSES_PER_SLOT) {
+        let may_grow = now >= self.hold_until || self.limit < self.accepted;
+        if may_grow && (self.is_recovering || self.successes >= SUCCESSES_PER_SLOT) {
             self.limit = self.concurrency.min(self.limit + 1);
             self.successes = 0;
         }
@@ -166,6 +170,7 @@ impl Pacing {
         let retry_after = response.retry_after.filter(|_| !mutant!(IgnoresRetryAfter));
         if let Some(wait) = retry_after {
             self.retry_at = self.retry_at.max(now + wait);
+            self.accepted = self.limit;
             // If the endpoint has accepted nothing, the concurrency is not the cause.
             self.hold_until = if in_flight > 0 { now + wait.saturating_mul(HOLD_FACTOR).min(RETRY.max) } else { now };
         }

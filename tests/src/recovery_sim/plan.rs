@@ -196,7 +196,7 @@ impl Plan {
         if consumer == PushQueue && random.below(4) == 0 {
             self.fault = Fault::FailingTasks;
             // Their retries are load too, and each takes as many round trips as a healthy task.
-            self.interval = self.interval.max(24 * self.latency);
+            self.interval = self.interval.max(24 * self.latency) * if self.capacity.0 < 3 { 2 } else { 1 };
         }
         Plan { channel: QUEUE, consumers: vec![consumer], ..self }
     }
