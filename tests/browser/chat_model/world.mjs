@@ -84,7 +84,8 @@ export class World {
     const kinds = [...TAB_STEPS, ...faults, ...hasWriter ? WRITER_STEPS : []];
     this.#watchWaits();
     await sleep(this.#plan.pick([0, 0.5, 0.5]));
-    // Later, other steps usually disturb this sequence.
+    // Later, other steps usually disturb this sequence. It can end with an edit, which the SDK applies a few microtasks later.
+    // Without the pause, the first step could remove the edited message before that, which no user can do.
     if (hasWriter && this.#plan.chance(0.5)) await this.#steps.fail(this.#tabs[2], new Random(this.#plan.integer(0, 1e9))).then(() => sleep(0.03));
     for (let step = 0; step < STEPS; step++) {
       const [kind, index] = [step ? this.#plan.pick(kinds) : 'ask', this.#plan.integer(0, 2)];
