@@ -76,6 +76,21 @@ for (const version of Object.keys(PACKAGES)) {
       assert.deepEqual([app.turns[1].body, app.turns[3].body], [{ model: 'large', effort: 3, nonce: 2 }, { model: 'large', effort: 3, nonce: 3, zone: 'CET' }]);
     });
 
+    test('a page that opens after a turn has ended continues it with its own default body, until another tab has', async (t) => {
+      const app = new RouteApplication(t, version);
+      const open = async (body) => (await app.openTabs(1, { createTransport: (client, options) => chatTransport(client, { ...options, body }) }))[0];
+      const closed = await open({ token: 'expired' });
+      await closed.chat.sendMessage({ text: 'locate me' });
+      closed.unsync();
+      const [reloaded, idle] = [await open({ token: 'current' }), await open({ token: 'idle' })];
+      await app.agree([reloaded, idle], ['locate me', DURING_TOOL[1]]);
+      await reloaded.chat.addToolOutput({ toolCallId: callOf(reloaded.chat.lastMessage).toolCallId, output: 'Oslo' });
+      await reloaded.chat.sendMessage();
+      await app.agree([reloaded, idle], ['locate me', ANSWERED[1]]);
+      await idle.chat.sendMessage();
+      assert.deepEqual(app.turns.map(({ body }) => body.token), ['expired', 'current', 'current']);
+    });
+
     test('after a reload, a chat is ready and has the error of its last turn, once, until another turn replaces it', async (t) => {
       const app = new RouteApplication(t, version, { run: answerOrFail });
       const [sender] = await app.openTabs(1);

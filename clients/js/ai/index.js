@@ -71,7 +71,7 @@ export function chatTransport(client, options = {}) {
     const { messages, wrs } = route.checksRequests ? changesOf(request, sync) : { messages: request.messages, wrs: tabStateOf(request, sync) };
     if (isResponse(request) && !route.checksRequests) await assertResponseIsCurrent(request);
     const defaults = await (typeof options.body === 'function' ? options.body() : options.body);
-    const isOthersAnswer = isResponse(request) && sync && !sync.hasStarted(request.messages.at(-1));
+    const isOthersAnswer = isResponse(request) && sync && !sync.owns(request.messages.at(-1));
     const defaultFields = isOthersAnswer ? Object.keys(defaults ?? {}).filter((name) => !Object.hasOwn(body ?? {}, name)) : undefined;
     return route.start({ ...defaults, ...body, id: chatId, messages, trigger, messageId, wrs: { ...wrs, defaultFields } }, headers);
   }

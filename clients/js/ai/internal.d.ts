@@ -11,7 +11,7 @@ export interface TabState {
   droppedIds?: string[];
   /** The messages that the chat holds. Version 0.7 has this instead of `droppedIds`. */
   heldIds?: string[];
-  /** The fields of the body that are only defaults of a tab that has not started the answer. */
+  /** The fields of the body that are only defaults of a tab that has watched another tab's answer. */
   defaultFields?: string[];
   /** The posted messages before the last one that are prompts whose own requests have failed. */
   unsentIds?: string[];

@@ -22,6 +22,7 @@ import { isToolCall, withResponses } from './tool-calls.js';
  * @property {string} seen The latest revision up to which the chat has shown everything.
  * @property {Set<string>} shownIds The messages that the chat was last given, and those that it has posted or read since.
  * @property {string} [ownAnswerId] The last answer that this chat has started.
+ * @property {string | null} [firstRevision] The revision of the first load, or `null` if a turn was running.
  * @property {Reading | null} reading The answer that the chat reads or has read last.
  * @property {{ stream: string, seen?: string } | null} abandoned The answer that the SDK's `stop` has left, until the chat shows something else.
  * @property {{ error: Error, revision: string | null } | null} reported The error that the sync has given the chat, for a failed turn or, with `null`, a load.
@@ -141,9 +142,10 @@ export class ChatSync {
     return [...this.#contents.shownIds].filter((id) => !heldIds.has(id));
   }
 
-  /** @param {UIMessage | undefined} answer */
-  hasStarted(answer) {
-    return answer?.id === this.#contents.ownAnswerId;
+  /** A page that opens between two turns is usually a reload of the one that has started the answer, with newer values. @param {UIMessage | undefined} answer */
+  owns(answer) {
+    const { ownAnswerId, firstRevision, seen } = this.#contents;
+    return answer?.id === ownAnswerId || seen === firstRevision;
   }
 
   /** @param {Answer} answer */
@@ -261,6 +263,7 @@ export class ChatSync {
     if (channel) this.#session.watch(channel);
     else this.#warn('The route names no channel, so pass one to sync.');
     this.#isTurnRunning = stream !== null && this.#route.checksRequests;
+    if (!this.#contents.loaded) this.#contents.firstRevision = stream ? null : conversation.revision;
     this.#unsent.forget(conversation.messages);
     if (this.#isBusy) return this.#limitWait(conversation);
     this.#withdrawErrors(conversation);

@@ -9,7 +9,7 @@ export interface ChatTransportOptions {
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
   /**
    * Extra fields for every POST. A function is called for each one. The `body` of a call such as `sendMessage` overrides fields of the same name.
-   * So do the fields of an answer that another tab has started, when this one continues it.
+   * So do the fields of an answer that this tab continues, if another tab has run that answer while this one was open.
    */
   body?: object | PromiseLike<object> | (() => object | PromiseLike<object>);
   /** The request of `stop`, which must reach the route's handler `DELETE`. The defaults are the option `api` and `DELETE`. */
