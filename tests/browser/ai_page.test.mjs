@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { chatTransport } from '../../clients/js/ai/index.js';
+import { INTERRUPTED, endTurn, failedIdsOf, saveRebuilt, saveWritten, toState } from '../../clients/js/ai/server/state.js';
 import { UNSENT_PROMPTS_MAX } from '../../clients/js/ai/unsent.js';
 import { PACKAGES, runAgent } from './agent.mjs';
 import { ANSWERED, DURING_TOOL, deferred, lines, show, soon } from './ai_application.mjs';
@@ -265,6 +266,24 @@ describe('a page', { concurrency: 4 }, () => {
       await app.agree([tab], ['good', 'Fine.', ...kept, 'next', 'Fine.']);
     });
   }
+
+  test('of version 0.7 retries a failed turn without losing the added message that it hides', async (t) => {
+    const app = new RouteApplication(t, 7, { run: answerOrFail });
+    const tab = await openAfterFailure(app, { createTransport: version07.chatTransport });
+    append(app);
+    await app.reloaded();
+    await tab.chat.regenerate();
+    assert.deepEqual(lines(app.conversation.messages), ['good', 'Fine.', 'Added.', 'bad', 'Fine.']);
+    await tab.chat.sendMessage({ text: 'edited', messageId: tab.chat.messages[0].id });
+    await app.agree([tab], ['edited', 'Fine.']);
+  });
+
+  test("is told that a late or a continued answer is the failed turn's own", () => {
+    const answer = { ...prompt('answer'), role: 'assistant' };
+    const rebuilt = saveRebuilt(toState({ messages: [prompt('bad')], stream: 'a' }), 'a', undefined, INTERRUPTED);
+    const continued = endTurn(toState({ messages: [prompt('bad'), answer], stream: 'a' }), undefined, INTERRUPTED);
+    assert.deepEqual([saveWritten(rebuilt, 'a', answer, INTERRUPTED), continued].map(failedIdsOf), [['bad', 'answer'], ['bad', 'answer']]);
+  });
 
   test('cannot regenerate over an added message before it has shown that message', async (t) => {
     const app = new RouteApplication(t, 7, { run: answerOrFail });

@@ -118,6 +118,12 @@ function isOutdated(state, post) {
   return post.tab?.seen !== undefined && !hasShownAll(state, post);
 }
 
+/** A page of version 0.7 hides what the application has added after a failed turn, so its retry must keep that. @param {State} state @param {Post} post @param {UIMessage[]} replaced */
+function hiddenAmong({ ending }, { tab }, replaced) {
+  const failedIds = tab?.heldIds && !tab.droppedIds && ending?.error ? ending.messageIds : undefined;
+  return failedIds?.[0] === replaced[0].id ? replaced.filter(({ id, role }) => role === 'assistant' && !failedIds.includes(id)) : [];
+}
+
 /** @param {State} state @param {Post} post @param {number} index @returns {State} */
 function acceptEdit(state, post, index) {
   const replaced = state.messages.slice(index);
@@ -131,7 +137,7 @@ function acceptEdit(state, post, index) {
   const removedIds = replaced.filter(({ id, role }) => role === 'user' && id !== message.id).map(({ id }) => id);
   return {
     ...state,
-    messages: [...kept, message].map(closeParts),
+    messages: [...kept, ...hiddenAmong(state, post, replaced), message].map(closeParts),
     rebuilt: state.rebuilt.filter(({ lastId }) => message.role === 'user' && kept.some(({ id }) => id === lastId)),
     removedIds: [...state.removedIds, ...removedIds].slice(-REMOVED_IDS_MAX),
   };
@@ -169,7 +175,8 @@ export function mayRetry({ turn, messages }) {
 /** @param {State} state @param {UIMessage | undefined} answer @param {Ending} ending @returns {State} */
 export function endTurn(state, answer, ending) {
   const messages = answer ? [...state.messages.filter(({ id }) => id !== answer.id), answer] : state.messages;
-  const messageIds = [lastPromptOf(messages), answer].flatMap((message) => message?.id ?? []);
+  // A continuation that ends without a writer still has its answer as the last message.
+  const messageIds = [...new Set([lastPromptOf(messages), messages.at(-1)].flatMap((message) => message?.id ?? []))];
   const saved = ending.isComplete ? messages : messages.map(closeParts);
   return { ...state, messages: saved, stream: null, turn: null, ending: { ...ending, messageIds }, lastBody: state.turn?.body ?? {} };
 }
@@ -199,6 +206,8 @@ export function saveWritten(state, stream, answer, ending) {
   const closed = closeParts(answer);
   const saved = state.messages.find(({ id }) => id === answer.id);
   if (saved) return isDeepStrictEqual(saved, closed) ? null : { ...state, messages: state.messages.map((each) => (each === saved ? closed : each)) };
+  const ownIds = state.ending?.messageIds;
+  const lastEnding = state.ending && ownIds?.some((id) => id === entry.lastId) ? { ...state.ending, messageIds: [...ownIds, answer.id] } : state.ending;
   // No tab may have shown this message, so all are outdated now.
-  return { ...state, messages: state.messages.flatMap((each) => (each.id === entry.lastId ? [each, closed] : each)), revision: `${answer.id}/late` };
+  return { ...state, ending: lastEnding, messages: state.messages.flatMap((each) => (each.id === entry.lastId ? [each, closed] : each)), revision: `${answer.id}/late` };
 }
