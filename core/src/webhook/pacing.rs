@@ -21,8 +21,10 @@ const OUTAGE_MAX: Duration = Duration::from_secs(86_400);
 const SILENCE_MAX: Duration = Duration::from_secs(3_600);
 /// The pause between probes doubles after this many of them.
 const PROBES_PER_STEP: u32 = 24;
-/// The limit grows by one after this many successes. An endpoint at its capacity therefore refuses one in nine requests.
-const SUCCESSES_PER_SLOT: u32 = 8;
+/// After a refusal, the limit grows by one per this many successes. An endpoint at its capacity therefore refuses one in nine requests.
+const SUCCESSES_AFTER_REFUSAL: u32 = 8;
+/// The same after other failures, which may have nothing to do with the load. The limit stays high while less than a third fail.
+const SUCCESSES_AFTER_FAILURE: u32 = 2;
 /// After a `Retry-After`, the limit does not grow for this many times its delay, because the next refusal would cost another pause.
 const HOLD_FACTOR: u32 = 10;
 
@@ -37,6 +39,8 @@ pub(crate) struct Unavailable {
     pub(crate) retry_after: Option<Duration>,
     /// Whether it is 502 or 504, which a task causes if it crashes its handler or takes too long.
     pub(crate) is_gateway_error: bool,
+    /// Whether it is 429 or has `Retry-After`, with which the endpoint asks for fewer requests.
+    pub(crate) is_refusal: bool,
 }
 
 /// The role of a request.
@@ -51,6 +55,7 @@ pub(crate) enum Attempt {
 #[derive(Clone, Copy, Debug)]
 struct Outage {
     since: Time,
+    limit_before: u32,
     probes: u32,
     probe_at: Time,
     /// The number of retry delays so far.
@@ -65,8 +70,10 @@ pub(crate) struct Pacing {
     concurrency: u32,
     /// The most requests in flight, from 1 to `concurrency`.
     limit: u32,
-    /// Successes since the limit last changed.
+    /// Successes since the limit last grew.
     successes: u32,
+    /// Whether the last failure was a refusal.
+    was_refused: bool,
     /// Whether no request has failed since a probe ended an outage.
     is_recovering: bool,
     /// Until `hold_until`, the limit does not grow beyond `accepted`, which the last `Retry-After` has left.
@@ -85,6 +92,7 @@ impl Pacing {
             concurrency,
             limit: concurrency,
             successes: 0,
+            was_refused: false,
             is_recovering: false,
             hold_until: Time::ZERO,
             accepted: concurrency,
@@ -121,6 +129,14 @@ impl Pacing {
         if now < outage.free_until && !mutant!(ChargesEveryProbe) { Attempt::FreeProbe } else { Attempt::Probe }
     }
 
+    /// For a task on its last attempt. Returns true if it must wait for a probe that uses the attempt, which keeps a queue with
+    /// `attempts = 1` from running a task twice.
+    pub(crate) fn defers_last_attempt(&mut self, now: Time) -> bool {
+        let Some(outage) = self.outage.as_mut().filter(|outage| now < outage.free_until) else { return false };
+        outage.probe_at = outage.free_until;
+        true
+    }
+
     /// The webhook continues after a failed deletion. The response that asked for it may have been to a probe.
     pub(crate) fn end_probe(&mut self) {
         self.is_probing = false;
@@ -132,10 +148,14 @@ impl Pacing {
         } else if mutant!(KeepsConcurrencyWhenRefused) {
             return;
         }
-        self.outage = None;
+        // A restart of the endpoint fails all requests at once, which says little about its capacity.
+        if let Some(outage) = self.outage.take().filter(|_| !self.was_refused) {
+            self.limit = self.limit.max(outage.limit_before / 2);
+        }
         self.successes = self.successes.saturating_add(1);
         let may_grow = now >= self.hold_until || self.limit < self.accepted;
-        if may_grow && (self.is_recovering || self.successes >= SUCCESSES_PER_SLOT) {
+        let needed = if self.was_refused { SUCCESSES_AFTER_REFUSAL } else { SUCCESSES_AFTER_FAILURE };
+        if may_grow && (self.is_recovering || self.successes >= needed) {
             self.limit = self.concurrency.min(self.limit + 1);
             self.successes = 0;
         }
@@ -160,12 +180,15 @@ impl Pacing {
         in_flight: u32,
         response: Unavailable,
     ) -> bool {
-        let blames_task = self.blames_task(now, response);
+        let (blames_task, limit_before) = (self.blames_task(now, response), self.limit);
         if !mutant!(KeepsConcurrencyWhenRefused) {
             // The requests that are still in flight are those that the endpoint has accepted.
             self.limit = in_flight.max(self.limit / 2).min(self.limit.saturating_sub(1)).max(1);
         }
-        (self.successes, self.is_recovering) = (0, false);
+        (self.was_refused, self.is_recovering) = (response.is_refusal, false);
+        if response.is_refusal {
+            self.successes = 0;
+        }
         self.is_probing &= attempt == Attempt::Regular;
         let retry_after = response.retry_after.filter(|_| !mutant!(IgnoresRetryAfter));
         if let Some(wait) = retry_after {
@@ -178,8 +201,14 @@ impl Pacing {
         if attempt == Attempt::Regular && self.outage.is_some() {
             return false;
         }
-        let outage =
-            self.outage.get_or_insert(Outage { since: now, probes: 0, probe_at: now, delays: 0, free_until: now });
+        let outage = self.outage.get_or_insert(Outage {
+            since: now,
+            limit_before,
+            probes: 0,
+            probe_at: now,
+            delays: 0,
+            free_until: now,
+        });
         let after = |default: Duration| now + retry_after.unwrap_or(default).max(RETRY.min);
         if now >= outage.free_until && attempt != Attempt::FreeProbe {
             outage.free_until = after(RETRY.next(&mut outage.delays));
@@ -198,6 +227,8 @@ impl Pacing {
 mod tests {
     use super::*;
 
+    const REFUSAL: Unavailable = Unavailable { retry_after: None, is_gateway_error: false, is_refusal: true };
+
     fn secs(secs: u64) -> Time {
         Time::from_millis(secs * 1_000)
     }
@@ -213,7 +244,7 @@ mod tests {
     fn a_refusal_lowers_the_limit_to_what_was_accepted_and_successes_raise_it() {
         let (mut pacing, now) = (Pacing::new(64), secs(1));
         for in_flight in (3..64).rev() {
-            pacing.on_unavailable(now, Attempt::Regular, in_flight, Unavailable::default());
+            pacing.on_unavailable(now, Attempt::Regular, in_flight, REFUSAL);
         }
         assert_eq!(pacing.free_slots(now, 3), None);
         let mut succeed = || {
@@ -222,6 +253,36 @@ mod tests {
         };
         assert_eq!([(); 9].map(|()| succeed()), [3, 3, 3, 3, 3, 3, 3, 4, 4]);
         assert_eq!((0..1_000).map(|_| succeed()).max(), Some(64));
+    }
+
+    #[test]
+    fn a_restart_that_one_request_survives_leaves_half_of_the_limit() {
+        let (mut pacing, now) = (Pacing::new(64), secs(1));
+        for in_flight in (1..64).rev() {
+            pacing.on_unavailable(now, Attempt::Regular, in_flight, Unavailable::default());
+        }
+        pacing.on_available(now, Attempt::Regular);
+        assert_eq!(pacing.free_slots(now, 0), Some(32));
+    }
+
+    #[test]
+    fn failures_of_every_fourth_request_leave_the_limit_high() {
+        let (mut pacing, now) = (Pacing::new(32), secs(1));
+        for _ in 0..1_000 {
+            pacing.on_unavailable(now, Attempt::Regular, pacing.limit - 1, Unavailable::default());
+            (0..3).for_each(|_| pacing.on_available(now, Attempt::Regular));
+        }
+        assert_eq!(pacing.free_slots(now, 0), Some(32));
+    }
+
+    #[test]
+    fn a_last_attempt_is_never_a_free_probe() {
+        let mut pacing = Pacing::new(4);
+        assert!(!pacing.defers_last_attempt(secs(0)));
+        fail(&mut pacing, secs(0));
+        fail(&mut pacing, secs(1));
+        assert!(pacing.defers_last_attempt(secs(2)));
+        assert_eq!(fail(&mut pacing, secs(2)), (secs(3), Attempt::Probe, false));
     }
 
     #[test]
@@ -240,7 +301,7 @@ mod tests {
             pacing.on_available(now, attempt);
             pacing.free_slots(now, 0).unwrap()
         });
-        assert_eq!(limits, [2, 3, 4, 4]);
+        assert_eq!(limits, [3, 4, 4, 4]);
     }
 
     #[test]
@@ -250,7 +311,7 @@ mod tests {
             secs(0),
             Attempt::Regular,
             3,
-            Unavailable { retry_after: Some(Duration::from_secs(2)), is_gateway_error: false },
+            Unavailable { retry_after: Some(Duration::from_secs(2)), ..REFUSAL },
         );
         pacing.on_available(secs(1), Attempt::Regular);
         assert_eq!(pacing.paused_until(secs(1)), Some(secs(2)));
@@ -262,7 +323,7 @@ mod tests {
 
     #[test]
     fn after_a_successful_probe_a_limited_row_of_gateway_errors_causes_no_pause() {
-        let (mut pacing, error) = (Pacing::new(4), Unavailable { retry_after: None, is_gateway_error: true });
+        let (mut pacing, error) = (Pacing::new(4), Unavailable { is_gateway_error: true, ..Unavailable::default() });
         assert_eq!(pacing.task_delay(secs(0), error), RETRY.min);
         pacing.on_available(secs(0), Attempt::Probe);
         assert_eq!([error, Unavailable::default()].map(|it| pacing.task_delay(secs(1), it)), [SET_ASIDE, RETRY.min]);

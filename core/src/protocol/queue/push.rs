@@ -214,6 +214,12 @@ impl Pushes {
     fn send(&mut self, io: &mut Io, id: WebhookId, task: &Task, timeout: Duration) -> Option<()> {
         let (node_max, queue_room) = self.shared_limits(id);
         self.free_slots(io, id).filter(|free| *free > 0 && queue_room > 0)?;
+        let attempts = io.broker.catalogue().channel(id.0)?.queue()?.attempts;
+        if attempts.is_some_and(|attempts| task.attempt >= attempts)
+            && self.webhooks.get_mut(&id)?.pacing.defers_last_attempt(io.cx.now)
+        {
+            return None;
+        }
         let slot = io.cx.env.memory.try_push_slot(node_max)?;
         let (request, webhook) =
             (push_request::build(enabled(io, id)?, task, io.broker.millis()), self.webhooks.get_mut(&id)?);

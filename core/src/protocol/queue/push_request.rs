@@ -92,7 +92,11 @@ impl PushResult {
     }
 
     pub(super) fn unavailable(&self) -> Unavailable {
-        Unavailable { retry_after: self.retry_after, is_gateway_error: matches!(self.status, Some(502 | 504)) }
+        Unavailable {
+            retry_after: self.retry_after,
+            is_gateway_error: matches!(self.status, Some(502 | 504)),
+            is_refusal: self.status == Some(429) || self.retry_after.is_some(),
+        }
     }
 
     /// The ack or the nack of the task.
