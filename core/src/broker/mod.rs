@@ -55,6 +55,7 @@ use channels::acknowledgements::Acknowledgements;
 use channels::define::DefineRequests;
 use channels::delete::DeleteRequests;
 use channels::expiry::Expiries;
+use channels::fence_requests::FenceRequests;
 use channels::fencing::Fencing;
 use channels::namespace_check::NamespaceCheck;
 use channels::open::Openings;
@@ -148,6 +149,7 @@ pub(crate) struct Broker {
     definitions: Box<AppliedDefinitions>,
     expiries: Expiries,
     fencing: Fencing,
+    fence_requests: FenceRequests,
     unused: UnusedChannels,
     publisher_reports: PublisherReports,
     epochs: Epochs,
@@ -203,6 +205,7 @@ impl Broker {
             definitions: Box::default(),
             expiries: Expiries::default(),
             fencing: Fencing::default(),
+            fence_requests: FenceRequests::default(),
             unused: UnusedChannels::default(),
             publisher_reports: PublisherReports::default(),
             epochs: Epochs::default(),

@@ -81,7 +81,7 @@ pub(crate) struct Usage {
     pub(crate) active: u64,
 }
 
-/// What one shard knows about the use of a channel.
+/// What a shard or a node knows about the use of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LocalUse {
     pub(crate) has_waiters: bool,

@@ -108,6 +108,10 @@ pub(crate) enum NodeCommand {
 
     /// To the same shard: messages for the client with this serial number, whose adapter encodes them.
     Caught(u64, Bytes),
+    /// To shard 0: this channel of the sender seems to have timed out. `ExpiryEnded` follows.
+    Expire(ChannelId),
+    /// To a channel's owner: it is deleted, or stays and is checked again at this time.
+    ExpiryEnded(ChannelId, Option<Time>),
     /// To the same shard: requests wait for its history store.
     StoreRequests,
     /// To all shards: the catalogue has the feeds and webhooks that the engine had when the node started.

@@ -96,10 +96,10 @@ table! {
         /// To a history's primary: asks for `HistorySize`.
         [0xD0, 3] HistorySizeQuery(ticket: u64, channel: ChannelId)
         [0xD0, 4] HistorySize(ticket: u64, channel: ChannelId, messages: u64, bytes: u64)
-        /// To every shard: sets the sender's fence on channels that it may delete, and asks for `Fenced`.
+        /// To shard 0 of every node, and from there to its siblings: sets a fence on channels that may be deleted, and asks for `Fenced`.
         [0xD0, 5] Fence(ticket: u64, channels: Vec<ChannelId>)
         [0xD0, 6] Fenced(ticket: u64, uses: Vec<LocalUse>)
-        /// To every shard: lifts the sender's fence.
+        /// Lifts the sender's fence.
         [0xD0, 7] Unfence(channels: Vec<ChannelId>)
         /// To shard 0 of the other nodes, which passes it on to its siblings.
         [0xE0] Summary(summary: NodeSummary)

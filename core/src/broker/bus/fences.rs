@@ -1,37 +1,37 @@
-//! The channels that some shard of the cluster may be about to delete because they are unused.
+//! The channels that some node of the cluster may be about to delete because they are unused.
 //!
 //! Until such a fence is lifted or its channel is deleted, this shard confirms no new publish on the channel, and requests to its
 //! name wait. `channels/fencing` sets the fences.
 
-use super::interface::ShardAddr;
 use crate::base::boxed_map::BoxedMap;
-use crate::base::id::{ChannelId, NodeSession};
+use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::peer_message::{Tally, Ticket};
 
 /// Why a channel may be deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::broker) enum Cause {
-    Timeout,
+    /// This shard owns it, and has found that its timeout has passed.
+    Timeout(ShardId),
     /// This inspection has found it empty and unused.
     Inspection(Ticket),
 }
 
-/// What the shards of the cluster have reported about a channel behind this shard's fence.
+/// What the shards of the cluster have reported about a channel behind this node's fence.
 #[derive(Debug)]
 pub(in crate::broker) struct Fenced {
     pub(in crate::broker) channel: ChannelId,
     pub(in crate::broker) cause: Cause,
     /// When the first shard was asked.
     pub(in crate::broker) asked: Time,
-    /// Its `clients` are the shards on which somebody waits. `None` if some shard has not responded.
+    /// Its `clients` is 1 if anybody waits. `None` if some shard has not responded.
     pub(in crate::broker) tally: Option<Tally>,
 }
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Fences {
-    /// The shards that have set a fence on each channel. Several nodes can sweep the same one.
-    by_channel: BoxedMap<ChannelId, Vec<ShardAddr>>,
+    /// The nodes that have set a fence on each channel. Several can sweep the same one.
+    by_channel: BoxedMap<ChannelId, Vec<NodeSession>>,
 }
 
 impl Fences {
@@ -40,25 +40,25 @@ impl Fences {
         !self.by_channel.is_empty() && self.by_channel.contains_key(&channel)
     }
 
-    pub(in crate::broker) fn set(&mut self, channel: ChannelId, by: ShardAddr) {
-        let shards = self.by_channel.entry(channel).or_default();
-        if !shards.contains(&by) {
-            shards.push(by);
+    pub(in crate::broker) fn set(&mut self, channel: ChannelId, by: NodeSession) {
+        let nodes = self.by_channel.entry(channel).or_default();
+        if !nodes.contains(&by) {
+            nodes.push(by);
         }
     }
 
     /// Returns whether that was the channel's last fence.
-    pub(in crate::broker) fn lift(&mut self, channel: ChannelId, by: ShardAddr) -> bool {
-        let Some(shards) = self.by_channel.get_mut(&channel) else { return false };
-        shards.retain(|shard| *shard != by);
-        shards.is_empty() && self.remove(channel)
+    pub(in crate::broker) fn lift(&mut self, channel: ChannelId, by: NodeSession) -> bool {
+        let Some(nodes) = self.by_channel.get_mut(&channel) else { return false };
+        nodes.retain(|node| *node != by);
+        nodes.is_empty() && self.remove(channel)
     }
 
     /// Lifts the fences of node sessions that have ended, whose proposals no longer apply. Returns the channels that have none left.
     pub(in crate::broker) fn lift_ended(&mut self, has_ended: impl Fn(NodeSession) -> bool) -> Vec<ChannelId> {
-        let freed = self.by_channel.extract_if(.., |_, shards| {
-            shards.retain(|(node, _)| !has_ended(*node));
-            shards.is_empty()
+        let freed = self.by_channel.extract_if(.., |_, nodes| {
+            nodes.retain(|node| !has_ended(*node));
+            nodes.is_empty()
         });
         freed.map(|(channel, _)| channel).collect()
     }

@@ -101,14 +101,19 @@ pub(in crate::broker) fn start(bus: &mut Bus, channel: ChannelId) {
     }
 }
 
-/// Returns whether a channel that other shards have last used at `active` had timed out at `at`. Otherwise its timer is armed again.
-pub(in crate::broker) fn check(bus: &mut Bus, channel: ChannelId, at: Time, active: Time) -> bool {
-    let Some(timeout) = bus.catalogue.channel(channel).and_then(usage::timeout) else { return false };
+/// When a channel times out that other shards have last used at `active`.
+pub(in crate::broker) fn deadline(bus: &Bus, channel: ChannelId, active: Time) -> Option<Time> {
+    let timeout = bus.catalogue.channel(channel).and_then(usage::timeout)?;
     let is_kept = store::is_kept_by_webhooks(bus.catalogue, channel);
     let active = if is_kept { bus.now } else { active.max(usage::local_tally(bus, channel).active) };
-    let deadline = active + timeout;
+    Some(active + timeout).filter(|deadline| *deadline < Time::MAX)
+}
+
+/// Returns whether the channel's [`deadline`] had passed at `at`. Otherwise its timer is armed again.
+pub(in crate::broker) fn check(bus: &mut Bus, channel: ChannelId, at: Time, active: Time) -> bool {
+    let Some(deadline) = deadline(bus, channel, active) else { return false };
     if deadline > at {
-        set_timer(bus, channel, Some(deadline).filter(|deadline| *deadline < Time::MAX));
+        set_timer(bus, channel, Some(deadline));
     }
     deadline <= at
 }
@@ -118,10 +123,15 @@ fn has_timed_out(bus: &mut Bus, channel: ChannelId) -> bool {
     check(bus, channel, bus.now, Time::ZERO)
 }
 
-pub(in crate::broker) fn retry(bus: &mut Bus, channel: ChannelId) {
-    if !mutant!(ExpiresOnceOnly) {
-        set_timer(bus, channel, Some(bus.now + RETRY_AFTER));
-    }
+/// When a channel is checked again whose expiry has failed.
+pub(in crate::broker) fn retry_time(now: Time) -> Option<Time> {
+    (!mutant!(ExpiresOnceOnly)).then(|| now + RETRY_AFTER)
+}
+
+/// Makes sure that a channel is checked by this time.
+pub(in crate::broker) fn check_by(bus: &mut Bus, channel: ChannelId, at: Option<Time>) {
+    let armed = bus.router.owners.get(&channel).and_then(|owner| owner.timer);
+    set_timer(bus, channel, earlier(armed, at));
 }
 
 /// Drops the owner's state of a channel, if this shard has it.

@@ -1,4 +1,4 @@
-//! Deletes a channel that seems unused, without losing a use that comes at the same time.
+//! On shard 0: deletes a channel that seems unused, without losing a use that comes at the same time.
 //!
 //! A deletion takes effect only when the cluster has committed it, so a check that precedes it can be out of date by then. This
 //! module therefore first sets a [fence](crate::broker::bus::fences) on every shard of the cluster, and only then asks for the last use:
@@ -8,25 +8,26 @@
 //!    directory's first response.
 //! 3. The caller decides. The fence is lifted, or stays until the deletion has been applied.
 //!
-//! A shard runs one such round at a time, and the channels that arrive meanwhile form the next one.
+//! A node runs one such round at a time, and the channels that arrive meanwhile form the next one. A round costs every shard of the
+//! cluster a few messages, so each shard running its own would cost the square of their number.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::fence_requests::{KnownUse, merge};
 use crate::base::boxed_map::BoxedMap;
-use crate::base::id::{ChannelId, NodeSession, ShardId};
+use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::fences::{Cause, Fenced};
-use crate::broker::bus::interface::ShardAddr;
 use crate::broker::bus::{Bus, Deferred, Timer};
-use crate::broker::directory::usage;
 use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::peer_message::directory::{FENCES_SINCE, LocalUse};
 use crate::peer_message::{Tally, Ticket, Unicast};
+use crate::telemetry::event::Event;
 
-/// The channels of a round stay if some shard has not responded by then.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The channels of a round stay if no node has responded for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a deletion is proposed again.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 
@@ -47,8 +48,9 @@ struct Round {
     is_second: bool,
     started: Time,
     channels: Vec<ChannelId>,
-    tallies: Vec<Tally>,
-    missing: usize,
+    uses: Vec<KnownUse>,
+    missing: Vec<NodeSession>,
+    deadline: Time,
 }
 
 #[derive(Debug, Default)]
@@ -60,45 +62,31 @@ pub(in crate::broker) struct Fencing {
     lifted: Vec<ChannelId>,
     /// The deletions to propose again, each with its time.
     repeats: VecDeque<(Time, ChannelId)>,
+    /// Whether a timeout was logged, and no round has been completed since.
+    is_stalled: bool,
     timer: Option<Time>,
 }
 
-/// The shards that know fences. During an upgrade, only the survey that precedes a round covers the older nodes.
-fn shards(bus: &Bus) -> Vec<ShardAddr> {
+/// Sends a message to the nodes that know fences, and returns them. During an upgrade, only the survey that precedes a round covers
+/// the older ones.
+fn send_to_all(bus: &mut Bus, message: &Unicast) -> Vec<NodeSession> {
     if bus.config.protocol < FENCES_SINCE {
         return Vec::new();
     }
     let own = bus.node_session();
-    let has_fences = |version: u8| version >= FENCES_SINCE && !mutant!(SweepsByOwnNode);
-    let members = bus.members().iter().filter(|(_, member)| has_fences(member.version));
-    let others =
-        members.filter_map(|(_, member)| Some((member.life.filter(|node| *node != own)?, member.shards.max(1))));
-    let on_node = |(node, shards): (NodeSession, u16)| (0..shards).map(move |shard| (node, ShardId(shard)));
-    others.chain([(own, bus.shards())]).flat_map(on_node).collect()
-}
-
-/// Returns the number of shards that get the message.
-fn send_to_all(bus: &mut Bus, message: &Unicast) -> usize {
-    shards(bus).into_iter().map(|to| bus.unicast(None, to, message.clone())).count()
-}
-
-/// Handles [`Unicast::Fence`].
-pub(in crate::broker) fn on_fence(bus: &mut Bus, from: ShardAddr, ticket: u64, channels: &[ChannelId]) {
-    let mut uses = Vec::with_capacity(channels.len());
-    for &channel in channels {
-        // Nothing would lift the fence of a channel that is deleted already.
-        if bus.catalogue.get(channel).is_some() && !mutant!(DeletesWithoutFence) {
-            bus.common.fences.set(channel, from);
-        }
-        let age = usage::last_use(bus, channel).map(|at| bus.now.as_nanos().saturating_sub(at.as_nanos()));
-        uses.push(LocalUse { has_waiters: usage::has_waiters(bus, channel), age });
+    let members =
+        bus.members().iter().filter(|(_, member)| member.version >= FENCES_SINCE && !mutant!(SweepsByOwnNode));
+    let nodes: Vec<_> =
+        members.filter_map(|(_, member)| member.life).filter(|node| *node != own).chain([own]).collect();
+    for node in &nodes {
+        bus.unicast(None, (*node, FIRST_SHARD), message.clone());
     }
-    bus.unicast(None, from, Unicast::Fenced(ticket, uses));
+    nodes
 }
 
 /// Call [`Fencing::advance`] after the other methods.
 impl Fencing {
-    /// Returns false if this shard is checking or deleting the channel already. Otherwise [`Deferred::Fenced`] follows, and
+    /// Returns false if this node is checking or deleting the channel already. Otherwise [`Deferred::Fenced`] follows, and
     /// [`Fencing::lift`] or [`Fencing::delete`] must follow that.
     pub(in crate::broker) fn add(&mut self, channel: ChannelId, cause: Cause) -> bool {
         if self.attempts.contains_key(&channel) {
@@ -151,16 +139,13 @@ impl Fencing {
         Some((cause, matches!(outcome, Outcome::Deleted | Outcome::Absent)))
     }
 
-    /// Handles [`Unicast::Fenced`].
-    pub(in crate::broker) fn on_response(&mut self, bus: &mut Bus, ticket: u64, uses: &[LocalUse]) {
+    /// Handles [`Unicast::Fenced`] from shard 0 of a node.
+    pub(in crate::broker) fn on_response(&mut self, bus: &mut Bus, from: NodeSession, ticket: u64, uses: &[LocalUse]) {
         let Some(round) = self.round.as_mut().filter(|round| round.ticket.0 == ticket) else { return };
-        for (tally, LocalUse { has_waiters, age }) in round.tallies.iter_mut().zip(uses) {
-            let used = age.map_or(0, |age| bus.now.as_nanos().saturating_sub(age));
-            tally.clients += u64::from(*has_waiters);
-            tally.active = tally.active.max(Time::from_nanos(used));
-        }
-        round.missing -= 1;
-        match (round.missing, round.is_second) {
+        merge(&mut round.uses, bus.now, uses);
+        round.missing.retain(|node| *node != from);
+        round.deadline = bus.now + SILENCE_MAX;
+        match (round.missing.len(), round.is_second) {
             (0, false) => {
                 round.is_second = true;
                 round.ask(bus);
@@ -189,7 +174,12 @@ impl Fencing {
 
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
         self.timer = None;
-        if self.round.as_ref().is_some_and(|round| round.started + ROUND_TIMEOUT <= bus.now) {
+        if let Some(round) = self.round.as_ref().filter(|round| round.deadline <= bus.now) {
+            if !std::mem::replace(&mut self.is_stalled, true) {
+                for node in round.missing.iter().filter_map(|node| bus.members().node_of(*node)).collect::<Vec<_>>() {
+                    bus.report(Event::ExpiryStalled { node });
+                }
+            }
             self.end_round(bus, false);
         }
         while let Some((_, channel)) = self.repeats.pop_front_if(|(at, _)| *at <= bus.now) {
@@ -204,24 +194,32 @@ impl Fencing {
         }
         if self.round.is_none() && !self.waiting.is_empty() {
             let channels: Vec<_> = self.waiting.drain(..self.waiting.len().min(bus.list_max())).collect();
-            let tallies = vec![Tally { clients: 0, active: Time::ZERO }; channels.len()];
-            let round = Round { ticket: Ticket(0), is_second: false, started: bus.now, channels, tallies, missing: 0 };
-            let round = self.round.insert(round);
+            let round = self.round.insert(Round {
+                ticket: Ticket(0),
+                is_second: false,
+                started: bus.now,
+                uses: vec![KnownUse::default(); channels.len()],
+                channels,
+                missing: Vec::new(),
+                deadline: bus.now + SILENCE_MAX,
+            });
             if bus.is_epoch_open() {
                 round.ask(bus);
             }
-            if round.missing == 0 {
+            if round.missing.is_empty() {
                 self.end_round(bus, bus.is_epoch_open());
             }
         }
-        let deadline = self.round.as_ref().map(|round| round.started + ROUND_TIMEOUT);
+        let deadline = self.round.as_ref().map(|round| round.deadline);
         let at = earlier(deadline, self.repeats.front().map(|(at, _)| *at));
         bus.set_timer(&mut self.timer, Timer::Fencing, at);
     }
 
     fn end_round(&mut self, bus: &mut Bus, is_complete: bool) {
-        let Some(Round { started, channels, tallies, .. }) = self.round.take() else { return };
-        let results = channels.into_iter().zip(tallies).filter_map(|(channel, tally)| {
+        let Some(Round { started, channels, uses, .. }) = self.round.take() else { return };
+        self.is_stalled &= !is_complete;
+        let results = channels.into_iter().zip(uses).filter_map(|(channel, KnownUse { has_waiters, last })| {
+            let tally = Tally { clients: has_waiters.into(), active: last.unwrap_or(Time::ZERO) };
             let (cause, stage) = self.attempts.get_mut(&channel)?;
             *stage = Stage::Fenced;
             Some(Fenced { channel, cause: *cause, asked: started, tally: is_complete.then_some(tally) })

@@ -5,6 +5,7 @@ pub(super) mod changes;
 pub(crate) mod define;
 pub(crate) mod delete;
 pub(super) mod expiry;
+pub(super) mod fence_requests;
 pub(super) mod fencing;
 pub(super) mod namespace_check;
 pub(crate) mod open;

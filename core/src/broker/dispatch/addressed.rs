@@ -4,11 +4,10 @@ use bytes::Bytes;
 
 use super::Handled;
 use crate::auth::backend_response::Scope;
-use crate::base::id::{ChannelId, ClientId};
+use crate::base::id::{ChannelId, ClientId, FIRST_SHARD};
 use crate::broker::Broker;
 use crate::broker::access::rights::Requester;
 use crate::broker::bus::interface::{BrokerEvent, EphemeralEvent, Key, ShardAddr};
-use crate::broker::channels::fencing;
 use crate::broker::clients::bridge;
 use crate::broker::directory::counts;
 use crate::broker::directory::recounts;
@@ -117,10 +116,13 @@ impl Broker {
                 }
             }
             Unicast::Subscribers(channel, epoch, clients) => recounts::on_report(bus, channel, epoch, clients),
-            Unicast::Fence(ticket, channels) => fencing::on_fence(bus, from, ticket, &channels),
-            Unicast::Fenced(ticket, uses) => self.fencing.on_response(bus, ticket, &uses),
+            Unicast::Fence(ticket, channels) => self.fence_requests.on_request(bus, from, ticket, &channels),
+            Unicast::Fenced(ticket, uses) if from.1 == FIRST_SHARD => {
+                self.fencing.on_response(bus, from.0, ticket, &uses)
+            }
+            Unicast::Fenced(ticket, uses) => self.fence_requests.on_response(bus, ticket, &uses),
             Unicast::Unfence(mut channels) => {
-                channels.retain(|channel| bus.common.fences.lift(*channel, from));
+                channels.retain(|channel| bus.common.fences.lift(*channel, from.0));
                 self.on_unfenced(cx, channels);
             }
             Unicast::Summary(summary) => self.summaries.on_summary(bus, from.0, summary),

@@ -6,6 +6,7 @@ use crate::broker::access::quotas;
 use crate::broker::bus::control::{Proposal, Proposer};
 use crate::broker::bus::interface::{ControlRequest, Key, Notification};
 use crate::broker::bus::reservations::Resource;
+use crate::broker::channels::expiry;
 use crate::broker::clients::subscriptions::CountRequest;
 use crate::broker::cluster::barrier::Position;
 use crate::broker::directory::interest;
@@ -83,6 +84,11 @@ impl Broker {
                 (None, _) | (Some(Proposer::Webhook(..)), Outcome::Hooked) => {}
                 (Some(Proposer::Webhook(channel, id)), _) => self.webhooks.retry(bus, channel, id),
             },
+            NodeCommand::Expire(channel) => self.on_expire(cx, from, channel),
+            NodeCommand::ExpiryEnded(channel, next_check) => {
+                self.expiries.finish(bus, channel);
+                expiry::check_by(bus, channel, next_check);
+            }
             NodeCommand::Count { client, channel, from, pull, sits, epoch } => {
                 self.subscriptions.count(bus, CountRequest { client, channel, from, pull, is_subscriber: sits, epoch });
             }

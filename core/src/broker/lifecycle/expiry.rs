@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::base::id::ChannelId;
+use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::base::time::Time;
 use crate::broker::Broker;
-use crate::broker::bus::fences::Cause;
 use crate::broker::channels::expiry;
 use crate::broker::consumers::feeds::expiry::waiting_feeds;
 use crate::context::Cx;
+use crate::peer_message::NodeCommand;
 
 /// How long the cluster's report that a channel is unused stays valid.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(1);
@@ -43,10 +43,6 @@ impl Broker {
             expiry::set_timer(bus, channel, Some(bus.now + AWAITED_PAUSE));
             return self.expiries.finish(bus, channel);
         }
-        if !self.fencing.add(channel, Cause::Timeout) {
-            expiry::retry(bus, channel);
-            self.expiries.finish(bus, channel);
-        }
-        self.fencing.advance(bus);
+        bus.send_to_shard(FIRST_SHARD, NodeCommand::Expire(channel));
     }
 }

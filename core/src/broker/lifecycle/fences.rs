@@ -1,31 +1,43 @@
 //! Passes the results of [`Fencing`](crate::broker::channels::fencing::Fencing) to expiry and eviction, and resumes what has waited
 //! for a fence.
 
-use crate::base::id::ChannelId;
+use crate::base::id::{ChannelId, ShardId};
 use crate::broker::Broker;
 use crate::broker::bus::fences::{Cause, Fenced};
-use crate::broker::channels::expiry;
+use crate::broker::channels::{expiry, fence_requests};
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
+use crate::peer_message::NodeCommand;
 
 impl Broker {
+    /// Handles [`NodeCommand::Expire`].
+    pub(in crate::broker) fn on_expire(&mut self, cx: &mut Cx, owner: ShardId, channel: ChannelId) {
+        let bus = &mut self.shared.bus(cx);
+        if !self.fencing.add(channel, Cause::Timeout(owner)) {
+            bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, expiry::retry_time(bus.now)));
+        }
+        self.fencing.advance(bus);
+    }
+
     pub(in crate::broker) fn on_fenced(&mut self, cx: &mut Cx, results: Vec<Fenced>) {
         for Fenced { channel, cause, asked, tally } in results {
             let bus = &mut self.shared.bus(cx);
-            match (cause, tally) {
-                (Cause::Inspection(id), _) => {
-                    self.with_unused(cx, |unused, bus, parts| unused.on_fenced(bus, parts, id, channel, tally))
+            let owner = match cause {
+                Cause::Timeout(owner) => owner,
+                Cause::Inspection(id) => {
+                    self.with_unused(cx, |unused, bus, parts| unused.on_fenced(bus, parts, id, channel, tally));
+                    continue;
                 }
-                (Cause::Timeout, Some(tally)) if expiry::check(bus, channel, asked, tally.active) => {
-                    self.fencing.delete(bus, &mut self.control, channel, false)
-                }
-                (Cause::Timeout, _) => {
-                    self.fencing.lift(channel);
-                    self.expiries.finish(bus, channel);
-                    if tally.is_none() {
-                        expiry::retry(bus, channel);
-                    }
-                }
+            };
+            let next_check = match tally {
+                Some(tally) => expiry::deadline(bus, channel, tally.active),
+                None => expiry::retry_time(bus.now),
+            };
+            if next_check.is_some_and(|deadline| deadline <= asked) {
+                self.fencing.delete(bus, &mut self.control, channel, false);
+            } else {
+                self.fencing.lift(channel);
+                bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, next_check));
             }
         }
         self.fencing.advance(&mut self.shared.bus(cx));
@@ -35,11 +47,9 @@ impl Broker {
     pub(in crate::broker) fn on_expiry_settled(&mut self, cx: &mut Cx, channel: ChannelId, outcome: Outcome) {
         let bus = &mut self.shared.bus(cx);
         match self.fencing.on_settled(bus, channel, outcome) {
-            Some((Cause::Timeout, is_deleted)) => {
-                self.expiries.finish(bus, channel);
-                if !is_deleted {
-                    expiry::retry(bus, channel);
-                }
+            Some((Cause::Timeout(owner), is_deleted)) => {
+                let next_check = expiry::retry_time(bus.now).filter(|_| !is_deleted);
+                bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, next_check));
             }
             Some((Cause::Inspection(id), is_deleted)) => {
                 self.with_unused(cx, |unused, bus, parts| unused.on_settled(bus, parts, id, is_deleted))
@@ -51,6 +61,7 @@ impl Broker {
 
     /// These channels stay, and have no fence any more.
     pub(in crate::broker) fn on_unfenced(&mut self, cx: &mut Cx, channels: Vec<ChannelId>) {
+        fence_requests::lift_on_siblings(&mut self.shared.bus(cx), &channels);
         for channel in channels {
             let bus = &mut self.shared.bus(cx);
             if let Some(name) = bus.catalogue.name_of(channel) {

@@ -92,6 +92,7 @@ impl Broker {
             self.rights.clear(bus, &self.namespaces);
         }
         self.fencing.reset();
+        self.fence_requests = Default::default();
         let unfenced = bus.common.fences.lift_ended(|_| true);
         self.publishes.forget_held();
         self.on_unfenced(cx, unfenced);

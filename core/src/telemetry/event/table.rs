@@ -237,6 +237,8 @@ events! {
     Warn "definition-blocked" DefinitionBlocked { channel: String, reason: String }
     /// This node did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
+    /// A node has not said whether some channels are in use, so unused channels stay until it does.
+    Warn "expiry-stalled" ExpiryStalled { node: NodeId }
     /// A webhook request has failed, for another reason than the request before it.
     Warn "webhook-failed" WebhookFailed { channel: String, hook: String, host: String, reason: String }
     /// A webhook request has succeeded after a failure.

@@ -346,8 +346,11 @@ fn race_with_expiries() -> usize {
             app.node.holds_messages_to = Some(shard);
             app.node.advance(Duration::ZERO);
         }
-        let posts = ["a", "b"]
-            .map(|text| (text, app.send("POST", &format!("/channels/{source}/messages"), API_TOKEN, "", text)));
+        let posts = ["a", "b"].map(|text| {
+            // Connections alternate between the shards, and the next one is to be on shard 1.
+            app.node.open_on(0, [192, 0, 2, 1].into());
+            (text, app.send("POST", &format!("/channels/{source}/messages"), API_TOKEN, "", text))
+        });
         app.wait(MOMENT);
         let is_early =
             posts.iter().any(|(_, post)| app.node.response(*post).is_some_and(|response| response.status == 200));

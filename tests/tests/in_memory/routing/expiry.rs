@@ -32,3 +32,22 @@ fn a_use_counts_if_the_last_subscriber_leaves_during_the_expiry_check() {
         }
     }
 }
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn channels_that_expire_together_share_their_fences() {
+    // More than a round of one node holds.
+    const CHANNELS: u64 = 900;
+    const SHARDS: usize = 32;
+    let cluster = &mut Cluster::start(3, SHARDS);
+    for _ in 0..CHANNELS {
+        assert_eq!(cluster.request((0, 0), "POST /channels", r#"{"pattern":"pub-sub","timeout":1000}"#).status, 201);
+    }
+    let before = cluster.peer_messages();
+    cluster.advance(Duration::from_millis(1_100));
+    let per_channel = (cluster.peer_messages() - before) / CHANNELS;
+    let list = cluster.request((0, 0), "GET /channels", "");
+    assert!(list.status == 200 && list.text("id").is_none(), "{list:?}");
+    // Rounds of each owner's own would take four messages per shard of the cluster for every few channels.
+    assert!(per_channel < 3 * SHARDS as u64 / 2, "{per_channel} messages per channel");
+}
