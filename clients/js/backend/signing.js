@@ -20,8 +20,10 @@ export function signToken(secret, user, options = {}) {
   const miscased = Object.keys(options).find((key) => /^(receive|send)$/i.test(key) && key !== key.toLowerCase());
   if (miscased) throw new TypeError(`The option ${miscased} must be written in lower case.`);
   const given = Object.entries({ receive, send, info }).filter(([, value]) => value !== undefined);
-  const hasOwn = (receive ?? send ?? null) !== null || info !== undefined;
-  const own = hasOwn ? { wrs: { .../** @type {{}} */ (claims?.wrs), ...Object.fromEntries(given) } } : {};
+  const inClaims = /** @type {{}} */ (claims?.wrs ?? {});
+  const [twice] = given.find(([key]) => key !== 'info' && key in inClaims) ?? [];
+  if (twice) throw new TypeError(`Pass ${twice} as an option or in the claim wrs, but not in both.`);
+  const own = given.length ? { wrs: { ...inClaims, ...Object.fromEntries(given) } } : {};
   const parts = [{ alg: 'HS256', typ: 'JWT' }, { sub: user, iat: now, exp: now + Math.round(ttl), ...claims, ...own }];
   const signed = parts.map((part) => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
   return `${signed}.${createHmac('sha256', secret).update(signed).digest('base64url')}`;

@@ -53,7 +53,8 @@ test('a group cannot be paused or resumed', async (t) => {
 
 test('signToken drops no list of rights', () => {
   const own = (options) => JSON.parse(Buffer.from(signToken('secret', 'ada', options).split('.')[1], 'base64url')).wrs;
-  assert.deepEqual(own({ receive: ['a:1'], claims: { wrs: { info: 1, receive: ['*'] } } }), { info: 1, receive: ['a:1'] });
-  assert.deepEqual([{ claims: { wrs: { send: [] } } }, { receive: '' }, { receive: null }].map(own), [{ send: [] }, { receive: '' }, undefined]);
+  assert.deepEqual(own({ receive: ['a:1'], claims: { wrs: { info: 1 } } }), { info: 1, receive: ['a:1'] });
+  assert.deepEqual([{ claims: { wrs: { send: [] } } }, { receive: '' }, { receive: null }].map(own), [{ send: [] }, { receive: '' }, { receive: null }]);
+  assert.throws(() => own({ send: ['*'], claims: { wrs: { send: ['a:1'] } } }), /not in both/);
   assert.throws(() => own({ Receive: ['a:1'] }), /Receive must be written in lower case/);
 });

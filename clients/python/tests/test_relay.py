@@ -136,8 +136,10 @@ def test_a_token_has_only_the_given_rights(port):
     claims = jwt.decode(token, SECRET, ["HS256"])
     assert claims == {"sub": "ada", "iat": claims["iat"], "exp": claims["iat"] + 60, "org": "acme", "wrs": {"send": [room], "info": {"a": 1}}}
     assert jwt.decode(sign_token(SECRET, "ada", receive=[]), SECRET, ["HS256"])["wrs"] == {"receive": []}
-    merged = sign_token(SECRET, "ada", receive=["a:1"], claims={"wrs": {"info": 1, "receive": ["*"]}})
+    merged = sign_token(SECRET, "ada", receive=["a:1"], claims={"wrs": {"info": 1}})
     assert jwt.decode(merged, SECRET, ["HS256"])["wrs"] == {"info": 1, "receive": ["a:1"]}
+    with pytest.raises(ValueError, match="not in both"):
+        sign_token(SECRET, "ada", send=["*"], claims={"wrs": {"send": ["a:1"]}})
     with Relay(url(port), token) as ada:
         assert ada.publish(room, "hello").cursor
         for refused, code in [(lambda: ada.publish("room:other", "hello"), "may-not-send"), (lambda: next(ada.follow(room)), "may-not-receive")]:

@@ -56,7 +56,11 @@ def sign_token(
     payload: dict[str, Any] = {"sub": user, "iat": now, "exp": now + round(ttl), **(claims or {})}
     if rights:
         # A token without a list gets all that the rules allow, so `claims` must not replace one.
-        payload["wrs"] = {**(payload.get("wrs") or {}), **rights}
+        in_claims = payload.get("wrs") or {}
+        for name in ("receive", "send"):
+            if name in rights and name in in_claims:
+                raise ValueError(f"Pass {name} as an argument or in the claim wrs, but not in both.")
+        payload["wrs"] = {**in_claims, **rights}
     signed = ".".join(_base64url(json.dumps(part, separators=(",", ":")).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, payload))
     return f"{signed}.{_base64url(hmac.digest(secret.encode(), signed.encode(), 'sha256'))}"
 

@@ -63,7 +63,7 @@ pub(super) fn unknown_claims(claims: &Value) -> Vec<String> {
         let dotted = key.split_once('.').filter(|(claim, _)| equals_in_any_case(claim, OWN));
         right_in_any_case(dotted.map_or(key, |(_, right)| right)).is_some()
     };
-    let beside = fields(claims).filter(|(key, value)| value.is_array() && is_misplaced(key));
+    let beside = fields(claims).filter(|(key, value)| looks_like_rights(value) && is_misplaced(key));
     let inside = claims.get(OWN).into_iter().flat_map(fields);
     let inside = inside.filter(|(key, _)| *key != INFO && !RIGHTS.contains(&key.as_str()));
     let beside = beside.map(|(key, _)| format!("/{key}"));
