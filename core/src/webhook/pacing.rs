@@ -21,8 +21,8 @@ const OUTAGE_MAX: Duration = Duration::from_secs(86_400);
 const SILENCE_MAX: Duration = Duration::from_secs(3_600);
 /// The pause between probes doubles after this many of them.
 const PROBES_PER_STEP: u32 = 24;
-/// After a refusal, the limit grows by one per this many successes. An endpoint at its capacity therefore refuses one in nine requests.
-const SUCCESSES_AFTER_REFUSAL: u32 = 8;
+/// After an overload, the limit grows by one per this many successes. An endpoint at its capacity therefore fails one in nine requests.
+const SUCCESSES_AFTER_OVERLOAD: u32 = 8;
 /// The same after other failures, which may have nothing to do with the load. The limit stays high while less than a third fail.
 const SUCCESSES_AFTER_FAILURE: u32 = 2;
 /// After a `Retry-After`, the limit does not grow for this many times its delay, because the next refusal would cost another pause.
@@ -41,6 +41,8 @@ pub(crate) struct Unavailable {
     pub(crate) is_gateway_error: bool,
     /// Whether it is 429 or has `Retry-After`, with which the endpoint asks for fewer requests.
     pub(crate) is_refusal: bool,
+    /// Whether it is such a refusal or 504.
+    pub(crate) is_overload: bool,
 }
 
 /// The role of a request.
@@ -72,8 +74,7 @@ pub(crate) struct Pacing {
     limit: u32,
     /// Successes since the limit last grew.
     successes: u32,
-    /// Whether the last failure was a refusal.
-    was_refused: bool,
+    last_failure: Unavailable,
     /// Whether no request has failed since a probe ended an outage.
     is_recovering: bool,
     /// Until `hold_until`, the limit does not grow beyond `accepted`, which the last `Retry-After` has left.
@@ -92,7 +93,7 @@ impl Pacing {
             concurrency,
             limit: concurrency,
             successes: 0,
-            was_refused: false,
+            last_failure: Unavailable::default(),
             is_recovering: false,
             hold_until: Time::ZERO,
             accepted: concurrency,
@@ -149,12 +150,12 @@ impl Pacing {
             return;
         }
         // A restart of the endpoint fails all requests at once, which says little about its capacity.
-        if let Some(outage) = self.outage.take().filter(|_| !self.was_refused) {
+        if let Some(outage) = self.outage.take().filter(|_| !self.last_failure.is_refusal) {
             self.limit = self.limit.max(outage.limit_before / 2);
         }
         self.successes = self.successes.saturating_add(1);
         let may_grow = now >= self.hold_until || self.limit < self.accepted;
-        let needed = if self.was_refused { SUCCESSES_AFTER_REFUSAL } else { SUCCESSES_AFTER_FAILURE };
+        let needed = if self.last_failure.is_overload { SUCCESSES_AFTER_OVERLOAD } else { SUCCESSES_AFTER_FAILURE };
         if may_grow && (self.is_recovering || self.successes >= needed) {
             self.limit = self.concurrency.min(self.limit + 1);
             self.successes = 0;
@@ -185,8 +186,8 @@ impl Pacing {
             // The requests that are still in flight are those that the endpoint has accepted.
             self.limit = in_flight.max(self.limit / 2).min(self.limit.saturating_sub(1)).max(1);
         }
-        (self.was_refused, self.is_recovering) = (response.is_refusal, false);
-        if response.is_refusal {
+        (self.last_failure, self.is_recovering) = (response, false);
+        if response.is_overload {
             self.successes = 0;
         }
         self.is_probing &= attempt == Attempt::Regular;
@@ -227,7 +228,8 @@ impl Pacing {
 mod tests {
     use super::*;
 
-    const REFUSAL: Unavailable = Unavailable { retry_after: None, is_gateway_error: false, is_refusal: true };
+    const REFUSAL: Unavailable =
+        Unavailable { retry_after: None, is_gateway_error: false, is_refusal: true, is_overload: true };
 
     fn secs(secs: u64) -> Time {
         Time::from_millis(secs * 1_000)

@@ -92,10 +92,12 @@ impl PushResult {
     }
 
     pub(super) fn unavailable(&self) -> Unavailable {
+        let is_refusal = self.status == Some(429) || self.retry_after.is_some();
         Unavailable {
             retry_after: self.retry_after,
             is_gateway_error: matches!(self.status, Some(502 | 504)),
-            is_refusal: self.status == Some(429) || self.retry_after.is_some(),
+            is_refusal,
+            is_overload: is_refusal || self.status == Some(504),
         }
     }
 
