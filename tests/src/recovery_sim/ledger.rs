@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use super::plan::{CONCURRENCY, Consumer, Plan, QUEUE};
 
-/// The consumers are well after this long without trouble. It has at least two messages at the lowest rate.
+/// The consumers are well after this long without trouble, or after the time for two messages if that is longer.
 const WINDOW: u64 = 2_500;
-/// A message is late after this long, and after twelve further round trips between the servers. A feed's webhook needs that many.
+/// A message is late after this long, and after sixteen further round trips between the servers. Even without a fault, a webhook
+/// with batches on a durable channel needs nearly that many.
 const LATE: u64 = 700;
 /// A webhook finds its endpoint's capacity by exceeding it now and then. The refused task waits for its backoff and for one pause.
 const RETRY: u64 = 2_000;
@@ -19,6 +20,7 @@ struct Message {
 pub(super) struct Ledger {
     is_queue: bool,
     late_after: u64,
+    window: u64,
     messages: Vec<Message>,
     /// Each consumer with the numbers of its messages.
     consumers: Vec<(Consumer, BTreeSet<usize>)>,
@@ -34,7 +36,8 @@ impl Ledger {
         let may_be_refused = plan.consumers == [Consumer::PushQueue] && plan.capacity.0 < CONCURRENCY;
         Ledger {
             is_queue: plan.channel == QUEUE,
-            late_after: LATE + 24 * plan.latency + if may_be_refused { RETRY } else { 0 },
+            late_after: LATE + 32 * plan.latency + if may_be_refused { RETRY } else { 0 },
+            window: WINDOW.max(2 * plan.interval + 100),
             messages: Vec::new(),
             consumers: plan.consumers.iter().map(|kind| (*kind, BTreeSet::new())).collect(),
             unchecked: 0,
@@ -86,10 +89,10 @@ impl Ledger {
                 self.complain(now, consumer, &format!("lacks message {number}, and its newest is {newest:?}"));
             }
         }
-        if self.messages.last().is_none_or(|message| message.sent_at + WINDOW / 2 < now) {
+        if self.messages.last().is_none_or(|message| message.sent_at + self.window / 2 < now) {
             self.trouble = (now.max(self.trouble.0), "nothing can be published".to_owned());
         }
-        (now < self.trouble.0 + WINDOW).then_some(&self.trouble.1)
+        (now < self.trouble.0 + self.window).then_some(&self.trouble.1)
     }
 
     /// A confirmed task from before this time that no worker has finished. A history may lose messages in a fault, but a queue may not.

@@ -6,6 +6,7 @@
 //! - A channel on which nobody waits is deleted after its `timeout` without a use, and its id then gets 404.
 //! - A stream without a message for its `timeout` ends, although it has readers.
 //! - An empty channel on which nobody waits is deleted at a limit of channels, or after ten minutes.
+//! - Redis removes a history after ten minutes without a publish, a read or a subscriber. A publish-only client stays connected.
 //!
 //! An idle cluster still sends heartbeats, so most seeds shorten the timeouts to two seconds. One in [`UNEDITED_INTERVAL`] does not.
 //!

@@ -57,7 +57,9 @@ pub(super) async fn wait(
     let describe = format!("GET /channels/{channel}");
     let before = stage.call(&describe, "").await?;
     check_silence(&mut waiter, around(stage, started + stage.pick(&setup.timers()))).await?;
-    if kind == Kind::Publisher {
+    if kind == Kind::Publisher && setup.is_relays && setup.is_unedited {
+        return Ok(());
+    } else if kind == Kind::Publisher {
         let (before, after) = (&before["data"]["cursor"], &stage.call(&describe, "").await?["data"]["cursor"]);
         ensure!(before == after, "its history was at {before}, and is at {after}");
         return Ok(());
