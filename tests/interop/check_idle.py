@@ -12,7 +12,15 @@ import time
 
 import jwt
 import requests
-from processes import PATIENCE, ROOT, Broker, Process, eventually, installed, reserve_port
+from processes import (
+    PATIENCE,
+    ROOT,
+    Broker,
+    Process,
+    eventually,
+    installed,
+    reserve_port,
+)
 
 # The sweep comes after ten minutes, and is repeated every minute.
 IDLE_SECONDS = int(os.environ.get("WRS_IDLE_SECONDS", "750"))

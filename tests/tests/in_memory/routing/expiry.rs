@@ -43,8 +43,13 @@ fn channels_that_expire_together_share_their_fences() {
     for _ in 0..CHANNELS {
         assert_eq!(cluster.request((0, 0), "POST /channels", r#"{"pattern":"pub-sub","timeout":1000}"#).status, 201);
     }
+    cluster.advance(Duration::from_millis(990));
     let before = cluster.peer_messages();
-    cluster.advance(Duration::from_millis(1_100));
+    // Messages take no time here, so the owners' timers overlap only while shard 0 is paused.
+    (0..3).for_each(|node| cluster.stop((node, 0)));
+    cluster.advance(Duration::from_millis(20));
+    (0..3).for_each(|node| cluster.resume((node, 0)));
+    cluster.advance(Duration::from_millis(100));
     let per_channel = (cluster.peer_messages() - before) / CHANNELS;
     let list = cluster.request((0, 0), "GET /channels", "");
     assert!(list.status == 200 && list.text("id").is_none(), "{list:?}");
