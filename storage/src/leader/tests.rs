@@ -59,7 +59,8 @@ impl Node {
     }
 
     fn read(&mut self, shard: ShardAddr, ticket: u64, start: Start) {
-        self.leader.on_request(shard, Request::Read { ticket, channel: CHANNEL, wanted: wanted(start) });
+        let wanted = Wanted { limit: PAGE_MESSAGES, ..wanted(start) };
+        self.leader.on_request(shard, Request::Read { ticket, channel: CHANNEL, wanted });
     }
 
     fn take(&mut self, shard: ShardAddr, ticket: u64, limit: u32, waits: bool) {

@@ -248,11 +248,14 @@ fn pages_end_at_256_kib_but_hold_a_message() {
         let bytes: usize = page.batches.iter().map(|batch| batch.frames.0.len()).sum();
         (page.before.offset, bytes >> 10, page.more, page.follows)
     };
-    let (oldest, newest) = (wanted(Start::Oldest), Wanted { newest: true, ..wanted(Start::Oldest) });
+    let oldest = Wanted { limit: PAGE_MESSAGES, ..wanted(Start::Oldest) };
+    let newest = Wanted { newest: true, ..oldest };
     let mut store = Store::new();
     store.append(messages(HISTORY, 5, 128 << 10)).unwrap();
     assert_eq!(span(store.page(oldest).unwrap()), (0, 256, true, false));
     assert_eq!(span(store.page(newest).unwrap()), (3, 256, true, true));
+    let doubled = Wanted { limit: 2 * PAGE_MESSAGES, ..oldest };
+    assert_eq!(span(store.page(doubled).unwrap()), (0, 512, true, false), "a higher limit asks for a larger page");
     store.append(messages(HISTORY, 1, 300 << 10)).unwrap();
     assert_eq!(span(store.page(newest).unwrap()), (5, 300, true, true));
     store.append(Append { closes: true, ..messages(HISTORY, 1, 10) }).unwrap();
