@@ -409,7 +409,8 @@ fn no_entry_is_encoded_while_16_mib_are_unapplied() {
         node.append(messages(HISTORY, 1, 7 << 10));
     }
     let entries = node.propose();
-    assert!((15 << 20..=16 << 20).contains(&entries.iter().map(Bytes::len).sum::<usize>()));
+    // The limit also counts each command's size in memory, which varies between builds.
+    assert!((14 << 20..=16 << 20).contains(&entries.iter().map(Bytes::len).sum::<usize>()));
     assert_eq!(node.propose().len(), 0);
     node.apply(&entries[..1]);
     assert_eq!(node.propose().len(), 1);
