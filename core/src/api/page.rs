@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_page_over_the_size_limit_is_served_uncompressed() {
-        let pages = pages(Some("word ".repeat(200_000)));
+        let pages = pages(Some("word ".repeat(250_000)));
         let response = get(&pages, Page::Readme, "Accept-Encoding: gzip\r\n");
         assert!(response.body == pages.get(Page::Readme).body && header(&response, "Content-Encoding").is_none());
     }

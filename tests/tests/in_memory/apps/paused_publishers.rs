@@ -1,4 +1,4 @@
-//! A connection that is paused for one channel's backlog is read again when that channel is removed.
+//! A connection that is paused for one channel's backlog is read again when that channel is removed, and keeps it from expiring.
 
 use std::time::Duration;
 
@@ -36,11 +36,21 @@ fn removing_a_channel_resumes_its_publishers() {
             Removal::Expiry => {}
         }
         app.wait(Duration::from_millis(1_500));
-        assert!(!app.node.is_paused(socket.conn), "{removal:?}");
-        assert_eq!(app.frames(&mut socket)[0]["code"], "no-channel", "{removal:?}");
+        // A publish that waits for its receipt is a use.
+        let is_kept = matches!(removal, Removal::Expiry);
+        assert_eq!(app.node.is_paused(socket.conn), is_kept, "{removal:?}");
+        if !is_kept {
+            assert_eq!(app.frames(&mut socket)[0]["code"], "no-channel", "{removal:?}");
+        }
 
         app.node.holds_storage = false;
         app.node.engine = engine;
+        if is_kept {
+            app.wait(Duration::from_millis(500));
+            let frames = app.frames(&mut socket);
+            assert_eq!(frames[0]["event"], "ok", "{frames:?}");
+            assert!(!app.node.is_paused(socket.conn));
+        }
         let frames = app.call(&mut socket, &json!({"op": "publish", "id": 2, "channel": "live:1", "data": "x"}));
         assert_eq!(frames[0]["event"], "ok", "{removal:?}");
     }
