@@ -112,7 +112,7 @@ async fn publish_multiplexed(stage: &Stage, channel: &str, at: u64) -> Result<Va
     }
 }
 
-/// Invariants: whoever meets the expiry of a name gets a channel that works. A confirmed publish restarts the whole timeout, and the
+/// Invariants: a client that meets the expiry of a name gets a channel that works. A confirmed publish restarts the whole timeout, and the
 /// channel expires after that.
 pub(super) async fn return_at_expiry(stage: &Stage, setup: &Setup, how: Return, name: &str) -> Result<(), String> {
     let (mut channel, mut query) = (name.to_owned(), String::new());
