@@ -1,7 +1,8 @@
 //! How fast a work queue's webhook sends: its concurrency follows what the endpoint accepts, and it probes during an outage.
 //!
 //! The limit works like TCP's congestion window (RFC 5681). Each failure lowers it, and successes raise it gradually. After an outage
-//! it doubles with each round of requests, until the first failure.
+//! it doubles with each round of requests, until the first failure. Shortly after a failure, it grows only while tasks wait for it
+//! (RFC 7661). Otherwise it would have forgotten the endpoint's capacity whenever the failed task returns.
 //!
 //! An *outage* lasts from a failure to the next success. During it, the webhook pauses and then sends one *probe* at a time. A row of
 //! tasks that always fail looks like an outage too, so probes are frequent enough to get past them. Only one probe per retry delay uses
@@ -25,6 +26,8 @@ const PROBES_PER_STEP: u32 = 24;
 const SUCCESSES_AFTER_OVERLOAD: u32 = 8;
 /// The same after other failures, which may have nothing to do with the load. The limit stays high while less than a third fail.
 const SUCCESSES_AFTER_FAILURE: u32 = 2;
+/// For this long after a failure, only tasks that have waited for a free slot raise the limit.
+const CAUTION: Duration = Duration::from_secs(60);
 /// After a `Retry-After`, the limit does not grow for this many times its delay, because the next refusal would cost another pause.
 const HOLD_FACTOR: u32 = 10;
 
@@ -41,7 +44,7 @@ pub(crate) struct Unavailable {
     pub(crate) is_gateway_error: bool,
     /// Whether it is 429 or has `Retry-After`, with which the endpoint asks for fewer requests.
     pub(crate) is_refusal: bool,
-    /// Whether it is such a refusal or 504.
+    /// Whether it is such a refusal, or a 504 that the other requests may have caused.
     pub(crate) is_overload: bool,
 }
 
@@ -75,7 +78,8 @@ pub(crate) struct Pacing {
     /// Successes since the limit last grew.
     successes: u32,
     last_failure: Unavailable,
-    /// Whether no request has failed since a probe ended an outage.
+    cautious_until: Time,
+    /// Whether the backlog of an outage is being sent, and no request has failed since its last probe.
     is_recovering: bool,
     /// Until `hold_until`, the limit does not grow beyond `accepted`, which the last `Retry-After` has left.
     hold_until: Time,
@@ -94,6 +98,7 @@ impl Pacing {
             limit: concurrency,
             successes: 0,
             last_failure: Unavailable::default(),
+            cautious_until: Time::ZERO,
             is_recovering: false,
             hold_until: Time::ZERO,
             accepted: concurrency,
@@ -143,7 +148,8 @@ impl Pacing {
         self.is_probing = false;
     }
 
-    pub(crate) fn on_available(&mut self, now: Time, attempt: Attempt) {
+    /// `has_waited` says whether the task was in the queue before the webhook had a slot for it.
+    pub(crate) fn on_available(&mut self, now: Time, attempt: Attempt, has_waited: bool) {
         if attempt != Attempt::Regular {
             (self.is_probing, self.is_recovering, self.suspects_until) = (false, true, now + SUSPICION);
         } else if mutant!(KeepsConcurrencyWhenRefused) {
@@ -152,6 +158,11 @@ impl Pacing {
         // A restart of the endpoint fails all requests at once, which says little about its capacity.
         if let Some(outage) = self.outage.take().filter(|_| !self.last_failure.is_refusal) {
             self.limit = self.limit.max(outage.limit_before / 2);
+        }
+        if !has_waited && now < self.cautious_until {
+            // A retry always seems to have waited, so only a row of tasks that have waited shows a backlog.
+            (self.successes, self.is_recovering) = (0, false);
+            return;
         }
         self.successes = self.successes.saturating_add(1);
         let may_grow = now >= self.hold_until || self.limit < self.accepted;
@@ -184,9 +195,9 @@ impl Pacing {
         let (blames_task, limit_before) = (self.blames_task(now, response), self.limit);
         if !mutant!(KeepsConcurrencyWhenRefused) {
             // The requests that are still in flight are those that the endpoint has accepted.
-            self.limit = in_flight.max(self.limit / 2).min(self.limit.saturating_sub(1)).max(1);
+            self.limit = in_flight.max(self.limit.div_ceil(2)).min(self.limit.saturating_sub(1)).max(1);
         }
-        (self.last_failure, self.is_recovering) = (response, false);
+        (self.last_failure, self.is_recovering, self.cautious_until) = (response, false, now + CAUTION);
         if response.is_overload {
             self.successes = 0;
         }
@@ -250,11 +261,33 @@ mod tests {
         }
         assert_eq!(pacing.free_slots(now, 3), None);
         let mut succeed = || {
-            pacing.on_available(now, Attempt::Regular);
+            pacing.on_available(now, Attempt::Regular, true);
             pacing.free_slots(now, 0).unwrap()
         };
         assert_eq!([(); 9].map(|()| succeed()), [3, 3, 3, 3, 3, 3, 3, 4, 4]);
         assert_eq!((0..1_000).map(|_| succeed()).max(), Some(64));
+    }
+
+    #[test]
+    fn an_unused_limit_grows_only_a_minute_after_a_failure() {
+        let mut pacing = Pacing::new(2);
+        pacing.on_unavailable(secs(0), Attempt::Regular, 1, REFUSAL);
+        let limits = [59, 60].map(|second| {
+            (0..100).for_each(|_| pacing.on_available(secs(second), Attempt::Regular, false));
+            pacing.limit
+        });
+        assert_eq!(limits, [1, 2]);
+    }
+
+    #[test]
+    fn single_retries_under_a_light_load_do_not_raise_the_limit() {
+        let mut pacing = Pacing::new(2);
+        fail(&mut pacing, secs(0));
+        pacing.on_available(secs(1), Attempt::Probe, false);
+        for has_waited in [true, false].repeat(20) {
+            pacing.on_available(secs(2), Attempt::Regular, has_waited);
+        }
+        assert_eq!(pacing.limit, 1);
     }
 
     #[test]
@@ -263,7 +296,7 @@ mod tests {
         for in_flight in (1..64).rev() {
             pacing.on_unavailable(now, Attempt::Regular, in_flight, Unavailable::default());
         }
-        pacing.on_available(now, Attempt::Regular);
+        pacing.on_available(now, Attempt::Regular, true);
         assert_eq!(pacing.free_slots(now, 0), Some(32));
     }
 
@@ -272,7 +305,7 @@ mod tests {
         let (mut pacing, now) = (Pacing::new(32), secs(1));
         for _ in 0..1_000 {
             pacing.on_unavailable(now, Attempt::Regular, pacing.limit - 1, Unavailable::default());
-            (0..3).for_each(|_| pacing.on_available(now, Attempt::Regular));
+            (0..3).for_each(|_| pacing.on_available(now, Attempt::Regular, true));
         }
         assert_eq!(pacing.free_slots(now, 0), Some(32));
     }
@@ -300,7 +333,7 @@ mod tests {
         let probe = pacing.on_send(now);
         assert_eq!(pacing.free_slots(now, 1), Some(0));
         let limits = [probe, Attempt::Regular, Attempt::Regular, Attempt::Regular].map(|attempt| {
-            pacing.on_available(now, attempt);
+            pacing.on_available(now, attempt, true);
             pacing.free_slots(now, 0).unwrap()
         });
         assert_eq!(limits, [3, 4, 4, 4]);
@@ -315,10 +348,10 @@ mod tests {
             3,
             Unavailable { retry_after: Some(Duration::from_secs(2)), ..REFUSAL },
         );
-        pacing.on_available(secs(1), Attempt::Regular);
+        pacing.on_available(secs(1), Attempt::Regular, true);
         assert_eq!(pacing.paused_until(secs(1)), Some(secs(2)));
         for (second, limit) in (2..=20).map(|second| (second, if second < 20 { 3 } else { 4 })) {
-            pacing.on_available(secs(second), Attempt::Regular);
+            pacing.on_available(secs(second), Attempt::Regular, true);
             assert_eq!(pacing.free_slots(secs(second), 0), Some(limit));
         }
     }
@@ -327,7 +360,7 @@ mod tests {
     fn after_a_successful_probe_a_limited_row_of_gateway_errors_causes_no_pause() {
         let (mut pacing, error) = (Pacing::new(4), Unavailable { is_gateway_error: true, ..Unavailable::default() });
         assert_eq!(pacing.task_delay(secs(0), error), RETRY.min);
-        pacing.on_available(secs(0), Attempt::Probe);
+        pacing.on_available(secs(0), Attempt::Probe, true);
         assert_eq!([error, Unavailable::default()].map(|it| pacing.task_delay(secs(1), it)), [SET_ASIDE, RETRY.min]);
         assert_eq!(pacing.task_delay(secs(60), error), RETRY.min);
         let first_pause = (0..100).find(|_| {

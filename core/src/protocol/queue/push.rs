@@ -67,6 +67,8 @@ struct Delivery {
     webhook: WebhookId,
     version: u64,
     attempt: Attempt,
+    has_waited: bool,
+    may_overload: bool,
     lease: Lease,
     call: CallId,
     timeout: Duration,
@@ -74,12 +76,20 @@ struct Delivery {
     _reserved: (Charge, PushSlot),
 }
 
+/// A webhook's request for tasks.
+#[derive(Clone, Copy, Debug)]
+struct Take {
+    /// The timeout that its leases allow for.
+    timeout: Duration,
+    /// When it was made, in milliseconds since 1970.
+    millis: u64,
+}
+
 /// What a key stands for.
 #[derive(Debug)]
 enum Pending {
     Timer(WebhookId),
-    /// With the timeout that its leases allow for.
-    Take(WebhookId, Duration),
+    Take(WebhookId, Take),
     Delivery(Delivery),
     /// An ack, a nack or a release.
     Write,
@@ -192,7 +202,8 @@ impl Pushes {
             (None, Some(free @ 1..)) => {
                 let key = io.broker.next_key(&mut io.cx);
                 webhook.take = Some(key);
-                self.pending.insert(key, Pending::Take(id, Duration::from_millis(timeout_ms)));
+                let (timeout, millis) = (Duration::from_millis(timeout_ms), io.broker.millis());
+                self.pending.insert(key, Pending::Take(id, Take { timeout, millis }));
                 let take = StorageRequest::Take {
                     limit: free.min(room),
                     lease_ms: Some(timeout_ms + LEASE_MARGIN_MS),
@@ -211,7 +222,7 @@ impl Pushes {
     }
 
     /// Returns `None` if the task cannot be sent now.
-    fn send(&mut self, io: &mut Io, id: WebhookId, task: &Task, timeout: Duration) -> Option<()> {
+    fn send(&mut self, io: &mut Io, id: WebhookId, task: &Task, Take { timeout, millis }: Take) -> Option<()> {
         let (node_max, queue_room) = self.shared_limits(id);
         self.free_slots(io, id).filter(|free| *free > 0 && queue_room > 0)?;
         let attempts = io.broker.catalogue().channel(id.0)?.queue()?.attempts;
@@ -228,25 +239,38 @@ impl Pushes {
             webhook.not_before = io.cx.now + RECHECK_AFTER;
             return None;
         };
+        // Tasks that always time out return again and again. If each of their failures counted as an overload, a few of them would
+        // keep the limit at one.
+        let (has_waited, may_overload) = (task.time < millis, task.attempt == 1 && webhook.in_flight > 0);
         webhook.in_flight += 1;
         let (key, mut timer) = (io.broker.next_key(&mut io.cx), None);
         let call = io.broker.push_task(&mut io.cx, tag(key), request);
         io.set_timer(&mut timer, ID, AdapterTimer::Client(key), Some(io.cx.now + timeout));
         io.count(Counter::HookCalls);
         let (version, attempt, lease) = (webhook.version, webhook.pacing.on_send(io.cx.now), task.lease);
-        let delivery =
-            Delivery { webhook: id, version, attempt, lease, call, timeout, timer, _reserved: (charge, slot) };
+        let delivery = Delivery {
+            webhook: id,
+            version,
+            attempt,
+            has_waited,
+            may_overload,
+            lease,
+            call,
+            timeout,
+            timer,
+            _reserved: (charge, slot),
+        };
         self.pending.insert(key, Pending::Delivery(delivery));
         Some(())
     }
 
-    fn on_tasks(&mut self, io: &mut Io, id: WebhookId, timeout: Duration, response: StorageResponse) {
+    fn on_tasks(&mut self, io: &mut Io, id: WebhookId, take: Take, response: StorageResponse) {
         let Some(webhook) = self.webhooks.get_mut(&id) else { return };
         webhook.take = None;
         match response {
             StorageResponse::Tasks(tasks) => {
                 for task in &tasks {
-                    if self.send(io, id, task, timeout).is_none() {
+                    if self.send(io, id, task, take).is_none() {
                         self.write(io, id.0, Operation::GiveBack { lease: task.lease, delay_ms: 0 });
                     }
                 }
@@ -260,10 +284,11 @@ impl Pushes {
     }
 
     fn on_result(&mut self, io: &mut Io, key: Key, mut delivery: Delivery, result: PushResult) {
-        let Delivery { webhook: id @ (channel, hook), version, attempt, lease, .. } = delivery;
+        let Delivery { webhook: id @ (channel, hook), version, attempt, has_waited, may_overload, lease, .. } =
+            delivery;
         io.set_timer(&mut delivery.timer, ID, AdapterTimer::Client(key), None);
         drop(delivery);
-        let response = result.unavailable();
+        let response = result.unavailable(may_overload);
         let operation = match self.webhooks.get(&id) {
             Some(webhook) if attempt == Attempt::FreeProbe && result.endpoint == Endpoint::Unavailable => {
                 Operation::GiveBack {
@@ -291,7 +316,7 @@ impl Pushes {
                     .on_unavailable(io.cx.now, attempt, webhook.in_flight, response)
                     .then_some(HookChange::Disable(version)),
                 Endpoint::Available => {
-                    webhook.pacing.on_available(io.cx.now, attempt);
+                    webhook.pacing.on_available(io.cx.now, attempt, has_waited);
                     None
                 }
             };
@@ -334,9 +359,7 @@ impl Pushes {
 
     pub(super) fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match (self.pending.remove(&key), notification) {
-            (Some(Pending::Take(id, timeout)), Notification::Storage(response)) => {
-                self.on_tasks(io, id, timeout, response)
-            }
+            (Some(Pending::Take(id, take)), Notification::Storage(response)) => self.on_tasks(io, id, take, response),
             (Some(Pending::Delivery(delivery)), Notification::UrlResponse(response)) => {
                 self.on_result(io, key, delivery, PushResult::of(response, io.broker.millis()))
             }

@@ -91,13 +91,14 @@ impl PushResult {
         PushResult { endpoint, status: Some(status), error, retry_after, is_dead }
     }
 
-    pub(super) fn unavailable(&self) -> Unavailable {
+    /// `may_overload` says whether the number of requests is the likeliest cause of a 504.
+    pub(super) fn unavailable(&self, may_overload: bool) -> Unavailable {
         let is_refusal = self.status == Some(429) || self.retry_after.is_some();
         Unavailable {
             retry_after: self.retry_after,
             is_gateway_error: matches!(self.status, Some(502 | 504)),
             is_refusal,
-            is_overload: is_refusal || self.status == Some(504),
+            is_overload: is_refusal || (may_overload && self.status == Some(504)),
         }
     }
 
