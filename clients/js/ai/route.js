@@ -1,4 +1,5 @@
 // Requests to the application's route, which keeps the conversations.
+import { readText, uploadMs } from '../src/http.js';
 
 /** @import { ChatRequestOptions, UIMessage } from 'ai' */
 /** @import { ChatTransportOptions } from './types.js' */
@@ -6,7 +7,7 @@
 /** @typedef {{ messages: UIMessage[], stream: string | null } & Partial<LoadDetails>} Conversation */
 
 // The route responds before the model does. A request that never ended would keep the chat from following the conversation.
-const REQUEST_MS_MAX = 60_000;
+const SILENCE_MS_MAX = 60_000;
 
 export class Route {
   #api;
@@ -60,28 +61,30 @@ export class Route {
     await this.#request(withQuery(api, { id: chatId, 'wrs-user': user || undefined, 'wrs-busy': isBusy ? '1' : undefined }), { method });
   }
 
-  /** Returns the body of a successful response, which must start within `headersMs`. @param {string} url @param {RequestInit} init */
-  async #request(url, { signal, headers, ...init }, headersMs = REQUEST_MS_MAX) {
+  /** Returns the body of a successful response, which must start within `headersMs` after the upload. @param {string} url @param {RequestInit} init */
+  async #request(url, { signal, headers, ...init }, headersMs = SILENCE_MS_MAX) {
     signal?.throwIfAborted();
     const name = `${init.method} ${url.split('?')[0]}`;
     const controller = new AbortController();
     const abort = () => controller.abort(signal?.reason);
     const expire = () => controller.abort(new Error(`${name} has timed out.`));
-    const timer = setTimeout(expire, REQUEST_MS_MAX);
-    const headersTimer = setTimeout(expire, headersMs);
+    let timer = setTimeout(expire, headersMs + uploadMs(String(init.body ?? '').length));
+    const onProgress = () => {
+      clearTimeout(timer);
+      timer = setTimeout(expire, SILENCE_MS_MAX);
+    };
     signal?.addEventListener('abort', abort);
     try {
       // A plain object, so that a wrapper of `fetch` can spread it.
       const response = await this.#fetch(url, { ...init, headers: Object.fromEntries(new Headers(headers)), signal: controller.signal });
-      clearTimeout(headersTimer);
-      const text = await response.text();
+      onProgress();
+      const text = await readText(response, onProgress);
       if (response.ok) return text;
       const { status } = response;
       const { message = text, code } = parse(text).wrs ?? {};
       throw Object.assign(new Error(message || `${name} responded with ${status}.`), { status, code });
     } finally {
       clearTimeout(timer);
-      clearTimeout(headersTimer);
       signal?.removeEventListener('abort', abort);
     }
   }

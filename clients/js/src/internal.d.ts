@@ -18,7 +18,7 @@ export interface Endpoint {
 
 /**
  * Reports an event of a transport, such as `open`, `message`, `beat` or `close`. An `open` with `isPassive` means that there is
- * nothing to receive, so no heartbeats will come.
+ * nothing to receive, so no heartbeats will come. `bytes` reports that part of an HTTP response has arrived.
  */
 export type Emit = (name: string, fields?: Fields) => void;
 

@@ -6,7 +6,7 @@ import { preferTransport, preferredTransport } from './preferred-transport.js';
 import { Watchdog } from './watchdog.js';
 
 /** @import { Emit, Endpoint, Fields, RunningTransport, Transport } from './internal.js' */
-/** @typedef {Partial<RunningTransport> & { transport: number, endpoint: Endpoint, openedAt: number }} Attempt */
+/** @typedef {Partial<RunningTransport> & { transport: number, endpoint: Endpoint }} Attempt */
 
 /**
  * @template Context
@@ -23,7 +23,7 @@ import { Watchdog } from './watchdog.js';
 
 // If a transport has not opened after this time, the next one is started in parallel.
 const NEXT_TRANSPORT_MS = 2_500;
-// If no transport has opened this long after the last one was started, back off and start over.
+// If no transport has opened this long after the last one was started or has received something, back off and start over.
 export const CONNECT_TIMEOUT_MS = 10_000;
 // The longest delay before a retry starts at BACKOFF_MS and doubles with each failure, up to BACKOFF_MS_MAX.
 const BACKOFF_MS = 500;
@@ -50,6 +50,8 @@ export class Link {
   /** The index of the endpoint that worked last. */
   #firstEndpoint = 0;
   #failures = 0;
+  /** When the active transport will have lasted long enough to reset the backoff. */
+  #stableAt = Infinity;
   #isBackingOff = false;
   #nextUpgrade = 0;
   #closeEvent = { code: 1000, reason: '' };
@@ -77,6 +79,7 @@ export class Link {
   /** Tries the transports in order until one opens. An open transport keeps running meanwhile. */
   connect(first = preferredTransport()) {
     const { transports, endpoints } = this.#owner;
+    this.#resetBackoffIfStable();
     this.#stopAttempts();
     this.#reasons.clear();
     this.#plan = Array.from({ length: transports.length * endpoints.length }, (_, step) => (
@@ -157,7 +160,14 @@ export class Link {
     this.#markLost();
   }
 
+  /** A transport counts only once, because a silent one stays active while its replacements fail. */
+  #resetBackoffIfStable() {
+    if (Date.now() > this.#stableAt) this.resetBackoff();
+    this.#stableAt = Infinity;
+  }
+
   #deactivate() {
+    this.#resetBackoffIfStable();
     this.#active = null;
     this.#watchdog.stop();
   }
@@ -171,18 +181,22 @@ export class Link {
 
   #startNext() {
     const next = this.#plan.shift();
+    this.#awaitOpen();
+    if (next) this.#start(...next);
+  }
+
+  #awaitOpen() {
     clearTimeout(this.#timer);
     this.#timer = this.#plan.length
       ? setTimeout(() => this.#startNext(), NEXT_TRANSPORT_MS / this.#owner.endpoints.length)
       : setTimeout(() => this.#fail("The relay does not respond, or the browser's connection limit is reached.", 1006), CONNECT_TIMEOUT_MS);
-    if (next) this.#start(...next);
   }
 
   /** @param {number} transport @param {Endpoint} endpoint */
   #start(transport, endpoint) {
     const { transports, context } = this.#owner;
     /** @type {Attempt} */
-    const attempt = { transport, endpoint, openedAt: 0 };
+    const attempt = { transport, endpoint };
     this.#attempts.add(attempt);
     /** @type {Emit} */
     const emit = (name, fields = {}) => {
@@ -213,10 +227,14 @@ export class Link {
     if (name === 'warning') return fireErrorLater(this.#owner.target, fields);
     if (name === 'open') return this.#onOpen(attempt, fields);
     if (name === 'close') return this.#onClose(attempt, fields);
-    if (attempt !== this.#active) return;
+    if (attempt !== this.#active) {
+      // An HTTP transport opens only after its first event or page, which can be large.
+      if (name === 'bytes' && !this.#plan.length) this.#awaitOpen();
+      return;
+    }
     this.#watchdog.record(name === 'beat');
     if (name === 'beat') this.#tryUpgrade(attempt);
-    else this.#owner.onEvent(name, fields);
+    else if (name !== 'bytes') this.#owner.onEvent(name, fields);
   }
 
   /** @param {Attempt} attempt @param {Fields} fields */
@@ -226,7 +244,7 @@ export class Link {
       this.#stopAttempts();
       this.#watchdog.start();
       this.#firstEndpoint = this.#owner.endpoints.indexOf(attempt.endpoint);
-      attempt.openedAt = Date.now();
+      this.#stableAt = Math.min(this.#stableAt, Date.now() + STABLE_MS);
       preferTransport(attempt.transport);
     }
     if (fields.isPassive) this.#watchdog.stop();
@@ -248,7 +266,6 @@ export class Link {
     if (this.#owner.isFinal(code)) return this.end({ code, reason });
     if (attempt === this.#active) {
       this.#deactivate();
-      if (Date.now() - attempt.openedAt > STABLE_MS) this.resetBackoff();
       return this.#fail(reason || LOST, code);
     }
     // Other transports and nodes cannot help if the token is refused, or if the application could not provide one (code 0).

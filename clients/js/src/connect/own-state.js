@@ -43,6 +43,7 @@ export class OwnState {
       this.#isUnsent = false;
       /** @type {Fields} */
       const result = await new Promise((onResult) => transport.send({ op: 'state', channel: subscription.channel, state: this.#value }, onResult));
+      if (!isFailure(result)) failures = 0;
       if (!isFailure(result) || !isOpen()) continue;
       const { status = 0, code, message = code } = result;
       fire(subscription, 'error', { message, code: status });

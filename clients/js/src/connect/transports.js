@@ -156,7 +156,7 @@ const eventStream = withToken(async (endpoint, { auth, subscriptions }, emit, si
       if (name === 'open') open(fields);
       else if (name === 'close') closeEvent = fields;
       else emit(name, fields);
-    });
+    }, () => emit('bytes'));
   } catch (error) {
     const { isFinal, status = 0, code = '' } = /** @type {Failure} */ (error);
     if (TOKEN_ERRORS.includes(code)) throw error;

@@ -2,7 +2,7 @@
 import { splitCursor } from '../cursor.js';
 import { openSocket, urlOf } from '../endpoint.js';
 import { STREAM_CLOSED, closeEventOf } from '../errors.js';
-import { readEvents, request } from '../http.js';
+import { readEvents, readText, request } from '../http.js';
 import { decode } from '../payload.js';
 
 /** @import { Emit, Transport } from '../internal.js' */
@@ -52,12 +52,13 @@ const overHttp = (run) => (endpoint, inbox, emit) => {
 const eventStream = overHttp(async (get, emit) => readEvents(await get('events', { format: 'json', beat: 'true' }), (name, fields, id) => {
   if (name === 'json') emit('message', decode(fields));
   else emit(name, { cursor: id || null, ...fields });
-}));
+}, () => emit('bytes')));
 
 const longPolling = overHttp(async (get, emit) => {
   // The first poll returns immediately and confirms that this transport works.
   for (let wait = 1; ; wait = POLL_MS) {
-    const { data, cursor, resume, lost, evicted, closed } = await (await get('messages', { limit: '1000', wait: String(wait) })).json();
+    const response = await get('messages', { limit: '1000', wait: String(wait) });
+    const { data, cursor, resume, lost, evicted, closed } = JSON.parse(await readText(response, () => emit('bytes')));
     const [epoch, first] = splitCursor(data[0]?.cursor);
     emit('open', { cursor: epoch ? `${epoch}-${first - 1}` : cursor, resume, lost, evicted });
     for (const message of data) emit('message', decode(message));
