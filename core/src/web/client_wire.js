@@ -81,7 +81,8 @@ function headersOf({ token, apiToken }) {
 }
 
 function protocolsOf({ token, apiToken }) {
-  return [token && `wrs.token.${token}`, apiToken && `wrs.auth.${apiToken}`].filter(Boolean);
+  // The server repeats the first subprotocol that is not a token. A large token would not fit into a proxy's buffer.
+  return ['wrs', token && `wrs.token.${token}`, apiToken && `wrs.auth.${apiToken}`].filter(Boolean);
 }
 
 const CALL_MS_MAX = 15000;
