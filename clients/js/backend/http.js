@@ -8,10 +8,15 @@ import { PublisherPool } from './keys.js';
 
 // The server gives up on its storage and on other nodes after 10 seconds.
 const RESPONSE_SECONDS = 15;
+// The lowest rate that the server accepts. The kernel and proxies buffer an upload, so a client cannot see its progress.
+const UPLOAD_BYTES_PER_SECOND_MIN = 2048;
 const BACKOFF_SECONDS_MIN = 0.1;
 const BACKOFF_SECONDS_MAX = 5;
 // An older server warns about the options that this client adds, which the application cannot change.
 const OWN_OPTION_WARNING = /^The (parameter "(keys|resent)"|field "(acks|stack|messages\[\]\.trace(parent|state))") is unknown/;
+
+/** How long a failed attempt has waited beyond its timeout because of its upload, in milliseconds. @type {WeakMap<RelayError, number>} */
+const uploadWaits = new WeakMap();
 
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
 export const channelPath = (/** @type {string[]} */ ...segments) => (
@@ -138,11 +143,17 @@ export class Http {
     const headers = key ? { ...this.#headers, 'idempotency-key': key } : this.#headers;
     const exchange = this.#endpoints[index].open({ method, path, headers, body: json });
     const close = closerOf(exchange, stop);
+    const silenceSeconds = Math.min(timeout, RESPONSE_SECONDS);
+    const uploadSeconds = Buffer.byteLength(json ?? '') / UPLOAD_BYTES_PER_SECOND_MIN;
+    const startedAt = now();
     let text = '';
     try {
-      while (!exchange.isDone) text += await exchange.read(Math.min(timeout, RESPONSE_SECONDS));
+      text = await exchange.read(silenceSeconds + uploadSeconds);
+      while (!exchange.isDone) text += await exchange.read(silenceSeconds);
     } catch (cause) {
-      throw this.#failed(index, exchange, text, cause);
+      const error = this.#failed(index, exchange, text, cause);
+      uploadWaits.set(error, Math.max(0, Math.min(uploadSeconds * 1000, now() - startedAt - silenceSeconds * 1000)));
+      throw error;
     } finally {
       close();
     }
@@ -167,7 +178,7 @@ export class Http {
    * @template T @param {() => Promise<T>} attempt @param {{ repeatable?: boolean, since?: number, until?: number, stop?: AbortSignal }} [options]
    */
   async retry(attempt, { repeatable = true, since = now(), until = Infinity, stop } = {}) {
-    const deadline = Math.min(since + this.#retryFor * 1000, until);
+    let deadline = Math.min(since + this.#retryFor * 1000, until);
     const backoff = new Backoff();
     let uncertain;
     for (;;) {
@@ -176,6 +187,8 @@ export class Http {
       } catch (caught) {
         const error = temporary(caught);
         if (error.isUncertain) uncertain = error;
+        // Otherwise one silent node would use up the time in which a large request can reach another.
+        deadline = Math.min(deadline + (uploadWaits.get(error) ?? 0), until);
         const delay = backoff.after(error);
         // A later 503 must not hide that an earlier attempt may have taken effect.
         if ((uncertain && !repeatable) || now() + delay * 1000 > deadline) throw uncertain ?? error;

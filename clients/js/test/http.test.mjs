@@ -90,6 +90,12 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
       await assert.rejects(client.send('POST', '/', {}, { timeout: 0.05 }), /timed out/);
     });
 
+    check('an upload gets the time that it needs at the lowest rate, and no more', async (t) => {
+      const { client } = await listen(t, http.createServer(({ url }, response) => url === '/slow' && setTimeout(() => response.end(BODY), 200)));
+      assert.deepEqual(await client.send('POST', '/slow', 'x'.repeat(60_000), { timeout: 0.05 }), JSON.parse(BODY));
+      await assert.rejects(client.send('POST', '/silent', 'x'.repeat(200), { timeout: 0.05 }), /timed out/);
+    });
+
     check('a refused connection is certain', async (t) => {
       // Nothing can listen on the local port of an open connection.
       const holder = net.connect({ port: (await scripted(t, () => {})).port, host: '127.0.0.1', localAddress: '127.0.0.1' }).on('error', () => {});
@@ -130,6 +136,12 @@ test('a request that is abandoned before it has a connection is never sent', asy
   await assert.rejects(abandoned, { code: 'unreachable', isUncertain: false });
   for (const path of ['/one', '/two']) await client.send('POST', path);
   assert.deepEqual(paths, ['/one', '/two']);
+});
+
+test('the time for an upload to a silent node does not prevent the retry on another', async (t) => {
+  const nodes = [await scripted(t, () => {}), await scripted(t, (socket) => socket.end(SIZED))];
+  const client = new Http(nodes.map(({ port }) => `http://127.0.0.1:${port}`), 'token', 1.5);
+  assert.deepEqual(await client.retry(() => client.send('POST', '/', 'x'.repeat(3200), { timeout: 0.05 })), JSON.parse(BODY));
 });
 
 test('a response that arrives while the event loop is blocked is no timeout', async (t) => {

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -17,6 +18,7 @@ from support import (
     set_timeout,
 )
 from wrs_client import AsyncRelay, Relay, RelayError
+from wrs_client._http import Http
 
 OK = b"HTTP/1.1 200 OK\r\n"
 READ_BYTES = 64 * 1024
@@ -99,6 +101,42 @@ def test_a_silent_server_gives_an_uncertain_error_and_loses_its_connection(peer:
     assert raised.value.is_uncertain
     with peer.accept().makefile("rb") as received:
         assert received.read().startswith(b"POST / ")
+
+
+@pytest.fixture
+def short_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Requests time out after 0.2 seconds and the time for their upload. Connecting may take longer."""
+    build = Http._request
+
+    def replace(*arguments: Any) -> httpx.Request:
+        request = build(*arguments[:-1], 0.2)
+        request.extensions["timeout"]["connect"] = PATIENCE
+        return request
+
+    monkeypatch.setattr(Http, "_request", replace)
+
+
+@pytest.mark.usefixtures("short_timeout")
+@pytest.mark.parametrize("size", [60_000, 16_000_000], ids=["buffered by the kernel", "blocking the write"])
+def test_an_upload_gets_the_time_that_it_needs_at_the_lowest_rate(peer: Peer, connect: Connect, size: int) -> None:
+    request = connect(peer.url)
+    call = peer.threads.submit(request, "POST", "/", "x" * size)
+    connection = peer.accept()
+    time.sleep(0.4)
+    while not connection.recv(READ_BYTES).endswith(b'"'):
+        assert not call.done(), call.exception()
+    connection.sendall(sized(b"1"))
+    assert call.result(PATIENCE) == 1
+    with pytest.raises(RelayError, match="Timeout"):
+        request("POST", "/", "x" * 200)
+
+
+@pytest.mark.usefixtures("short_timeout")
+def test_the_time_for_an_upload_to_a_silent_node_does_not_prevent_the_retry_on_another(stack: contextlib.ExitStack, peer: Peer) -> None:
+    with Relay([Peer(stack).url, peer.url], retry_for=2) as relay:
+        call = peer.threads.submit(relay.request, "PUT", "/", "x" * 4000)
+        respond(peer.accept(), sized(b"1"))
+        assert call.result(PATIENCE) == 1
 
 
 def test_a_cancelled_request_leaves_no_response_for_the_next_one(peer: Peer) -> None:

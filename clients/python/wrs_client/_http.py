@@ -20,6 +20,8 @@ from ._request_log import logged_only_at_debug
 
 # The server gives up on its storage and on other nodes after 10 seconds.
 RESPONSE_SECONDS = 15
+# The lowest rate that the server accepts. The kernel and proxies buffer an upload, so a client cannot see its progress.
+UPLOAD_BYTES_PER_SECOND_MIN = 2048
 CONNECT_SECONDS = 5
 BACKOFF_SECONDS_MIN = 0.1
 BACKOFF_SECONDS_MAX = 5.0
@@ -146,6 +148,8 @@ class Http:
                 if not error.is_temporary or (error.is_uncertain and not repeatable):
                     raise
                 uncertain = error if error.is_uncertain else uncertain
+                # Otherwise one silent node would use up the time in which a large request can reach another.
+                deadline = min(deadline + _upload_wait(error), until)
                 delay = backoff.after(error)
                 if time.monotonic() + delay > deadline:
                     # A later 503 must not hide that an earlier attempt may have taken effect.
@@ -166,8 +170,10 @@ class Http:
         if body is not None:
             headers, content = headers | {"Content-Type": "application/json"}, body if isinstance(body, Encoded) else to_json(body).encode()
         timeout = min(timeout, self.timeout_max)
-        limits = {"connect": min(timeout, CONNECT_SECONDS), "read": timeout, "write": timeout, "pool": timeout}
-        return httpx.Request(method, url + path, headers=headers, content=content, extensions={"timeout": limits})
+        # The last write returns before the upload has ended, so the wait for the response needs that time too.
+        with_upload = min(timeout + len(content or b"") / UPLOAD_BYTES_PER_SECOND_MIN, self.timeout_max)
+        limits = {"connect": min(timeout, CONNECT_SECONDS), "read": with_upload, "write": with_upload, "pool": timeout}
+        return httpx.Request(method, url + path, headers=headers, content=content, extensions={"timeout": limits, "upload_seconds": with_upload - timeout})
 
     @contextlib.contextmanager
     def _node(self, index: int) -> Iterator[str]:
@@ -205,6 +211,15 @@ class Frames:
 
     async def close(self) -> None:
         await self._lines.close()
+
+
+def _upload_wait(error: RelayError) -> float:
+    """How long a failed attempt has waited beyond its timeout because of its upload."""
+    if isinstance(error.__cause__, httpx.ReadTimeout | httpx.WriteTimeout):
+        # The exception of a mock may have no request.
+        with contextlib.suppress(RuntimeError):
+            return float(error.__cause__.request.extensions.get("upload_seconds", 0))
+    return 0
 
 
 def _check(response: httpx.Response) -> None:
