@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 from asgiref.sync import async_to_sync
+from backend_cases import with_options
 from django.db import transaction
 from django.test import TestCase
 from django.utils import timezone
@@ -30,6 +31,18 @@ def test_tasks_start_in_order_at_the_last_commit(server, states, aliases):
         assert states() == ["delayed"] * 3
     ready = server.relay.request("GET", "/channels/jobs:default/tasks?state=ready")["data"]
     assert [task["cursor"] for task in ready] == [result.id.split(":")[1] for result in results]
+
+
+@pytest.mark.parametrize("kind", ["JWT", "scoped"])
+def test_a_token_that_may_only_send_holds_no_task(server, states, caplog, kind):
+    echo.enqueue()
+    scoped = server.relay.request("POST", "/channels/jobs:default/tokens", {"may": ["send"]})["token"]
+    with with_options(TOKEN=scoped if kind == "scoped" else server.token("site", send=["jobs:*"])), transaction.atomic():
+        echo.enqueue()
+        echo.enqueue()
+        assert states() == ["ready"] * 3
+    [warning] = caplog.messages
+    assert "Use the API token" in warning
 
 
 def test_a_deferred_task_keeps_its_time(states):

@@ -121,7 +121,8 @@ class Backend(BaseTaskBackend):
         )
         relay, channel, delay = self._caller_relay, CHANNEL_PREFIX + task.queue_name, _delay(task)
         # wrs can end a delay but not shorten it, so a deferred task keeps its own.
-        hold = _transactions.HOLD_SECONDS if delay is None and _transactions.open_transactions() else None
+        is_held = delay is None and _transactions.open_transactions() and _transactions.may_hold(relay, channel)
+        hold = _transactions.HOLD_SECONDS if is_held else None
         sent_at = time.monotonic()
         cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=hold or delay).cursor
         result = new_result(task, self.alias, invocation, cursor)

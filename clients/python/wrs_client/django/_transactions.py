@@ -6,6 +6,7 @@ its commit loses no task.
 
 # mypy: disable-error-code="import-untyped"
 
+import functools
 import threading
 import time
 import weakref
@@ -23,6 +24,9 @@ from .._io_blocking import run
 HOLD_SECONDS = 15 * 60
 # A caller that polls a result for this long waits for it. One that only shows the status must not start the task.
 POLL_SECONDS = 0.5
+# A well-formed cursor that no task has.
+UNUSED_CURSOR = "AAAAAAAA-1"
+CHECKED_QUEUES_MAX = 256
 
 
 @dataclass
@@ -60,6 +64,20 @@ def open_transactions() -> list[Any]:
     return [each for each in atomic if not any(block._from_testcase for block in each.atomic_blocks)]
 
 
+@functools.lru_cache(CHECKED_QUEUES_MAX)
+def may_hold(relay: Relay, channel: str) -> bool:
+    """Whether the token may end a delay, which a JWT may not. Only the server knows the kind of a token, so this asks it once."""
+    try:
+        _run(relay, channel, UNUSED_CURSOR)
+    except RelayError as error:
+        # The task could not be stored either, and the cause may be gone at the next call.
+        if error.is_temporary or error.status == 401:
+            raise
+        log.warning("The tasks of %s start before their transactions have ended. Use the API token as TOKEN: %s", channel, error)
+        return False
+    return True
+
+
 def start_at_commit(result_id: str, task: HeldTask) -> None:
     transaction = _current() or _Transaction()
     _thread.transaction = weakref.ref(transaction)
@@ -73,7 +91,7 @@ def start_if_awaited(result_id: str) -> None:
     if (transaction := _current()) and (task := transaction.tasks.get(result_id)):
         task.first_polled_at = task.first_polled_at or time.monotonic()
         if time.monotonic() - task.first_polled_at >= POLL_SECONDS:
-            _run(task)
+            _run(task.relay, task.channel, task.cursor)
             del transaction.tasks[result_id]
 
 
@@ -89,17 +107,17 @@ def _start(tasks: dict[str, HeldTask]) -> None:
         log.warning(text, HOLD_SECONDS, len(early), early[0])
     try:
         for result_id, task in list(tasks.items()):
-            _run(task)
+            _run(task.relay, task.channel, task.cursor)
             del tasks[result_id]
     except RelayError as error:
         log.warning("Cannot start %d tasks after their transaction. They are stored, and start within %g seconds: %s", len(tasks), HOLD_SECONDS, error)
         tasks.clear()
 
 
-def _run(task: HeldTask) -> None:
+def _run(relay: Relay, channel: str, cursor: str) -> None:
     try:
         # Unlike `Relay.request`, this repeats a POST whose response was lost.
-        run(task.relay._http.request("POST", channel_path(task.channel, "tasks", task.cursor, "run")))
+        run(relay._http.request("POST", channel_path(channel, "tasks", cursor, "run")))
     except RelayError as error:
         # The task has already started, or was cancelled.
         if error.code not in ("not-waiting", "no-task", "no-channel"):
