@@ -249,7 +249,8 @@ def test_behind_a_proxy(start, run, site, proxy, below):
     context = sync_client_context(site.ca)
     with socket.create_connection(("127.0.0.1", site.port), SOON) as raw:
         url = f"wss://{name}:{site.port}{'/relay' if below else ''}{path}"
-        with connect(url, sock=raw, ssl=context, subprotocols=[f"wrs.token.{created['token']}"]) as client:
+        # The response repeats the first subprotocol, which is as long as a large JWT.
+        with connect(url, sock=raw, ssl=context, subprotocols=["x" * 8000, f"wrs.token.{created['token']}"]) as client:
             client.send("hello")
             assert client.recv(timeout=SOON) == "hello"
     if proxy is nginx:
