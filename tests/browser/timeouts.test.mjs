@@ -177,6 +177,23 @@ test('a first poll that stalls is abandoned', async (t) => {
   assert.deepEqual(errors, [15_000]);
 });
 
+test('queued messages wait for as long as earlier ones get receipts', async (t) => {
+  let isUp = true;
+  const world = fakeWorld(t, async (url) => {
+    if (!url.includes('/messages?')) return Response.json({});
+    await new Promise((resolve) => { setTimeout(resolve, 20_000); });
+    return isUp ? Response.json({ data: [{ cursor: '1-1' }] }) : Response.json({ code: 'rate-limited' }, { status: 429 });
+  });
+  world.acceptsSockets = false;
+  const connection = closeAfter(t, connect(RELAY));
+  const outcomes = [];
+  for (let count = 0; count < 16; count++) connection.publish('room:1', 'x'.repeat(50_000)).then(() => outcomes.push('ok'), () => outcomes.push('failed'));
+  await world.pass(310);
+  isUp = false;
+  await world.pass(280);
+  assert.deepEqual(outcomes, [...Array(15).fill('ok'), 'failed']);
+});
+
 test('a token is never the only subprotocol, which the server would have to repeat', async (t) => {
   const world = fakeWorld(t);
   for (const token of ['T', null]) for (const client of [join(CHANNEL, { token }), connect(RELAY, { token })]) closeAfter(t, client);

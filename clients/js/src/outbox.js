@@ -56,6 +56,7 @@ export class Outbox {
   #owner;
   #isRunning = false;
   #failures = 0;
+  #lastReceiptAt = -Infinity;
   /** Limits the messages per request while the outbox searches for the one that the server refuses. */
   #batchMax = Infinity;
   #needsToken = false;
@@ -78,7 +79,7 @@ export class Outbox {
     this.#isRunning = true;
     while (this.#queue.length) {
       if (this.#needsToken && publisher()) this.#needsToken = !await logIn?.();
-      if (link.hasEnded || Date.now() > this.#queue[0].deadline) {
+      if (link.hasEnded || this.#hasExpired(this.#queue[0])) {
         this.#queue.shift()?.settle({ message: link.hasEnded ? CLOSED : NO_RECEIPT, status: 0 });
         continue;
       }
@@ -91,6 +92,11 @@ export class Outbox {
     }
     this.#isRunning = false;
     onEmpty();
+  }
+
+  /** A message may wait while the queue advances, unless its retry could become a duplicate. @param {Outgoing<Content>} message */
+  #hasExpired({ deadline, isUncertain }) {
+    return Date.now() > Math.max(deadline, isUncertain ? -Infinity : this.#lastReceiptAt + RETRY_MS_MAX);
   }
 
   /**
@@ -115,6 +121,7 @@ export class Outbox {
   #settlePublished(inFlight, publisher) {
     if (!inFlight.length || !isPublished(inFlight[0])) return;
     this.#failures = 0;
+    this.#lastReceiptAt = Date.now();
     this.#batchMax *= 2;
     while (inFlight.length && isPublished(inFlight[0])) {
       const { settle, result = {}, isUncertain } = /** @type {Outgoing<Content>} */ (inFlight.shift());
