@@ -2,14 +2,13 @@
 import { now, sleep } from './clock.js';
 import { Endpoint } from './endpoint.js';
 import { PublisherPool } from './keys.js';
+import { UploadRate } from './upload-rate.js';
 
 /** @import { Exchange } from './internal.js' */
 /** @import { Fetch } from './types.js' */
 
 // The server gives up on its storage and on other nodes after 10 seconds.
 const RESPONSE_SECONDS = 15;
-// The lowest rate that the server accepts. The kernel and proxies buffer an upload, so a client cannot see its progress.
-const UPLOAD_BYTES_PER_SECOND_MIN = 2048;
 const BACKOFF_SECONDS_MIN = 0.1;
 const BACKOFF_SECONDS_MAX = 5;
 // An older server warns about the options that this client adds, which the application cannot change.
@@ -111,6 +110,7 @@ export class Http {
   #headers = { 'content-type': 'application/json' };
   #retryFor;
   #current = 0;
+  #uploadRate = new UploadRate();
 
   /** @param {string | string[]} url @param {string | undefined} token @param {number} retryFor @param {Fetch} [fetch] */
   constructor(url, token, retryFor, fetch) {
@@ -144,7 +144,8 @@ export class Http {
     const exchange = this.#endpoints[index].open({ method, path, headers, body: json });
     const close = closerOf(exchange, stop);
     const silenceSeconds = Math.min(timeout, RESPONSE_SECONDS);
-    const uploadSeconds = Buffer.byteLength(json ?? '') / UPLOAD_BYTES_PER_SECOND_MIN;
+    const size = Buffer.byteLength(json ?? '');
+    const uploadSeconds = this.#uploadRate.secondsFor(size);
     const startedAt = now();
     let text = '';
     try {
@@ -152,12 +153,16 @@ export class Http {
       while (!exchange.isDone) text += await exchange.read(silenceSeconds);
     } catch (cause) {
       const error = this.#failed(index, exchange, text, cause);
-      uploadWaits.set(error, Math.max(0, Math.min(uploadSeconds * 1000, now() - startedAt - silenceSeconds * 1000)));
+      const uploadWait = Math.max(0, Math.min(uploadSeconds * 1000, now() - startedAt - silenceSeconds * 1000));
+      uploadWaits.set(error, uploadWait);
+      // A timer can fire slightly early.
+      if (uploadWait > uploadSeconds * 900) this.#uploadRate.onTimeout(size, uploadSeconds);
       throw error;
     } finally {
       close();
     }
     if (exchange.status >= 300) throw this.#failed(index, exchange, text);
+    this.#uploadRate.onResponse(size, (now() - startedAt) / 1000);
     let result;
     try {
       result = JSON.parse(text || '{}');

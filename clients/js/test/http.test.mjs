@@ -14,6 +14,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { TimerGroup } from '../backend/clock.js';
 import { findDispatcher } from '../backend/dispatcher.js';
+import { UploadRate } from '../backend/upload-rate.js';
 import { Http } from '../backend/http.js';
 import { Relay } from '../backend/index.js';
 import { PATIENCE_MS, runScript } from './helpers.mjs';
@@ -90,9 +91,9 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
       await assert.rejects(client.send('POST', '/', {}, { timeout: 0.05 }), /timed out/);
     });
 
-    check('an upload gets the time that it needs at the lowest rate, and no more', async (t) => {
+    check('an upload gets more time than a small request', async (t) => {
       const { client } = await listen(t, http.createServer(({ url }, response) => url === '/slow' && setTimeout(() => response.end(BODY), 200)));
-      assert.deepEqual(await client.send('POST', '/slow', 'x'.repeat(60_000), { timeout: 0.05 }), JSON.parse(BODY));
+      assert.deepEqual(await client.send('POST', '/slow', 'x'.repeat(1_000_000), { timeout: 0.05 }), JSON.parse(BODY));
       await assert.rejects(client.send('POST', '/silent', 'x'.repeat(200), { timeout: 0.05 }), /timed out/);
     });
 
@@ -141,7 +142,30 @@ test('a request that is abandoned before it has a connection is never sent', asy
 test('the time for an upload to a silent node does not prevent the retry on another', async (t) => {
   const nodes = [await scripted(t, () => {}), await scripted(t, (socket) => socket.end(SIZED))];
   const client = new Http(nodes.map(({ port }) => `http://127.0.0.1:${port}`), 'token', 1.5);
-  assert.deepEqual(await client.retry(() => client.send('POST', '/', 'x'.repeat(3200), { timeout: 0.05 })), JSON.parse(BODY));
+  assert.deepEqual(await client.retry(() => client.send('POST', '/', 'x'.repeat(52_000), { timeout: 0.05 })), JSON.parse(BODY));
+});
+
+test('the time for an upload grows after timeouts, and shrinks after a quick success', () => {
+  const rate = new UploadRate();
+  const size = 1024 * 1024;
+  const allowed = [1, 2, 3, 4].map(() => {
+    const seconds = rate.secondsFor(size);
+    // Concurrent requests that fail together count once.
+    [1, 2].forEach(() => rate.onTimeout(size, seconds));
+    return seconds;
+  });
+  assert.deepEqual(allowed, [32, 128, 512, 512]);
+  rate.onResponse(size, 400);
+  rate.onResponse(100, 0.001);
+  assert.equal(rate.secondsFor(size), 512);
+  rate.onResponse(size, 1);
+  assert.equal(rate.secondsFor(size), 32);
+});
+
+test('an upload that is too slow for its first attempts succeeds in a later one', async (t) => {
+  const { client } = await listen(t, http.createServer((_, response) => setTimeout(() => response.end(BODY), 600)));
+  const send = () => client.send('POST', '/', 'x'.repeat(8000), { timeout: 0.01 });
+  assert.deepEqual(await send().catch(send).catch(send), JSON.parse(BODY));
 });
 
 test('a response that arrives while the event loop is blocked is no timeout', async (t) => {

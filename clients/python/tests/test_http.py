@@ -19,6 +19,7 @@ from support import (
 )
 from wrs_client import AsyncRelay, Relay, RelayError
 from wrs_client._http import Http
+from wrs_client._upload_rate import UploadRate
 
 OK = b"HTTP/1.1 200 OK\r\n"
 READ_BYTES = 64 * 1024
@@ -117,8 +118,8 @@ def short_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("short_timeout")
-@pytest.mark.parametrize("size", [60_000, 16_000_000], ids=["buffered by the kernel", "blocking the write"])
-def test_an_upload_gets_the_time_that_it_needs_at_the_lowest_rate(peer: Peer, connect: Connect, size: int) -> None:
+@pytest.mark.parametrize("size", [500_000, 16_000_000], ids=["buffered by the kernel", "blocking the write"])
+def test_an_upload_gets_more_time_than_a_small_request(peer: Peer, connect: Connect, size: int) -> None:
     request = connect(peer.url)
     call = peer.threads.submit(request, "POST", "/", "x" * size)
     connection = peer.accept()
@@ -134,8 +135,33 @@ def test_an_upload_gets_the_time_that_it_needs_at_the_lowest_rate(peer: Peer, co
 @pytest.mark.usefixtures("short_timeout")
 def test_the_time_for_an_upload_to_a_silent_node_does_not_prevent_the_retry_on_another(stack: contextlib.ExitStack, peer: Peer) -> None:
     with Relay([Peer(stack).url, peer.url], retry_for=2) as relay:
-        call = peer.threads.submit(relay.request, "PUT", "/", "x" * 4000)
+        call = peer.threads.submit(relay.request, "PUT", "/", "x" * 64_000)
         respond(peer.accept(), sized(b"1"))
+        assert call.result(PATIENCE) == 1
+
+
+def test_the_time_for_an_upload_grows_after_timeouts_and_shrinks_after_a_quick_success() -> None:
+    rate, size, allowed = UploadRate(), 1024 * 1024, []
+    for _ in range(4):
+        allowed.append(rate.seconds_for(size))
+        # Concurrent requests that fail together count once.
+        rate.on_timeout(size, allowed[-1])
+        rate.on_timeout(size, allowed[-1])
+    assert allowed == [32, 128, 512, 512]
+    rate.on_response(size, 400)
+    rate.on_response(100, 0.001)
+    assert rate.seconds_for(size) == 512
+    rate.on_response(size, 1)
+    assert rate.seconds_for(size) == 32
+
+
+@pytest.mark.usefixtures("short_timeout")
+def test_an_upload_that_has_timed_out_gets_more_time_in_its_retry(stack: contextlib.ExitStack, peer: Peer) -> None:
+    with Relay([Peer(stack).url, peer.url], retry_for=PATIENCE) as relay:
+        call = peer.threads.submit(relay.request, "PUT", "/", "x" * 32_000)
+        connection = peer.accept()
+        time.sleep(1.4)
+        respond(connection, sized(b"1"))
         assert call.result(PATIENCE) == 1
 
 

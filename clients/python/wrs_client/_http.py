@@ -17,11 +17,10 @@ from ._errors import RelayError
 from ._io import Io, Lines
 from ._keys import PublisherPool
 from ._request_log import logged_only_at_debug
+from ._upload_rate import UploadRate
 
 # The server gives up on its storage and on other nodes after 10 seconds.
 RESPONSE_SECONDS = 15
-# The lowest rate that the server accepts. The kernel and proxies buffer an upload, so a client cannot see its progress.
-UPLOAD_BYTES_PER_SECOND_MIN = 2048
 CONNECT_SECONDS = 5
 BACKOFF_SECONDS_MIN = 0.1
 BACKOFF_SECONDS_MAX = 5.0
@@ -86,6 +85,7 @@ class Http:
         self.publishers = PublisherPool()
         self._urls = urls
         self._current = 0
+        self._upload_rate = UploadRate()
         self._own_warnings: tuple[str, ...] = OWN_WARNINGS
         self._headers = {"User-Agent": "wrs-client-python", **({"Authorization": f"Bearer {token.strip()}"} if token else {})}
 
@@ -114,13 +114,24 @@ class Http:
         """Makes one attempt, and returns the body of the response. `query` is called after any wait behind other requests."""
         index = self._current
         url = self._urls[index]
+        size, upload_seconds, started_at = 0, 0.0, 0.0
+
+        def build() -> httpx.Request:
+            nonlocal size, upload_seconds, started_at
+            request = self._request(method, url, path + query(), body, key, timeout)
+            size, upload_seconds, started_at = len(request.content), request.extensions["upload_seconds"], time.monotonic()
+            return request
+
         try:
-            response = await logged_only_at_debug(self.io.send(lambda: self._request(method, url, path + query(), body, key, timeout)))
+            response = await logged_only_at_debug(self.io.send(build))
             _check(response)
-        except Exception:
+        except Exception as error:
+            if isinstance(error, httpx.ReadTimeout | httpx.WriteTimeout):
+                self._upload_rate.on_timeout(size, upload_seconds)
             # Entering the context only now keeps its cost out of successful requests.
             with self._node(index):
                 raise
+        self._upload_rate.on_response(size, time.monotonic() - started_at)
         try:
             result = json.loads(response.content.decode()) if response.content else {}
         except ValueError:
@@ -171,7 +182,7 @@ class Http:
             headers, content = headers | {"Content-Type": "application/json"}, body if isinstance(body, Encoded) else to_json(body).encode()
         timeout = min(timeout, self.timeout_max)
         # The last write returns before the upload has ended, so the wait for the response needs that time too.
-        with_upload = min(timeout + len(content or b"") / UPLOAD_BYTES_PER_SECOND_MIN, self.timeout_max)
+        with_upload = min(timeout + self._upload_rate.seconds_for(len(content or b"")), self.timeout_max)
         limits = {"connect": min(timeout, CONNECT_SECONDS), "read": with_upload, "write": with_upload, "pool": timeout}
         return httpx.Request(method, url + path, headers=headers, content=content, extensions={"timeout": limits, "upload_seconds": with_upload - timeout})
 
