@@ -73,6 +73,10 @@ impl End {
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // This code has several causes, and only the reason tells them apart.
+            End::Closed(1012, reason) if !reason.is_empty() => {
+                write!(f, "the node closed the connection with 1012: {reason}")
+            }
             End::Closed(code, reason) => {
                 let meaning = meaning(*code);
                 write!(f, "the node closed the connection with {code}: {meaning}")?;
@@ -107,7 +111,7 @@ fn meaning(code: u16) -> &'static str {
         1008 => "ping timeout",
         1009 => "message too large",
         1011 => "internal server error",
-        1012 => "the node left its cluster; reconnect",
+        1012 => "service restart; reconnect",
         1013 => "reading too slowly",
         4401 => "token revoked or expired",
         4404 => "channel deleted",
@@ -289,6 +293,8 @@ mod tests {
         assert_eq!(end.to_string(), "the node closed the connection with 4404: channel deleted (gone)");
         let end = End::Closed(1001, "the node is shutting down".into());
         assert_eq!(end.to_string(), "the node closed the connection with 1001: the node is shutting down");
+        let restart = End::Closed(1012, "the node is shutting down".into());
+        assert_eq!(restart.to_string(), "the node closed the connection with 1012: the node is shutting down");
         assert!(!end.is_normal() && End::Closed(1000, String::new()).is_normal());
     }
 

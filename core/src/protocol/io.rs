@@ -191,6 +191,11 @@ impl Io<'_> {
         self.cx.is_draining() || self.transport.has_ended(conn)
     }
 
+    /// The code with which the drain closes clients.
+    pub(super) fn drain_close_code(&self) -> CloseCode {
+        CloseCode(self.cx.config.drain_close_code)
+    }
+
     /// Sends a page of the history to a subscriber with a direct sink. Returns the number of bytes.
     pub(super) fn replay(&mut self, replay: &Replay) -> usize {
         let Replay { channel, subscriber: Receiver { conn, form: encoding, .. }, ref page, is_live, .. } = *replay;

@@ -549,7 +549,7 @@ impl Adapters {
             Task::Drain(conn) => {
                 if !io.conns().close_if_idle(conn) {
                     io.conns().drain_http2(conn);
-                    self.close(io, conn, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+                    self.close(io, conn, io.drain_close_code(), SHUTTING_DOWN);
                 }
             }
         }

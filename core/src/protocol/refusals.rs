@@ -11,6 +11,7 @@ use ::http::StatusCode;
 
 use super::io::{ABNORMAL_CLOSURE, Io, Timer};
 use super::refusal_state::Caller;
+use super::request::SHUTTING_DOWN;
 use crate::api::problem::Problem;
 use crate::auth::admission::{Credentials, client_address};
 use crate::base::id::ConnId;
@@ -49,7 +50,7 @@ fn close_reason(code: CloseCode, text: &str) -> &'static str {
         (_, Exhausted::REASON) => "memory-limit",
         (4401, TOKEN_EXPIRED) => "token-expired",
         (4401, TOKEN_REVOKED) => "token-revoked",
-        (1001, _) => "shutting-down",
+        (_, SHUTTING_DOWN) | (1001, _) => "shutting-down",
         (1002 | 1003 | 1007 | 4005 | 4400, _) => "protocol-error",
         (1008, _) => "ping-timeout",
         (1009, _) => "message-too-large",
@@ -58,7 +59,7 @@ fn close_reason(code: CloseCode, text: &str) -> &'static str {
         (4001, _) => "unknown-app",
         (_, BEFORE_HANDSHAKE) => "protocol-error",
         (_, TERMINATED_BY_APP) => "disconnected",
-        (4009 | 4401, _) => "token-invalid",
+        (4401, _) => "token-invalid",
         (4100, _) => "rate-limit",
         (4403, _) => "may-not-receive",
         (4404, _) => "channel-deleted",

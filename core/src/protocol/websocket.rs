@@ -105,7 +105,7 @@ impl WebSockets {
             io.replay(&replay);
         }
         if io.is_too_late(conn) {
-            self.close(io, client, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+            self.close(io, client, io.drain_close_code(), SHUTTING_DOWN);
         }
     }
 }

@@ -302,6 +302,7 @@ fn an_invalid_value_is_reported_with_the_allowed_values() {
         ("WRS_TOKEN_LENGTH", "7"),
         ("WRS_TOKEN_LENGTH", "129"),
         ("WRS_ID_LENGTH", "0"),
+        ("WRS_DRAIN_CLOSE_CODE", "1000"),
         ("WRS_ID_LENGTH", "17"),
         ("WRS_AUTH", "yes please"),
         ("WRS_AUTH_RESOURCES", "GET:("),

@@ -432,6 +432,13 @@ const TIMES: &[Variable] = &[
     value("WRS_DRAIN_TIMEOUT", "MS", "10000", "Maximum time to drain connections at shutdown.", |d, t| {
         put(&mut d.config.drain_timeout, v::millis(t, 0, DAY))
     }),
+    value(
+        "WRS_DRAIN_CLOSE_CODE",
+        "1001|1012",
+        "1001",
+        "Close code that clients get at shutdown. Some libraries, such as htmx, reconnect after 1012 but not after 1001.",
+        |d, t| put(&mut d.config.drain_close_code, v::drain_close_code(t)),
+    ),
 ];
 
 const WEB: &[Variable] = &[

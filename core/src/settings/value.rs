@@ -168,6 +168,15 @@ pub(super) fn origins(text: &str) -> Read<Origins> {
     list(text, origin, "*, none, or origins (https://app.example https://*.app.example file://)").map(Origins::List)
 }
 
+/// One of the two WebSocket close codes for a server that stops: "going away" or "service restart".
+pub(super) fn drain_close_code(text: &str) -> Read<u16> {
+    match text {
+        "1001" => Ok(1001),
+        "1012" => Ok(1012),
+        _ => Err("must be 1001 or 1012".to_owned()),
+    }
+}
+
 /// `text` or `json`.
 pub(super) fn log_format(text: &str) -> Read<LogFormat> {
     match text {

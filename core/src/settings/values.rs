@@ -107,6 +107,8 @@ pub(crate) struct Config {
     pub(crate) drain_delay: Duration,
     /// `WRS_DRAIN_TIMEOUT`.
     pub(crate) drain_timeout: Duration,
+    /// `WRS_DRAIN_CLOSE_CODE`.
+    pub(crate) drain_close_code: u16,
     /// `WRS_ALLOWED_ORIGINS`.
     pub(crate) allowed_origins: Origins,
     /// `WRS_CORS_ORIGINS`.
@@ -236,6 +238,7 @@ impl Default for Config {
             keepalive_timeout: Duration::from_millis(75_000),
             drain_delay: Duration::ZERO,
             drain_timeout: Duration::from_millis(10_000),
+            drain_close_code: 1001,
             allowed_origins: Origins::Any,
             cors_origins: Origins::Any,
             deflate: false,

@@ -9,7 +9,7 @@ for (const kind of Object.values(PATTERNS)) {
 const CLOSE_CODES = {
   1000: 'closed normally', 1001: 'the node is shutting down', 1002: 'protocol error', 1005: 'closed without a code',
   1006: 'connection lost', 1007: 'invalid UTF-8', 1008: 'ping timeout',
-  1009: 'message too big', 1011: 'internal server error', 1012: 'the node left its cluster, reconnect',
+  1009: 'message too big', 1011: 'internal server error', 1012: 'service restart, reconnect',
   1013: 'client too slow', 4401: 'token revoked or expired', 4403: 'access withdrawn', 4404: 'channel deleted',
   4408: 'channel timed out', 4410: 'stream closed',
 };

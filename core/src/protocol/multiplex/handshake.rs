@@ -13,7 +13,6 @@ use super::{ID, Multiplex, socketcluster_state};
 use crate::api::problem::Problem;
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{Admitted, Key, Sink, Tag};
-use crate::codec::frame::CloseCode;
 use crate::codec::handshake;
 use crate::protocol::admission::Handshake;
 use crate::protocol::io::Io;
@@ -145,8 +144,9 @@ impl Session<'_, '_> {
         }
         self.arm_timer();
         if is_too_late {
-            self.io.record_close(self.client.info, CloseCode::GOING_AWAY, SHUTTING_DOWN);
-            self.end(Ending::Close(CloseCode::GOING_AWAY, SHUTTING_DOWN));
+            let code = self.io.drain_close_code();
+            self.io.record_close(self.client.info, code, SHUTTING_DOWN);
+            self.end(Ending::Close(code, SHUTTING_DOWN));
         }
     }
 

@@ -120,8 +120,10 @@ impl Session<'_, '_> {
         }
         if self.client.subscription_count() == 0 && opening.has_ended() {
             self.end(Ending::Close(CloseCode::STREAM_CLOSED, STREAM_CLOSED));
-        } else if self.client.subscription_count() == 0 && opening.needs_subscription() || self.io.is_too_late(conn) {
+        } else if self.client.subscription_count() == 0 && opening.needs_subscription() {
             self.end(Ending::Close(CloseCode::GOING_AWAY, ""));
+        } else if self.io.is_too_late(conn) {
+            self.end(Ending::Close(self.io.drain_close_code(), ""));
         }
         self.arm_timer();
         self.pace();

@@ -160,7 +160,7 @@ impl Pusher {
         let client = ClientInfo { adapter: ID, sender, from };
         io.conns().start_client(conn, client, ClientOptions { is_anonymous: true, ..Default::default() });
         match app {
-            _ if io.is_too_late(conn) => self.close(io, client, CloseCode::GOING_AWAY, SHUTTING_DOWN),
+            _ if io.is_too_late(conn) => self.close(io, client, io.drain_close_code(), SHUTTING_DOWN),
             None => {
                 // The Java client reports `pusher:error`, but not a close code.
                 let error = ServerEvent::Error(Some(UNKNOWN_APP.code.0), UNKNOWN_APP.reason);

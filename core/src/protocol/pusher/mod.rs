@@ -343,7 +343,7 @@ impl Adapter for Pusher {
         match event {
             NodeEvent::Draining => {
                 self.webhooks.flush(io);
-                session::close_all(self, io, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+                session::close_all(self, io, io.drain_close_code(), SHUTTING_DOWN);
                 requests::drain(self, io);
             }
             NodeEvent::Stopped => self.webhooks.stop(io),

@@ -108,7 +108,7 @@ impl Pusher {
         debug_assert!(result.is_ok(), "internal channels are not limited");
         self.watchers.0.insert(Key::of(id), Watcher { request, conn });
         if io.is_too_late(conn) {
-            self.close(io, client, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+            self.close(io, client, io.drain_close_code(), SHUTTING_DOWN);
         }
     }
 }

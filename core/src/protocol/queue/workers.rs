@@ -89,8 +89,9 @@ impl Workers {
         let client = ClientInfo { adapter: ID, sender, from };
         io.conns().start_client(conn, client, ClientOptions::default());
         if io.is_too_late(conn) {
-            io.release_client(client, Some(CloseCode::GOING_AWAY));
-            return io.conns().close_websocket(conn, CloseCode::GOING_AWAY, SHUTTING_DOWN, false);
+            let code = io.drain_close_code();
+            io.release_client(client, Some(code));
+            return io.conns().close_websocket(conn, code, SHUTTING_DOWN, false);
         }
         let key = Key::of(sender.client);
         self.workers.entry(key).or_insert(Worker::new(key, conn, grant, options)).advance(io, &mut self.index);

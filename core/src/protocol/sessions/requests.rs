@@ -141,7 +141,7 @@ pub(in crate::protocol) fn attach<O: Owner>(
     owner.sessions().attached.insert(key, attached);
     notify_session(owner, io, inbox, EphemeralBroadcast::Takes(id, encoding.is_some()));
     if client.is_some() && io.transport.has_ended(conn) {
-        close_stream(owner, io, key, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+        close_stream(owner, io, key, io.drain_close_code(), SHUTTING_DOWN);
     }
 }
 
@@ -224,7 +224,8 @@ pub(in crate::protocol) fn drain(owner: &mut impl Owner, io: &mut Io) {
     let polls = owner.sessions().attached.iter().filter(|(_, attached)| attached.stream.is_none());
     for key in polls.map(|(key, _)| *key).collect::<Vec<_>>() {
         if let Some(Attached { conn, receiver, .. }) = take(owner, io, key, true) {
-            io.complete(conn, Ok(poll_response(&receiver, close_line(CloseCode::GOING_AWAY, SHUTTING_DOWN))));
+            let line = close_line(io.drain_close_code(), SHUTTING_DOWN);
+            io.complete(conn, Ok(poll_response(&receiver, line)));
         }
     }
 }

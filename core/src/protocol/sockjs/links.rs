@@ -111,7 +111,7 @@ impl SockJs {
     pub(super) fn disconnect(&mut self, io: &mut Io, key: Key) {
         // The drain may end the client's transport first, which is not logged.
         if io.cx.is_draining() {
-            self.record_close(io, key, CloseCode::GOING_AWAY, SHUTTING_DOWN);
+            self.record_close(io, key, io.drain_close_code(), SHUTTING_DOWN);
         }
         let Some(link) = self.links.get_mut(&key) else { return };
         if let Some(conn) = link.conn() {

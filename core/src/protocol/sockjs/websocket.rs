@@ -44,7 +44,7 @@ impl SockJs {
         io.transport.set_steady(conn, false);
         self.connect(io, key);
         if io.is_too_late(conn) {
-            self.close_link(io, key, CloseCode::GOING_AWAY, "");
+            self.close_link(io, key, io.drain_close_code(), "");
         }
         Ok(())
     }

@@ -217,6 +217,19 @@ fn a_subscription_whose_scoped_token_ends() {
 }
 
 #[test]
+fn a_shutdown_has_the_same_reason_with_either_close_code() {
+    for code in [1001, 1012] {
+        let mut app = start(&[&format!("WRS_DRAIN_CLOSE_CODE={code}")]);
+        let token = ada(&app);
+        let socket = connected(&mut app, ROOM, &token);
+        app.node.drain();
+        assert_eq!(app.close_code(&socket), Some(code));
+        let line = format!("forced-close reason=\"shutting-down\" code={code}");
+        assert!(app.node.lines.iter().any(|logged| logged.contains(&line)), "{:?}", app.node.lines);
+    }
+}
+
+#[test]
 fn a_pusher_subscription_without_a_signature() {
     let mut app = start(&["WRS_PUSHER_APP=3:key:secret"]);
     let mut socket = connected(&mut app, "/app/key?protocol=7", "");

@@ -378,7 +378,14 @@ fn assert_drains(world: &mut World) {
 }
 
 fn drain(via: Via, sign: Sign) {
-    let mut world = World::new(via, &[SLOW_RATE]);
+    drain_with(via, sign, &[SLOW_RATE]);
+    if matches!(sign, Sign::Code(1001)) {
+        drain_with(via, Sign::Code(1012), &[SLOW_RATE, "WRS_DRAIN_CLOSE_CODE=1012"]);
+    }
+}
+
+fn drain_with(via: Via, sign: Sign, settings: &[&str]) {
+    let mut world = World::new(via, settings);
     let identity = world.identity();
     let client = admitted(&mut world, &identity);
     leave_waiting(&mut world, client);
