@@ -95,7 +95,7 @@ test("a private channel is closed to who has no signature", async (t) => {
   // The Java client reacts only to `pusher:error`.
   const error = next(pusher.connection, "error");
   const refused = await next(pusher.subscribe("private-talk"), "pusher:subscription_error");
-  assert.equal((await error).data.code, 4009);
+  assert.equal((await error).data.code, null);
   assert.deepEqual([refused.type, refused.status], ["AuthError", 401]);
 });
 

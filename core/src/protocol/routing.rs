@@ -88,13 +88,13 @@ fn admit_request<'r>(
 
 /// The error for a body that could not be read. A publisher must be authorized before it learns why.
 #[cold]
-fn refuse_body(io: &mut Io, head: &RequestHead, route: &Route, fault: HttpFault) -> Problem {
+fn refuse_body(io: &mut Io, head: &RequestHead, route: &Route, limit: Limit, fault: HttpFault) -> Problem {
     if let Some(Err(denied)) = route.publishes_to().map(|channel| check_publisher(io.broker, head, channel)) {
         return denied;
     }
     match (fault, route) {
         (HttpFault::BodyTooLong, Route::Batch) => body_too_large(io.cx.config),
-        (HttpFault::BodyTooLong, _) if route.publishes_to().is_some() => message_too_large(io.cx.config),
+        (HttpFault::BodyTooLong, _) if limit == Limit::MessageSize => message_too_large(io.cx.config),
         _ => Problem::of_fault(fault, io.transport.http_limits()),
     }
 }
@@ -354,7 +354,10 @@ impl Adapters {
             let limit = self.limit_of_body(config, io.broker, head);
             refuse_encoding(io, head, &route, checks, limit, problem)
         })?;
-        let body = request.body.as_ref().map_err(|fault| refuse_body(io, head, &route, *fault))?;
+        let body = request.body.as_ref().map_err(|fault| {
+            let limit = self.limit_of_body(config, io.broker, head);
+            refuse_body(io, head, &route, limit, *fault)
+        })?;
         let body = decoded.as_ref().unwrap_or(body);
         if io.transport.is_overflow(conn) && checks.needs != Needs::Nothing {
             let problem = refuse_overflow(io);

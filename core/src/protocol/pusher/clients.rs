@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ::http::StatusCode;
 use bytes::{Bytes, BytesMut};
 
 use super::codec::{ClientEvent, ServerEvent, USER_PREFIX, channel_id, is_signed, socket_id};
@@ -15,7 +16,7 @@ use crate::broker::bus::interface::{Admitted, Key, Sink};
 use crate::broker::ephemeral::{MEMBERS_MAX, NamedEncoding, SubscribeEphemeral};
 use crate::client_memory::{Charge, ClientMemory};
 use crate::codec::encoding::Encoding;
-use crate::codec::frame::{CloseCode, Fault, text_frame};
+use crate::codec::frame::{CloseCode, text_frame};
 use crate::codec::{frame, handshake};
 use crate::model::presence::{Member, PresenceSet};
 use crate::protocol::adapter::Adapter;
@@ -33,9 +34,6 @@ use crate::transport::{ClientInfo, ClientOptions};
 const SUBSCRIPTIONS_MAX: usize = 4_096;
 /// Approximate memory of a subscription, apart from the channel's name.
 const SUBSCRIPTION_BYTES: usize = 192;
-
-/// Pusher's error code for a missing authorization.
-const UNAUTHORIZED: u16 = 4009;
 
 /// Clients do not reconnect after these.
 const UNKNOWN_APP: Closure = Closure { code: CloseCode(4001), reason: "unknown app key" };
@@ -120,6 +118,13 @@ impl PusherClient {
 /// The type of the error, its message, and the HTTP status for it.
 type SubscribeError = (&'static str, &'static str, u16);
 
+/// The reason in logs and metrics, the message, and the HTTP status for it.
+type SignInError = (&'static str, &'static str, StatusCode);
+
+const INVALID_SIGN_IN: SignInError = ("token-invalid", "The sign-in signature is invalid.", StatusCode::UNAUTHORIZED);
+const SECOND_USER: SignInError =
+    ("other-user", "This connection is already signed in as another user.", StatusCode::FORBIDDEN);
+
 /// The approximate memory of a subscription.
 fn subscription_bytes(name: &str, member: Option<&Member>) -> usize {
     SUBSCRIPTION_BYTES + name.len() + member.map_or(0, |member| SUBSCRIPTION_BYTES + member.text_bytes())
@@ -183,9 +188,7 @@ impl Pusher {
                 .next(io.cx.now, &mut incoming, |message| (Key::of(message.sender.client), message.payload.to_vec()))
             {
                 Ok((key, text)) => {
-                    if let Err(fault) = self.on_message(io, key, &text) {
-                        break Interrupt::Fault(fault);
-                    }
+                    self.on_message(io, key, &text);
                     if let Some(resume) = self.busy_until(io)
                         && !incoming.is_empty()
                     {
@@ -205,8 +208,7 @@ impl Pusher {
         frames::end_read(io, conn, &incoming, interrupt, |io, client, code| self.release(io, client, Some(code)))
     }
 
-    /// Handles a client's message. After an error the client must be closed.
-    pub(super) fn on_message(&mut self, io: &mut Io, key: Key, text: &[u8]) -> Result<(), Fault> {
+    pub(super) fn on_message(&mut self, io: &mut Io, key: Key, text: &[u8]) {
         match ClientEvent::read(text) {
             None => self.send(
                 io,
@@ -225,34 +227,46 @@ impl Pusher {
             Some(ClientEvent::Event { event, channel, data }) => {
                 self.publish_client_event(io, key, &channel, &event, data)
             }
-            Some(ClientEvent::SignIn { auth, user_data, user }) => self.sign_in(io, key, &auth, &user_data, user)?,
+            Some(ClientEvent::SignIn { auth, user_data, user }) => {
+                self.scheduler.spend(io.cx.now, TASK_WORK_MIN);
+                self.sign_in(io, key, &auth, &user_data, user);
+            }
             Some(ClientEvent::Pong | ClientEvent::Other) => {}
         }
-        Ok(())
     }
 
-    fn sign_in(&mut self, io: &mut Io, key: Key, auth: &str, user_data: &str, user: String) -> Result<(), Fault> {
-        let Some(client) = self.clients.get_mut(&key) else { return Ok(()) };
+    fn sign_in(&mut self, io: &mut Io, key: Key, auth: &str, user_data: &str, user: String) {
+        let Some(client) = self.clients.get_mut(&key) else { return };
         let app = io
             .cx
             .config
             .pusher
             .get(client.app)
             .filter(|app| is_signed(app, auth, &[&socket_id(client.id), "::user::", user_data]));
-        let app = app.ok_or(Fault { code: CloseCode(4009), reason: "invalid sign-in signature" })?;
-        let reply = match &client.user {
+        // An honest client gets here too: after a reconnect, pusher-js can send a signature for its previous socket id.
+        let Some(app) = app else { return self.reject_sign_in(io, key, INVALID_SIGN_IN) };
+        match &client.user {
             None => {
                 self.users.add(user_key(app, &user), key);
                 client.user = Some(user);
                 client.user_info = codec::read_user_info(user_data);
                 client.charge.resize(client.charge.bytes() + client.user_info.as_ref().map_or(0, String::len));
-                ServerEvent::SignedIn(user_data)
             }
-            Some(current) if *current == user => ServerEvent::SignedIn(user_data),
-            Some(_) => ServerEvent::Error(Some(4009), "This connection is already signed in as another user."),
-        };
-        self.send(io, key, reply);
-        Ok(())
+            Some(current) if *current == user => {}
+            Some(_) => return self.reject_sign_in(io, key, SECOND_USER),
+        }
+        self.send(io, key, ServerEvent::SignedIn(user_data));
+    }
+
+    fn reject_sign_in(&mut self, io: &mut Io, key: Key, error: SignInError) {
+        let (reason, why, status) = error;
+        self.record_refusal(io, key, None, reason, status, why);
+        self.send_auth_error(io, key, why);
+    }
+
+    /// The error has no code, because Pusher's code for it, 4009, tells clients to stop for good.
+    fn send_auth_error(&mut self, io: &mut Io, key: Key, why: &str) {
+        self.send_frames(io, key, &text_frame(&ServerEvent::Error(None, why).write()));
     }
 
     fn subscribe(&mut self, io: &mut Io, key: Key, request: codec::Subscribe) {
@@ -301,7 +315,7 @@ impl Pusher {
         self.send(io, key, ServerEvent::Refused(name, kind, why, status));
         // The Java client ignores `pusher:subscription_error`.
         if kind == "AuthError" {
-            self.send_frames(io, key, &text_frame(&ServerEvent::Error(Some(UNAUTHORIZED), why).write()));
+            self.send_auth_error(io, key, why);
         }
     }
 

@@ -119,7 +119,8 @@ impl Owner for Pusher {
     }
 
     fn on_session_message(&mut self, io: &mut Io, key: Key, text: &[u8]) -> Result<(), Fault> {
-        self.on_message(io, key, text)
+        self.on_message(io, key, text);
+        Ok(())
     }
 
     fn session_busy_until(&self, io: &Io, _key: Key) -> Option<Time> {

@@ -71,10 +71,21 @@ impl Pusher {
                 (Some(channel), reason, StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_REQUEST), detail)
             }
             ServerEvent::Error(Some(4301), detail) => (channel, "may-not-send", StatusCode::FORBIDDEN, detail),
-            ServerEvent::Error(Some(_), detail) => (channel, "other-user", StatusCode::FORBIDDEN, detail),
-            ServerEvent::Error(None, detail) => (channel, "malformed", StatusCode::BAD_REQUEST, detail),
+            ServerEvent::Error(_, detail) => (channel, "malformed", StatusCode::BAD_REQUEST, detail),
             _ => return,
         };
+        self.record_refusal(io, key, channel, reason, status, detail);
+    }
+
+    pub(super) fn record_refusal(
+        &self,
+        io: &mut Io,
+        key: Key,
+        channel: Option<&str>,
+        reason: &'static str,
+        status: StatusCode,
+        detail: &str,
+    ) {
         if let Some(subject) = self.subject(io, key, channel) {
             io.record_status(subject, reason, status, detail.to_owned());
         }

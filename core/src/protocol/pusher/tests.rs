@@ -273,10 +273,11 @@ fn a_session_that_is_closed_between_requests_reports_the_reason_to_the_next_requ
         let mut node = Node::new();
         node.open(0, &request("xhr", ""));
         let subscribe = |name| json!({"event": "pusher:subscribe", "data": {"channel": name}});
-        let forged = json!({"event": "pusher:signin", "data": {"auth": "k:00", "user_data": r#"{"id":"u"}"#}});
-        for event in [subscribe("early"), forged, subscribe("late")] {
-            node.open(1, &request("xhr_send", &json!([event.to_string()]).to_string()));
-        }
+        let send = |event: Value| request("xhr_send", &json!([event.to_string()]).to_string());
+        node.open(1, &send(subscribe("early")));
+        node.open(1, &send(sign_in(&node.last_socket_id(0), "anna")));
+        node.open(1, &signed("POST", "/apps/3/users/anna/terminate_connections", "{}"));
+        node.open(1, &send(subscribe("late")));
         let backend = node.open(0, &signed("GET", "/apps/3/channels", ""));
         assert!(node.response(0, backend).ends_with(r#"{"channels":{}}"#), "the closed session has no subscriptions");
         if comes_back {

@@ -45,6 +45,13 @@ impl Client {
         events
     }
 
+    /// Signs in with a signature for `socket_id`, and returns the replies.
+    fn sign_in(&mut self, app: &mut App, socket_id: &str, user: &str) -> Vec<Value> {
+        let user_data = json!({"id": user}).to_string();
+        let auth = format!("{}:{}", self.keys.key, sign(&self.keys, &[socket_id, "::user::", &user_data]));
+        app.call(&mut self.socket, &json!({"event": "pusher:signin", "data": {"auth": auth, "user_data": user_data}}))
+    }
+
     fn join(app: &mut App, channel: &str, user: Option<&str>) -> Client {
         let mut client = Client::connect(app, 0);
         client.subscribe(app, channel, user);
@@ -269,9 +276,7 @@ fn client_events_can_be_disabled() {
 fn the_channel_list_counts_subscriptions_and_omits_user_channels() {
     let mut app = start(&[]);
     let [mut client, _] = [(); 2].map(|()| Client::join(&mut app, "presence-a", Some("ada")));
-    let user_data = r#"{"id":"ada"}"#;
-    let auth = format!("key-one:{}", sign(&client.keys, &[&client.id, "::user::", user_data]));
-    app.call(&mut client.socket, &json!({"event": "pusher:signin", "data": {"auth": auth, "user_data": user_data}}));
+    client.sign_in(&mut app, &client.id.clone(), "ada");
     client.subscribe(&mut app, "#server-to-user-ada", None);
     for (query, wanted) in [
         ("", json!({})),
@@ -283,6 +288,43 @@ fn the_channel_list_counts_subscriptions_and_omits_user_channels() {
     ] {
         assert_eq!(backend(&mut app, "GET", "/channels", query, "").1, json!({"channels": {"presence-a": wanted}}));
     }
+}
+
+#[test]
+fn a_failed_authorization_gets_an_error_without_a_code_and_the_connection_stays_usable() {
+    let mut app = start(&[]);
+    let [previous, mut client] = [(); 2].map(|()| Client::connect(&mut app, 0));
+    let id = client.id.clone();
+    let subscribe = |channel| json!({"event": "pusher:subscribe", "data": {"channel": channel, "auth": "key-one:00"}});
+    let replies = [
+        client.sign_in(&mut app, &previous.id, "ada"),
+        app.call(&mut client.socket, &subscribe("#server-to-user-ada")),
+        app.call(&mut client.socket, &subscribe("private-a")),
+        client.sign_in(&mut app, &id, "ada"),
+        client.sign_in(&mut app, &id, "ben"),
+    ]
+    .concat();
+    let (error, refused) = ("pusher:error", "pusher:subscription_error");
+    let events: Vec<_> = replies.iter().map(|reply| &reply["event"]).collect();
+    assert_eq!(events, [error, refused, error, refused, error, "pusher:signin_success", error]);
+    assert!(replies.iter().all(|reply| reply["data"]["code"].is_null()), "{replies:?}");
+    client.subscribe(&mut app, "#server-to-user-ada", None);
+    for logged in [r#"refusal reason="token-invalid" status=401"#, r#"refusal reason="other-user" status=403"#] {
+        assert!(app.node.lines.iter().any(|line| line.contains(logged)), "{:?}", app.node.lines);
+    }
+
+    assert_eq!(backend(&mut app, "POST", "/users/ada/terminate_connections", "", "{}").0, 200);
+    assert_eq!(app.close_code(&client.socket), Some(4009));
+}
+
+#[test]
+fn an_event_that_is_too_large_names_the_setting_that_limits_it() {
+    let mut app = start(&["WRS_MAX_MESSAGE_SIZE=4096", "WRS_MAX_BODY_SIZE=1024"]);
+    let event = |bytes| json!({"name": "state", "channel": "news", "data": "x".repeat(bytes)}).to_string();
+    assert_eq!(backend(&mut app, "POST", "/events", "", &event(4_000)).0, 200);
+    let (status, problem) = backend(&mut app, "POST", "/events", "", &event(4_097));
+    assert_eq!(status, 413);
+    assert!(problem.to_string().contains("4096 bytes (WRS_MAX_MESSAGE_SIZE)"), "{problem}");
 }
 
 #[test]

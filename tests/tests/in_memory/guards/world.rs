@@ -443,13 +443,13 @@ impl World {
             Some(Gateway::SockJsStreaming) => self.received(client).matches("\r\n0\r\n\r\n").count(),
             _ => self.node.pieces(conn).len(),
         };
-        (matches!(transport, HistoryPoll | QueuePoll | Lease | PusherPolling) || matches!(gateway, Some(Gateway::SockJsPolling | Gateway::SockJsStreaming)))
+        (matches!(transport, HistoryPoll | QueuePoll | Lease | PusherPolling)
+            || matches!(gateway, Some(Gateway::SockJsPolling | Gateway::SockJsStreaming)))
             && !is_stalled
             && polls > 0
             && responses() == polls
             && (!self.node.has_ended(conn) || gateway == Some(Gateway::SockJsStreaming))
-            // A rejected subscription is reported with error 4009, but only a close frame ends the session.
-            && self.codes(client).iter().all(|code| *code < 300 || (*code == 4009 && !self.received(client).contains("c[4009")))
+            && self.codes(client).iter().all(|code| *code < 300)
     }
 
     pub fn wait(&mut self, time: Duration) {

@@ -95,7 +95,7 @@ fn a_connection_cannot_sign_in_as_a_second_user() {
     let replies = node.events(0, conn);
     let events: Vec<_> = replies.iter().map(|reply| &reply["event"]).collect();
     assert_eq!(events, ["pusher:signin_success", "pusher:error", "pusher:signin_success"]);
-    assert_eq!(replies[1]["data"]["code"], 4009);
+    assert_eq!(replies[1]["data"]["code"], Value::Null);
     assert_eq!(node.subscribe(0, conn, "#server-to-user-ben")[0]["event"], "pusher:subscription_error");
 }
 
