@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, symlinkSync, writeFileSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
@@ -12,18 +12,11 @@ import { fileURLToPath } from 'node:url';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { BINARY, startNode } from './node_of_wrs.mjs';
 import { freePort, freePortsAt } from './ports.mjs';
+import { snippets } from './snippets.mjs';
 
 const root = fileURLToPath(new URL('../../', import.meta.url));
 // The ticker's client ports, and its cluster ports.
 const TICKER_OFFSETS = [0, 1, 2, 1000, 1001, 1002];
-
-// The code blocks of a file, or of the section with this heading.
-function snippets(file, heading) {
-  const whole = readFileSync(join(root, file), 'utf8');
-  const section = heading ? whole.split(/^##+ /m).find((part) => part.startsWith(`${heading}\n`)) : whole;
-  assert.ok(section, `${file} has no section "${heading}"`);
-  return [...section.matchAll(/^```(\w+)\n([^]*?)^```/gm)].map(([, language, text]) => ({ language, text }));
-}
 
 // Stands in for the README's cargo command, which would rebuild the server. CI runs it itself.
 const CARGO = `#!/bin/sh
@@ -77,7 +70,7 @@ function printedBy({ heard }, pattern) {
     .then(() => pattern.exec(heard.out), () => assert.fail(`no ${pattern} in ${heard.out}${heard.err}`));
 }
 
-// Runs a script as in the developer console of the server's test client, and waits until it has logged these lines in any order.
+// Runs a script as in the developer console of the server's API reference, and waits until it has logged these lines in any order.
 // Returns a function that waits for further lines.
 async function expectInBrowser(t, origin, script, lines) {
   const browser = await startBrowser();
@@ -85,7 +78,7 @@ async function expectInBrowser(t, origin, script, lines) {
   const page = await browser.newPage();
   const logged = new Set();
   page.on('console', (message) => logged.add(message.text()));
-  await page.goto(`${origin}/client`);
+  await page.goto(`${origin}/docs`);
   await page.evaluate(`(async () => { ${script.replaceAll('127.0.0.1:8080', new URL(origin).host)} })()`);
   const expectLines = (wanted) => eventually(() => wanted.filter((line) => logged.has(line)), wanted, 20000);
   await expectLines(lines);

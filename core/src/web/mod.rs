@@ -4,9 +4,9 @@
 //! Each asset is built once, on its first request, and later requests clone a [`Bytes`].
 //!
 //! Pages load nothing from other hosts. Styles and scripts are inline, and the `Content-Security-Policy` allows them only by hash, so
-//! injected text cannot run. `wrs.js` is allowed by hash too, so that the manual's examples work in a browser's developer console. This
-//! module has no access to tokens, so no page can leak one. All URLs in a page are relative, because a proxy may serve the node below a
-//! path prefix.
+//! injected text cannot run. `wrs.js` is allowed by hash too, so that the manual's examples work in a browser's developer console. WebKit
+//! refuses that import, so the manual sends its readers to the OpenAPI page, which may load the node's own scripts. This module has no
+//! access to tokens, so no page can leak one. All URLs in a page are relative, because a proxy may serve the node below a path prefix.
 
 mod guide;
 mod gzip;
