@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn links_to_the_server_are_relative_and_links_to_the_repository_are_text() {
         let text = render("https://relay.example", "wss://relay.example").text;
-        assert!(page(&text, "quickstart").contains("<a href=\"./client\">test client</a>"));
+        assert!(page(&text, "quickstart").contains("<a href=\"./docs\">API reference</a>"));
         assert!(page(&text, "deployment").contains("<p>compose.yml runs"));
         assert_eq!(text.matches("<a ").count(), text.matches("</a>").count());
     }
