@@ -15,11 +15,12 @@ runs:
         version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
         rustup toolchain install "$version" --profile minimal --component clippy,rustfmt --no-self-update
         rustup default "$version"
-    # Ubuntu has Chromium only as a snap, and restricts the namespaces that the tests and the browser's sandbox use.
+    # Ubuntu has Chromium only as a snap and no firefox-esr, and restricts the namespaces that the tests and the browser's sandbox use.
     - name: Adapt the runner
       shell: bash
       run: |
         echo "CHROMIUM=$(command -v google-chrome)" >>"$GITHUB_ENV"
+        echo "FIREFOX=firefox" >>"$GITHUB_ENV"
         sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
     # The tests start their own Caddy, HAProxy, NATS and Redis. Installing those packages would also start them on their default ports.
     - name: Keep packages from starting services
