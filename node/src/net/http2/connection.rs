@@ -13,6 +13,7 @@ use wrs_core::host::Http2Limits;
 use wrs_core::id::ConnId;
 
 use super::pipe::Pipe;
+use super::windows::Windows;
 
 /// The streams that have received a frame or may send again. Idle streams are never polled.
 type Woken = Arc<Mutex<Vec<ConnId>>>;
@@ -37,6 +38,7 @@ enum State {
 pub(crate) struct Connection {
     state: State,
     pipe: Pipe,
+    windows: Windows,
     streams: Vec<ConnId>,
     woken: Woken,
     /// Woken streams that have nothing to do before the next input. Their wakers are not registered.
@@ -52,18 +54,19 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn new(limits: Http2Limits) -> Self {
         let pipe = Pipe::default();
+        let windows = Windows::new(limits);
         let handshake = server::Builder::new()
             .max_concurrent_streams(limits.streams)
             .max_pending_accept_reset_streams(limits.streams as usize)
-            .initial_window_size(limits.stream_window)
-            // With less, paused streams could use the window up and block the others.
-            .initial_connection_window_size(limits.streams.saturating_mul(limits.stream_window))
+            .initial_window_size(windows.stream())
+            .initial_connection_window_size(windows.connection())
             .max_header_list_size(limits.header_list)
             .handshake(pipe.clone());
         let (streams, woken, writable) = Default::default();
         Connection {
             state: State::Handshake(Box::new(handshake)),
             pipe,
+            windows,
             streams,
             woken,
             deferred: Vec::new(),
@@ -173,6 +176,20 @@ impl Connection {
 
     pub(crate) fn writable(&self) -> impl ExactSizeIterator<Item = ConnId> {
         self.writable.iter().copied()
+    }
+
+    /// Adapts the receive windows to the request bytes that the streams hold.
+    pub(super) fn update_windows(&mut self, held: usize) {
+        if let State::Open(connection) = &mut self.state {
+            // This fails until the client has acknowledged the previous SETTINGS frame.
+            self.windows.update(held, |window| connection.set_initial_window_size(window).is_ok());
+            connection.set_target_window_size(self.windows.connection());
+        }
+    }
+
+    /// Whether the windows need no update unless the held input changes.
+    pub(crate) fn has_settled_windows(&self) -> bool {
+        self.windows.is_settled()
     }
 
     /// Records the held input. Returns whether it has changed.

@@ -7,6 +7,9 @@ mod connection;
 mod pipe;
 mod preface;
 mod stream;
+#[cfg(test)]
+mod tests;
+mod windows;
 
 use wrs_core::id::ConnId;
 
@@ -75,8 +78,19 @@ impl Http2 {
         if let Some(connection) = self.connections.get(socket) {
             connection.remove_stream(id);
         }
+        let held_input = stream.holds_input();
         stream.abort();
+        if held_input {
+            self.update_windows(socket);
+        }
         Some(socket)
+    }
+
+    /// Call it after the input that a connection's streams hold has changed, and before the connection is polled again.
+    pub(crate) fn update_windows(&mut self, socket: ConnId) {
+        let Some(connection) = self.connections.get(socket) else { return };
+        let used = |id: &ConnId| self.streams.get(*id).map(|stream| stream.used_window());
+        connection.update_windows(connection.streams().iter().filter_map(used).sum());
     }
 
     /// The request bytes that a connection's paused streams hold.

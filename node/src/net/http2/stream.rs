@@ -127,6 +127,11 @@ impl Stream {
         self.input.capacity()
     }
 
+    /// The part of its receive window that the held input takes.
+    pub(super) fn used_window(&self) -> usize {
+        self.input.len()
+    }
+
     pub(crate) fn holds_input(&self) -> bool {
         !self.input.is_empty()
     }

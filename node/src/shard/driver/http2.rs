@@ -78,7 +78,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Passes the input and the resets of streams to the shard, and schedules those that may write again.
     fn serve_woken(&mut self, now: Time, id: ConnId, has_input: bool) {
         let Some(connection) = self.connection(id) else { return };
-        let mut holds_input = connection.reported_input() > 0;
+        let mut holds_input = connection.reported_input() > 0 || !connection.has_settled_windows();
         for stream in connection.take_woken() {
             // `h2` wakes a stream whenever it writes. Without new input there is no reset or request to find.
             if !has_input && self.hands.http2.streams.get(stream).is_some_and(|state| state.is_only_sending()) {
@@ -91,6 +91,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             }
         }
         if holds_input {
+            self.hands.http2.update_windows(id);
             let bytes = self.hands.http2.held_input(id);
             if self.connection(id).is_some_and(|connection| connection.set_reported_input(bytes)) {
                 self.report_buffered(now, id);
