@@ -58,7 +58,7 @@ pub(crate) use delivery::{RETRY, RETRY_AFTER_MAX, describe_status};
 pub(crate) use options::{BasicAuth, BodyFormat, Headers, PushOptions, RequestOptions};
 pub(crate) use pacing::{Attempt, Pacing, Unavailable};
 pub(crate) use pusher_urls::pusher_urls;
-pub use request::{CALL_TIMEOUT, CallId, Callable, RESPONSE_BYTES_MAX, UrlRequest, UrlResponse};
+pub use request::{CALL_PROGRESS_BYTES, CALL_TIMEOUT, CallId, Callable, RESPONSE_BYTES_MAX, UrlRequest, UrlResponse};
 pub use retry::retry_after;
 pub use signing::{KEY_BYTES, Key, signature};
 pub use url::{URL_BYTES_MAX, Url};

@@ -9,8 +9,11 @@ use super::Url;
 use super::address::is_public;
 use crate::settings::{AddressBlock, VERSION};
 
-/// The timeout of a request, from name resolution to the response.
+/// The timeout of a request, from name resolution to the response. A host may restart it whenever the receiver has taken another
+/// 32 KiB of the body.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How many bytes of a body restart [`CALL_TIMEOUT`].
+pub const CALL_PROGRESS_BYTES: usize = 32 << 10;
 /// The longest timeout of a request that delivers a task.
 pub(super) const TASK_TIMEOUT_MS_MAX: u64 = 15 * 60_000;
 /// The maximum number of bytes that are used from a response body.
@@ -116,6 +119,12 @@ impl UrlRequest {
     /// Creates a GET request that downloads a document.
     pub fn get(url: &Url) -> Self {
         UrlRequest::new(url, [(head("GET", &url.target(), url) + "\r\n").into(), Bytes::new()], true)
+    }
+
+    /// The longest time for which a host may wait for the response, if the receiver takes the body as slowly as it may.
+    pub(crate) fn duration_max(&self) -> Duration {
+        let [_, body] = &self.bytes;
+        CALL_TIMEOUT.saturating_mul(u32::try_from(1 + body.len() / CALL_PROGRESS_BYTES).unwrap_or(u32::MAX))
     }
 
     fn new(url: &Url, bytes: [Bytes; 2], wants_body: bool) -> Self {

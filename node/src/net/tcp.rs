@@ -31,8 +31,8 @@ pub fn accept(listener: &Socket) -> io::Result<(Socket, SocketAddr)> {
     Ok((socket, SocketAddr::new(peer.ip().to_canonical(), peer.port())))
 }
 
-/// Limits the unsent bytes in the kernel's buffer, because a heartbeat cannot overtake them. This does not limit the
-/// bytes in flight, so throughput is unaffected.
+/// Limits the unsent bytes in the kernel's buffer, where a heartbeat cannot overtake them and a timeout cannot observe them.
+/// This does not limit the bytes in flight, so throughput is unaffected.
 pub(crate) fn limit_unsent(socket: &Socket) {
     #[cfg(target_os = "linux")]
     {

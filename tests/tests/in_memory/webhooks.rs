@@ -143,6 +143,19 @@ fn a_failed_delivery_is_reported_and_retried_with_the_same_id() {
 }
 
 #[test]
+fn a_large_request_is_not_cancelled_while_the_host_may_still_be_sending_it() {
+    let mut rig = Rig::new(true);
+    let (id, token) = rig.channel(&json!(true));
+    rig.hook(&id, &token, &json!({"url": "http://a.example"}));
+    rig.post(&id, &token, &"x".repeat(100_000));
+    let first = rig.node.calls[0].id;
+    rig.wait(4 * CALL_TIMEOUT.as_millis() as u64);
+    assert_eq!(rig.node.calls[0].id, first);
+    rig.wait(1_100);
+    assert!(rig.node.calls.is_empty(), "the request has timed out");
+}
+
+#[test]
 fn a_410_response_deletes_the_webhook() {
     let mut rig = Rig::new(true);
     let (id, token) = rig.channel(&json!(true));

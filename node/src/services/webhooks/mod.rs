@@ -8,7 +8,7 @@ mod response;
 pub(crate) mod tls;
 mod tunnel;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
@@ -30,11 +30,12 @@ use wrs_core::config::{AddressBlock, Proxy};
 use wrs_core::host::{CallId, UrlRequest, UrlResponse};
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
-use wrs_core::unstable::webhook::{Callable, RESPONSE_BYTES_MAX, Url};
+use wrs_core::unstable::webhook::{CALL_PROGRESS_BYTES, Callable, RESPONSE_BYTES_MAX, Url};
 
 use self::response::Response;
 use self::tls::connector;
 use crate::net::descriptors::{Purpose, outgoing_socket};
+use crate::net::tcp::limit_unsent;
 use crate::services::completion::Notifier;
 
 /// How many addresses of a host are tried, and the timeout for each.
@@ -110,11 +111,7 @@ pub(crate) fn download(url: &str, body_max: usize, timeout: Duration) -> Result<
     let allowed = ["0.0.0.0/0", "::/0"].into_iter().filter_map(AddressBlock::parse).collect();
     let roots = if request.is_tls { trusted_roots() } else { RootCertStore::empty() };
     let client = Client::new(Callable { allowed, own_ports: Vec::new() }, roots, body_max);
-    let timed_out = async {
-        Timer::after(timeout).await;
-        Err(format!("no response within {} s", timeout.as_secs()))
-    };
-    match smol::block_on(or(client.call(&request, Filter::Strict), timed_out))? {
+    match smol::block_on(client.call(&request, Filter::Strict, timeout))? {
         UrlResponse { status: 200, body, .. } => Ok(body),
         UrlResponse { status: status @ 300..400, .. } => {
             Err(format!("HTTP status {status}; redirects are not followed"))
@@ -136,12 +133,8 @@ async fn serve(commands: &Receiver<Command>, client: &Rc<Client>, for_rights: &R
                     let (client, others) =
                         (if call.is_authorization() { for_rights } else { client }.clone(), tasks.clone());
                     let task = executor.spawn(async move {
-                        let timed_out = async {
-                            Timer::after(call.timeout()).await;
-                            Err(format!("no response within {} s", call.timeout().as_secs()))
-                        };
                         let filter = if call.is_configured() { Filter::Configured } else { Filter::Strict };
-                        let response = or(client.call(&request, filter), timed_out).await;
+                        let response = client.call(&request, filter, call.timeout()).await;
                         if let Some(task) = others.borrow_mut().remove(&(from, call)) {
                             task.detach();
                         }
@@ -198,15 +191,26 @@ impl Client {
         }
     }
 
-    async fn call(&self, request: &UrlRequest, filter: Filter) -> Result<UrlResponse, String> {
-        // The server may have closed a pooled connection just as the request was sent. The request is then retried.
-        while let Some(stream) = self.take_idle(request, filter) {
-            if let Ok(response) = self.exchange(request, filter, stream).await? {
-                return Ok(response);
+    /// The timeout restarts after each `CALL_PROGRESS_BYTES` of the body, so that a large message also reaches a distant receiver.
+    async fn call(&self, request: &UrlRequest, filter: Filter, timeout: Duration) -> Result<UrlResponse, String> {
+        let progress = Cell::new(Instant::now());
+        let respond = async {
+            // The server may have closed a pooled connection just as the request was sent. The request is then retried.
+            while let Some(stream) = self.take_idle(request, filter) {
+                if let Ok(response) = self.exchange(request, filter, stream, &progress).await? {
+                    return Ok(response);
+                }
             }
-        }
-        let stream = self.connect(request, filter).await?;
-        self.exchange(request, filter, stream).await?
+            let stream = self.connect(request, filter).await?;
+            self.exchange(request, filter, stream, &progress).await?
+        };
+        let timed_out = async {
+            while progress.get().elapsed() < timeout {
+                Timer::at(progress.get() + timeout).await;
+            }
+            Err(format!("no response within {} s", timeout.as_secs()))
+        };
+        or(respond, timed_out).await
     }
 
     /// Sends a request and reads the response. The inner error means that no byte of a response has arrived.
@@ -215,10 +219,14 @@ impl Client {
         request: &UrlRequest,
         filter: Filter,
         mut stream: Stream,
+        progress: &Cell<Instant>,
     ) -> Result<Result<UrlResponse, String>, String> {
         let send = async {
-            for bytes in &request.bytes {
-                stream.write_all(bytes).await?;
+            for piece in request.bytes.iter().flat_map(|bytes| bytes.chunks(CALL_PROGRESS_BYTES)) {
+                stream.write_all(piece).await?;
+                if piece.len() == CALL_PROGRESS_BYTES {
+                    progress.set(Instant::now());
+                }
             }
             stream.flush().await
         };
@@ -413,6 +421,8 @@ async fn open_tcp(to: SocketAddr) -> io::Result<Async<TcpStream>> {
     let tcp = or(connect_tcp(to), timed_out).await?;
     // The head and the body are separate writes. If this fails, the body is only delayed briefly.
     let _ = tcp.get_ref().set_nodelay(true);
+    // The timeout cannot see the progress of bytes that wait in the kernel.
+    limit_unsent(&socket2::SockRef::from(tcp.get_ref()));
     Ok(tcp)
 }
 
@@ -542,6 +552,36 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
+    #[ignore = "long: scripts/test-long"]
+    fn the_timeout_measures_the_silence_of_a_slow_receiver() {
+        const TIMEOUT: Duration = Duration::from_secs(2);
+        const BODY_BYTES: usize = 4 << 20;
+        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        socket2::SockRef::from(&listener).set_recv_buffer_size(64 << 10).unwrap();
+        let url = Url::parse(&format!("http://{}/", listener.local_addr().unwrap())).unwrap();
+        let request = UrlRequest::post(&url, &[], bytes::BytesMut::zeroed(BODY_BYTES));
+        let head_bytes = request.bytes[0].len();
+        let serve = thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            stream.read_exact(&mut vec![0; head_bytes]).unwrap();
+            for _ in 0..64 {
+                stream.read_exact(&mut vec![0; BODY_BYTES / 64]).unwrap();
+                thread::sleep(TIMEOUT / 40);
+            }
+            stream.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n").unwrap();
+            // The next request is never read.
+            listener.accept().unwrap()
+        });
+        let allowed = AddressBlock::parse("127.0.0.1").into_iter().collect();
+        let client = Client::new(Callable { allowed, own_ports: Vec::new() }, RootCertStore::empty(), 0);
+        let call = || smol::block_on(client.call(&request, Filter::Strict, TIMEOUT)).map(|response| response.status);
+        assert_eq!(call(), Ok(204));
+        assert_eq!(call(), Err("no response within 2 s".to_owned()));
+        join(serve);
+    }
+
+    #[test]
     fn connection_is_reused_and_reopened_after_a_close() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -642,7 +682,7 @@ mod tests {
             }
         });
         let client = |own_ports| Client::new(Callable { allowed: Vec::new(), own_ports }, RootCertStore::empty(), 64);
-        let call = |client: &Client, filter| smol::block_on(client.call(&challenge(port), filter));
+        let call = |client: &Client, filter| smol::block_on(client.call(&challenge(port), filter, WITHIN));
         let shared = client(Vec::new());
         assert_eq!(call(&shared, Filter::Configured).unwrap().status, 204);
         assert!(call(&shared, Filter::Strict).unwrap_err().contains("not public"));

@@ -357,9 +357,11 @@ impl Webhooks {
                     delivery.skip();
                     return self.advance(bus, store, webhook, None);
                 };
+                // The host notices a silent receiver. This timer only covers a host that never reports.
+                let until = now + request.duration_max() + RECHECK_AFTER;
                 delivery.call = Some(self.calls.start(bus.out, Caller::Webhook(channel, id), request));
                 bus.metrics().increase(Counter::HookCalls, 1);
-                Some(now + CALL_TIMEOUT + RECHECK_AFTER)
+                Some(until)
             }
             Step::Delete | Step::Disable => return,
         };
