@@ -294,6 +294,15 @@ impl Link {
         }
     }
 
+    /// The server has sent or taken data on the session's first connection. A large pipeline times out unless this is reported.
+    pub fn on_traffic(&mut self, now: Time, id: &SessionId) {
+        if let Some(Some(address)) = self.enter(now, id)
+            && let Some(primary) = self.cx.topology.primary(address)
+        {
+            primary.on_traffic(now);
+        }
+    }
+
     /// One of the session's connections has ended, or could not be opened.
     pub fn on_disconnected(&mut self, now: Time, id: &SessionId, reason: &str) {
         match self.enter(now, id) {

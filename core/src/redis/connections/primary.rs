@@ -16,7 +16,7 @@ use crate::redis::wire::scripts::{Call, Reply, Scripts};
 use crate::settings::BridgeServer;
 use crate::telemetry::event::Event;
 
-/// A primary that takes longer for a pipeline is given up.
+/// A primary is given up if its calls make no progress for this long, or if a fence shows that its notifications are this late.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// What a call in flight is for.
@@ -75,6 +75,8 @@ struct Connections {
     /// The calls in flight, and when the last pipeline was sent.
     calls: Vec<Sent>,
     called: Time,
+    /// When the server last sent or took data on the connection for calls.
+    traffic: Time,
     next_probe: Time,
     topics: Topics,
     failure: Option<String>,
@@ -177,7 +179,7 @@ impl Primary {
     pub(in crate::redis) fn tick(&mut self, now: Time, last_attempt: &mut u64) -> Option<String> {
         self.dialer.tick(now, last_attempt);
         let connections = self.connections.as_ref()?;
-        let called = (!connections.calls.is_empty()).then_some(connections.called);
+        let called = (!connections.calls.is_empty()).then_some(connections.called.max(connections.traffic));
         let is_silent = called.into_iter().chain(connections.topics.sent()).any(|at| now.since(at) >= SILENCE_MAX);
         let silence = || is_silent.then(|| format!("no reply within {} s", SILENCE_MAX.as_secs()));
         connections.failure.clone().or_else(silence)
@@ -185,6 +187,12 @@ impl Primary {
 
     pub(in crate::redis) fn on_connected(&mut self) {
         self.connections = Some(Connections::default());
+    }
+
+    pub(in crate::redis) fn on_traffic(&mut self, now: Time) {
+        if let Some(connections) = &mut self.connections {
+            connections.traffic = now;
+        }
     }
 
     pub(in crate::redis) fn fail(&mut self, now: Time, reason: &str, reports: &mut Reports) {

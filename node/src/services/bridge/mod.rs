@@ -6,6 +6,7 @@
 pub(crate) mod driver;
 mod nats;
 pub(super) mod redis;
+pub(super) mod traffic;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -19,10 +19,11 @@ use wrs_core::bridge::Headers;
 use wrs_core::config::BridgeServer;
 
 use super::driver::{Driver, PING_INTERVAL, connecting, until};
+use super::traffic::Traffic;
 use crate::services::webhooks::tls;
 
-/// A server that takes longer to respond is considered dead.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A server that neither sends nor takes data for this many seconds is considered dead. It is pinged several times meanwhile.
+const SILENT_SECONDS_MAX: u32 = 19;
 /// The delay between two attempts to find a primary at one URL. It doubles with each.
 const SEARCH_DELAY_MIN: Duration = Duration::from_millis(100);
 const SEARCH_DELAY_MAX: Duration = Duration::from_secs(5);
@@ -33,19 +34,26 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// Returns `Ok` if the node stops, and otherwise why the connection has ended.
 pub(super) async fn run(driver: &Driver, server: &BridgeServer) -> Result<(), String> {
-    let (connection, pushes) = connecting(connect(server)).await?;
+    let (connection, pushes) = connecting(connect(server, None)).await?;
     driver.on_connected(None);
+    let ended = or(leave_replica(driver), until_silent(pushes.traffic()));
     let outgoing = or(subscribe(driver, connection.clone()), publish(driver, connection.clone()));
-    or(receive(driver, pushes), or(or(outgoing, ping(driver, connection)), leave_replica(driver))).await
+    or(receive(driver, pushes), or(or(outgoing, ping(driver, connection)), ended)).await
 }
 
 /// What a server sends without being asked. Dropping it closes the connection, even if replies are outstanding.
 pub(crate) struct Pushes {
     receiver: UnboundedReceiver<PushInfo>,
     io: AbortHandle,
+    traffic: Traffic,
 }
 
 impl Pushes {
+    /// The traffic of the whole connection.
+    pub(crate) fn traffic(&self) -> Traffic {
+        self.traffic.clone()
+    }
+
     pub(crate) async fn recv(&mut self) -> Option<PushInfo> {
         self.receiver.recv().await
     }
@@ -57,7 +65,11 @@ impl Drop for Pushes {
     }
 }
 
-pub(crate) async fn connect(server: &BridgeServer) -> Result<(MultiplexedConnection, Pushes), String> {
+/// `timeout` limits each pipeline, however large it is. Without one, the caller must watch [`Pushes::traffic`].
+pub(crate) async fn connect(
+    server: &BridgeServer,
+    timeout: Option<Duration>,
+) -> Result<(MultiplexedConnection, Pushes), String> {
     // `CLIENT SETINFO` would be refused at each connection of a user with only the necessary permissions.
     let mut info = RedisConnectionInfo::default().set_protocol(ProtocolVersion::RESP3).set_skip_set_lib_name();
     if let Some(user) = server.user() {
@@ -68,22 +80,23 @@ pub(crate) async fn connect(server: &BridgeServer) -> Result<(MultiplexedConnect
     }
     // The library reads at most 128 times before the driver empties this queue.
     let (sender, receiver) = mpsc::unbounded_channel();
-    let config = AsyncConnectionConfig::new().set_push_sender(sender).set_response_timeout(Some(RESPONSE_TIMEOUT));
-    let connected = MultiplexedConnection::new_with_config(&info, open(server).await?, config).await;
+    let config = AsyncConnectionConfig::new().set_push_sender(sender).set_response_timeout(timeout);
+    let traffic = Traffic::default();
+    let connected = MultiplexedConnection::new_with_config(&info, open(server, &traffic).await?, config).await;
     let (connection, io) = connected.map_err(describe)?;
-    Ok((connection, Pushes { receiver, io: tokio::spawn(io).abort_handle() }))
+    Ok((connection, Pushes { receiver, io: tokio::spawn(io).abort_handle(), traffic }))
 }
 
 /// The library's own TLS would not fall back to the built-in certificate authorities.
-async fn open(server: &BridgeServer) -> Result<Box<dyn Stream>, String> {
+async fn open(server: &BridgeServer, traffic: &Traffic) -> Result<Box<dyn Stream>, String> {
     if !server.is_tls() {
-        return Ok(Box::new(open_tcp(server).await?));
+        return Ok(Box::new(traffic.observe(open_tcp(server).await?)));
     }
     let connector = TlsConnector::from(Arc::new(tls::client_config(wrs_client::trusted_roots())?));
     let mut failure = String::new();
     for name in server.certificate_names() {
         let name = ServerName::try_from(name.to_owned()).map_err(|error| error.to_string())?;
-        let error = match connector.connect(name, open_tcp(server).await?).await {
+        let error = match connector.connect(name, traffic.observe(open_tcp(server).await?)).await {
             Ok(stream) => return Ok(Box::new(stream)),
             Err(error) => error,
         };
@@ -195,6 +208,16 @@ async fn ping(driver: &Driver, mut connection: MultiplexedConnection) -> Result<
     }
 }
 
+/// Counts checks instead of time, so that a pause of this process is not blamed on the server.
+async fn until_silent(traffic: Traffic) -> Result<(), String> {
+    let mut silent_seconds = 0;
+    while silent_seconds < SILENT_SECONDS_MAX {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        silent_seconds = if traffic.take() { 0 } else { silent_seconds + 1 };
+    }
+    Err("timed out".to_owned())
+}
+
 /// Ends a connection to a replica once a primary responds. That may be at the same URL, after a promotion or a change in DNS.
 async fn leave_replica(driver: &Driver) -> Result<(), String> {
     until(|| driver.link().is_on_replica().then_some(())).await;
@@ -206,7 +229,7 @@ async fn leave_replica(driver: &Driver) -> Result<(), String> {
 
 async fn until_primary(server: &BridgeServer) {
     let ask = || async {
-        let (mut connection, _pushes) = connect(server).await?;
+        let (mut connection, _pushes) = connect(server, None).await?;
         connection.send_packed_command(&hello()).await.and_then(Value::extract_error).map_err(describe)
     };
     let mut delay = SEARCH_DELAY_MIN;

@@ -21,9 +21,12 @@ use wrs_core::time::Time;
 use crate::process::clock::now;
 use crate::services::bridge::driver::{connecting, until};
 use crate::services::bridge::redis::{Pushes, connect};
+use crate::services::bridge::traffic::Traffic;
 
 /// How often the link's timers run if nothing else happens.
 const TICK: Duration = Duration::from_millis(100);
+/// Limits the wait for the replies to a pipeline of subscriptions. The link watches only their pushes.
+const SUBSCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) struct Client(Runtime);
 
@@ -85,14 +88,26 @@ impl Session<'_> {
     /// Returns why the connections have ended.
     async fn serve(&self, server: &BridgeServer) -> Result<(), String> {
         let open = async {
-            Ok((connect(server).await?, if self.id.subscribes() { Some(connect(server).await?) } else { None }))
+            let first = connect(server, None).await?;
+            let second =
+                if self.id.subscribes() { Some(connect(server, Some(SUBSCRIPTIONS_TIMEOUT)).await?) } else { None };
+            Ok((first, second))
         };
         let ((scripts, closed), second) = connecting(open).await?;
         self.link.borrow_mut().on_connected(&self.id);
-        let calling = or(self.call(scripts, Link::take_calls, Link::on_replies), self.receive(closed));
+        let watching = or(self.report_traffic(closed.traffic()), self.receive(closed));
+        let calling = or(self.call(scripts, Link::take_calls, Link::on_replies), watching);
         let Some((subscriptions, pushes)) = second else { return calling.await };
         let subscribing = self.call(subscriptions, Link::take_subscriptions, Link::on_subscribed);
         or(self.receive(pushes), or(calling, subscribing)).await
+    }
+
+    /// Never ends.
+    async fn report_traffic(&self, traffic: Traffic) -> Result<(), String> {
+        loop {
+            until(|| traffic.take().then_some(())).await;
+            self.link.borrow_mut().on_traffic(now(), &self.id);
+        }
     }
 
     /// Sends one pipeline after another.
