@@ -24,6 +24,9 @@ use crate::transport::ClientInfo;
 
 /// How long a session waits for the next request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A client sends its next request only after it has read the response, which the session cannot observe. It therefore waits one more
+/// second for each this many characters, up to `WRS_KEEPALIVE_TIMEOUT`.
+const READ_CHARS_PER_SECOND: usize = 2 << 10;
 /// How long a session waits after pusher-js has aborted a request. No further one is expected, unless it has been overtaken.
 const ABORTED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest time in which a request receives nothing.
@@ -302,11 +305,12 @@ pub(in crate::protocol) fn deliver<O: Owner>(owner: &mut O, io: &mut Io, key: Ke
         Dialect::SockJs => session.outbound.take_frame(&mut reader.sent),
     };
     let is_last = !reader.is_stream || O::DIALECT == Dialect::SockJs && reader.sent >= RESPONSE_BYTES_MAX;
+    let reading = Duration::from_secs((reader.sent / READ_CHARS_PER_SECOND) as u64).min(io.cx.config.keepalive_timeout);
     let work = lines.len() / BYTES_PER_WORK;
     if !lines.is_empty() {
         send_lines(io, request, is_last, lines);
         if is_last {
-            session.detach(io, request, REQUEST_TIMEOUT);
+            session.detach(io, request, REQUEST_TIMEOUT + reading);
         }
     }
     if session.closed.is_some() && session.outbound.bytes() == 0 && session.can_send() {
