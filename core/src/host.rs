@@ -105,6 +105,12 @@ pub trait Machine {
     fn due(&self, now: Time, sockets: &mut Vec<ConnId>) {
         let _ = (now, sockets);
     }
+    /// Replaces [`Input::Taken`] if the system also reports the socket's `unsent` bytes: those that it has accepted, but could not
+    /// transmit yet. They tell a slow reader from a proxy that acknowledges for a vanished client. The default passes on `Taken`.
+    fn acknowledged(&mut self, now: Time, conn: ConnId, bytes: u64, unsent: u64, out: &mut Actions) {
+        let _ = unsent;
+        self.handle(now, Input::Taken { conn, bytes }, out);
+    }
     /// Returns the bytes that are missing from a client's frame that is longer than one read. They complete at most one message,
     /// so a loop may read them at once, while the start of the frame is still in the cache.
     fn missing(&self, conn: ConnId) -> usize {
@@ -192,6 +198,10 @@ impl Machine for Shard {
 
     fn due(&self, now: Time, sockets: &mut Vec<ConnId>) {
         Shard::due(self, now, sockets);
+    }
+
+    fn acknowledged(&mut self, now: Time, conn: ConnId, bytes: u64, unsent: u64, out: &mut Actions) {
+        self.host_acknowledged(now, conn, bytes, unsent, out);
     }
 
     fn missing(&self, conn: ConnId) -> usize {

@@ -410,7 +410,8 @@ const TIMES: &[Variable] = &[
         "WRS_HANDSHAKE_TIMEOUT",
         "MS",
         "10000",
-        "Time allowed for the headers of a request to arrive, and again for its body.",
+        "Time allowed for the headers of a request to arrive. Its body may be silent for this long, or fall this far \
+         behind a rate of 2 KiB per second.",
         |d, t| put(&mut d.config.handshake_timeout, v::millis(t, 10, DAY)),
     ),
     value(

@@ -89,7 +89,7 @@ impl Dispatcher<'_> {
             _ if is_done => {}
             Input::Opened { conn, from } => io.conns().opened(conn, from),
             Input::OpenedLast { conn, from } => io.conns().opened_overflow(conn, from),
-            Input::Taken { conn, bytes } => io.transport.acknowledged(io.cx.now, conn, bytes),
+            Input::Taken { conn, bytes } => io.transport.taken(io.cx.now, conn, bytes),
             Input::Backlog { shard, most, node } => io.conns().backlog(shard, node, shard >= most),
             Input::AcceptPaused { why } => io.conns().accept_paused(why),
             Input::AcceptResumed => io.conns().accept_resumed(),

@@ -204,6 +204,12 @@ impl Shard {
         dispatcher.finish_input();
     }
 
+    /// See [`Machine::acknowledged`](crate::host::Machine::acknowledged).
+    pub(crate) fn host_acknowledged(&mut self, now: Time, conn: ConnId, bytes: u64, unsent: u64, out: &mut Actions) {
+        let io = &mut self.dispatcher(now, out).io;
+        io.transport.acknowledged(&io.cx, conn, bytes, unsent);
+    }
+
     /// See [`Machine::buffered`](crate::host::Machine::buffered).
     pub(crate) fn host_buffered(&mut self, now: Time, conn: ConnId, bytes: usize, out: &mut Actions) {
         let mut dispatcher = self.dispatcher(now, out);

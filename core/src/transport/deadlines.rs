@@ -117,8 +117,9 @@ impl Connections<'_> {
             // Its pongs are not read while it is paused.
             client.hear(now);
         }
-        let is_silent = client.lost(interval).is_some();
         let silence = now.since(client.heard);
+        let is_downloading = session.read_rate.outflow.explains_silence(silence, interval.unwrap_or_default());
+        let is_silent = client.lost(interval).is_some() && !is_downloading;
         let encoding = client.sender.form;
         let has_tagged_beats = client.beats && encoding == Encoding::TAGGED;
         client.pinged = now;

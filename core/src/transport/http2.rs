@@ -1,16 +1,18 @@
 //! HTTP/2 connections and their streams. The host does the framing, and each stream is a session that serves one request.
 //!
-//! The connection has a session too. It is idle while it has no streams, so keep-alive and the drain treat it like any other.
+//! The connection has a session too. It is idle while it has no streams, so keep-alive treats it like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ::http::request::Parts;
 
-use super::session::{Phase, Role, Session, Step};
+use super::session::{Phase, Role, Session, Step, UploadPace};
 use super::{Connections, Translation, Transport};
 use crate::auth::admission::MessageRate;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ConnId;
+use crate::base::time::Time;
 use crate::client_memory::{Charge, Exhausted, Trust};
 use crate::codec::http::{self, HttpFault, RequestHead};
 use crate::effect::Effect;
@@ -21,6 +23,8 @@ use crate::telemetry::metrics::Limit;
 const STREAM_BYTES: usize = 2 << 10;
 /// How many requests per second a connection may cancel. Each one has caused work, and frees a stream for the next.
 const CANCELLATIONS_PER_SECOND_MAX: u64 = 1_000;
+/// An upload that takes less time than this has not held up the other streams of its connection.
+const QUICK_UPLOAD: Duration = Duration::from_millis(100);
 
 /// The limits that a host must announce and enforce on an HTTP/2 connection.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +32,8 @@ const CANCELLATIONS_PER_SECOND_MAX: u64 = 1_000;
 pub struct Http2Limits {
     /// The most concurrent streams.
     pub streams: u32,
-    /// The receive window of each stream in bytes.
+    /// The receive window of each stream in bytes. A host may use other windows, if a connection never holds more input than this
+    /// many bytes for each of `streams`, and paused streams cannot block the others.
     pub stream_window: u32,
     /// The largest header list in bytes, as HTTP/2 counts them.
     pub header_list: u32,
@@ -81,6 +86,8 @@ pub enum Http2Event<'a> {
 struct Connection {
     streams: BTreeSet<ConnId>,
     cancellations: MessageRate,
+    /// The bytes that the client had acknowledged when the connection was last found idle.
+    acknowledged: u64,
 }
 
 #[derive(Debug)]
@@ -98,6 +105,12 @@ pub(super) struct Http2 {
 impl Http2 {
     pub(super) fn stream_count(&self) -> usize {
         self.streams.len()
+    }
+
+    /// Returns how many bytes a connection's client has acknowledged since the last call.
+    pub(super) fn record_acknowledged(&mut self, conn: ConnId, bytes: u64) -> u64 {
+        let Some(connection) = self.connections.get_mut(&conn) else { return 0 };
+        bytes.saturating_sub(std::mem::replace(&mut connection.acknowledged, bytes))
     }
 
     /// A stream has become a client, whose number is limited.
@@ -118,6 +131,22 @@ impl Transport {
     pub(crate) fn is_http2_stream(&self, conn: ConnId) -> bool {
         self.http2.streams.contains_key(&conn)
     }
+
+    /// A client may open many streams and send their bodies one after another, so the progress of an upload also counts for the
+    /// later ones on its connection. It does not count for earlier ones, or a busy connection could keep a stalled stream forever.
+    pub(super) fn excuse_later_uploads(&mut self, now: Time, stream: ConnId, pace: UploadPace) {
+        if now.since(pace.started) < QUICK_UPLOAD {
+            return;
+        }
+        let Some(connection) = self.http2.connections.get(&self.socket_of(stream)) else { return };
+        for other in &connection.streams {
+            if let Some(other) = self.sessions.get_mut(*other).and_then(|session| session.upload_pace())
+                && other.started >= pace.started
+            {
+                other.kept_until = other.kept_until.max(pace.kept_until);
+            }
+        }
+    }
 }
 
 impl Connections<'_> {
@@ -129,7 +158,8 @@ impl Connections<'_> {
             }
             session.role = Role::Http2Connection;
             session.answered(this.cx.now);
-            let connection = Connection { streams: BTreeSet::new(), cancellations: MessageRate::new() };
+            let connection =
+                Connection { streams: BTreeSet::new(), cancellations: MessageRate::new(), acknowledged: 0 };
             this.state.http2.connections.insert(conn, connection);
         });
     }
@@ -196,8 +226,12 @@ impl Connections<'_> {
 
     /// Tells the client of an HTTP/2 connection to open no further streams.
     pub(crate) fn drain_http2(&mut self, conn: ConnId) {
-        if self.state.http2.connections.contains_key(&conn) {
-            self.cx.out.emit(Effect::Finish { conn });
+        match self.state.http2.connections.get(&conn) {
+            // The client may still be reading a response, and acknowledges its frames. On a closed socket that would cause a reset,
+            // which drops the rest of the response.
+            Some(connection) if connection.streams.is_empty() => self.finish(conn),
+            Some(_) => self.cx.out.emit(Effect::Finish { conn }),
+            None => {}
         }
     }
 
@@ -226,9 +260,8 @@ impl Connections<'_> {
                 parent.owes_from(now);
                 parent.answered(now);
             });
-            // The client may still acknowledge frames. On a closed socket that would cause a reset, which can overtake the response.
             if self.cx.is_draining() {
-                self.finish(conn);
+                self.drain_http2(conn);
             }
         }
     }

@@ -70,6 +70,10 @@ impl Transport {
                 Parsed::End(bytes.len())
             }
             Phase::Head { .. } | Phase::Body(_) if session.unsent <= cx.config.send_buffer_bytes_max => {
+                let pace = session.upload_pace().map(|pace| {
+                    pace.count(cx.now, bytes.len());
+                    *pace
+                });
                 let mut trust = session.framing.trust();
                 let (used, step) = session.read_request(cx.now, bytes, &self.http_limits, |head| {
                     let (limit, head_trust) = body_max(head);
@@ -77,6 +81,9 @@ impl Transport {
                     limit
                 });
                 session.framing.set_trust(trust);
+                if let Some(pace) = pace {
+                    self.excuse_later_uploads(cx.now, conn, pace);
+                }
                 Parsed::Http(used, step)
             }
             // The next request waits for the current response, or until the client has read earlier ones.

@@ -8,8 +8,8 @@
 //! Senders are admitted in the order of their arrival. Those without verified credentials are passed over while their share of the
 //! memory is used up.
 //!
-//! A slow sender loses the unused part of its reservation when others wait. If there is no room for what it has already sent, it
-//! has a deadline to finish.
+//! A slow sender loses the unused part of its reservation when others wait, and continues without one while there is room. Once the
+//! memory is nearly full, it has a deadline to finish.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -63,6 +63,8 @@ struct Entry {
     buffered: Buffered,
     /// When the message began, moved forward by the time for which the node did not read it.
     started: Time,
+    /// Whether the message has lost a reservation. Waiting then no longer extends its deadline, because it holds memory meanwhile.
+    is_slow: bool,
     charge: Charge,
     /// Input that the host holds for the connection.
     host: Charge,
@@ -117,6 +119,7 @@ impl Intake {
             trust: Trust::Unverified,
             buffered: Buffered::default(),
             started: now,
+            is_slow: false,
             charge: self.memory.empty_partial(),
             host: self.memory.empty_partial(),
         })
@@ -137,6 +140,7 @@ impl Intake {
         entry.buffered = buffered;
         if !is_same_message {
             entry.started = now;
+            entry.is_slow = false;
         }
         match entry.stage {
             Stage::Reserved(_) if is_same_message => entry.charge.resize(entry.full_size()),
@@ -164,7 +168,9 @@ impl Intake {
 
     /// Decides whether a connection that was just read and updated may be read again.
     pub(super) fn admit(&mut self, conn: ConnId) -> Verdict {
-        let Some(&Entry { stage, trust, buffered, .. }) = self.entries.get(&conn) else { return Verdict::Continue };
+        let Some(&Entry { stage, trust, buffered, is_slow, .. }) = self.entries.get(&conn) else {
+            return Verdict::Continue;
+        };
         let Buffered { held, needed, .. } = buffered;
         let is_small = held <= SMALL_BUFFER || needed.is_some_and(|needed| needed <= SMALL_MESSAGE);
         match (stage, needed) {
@@ -174,6 +180,8 @@ impl Intake {
             (_, None) if self.memory.has_room(Level::Waiting) => Verdict::Continue,
             (_, None) => Verdict::Refuse,
             _ if self.memory.is_relaxed() => Verdict::Continue,
+            // With another reservation it would only hold up the queue again.
+            _ if is_slow && self.memory.has_room(Level::Slow) => Verdict::Continue,
             _ if (is_small || self.is_first(trust)) && self.is_within_share(conn) && self.reserve(conn) => {
                 Verdict::Continue
             }
@@ -270,7 +278,9 @@ impl Intake {
             return None;
         }
         let entry = self.entries.get_mut(&conn)?;
-        entry.started = entry.started + waited;
+        if !entry.is_slow {
+            entry.started = entry.started + waited;
+        }
         Some((conn, waited))
     }
 
@@ -295,13 +305,13 @@ impl Intake {
         for (conn, entry) in &mut self.entries {
             let arrived = entry.buffered.arrived;
             match &mut entry.stage {
-                Stage::Waiting(_) => continue,
+                Stage::Waiting(_) if !entry.is_slow => continue,
                 Stage::Reserved(before) => {
                     if before.replace(arrived).is_some_and(|before| arrived < before + PROGRESS_MIN) {
                         slow.push(*conn);
                     }
                 }
-                Stage::Unreserved => {}
+                Stage::Unreserved | Stage::Waiting(_) => {}
             }
             if is_nearly_full && entry.buffered.needed.is_some() && now.since(entry.started) >= timeout {
                 if is_paused(*conn) { entry.started = now } else { overdue.push(*conn) }
@@ -310,6 +320,7 @@ impl Intake {
         for conn in slow {
             if self.memory.has_waiting_shards() && self.memory.has_room(Level::Slow) {
                 self.reset(conn);
+                self.entry(now, conn).is_slow = true;
             }
         }
         overdue

@@ -3,6 +3,7 @@
 //! Adapters act on a connection by its id, through [`Connections`]. A call about a connection that has closed does nothing. What
 //! the transport needs from the layers above comes back as a [`TransportEvent`].
 
+mod acknowledgements;
 mod deadlines;
 pub(crate) mod emulated;
 pub(crate) mod http1;
@@ -27,7 +28,6 @@ use crate::api::Cors;
 use crate::api::problem::Problem;
 use crate::auth::tokens::Only;
 use crate::base::id::ConnId;
-use crate::base::time::Time;
 use crate::base::timers::Timers;
 use crate::broker::bus::interface::AdapterId;
 use crate::broker::router::Sender;
@@ -238,13 +238,11 @@ impl Transport {
             self.sessions.get_hosted(conn).filter(|session| session.is_steady && unsent <= self.steady_unsent_max);
         session.map(|session| session.unsent = unsent).is_some()
     }
+}
 
-    pub(crate) fn acknowledged(&mut self, now: Time, conn: ConnId, bytes: u64) {
-        if let Some(Session { phase: Phase::Client(client) | Phase::Stream(client), .. }) = self.sessions.get_mut(conn)
-        {
-            client.took(now, bytes);
-        }
-    }
+/// Whether a drain can close a connection without losing output. For HTTP/2, see [`Connections::drain_http2`].
+fn may_close_at_once(session: &Session) -> bool {
+    session.is_idle() && session.role != Role::Http2Connection
 }
 
 fn client_of(session: &Session) -> Option<ClientInfo> {
@@ -313,7 +311,7 @@ impl<'a> Connections<'a> {
         }
         session.on_flushed(self.cx.now, unsent, self.cx.config);
         // Its last response may have been in progress when the drain began.
-        if session.is_over() || self.cx.is_draining() && session.is_idle() {
+        if session.is_over() || self.cx.is_draining() && may_close_at_once(&session) {
             self.remove(&mut session, true);
             return true;
         }
@@ -324,6 +322,10 @@ impl<'a> Connections<'a> {
             Phase::Listing(..) => self.emit(TransportEvent::ListWritable(conn)),
             Phase::Head { .. } | Phase::Body(_) if session.pauses.request && unsent == 0 => {
                 self.emit(TransportEvent::Readable(conn))
+            }
+            // The host tries a write after each input, so this client is still reading. `WRS_DRAIN_TIMEOUT` limits the wait.
+            Phase::Discarding(Some(until)) if session.role == Role::Http2Connection && self.cx.is_draining() => {
+                *until = self.cx.now + self.cx.config.discard_timeout
             }
             Phase::Discarding(until) if unsent == 0 => {
                 _ = until.get_or_insert(self.cx.now + self.cx.config.discard_timeout)
@@ -390,9 +392,9 @@ impl<'a> Connections<'a> {
         self.abort(conn);
     }
 
-    /// Closes a connection that is between two requests. Returns whether it was.
+    /// Closes an HTTP/1.1 connection that is between two requests. Returns whether it was.
     pub(crate) fn close_if_idle(&mut self, conn: ConnId) -> bool {
-        self.state.sessions.get(conn).is_some_and(Session::is_idle).then(|| self.abort(conn)).is_some()
+        self.state.sessions.get(conn).is_some_and(may_close_at_once).then(|| self.abort(conn)).is_some()
     }
 
     /// Forgets a session that was taken from the table. `close`: its socket is still open.

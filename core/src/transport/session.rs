@@ -1,8 +1,8 @@
 //! The state of one connection: its phase, its buffered input and its deadline.
 //!
 //! A session parses requests but does not interpret them. It enforces three rules. Every phase has a deadline, except
-//! while this node is preparing a response. A client must read responses at [`Config::answer_rate_min`] or faster.
-//! Deferred input is bounded by one read plus one request head.
+//! while this node is preparing a response. A client must send request bodies at [`UPLOAD_RATE_MIN`], and read responses at
+//! [`Config::answer_rate_min`] or faster. Deferred input is bounded by one read plus one request head.
 
 use std::net::IpAddr;
 use std::num::NonZeroU8;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::acknowledgements::Outflow;
 use crate::api::Cors;
 use crate::auth::admission::MessageRate;
 use crate::auth::tokens::Only;
@@ -24,7 +25,10 @@ use crate::codec::sockjs;
 use crate::settings::Config;
 
 /// The maximum size of a ping on the wire, including TLS overhead.
-const PING_BYTES_MAX: u32 = 64;
+pub(super) const PING_BYTES_MAX: u32 = 64;
+/// The least rate of a request body, in bytes per second. TLS and HTTP/2 deliver it in pieces of up to 16 KiB, and at this rate
+/// one of those arrives within the default `WRS_HANDSHAKE_TIMEOUT`.
+const UPLOAD_RATE_MIN: u32 = 2 << 10;
 /// How long a list or backup waits for its next part, from another node or the disk, if `WRS_KEEPALIVE_TIMEOUT` is shorter.
 const PART_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
@@ -92,8 +96,21 @@ pub struct Request<H = Head> {
 pub struct Arriving {
     head: RequestHead,
     body: Body,
-    /// When the body started. It has its own timeout, as long as that of the head.
-    since: Time,
+    pace: UploadPace,
+}
+
+/// Measures a request body against [`UPLOAD_RATE_MIN`]. The request times out once it is `WRS_HANDSHAKE_TIMEOUT` behind.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UploadPace {
+    pub(super) started: Time,
+    /// The time up to which the client has kept that rate. It is never in the future, so a fast start does not pay for a later silence.
+    pub(super) kept_until: Time,
+}
+
+impl UploadPace {
+    pub(super) fn count(&mut self, now: Time, bytes: usize) {
+        self.kept_until = now.min(self.kept_until + Duration::from_secs(bytes as u64) / UPLOAD_RATE_MIN);
+    }
 }
 
 /// The progress of a streamed `GET /channels` response.
@@ -109,18 +126,24 @@ pub struct Listing {
     pub stream: BodyStream,
 }
 
-/// Measures how fast the client reads its responses.
+/// Measures how fast the client reads its output.
 #[derive(Clone, Copy, Debug)]
-struct ReadRate {
+pub(super) struct ReadRate {
     /// When the client last had nothing to read, or had read the minimum for one `WRS_KEEPALIVE_TIMEOUT`.
     since: Time,
     /// Bytes read since then.
-    taken: usize,
+    taken: u32,
+    pub(super) outflow: Outflow,
 }
 
 impl ReadRate {
     fn new(now: Time) -> Self {
-        ReadRate { since: now, taken: 0 }
+        ReadRate { since: now, taken: 0, outflow: Outflow::default() }
+    }
+
+    pub(super) fn restart(&mut self, now: Time) {
+        self.since = now;
+        self.taken = 0;
     }
 }
 
@@ -137,7 +160,7 @@ pub struct Client {
     pub only: Option<Only>,
     /// On an HTTP stream, whether heartbeats are sent as events.
     pub beats: bool,
-    /// When it last showed activity by sending data or by acknowledging more than a ping.
+    /// When it last showed activity by sending data or by reading it.
     pub heard: Time,
     /// When it was last pinged, or when it joined.
     pub pinged: Time,
@@ -277,7 +300,7 @@ pub struct Session {
     pub held: Vec<u8>,
     /// Bytes queued for the socket and not yet reported as written.
     pub unsent: usize,
-    read_rate: ReadRate,
+    pub(super) read_rate: ReadRate,
     /// Why reading is paused.
     pub pauses: Pauses,
     /// Whether the remote end has shut down its sending side.
@@ -385,9 +408,15 @@ impl Session {
     /// Ends a wait for memory. Its duration does not count towards the deadline of a request body.
     pub(crate) fn stop_waiting(&mut self, waited: Duration) {
         self.input = InputState::Tracked;
-        if let Phase::Body(arriving) = &mut self.phase {
-            arriving.since = arriving.since + waited;
+        if let Some(pace) = self.upload_pace() {
+            pace.kept_until = pace.kept_until + waited;
         }
+    }
+
+    /// Returns `None` unless a request body is being read.
+    #[inline]
+    pub(super) fn upload_pace(&mut self) -> Option<&mut UploadPace> {
+        if let Phase::Body(arriving) = &mut self.phase { Some(&mut arriving.pace) } else { None }
     }
 
     /// Returns the client state, if the connection has joined a channel.
@@ -404,10 +433,10 @@ impl Session {
         if self.is_over() || std::mem::replace(&mut self.spared, true) {
             return false;
         }
-        self.read_rate = ReadRate::new(now);
+        self.read_rate.restart(now);
         match &mut self.phase {
             Phase::Head { since, .. } => *since = now,
-            Phase::Body(arriving) => arriving.since = now,
+            Phase::Body(arriving) => arriving.pace.kept_until = now,
             Phase::Discarding(Some(until)) => *until = now + config.discard_timeout,
             Phase::Closing(closing) => closing.until = now + config.close_timeout,
             Phase::Asked | Phase::Listing(..) | Phase::Discarding(None) | Phase::Client(_) | Phase::Stream(_) => {}
@@ -418,7 +447,7 @@ impl Session {
     /// Starts the read rate measurement, unless output is already pending. Call this before queuing response bytes.
     pub fn owes_from(&mut self, now: Time) {
         if self.unsent == 0 {
-            self.read_rate = ReadRate::new(now);
+            self.read_rate.restart(now);
         }
     }
 
@@ -427,9 +456,9 @@ impl Session {
         // TLS overhead can make the unsent bytes grow.
         let taken = self.unsent.saturating_sub(unsent);
         self.unsent = unsent;
-        self.read_rate.taken = self.read_rate.taken.saturating_add(taken);
-        if taken > 0 && (unsent == 0 || self.read_rate.taken >= config.answer_bytes_min()) {
-            self.read_rate = ReadRate::new(now);
+        self.read_rate.taken = self.read_rate.taken.saturating_add(u32::try_from(taken).unwrap_or(u32::MAX));
+        if taken > 0 && (unsent == 0 || self.read_rate.taken as usize >= config.answer_bytes_min()) {
+            self.read_rate.restart(now);
         }
     }
 
@@ -523,7 +552,8 @@ impl Session {
                 (used + length, Step::Request(Box::new(Request { head, body: Ok(body.into_bytes()) })))
             }
             Ok(_) | Err(_) => {
-                self.phase = Phase::Body(Box::new(Arriving { head, body, since: now }));
+                let pace = UploadPace { started: now, kept_until: now };
+                self.phase = Phase::Body(Box::new(Arriving { head, body, pace }));
                 (used, if expects_continue { Step::Continue } else { Step::More })
             }
         }
@@ -609,7 +639,7 @@ impl Session {
             Phase::Listing(..) => Some(self.read_rate.since + config.keepalive_timeout.max(PART_TIMEOUT_MIN)),
             Phase::Head { since, .. } => Some(*since + config.handshake_timeout),
             Phase::Body(_) if self.is_waiting() => None,
-            Phase::Body(arriving) => Some(arriving.since + config.handshake_timeout),
+            Phase::Body(arriving) => Some(arriving.pace.kept_until + config.handshake_timeout),
             Phase::Asked => None,
             Phase::Discarding(Some(until)) => return Some(*until),
             Phase::Closing(closing) => return Some(if self.is_over() { Time::ZERO } else { closing.until }),

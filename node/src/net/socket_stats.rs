@@ -1,4 +1,4 @@
-//! Queries the kernel for a socket's unread bytes, acknowledged bytes and accept queue.
+//! Queries the kernel for a socket's unread, unsent and acknowledged bytes, and its accept queue.
 //!
 //! This module uses `unsafe` to pass a buffer to `getsockopt`.
 #![allow(unsafe_code)]
@@ -10,6 +10,8 @@ use socket2::Socket;
 const UNACKED: usize = 24;
 /// The byte offset of `tcpi_bytes_acked`, which exists since Linux 4.1. The struct only grows at its end.
 const BYTES_ACKED: usize = 120;
+/// The byte offset of `tcpi_notsent_bytes`, which exists since Linux 4.6.
+const NOT_SENT: usize = 144;
 
 /// Returns how many received bytes have not been read, or 0 if the system does not report it.
 pub fn unread(socket: &Socket) -> u64 {
@@ -28,6 +30,11 @@ pub fn acknowledged(socket: &Socket) -> u64 {
     tcp_info(socket, BYTES_ACKED).map_or(0, u64::from_ne_bytes)
 }
 
+/// Returns how many written bytes the kernel could not transmit yet, or `None` if the system does not report it.
+pub(crate) fn unsent(socket: &Socket) -> Option<u64> {
+    tcp_info(socket, NOT_SENT).map(|bytes| u32::from_ne_bytes(bytes).into())
+}
+
 /// Returns the length of a listening socket's accept queue, or 0 if the system does not report it.
 pub fn unaccepted(listener: &Socket) -> usize {
     tcp_info(listener, UNACKED).map_or(0, u32::from_ne_bytes) as usize
@@ -37,12 +44,13 @@ pub fn unaccepted(listener: &Socket) -> usize {
 #[cfg(target_os = "linux")]
 fn tcp_info<const BYTES: usize>(socket: &Socket, at: usize) -> Option<[u8; BYTES]> {
     use std::os::fd::AsRawFd;
-    let mut info = [0u8; BYTES_ACKED + size_of::<u64>()];
+    let mut info = [0u8; NOT_SENT + size_of::<u32>()];
     let mut size = size_of_val(&info) as libc::socklen_t;
     let (fd, buffer) = (socket.as_raw_fd(), info.as_mut_ptr().cast());
     // SAFETY: the kernel writes at most `size` bytes, and `info` has that size and outlives the call.
     let result = unsafe { libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, buffer, &raw mut size) };
-    info.get(at..)?.first_chunk().copied().filter(|_| result == 0)
+    // An older kernel fills in fewer fields.
+    info.get(at..size as usize)?.first_chunk().copied().filter(|_| result == 0)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -68,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_unread_and_acknowledged_bytes() {
+    fn reports_unread_unsent_and_acknowledged_bytes() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let server = Socket::from(listener.accept().unwrap().0);
@@ -84,7 +92,9 @@ mod tests {
         }
         let taken = acknowledged(&server) - before;
         assert!(taken > 0 && taken < written, "{taken} of {written}");
+        assert!(unsent(&server).is_some_and(|unsent| unsent > 0 && unsent <= written - taken));
         client.read_exact(&mut vec![0; usize::try_from(written).unwrap()]).unwrap();
         while acknowledged(&server) - before < written {}
+        assert_eq!(unsent(&server), Some(0));
     }
 }

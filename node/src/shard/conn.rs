@@ -96,6 +96,11 @@ impl<W: Watched> Conn<W> {
         socket_stats::acknowledged(self.watched.socket())
     }
 
+    /// Returns how many written bytes still wait in the kernel, if the system reports it.
+    pub(crate) fn unsent_in_kernel(&self) -> Option<u64> {
+        socket_stats::unsent(self.watched.socket())
+    }
+
     /// Whether reading is enabled and the kernel holds input that has not been read yet.
     pub fn has_unread_input(&self) -> bool {
         self.is_reading() && !self.watched.has_kept() && socket_stats::unread(self.watched.socket()) > 0

@@ -116,6 +116,8 @@ pub struct Node {
     pub may_drop_messages: bool,
     /// Whether the clients that read respond to WebSocket pings.
     pub responds_to_pings: bool,
+    /// Whether clients keep their side open after the node has ended its own.
+    pub keeps_clients_open: bool,
     pings: Vec<(Conn, Bytes)>,
     /// The budget of `WRS_CLIENT_MEMORY`.
     pub memory: ClientMemory,
@@ -184,6 +186,7 @@ impl Node {
             stalls_new_clients: false,
             may_drop_messages: false,
             responds_to_pings: false,
+            keeps_clients_open: false,
             pings: Vec::new(),
             memory,
             partition: Partition::new(MemoryDisk::default(), 7),
@@ -384,6 +387,16 @@ impl Node {
         self.settle();
     }
 
+    /// Reports how many bytes the other end has acknowledged in total, and how many wait in the kernel.
+    pub fn acknowledge(&mut self, conn: Conn, bytes: u64, unsent: u64) {
+        self.call(conn.shard(), |shard, now, out| shard.acknowledged(now, conn.id(), bytes, unsent, out));
+    }
+
+    /// Whether the node has closed the socket, which drops what the client has not received.
+    pub fn is_closed(&self, conn: Conn) -> bool {
+        self.sockets[conn.0].is_closed
+    }
+
     /// Reports to the shards how much the stalled clients have not read, as a host does after its writes.
     pub fn report_backlogs(&mut self) {
         let mut unsent = vec![0; self.shards.len()];
@@ -538,7 +551,7 @@ impl Node {
                 socket.needs_flush = false;
                 let (unsent, hangs_up) = (socket.unread.unwrap_or(0), socket.is_finished && socket.unread.is_none());
                 self.handle(conn.shard(), Input::Flushed { conn: conn.id(), unsent });
-                if hangs_up && !self.sockets[index].is_closed {
+                if hangs_up && !self.sockets[index].is_closed && !self.keeps_clients_open {
                     self.hang_up(conn);
                 }
             } else if let Some((conn, payload)) = self.pings.pop() {

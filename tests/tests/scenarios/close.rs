@@ -124,6 +124,22 @@ pub fn a_silent_client_is_dropped_with_1008(runtime: &Runtime) {
     assert_eq!(server.clients(&channel), 0);
 }
 
+/// A proxy keeps acknowledging messages after its client has vanished, but no pong comes back.
+#[cfg(target_os = "linux")]
+pub fn a_client_that_only_acknowledges_is_dropped(runtime: &Runtime) {
+    let server = runtime.start(&["WRS_PING_INTERVAL=300"]);
+    let channel = server.channel("pub-sub");
+    let mut proxy = server.http();
+    proxy.write(wrs_tests::real::upgrade_request(&channel.path(""), &[]));
+    assert_eq!(proxy.read().status, 101);
+    until("the client is dropped", || {
+        assert_eq!(server.publish(&channel, &"x".repeat(100)).status, 200);
+        thread::sleep(Duration::from_millis(50));
+        (server.clients(&channel) == 0).then_some(())
+    });
+    assert_eq!(server.metric("wrs_clients_closed_total{code=\"1008\"}"), 1);
+}
+
 pub fn a_client_that_answers_pings_stays(runtime: &Runtime) {
     let server = runtime.start(&["WRS_PING_INTERVAL=700"]);
     let channel = server.channel("echo");

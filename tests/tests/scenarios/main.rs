@@ -279,6 +279,7 @@ scenarios! {
         pings_are_answered
         an_idle_client_is_pinged
         a_silent_client_is_dropped_with_1008
+        #[cfg(target_os = "linux")] a_client_that_only_acknowledges_is_dropped
         a_client_that_answers_pings_stays
         #[cfg(unix)] a_frozen_server_drops_nobody [long]
         a_large_message_on_a_slow_connection_drops_no_client [long]

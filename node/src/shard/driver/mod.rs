@@ -239,8 +239,13 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
                 self.write(now, id);
             }
             let socket = self.hands.http2.streams.get(id).map_or(id, |stream| stream.socket());
-            if let Some(bytes) = self.hands.conns.get(socket).map(|conn| conn.bytes_acked()) {
-                self.handle(now, Input::Taken { conn: id, bytes });
+            match self.hands.conns.get(socket).map(|conn| (conn.bytes_acked(), conn.unsent_in_kernel())) {
+                Some((bytes, Some(unsent))) => {
+                    self.machine.acknowledged(now, id, bytes, unsent, &mut self.actions);
+                    perform(&mut self.actions, &mut self.hands);
+                }
+                Some((bytes, None)) => self.handle(now, Input::Taken { conn: id, bytes }),
+                None => {}
             }
         }
         if self.is_deadline_due(now) {

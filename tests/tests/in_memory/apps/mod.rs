@@ -56,6 +56,7 @@ mod shared_webhooks;
 mod shared_wildcards;
 mod signatures;
 mod slow;
+mod slow_networks;
 mod storage_settings;
 mod stores;
 mod streams;

@@ -96,6 +96,26 @@ fn the_time_spent_waiting_does_not_count_against_a_sender() {
 }
 
 #[test]
+fn uploads_just_above_the_minimum_rate_do_not_hold_the_memory_that_others_need() {
+    let mut node = Node::new();
+    let channel = node.create(PUB_SUB);
+    let slow = open_all(&mut node, 20, &upload(&channel, MIB).slice(..MIB - 200 * KIB));
+    let mut others = Vec::new();
+    for second in 0..30 {
+        node.run(1_000);
+        for conn in &slow {
+            let conn = &mut node.conns[*conn];
+            conn.unread = [&conn.unread[..], &[b'x'; 4 * KIB]].concat().into();
+        }
+        if second % 10 == 0 {
+            others.push(node.open(upload(&channel, MIB)));
+        }
+    }
+    assert_eq!(node.count(&others, OK), others.len());
+    assert!(node.count(&slow, LIMIT_NAME) > 0 && node.count(&slow, "HTTP/1.1 408 ") == 0);
+}
+
+#[test]
 fn idle_senders_give_up_their_reservations() {
     let mut node = Node::new();
     let channel = node.create(PUB_SUB);

@@ -1,0 +1,88 @@
+//! What the acknowledgements of TCP say about a client.
+//!
+//! A ping cannot overtake the bytes before it, so a slow reader answers late and must be judged by its acknowledgements. But a proxy
+//! acknowledges whatever fits into its buffers, even if the client behind it has vanished. A WebSocket is therefore judged as follows:
+//!
+//! - Progress on a connection that had a backlog proves that the client reads, because full buffers make room only then.
+//! - Other acknowledgements prove nothing. If they amount to a download, that may still be on its way from the proxy, so the client gets
+//!   more time for its pong.
+
+use std::time::Duration;
+
+use super::Transport;
+use super::session::{PING_BYTES_MAX, Phase, Role};
+use crate::base::id::ConnId;
+use crate::base::time::Time;
+use crate::context::Cx;
+
+/// For how many pings a download can explain a missing pong.
+const DOWNLOAD_PINGS: u8 = 3;
+
+/// What the host's earlier reports have shown about a connection's output.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Outflow {
+    /// Whether output was waiting for the other end to make room at the last report.
+    had_backlog: bool,
+    /// For how many more pings the last download counts.
+    download_pings: u8,
+}
+
+impl Outflow {
+    /// Call it once for each ping that is due. Returns whether a download explains why the client has been silent for so long.
+    pub(super) fn explains_silence(&mut self, silence: Duration, ping_interval: Duration) -> bool {
+        let has_download = self.download_pings > 0;
+        self.download_pings = self.download_pings.saturating_sub(1);
+        // Silence is checked once per interval, and a pong arrives just after a check. With three whole intervals, a vanished client
+        // would stay for four.
+        has_download && silence < ping_interval * 5 / 2
+    }
+}
+
+impl Transport {
+    /// Handles `Input::Taken`. Its host reports no backlog, so all progress has to count as activity.
+    pub(crate) fn taken(&mut self, now: Time, conn: ConnId, bytes: u64) {
+        if let Some(Phase::Client(client) | Phase::Stream(client)) =
+            self.sessions.get_mut(conn).map(|session| &mut session.phase)
+        {
+            client.took(now, bytes);
+        }
+    }
+
+    /// See [`Machine::acknowledged`](crate::host::Machine::acknowledged).
+    pub(crate) fn acknowledged(&mut self, cx: &Cx, conn: ConnId, bytes: u64, unsent: u64) {
+        let Some(session) = self.sessions.get_mut(conn) else { return };
+        let has_backlog = unsent > 0 || session.unsent > 0;
+        let outflow = &mut session.read_rate.outflow;
+        let had_backlog = std::mem::replace(&mut outflow.had_backlog, has_backlog);
+        match &mut session.phase {
+            Phase::Client(client) if !session.framing.is_raw() => {
+                let progress = (bytes as u32).wrapping_sub(std::mem::replace(&mut client.taken, bytes as u32));
+                if progress <= PING_BYTES_MAX {
+                    return;
+                }
+                if had_backlog {
+                    client.hear(cx.now);
+                }
+                if progress as usize >= cx.config.read_bytes_min(cx.config.ping_interval.unwrap_or_default()) {
+                    outflow.download_pings = DOWNLOAD_PINGS;
+                }
+            }
+            // These clients send no pongs, so acknowledgements are all that there is.
+            Phase::Client(client) | Phase::Stream(client) => client.took(cx.now, bytes),
+            // The client of HTTP/2 sends frames while it reads. A closed socket would answer with a reset, and drop its output.
+            Phase::Discarding(Some(until)) if session.role == Role::Http2Connection && cx.is_draining() => {
+                // The last bytes need one more period to arrive. `WRS_DRAIN_TIMEOUT` limits the wait.
+                if has_backlog || had_backlog {
+                    *until = cx.now + cx.config.discard_timeout;
+                }
+            }
+            Phase::Head { idle: true, .. } if session.role == Role::Http2Connection => {
+                let progress = self.http2.record_acknowledged(conn, bytes);
+                if unsent > 0 && progress >= cx.config.answer_bytes_min() as u64 {
+                    session.read_rate.restart(cx.now);
+                }
+            }
+            _ => {}
+        }
+    }
+}
