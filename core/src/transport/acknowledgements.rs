@@ -7,36 +7,11 @@
 //! - Other acknowledgements prove nothing. If they amount to a download, that may still be on its way from the proxy, so the client gets
 //!   more time for its pong.
 
-use std::time::Duration;
-
 use super::Transport;
 use super::session::{PING_BYTES_MAX, Phase, Role};
 use crate::base::id::ConnId;
 use crate::base::time::Time;
 use crate::context::Cx;
-
-/// For how many pings a download can explain a missing pong.
-const DOWNLOAD_PINGS: u8 = 3;
-
-/// What the host's earlier reports have shown about a connection's output.
-#[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Outflow {
-    /// Whether output was waiting for the other end to make room at the last report.
-    had_backlog: bool,
-    /// For how many more pings the last download counts.
-    download_pings: u8,
-}
-
-impl Outflow {
-    /// Call it once for each ping that is due. Returns whether a download explains why the client has been silent for so long.
-    pub(super) fn explains_silence(&mut self, silence: Duration, ping_interval: Duration) -> bool {
-        let has_download = self.download_pings > 0;
-        self.download_pings = self.download_pings.saturating_sub(1);
-        // Silence is checked once per interval, and a pong arrives just after a check. With three whole intervals, a vanished client
-        // would stay for four.
-        has_download && silence < ping_interval * 5 / 2
-    }
-}
 
 impl Transport {
     /// Handles `Input::Taken`. Its host reports no backlog, so all progress has to count as activity.
@@ -53,7 +28,7 @@ impl Transport {
         let Some(session) = self.sessions.get_mut(conn) else { return };
         let has_backlog = unsent > 0 || session.unsent > 0;
         let outflow = &mut session.read_rate.outflow;
-        let had_backlog = std::mem::replace(&mut outflow.had_backlog, has_backlog);
+        let had_backlog = outflow.record_backlog(has_backlog);
         match &mut session.phase {
             Phase::Client(client) if !session.framing.is_raw() => {
                 let progress = (bytes as u32).wrapping_sub(std::mem::replace(&mut client.taken, bytes as u32));
@@ -64,7 +39,7 @@ impl Transport {
                     client.hear(cx.now);
                 }
                 if progress as usize >= cx.config.read_bytes_min(cx.config.ping_interval.unwrap_or_default()) {
-                    outflow.download_pings = DOWNLOAD_PINGS;
+                    outflow.record_download();
                 }
             }
             // These clients send no pongs, so acknowledgements are all that there is.

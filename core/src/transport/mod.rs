@@ -10,6 +10,7 @@ pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod input;
 mod intake;
+mod outflow;
 pub(crate) mod overload;
 pub(crate) mod raw;
 mod response_options;

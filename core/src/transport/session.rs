@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::acknowledgements::Outflow;
+use super::outflow::Outflow;
 use crate::api::Cors;
 use crate::auth::admission::MessageRate;
 use crate::auth::tokens::Only;

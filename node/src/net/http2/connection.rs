@@ -178,16 +178,16 @@ impl Connection {
         self.writable.iter().copied()
     }
 
-    /// Adapts the receive windows to the request bytes that the streams hold.
-    pub(super) fn update_windows(&mut self, held: usize) {
+    /// Adapts the receive windows to the request bytes that the streams hold, and to whether one of them receives a large body.
+    pub(super) fn update_windows(&mut self, held: usize, has_large_body: bool) {
         if let State::Open(connection) = &mut self.state {
             // This fails until the client has acknowledged the previous SETTINGS frame.
-            self.windows.update(held, |window| connection.set_initial_window_size(window).is_ok());
+            self.windows.update(held, has_large_body, |window| connection.set_initial_window_size(window).is_ok());
             connection.set_target_window_size(self.windows.connection());
         }
     }
 
-    /// Whether the windows need no update unless the held input changes.
+    /// Whether the windows need no update unless a stream changes.
     pub(crate) fn has_settled_windows(&self) -> bool {
         self.windows.is_settled()
     }

@@ -78,19 +78,25 @@ impl Http2 {
         if let Some(connection) = self.connections.get(socket) {
             connection.remove_stream(id);
         }
-        let held_input = stream.holds_input();
+        let affects_windows = stream.holds_input() || stream.has_large_body();
         stream.abort();
-        if held_input {
+        if affects_windows {
             self.update_windows(socket);
         }
         Some(socket)
     }
 
-    /// Call it after the input that a connection's streams hold has changed, and before the connection is polled again.
+    /// Call it after a stream's held input or `has_large_body` has changed, and before the connection is polled again.
     pub(crate) fn update_windows(&mut self, socket: ConnId) {
         let Some(connection) = self.connections.get(socket) else { return };
-        let used = |id: &ConnId| self.streams.get(*id).map(|stream| stream.used_window());
-        connection.update_windows(connection.streams().iter().filter_map(used).sum());
+        let (mut held, mut has_large_body) = (0, false);
+        for id in connection.streams() {
+            if let Some(stream) = self.streams.get(*id) {
+                held += stream.used_window();
+                has_large_body |= stream.has_large_body();
+            }
+        }
+        connection.update_windows(held, has_large_body);
     }
 
     /// The request bytes that a connection's paused streams hold.

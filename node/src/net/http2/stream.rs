@@ -15,6 +15,9 @@ use wrs_core::wire::line::Line;
 
 /// The most bytes that a stream sends in one round-robin turn. It is the largest frame that every client accepts.
 const QUANTUM_BYTES: usize = 16 << 10;
+/// A request body is large once the shard has taken this much of it. That is less than the first window, and more than the shard takes
+/// before it pauses an upload for lack of memory.
+const LARGE_BODY_BYTES: usize = 48 << 10;
 /// The most header fields of a response.
 const FIELDS_MAX: usize = 64;
 /// The header fields that are forbidden in HTTP/2 (RFC 9113 section 8.2.2).
@@ -44,6 +47,8 @@ pub(crate) struct Stream {
     /// `None` once the shard knows that the request is complete.
     request: Option<RecvStream>,
     input: Vec<u8>,
+    /// The bytes of the request that the shard has taken.
+    taken: usize,
     has_all_input: bool,
     is_paused: bool,
     output: Output,
@@ -79,6 +84,7 @@ impl Stream {
             waker,
             request,
             input: Vec::new(),
+            taken: 0,
             has_all_input: false,
             is_paused: false,
             output: Output::Head(response, None),
@@ -97,7 +103,13 @@ impl Stream {
         let cx = &mut Context::from_waker(&self.waker);
         while let Some(request) = self.request.as_mut().filter(|_| !self.has_all_input) {
             match request.poll_data(cx) {
-                Poll::Ready(Some(Ok(data))) => self.input.extend_from_slice(&data),
+                Poll::Ready(Some(Ok(data))) => {
+                    // Doubling would let the held input take twice its window.
+                    if self.input.spare_capacity_mut().len() < data.len() {
+                        self.input.reserve_exact(data.len().max(self.input.len() / 8));
+                    }
+                    self.input.extend_from_slice(&data);
+                }
                 Poll::Ready(Some(Err(_))) => return false,
                 Poll::Ready(None) => self.has_all_input = true,
                 Poll::Pending => break,
@@ -115,6 +127,7 @@ impl Stream {
         let request = self.request.as_mut().filter(|_| !self.is_paused && !self.input.is_empty())?;
         let rest = self.input.split_off(limit.min(self.input.len()));
         request.flow_control().release_capacity(self.input.len()).ok()?;
+        self.taken = self.taken.saturating_add(self.input.len());
         Some(std::mem::replace(&mut self.input, rest))
     }
 
@@ -130,6 +143,11 @@ impl Stream {
     /// The part of its receive window that the held input takes.
     pub(super) fn used_window(&self) -> usize {
         self.input.len()
+    }
+
+    /// Whether the shard is receiving a large request body.
+    pub(crate) fn has_large_body(&self) -> bool {
+        self.request.is_some() && self.taken >= LARGE_BODY_BYTES
     }
 
     pub(crate) fn holds_input(&self) -> bool {

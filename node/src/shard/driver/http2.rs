@@ -78,8 +78,11 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Passes the input and the resets of streams to the shard, and schedules those that may write again.
     fn serve_woken(&mut self, now: Time, id: ConnId, has_input: bool) {
         let Some(connection) = self.connection(id) else { return };
-        let mut holds_input = connection.reported_input() > 0 || !connection.has_settled_windows();
-        for stream in connection.take_woken() {
+        let woken = connection.take_woken();
+        // Most slices of input complete no frame, and adding up the held input visits every stream.
+        let may_have_released = connection.reported_input() > 0 && !(has_input && woken.is_empty());
+        let mut has_changed = may_have_released || !connection.has_settled_windows();
+        for stream in woken {
             // `h2` wakes a stream whenever it writes. Without new input there is no reset or request to find.
             if !has_input && self.hands.http2.streams.get(stream).is_some_and(|state| state.is_only_sending()) {
                 self.hands.http2.schedule_unsent(stream);
@@ -87,10 +90,10 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
                     connection.defer(stream);
                 }
             } else {
-                holds_input |= self.serve_stream(now, stream) == Some(true);
+                has_changed |= self.serve_stream(now, stream) == Some(true);
             }
         }
-        if holds_input {
+        if has_changed {
             self.hands.http2.update_windows(id);
             let bytes = self.hands.http2.held_input(id);
             if self.connection(id).is_some_and(|connection| connection.set_reported_input(bytes)) {
@@ -99,12 +102,13 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         }
     }
 
-    /// Returns whether the stream still holds input.
+    /// Returns whether the stream affects its connection: it still holds input, or a large body has begun or ended.
     fn serve_stream(&mut self, now: Time, id: ConnId) -> Option<bool> {
         if !self.hands.http2.streams.get(id)?.poll() {
             self.end_stream(now, id);
             return None;
         }
+        let had_large_body = self.hands.http2.streams.get(id)?.has_large_body();
         while let Some(mut bytes) = self.hands.http2.streams.get(id)?.take_input(self.read_buffer.max(1)) {
             self.handle(now, Input::Received { conn: id, bytes: &mut bytes });
         }
@@ -112,7 +116,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             self.handle(now, Input::Ended { conn: id });
         }
         self.hands.http2.schedule_unsent(id);
-        Some(self.hands.http2.streams.get(id)?.holds_input())
+        let stream = self.hands.http2.streams.get(id)?;
+        Some(stream.holds_input() || stream.has_large_body() != had_large_body)
     }
 
     fn end_stream(&mut self, now: Time, id: ConnId) {
