@@ -39,6 +39,7 @@ pub(crate) struct Connection {
     state: State,
     pipe: Pipe,
     windows: Windows,
+    is_shutting_down: bool,
     streams: Vec<ConnId>,
     woken: Woken,
     /// Woken streams that have nothing to do before the next input. Their wakers are not registered.
@@ -67,6 +68,7 @@ impl Connection {
             state: State::Handshake(Box::new(handshake)),
             pipe,
             windows,
+            is_shutting_down: false,
             streams,
             woken,
             deferred: Vec::new(),
@@ -125,7 +127,14 @@ impl Connection {
 
     /// Sends GOAWAY, and closes once the open streams are complete.
     pub(crate) fn shut_down(&mut self) {
-        if let State::Open(connection) = &mut self.state {
+        let State::Open(connection) = &mut self.state else { return };
+        if std::mem::replace(&mut self.is_shutting_down, true) {
+            return;
+        }
+        if self.streams.is_empty() {
+            // This GOAWAY names the last stream, so a client that reads it only after its next request may repeat that.
+            connection.abrupt_shutdown(Reason::NO_ERROR);
+        } else {
             connection.graceful_shutdown();
         }
     }
