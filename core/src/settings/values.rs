@@ -284,12 +284,7 @@ impl Default for Config {
 impl Config {
     /// The bytes of a response that a client must read within `keepalive_timeout`, unless less is left. It is at least 1.
     pub(crate) fn answer_bytes_min(&self) -> usize {
-        self.read_bytes_min(self.keepalive_timeout)
-    }
-
-    /// The bytes that a client reads in `period` at the least rate. It is at least 1.
-    pub(crate) fn read_bytes_min(&self, period: Duration) -> usize {
-        let millis = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+        let millis = u64::try_from(self.keepalive_timeout.as_millis()).unwrap_or(u64::MAX);
         let bytes = self.answer_rate_min.saturating_mul(millis) / 1_000;
         usize::try_from(bytes).unwrap_or(usize::MAX).max(1)
     }

@@ -13,6 +13,9 @@ use crate::base::id::ConnId;
 use crate::base::time::Time;
 use crate::context::Cx;
 
+/// How many bytes between two pings count as a download. Even the slowest reader gets through fewer within the default interval.
+const DOWNLOAD_BYTES_MIN: u32 = 7 << 10;
+
 impl Transport {
     /// Handles `Input::Taken`. Its host reports no backlog, so all progress has to count as activity.
     pub(crate) fn taken(&mut self, now: Time, conn: ConnId, bytes: u64) {
@@ -38,7 +41,7 @@ impl Transport {
                 if had_backlog {
                     client.hear(cx.now);
                 }
-                if progress as usize >= cx.config.read_bytes_min(cx.config.ping_interval.unwrap_or_default()) {
+                if progress >= DOWNLOAD_BYTES_MIN {
                     outflow.record_download();
                 }
             }
