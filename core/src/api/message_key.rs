@@ -155,6 +155,11 @@ impl MessageKey {
         Ok(name.map(|name| MessageKey { name, resent_ms, closes: false }))
     }
 
+    /// A client calculates `resent` before its upload, during which the key of its first attempt can expire.
+    pub(crate) fn after_upload(self, seconds: u16) -> Self {
+        MessageKey { resent_ms: self.resent_ms.map(|millis| millis.saturating_add(u32::from(seconds) * 1_000)), ..self }
+    }
+
     /// Records whether the request closes a stream.
     pub(crate) fn for_close(self, closes: bool) -> Self {
         MessageKey { closes, ..self }

@@ -65,7 +65,10 @@ impl Batches {
     pub(super) fn publish(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
         let principal = authenticate(io, request.head)?.for_many_channels();
         let mut warnings = crate::api::Warnings::default();
-        let content = read_batch(request.head, request.body, io.cx.config, wall_clock(io), &mut warnings)?;
+        let mut content = read_batch(request.head, request.body, io.cx.config, wall_clock(io), &mut warnings)?;
+        for key in content.entries.iter_mut().filter_map(|entry| entry.key.as_mut()) {
+            *key = key.after_upload(io.transport.upload_seconds(request.conn()));
+        }
         io.transport.response_options().set_warnings(request.conn(), warnings);
         let pairs = content.pairs.len();
         let bytes = request.body.len() + pairs * PAIR_BYTES;

@@ -137,6 +137,7 @@ impl Publishers {
         let posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
         let parameters = KeyParameters::read(request.query())?;
         let key = posted.message_key(parameters.resent_ms)?;
+        let key = key.map(|key| key.after_upload(io.transport.upload_seconds(request.conn())));
         let has_strict_keys = parameters.is_strict && io.broker.stores_strict_keys();
         match FirstHop::for_channel(channel(io.broker, id)?) {
             FirstHop::Plain(To::Sender) => {

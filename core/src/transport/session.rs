@@ -321,6 +321,8 @@ pub struct Session {
     pub(crate) connected: u32,
     /// The interval between the heartbeats of a stream, if its client has chosen one.
     pub(crate) heartbeat_seconds: Option<NonZeroU8>,
+    /// How long the body of the current request took to arrive.
+    pub(super) upload_seconds: u16,
 }
 
 impl Session {
@@ -346,6 +348,7 @@ impl Session {
             framing: Framing::default(),
             connected: 0,
             heartbeat_seconds: None,
+            upload_seconds: 0,
         }
     }
 
@@ -527,6 +530,7 @@ impl Session {
         body_max: impl FnOnce(&RequestHead) -> usize,
     ) -> (usize, Step<RequestHead>) {
         let used = head.size;
+        self.upload_seconds = 0;
         let (expects_continue, kind) = (head.expect_continue, head.body);
         let body_bytes_max = if kind == BodyKind::None { 0 } else { body_max(&head) };
         let mut body = match Body::new(kind, &Limits { body_bytes_max, ..*limits }) {
@@ -591,7 +595,8 @@ impl Session {
         self.input.complete();
         match std::mem::replace(&mut self.phase, Phase::Asked) {
             Phase::Body(arriving) => {
-                let Arriving { head, body, .. } = *arriving;
+                let Arriving { head, body, pace } = *arriving;
+                self.upload_seconds = u16::try_from(pace.kept_until.since(pace.started).as_secs()).unwrap_or(u16::MAX);
                 Step::Request(Box::new(Request { head, body: read.map(|()| body.into_bytes()) }))
             }
             other => {

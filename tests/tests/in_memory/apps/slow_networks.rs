@@ -94,6 +94,27 @@ fn has_timed_out(app: &App, conn: Conn) -> bool {
 }
 
 #[test]
+fn a_retry_whose_key_expires_during_its_upload_is_not_stored_again() {
+    for path in [MESSAGES, "/messages"] {
+        let mut app =
+            App::start(&json!({"room": {"pattern": "pub-sub", "history": {"ttl": "1h"}, "timeout": -1}}), &[]);
+        let body = json!({"channels": ["room:1"], "data": "x".repeat(BODY_BYTES)}).to_string();
+        let key = "Idempotency-Key: order\r\nContent-Type: application/json\r\n";
+        app.request("POST", path, API_TOKEN, key, &body);
+        app.wait(230 * SECOND);
+        let conn = app.node.open([192, 0, 2, 1].into(), false);
+        let headers = format!("Host: a\r\nAuthorization: Bearer {API_TOKEN}\r\n{key}Content-Length: {}", body.len());
+        app.node.write(conn, format!("POST {path}?resent=230000 HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes());
+        for part in body.as_bytes().chunks(RATE_MIN) {
+            app.node.run_for(SECOND);
+            app.node.write(conn, part);
+        }
+        app.wait(SECOND);
+        assert!(app.node.text(conn).contains("outcome-unknown"), "{path}: {}", app.node.text(conn));
+    }
+}
+
+#[test]
 fn an_upload_at_the_minimum_rate_may_take_any_time() {
     for upload in UPLOADS {
         let mut app = start();
