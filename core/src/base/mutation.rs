@@ -68,6 +68,13 @@ macro_rules! faults {
 }
 
 faults! {
+    /// Faults in the timing of evictions, with their descriptions.
+    OF_EVICTIONS {
+        EvictsAtLeaseEnd, "a node is evicted as soon as its lease has expired, before it can reconnect";
+        EvictsDuringLease, "a node is evicted as soon as its link is closed";
+        WaitsForKilledNode, "a node whose link was closed gets as much time as a silent one";
+        WaitsForSilentNode, "a silent link never times out";
+    }
     /// Faults that lose acknowledged messages in ordinary operation, with their descriptions.
     OF_RETENTION {
         EvictsAfterOwnStall, "a leader that was paused or cut off evicts the nodes that it did not hear meanwhile";

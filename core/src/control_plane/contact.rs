@@ -93,7 +93,7 @@ impl Cluster {
         if quorum::joint_vote(&conf.voters, &conf.outgoing, is_recent) != VoteResult::Won {
             contact.is_lost = true;
         } else if contact.is_lost {
-            contact.regain(self.now + self.timeouts.silence_max(), self.members.iter().map(|(node, _)| node));
+            contact.regain(self.now + self.timeouts.lease_with_margin(), self.members.iter().map(|(node, _)| node));
         }
     }
 

@@ -110,7 +110,7 @@ impl Cluster {
         let lost: Vec<NodeSession> = self.unlinked.before(self.now - UNREACHABLE_AFTER).collect();
         for about in lost {
             match &mut self.leadership {
-                // The leader needs no reports. It evicts a silent node when that node's lease expires.
+                // The leader needs no reports. It evicts a node that stops asking for leases.
                 Some(_) => {}
                 None => {
                     self.post_to(leader, &ControlMessage::Complaint(about));
@@ -260,7 +260,8 @@ impl Cluster {
             now,
             own,
             |session| self.links.get(session).is_some(),
-            |session| self.members.node_of(session),
+            // A node that has just reconnected to the leader is more likely to be the one with the network problem.
+            |session| (self.links.get(session).map(|link| link.since), self.members.node_of(session)),
         ) {
             leadership.stop_renewing(session, &timeouts);
         }
@@ -268,7 +269,12 @@ impl Cluster {
             leadership.is_revoked(*session) || leadership.contact.may_evict(now, self.members.node_of(*session))
         };
         let sessions = self.members.lives().filter(|session| *session != own).filter(is_evictable);
-        let sessions: Vec<_> = sessions.map(|session| (session, self.links.get(session).is_some())).collect();
+        let is_reachable = |session| match self.links.get(session) {
+            None if mutant!(EvictsDuringLease) => false,
+            None => !self.unlinked.is_before(session, now - timeouts.reconnect) || mutant!(WaitsForKilledNode),
+            Some(_) => true,
+        };
+        let sessions: Vec<_> = sessions.map(|session| (session, is_reachable(session))).collect();
         for session in leadership.take_expired(now, sessions.into_iter(), &timeouts) {
             self.propose_node(NodeChange::Gone { life: session, closed: false });
         }

@@ -4,6 +4,9 @@
 //! expires before another leader can be elected. So by the time a leader proposes to end a session, that session has
 //! stopped serving, whichever leader granted its lease.
 //!
+//! An expired lease permits an eviction, but the leader first gives the node time to reconnect. Only the leader waits, and
+//! a later eviction is always safe, so the nodes need not agree on that time.
+//!
 //! Invariant: a `Gone` is never applied while its session still holds a lease.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,8 +22,10 @@ use crate::settings::Config;
 
 /// How many recent lease requests are kept with their send times.
 const REQUESTS_MAX: usize = 32;
-/// How long a new leader waits for a session that it has neither heard from nor a link to.
+/// How long a new leader waits at least for a session that it has not heard from.
 const GRACE: Duration = Duration::from_millis(300);
+/// The longest wait for a lost link. It covers a handshake whose first packet is lost, which TCP repeats after a second.
+const RECONNECT_MAX: Duration = Duration::from_millis(1_500);
 /// How long a report of an unreachable node remains valid.
 const REPORT_TTL: Duration = Duration::from_secs(3);
 
@@ -31,28 +36,40 @@ pub(super) struct Timeouts {
     pub(super) heartbeat: Duration,
     /// The maximum duration of a lease.
     pub(super) lease: Duration,
-    /// How long after its lease has expired a node ends its own session.
+    /// How long the leader waits for a node after the link to it was closed or has timed out. A killed process closes its
+    /// links at once, and the leader waits at least this long for its lease anyway.
+    pub(super) reconnect: Duration,
+    /// How long the leader waits for a lease request from a node that has a link or is reconnecting. In that time a
+    /// silent link times out and is replaced, and the node gets a heartbeat and responds.
+    silence_max: Duration,
+    /// How long after its lease has expired a node closes its clients.
     pub(super) self_eviction: Duration,
     /// The timeout for a proposed change.
     pub(super) change: Duration,
-    /// How long a disk may take to respond. After that, the node's lease is not renewed, so it is evicted about as soon
-    /// as a silent node would be. A disk that recovers before the last lease expires causes no eviction.
+    /// How long a disk may take to respond. After that, the node's lease is not renewed, and it is evicted when the last
+    /// one expires. A disk that recovers before then causes no eviction.
     pub(super) disk: Duration,
 }
 
 impl Timeouts {
     pub(super) fn of(config: &Config) -> Self {
+        let lease = config.election_timeout_min * 3 / 4;
+        let reconnect = Timeouts::margin(lease).saturating_sub(config.heartbeat).min(RECONNECT_MAX);
+        let silence_max = config.election_timeout_min + reconnect + config.heartbeat * 2;
         Timeouts {
             heartbeat: config.heartbeat,
-            lease: config.election_timeout_min * 3 / 4,
+            lease,
+            reconnect,
+            silence_max,
             self_eviction: config.out_after(),
-            change: config.election_timeout_max + Duration::from_secs(2),
+            // A change can wait for an election, or for the eviction of a silent node.
+            change: (config.election_timeout_max + Duration::from_secs(2)).max(silence_max + GRACE),
             disk: config.election_timeout_min * 3 / 8,
         }
     }
 
-    /// How long a node may be silent before the leader evicts it.
-    pub(super) fn silence_max(&self) -> Duration {
+    /// How long after a renewal the lease has definitely expired.
+    pub(super) fn lease_with_margin(&self) -> Duration {
         Timeouts::margin(self.lease)
     }
 
@@ -149,12 +166,20 @@ impl Lease {
 pub(super) struct LeaseRecord {
     /// The time by which the lease has definitely expired, allowing for clock drift.
     until: Time,
+    /// When the session last asked for a lease, or when this leader began to expect that.
+    requested_at: Time,
     /// The session's applied index.
     applied: u64,
     /// Whether the leader has stopped renewing the lease.
     is_revoked: bool,
     /// Whether the end of the session has been proposed.
     is_ending: bool,
+}
+
+impl LeaseRecord {
+    fn new(requested_at: Time, until: Time, applied: u64) -> Self {
+        LeaseRecord { until, requested_at, applied, is_revoked: false, is_ending: false }
+    }
 }
 
 /// The leader's state for its current term.
@@ -215,7 +240,7 @@ impl Leadership {
 
     fn record(&mut self, session: NodeSession, timeouts: &Timeouts) -> &mut LeaseRecord {
         let until = if self.was_transferred { self.since + Timeouts::margin(timeouts.lease) } else { self.since };
-        self.sessions.entry(session).or_insert(LeaseRecord { until, applied: 0, is_revoked: false, is_ending: false })
+        self.sessions.entry(session).or_insert(LeaseRecord::new(self.since, until, 0))
     }
 
     /// Handles a lease request from a live node. Returns the length of the lease, measured from the request, or `None`
@@ -234,6 +259,7 @@ impl Leadership {
         if record.is_revoked {
             return None;
         }
+        record.requested_at = now;
         // The lease is short if the leader's own is about to expire. The node still gets the full time to renew it.
         record.until = record.until.max(now + Timeouts::margin(timeouts.lease));
         (!length.is_zero()).then_some(length)
@@ -304,7 +330,7 @@ impl Leadership {
         self.proposed.remove(&session);
         // The session has no lease yet, so allow it time to request one.
         let until = now + Timeouts::margin(timeouts.lease);
-        self.sessions.insert(session, LeaseRecord { until, applied, is_revoked: false, is_ending: false });
+        self.sessions.insert(session, LeaseRecord::new(now, until, applied));
     }
 
     /// Stops tracking a session that has ended.
@@ -334,8 +360,14 @@ impl Leadership {
         !std::mem::replace(&mut record.is_ending, true)
     }
 
+    /// Whether a session that is refused no lease has asked for one recently enough to be waited for.
+    fn expects_request(&self, now: Time, session: NodeSession, timeouts: &Timeouts) -> bool {
+        let requested_at = self.sessions.get(&session).map_or(self.since, |record| record.requested_at);
+        now < requested_at + timeouts.silence_max && !self.is_revoked(session) && self.has_healthy_disk(session)
+    }
+
     /// Returns the sessions whose leases have expired and whose end must be proposed now. Each is returned once.
-    /// `sessions` pairs each session with whether it has a link.
+    /// `sessions` pairs each session with whether it has a link or may still reconnect.
     pub(super) fn take_expired(
         &mut self,
         now: Time,
@@ -345,15 +377,17 @@ impl Leadership {
         let since = self.since;
         let was_transferred = self.was_transferred;
         let mut overdue = Vec::new();
-        for (session, linked) in sessions {
+        for (session, is_reachable) in sessions {
+            if is_reachable && self.expects_request(now, session, timeouts) && !mutant!(EvictsAtLeaseEnd) {
+                continue;
+            }
             let unheard = !self.sessions.contains_key(&session);
             // A lease from an earlier leader has expired, but the node's first request may just be late.
-            let wait = if unheard && linked { Timeouts::margin(timeouts.lease) } else { GRACE };
-            if unheard && (now < since + wait || (was_transferred && now < since + Timeouts::margin(timeouts.lease))) {
+            if unheard && (now < since + GRACE || (was_transferred && now < since + Timeouts::margin(timeouts.lease))) {
                 continue;
             }
             let record = self.record(session, timeouts);
-            if now >= record.until && !record.is_ending {
+            if (now >= record.until || !is_reachable && mutant!(EvictsDuringLease)) && !record.is_ending {
                 record.is_ending = true;
                 record.is_revoked = true;
                 overdue.push(session);
@@ -370,14 +404,14 @@ impl Leadership {
     }
 
     /// Picks a session to evict so that the remaining ones can all reach each other. It is the one with the most broken
-    /// links, and the highest node id breaks a tie. It is never `own`. A report is ignored if either side has no link
+    /// links, and the highest `rank` breaks a tie. It is never `own`. A report is ignored if either side has no link
     /// to the leader or is already being evicted.
-    pub(super) fn pick_partitioned(
+    pub(super) fn pick_partitioned<Rank: Ord>(
         &mut self,
         now: Time,
         own: NodeSession,
         linked: impl Fn(NodeSession) -> bool,
-        rank: impl Fn(NodeSession) -> Option<NodeId>,
+        rank: impl Fn(NodeSession) -> Rank,
     ) -> Option<NodeSession> {
         let sessions = &self.sessions;
         let stays = |session: NodeSession| {
@@ -432,7 +466,7 @@ mod tests {
         let mut leadership = Leadership::new(now, 2, 1, false);
         assert_eq!(leadership.renew(now, follower, 0, None, &timeouts), None);
         let overdue = |leadership: &mut Leadership, at: Time| {
-            leadership.take_expired(at, [(follower, true)].into_iter(), &timeouts)
+            leadership.take_expired(at, [(follower, false)].into_iter(), &timeouts)
         };
         assert_eq!(overdue(&mut leadership, now + timeouts.heartbeat), []);
         assert_eq!(
@@ -440,6 +474,16 @@ mod tests {
             [follower],
             "the follower did not renew"
         );
+    }
+
+    #[test]
+    fn a_linked_node_that_asks_for_no_lease_is_evicted() {
+        let (timeouts, follower) = (Timeouts::of(&Config::default()), NodeSession(3));
+        let mut leadership = Leadership::new(Time::ZERO, 2, 1, false);
+        leadership.renew(Time::from_millis(1_000), follower, 0, Some(Time::MAX), &timeouts);
+        let mut overdue = |ms| leadership.take_expired(Time::from_millis(ms), [(follower, true)].into_iter(), &timeouts);
+        assert_eq!(overdue(5_000), []);
+        assert_eq!(overdue(5_100), [follower]);
     }
 
     #[test]

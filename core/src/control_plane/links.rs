@@ -14,6 +14,7 @@ use crate::settings::NodeAddress;
 pub(super) struct Link {
     pub(super) introduction: Introduction,
     pub(super) from: SocketAddr,
+    pub(super) since: Time,
 }
 
 impl Link {
@@ -32,9 +33,9 @@ pub(super) struct Links {
 }
 
 impl Links {
-    pub(super) fn up(&mut self, session: NodeSession, introduction: Introduction, from: SocketAddr) {
+    pub(super) fn up(&mut self, now: Time, session: NodeSession, introduction: Introduction, from: SocketAddr) {
         self.nodes.insert(introduction.node, session);
-        self.up.insert(session, Link { introduction, from });
+        self.up.insert(session, Link { introduction, from, since: now });
     }
 
     pub(super) fn down(&mut self, session: NodeSession) -> Option<NodeId> {
@@ -102,6 +103,11 @@ impl<K: Ord + Copy> Since<K> {
         for since in self.0.values_mut() {
             *since = *since + stall;
         }
+    }
+
+    /// Whether the key's start time is `at` or earlier.
+    pub(super) fn is_before(&self, key: K, at: Time) -> bool {
+        self.0.get(&key).is_some_and(|since| *since <= at)
     }
 
     /// Returns the keys whose start time is `at` or earlier.

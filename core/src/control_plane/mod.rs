@@ -394,7 +394,11 @@ impl Cluster {
     /// Handles a new link to another session, whichever side initiated it.
     pub fn link_up(&mut self, now: Time, session: NodeSession, introduction: &Introduction, from: SocketAddr) {
         self.advance(now);
-        self.links.up(session, introduction.clone(), from);
+        if !self.can_send() && self.members.node_of(session).is_some() {
+            // This node may have been the one that was cut off, so its other links get their full time to follow.
+            self.unlinked = Since::default();
+        }
+        self.links.up(now, session, introduction.clone(), from);
         self.cancel_departure(introduction.node, session);
         if self.leader == Some(introduction.node) {
             self.on_leader_link();
