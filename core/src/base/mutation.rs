@@ -73,11 +73,14 @@ faults! {
         EvictsAtLeaseEnd, "a node is evicted as soon as its lease has expired, before it can reconnect";
         EvictsDuringLease, "a node is evicted as soon as its link is closed";
         WaitsForKilledNode, "a node whose link was closed gets as much time as a silent one";
+        KeepsIdleClientsInOutage, "an idle shard of a node that is cut off does not close its clients";
+        ExpiresAfterOutage, "the time in which no client could connect counts towards a channel's timeout";
         WaitsForSilentNode, "a silent link never times out";
     }
     /// Faults that lose acknowledged messages in ordinary operation, with their descriptions.
     OF_RETENTION {
         EvictsAfterOwnStall, "a leader that was paused or cut off evicts the nodes that it did not hear meanwhile";
+        EndsSessionInOutage, "a node without a leader ends its session, although no other node has evicted it";
         SkipsHandover, "a stopping node stays primary and replica until it is gone";
         LeavesDuringHandover, "a stopping node leaves before its histories have been copied";
         ReportsReplicatedEarly, "a shard reports its histories as replicated as soon as the epoch opens";

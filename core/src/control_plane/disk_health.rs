@@ -163,11 +163,7 @@ impl Cluster {
     pub(super) fn session_deadline(&self) -> Option<Time> {
         let at = self.lease.session_deadline(&self.timeouts)?;
         let denied = self.disk_health.failure.as_ref().filter(|_| self.leadership.is_none() && self.can_send());
-        Some(
-            denied.map_or(at, |failure| {
-                at.min((failure.since + self.timeouts.lease).max(at - self.timeouts.self_eviction))
-            }),
-        )
+        Some(denied.map_or(at, |failure| at.min((failure.since + self.timeouts.lease).max(self.lease.until()))))
     }
 
     // As the leader.

@@ -26,6 +26,8 @@ const REQUESTS_MAX: usize = 32;
 const GRACE: Duration = Duration::from_millis(300);
 /// The longest wait for a lost link. It covers a handshake whose first packet is lost, which TCP repeats after a second.
 const RECONNECT_MAX: Duration = Duration::from_millis(1_500);
+/// How long a node without a leader keeps its session. It limits the age of the messages that wait on its links.
+const OUTAGE_MAX: Duration = Duration::from_secs(300);
 /// How long a report of an unreachable node remains valid.
 const REPORT_TTL: Duration = Duration::from_secs(3);
 
@@ -88,6 +90,10 @@ pub(super) struct Lease {
     was_held: bool,
     /// The expiry that was last reported to the shards.
     published: Time,
+    /// When this node last had no leader to ask.
+    leaderless_at: Time,
+    /// The expiry of the last lease that [`Lease::take_loss`] has reported.
+    lost: Time,
     last_round: u64,
     /// Recent requests: the request number, the leader it was sent to, and the send time.
     requests: VecDeque<(u64, NodeSession, Time)>,
@@ -140,9 +146,30 @@ impl Lease {
         })
     }
 
-    /// Returns when the current session ends unless its lease is renewed.
+    /// Records that there is no leader to ask for a lease.
+    pub(super) fn note_no_leader(&mut self, now: Time) {
+        self.leaderless_at = now;
+    }
+
+    /// Returns when the current session ends unless its lease is renewed. Without a leader the node cannot know whether it was
+    /// evicted, so it keeps its session and its histories until the log says so.
     pub(super) fn session_deadline(&self, timeouts: &Timeouts) -> Option<Time> {
-        (self.was_held && self.until < Time::MAX).then(|| self.until + timeouts.self_eviction)
+        (self.was_held && self.until < Time::MAX).then(|| {
+            let outage =
+                if mutant!(EndsSessionInOutage) { Duration::ZERO } else { self.leaderless_at.since(self.until) };
+            self.until + outage.min(OUTAGE_MAX) + timeouts.self_eviction
+        })
+    }
+
+    /// Returns true once when the lease has been expired for so long that the shards must close their clients.
+    pub(super) fn take_loss(&mut self, now: Time, timeouts: &Timeouts) -> bool {
+        let is_lost = self.published > Time::ZERO && now.since(self.published) >= timeouts.self_eviction;
+        is_lost && std::mem::replace(&mut self.lost, self.published) != self.published
+    }
+
+    /// Returns the expiry of the last lease.
+    pub(super) fn until(&self) -> Time {
+        self.until
     }
 
     /// Whether the current session has ever held a lease.
@@ -335,7 +362,10 @@ impl Leadership {
 
     /// Stops tracking a session that has ended.
     pub(super) fn remove_session(&mut self, node: Option<NodeId>, session: NodeSession) {
-        self.sessions.remove(&session);
+        // A node counts the time until it closes its clients from the end of its lease, and not from its eviction.
+        if let Some(record) = self.sessions.remove(&session).filter(|record| record.is_ending) {
+            self.membership.lingering.backdate(session, record.until);
+        }
         self.failing_disks.remove(&session);
         self.unreachable.retain(|(from, about), _| *from != session && *about != session);
         if let Some(node) = node {
@@ -360,7 +390,7 @@ impl Leadership {
         !std::mem::replace(&mut record.is_ending, true)
     }
 
-    /// Whether a session that is refused no lease has asked for one recently enough to be waited for.
+    /// Whether a session may still get a lease, and has asked for one recently enough to be waited for.
     fn expects_request(&self, now: Time, session: NodeSession, timeouts: &Timeouts) -> bool {
         let requested_at = self.sessions.get(&session).map_or(self.since, |record| record.requested_at);
         now < requested_at + timeouts.silence_max && !self.is_revoked(session) && self.has_healthy_disk(session)
@@ -481,7 +511,8 @@ mod tests {
         let (timeouts, follower) = (Timeouts::of(&Config::default()), NodeSession(3));
         let mut leadership = Leadership::new(Time::ZERO, 2, 1, false);
         leadership.renew(Time::from_millis(1_000), follower, 0, Some(Time::MAX), &timeouts);
-        let mut overdue = |ms| leadership.take_expired(Time::from_millis(ms), [(follower, true)].into_iter(), &timeouts);
+        let mut overdue =
+            |ms| leadership.take_expired(Time::from_millis(ms), [(follower, true)].into_iter(), &timeouts);
         assert_eq!(overdue(5_000), []);
         assert_eq!(overdue(5_100), [follower]);
     }

@@ -98,6 +98,11 @@ impl<K: Ord + Copy> Since<K> {
         self.0 = keys.into_iter().map(|key| (key, before.get(&key).copied().unwrap_or(now))).collect();
     }
 
+    /// Records that the condition has been true for a key since an earlier time.
+    pub(super) fn backdate(&mut self, key: K, since: Time) {
+        self.0.insert(key, since);
+    }
+
     /// Moves all start times forward by the duration of a stall of this node.
     pub(super) fn postpone(&mut self, stall: Duration) {
         for since in self.0.values_mut() {

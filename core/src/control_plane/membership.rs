@@ -54,8 +54,8 @@ pub(super) struct MembershipState {
     proposed: BTreeSet<NodeId>,
     /// New members that have never been live, and when each was last seen.
     awaited: BoxedMap<NodeId, Time>,
-    /// Ended sessions whose clients may still be connected, and when this leader learned of each.
-    lingering: Since<NodeSession>,
+    /// Ended sessions whose clients may still be connected, and by when the lease of each had ended.
+    pub(super) lingering: Since<NodeSession>,
     closed: BTreeSet<NodeSession>,
     next_transfer: Time,
     pub(super) appended: Appended,

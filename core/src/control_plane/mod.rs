@@ -625,9 +625,24 @@ impl Cluster {
         self.tick_recovery();
         self.log_readiness();
         self.close_idle_links();
+        self.check_session();
+    }
+
+    /// Has the clients closed after a long time without a lease, and ends the session if no lease can be expected.
+    fn check_session(&mut self) {
+        // The shards of a leaving node have no lease whose expiry they could watch.
+        if !self.can_send() && self.leaving.is_none() {
+            self.lease.note_no_leader(self.now);
+        }
         if self.session_deadline().is_some_and(|at| self.now >= at) {
             self.proposals.session_abandoned();
             self.start_session();
+        } else if self.lease.take_loss(self.now, &self.timeouts) {
+            self.output.push_back(Directive::Log(Event::LeaseLost));
+            // A shard checks its lease before each input, so an idle one needs an input.
+            if !mutant!(KeepsIdleClientsInOutage) {
+                self.output.push_back(Directive::Lease(self.lease.published()));
+            }
         }
     }
 

@@ -429,7 +429,7 @@ fn an_evicted_node_that_becomes_leader_closes_its_old_session() {
 }
 
 #[test]
-fn an_isolated_node_ends_its_session_in_time_and_starts_another() {
+fn an_isolated_node_keeps_its_session_for_a_limited_time() {
     let mut sim = Sim::of(7, 3);
     sim.converge_within(millis(4_000));
     let n = (sim.leader().unwrap() + 1) % 3;
@@ -439,9 +439,9 @@ fn an_isolated_node_ends_its_session_in_time_and_starts_another() {
     assert!(!sim.has_lease(n));
     let refused = sim.create(n);
     assert_eq!(sim.outcome_of(n, refused), Some(Outcome::NoLeader));
-    sim.run_for(millis(5_000));
+    sim.run_for(millis(295_000));
     assert_eq!(sim.nodes[&n].ended_sessions, 0, "the session may still be renewed");
-    sim.run_for(millis(2_200));
+    sim.run_for(millis(20_000));
     assert_eq!(sim.nodes[&n].ended_sessions, 1);
     assert_ne!(sim.nodes[&n].cluster.life(), session);
     sim.heal();

@@ -63,6 +63,7 @@ impl Dispatcher<'_> {
             control.set_batching(is_batching);
         }
         if self.io.broker.check_lease(&self.io.cx) {
+            self.io.broker.on_lease_lost(&mut self.io.cx);
             self.adapters.on_node(&mut self.io, NodeEvent::Unavailable);
             self.run_events();
         }

@@ -339,6 +339,11 @@ impl<'a> Bus<'a> {
         &self.router.authority
     }
 
+    /// The last time at which this node refused all clients because it had lost its lease, or zero.
+    pub(super) fn last_outage(&self) -> Time {
+        self.authority().last_outage(self.now, self.config.out_after())
+    }
+
     pub(super) fn members(&self) -> &Members {
         self.membership().members()
     }

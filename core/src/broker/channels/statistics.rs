@@ -196,6 +196,18 @@ impl Statistics {
         }
     }
 
+    /// Reports the descriptions that adapters wait for with what is known so far. Checks for unused channels keep waiting.
+    pub(in crate::broker) fn finish_descriptions(&mut self, bus: &mut Bus) {
+        let is_awaited = |purpose: &Purpose| matches!(purpose, Purpose::Describe(_));
+        for (_, query) in self.queries.extract_if(.., |_, query| is_awaited(&query.purpose)) {
+            let Query { purpose, channels, counts, .. } = query;
+            report(bus, purpose, Description { channels, counts, ..Description::default() });
+        }
+        for (_, incomplete) in self.incomplete.extract_if(.., |_, incomplete| is_awaited(&incomplete.purpose)) {
+            report(bus, incomplete.purpose, incomplete.description);
+        }
+    }
+
     fn complete(&mut self, bus: &mut Bus, readers: &mut Readers, query: Query) {
         let Query { purpose, account, channels, counts, .. } = query;
         match purpose {

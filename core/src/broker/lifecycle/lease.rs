@@ -11,8 +11,8 @@ use crate::redis::{Content, RowsRequest};
 
 impl Broker {
     pub(in crate::broker) fn on_lease(&mut self, cx: &mut Cx, until: Time) {
-        self.shared.router.authority.set_lease(until);
-        // The lease can come back just after this shard has given up on it.
+        self.shared.router.authority.renew(cx.now, until, cx.config.out_after());
+        // The lease comes back after an outage in which the node was not evicted.
         let epoch = self.members().epoch();
         if cx.now < until && !mutant!(StaysClosed) && self.shared.router.authority.resume(epoch) {
             self.resume_histories(cx);
@@ -25,10 +25,17 @@ impl Broker {
     }
 
     /// Returns whether the node has been without a lease for so long that it may have been evicted. Its clients must then
-    /// reconnect. The control plane reports an eviction too, but after a pause of the process client input can come first.
+    /// reconnect. All other state stays until the control plane reports an eviction.
     #[inline]
     pub(crate) fn check_lease(&mut self, cx: &Cx) -> bool {
         self.shared.router.authority.suspend_if_expired(cx.now, || cx.config.out_after())
+    }
+
+    /// Completes the requests that would wait for other nodes without a timeout. A pending publish keeps waiting for its own
+    /// timeout, because it is still stored if the lease comes back.
+    #[cold]
+    pub(crate) fn on_lease_lost(&mut self, cx: &mut Cx) {
+        self.statistics.finish_descriptions(&mut self.shared.bus(cx));
     }
 
     /// Shard 0, or a sibling that has heard of it sooner, reports the node's eviction with this number.

@@ -11,6 +11,8 @@ pub(crate) struct Authority {
     opened: u64,
     /// The epoch that was open when the lease was lost, or 0. It continues if the lease comes back.
     suspended: u64,
+    /// When a lease last arrived after the grace period of the one before.
+    recovered_at: Time,
     sealed: u64,
     spent: u64,
 }
@@ -63,6 +65,17 @@ impl Authority {
 
     pub(crate) fn set_lease(&mut self, until: Time) {
         self.lease = until;
+    }
+
+    /// Takes a lease from the control plane.
+    pub(crate) fn renew(&mut self, now: Time, until: Time, grace: Duration) {
+        self.recovered_at = self.last_outage(now, grace);
+        self.lease = until;
+    }
+
+    /// The last time at which the lease had been expired for `grace`, so that the node had no clients. It is zero if there is none.
+    pub(crate) fn last_outage(&self, now: Time, grace: Duration) -> Time {
+        if self.lease > Time::ZERO && now.since(self.lease) >= grace { now } else { self.recovered_at }
     }
 
     /// Closes the open epoch and returns true, if the lease expired at least `grace()` ago.

@@ -347,8 +347,8 @@ impl Adapter for Pusher {
                 requests::drain(self, io);
             }
             NodeEvent::Stopped => self.webhooks.stop(io),
+            NodeEvent::Unavailable => session::close_all(self, io, CloseCode::RESTART, LEFT_CLUSTER),
             NodeEvent::Evicted => {
-                session::close_all(self, io, CloseCode::RESTART, LEFT_CLUSTER);
                 self.copies = EventCache::default();
                 self.cache_queries.clear();
             }
@@ -357,7 +357,7 @@ impl Adapter for Pusher {
                 session::forget_requests_on(self, io, node);
                 self.forget_shards_on(io, node);
             }
-            NodeEvent::LastCall | NodeEvent::Unavailable => {}
+            NodeEvent::LastCall => {}
         }
     }
 

@@ -61,10 +61,11 @@ impl Memory {
         let now = bus.now;
         let next_message =
             self.histories.expire(channel, bus.retention(channel).map_or(0, |limits| limits.ttl_ms), now);
-        // Unconfirmed batches are sent again when an epoch opens, and wait until the primary serves.
+        // Unconfirmed batches are sent again when an epoch opens or resumes, and wait until the primary serves.
         let is_served =
             self.histories.keepers.get(&channel).is_none_or(|primary| primary.is_open() && primary.open.is_empty());
-        let stable_since = if is_served && bus.router.may_decide(now) { self.shard.opened() } else { now };
+        let is_stable = is_served && bus.router.may_decide(now);
+        let stable_since = if is_stable { self.shard.opened().max(bus.last_outage()) } else { now };
         self.histories.change(channel, |log| {
             log.timer = None;
             log.keep_senders(stable_since);
