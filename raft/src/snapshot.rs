@@ -115,6 +115,11 @@ impl Outgoing {
         Outgoing { id, chunk_bytes: chunk_bytes.max(1), retry_after, have: 0, sent: None }
     }
 
+    /// Changes the size of the following chunks.
+    pub fn set_chunk_bytes(&mut self, chunk_bytes: u64) {
+        self.chunk_bytes = chunk_bytes.max(1);
+    }
+
     /// Returns the byte range to send now, if one is due. An empty snapshot is sent as one empty range, so that the
     /// receiver learns of it.
     pub fn next(&mut self, now: Time) -> Option<Range<u64>> {

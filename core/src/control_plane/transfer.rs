@@ -18,9 +18,12 @@ use super::convert::{raft_id, raft_time};
 use super::wire::ControlMessage;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::NodeId;
+use crate::base::time::Time;
 
-/// Bytes in one chunk of a transfer.
+/// Bytes in the largest chunk of a transfer.
 const CHUNK_BYTES: u64 = 256 * 1024;
+/// Bytes in the first and smallest chunk.
+const CHUNK_BYTES_MIN: u64 = 16 * 1024;
 /// How long to wait for an acknowledgement before a chunk is resent.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How many consecutive chunks may go unacknowledged before the transfer is aborted. Raft starts another if it still
@@ -29,10 +32,40 @@ const UNACKED_CHUNKS_MAX: u32 = 6;
 /// The longest snapshot that is accepted from another node, in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
 
+/// Sizes chunks so that each is acknowledged before it would be resent. On a narrow link, the copies of a larger one would
+/// pile up in front of the heartbeats.
+#[derive(Debug)]
+struct Pace {
+    chunk_bytes: u64,
+    /// The offset that was last acknowledged, and since when.
+    offset: u64,
+    since: Time,
+}
+
+impl Pace {
+    fn new(now: Time) -> Self {
+        Pace { chunk_bytes: CHUNK_BYTES_MIN, offset: 0, since: now }
+    }
+
+    /// Handles an acknowledgement, and returns the size of the next chunk.
+    fn on_acknowledged(&mut self, now: Time, offset: u64) -> u64 {
+        if std::mem::replace(&mut self.offset, offset) != offset {
+            let took = now.since(std::mem::replace(&mut self.since, now));
+            if took < RETRY_AFTER / 3 {
+                self.chunk_bytes = (self.chunk_bytes * 2).min(CHUNK_BYTES);
+            } else if took > RETRY_AFTER * 3 / 4 {
+                self.chunk_bytes = (self.chunk_bytes / 2).max(CHUNK_BYTES_MIN);
+            }
+        }
+        self.chunk_bytes
+    }
+}
+
 /// An outgoing transfer.
 #[derive(Debug)]
 struct Sending {
     outgoing: Outgoing,
+    pace: Pace,
     id: SnapshotId,
     bytes: Bytes,
     /// Raft's message, which the other node hands to its Raft when all bytes have arrived.
@@ -139,9 +172,10 @@ impl Cluster {
         let id = SnapshotId::of(meta.index, meta.term, &bytes);
         let mut encoded = BytesMut::new();
         wrs_raft::wire::encode(message, &mut encoded);
-        let outgoing = Outgoing::new(id, CHUNK_BYTES, RETRY_AFTER);
+        let pace = Pace::new(self.now);
+        let outgoing = Outgoing::new(id, pace.chunk_bytes, RETRY_AFTER);
         let (message, term) = (encoded.freeze(), message.term);
-        self.transfers.sending.insert(node, Sending { outgoing, id, bytes, message, term, unacked: 0 });
+        self.transfers.sending.insert(node, Sending { outgoing, pace, id, bytes, message, term, unacked: 0 });
         self.send_chunks(node);
     }
 
@@ -190,6 +224,7 @@ impl Cluster {
                 let sending = self.transfers.sending.get_mut(&node);
                 if let Some(sending) = sending.filter(|sending| sending.id == id) {
                     sending.unacked = 0;
+                    sending.outgoing.set_chunk_bytes(sending.pace.on_acknowledged(self.now, offset));
                     sending.outgoing.wanted(offset);
                     self.send_chunks(node);
                 }
@@ -512,6 +547,25 @@ mod tests {
         let term = fixture.term();
         let (_, sent) = fixture.send(1, term - 1, 5);
         assert_eq!((sent, fixture.is_sending()), (vec![], false));
+    }
+
+    #[test]
+    fn no_chunk_takes_so_long_that_it_is_resent() {
+        for (bytes_per_second, last_chunk) in
+            [(30_000, CHUNK_BYTES_MIN), (125_000, 64 << 10), (10_000_000, CHUNK_BYTES)]
+        {
+            let (mut now, mut offset) = (Time::ZERO, 0);
+            let mut pace = Pace::new(now);
+            let mut chunk = pace.chunk_bytes;
+            for _ in 0..20 {
+                let took = millis(50 + chunk * 1_000 / bytes_per_second);
+                assert!(took < RETRY_AFTER, "{chunk} bytes at {bytes_per_second} a second");
+                now = now + took;
+                offset += chunk;
+                chunk = pace.on_acknowledged(now, offset);
+            }
+            assert_eq!(chunk, last_chunk);
+        }
     }
 
     #[test]
