@@ -17,7 +17,7 @@ struct Mutant {
 fn mutants() -> Vec<Mutant> {
     use wrs_core::unstable::mutation::{self, Mutation};
     use wrs_tests::cluster_sim::{
-        self, closing, durable, names, presence, pusher_presence, races, rechecks, retention, version_race,
+        self, closing, durable, evictions, names, presence, pusher_presence, races, rechecks, retention, version_race,
     };
     use wrs_tests::shared_sim::{accounts, application, capacity, histories, limits};
     let mut application_mutants = [
@@ -59,6 +59,7 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_WAITING, |seed| wrs_tests::waiting_sim::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
+        (mutation::OF_EVICTIONS, |seed| evictions::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),
         (mutation::OF_CATALOGUE_PRESENCE, |seed| presence::run(seed).err()),
         (mutation::OF_PRESENCE_STATE, |seed| presence::run_with_states(seed).err()),

@@ -59,13 +59,21 @@ impl State {
         self.schedule_burst();
     }
 
-    /// Schedules a slow burst for the time at which a node that has just failed will be evicted.
+    /// Schedules a slow burst for the time at which a node that has just gone silent will be evicted.
     pub fn schedule_burst_at_eviction(&mut self) {
+        self.schedule_burst_before(self.plan.eviction_delay());
+    }
+
+    /// The same for a node whose process has just ended and closed its links.
+    pub fn schedule_burst_after_kill(&mut self) {
+        self.schedule_burst_before(self.plan.eviction_delay_after_kill());
+    }
+
+    fn schedule_burst_before(&mut self, after: u64) {
         if !self.plan.aim.rush || self.burst.is_disabled {
             return;
         }
         let heartbeat = self.plan.config.heartbeat.as_nanos() as u64;
-        let after = self.plan.eviction_delay();
         self.agenda.after(after.saturating_sub(heartbeat + 5 * MILLI), Event::SlowBurst(heartbeat + 60 * MILLI));
     }
 

@@ -56,9 +56,9 @@ impl World {
                 self.accepts_clients[victim] = false;
                 self.record_fault(&[victim]);
                 self.stop(victim, false, false);
-                let after = self.state.random.below(2 * eviction_delay);
+                let after = self.state.random.below(2 * self.state.plan.eviction_delay_after_kill());
                 self.state.agenda.after(after, Event::Start { slot: victim });
-                self.state.schedule_burst_at_eviction();
+                self.state.schedule_burst_after_kill();
                 self.run_for(after + MILLI);
             }
             _ if up.len() > 1 => {

@@ -29,6 +29,7 @@
 //! | `durable`, `storage_thread` | Durable histories and work queues, and each node's part of the partition |
 //! | `driven` | A cluster whose clients and endpoints are those of another simulation |
 //! | `version_race` | A race between the join of an older node and the creation of a newer channel |
+//! | `evictions` | Which faults lead to an eviction, and when |
 //! | `races` | Staged races around the start or the eviction of a node |
 
 pub mod backend;
@@ -42,6 +43,7 @@ pub(crate) mod driven;
 pub mod durable;
 mod endpoint;
 pub mod event_reader;
+pub mod evictions;
 pub mod flow;
 pub mod histories;
 pub mod iteration;

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 
+use wrs_core::unstable::id::NodeSession;
 use wrs_core::unstable::pattern::Pattern;
 
 use super::flow::{Flow, ReadSpeed};
@@ -277,6 +278,12 @@ pub struct Model {
     /// The node sessions that have ended, as prefixes of client ids. `ended_processes` has the processes that have ended.
     pub ended_sessions: BTreeSet<String>,
     pub(super) ended_processes: BTreeSet<(usize, u64)>,
+    /// When the latest lease of each node session ends, in true time.
+    pub lease_ends: BTreeMap<NodeSession, u64>,
+    /// When the eviction of a node session was first applied, in true time.
+    pub evicted_at: BTreeMap<NodeSession, u64>,
+    /// When the cluster stopped waiting for the clients of an evicted node session, in true time.
+    pub closed_at: BTreeMap<NodeSession, u64>,
     /// Whether more voters have lost their state than the cluster tolerates.
     pub is_state_lost: bool,
     /// The true times at which nothing was in flight.

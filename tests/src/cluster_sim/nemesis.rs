@@ -107,7 +107,7 @@ impl World {
             };
             self.state.agenda.after(after, Event::Start { slot });
         }
-        self.state.schedule_burst_at_eviction();
+        if is_silent { self.state.schedule_burst_at_eviction() } else { self.state.schedule_burst_after_kill() }
     }
 
     /// Sends SIGTERM, and schedules a restart.
@@ -216,14 +216,62 @@ impl World {
         }
     }
 
+    /// The open connections between nodes, or only those of one node.
+    fn open_links(&self, slot: Option<usize>) -> Vec<usize> {
+        let is_open = |link: &usize| {
+            let link = &self.state.connections[*link];
+            link.route.is_some_and(|(a, b)| slot.is_none_or(|slot| slot == a || slot == b))
+                && link.ends.iter().all(|end| end.owner().is_some())
+        };
+        (0..self.state.connections.len()).filter(is_open).collect()
+    }
+
+    /// Makes one of a node's connections to other nodes lose all further data, in one direction or both.
+    pub(super) fn drop_link(&mut self, slot: usize) {
+        let links = self.open_links(Some(slot));
+        let Some(link) = self.state.random.pick(&links).copied() else { return };
+        let (a, b) = self.state.connections[link].route.unwrap_or_default();
+        self.record_fault(&[a, b]);
+        let spared = self.state.random.below(4) as usize;
+        self.state.print_trace(|| format!("wire {link} is dropped silently"));
+        for (side, pipe) in self.state.connections[link].pipes.iter_mut().enumerate() {
+            pipe.is_dropped |= side != spared;
+        }
+    }
+
+    /// Cuts a node off for `span`. TCP backs off meanwhile, so some of its connections stay silent until they time out.
+    pub(super) fn pause_network(&mut self, slot: usize, span: u64) {
+        self.record_fault(&(0..self.state.plan.slots).collect::<Vec<_>>());
+        self.state.print_trace(|| format!("the network of node {slot} pauses for {} ms", span / MILLI));
+        self.state.network.partition(&Partition::Isolate(slot));
+        for link in self.open_links(Some(slot)) {
+            let is_dropped = self.state.random.coin();
+            for pipe in &mut self.state.connections[link].pipes {
+                pipe.is_dropped |= is_dropped;
+            }
+        }
+        self.state.agenda.after(span, Event::HealNetwork);
+    }
+
+    fn blip(&mut self, slot: usize) {
+        let span = MILLI + self.state.random.below(self.state.plan.lease());
+        if self.state.random.coin() { self.pause_for(slot, span) } else { self.pause_network(slot, span) }
+    }
+
+    /// Cuts every node off from all others for `span`.
+    pub(super) fn start_outage(&mut self, span: u64) {
+        let slots = self.state.plan.slots;
+        self.record_fault(&(0..slots).collect::<Vec<_>>());
+        self.state.print_trace(|| format!("no node reaches another for {} ms", span / MILLI));
+        for (from, to) in (0..slots * slots).map(|n| (n / slots, n % slots)) {
+            self.state.network.set_broken(from, to, from != to);
+        }
+        self.state.agenda.after(span, Event::HealNetwork);
+    }
+
     /// Breaks a connection between nodes at a random byte, possibly after garbage.
     fn cut_link(&mut self) {
-        let links: Vec<usize> = (0..self.state.connections.len())
-            .filter(|link| {
-                let link = &self.state.connections[*link];
-                link.route.is_some() && link.ends.iter().all(|end| end.owner().is_some())
-            })
-            .collect();
+        let links = self.open_links(None);
         let Some(link) = self.state.random.pick(&links).copied() else { return };
         let (a, b) = self.state.connections[link].route.unwrap_or_default();
         self.record_fault(&[a, b]);
@@ -300,7 +348,8 @@ impl World {
                 self.state.agenda.after(after + 8 * SECOND, Event::Start { slot });
             }
         }
-        self.state.schedule_burst_at_eviction();
+        // A node with a failing disk is evicted as soon as its lease has ended, like a killed one.
+        self.state.schedule_burst_after_kill();
     }
 
     fn set_disk_health(&mut self, slot: usize, health: DiskHealth) {
@@ -367,6 +416,9 @@ pub fn inject_fault(world: &mut World) {
         nemesis.newcomer,
         nemesis.disk,
         nemesis.refuse,
+        nemesis.drop,
+        nemesis.blip,
+        nemesis.outage,
     ];
     if weights.iter().all(|weight| *weight == 0) {
         return;
@@ -401,6 +453,12 @@ pub fn inject_fault(world: &mut World) {
         9 => {
             world.record_fault(&[]);
             world.state.refuse_until = world.state.now() + world.state.random.below(2 * SECOND);
+        }
+        10 => world.drop_link(slot),
+        11 if world.can_spare_one() => world.blip(slot),
+        12 => {
+            let span = world.state.random.below(3 * world.state.plan.config.out_after().as_nanos() as u64);
+            world.start_outage(span);
         }
         _ => {}
     }

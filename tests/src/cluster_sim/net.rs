@@ -31,6 +31,8 @@ pub struct Pipe {
     pub scheduled: usize,
     /// Whether further chunks wait for the network to heal.
     pub stalled: bool,
+    /// Whether further chunks are lost although the network works, as after a firewall has forgotten the connection.
+    pub is_dropped: bool,
     /// When the newest chunk arrives, in true time.
     pub last_arrival_at: u64,
     /// The maximum number of bytes that are in flight or unread.
@@ -44,6 +46,7 @@ impl Pipe {
             in_flight_bytes: 0,
             scheduled: 0,
             stalled: false,
+            is_dropped: false,
             last_arrival_at: 0,
             window,
         }

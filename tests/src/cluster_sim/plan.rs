@@ -13,7 +13,7 @@ use wrs_core::unstable::settings::PROTOCOL_MIN;
 use wrs_core::unstable::web::{PageContext, Pages};
 
 use super::single_node::plan::Alone;
-use crate::sim::Random;
+use crate::sim::{MILLI, Random};
 
 /// The cluster port of every node.
 pub const NODE_PORT: u16 = 4000;
@@ -67,6 +67,12 @@ pub struct Nemesis {
     pub disk: u32,
     /// Connection attempts between nodes are refused for a while.
     pub refuse: u32,
+    /// A connection between nodes goes silent for good, while new ones work.
+    pub drop: u32,
+    /// A node's process or network pauses for at most the length of a lease.
+    pub blip: u32,
+    /// No node reaches any other, often for so long that they close their clients.
+    pub outage: u32,
 }
 
 /// Options that steer a run towards races, such as messages that cross during a membership change.
@@ -221,6 +227,7 @@ impl Plan {
         };
         let has_no_faults = random.below(6) == 0;
         let weight = |random: &mut Random, value: u32| if random.below(3) > 0 { value } else { 0 };
+        let network_random = &mut Random::new(seed).branch(10);
         let nemesis = Nemesis {
             mean_ms: if has_no_faults { 0 } else { pick(random, &[300, 1_000, 3_000]) },
             crash: weight(random, 3),
@@ -233,6 +240,9 @@ impl Plan {
             newcomer: weight(random, 2),
             disk: if memory { 0 } else { weight(random, 1) + if aim.disks { 12 } else { 0 } },
             refuse: weight(random, 1),
+            drop: weight(network_random, 3),
+            blip: weight(network_random, 3),
+            outage: weight(network_random, 1),
         };
         // With one initial node, allow only one new node. Two would be a majority of the addresses that the name resolves to.
         let slots = if forming == Forming::Dns && nodes == 1 { slots.min(2) } else { slots };
@@ -269,10 +279,20 @@ impl Plan {
         }
     }
 
-    /// The approximate time from a node's last message until the leader evicts it, in nanoseconds.
+    /// The length of a lease, in nanoseconds.
+    pub fn lease(&self) -> u64 {
+        (self.config.election_timeout_min * 3 / 4).as_nanos() as u64
+    }
+
+    /// The approximate time from a killed node's last message until the leader evicts it, in nanoseconds.
+    pub fn eviction_delay_after_kill(&self) -> u64 {
+        self.lease() + self.lease() / 10 + 100 * MILLI
+    }
+
+    /// The same for a silent node, whose link must first time out and then gets time to reconnect.
     pub fn eviction_delay(&self) -> u64 {
-        let lease = self.config.election_timeout_min * 3 / 4;
-        (lease + lease / 10 + ms(100)).as_nanos() as u64
+        let reconnect = self.eviction_delay_after_kill() - self.config.heartbeat.as_nanos() as u64;
+        self.config.election_timeout_min.as_nanos() as u64 + reconnect.min(1_500 * MILLI) + 50 * MILLI
     }
 
     /// The address of the node in a slot.

@@ -344,8 +344,19 @@ pub(super) fn plan(seed: u64, root: &Random) -> Plan {
     plan.forming = Forming::Given;
     plan.memory = true;
     plan.nemesis.disk = 0;
-    plan.nemesis =
-        Nemesis { mean_ms: 0, crash: 3, drain: 1, pause: 2, partition: 2, cut: 2, stall: 1, ..Nemesis::default() };
+    plan.nemesis = Nemesis {
+        mean_ms: 0,
+        crash: 3,
+        drain: 1,
+        pause: 2,
+        partition: 2,
+        cut: 2,
+        stall: 1,
+        drop: 1,
+        blip: 1,
+        outage: 1,
+        ..Nemesis::default()
+    };
     plan
 }
 

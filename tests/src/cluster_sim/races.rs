@@ -29,7 +29,7 @@ fn cluster(seed: u64, nodes: usize) -> World {
     cluster_with(seed, nodes, |_| {})
 }
 
-fn cluster_with(seed: u64, nodes: usize, adjust: impl FnOnce(&mut Plan)) -> World {
+pub(super) fn cluster_with(seed: u64, nodes: usize, adjust: impl FnOnce(&mut Plan)) -> World {
     let root = Random::new(seed);
     let mut plan = Plan::of(seed, Aim::default(), &mut root.branch(1));
     plan.nodes = nodes;
@@ -51,7 +51,7 @@ fn cluster_with(seed: u64, nodes: usize, adjust: impl FnOnce(&mut Plan)) -> Worl
 }
 
 impl World {
-    fn require(&self, holds: bool, failure: &str) -> Result<(), String> {
+    pub(super) fn require(&self, holds: bool, failure: &str) -> Result<(), String> {
         self.report()?;
         holds.then_some(()).ok_or_else(|| format!("seed {}: {failure}", self.state.plan.seed))
     }
@@ -62,7 +62,7 @@ impl World {
         self.state.model.clients[client_index].response.as_ref().map(|response| response.status)
     }
 
-    fn get_from(&mut self, slot: usize, shard: usize, path: &str) -> Option<Response> {
+    pub(super) fn get_from(&mut self, slot: usize, shard: usize, path: &str) -> Option<Response> {
         let client_index = self.connect_at(slot, shard, true)?;
         self.request(client_index, "GET", path, "", RequestKind::Unchecked);
         self.await_status(client_index);
@@ -81,7 +81,7 @@ impl World {
         Ok(client_index)
     }
 
-    fn subscribe_on(&mut self, slot: usize, shard: usize, channel: usize) -> Result<(), String> {
+    pub(super) fn subscribe_on(&mut self, slot: usize, shard: usize, channel: usize) -> Result<(), String> {
         let client_index = self.request_join_on(slot, shard, channel)?;
         let status = self.await_status(client_index);
         self.require(status == Some(101), "a subscription was refused")

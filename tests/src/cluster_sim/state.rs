@@ -14,7 +14,9 @@ use wrs_core::input::Input;
 use wrs_core::time::Time;
 use wrs_core::unstable::catalogue::{Command, applied_commands};
 use wrs_core::unstable::codec::deflate::Inflate;
-use wrs_core::unstable::id::ChannelId;
+use wrs_core::unstable::id::{ChannelId, NodeSession};
+use wrs_core::unstable::members::NodeChange;
+use wrs_core::unstable::peer_message::Order;
 use wrs_core::wire::backlog::{Backlog, Held};
 
 use super::backend::Backend;
@@ -311,6 +313,8 @@ pub struct Node {
     pub disk_faulty_until: u64,
     /// How often a process in this slot was evicted from its cluster.
     pub evictions: u64,
+    /// The node session that shard 0 last announced to its siblings.
+    pub session: Option<NodeSession>,
 }
 
 /// The state of a run apart from the shards.
@@ -437,7 +441,7 @@ impl State {
             transmission = connection.route.and(*bandwidth).map_or(0, |rate| bytes.len() as u64 * SECOND / rate);
         }
         pipe.in_flight.push_back(chunk);
-        if pipe.stalled {
+        if pipe.stalled || pipe.is_dropped {
             return;
         }
         let arrives = match connection.route {
@@ -468,7 +472,7 @@ impl State {
             for side in 0..2 {
                 let (from, to) = if side == 0 { (a, b) } else { (b, a) };
                 let pipe = &mut connection.pipes[side];
-                if !pipe.stalled || network.is_broken(from, to) {
+                if !pipe.stalled || pipe.is_dropped || network.is_broken(from, to) {
                     continue;
                 }
                 pipe.stalled = false;
@@ -582,6 +586,29 @@ impl SimHost<'_> {
         }
     }
 
+    /// Records the sessions and leases that shard 0 passes to a sibling. Those of a node with one shard cannot be observed.
+    fn record_lease(&mut self, message: &PeerMessage) {
+        let node = &mut self.state.nodes[self.slot];
+        match (message, node.session) {
+            (PeerMessage::Order(Order::Life(session)), _) => node.session = Some(*session),
+            (PeerMessage::Order(Order::Lease(until)), Some(session)) if *until < Time::MAX => {
+                let end = if *until == Time::ZERO { 0 } else { node.clock.true_at(until.as_nanos()) };
+                self.state.model.lease_ends.insert(session, end);
+            }
+            _ => {}
+        }
+    }
+
+    /// Invariant: a node is not evicted before its lease has ended, even if its process has.
+    fn check_eviction(&mut self, session: NodeSession) {
+        let now = self.state.now();
+        let model = &mut self.state.model;
+        model.evicted_at.entry(session).or_insert(now);
+        if let Some(left) = model.lease_ends.get(&session).and_then(|end| end.checked_sub(now)) {
+            model.record_violation(format!("{session:?} was evicted {} ms before its lease ended", left / MILLI));
+        }
+    }
+
     fn peer_client(&self, conn_index: usize, side: usize) -> Option<usize> {
         match &self.state.connections[conn_index].ends[1 - side] {
             End::Client(client_index) => Some(*client_index),
@@ -667,10 +694,18 @@ impl Host for SimHost<'_> {
         }
         for (log_index, command) in applied_commands(&message) {
             self.check_applied(log_index, to, &command);
+            match command {
+                Command::Node(NodeChange::Gone { life: session, closed: false }) => self.check_eviction(session),
+                Command::Node(NodeChange::Closed(session)) => {
+                    self.state.model.closed_at.entry(session).or_insert(self.state.agenda.now());
+                }
+                _ => {}
+            }
             if matches!(command, Command::Node(_)) {
                 self.state.start_burst();
             }
         }
+        self.record_lease(&message);
         let bytes = message.data().unwrap_or(0);
         let window = self.state.plan.config.peer_window_bytes;
         let workers = &mut self.state.nodes[self.slot].workers;

@@ -79,6 +79,7 @@ impl World {
                 started_at: 0,
                 disk_faulty_until: 0,
                 evictions: 0,
+                session: None,
             })
             .collect();
         World {

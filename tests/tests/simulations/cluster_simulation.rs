@@ -9,10 +9,11 @@
 
 use std::ops::Range;
 
+use wrs_core::unstable::mutation::{OF_EVICTIONS, switch_on};
 use wrs_tests::cluster_sim;
 use wrs_tests::cluster_sim::plan::Aim;
 use wrs_tests::cluster_sim::version_race::{self, Winner};
-use wrs_tests::cluster_sim::{races, replay};
+use wrs_tests::cluster_sim::{evictions, races, replay};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..6;
@@ -165,6 +166,22 @@ fn an_earlier_id_of_a_voter_does_not_start_a_recovery() {
 #[test]
 fn no_node_may_stop_right_after_another_has_crashed() {
     replay::run_in_parallel(&replay::seeds(0..3, 0..20), races::an_operator_asks_right_after_a_crash);
+}
+
+#[test]
+fn blips_close_no_client_and_failed_nodes_are_evicted_in_time() {
+    replay::run_in_parallel(&replay::seeds(0..8, 0..160), evictions::run);
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn the_eviction_checks_notice_each_mutant() {
+    for (mutant, _) in OF_EVICTIONS {
+        switch_on(Some(*mutant));
+        let failure = (0..100).find_map(|seed| evictions::run(seed).err());
+        switch_on(None);
+        eprintln!("{mutant:?}: {}", failure.unwrap_or_else(|| panic!("{mutant:?} was not detected")));
+    }
 }
 
 /// If the credit were not returned, the window between the two nodes would stay full and publishers would stay paused.

@@ -20,7 +20,8 @@ pub(super) fn plan(seed: u64, root: &Random) -> Plan {
     plan.memory = false;
     plan.forming = Forming::Seeds;
     plan.options = Some(Options::default());
-    plan.nemesis = Nemesis { crash: 1, partition: 2, cut: 4, stall: 1, newcomer: 3, ..Nemesis::default() };
+    plan.nemesis =
+        Nemesis { crash: 1, partition: 2, cut: 4, stall: 1, newcomer: 3, drop: 1, outage: 1, ..Nemesis::default() };
     plan.config = Config { channels_max: 1_000, snapshot_length: SNAPSHOT_LENGTH as _, ..plan.config };
     wrs_storage::steps::set_small(seed % 2 == 1);
     plan

@@ -756,8 +756,19 @@ pub fn run(seed: u64) -> Result<[u64; 4], String> {
     plan.forming = Forming::Given;
     plan.memory = true;
     plan.nemesis.disk = 0;
-    plan.nemesis =
-        Nemesis { mean_ms: 0, crash: 3, drain: 1, pause: 2, partition: 2, cut: 2, stall: 1, ..Nemesis::default() };
+    plan.nemesis = Nemesis {
+        mean_ms: 0,
+        crash: 3,
+        drain: 1,
+        pause: 2,
+        partition: 2,
+        cut: 2,
+        stall: 1,
+        drop: 1,
+        blip: 1,
+        outage: 1,
+        ..Nemesis::default()
+    };
     plan.config.channels_max = 1_000;
     plan.config.history_bytes_max = pick(random, &[1 << 20, 1 << 20, 12_000]);
     let small = plan.config.history_bytes_max < 1 << 20;

@@ -56,6 +56,17 @@ pub(super) fn pause(load: &mut Workload) -> Result<usize, String> {
     load.verify()
 }
 
+/// Cuts all nodes off from each other while clients publish. Invariant: no message is lost.
+pub(super) fn outage(load: &mut Workload) -> Result<usize, String> {
+    fill(load)?;
+    let max = pick(&mut load.world.state.random, &[10 * SECOND, 30 * SECOND, 120 * SECOND]);
+    let span = 5 * SECOND + load.world.state.random.below(max - 5 * SECOND);
+    load.world.start_outage(span);
+    load.run_for(span + 4 * SECOND);
+    load.wait_until_ready()?;
+    load.verify()
+}
+
 pub(super) fn scale_down(load: &mut Workload) -> Result<usize, String> {
     fill(load)?;
     let first = load.any_node();

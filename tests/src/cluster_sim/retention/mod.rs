@@ -24,6 +24,8 @@ const SMALL_MEMORY: usize = 64 << 10;
 pub enum Scenario {
     /// A node, or one of its shards, stops running for up to 10 s. Or its network does.
     Pause,
+    /// No node reaches another for up to two minutes.
+    Outage,
     /// Two nodes get SIGTERM at about the same time.
     ScaleDown,
     /// Each node is restarted as soon as the previous one is ready.
@@ -48,6 +50,7 @@ impl Scenario {
             3 => Scenario::CrashAfterReady,
             4 => Scenario::ManyKeys,
             5 => Scenario::LargeHistory,
+            6 => Scenario::Outage,
             _ => Scenario::Pause,
         }
     }
@@ -65,6 +68,7 @@ pub fn run(seed: u64) -> Result<usize, String> {
     let mut load = Workload::new(world);
     let result = match scenario {
         Scenario::Pause => faults::pause(&mut load),
+        Scenario::Outage => faults::outage(&mut load),
         Scenario::ScaleDown => faults::scale_down(&mut load),
         Scenario::RollingRestart => faults::rolling_restart(&mut load),
         Scenario::CrashDuringStop => faults::crash_during_stop(&mut load),
@@ -85,6 +89,8 @@ fn plan(seed: u64, scenario: Scenario, root: &Random) -> Plan {
         Scenario::Pause | Scenario::RollingRestart | Scenario::CrashAfterReady => pick(random, &[3, 3, 4, 5]),
         Scenario::ScaleDown => pick(random, &[3, 4, 5, 5]),
         Scenario::CrashDuringStop => 5,
+        // A larger cluster may evict both nodes of a history if they reconnect long after the majority.
+        Scenario::Outage => pick(random, &[2, 3, 3, 4]),
         Scenario::ManyKeys | Scenario::LargeHistory => pick(random, &[1, 3]),
     };
     plan.slots = plan.nodes;
