@@ -157,6 +157,8 @@ impl Run {
     /// channel does not expire because its clients could not connect.
     fn outage(&mut self) -> Result<(), String> {
         let world = &mut self.world;
+        // The timers of the subscriptions would wake idle shards.
+        world.run_for(10 * SECOND);
         let timed = probes::create(world, Pattern::PubSub, None, Some(CHANNEL_TIMEOUT_MS))
             .ok_or("the channel was not created")?;
         world.start_outage(40 * SECOND);
