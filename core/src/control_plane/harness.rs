@@ -645,8 +645,8 @@ impl Sim {
             self.check_lease_of(*session);
         }
         if let Command::Node(NodeChange::Closed(session)) = &command {
-            let has_session = |peer: &SimNode| peer.cluster.life() == *session;
-            assert!(!self.nodes.values().any(has_session), "a session was closed before its node noticed");
+            let has_clients = |peer: &SimNode| peer.cluster.life() == *session && !peer.cluster.lease.is_lost();
+            assert!(!self.nodes.values().any(has_clients), "a session was closed before its node noticed");
         }
         if let Command::Create { id, .. } = &command {
             assert!(!self.rejected.contains(id), "a rejected change was applied");

@@ -167,6 +167,11 @@ impl Lease {
         is_lost && std::mem::replace(&mut self.lost, self.published) != self.published
     }
 
+    /// Whether the loss of the current lease has been reported, and no other has followed.
+    pub(super) fn is_lost(&self) -> bool {
+        self.published > Time::ZERO && self.lost == self.published
+    }
+
     /// Returns the expiry of the last lease.
     pub(super) fn until(&self) -> Time {
         self.until

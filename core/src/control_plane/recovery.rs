@@ -176,6 +176,11 @@ impl Cluster {
 
     /// Bootstraps a new cluster from this node's state.
     fn recover_from_own_state(&mut self) {
+        if self.lease.is_lost() {
+            // The lost majority may have evicted this node and continued its histories, and the new log would never say so.
+            self.proposals.session_abandoned();
+            self.start_session();
+        }
         let (Some(group), Some(old)) = (&self.group, self.me.cluster) else { return };
         let raft = &group.raft;
         let log = raft.log();

@@ -429,6 +429,22 @@ fn an_evicted_node_that_becomes_leader_closes_its_old_session() {
 }
 
 #[test]
+fn a_recovery_ends_a_session_that_was_kept_without_a_leader() {
+    let mut sim = Sim::of(7, 3);
+    sim.converge_within(millis(4_000));
+    let n = (sim.leader().unwrap() + 1) % 3;
+    sim.isolate(n);
+    sim.run_for(millis(20_000));
+    assert_eq!(sim.nodes[&n].ended_sessions, 0);
+    sim.kill((n + 1) % 3);
+    sim.kill((n + 2) % 3);
+    sim.with(n, |cluster, now| cluster.recover(now, Ticket(1)));
+    sim.run_for(millis(5_000));
+    assert_eq!(sim.nodes[&n].ended_sessions, 1, "its histories may be outdated");
+    assert!(sim.has_lease(n), "{}", sim.describe());
+}
+
+#[test]
 fn an_isolated_node_keeps_its_session_for_a_limited_time() {
     let mut sim = Sim::of(7, 3);
     sim.converge_within(millis(4_000));

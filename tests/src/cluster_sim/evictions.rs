@@ -137,6 +137,7 @@ impl Run {
         world.record_fault(&[self.victim]);
         fault(world, self.victim);
         world.run_for(20 * SECOND);
+        world.report()?;
         let elections = world.view(survivor).ok_or("no view of the cluster")?.term - term;
         let limit =
             limit + elections.saturating_sub(1) * world.state.plan.config.election_timeout_max.as_nanos() as u64;
