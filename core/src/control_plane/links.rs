@@ -103,6 +103,13 @@ impl<K: Ord + Copy> Since<K> {
         self.0.insert(key, since);
     }
 
+    /// Sets all start times to `at`, which may be in the future.
+    pub(super) fn restart(&mut self, at: Time) {
+        for since in self.0.values_mut() {
+            *since = at;
+        }
+    }
+
     /// Moves all start times forward by the duration of a stall of this node.
     pub(super) fn postpone(&mut self, stall: Duration) {
         for since in self.0.values_mut() {

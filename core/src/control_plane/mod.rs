@@ -396,7 +396,8 @@ impl Cluster {
         self.advance(now);
         if !self.can_send() && self.members.node_of(session).is_some() {
             // This node may have been the one that was cut off, so its other links get their full time to follow.
-            self.unlinked = Since::default();
+            // After a long outage, the dials that were started during it may have to time out first.
+            self.unlinked.restart(if self.lease.is_lost() { now + self.config.dial_timeout } else { now });
         }
         self.links.up(now, session, introduction.clone(), from);
         self.cancel_departure(introduction.node, session);

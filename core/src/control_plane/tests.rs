@@ -434,7 +434,7 @@ fn a_recovery_ends_a_session_that_was_kept_without_a_leader() {
     sim.converge_within(millis(4_000));
     let n = (sim.leader().unwrap() + 1) % 3;
     sim.isolate(n);
-    sim.run_for(millis(20_000));
+    sim.run_for(millis(12_000));
     assert_eq!(sim.nodes[&n].ended_sessions, 0);
     sim.kill((n + 1) % 3);
     sim.kill((n + 2) % 3);

@@ -155,7 +155,7 @@ impl Run {
     }
 
     /// Invariant: nodes that cannot reach each other close their clients in the time that a leader would wait for that. A
-    /// channel does not expire because its clients could not connect.
+    /// channel does not expire because its clients could not connect, and no node is evicted afterwards.
     fn outage(&mut self) -> Result<(), String> {
         let world = &mut self.world;
         // The timers of the subscriptions would wake idle shards.
@@ -173,8 +173,7 @@ impl Run {
         world.wait_until_healthy(world.convergence_timeout())?;
         world.run_for(SECOND);
         let has_expired = world.state.model.channels[timed].expired_at.is_some();
-        // After an eviction, a channel may move to a node that knows only its last use.
-        world
-            .require(!has_expired || !world.state.model.evicted_at.is_empty(), "a channel expired because of an outage")
+        world.require(world.state.model.evicted_at.is_empty(), "a node was evicted after an outage")?;
+        world.require(!has_expired, "a channel expired because of an outage")
     }
 }

@@ -89,8 +89,7 @@ fn plan(seed: u64, scenario: Scenario, root: &Random) -> Plan {
         Scenario::Pause | Scenario::RollingRestart | Scenario::CrashAfterReady => pick(random, &[3, 3, 4, 5]),
         Scenario::ScaleDown => pick(random, &[3, 4, 5, 5]),
         Scenario::CrashDuringStop => 5,
-        // A larger cluster may evict both nodes of a history if they reconnect long after the majority.
-        Scenario::Outage => pick(random, &[2, 3, 3, 4]),
+        Scenario::Outage => pick(random, &[2, 3, 4, 5, 5]),
         Scenario::ManyKeys | Scenario::LargeHistory => pick(random, &[1, 3]),
     };
     plan.slots = plan.nodes;
