@@ -2,7 +2,9 @@
 #
 #   docker compose up --build
 #
-# The first start creates the API token, the JWT secret and the cluster secret in deploy/secrets.
+# The first start creates the API token, the JWT secret and the cluster secret in deploy/secrets. To create a channel:
+#
+#   curl -H "Authorization: Bearer $(cat deploy/secrets/api-token)" http://localhost:8080/channels -d '{"pattern":"pub-sub"}'
 
 x-node: &node
   image: ${WRS_IMAGE:-wrs:0.8.0}

@@ -13,7 +13,7 @@ use crate::effect::FileName;
 use crate::settings::{Listener, Rule, VERSION};
 use crate::telemetry::event::{Event, LogEvent};
 use crate::users::namespaces::Namespaces;
-use crate::web::{PageContext, Pages};
+use crate::web::{PageContext, Pages, base_urls};
 use crate::webhook::pusher_urls;
 
 /// The user in the suggestion of the greeting.
@@ -69,13 +69,13 @@ impl Boot {
 
     /// The text for a user who starts the node in a terminal. `port` is the one that it listens on.
     pub fn greeting(&self, runtime: &str, port: u16) -> String {
-        let base = self.local_url(port);
+        let base = self.client_url(port);
         let header = if self.config.auth.is_some() { "-H 'Authorization: Bearer API-TOKEN' " } else { "" };
         let suggestion = format!(
             "open {base}/client in a browser, or create a channel:\n  \
              curl {header}-d '{{\"pattern\":\"pub-sub\"}}' {base}/channels"
         );
-        self.greeting_around(runtime, &base, &suggestion)
+        self.greeting_around(runtime, port, &suggestion)
     }
 
     /// Like [`Boot::greeting`], but suggests a named channel if the options let a user join one. `command` is the start of a
@@ -84,25 +84,34 @@ impl Boot {
         let config = options.to_internal(&self.config);
         let channel = config.jwt.secret.as_ref().and_then(|_| Namespaces::of(&config).example_channel(EXAMPLE_USER));
         let Some(channel) = channel else { return self.greeting(runtime, port) };
-        let base = self.local_url(port);
+        let base = self.client_url(port);
         let suggestion = format!(
             "to join {channel} as {EXAMPLE_USER}, sign a token and paste it into the test client:\n  \
              {command} jwt {EXAMPLE_USER}\n  \
              {base}/client#id={}",
             channel.replace('+', "%2B")
         );
-        self.greeting_around(runtime, &base, &suggestion)
+        self.greeting_around(runtime, port, &suggestion)
     }
 
-    fn greeting_around(&self, runtime: &str, base: &str, suggestion: &str) -> String {
+    fn greeting_around(&self, runtime: &str, port: u16, suggestion: &str) -> String {
+        let (local, base) = (self.local_url(port), self.client_url(port));
         format!(
-            "wrs {VERSION} ({runtime}, {} shards, up to {} clients) listening on {base}\n\
+            "wrs {VERSION} ({runtime}, {} shards, up to {} clients) listening on {local}\n\
              {suggestion}\n\
              the manual is at {base}/readme; other nodes join at {}; stop with Ctrl-C",
             self.config.shards,
             self.config.clients_max,
             self.node_address()
         )
+    }
+
+    /// The URL to suggest to a user. Behind a proxy or in a container, only the public port leads to the node.
+    fn client_url(&self, port: u16) -> String {
+        match self.config.public_api_port {
+            Some(public_port) => base_urls(self.config.public_ssl, &self.config.domain, public_port).0,
+            None => self.local_url(port),
+        }
     }
 
     /// The URL at which this machine reaches the node.

@@ -31,7 +31,7 @@ const PROGRESS = { encode: (progress) => JSON.stringify({ progress }), pattern: 
 // `blocks` are the positions of a sample's code among the section's blocks of JavaScript and HTML. `consoleOf` is the section that says on
 // which of the server's pages to run it. Other samples get a page on another origin. After a restart, a sample `resumes` without a loss,
 // only `reconnects`, or stays closed.
-const README = ['README.md', 'Get started'];
+const README = ['README.md', 'Add users and jobs'];
 const QUICKSTART = ['docs/quickstart.md', 'Subscribe'];
 const HTMX = ['docs/subscribe.md', 'htmx'];
 const SAMPLES = Object.entries({

@@ -93,18 +93,26 @@ describe('examples', () => {
   before(async () => { node = await startNode(); });
   after(async () => { await node?.stop(); });
 
+  test('the README connects two clients on a server without a configuration, as printed', { skip: withoutChromium }, async (t) => {
+    const blocks = snippets('README.md', 'Connect two clients');
+    const { data, token } = JSON.parse(await run(inLanguage('sh', blocks).replace('http://127.0.0.1:8080', node.origin)));
+    const script = inLanguage('js', blocks).replace('ID', data.id).replace('TOKEN', token);
+    const expectInFirst = await expectInBrowser(t, node.origin, script, ['hello']);
+    // Another text tells the second tab's message from the first one's.
+    await expectInBrowser(t, node.origin, script.replace('hello', 'hello again'), ['hello again']);
+    await expectInFirst(['hello again']);
+  });
+
   test('the README leads to a chat, and to a job that shows its progress and stops, as printed', { skip: withoutChromium }, async (t) => {
-    const blocks = snippets('README.md', 'Get started');
-    assert.deepEqual(snippets('README.md').map(({ language }) => language), ['sh', 'json', 'js', 'python', 'js', 'sh'], 'every block is tested');
+    const blocks = snippets('README.md', 'Add users and jobs');
+    assert.deepEqual(snippets('README.md').map(({ language }) => language), ['sh', 'js', 'sh', 'js', 'python', 'js', 'sh'], 'every block is tested');
     const port = String(await freePort());
     const [start, stop] = blocks.filter(({ language }) => language === 'sh').map(({ text }) => text);
     const worker = `${root}examples/run-python '' -u - <<'END' &\n${inLanguage('python', blocks).replace(':8080', `:${port}`)}END\n`;
     // The last command stands in for the second terminal.
     const terminal = shell(`${start}${worker}bash --norc -eu`, { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
     t.after(() => terminal.stop());
-    // Only the cursor and the time differ from run to run.
-    const message = inLanguage('json', blocks).trim().replace(/[{}]/g, '\\$&').replace(/"\w+-1"/, '"[^"]+-1"').replace(/\d{13}/, '\\d+');
-    await printedBy(terminal, new RegExp(message));
+    await printedBy(terminal, /"data":"hello","user":"ada"/);
     const [token] = await printedBy(terminal, /eyJ\S+/);
     const [stream] = await printedBy(terminal, /stream:ada:[\w-]{36}/);
     // The writer may skip a value, so the page must show one that the stream really has.

@@ -166,6 +166,15 @@ def test_compose_creates_its_secrets_requires_the_api_token_and_stores_data(bina
     jwt = subprocess.run([binary, "jwt", "ada"], env=signer, capture_output=True, text=True, check=True).stdout.strip()
     assert call(node, "/channels/room:lobby/messages", jwt, b"hello")[0] == 200
 
+    readme = (ROOT / "README.md").read_text()
+    header = re.search(r"`(-H .*)`", readme)[1]
+    for sample in (re.search(r"^curl .*", readme, re.MULTILINE)[0] + f" {header}", shell_block("deployment.md", "curl -H")):
+        local = re.sub(r"http://[\w.]+:8080", node.http, sample)
+        created = json.loads(subprocess.run(["bash", "--norc", "-c", local], cwd=tmp_path, capture_output=True, check=True).stdout)
+        with websockets.sync.client.connect(f"{node.ws}/channels/{created['data']['id']}/connect?token={created['token']}") as client:
+            client.send("hello")
+            assert client.recv(PATIENCE) == "hello"
+
 
 def test_the_systemd_unit_requires_the_api_token_and_stores_data(binary, start, tmp_path):
     etc, credentials = tmp_path / "etc", tmp_path / "credentials"

@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import re
+import select
 import shutil
 import signal
 import socket
@@ -17,7 +18,7 @@ import pytest
 import requests
 import trustme
 from gateways import API_TOKEN, BEARER, SECRET, user_token
-from processes import installed, reserve_port, unshared
+from processes import eventually, installed, reserve_port, unshared
 from tls_client import sync_client_context
 from websockets.sync.client import connect
 
@@ -72,6 +73,33 @@ def run(tmp_path):
         if process.poll() is None:
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
+
+
+@pytest.mark.parametrize("pattern", ["pub-sub", "push-pull", "work-queue", "req-repl", "fan-in-out", "echo"])
+def test_a_pattern_runs_on_a_server_without_a_configuration(binary, start, run, tmp_path, pattern):
+    text = (DOCS / "patterns.md").read_text(encoding="utf-8").split("## Try a pattern")[1]
+    assert examples("patterns.md", "sh", "Try a pattern") == ["wrs --data-dir data\n"]
+    server = start(**({"WRS_DATA_DIR": str(tmp_path / "data")} if pattern == "work-queue" else {}))
+    eventually(lambda: requests.get(f"{server.http}/readyz", timeout=SOON).ok, lambda: "the server is not ready")
+    (tmp_path / "wrs").symlink_to(os.path.abspath(binary))
+    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "WRS_API_PORT": str(server.port)}
+
+    def shell(command):
+        return run("bash", "--norc", "-c", command, env=environment, stdout=subprocess.PIPE)
+
+    assert shell(re.search(r"`(wrs create .*?)`", text)[1].replace("PATTERN", pattern)).wait(SOON) == 0
+    row = next(line for line in text.splitlines() if line.startswith("|") and f"`{pattern}`" in line)
+    *receivers, sender = re.findall(r"`(wrs .*?)`", row)
+    receivers = [shell(command) for command in receivers]
+    channel, token = (tmp_path / "channel").read_text().split()
+    url = f"{server.http}/channels/{channel}?token={token}"
+    # A queue keeps the task until its worker has started.
+    if pattern != "work-queue":
+        eventually(lambda: requests.get(url, timeout=SOON).json()["data"]["clients"] == len(receivers), lambda: "no receiver")
+    sent = shell(sender)
+    assert sent.wait(SOON) == 0
+    output = (receivers[0] if sender.startswith("wrs pub") else sent).stdout
+    assert select.select([output], [], [], SOON)[0] and b"hello" in output.read1()
 
 
 def prepare(folder, language, port, token):

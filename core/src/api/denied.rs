@@ -144,6 +144,11 @@ impl From<Denied> for Problem {
                 "A token is required. Pass it as \"Authorization: Bearer TOKEN\" or as ?token=TOKEN.",
             )
             .coded(ErrorCode::TokenMissing),
+            Denied::MissingWithoutNamespaces => Problem::unauthorized(
+                "This server has no namespaces, so first use does not create a channel. Create it with PUT /channels/NAME, \
+                 and pass the returned token as ?token=TOKEN. For namespaces and JWTs, run \"wrs init\".",
+            )
+            .coded(ErrorCode::TokenMissing),
             Denied::InvalidForName => Problem::unauthorized(UNKNOWN_TOKEN).coded(ErrorCode::TokenInvalid),
             // The token may be valid for another channel, so a client must not discard it.
             Denied::NoneForName => Problem::unauthorized(UNKNOWN_TOKEN).coded(ErrorCode::TokenMissing),

@@ -44,6 +44,8 @@ pub(crate) enum Denied {
     /// The name is absent, but may be a shared feed that the node has not loaded yet.
     DefinitionsUnknown,
     MissingForName,
+    /// There is no token, and the server has no namespaces, so only an explicit creation can provide the channel.
+    MissingWithoutNamespaces,
     InvalidForName,
     /// The client has tokens, which may be meant for other channels, but none of them applies.
     NoneForName,

@@ -145,7 +145,9 @@ pub(crate) fn authorize(
         (Some(denied), _) if identity.is_some() => {
             Err(missing_claim(namespaces, principal, name, intent).unwrap_or(denied))
         }
-        (Some(_), _) => Err(refusal.unwrap_or(if has_tokens { Denied::NoneForName } else { Denied::MissingForName })),
+        (Some(_), _) if has_tokens => Err(refusal.unwrap_or(Denied::NoneForName)),
+        (Some(_), _) if namespaces.is_empty() => Err(Denied::MissingWithoutNamespaces),
+        (Some(_), _) => Err(Denied::MissingForName),
         (None, Some(id)) => granted(Grant::by_rights(id, allowed).with_backend_rights(backend_rights, intent)),
         (None, None) => absent(),
     }

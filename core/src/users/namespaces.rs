@@ -233,6 +233,10 @@ impl Namespaces {
         Ok(Namespaces { by_name: namespaces, digest: digest::of_namespaces(&json) })
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_name.is_empty()
+    }
+
     /// The digest by which nodes compare their namespaces.
     pub(crate) fn digest(&self) -> u64 {
         self.digest

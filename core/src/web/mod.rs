@@ -72,17 +72,17 @@ pub struct PageContext {
 }
 
 impl PageContext {
-    /// Returns the service's base URLs for HTTP and for WebSockets. The port is omitted if it is the scheme's default.
     fn bases(&self) -> (String, String) {
-        let (http, ws, implied) = if self.tls { ("https", "wss", 443) } else { ("http", "ws", 80) };
-        let host = if self.domain.contains(':') && !self.domain.starts_with('[') {
-            format!("[{}]", self.domain)
-        } else {
-            self.domain.clone()
-        };
-        let authority = if self.public_port == implied { host } else { format!("{host}:{}", self.public_port) };
-        (format!("{http}://{authority}"), format!("{ws}://{authority}"))
+        base_urls(self.tls, &self.domain, self.public_port)
     }
+}
+
+/// Returns the service's base URLs for HTTP and for WebSockets. The port is omitted if it is the scheme's default.
+pub(crate) fn base_urls(tls: bool, domain: &str, port: u16) -> (String, String) {
+    let (http, ws, implied) = if tls { ("https", "wss", 443) } else { ("http", "ws", 80) };
+    let host = if domain.contains(':') && !domain.starts_with('[') { format!("[{domain}]") } else { domain.to_owned() };
+    let authority = if port == implied { host } else { format!("{host}:{port}") };
+    (format!("{http}://{authority}"), format!("{ws}://{authority}"))
 }
 
 /// A page with a route of its own.

@@ -13,6 +13,10 @@ pub fn the_node_logs_where_it_listens(runtime: &Runtime) {
     assert!(log[0].contains(&format!("listening on http://127.0.0.1:{}", server.port)), "{log:?}");
     server.logged("/channels");
     assert!(server.get("/").status == 200);
+
+    let proxied = runtime.start(&["WRS_DOMAIN=relay.example", "WRS_PUBLIC_API_PORT=8080"]);
+    proxied.logged("http://relay.example:8080/channels");
+    proxied.logged("the manual is at http://relay.example:8080/readme");
 }
 
 #[cfg(unix)]

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use wrs_core::config::PusherApp;
+use wrs_tests::kit::node::Node;
 
-use super::app::{API_TOKEN, App, Socket, sign};
+use super::app::{API_TOKEN, App, Socket, body, sign};
 
 const ROOM: &str = "/channels/room:42/connect";
 
@@ -428,4 +429,22 @@ fn the_log_has_the_cause_of_a_refused_message_whatever_its_status() {
         let is_logged = |line: &String| line.contains(&format!("status={status}")) && line.contains(cause);
         assert!(app.node.lines.iter().any(is_logged), "{status}: {:#?}", app.node.lines);
     }
+}
+
+#[test]
+fn a_server_without_namespaces_says_how_to_get_a_named_channel() {
+    let mut app = App { node: Node::start(&[]) };
+    let refusal = |app: &mut App| {
+        let response = app.request("POST", "/channels/room:lobby/messages", "", "", "hello");
+        assert_eq!(response.status, 401);
+        body(&response)
+    };
+    let absent = refusal(&mut app);
+    assert_eq!(absent["code"], "token-missing");
+    assert!(absent["detail"].as_str().unwrap().contains("Create it with PUT /channels/NAME"), "{absent}");
+
+    let created = body(&app.request("PUT", "/channels/room:lobby", "", "", r#"{"pattern":"pub-sub"}"#));
+    let target = format!("/channels/room:lobby/messages?token={}", created["token"].as_str().unwrap());
+    assert_eq!(app.request("POST", &target, "", "", "hello").status, 200);
+    assert_eq!(refusal(&mut app), absent, "a client without a token cannot tell whether the channel exists");
 }
