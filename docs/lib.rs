@@ -2,6 +2,7 @@
 //!
 //! The Markdown files in this directory are the only source of the manual: people read them in the repository, and the
 //! server renders them at `/readme`. The directory is a crate so that `wrs-core` can be packaged without a copy of them.
+//! For the same reason, `root/` has symbolic links to the pages at the root of the repository, which Cargo packs as files.
 
 /// A group of pages in the navigation.
 #[derive(Debug)]
@@ -17,7 +18,7 @@ pub struct Section {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Page {
-    /// The file name without `.md`.
+    /// The file name in lower case, without `.md`.
     pub name: &'static str,
     /// The contents. The first line is the title, as a level-one heading.
     pub markdown: &'static str,
@@ -31,6 +32,9 @@ macro_rules! page {
     };
     ($name:literal, starts_server: $starts_server:literal) => {
         Page { name: $name, markdown: include_str!(concat!($name, ".md")), starts_server: $starts_server }
+    };
+    ($name:literal, at_root: $file:literal) => {
+        Page { name: $name, markdown: include_str!(concat!("root/", $file)), starts_server: true }
     };
 }
 
@@ -118,6 +122,8 @@ pub static SECTIONS: &[Section] = &[
             page!("monitoring"),
             page!("troubleshooting"),
             page!("performance", starts_server: true),
+            page!("security", at_root: "SECURITY.md"),
+            page!("changelog", at_root: "CHANGELOG.md"),
         ],
     },
 ];

@@ -79,6 +79,8 @@ fn served_target(from: &Page, target: &str) -> Option<String> {
         return Some(format!(".{path}"));
     }
     let (file, heading) = target.split_once('#').unwrap_or((target, ""));
+    // Some pages are at the root of the repository, where names are in capitals.
+    let file = file.trim_start_matches("../").trim_start_matches("docs/").to_ascii_lowercase();
     let page = if file.is_empty() { from } else { pages().find(|page| file.strip_suffix(".md") == Some(page.name))? };
     Some(if heading.is_empty() { format!("#{}", page.name) } else { format!("#{}/{heading}", page.name) })
 }

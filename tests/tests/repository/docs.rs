@@ -1,6 +1,6 @@
-//! Checks that links between Markdown files resolve, and that the pages on settings and errors match the program.
+//! Checks that links between Markdown files resolve, and that the generated pages match the program.
 //!
-//! `WRS_REWRITE=1` regenerates `docs/settings.md`, and the tables of codes in `docs/errors.md`.
+//! `WRS_REWRITE=1` regenerates `docs/README.md`, `docs/settings.md`, and the tables of codes in `docs/errors.md`.
 
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use wrs_core::unstable::errors::ERROR_CODES;
 use wrs_core::unstable::settings::{aliases, settings};
+use wrs_manual::SECTIONS;
 
 const SETTINGS_INTRODUCTION: &str = "# Settings
 
@@ -22,8 +23,29 @@ Whitespace and quotes around a value are ignored. BYTES accepts units (`64KiB`, 
 without a value are booleans, and also accept `true`/`false`, `yes`/`no`, `on`/`off` or `1`/`0`.
 ";
 
+const INDEX_INTRODUCTION: &str = "# Manual
+
+Every server shows these pages, with a search, at `/readme`. For the internals, see [Architecture](../ARCHITECTURE.md).
+";
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").to_owned()
+}
+
+/// Generates the expected contents of `docs/README.md`.
+fn index_page() -> String {
+    let mut index = INDEX_INTRODUCTION.to_owned();
+    for section in SECTIONS {
+        writeln!(index, "\n## {}\n", section.title).unwrap();
+        let links = section.pages.iter().map(|page| {
+            let title = page.markdown.lines().next().unwrap().trim_start_matches("# ");
+            let at_root = format!("{}.md", page.name.to_uppercase());
+            let is_at_root = root().join("docs/root").join(&at_root).exists();
+            if is_at_root { format!("[{title}](../{at_root})") } else { format!("[{title}]({}.md)", page.name) }
+        });
+        writeln!(index, "{}", links.collect::<Vec<_>>().join(",\n")).unwrap();
+    }
+    index
 }
 
 /// Generates the expected contents of `docs/settings.md`.
@@ -78,6 +100,11 @@ fn assert_up_to_date(name: &str, expected: &str) {
 }
 
 #[test]
+fn the_index_is_up_to_date() {
+    assert_up_to_date("docs/README.md", &index_page());
+}
+
+#[test]
 fn the_settings_page_is_up_to_date() {
     assert_up_to_date("docs/settings.md", &settings_page());
 }
@@ -87,7 +114,7 @@ fn the_errors_page_is_up_to_date() {
     assert_up_to_date("docs/errors.md", &errors_page());
 }
 
-/// Collects the Markdown files below `folder`, skipping build output, dependencies and hidden folders.
+/// Collects the Markdown files below `folder`, skipping build output, dependencies, hidden folders and symbolic links.
 fn pages(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
         let (path, name) = (entry.path(), entry.file_name());
@@ -95,7 +122,7 @@ fn pages(folder: &Path, found: &mut Vec<PathBuf>) {
             if name != "target" && name != "node_modules" && !name.to_string_lossy().starts_with('.') {
                 pages(&path, found);
             }
-        } else if path.extension().is_some_and(|ending| ending == "md") {
+        } else if path.extension().is_some_and(|ending| ending == "md") && !path.is_symlink() {
             found.push(path);
         }
     }

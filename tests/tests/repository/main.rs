@@ -4,3 +4,4 @@ mod circles;
 mod docs;
 mod layers;
 mod manual;
+mod openapi;

@@ -23,17 +23,18 @@ fn page(name: &str) -> &'static str {
 
 #[test]
 fn every_page_is_served() {
-    let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")).unwrap();
-    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
-    let written: BTreeSet<String> = names.filter_map(|name| name.strip_suffix(".md").map(str::to_owned)).collect();
+    let folders = ["../docs", "../docs/root"].map(|folder| Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
+    let files = folders.iter().flat_map(|folder| std::fs::read_dir(folder).unwrap());
+    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap()).filter(|name| name != "README.md");
+    let written: BTreeSet<String> = names.filter_map(|name| name.strip_suffix(".md").map(str::to_lowercase)).collect();
     assert_eq!(pages().map(|page| page.name.to_owned()).collect::<BTreeSet<_>>(), written, "update docs/lib.rs");
     for Page { name, markdown, .. } in pages() {
         assert!(markdown.starts_with("# "), "{name}.md has no title");
     }
 }
 
-#[test]
-fn every_link_and_every_released_anchor_has_exactly_one_target() {
+/// Returns a page as a server sends it.
+pub fn served(page: web::Page) -> String {
     let context = PageContext {
         tls: false,
         domain: "relay.example".to_owned(),
@@ -44,7 +45,29 @@ fn every_link_and_every_released_anchor_has_exactly_one_target() {
         readme_markdown: None,
         version: "1.2.3",
     };
-    let html = String::from_utf8(Pages::new(&context).get(web::Page::Readme).body.to_vec()).unwrap();
+    String::from_utf8(Pages::new(&context).get(page).body.to_vec()).unwrap()
+}
+
+#[test]
+fn the_changelog_and_the_security_policy_link_to_and_from_the_other_pages() {
+    let html = served(web::Page::Readme);
+    let section =
+        |name| html.split(&format!("class=\"page\" id=\"{name}\"")).nth(1).unwrap().split("</section>").next();
+    for (name, target) in [("production", "changelog"), ("security", "changelog"), ("security", "users/the-api-token")]
+    {
+        assert!(section(name).unwrap().contains(&format!("href=\"#{target}\"")), "{name} has no link to {target}");
+    }
+}
+
+#[test]
+fn the_manual_is_small_enough_to_be_compressed() {
+    let size = served(web::Page::Readme).len();
+    assert!(size <= 1 << 20, "{size} bytes exceed GZIP_BYTES_MAX");
+}
+
+#[test]
+fn every_link_and_every_released_anchor_has_exactly_one_target() {
+    let html = served(web::Page::Readme);
     let values = |opening| html.split(opening).skip(1).map(|rest| rest.split('"').next().unwrap());
     let ids: Vec<&str> = values(" id=\"").collect();
     // The first two releases had no recorded anchors.
