@@ -1,8 +1,10 @@
-# Runs the steps of .ci/run as parallel jobs, on pull requests and before a release.
+# Runs the steps of .ci/run as parallel jobs, on pull requests, on main and before a release.
 name: Checks
 
 on:
   pull_request:
+  push:
+    branches: [main]
   workflow_call:
 
 permissions:
@@ -35,6 +37,8 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
+        with:
+          cache: ${{ matrix.steps }}
       # The rings of all glommio servers count towards one limit on locked memory, from which only root is exempt.
       - name: Run .ci/run
         run: |

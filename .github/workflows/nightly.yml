@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [advisories, api_lints, all_integration, all_upgrades, simulations, new_seeds, idle, slow_links, other_browsers, fuzzing, runtimes, manifests, wagtail]
+        step: [advisories, api_lints, all_integration, all_upgrades, simulations, new_seeds, mutants, idle, slow_links, other_browsers, fuzzing, runtimes, manifests, wagtail]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
@@ -25,6 +25,8 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
+        with:
+          cache: ${{ matrix.step }}
       # The rings of all glommio servers count towards one limit on locked memory, from which only root is exempt.
       - name: Run .ci/run
         run: |

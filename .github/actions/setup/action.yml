@@ -1,5 +1,9 @@
 name: Set up
 description: Installs the versions of Rust, Python and Node.js that .ci/run needs.
+inputs:
+  cache:
+    description: The name of the job's build cache. Without it, nothing is cached.
+    default: ""
 runs:
   using: composite
   steps:
@@ -15,6 +19,13 @@ runs:
         version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
         rustup toolchain install "$version" --profile minimal --component clippy,rustfmt --no-self-update
         rustup default "$version"
+    # Only the dependencies are kept, because a checkout's new file times make Cargo compile the workspace again anyway.
+    - if: inputs.cache != ''
+      uses: Swatinem/rust-cache@v2
+      with:
+        shared-key: ${{ inputs.cache }}
+        # Pull requests read the caches of main, and would otherwise evict them.
+        save-if: ${{ github.ref == 'refs/heads/main' }}
     # Ubuntu has Chromium only as a snap and no firefox-esr, and restricts the namespaces that the tests and the browser's sandbox use.
     - name: Adapt the runner
       shell: bash
