@@ -48,11 +48,11 @@ impl Transport {
             // These clients send no pongs, so acknowledgements are all that there is.
             Phase::Client(client) | Phase::Stream(client) => client.took(cx.now, bytes),
             // The client of HTTP/2 sends frames while it reads. A closed socket would answer with a reset, and drop its output.
-            Phase::Discarding(Some(until)) if session.role == Role::Http2Connection && cx.is_draining() => {
-                // The last bytes need one more period to arrive. `WRS_DRAIN_TIMEOUT` limits the wait.
-                if has_backlog || had_backlog {
-                    *until = cx.now + cx.config.discard_timeout;
-                }
+            // The last bytes need one more period to arrive. `WRS_DRAIN_TIMEOUT` limits the wait.
+            Phase::Discarding(Some(until))
+                if session.role == Role::Http2Connection && cx.is_draining() && (has_backlog || had_backlog) =>
+            {
+                *until = cx.now + cx.config.discard_timeout;
             }
             Phase::Head { idle: true, .. } if session.role == Role::Http2Connection => {
                 let progress = self.http2.record_acknowledged(conn, bytes);
