@@ -639,7 +639,7 @@ impl Cluster {
             self.proposals.session_abandoned();
             self.start_session();
         } else if self.lease.take_loss(self.now, &self.timeouts) {
-            self.output.push_back(Directive::Log(Event::LeaseLost));
+            self.output.push_back(Directive::Log(Event::NodeLeaseLost));
             // A shard checks its lease before each input, so an idle one needs an input.
             if !mutant!(KeepsIdleClientsInOutage) {
                 self.output.push_back(Directive::Lease(self.lease.published()));

@@ -11,7 +11,7 @@ use super::admission::{Handshake, Handshakes};
 use super::clients::ClientDetails;
 use super::io::{AdapterTimer, Io};
 use super::page_cache::PageKey;
-use super::request::{HttpRequest, channel, owner_unreachable, wall_clock};
+use super::request::{HttpRequest, channel, not_serving, owner_unreachable, wall_clock};
 use super::tasks::Task;
 use crate::api::problem::Problem;
 use crate::api::{Excerpt, RETRY_AFTER, ReadHistory, Response};
@@ -287,6 +287,13 @@ impl Adapter for Polls {
         if event == NodeEvent::Draining {
             for key in self.polls.keys() {
                 io.spawn(Task::Adapter(Tag { adapter: ID, key: *key }));
+            }
+        } else if event == NodeEvent::Unavailable {
+            // The other nodes may have continued, so an empty page at the end of the wait would be wrong.
+            for key in self.polls.keys().copied().collect::<Vec<_>>() {
+                if let Some((poll, _)) = self.remove(io, key) {
+                    io.complete(poll.conn, Err(not_serving(io.broker)));
+                }
             }
         }
     }

@@ -5,7 +5,7 @@
 use wrs_core::config::Config;
 use wrs_core::unstable::pattern::Pattern;
 
-use super::model::EndReason;
+use super::model::{EndReason, RequestKind};
 use super::plan::pick;
 use super::world::World;
 use super::{probes, races};
@@ -162,6 +162,13 @@ impl Run {
         world.run_for(10 * SECOND);
         let timed = probes::create(world, Pattern::PubSub, None, Some(CHANNEL_TIMEOUT_MS))
             .ok_or("the channel was not created")?;
+        let polled = probes::create(world, Pattern::PushPull, None, None).ok_or("the channel was not created")?;
+        let polled = &world.state.model.channels[polled];
+        let path = format!("/channels/{}/messages?wait=30s&token={}", polled.id, polled.token);
+        let poller = world.connect(self.victim, true).ok_or("the node refuses connections")?;
+        world.request(poller, "GET", &path, "", RequestKind::Unchecked);
+        world.run_for(SECOND);
+        world.require(world.state.model.clients[poller].response.is_none(), "the poll does not wait")?;
         world.start_outage(40 * SECOND);
         let config = &world.state.plan.config;
         let limit = (config.election_timeout_min + config.out_after() * 11 / 10).as_nanos() as u64;
@@ -169,6 +176,8 @@ impl Run {
         let end = |client: &usize| world.state.model.clients[*client].ended.map(|(_, reason)| reason);
         let are_closed = self.subscribers.iter().all(|client| end(client) == Some(EndReason::Closed(1012)));
         world.require(are_closed, "a node without a lease kept a client")?;
+        let status = world.state.model.clients[poller].response.as_ref().map(|response| response.status);
+        world.require(status == Some(503), "a node without a lease kept a poll waiting")?;
         world.run_for(40 * SECOND - limit);
         world.wait_until_healthy(world.convergence_timeout())?;
         world.run_for(SECOND);

@@ -410,6 +410,12 @@ impl Requests {
         for key in self.pending.keys().copied().collect::<Vec<_>>() {
             match event {
                 NodeEvent::Draining => _ = self.stop_waiting(io, key),
+                // The worker can get tasks from another node. A write keeps waiting, because it may still be stored.
+                NodeEvent::Unavailable => {
+                    if self.pending.get(&key).is_some_and(|pending| pending.waits) {
+                        self.give_up(io, key);
+                    }
+                }
                 NodeEvent::LastCall | NodeEvent::Stopped | NodeEvent::Evicted => {
                     if !matches!(event, NodeEvent::Stopped) {
                         self.give_up(io, key);

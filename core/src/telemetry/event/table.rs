@@ -120,7 +120,7 @@ events! {
     /// The wait that `not-ready` reported has ended.
     Info "ready" Ready
     /// This node has had no lease for so long that it may have been evicted. It closes its clients, and keeps its histories.
-    Warn "lease-lost" LeaseLost
+    Warn "node-lease-lost" NodeLeaseLost
     /// This node was evicted. It closes its clients and starts a new node session.
     Warn "life-ended" LifeEnded { life: NodeSession }
     /// A node of another cluster is at `address`. Both clusters have channels, so they are not merged.
