@@ -6,6 +6,8 @@
 mod bodies;
 mod gateways;
 
+use std::net::IpAddr;
+
 use ::http::StatusCode;
 use bytes::Bytes;
 
@@ -81,9 +83,19 @@ fn admit_request<'r>(
         return Err(refuse_overflow(io));
     }
     let Some(peer) = io.transport.peer_address(conn) else { return Ok(None) };
-    let from = client_address(peer, head.headers.all(FieldName::XForwardedFor), &io.cx.config.trusted_proxies);
+    Ok(Some(HttpRequest { stream, head, body, from: identify_caller(io, conn, peer, head) }))
+}
+
+/// Returns the client's address, and records it for the log.
+fn identify_caller(io: &mut Io, conn: ConnId, peer: IpAddr, head: &RequestHead) -> IpAddr {
+    let mut forwarded_for = head.headers.all(FieldName::XForwardedFor).peekable();
+    // This needs no trust, because it only makes the check for a vanished client stricter.
+    if forwarded_for.peek().is_some() {
+        io.transport.record_proxy(conn);
+    }
+    let from = client_address(peer, forwarded_for, &io.cx.config.trusted_proxies);
     io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
-    Ok(Some(HttpRequest { stream, head, body, from }))
+    from
 }
 
 /// The error for a body that could not be read. A publisher must be authorized before it learns why.
@@ -379,8 +391,7 @@ impl Adapters {
         }
         let Some(mut from) = io.transport.peer_address(conn) else { return Ok(None) };
         if !config.trusted_proxies.is_empty() || !checks.meters_body {
-            from = client_address(from, head.headers.all(FieldName::XForwardedFor), &config.trusted_proxies);
-            io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
+            from = identify_caller(io, conn, from, head);
         }
         let request = &HttpRequest { stream, head, body, from };
         if checks.needs == Needs::Operator {

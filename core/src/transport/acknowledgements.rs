@@ -1,7 +1,8 @@
 //! What the acknowledgements of TCP say about a client.
 //!
 //! A ping cannot overtake the bytes before it, so a slow reader answers late and must be judged by its acknowledgements. But a proxy
-//! acknowledges whatever fits into its buffers, even if the client behind it has vanished. A WebSocket is therefore judged as follows:
+//! acknowledges whatever fits into its buffers, even if the client behind it has vanished. Behind a proxy, a WebSocket is therefore
+//! judged as follows:
 //!
 //! - Progress on a connection that had a backlog proves that the client reads, because full buffers make room only then.
 //! - Other acknowledgements prove nothing. If they amount to a download, that may still be on its way from the proxy, so the client gets
@@ -17,6 +18,13 @@ use crate::context::Cx;
 const DOWNLOAD_BYTES_MIN: u32 = 7 << 10;
 
 impl Transport {
+    /// The connection's other end is a proxy.
+    pub(crate) fn record_proxy(&mut self, conn: ConnId) {
+        if let Some(session) = self.sessions.get_mut(conn) {
+            session.read_rate.outflow.record_proxy();
+        }
+    }
+
     /// Handles `Input::Taken`. Its host reports no backlog, so all progress has to count as activity.
     pub(crate) fn taken(&mut self, now: Time, conn: ConnId, bytes: u64) {
         if let Some(Phase::Client(client) | Phase::Stream(client)) =
@@ -33,7 +41,7 @@ impl Transport {
         let outflow = &mut session.read_rate.outflow;
         let had_backlog = outflow.record_backlog(has_backlog);
         match &mut session.phase {
-            Phase::Client(client) if !session.framing.is_raw() => {
+            Phase::Client(client) if outflow.is_proxied() && !session.framing.is_raw() => {
                 let progress = (bytes as u32).wrapping_sub(std::mem::replace(&mut client.taken, bytes as u32));
                 if progress <= PING_BYTES_MAX {
                     return;
@@ -45,7 +53,7 @@ impl Transport {
                     outflow.record_download();
                 }
             }
-            // These clients send no pongs, so acknowledgements are all that there is.
+            // A direct client acknowledges only while it is alive, although its own buffer may delay its pong. Streams send no pongs.
             Phase::Client(client) | Phase::Stream(client) => client.took(cx.now, bytes),
             // The client of HTTP/2 sends frames while it reads. A closed socket would answer with a reset, and drop its output.
             // The last bytes need one more period to arrive. `WRS_DRAIN_TIMEOUT` limits the wait.

@@ -7,6 +7,8 @@ const DOWNLOAD_PINGS: u8 = 3;
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Outflow {
+    /// Whether a request had `X-Forwarded-For`.
+    is_proxied: bool,
     /// Whether output was waiting for the other end to make room at the last report.
     had_backlog: bool,
     /// For how many more pings the last download counts.
@@ -14,6 +16,14 @@ pub(super) struct Outflow {
 }
 
 impl Outflow {
+    pub(super) fn record_proxy(&mut self) {
+        self.is_proxied = true;
+    }
+
+    pub(super) fn is_proxied(&self) -> bool {
+        self.is_proxied
+    }
+
     /// Returns whether the connection had a backlog at the previous report.
     pub(super) fn record_backlog(&mut self, has_backlog: bool) -> bool {
         std::mem::replace(&mut self.had_backlog, has_backlog)

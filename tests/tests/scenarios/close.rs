@@ -130,7 +130,7 @@ pub fn a_client_that_only_acknowledges_is_dropped(runtime: &Runtime) {
     let server = runtime.start(&["WRS_PING_INTERVAL=300"]);
     let channel = server.channel("pub-sub");
     let mut proxy = server.http();
-    proxy.write(wrs_tests::real::upgrade_request(&channel.path(""), &[]));
+    proxy.write(wrs_tests::real::upgrade_request(&channel.path(""), &[("X-Forwarded-For", "192.0.2.1")]));
     assert_eq!(proxy.read().status, 101);
     until("the client is dropped", || {
         assert_eq!(server.publish(&channel, &"x".repeat(100)).status, 200);

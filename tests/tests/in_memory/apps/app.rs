@@ -98,7 +98,12 @@ impl App {
 
     /// Sends a WebSocket handshake. Its response is `self.node.response(socket.conn)`.
     pub fn socket(&mut self, target: &str, token: &str) -> Socket {
-        Socket { conn: self.send("GET", target, token, UPGRADE, ""), taken: 0 }
+        self.socket_with(target, token, "")
+    }
+
+    /// The same with further header lines.
+    pub fn socket_with(&mut self, target: &str, token: &str, headers: &str) -> Socket {
+        Socket { conn: self.send("GET", target, token, &format!("{UPGRADE}{headers}"), ""), taken: 0 }
     }
 
     /// The text messages that have arrived since the last call.

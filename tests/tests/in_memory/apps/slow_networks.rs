@@ -156,9 +156,9 @@ fn an_http2_upload_may_wait_for_earlier_ones_but_not_for_later_ones() {
 
 /// Connects a WebSocket that sends nothing. `network` returns the bytes that are acknowledged in a second, and those that then wait in
 /// the kernel. Returns after how many seconds of the first ten minutes the client is closed.
-fn seconds_until_closed(network: impl Fn(u64) -> (u64, u64)) -> Option<u64> {
+fn seconds_until_closed_with(headers: &str, network: impl Fn(u64) -> (u64, u64)) -> Option<u64> {
     let mut app = start();
-    let socket = app.socket("/channels/room:1/connect", API_TOKEN);
+    let socket = app.socket_with("/channels/room:1/connect", API_TOKEN, headers);
     let mut acknowledged = 0;
     let closed = (1..=600).find(|second| {
         let (bytes, unsent) = network(*second);
@@ -172,6 +172,17 @@ fn seconds_until_closed(network: impl Fn(u64) -> (u64, u64)) -> Option<u64> {
     });
     assert_eq!(app.close_code(&socket), closed.map(|_| 1008));
     closed
+}
+
+/// The same behind a proxy.
+fn seconds_until_closed(network: impl Fn(u64) -> (u64, u64)) -> Option<u64> {
+    seconds_until_closed_with("X-Forwarded-For: 192.0.2.7\r\n", network)
+}
+
+#[test]
+fn a_direct_client_stays_while_it_acknowledges_messages() {
+    assert_eq!(seconds_until_closed_with("", |_| (20, 0)), None);
+    assert_eq!(seconds_until_closed_with("", |_| (0, 0)), Some(60));
 }
 
 #[test]
