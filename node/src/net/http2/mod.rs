@@ -78,7 +78,7 @@ impl Http2 {
         if let Some(connection) = self.connections.get(socket) {
             connection.remove_stream(id);
         }
-        let affects_windows = stream.holds_input() || stream.has_large_body();
+        let affects_windows = stream.holds_input();
         stream.abort();
         if affects_windows {
             self.update_windows(socket);

@@ -145,9 +145,9 @@ impl Stream {
         self.input.len()
     }
 
-    /// Whether the shard is receiving a large request body.
+    /// Whether the shard has accepted a large request body.
     pub(crate) fn has_large_body(&self) -> bool {
-        self.request.is_some() && self.taken >= LARGE_BODY_BYTES
+        self.taken >= LARGE_BODY_BYTES
     }
 
     pub(crate) fn holds_input(&self) -> bool {

@@ -136,11 +136,16 @@ fn a_megabyte_takes_few_round_trips_beside_some_paused_streams() {
 }
 
 #[test]
-fn a_stream_that_is_paused_at_once_holds_only_a_normal_window() {
+fn the_windows_do_not_shrink_after_an_upload() {
     let mut pair = Pair::new(0);
-    pair.round_trips_for(MIB);
+    assert_eq!(pair.round_trips_for(1_000_000), 4);
     pair.round_trip();
-    pair.paused = 2;
+    assert_eq!(pair.round_trips_for(1_000_000), 3);
+}
+
+#[test]
+fn a_stream_that_is_paused_at_once_holds_only_a_normal_window() {
+    let mut pair = Pair::new(1);
     pair.upload(MIB);
     for _ in 0..3 {
         pair.round_trip();
@@ -169,6 +174,6 @@ fn paused_streams_never_block_another_and_the_windows_recover() {
         for _ in 0..2 {
             pair.round_trip();
         }
-        assert_eq!(pair.round_trips_for(1_000_000), 4);
+        assert_eq!(pair.round_trips_for(1_000_000), 3);
     }
 }

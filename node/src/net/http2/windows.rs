@@ -4,7 +4,8 @@
 //! connection may hold only a fixed budget: `streams` × `stream_window`. If paused streams used that up, they would block the others,
 //! including those that they wait for. `h2` has one window size for all streams of a connection, so that follows their state:
 //!
-//! - It is wide only while the shard accepts a large body. A node that is short of memory pauses an upload before that.
+//! - It widens once the shard accepts a large body. A node that is short of memory pauses an upload before that. It then stays wide,
+//!   because httpx fails an upload whose window becomes negative.
 //! - The connection's window stays a quarter of the budget ahead of the held input. Credit cannot be taken back, so the client never
 //!   has more.
 //! - Once another quarter is held, the streams get narrow windows, all of which fit into the remaining half.
@@ -28,11 +29,12 @@ pub(super) struct Windows {
     wanted: Width,
     /// The request bytes that the streams hold.
     held: u32,
+    has_had_large_body: bool,
 }
 
 impl Windows {
     pub(super) fn new(limits: Http2Limits) -> Self {
-        Windows { limits, announced: Width::Normal, wanted: Width::Normal, held: 0 }
+        Windows { limits, announced: Width::Normal, wanted: Width::Normal, held: 0, has_had_large_body: false }
     }
 
     fn budget(&self) -> u32 {
@@ -66,7 +68,8 @@ impl Windows {
     /// Records the state of the streams. If they need another window, `announce` gets it and returns whether it could be sent.
     pub(super) fn update(&mut self, held: usize, has_large_body: bool, announce: impl FnOnce(u32) -> bool) {
         self.held = u32::try_from(held).unwrap_or(u32::MAX);
-        self.wanted = match has_large_body {
+        self.has_had_large_body |= has_large_body;
+        self.wanted = match self.has_had_large_body {
             _ if self.held > self.quarter() => Width::Narrow,
             true => Width::Wide,
             false => Width::Normal,

@@ -102,7 +102,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         }
     }
 
-    /// Returns whether the stream affects its connection: it still holds input, or a large body has begun or ended.
+    /// Returns whether the stream affects its connection: it still holds input, or a large body has begun.
     fn serve_stream(&mut self, now: Time, id: ConnId) -> Option<bool> {
         if !self.hands.http2.streams.get(id)?.poll() {
             self.end_stream(now, id);
@@ -117,7 +117,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         }
         self.hands.http2.schedule_unsent(id);
         let stream = self.hands.http2.streams.get(id)?;
-        Some(stream.holds_input() || stream.has_large_body() != had_large_body)
+        Some(stream.holds_input() || (stream.has_large_body() && !had_large_body))
     }
 
     fn end_stream(&mut self, now: Time, id: ConnId) {
