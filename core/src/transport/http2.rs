@@ -25,6 +25,8 @@ const STREAM_BYTES: usize = 2 << 10;
 const CANCELLATIONS_PER_SECOND_MAX: u64 = 1_000;
 /// An upload that takes less time than this has not held up the other streams of its connection.
 const QUICK_UPLOAD: Duration = Duration::from_millis(100);
+/// How much of its body a stream may hold while it waits for earlier uploads without any progress. It is the first window.
+const QUEUED_BYTES_MAX: usize = 64 << 10;
 
 /// The limits that a host must announce and enforce on an HTTP/2 connection.
 #[derive(Clone, Copy, Debug)]
@@ -134,16 +136,22 @@ impl Transport {
 
     /// A client may open many streams and send their bodies one after another, so the progress of an upload also counts for the
     /// later ones on its connection. It does not count for earlier ones, or a busy connection could keep a stalled stream forever.
-    pub(super) fn excuse_later_uploads(&mut self, now: Time, stream: ConnId, pace: UploadPace) {
+    /// Streams that hold more memory share the new `bytes`, so that they need the same total rate as on separate connections.
+    pub(super) fn excuse_later_uploads(&mut self, now: Time, stream: ConnId, pace: UploadPace, bytes: usize) {
         if now.since(pace.started) < QUICK_UPLOAD {
             return;
         }
         let Some(connection) = self.http2.connections.get(&self.socket_of(stream)) else { return };
-        for other in &connection.streams {
-            if let Some(other) = self.sessions.get_mut(*other).and_then(|session| session.upload_pace())
-                && other.started >= pace.started
-            {
-                other.kept_until = other.kept_until.max(pace.kept_until);
+        let others = || connection.streams.iter().copied().filter(|other| *other != stream);
+        let is_large = |session: &Session| session.uploaded_bytes() > QUEUED_BYTES_MAX;
+        let large = others().filter_map(|other| self.sessions.get(other)).filter(|other| is_large(other)).count();
+        for other in others() {
+            let Some(other) = self.sessions.get_mut(other) else { continue };
+            let is_large = is_large(other);
+            match other.upload_pace().filter(|other| other.started >= pace.started) {
+                Some(other) if is_large => other.count(now, bytes / large.max(1)),
+                Some(other) => other.kept_until = other.kept_until.max(pace.kept_until),
+                None => {}
             }
         }
     }

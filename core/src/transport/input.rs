@@ -87,7 +87,7 @@ impl Transport {
                 });
                 session.framing.set_trust(trust);
                 if let Some(pace) = pace {
-                    self.excuse_later_uploads(cx.now, conn, pace);
+                    self.excuse_later_uploads(cx.now, conn, pace, used);
                 }
                 Parsed::Http(used, step)
             }

@@ -416,6 +416,11 @@ impl Session {
         }
     }
 
+    /// How much of an incomplete request body has arrived.
+    pub(super) fn uploaded_bytes(&self) -> usize {
+        if let Phase::Body(arriving) = &self.phase { arriving.body.progress().arrived } else { 0 }
+    }
+
     /// Returns `None` unless a request body is being read.
     #[inline]
     pub(super) fn upload_pace(&mut self) -> Option<&mut UploadPace> {

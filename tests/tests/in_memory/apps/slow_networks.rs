@@ -154,6 +154,22 @@ fn an_http2_upload_may_wait_for_earlier_ones_but_not_for_later_ones() {
     assert_eq!(send_at_rate(&mut app, queued, 0, 30), Some(10));
 }
 
+#[test]
+fn large_http2_uploads_that_wait_need_the_minimum_rate_for_each() {
+    for (rate, times_out) in [(RATE_MIN, true), (10 * RATE_MIN, false)] {
+        let mut app = start();
+        let conn = open_http2(&mut app);
+        let active = open_stream(&mut app, conn, MESSAGES, "text/plain");
+        let waiting = [(); 10].map(|()| {
+            let stream = open_stream(&mut app, conn, MESSAGES, "text/plain");
+            app.node.write(stream, &vec![b'x'; BODY_BYTES]);
+            stream
+        });
+        assert_eq!(send_at_rate(&mut app, active, rate, 20), None);
+        assert_eq!(waiting.map(|stream| has_timed_out(&app, stream)), [times_out; 10], "at {rate}");
+    }
+}
+
 /// Connects a WebSocket that sends nothing. `network` returns the bytes that are acknowledged in a second, and those that then wait in
 /// the kernel. Returns after how many seconds of the first ten minutes the client is closed.
 fn seconds_until_closed_with(headers: &str, network: impl Fn(u64) -> (u64, u64)) -> Option<u64> {
