@@ -2,13 +2,14 @@
 import { now, sleep } from './clock.js';
 import { Endpoint } from './endpoint.js';
 import { PublisherPool } from './keys.js';
-import { UploadRate } from './upload-rate.js';
+import { UploadRate, mayCauseTimeout } from './upload-rate.js';
 
 /** @import { Exchange } from './internal.js' */
 /** @import { Fetch } from './types.js' */
 
 // The server gives up on its storage and on other nodes after 10 seconds.
 const RESPONSE_SECONDS = 15;
+const PROBE_SECONDS = 5;
 const BACKOFF_SECONDS_MIN = 0.1;
 const BACKOFF_SECONDS_MAX = 5;
 // An older server warns about the options that this client adds, which the application cannot change.
@@ -133,6 +134,20 @@ export class Http {
     return this.#retryFor;
   }
 
+  /** Tells a slow link from a silent node. A proxy responds with 5xx for the latter. @param {number} index @param {number} seconds @param {AbortSignal} [stop] */
+  async #responds(index, seconds, stop) {
+    const exchange = this.#endpoints[index].open({ method: 'GET', path: '/healthz', headers: this.#headers });
+    const close = closerOf(exchange, stop);
+    try {
+      while (!exchange.isDone) await exchange.read(seconds);
+      return exchange.status < 500;
+    } catch {
+      return false;
+    } finally {
+      close();
+    }
+  }
+
   /**
    * Makes one attempt, and returns the body of the response. `stop` abandons it. Warnings that match `expected` are not logged.
    * @param {string} method @param {string} path @param {unknown} [body] @param {{ key?: string, stop?: AbortSignal, timeout?: number, expected?: RegExp }} [options]
@@ -156,7 +171,10 @@ export class Http {
       const uploadWait = Math.max(0, Math.min(uploadSeconds * 1000, now() - startedAt - silenceSeconds * 1000));
       uploadWaits.set(error, uploadWait);
       // A timer can fire slightly early.
-      if (uploadWait > uploadSeconds * 900) this.#uploadRate.onTimeout(size, uploadSeconds);
+      if (uploadWait > uploadSeconds * 900 && mayCauseTimeout(size) && !stop?.aborted) {
+        close();
+        if (await this.#responds(index, Math.min(silenceSeconds, PROBE_SECONDS), stop)) this.#uploadRate.onTimeout(size, uploadSeconds);
+      }
       throw error;
     } finally {
       close();

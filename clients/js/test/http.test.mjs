@@ -162,10 +162,14 @@ test('the time for an upload grows after timeouts, and shrinks after a quick suc
   assert.equal(rate.secondsFor(size), 32);
 });
 
-test('an upload that is too slow for its first attempts succeeds in a later one', async (t) => {
-  const { client } = await listen(t, http.createServer((_, response) => setTimeout(() => response.end(BODY), 600)));
-  const send = () => client.send('POST', '/', 'x'.repeat(8000), { timeout: 0.01 });
-  assert.deepEqual(await send().catch(send).catch(send), JSON.parse(BODY));
+test('an upload that has timed out gets more time only if its node responds to a small request', async (t) => {
+  for (const status of [200, 502]) {
+    const respond = ({ url }, response) => (url === '/healthz' ? response.writeHead(status).end() : setTimeout(() => response.end(BODY), 1800));
+    const { client } = await listen(t, http.createServer(respond));
+    const send = () => client.send('POST', '/', 'x'.repeat(20_000), { timeout: 0.6 });
+    await assert.rejects(send(), /timed out/);
+    await (status === 200 ? send() : assert.rejects(send(), /timed out/));
+  }
 });
 
 test('a response that arrives while the event loop is blocked is no timeout', async (t) => {

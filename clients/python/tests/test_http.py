@@ -155,14 +155,24 @@ def test_the_time_for_an_upload_grows_after_timeouts_and_shrinks_after_a_quick_s
     assert rate.seconds_for(size) == 32
 
 
-@pytest.mark.usefixtures("short_timeout")
-def test_an_upload_that_has_timed_out_gets_more_time_in_its_retry(stack: contextlib.ExitStack, peer: Peer) -> None:
-    with Relay([Peer(stack).url, peer.url], retry_for=PATIENCE) as relay:
-        call = peer.threads.submit(relay.request, "PUT", "/", "x" * 32_000)
-        connection = peer.accept()
-        time.sleep(1.4)
-        respond(connection, sized(b"1"))
-        assert call.result(PATIENCE) == 1
+@pytest.mark.parametrize(("health", "expected"), [(200, [47, 143]), (502, [47, 47]), (None, [47, 47])])
+def test_an_upload_that_has_timed_out_gets_more_time_only_if_its_node_responds(health: int | None, expected: list[int]) -> None:
+    timeouts = []
+
+    class Network:
+        async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
+            request = build()
+            if request.url.path != "/healthz":
+                timeouts.append(round(request.extensions["timeout"]["read"]))
+            elif health:
+                return httpx.Response(health)
+            raise httpx.ReadTimeout("", request=request)
+
+    http = Http(Network(), ["http://a"], None, 0)
+    for _ in expected:
+        with pytest.raises(RelayError, match="Timeout"):
+            asyncio.run(http.send("PUT", "/", "x" * 1024 * 1024))
+    assert timeouts == expected
 
 
 def test_a_cancelled_request_leaves_no_response_for_the_next_one(peer: Peer) -> None:

@@ -126,7 +126,8 @@ class Http:
             response = await logged_only_at_debug(self.io.send(build))
             _check(response)
         except Exception as error:
-            if isinstance(error, httpx.ReadTimeout | httpx.WriteTimeout):
+            is_timeout = isinstance(error, httpx.ReadTimeout | httpx.WriteTimeout)
+            if is_timeout and upload_seconds > 0 and UploadRate.may_cause_timeout(size) and await self._responds(url, timeout):
                 self._upload_rate.on_timeout(size, upload_seconds)
             # Entering the context only now keeps its cost out of successful requests.
             with self._node(index):
@@ -140,6 +141,14 @@ class Http:
             if not warning.startswith(self._own_warnings):
                 log.warning("%s %s: %s", method, path, warning)
         return result
+
+    async def _responds(self, url: str, timeout: float) -> bool:
+        """Tells a slow link from a silent node. A proxy responds with 5xx for the latter."""
+        try:
+            response = await logged_only_at_debug(self.io.send(lambda: self._request("GET", url, "/healthz", None, None, min(timeout, CONNECT_SECONDS))))
+        except httpx.RequestError:
+            return False
+        return not response.is_server_error
 
     async def request(self, method: str, path: str, body: Any = None, *, repeatable: bool = True) -> Any:
         return await self.retry(lambda: self.send(method, path, body), repeatable=repeatable)
