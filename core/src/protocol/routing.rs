@@ -6,9 +6,7 @@
 mod bodies;
 mod gateways;
 
-use std::net::IpAddr;
-
-use ::http::StatusCode;
+use ::http::{Method, StatusCode};
 use bytes::Bytes;
 
 use self::bodies::body_max;
@@ -83,19 +81,18 @@ fn admit_request<'r>(
         return Err(refuse_overflow(io));
     }
     let Some(peer) = io.transport.peer_address(conn) else { return Ok(None) };
-    Ok(Some(HttpRequest { stream, head, body, from: identify_caller(io, conn, peer, head) }))
+    detect_proxy(io, conn, head);
+    let from = client_address(peer, head.headers.all(FieldName::XForwardedFor), &io.cx.config.trusted_proxies);
+    io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
+    Ok(Some(HttpRequest { stream, head, body, from }))
 }
 
-/// Returns the client's address, and records it for the log.
-fn identify_caller(io: &mut Io, conn: ConnId, peer: IpAddr, head: &RequestHead) -> IpAddr {
-    let mut forwarded_for = head.headers.all(FieldName::XForwardedFor).peekable();
-    // This needs no trust, because it only makes the check for a vanished client stricter.
-    if forwarded_for.peek().is_some() {
+/// Records that a request which may open a WebSocket has come through a proxy. That needs no trust, because it only makes the check
+/// for a vanished client stricter.
+fn detect_proxy(io: &mut Io, conn: ConnId, head: &RequestHead) {
+    if head.method == Method::GET && head.headers.all(FieldName::XForwardedFor).next().is_some() {
         io.transport.record_proxy(conn);
     }
-    let from = client_address(peer, forwarded_for, &io.cx.config.trusted_proxies);
-    io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
-    from
 }
 
 /// The error for a body that could not be read. A publisher must be authorized before it learns why.
@@ -390,8 +387,10 @@ impl Adapters {
             }
         }
         let Some(mut from) = io.transport.peer_address(conn) else { return Ok(None) };
+        detect_proxy(io, conn, head);
         if !config.trusted_proxies.is_empty() || !checks.meters_body {
-            from = identify_caller(io, conn, from, head);
+            from = client_address(from, head.headers.all(FieldName::XForwardedFor), &config.trusted_proxies);
+            io.services.refusals.set_caller(conn, Caller { from: Some(from), ..Caller::default() });
         }
         let request = &HttpRequest { stream, head, body, from };
         if checks.needs == Needs::Operator {

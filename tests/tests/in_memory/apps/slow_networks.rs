@@ -98,7 +98,7 @@ fn a_retry_whose_key_expires_during_its_upload_is_not_stored_again() {
     for path in [MESSAGES, "/messages"] {
         let mut app =
             App::start(&json!({"room": {"pattern": "pub-sub", "history": {"ttl": "1h"}, "timeout": -1}}), &[]);
-        let body = json!({"channels": ["room:1"], "data": "x".repeat(BODY_BYTES)}).to_string();
+        let body = json!({"messages": [{"channels": ["room:1"], "data": "x".repeat(BODY_BYTES)}]}).to_string();
         let key = "Idempotency-Key: order\r\nContent-Type: application/json\r\n";
         app.request("POST", path, API_TOKEN, key, &body);
         app.wait(230 * SECOND);
