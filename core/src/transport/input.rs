@@ -54,7 +54,7 @@ pub(crate) enum Parsed {
 impl Transport {
     /// How long the body of a connection's current request took to arrive, in whole seconds.
     pub(crate) fn upload_seconds(&self, conn: ConnId) -> u16 {
-        self.sessions.get(conn).map_or(0, |session| session.upload_seconds)
+        self.sessions.get(conn).map_or(0, Session::upload_seconds)
     }
 
     /// Looks at the next bytes. `body_max` gives the limit for the body of a request, and the trust in its sender.

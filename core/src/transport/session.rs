@@ -29,6 +29,8 @@ pub(super) const PING_BYTES_MAX: u32 = 64;
 /// The least rate of a request body, in bytes per second. TLS and HTTP/2 deliver it in pieces of up to 16 KiB, and at this rate
 /// one of those arrives within the default `WRS_HANDSHAKE_TIMEOUT`.
 const UPLOAD_RATE_MIN: u32 = 2 << 10;
+/// The resolution of an upload's duration. One byte then covers more than the five minutes for which idempotency keys are kept.
+const UPLOAD_STEP_SECONDS: u16 = 2;
 /// How long a list or backup waits for its next part, from another node or the disk, if `WRS_KEEPALIVE_TIMEOUT` is shorter.
 const PART_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
@@ -134,11 +136,13 @@ pub(super) struct ReadRate {
     /// Bytes read since then.
     taken: u32,
     pub(super) outflow: Outflow,
+    /// See [`Session::upload_seconds`]. It fills the padding of this struct, because every connection pays for a larger session.
+    upload_steps: u8,
 }
 
 impl ReadRate {
     fn new(now: Time) -> Self {
-        ReadRate { since: now, taken: 0, outflow: Outflow::default() }
+        ReadRate { since: now, taken: 0, outflow: Outflow::default(), upload_steps: 0 }
     }
 
     pub(super) fn restart(&mut self, now: Time) {
@@ -321,8 +325,6 @@ pub struct Session {
     pub(crate) connected: u32,
     /// The interval between the heartbeats of a stream, if its client has chosen one.
     pub(crate) heartbeat_seconds: Option<NonZeroU8>,
-    /// How long the body of the current request took to arrive.
-    pub(super) upload_seconds: u16,
 }
 
 impl Session {
@@ -348,7 +350,6 @@ impl Session {
             framing: Framing::default(),
             connected: 0,
             heartbeat_seconds: None,
-            upload_seconds: 0,
         }
     }
 
@@ -414,6 +415,11 @@ impl Session {
         if let Some(pace) = self.upload_pace() {
             pace.kept_until = pace.kept_until + waited;
         }
+    }
+
+    /// How long the body of the current request took to arrive.
+    pub(super) fn upload_seconds(&self) -> u16 {
+        u16::from(self.read_rate.upload_steps) * UPLOAD_STEP_SECONDS
     }
 
     /// How much of an incomplete request body has arrived.
@@ -535,7 +541,7 @@ impl Session {
         body_max: impl FnOnce(&RequestHead) -> usize,
     ) -> (usize, Step<RequestHead>) {
         let used = head.size;
-        self.upload_seconds = 0;
+        self.read_rate.upload_steps = 0;
         let (expects_continue, kind) = (head.expect_continue, head.body);
         let body_bytes_max = if kind == BodyKind::None { 0 } else { body_max(&head) };
         let mut body = match Body::new(kind, &Limits { body_bytes_max, ..*limits }) {
@@ -601,7 +607,8 @@ impl Session {
         match std::mem::replace(&mut self.phase, Phase::Asked) {
             Phase::Body(arriving) => {
                 let Arriving { head, body, pace } = *arriving;
-                self.upload_seconds = u16::try_from(pace.kept_until.since(pace.started).as_secs()).unwrap_or(u16::MAX);
+                let steps = pace.kept_until.since(pace.started).as_secs().div_ceil(UPLOAD_STEP_SECONDS.into());
+                self.read_rate.upload_steps = u8::try_from(steps).unwrap_or(u8::MAX);
                 Step::Request(Box::new(Request { head, body: read.map(|()| body.into_bytes()) }))
             }
             other => {
