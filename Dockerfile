@@ -2,18 +2,24 @@
 #
 #   docker build --tag wrs .
 #
+# `--build-arg PROFILE=release` compiles faster, and gives a slightly slower server.
 # To use a binary that is already built, scripts/build-image replaces the stage `build` with a directory that has the same /out.
 
 FROM docker.io/library/rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libcap2-bin
 WORKDIR /src
 COPY . .
+ARG PROFILE=dist
+# Later builds reuse the compiled dependencies. Cargo compares only the times of files, and the cache may be from another checkout,
+# so the project's own crates are touched.
 # With an explicit target, the flag does not apply to build scripts and macros, which cannot be static.
-RUN target=$(uname -m)-unknown-linux-gnu \
-    && RUSTFLAGS='-C target-feature=+crt-static' cargo build --profile dist --locked --bin wrs --target "$target" \
+RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=type=cache,target=/cache,sharing=locked \
+    target=$(uname -m)-unknown-linux-gnu \
+    && find . -name '*.rs' -exec touch {} + \
+    && RUSTFLAGS='-C target-feature=+crt-static' \
+        cargo build --profile "$PROFILE" --locked --bin wrs --target "$target" --target-dir /cache \
     && mkdir -p /out/data \
-    && cp "target/$target/dist/wrs" /out/wrs \
-    && rm -r target
+    && cp "/cache/$target/$PROFILE/wrs" /out/wrs
 # Podman and older Kubernetes deny port 80 to ordinary users. The capability is permitted but not effective (`+ep`), because a
 # container that drops all capabilities could otherwise not start the program. The server raises it when it needs it.
 RUN setcap cap_net_bind_service=+p /out/wrs

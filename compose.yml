@@ -55,7 +55,9 @@ services:
   wrs-1:
     <<: *node
     # The other nodes use the same image.
-    build: .
+    build:
+      context: .
+      args: { PROFILE: release }
     hostname: wrs-1
     volumes: ["data-1:/data", "secrets:/run/secrets:ro"]
     environment:

@@ -142,7 +142,7 @@ def test_compose_creates_its_secrets_requires_the_api_token_and_stores_data(bina
     assert [node["volumes"] for node in nodes] == [[f"data-{n}:/data", "secrets:/run/secrets:ro"] for n in (1, 2, 3)]
     assert list(compose["volumes"]) == ["data-1", "data-2", "data-3", "secrets"]
     assert all("secrets" in node["depends_on"] for node in nodes)
-    assert (ROOT / nodes[0]["build"] / "Dockerfile").exists() and len({node["image"] for node in nodes}) == 1
+    assert (ROOT / nodes[0]["build"]["context"] / "Dockerfile").exists() and len({node["image"] for node in nodes}) == 1
 
     service = compose["services"]["secrets"]
     assert service["volumes"] == ["./deploy:/deploy", "secrets:/secrets"]
