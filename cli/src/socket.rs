@@ -111,7 +111,7 @@ fn meaning(code: u16) -> &'static str {
         1008 => "ping timeout",
         1009 => "message too large",
         1011 => "internal server error",
-        1012 => "service restart; reconnect",
+        1012 => "the server asked for a reconnect",
         1013 => "reading too slowly",
         4401 => "token revoked or expired",
         4404 => "channel deleted",

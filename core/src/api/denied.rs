@@ -145,8 +145,8 @@ impl From<Denied> for Problem {
             )
             .coded(ErrorCode::TokenMissing),
             Denied::MissingWithoutNamespaces => Problem::unauthorized(
-                "This server has no namespaces, so first use does not create a channel. Create it with PUT /channels/NAME, \
-                 and pass the returned token as ?token=TOKEN. For namespaces and JWTs, run \"wrs init\".",
+                "Pass the channel's token as ?token=TOKEN. PUT /channels/NAME creates a channel and returns its token. \
+                 First use creates none, because this server has no namespaces. Set WRS_NAMESPACES, or run \"wrs init\".",
             )
             .coded(ErrorCode::TokenMissing),
             Denied::InvalidForName => Problem::unauthorized(UNKNOWN_TOKEN).coded(ErrorCode::TokenInvalid),
