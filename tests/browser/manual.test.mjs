@@ -49,7 +49,7 @@ describe('the manual', { skip: withoutChromium }, () => {
       reconnect: 'history', expire: 'channels', persist: 'durability', SSE: 'subscribe', webhook: 'webhooks', publish: 'publish', subscribe: 'subscribe',
       llm: 'guide-stream', progress: 'guide-job', test: 'testing', testing: 'testing', CORS: 'users', cors: 'users', rails: 'faq', php: 'guide-live', vue: 'views',
       svelte: 'views', useChat: 'guide-stream', logout: 'guide-live', cron: 'schedules', pause: 'queue-operations', django: 'django',
-      security: 'security', changelog: 'changelog',
+      security: 'security', changelog: 'changelog', upgrade: 'cluster',
       'private channel': 'faq', 'private channels': 'faq', 'dead letter': 'queue-operations', docker: 'deployment', kuber: 'deployment', bullmq: 'queues',
     };
     for (const [word, name] of Object.entries(expected)) {

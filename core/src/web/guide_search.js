@@ -101,7 +101,9 @@ function scoreWords(query, words) {
  */
 function searchResult(query, { title, titleWords, sections }) {
   const titleScore = TITLE_WEIGHT * scoreWords(query, titleWords);
-  const scores = sections.map(({ headingWords, words }) => HEADING_WEIGHT * scoreWords(query, headingWords) + scoreWords(query, words));
+  // The changelog mentions everything, and must be read from the newest release, so only its title counts.
+  const scores = sections[0].id === 'changelog' ? [0]
+    : sections.map(({ headingWords, words }) => HEADING_WEIGHT * scoreWords(query, headingWords) + scoreWords(query, words));
   // A page whose title has all the words is read from its start.
   const { id, heading } = sections[titleScore > 0 ? 0 : scores.indexOf(Math.max(...scores))];
   const link = Object.assign(document.createElement('a'), { href: `#${id}`, textContent: title });
