@@ -34,7 +34,7 @@ macro_rules! page {
         Page { name: $name, markdown: include_str!(concat!($name, ".md")), starts_server: $starts_server }
     };
     ($name:literal, at_root: $file:literal) => {
-        Page { name: $name, markdown: include_str!(concat!("root/", $file)), starts_server: true }
+        Page { name: $name, markdown: include_str!(concat!(env!("ROOT_PAGES"), $file)), starts_server: true }
     };
 }
 
