@@ -441,7 +441,7 @@ fn a_server_without_namespaces_says_how_to_get_a_named_channel() {
     };
     let absent = refusal(&mut app);
     assert_eq!(absent["code"], "token-missing");
-    assert!(absent["detail"].as_str().unwrap().contains("Create it with PUT /channels/NAME"), "{absent}");
+    assert!(absent["detail"].as_str().unwrap().contains("PUT /channels/NAME creates"), "{absent}");
 
     let created = body(&app.request("PUT", "/channels/room:lobby", "", "", r#"{"pattern":"pub-sub"}"#));
     let target = format!("/channels/room:lobby/messages?token={}", created["token"].as_str().unwrap());
