@@ -87,6 +87,9 @@ def test_readers_of_empty_channels_leave_memory_for_publishers(stack: ExitStack,
     cli(engine, "SETRANGE", "other", str(20 << 20), "x")
     used = int(re.findall(r"used_memory:(\d+)", cli(engine, "INFO", "memory"))[0])
     cli(engine, "CONFIG", "SET", "maxmemory", str(used + (4 << 20)))
+    # The relay's next probe finds the new limit.
+    unused = (f"room:probe{number}" for number in range(100_000))
+    eventually(lambda: relay.request("PUT", next(unused), "{}")[0] == 503, lambda: relay.lines)
     keys, late = cli(engine, "DBSIZE"), relay.subscribe("room:2")
     assert [relay.stored(f"room:{number}") for number in range(2, 20)] == [[]] * 18
     assert cli(engine, "DBSIZE") == keys

@@ -67,6 +67,8 @@ struct Rig {
 /// Fakes the reply of a Redis that has one history, to which only single messages are appended.
 fn reply(call: &Call, last: &mut i64) -> Reply {
     let text = |text: &str| Reply::Bytes(text.to_owned().into());
+    let doubles =
+        |numbers: &[i64]| Reply::Bytes(numbers.iter().flat_map(|number| (*number as f64).to_be_bytes()).collect());
     match call.arguments().first().map(Vec::as_slice) {
         // The node is the only one with a lease.
         Some(b"EVALSHA") if call.arguments().get(3).is_some_and(|key| key.ends_with(b":nodes")) => {
@@ -85,11 +87,11 @@ fn reply(call: &Call, last: &mut i64) -> Reply {
         }
         // A call without a message opens the channel: it exists, and has its log id, its last offset and no retained messages.
         Some(b"EVALSHA") if call.arguments().iter().all(|argument| argument.len() < MESSAGE_SIZE) => {
-            Reply::Array([1, 1, *last, 0, 0, 0].map(Reply::Integer).into())
+            doubles(&[1, 1, *last, 0, 0, 0])
         }
         Some(b"EVALSHA") => {
             *last += 1;
-            Reply::Array(vec![Reply::Array(vec![Reply::Integer(1), Reply::Integer(*last)])])
+            doubles(&[1, *last])
         }
         // The probe finds an unknown process without a memory limit.
         Some(b"EVAL") => {

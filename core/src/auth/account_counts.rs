@@ -22,9 +22,13 @@ impl AccountCounts {
     }
 
     pub(crate) fn add(&mut self, account: Option<&Account>) {
+        self.add_many(account, 1);
+    }
+
+    pub(crate) fn add_many(&mut self, account: Option<&Account>, count: usize) {
         if let Some(account) = account {
-            *self.counts.entry(account.clone()).or_default() += 1;
-            self.total += 1;
+            *self.counts.entry(account.clone()).or_default() += count;
+            self.total += count;
         }
     }
 

@@ -17,6 +17,11 @@ impl EngineMemory {
         self.max
     }
 
+    /// Whether less than half is in use.
+    pub(crate) fn is_ample(self) -> bool {
+        self.used < self.free()
+    }
+
     /// Whether the last quarter is in use. The manual recommends keeping it free.
     pub(crate) fn is_short(self) -> bool {
         self.is_above(3, 4)

@@ -17,7 +17,7 @@ pub fn check_reply(reply: &Reply) {
         let page = page.contents;
         assert_eq!(page.follows, page.before.offset + count_messages(&page.batches) == page.end.offset);
     }
-    if let Some(results) = scripts::results_of(reply, 0).ok().and_then(|results| scripts::decode_results(results, 2)) {
+    if let Some(results) = scripts::decode_results(reply, 2) {
         assert_eq!(results.len(), 2, "each append needs one result");
     }
     if let Some(Redirect::Moved(slot, _)) = Redirect::decode(reply, "engine") {

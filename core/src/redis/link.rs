@@ -16,6 +16,7 @@ use super::reports::Reports;
 use super::scheduling::queue::Queued;
 use super::shard_request::{Content, Request};
 use super::state::context::Context;
+use super::wire::batches::CALL_HISTORIES;
 use super::wire::scripts::{Call, Push, REVOCATIONS_TAG, Reply, Scripts};
 use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::base::random::Random;
@@ -35,7 +36,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 struct InFlight {
     revocations: Vec<SentRevocation>,
-    appends: Vec<Vec<SentAppends>>,
+    appends: Vec<SentAppends>,
     reads: Vec<SentRead>,
 }
 
@@ -348,7 +349,7 @@ impl Link {
         }
         if is_usable {
             let primary = cx.topology.primary(address)?;
-            cx.scripts.prepare_for(primary.memory(), primary.process());
+            cx.scripts.prepare_for(primary.memory(), primary.has_fresh_probe(now), primary.process());
             let revocations = self.revocations.add_calls(cx, address, &mut pipeline);
             let appends = self.writes.add_calls(cx, address, &mut pipeline);
             let serves_clients = self.withholding.may_serve_clients(cx, &self.revocations, address);
@@ -360,7 +361,13 @@ impl Link {
                 part.add_calls(cx, address, &mut pipeline);
             }
         }
-        cx.topology.primary(address)?.send(now, pipeline)
+        let histories_max = match cx.has_small_limits {
+            // The keys of a call must have one slot.
+            _ if is_cluster => 1,
+            true => 2,
+            false => CALL_HISTORIES,
+        };
+        cx.topology.primary(address)?.send(now, pipeline, histories_max)
     }
 
     /// Handles the replies to the last result of [`Link::take_calls`].

@@ -17,6 +17,7 @@ static TRIM: Script = Script::new(concat!(
     include_str!("../lua/replication.lua"),
     include_str!("../lua/header.lua"),
     include_str!("../lua/history.lua"),
+    include_str!("../lua/retention.lua"),
     include_str!("../lua/marks.lua"),
     include_str!("trim.lua")
 ));

@@ -12,12 +12,15 @@ use crate::auth::account_counts::AccountCounts;
 use crate::base::time::Time;
 use crate::model::engine_memory::EngineMemory;
 use crate::redis::reports::Reports;
+use crate::redis::wire::batches;
 use crate::redis::wire::scripts::{Call, Reply, Scripts};
 use crate::settings::BridgeServer;
 use crate::telemetry::event::Event;
 
 /// A primary is given up if its calls make no progress for this long, or if a fence shows that its notifications are this late.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// How long after it was sent a probe's result counts as current. The next one is due after half of that.
+const PROBE_AGE_MAX: Duration = PING_INTERVAL.saturating_mul(2);
 
 /// What a call in flight is for.
 #[derive(Debug)]
@@ -27,6 +30,8 @@ enum Sent {
     /// Loads a script, or allows the next call on a slot that is being imported.
     Preparation,
     Request,
+    /// So many requests in one call.
+    Batch(usize),
 }
 
 /// The next calls for a primary.
@@ -50,14 +55,26 @@ impl Pipeline {
         }
     }
 
-    /// Like [`Pipeline::add`], and counts the call for an account.
-    pub(in crate::redis) fn add_for(&mut self, account: Option<&Account>, call: Call, asks: bool) {
-        self.by_account.add(account);
+    /// Like [`Pipeline::add`], and counts the call's weight towards an account's turn.
+    pub(in crate::redis) fn add_for(&mut self, account: Option<&Account>, weight: usize, call: Call, asks: bool) {
+        self.by_account.add_many(account, weight);
         self.add(call, asks);
     }
 
-    pub(in crate::redis) fn calls_by_account(&self) -> &AccountCounts {
+    pub(in crate::redis) fn weights(&self) -> &AccountCounts {
         &self.by_account
+    }
+
+    /// Joins consecutive calls for up to `histories_max` histories.
+    fn into_batches(self, histories_max: usize) -> impl Iterator<Item = (Call, Sent)> {
+        let mut calls = self.calls.into_iter().peekable();
+        std::iter::from_fn(move || {
+            let (first, sent) = calls.next()?;
+            let others = std::iter::from_fn(|| calls.next_if(|(call, _)| batches::can_join(&first, call)));
+            let others: Vec<Call> = others.take(histories_max - 1).map(|(call, _)| call).collect();
+            let sent = if others.is_empty() { sent } else { Sent::Batch(1 + others.len()) };
+            Some((batches::join(first, others), sent))
+        })
     }
 }
 
@@ -68,7 +85,7 @@ struct Connections {
     /// Identifies the server's process while that stays a primary (`replication.lua`).
     process: String,
     has_scripts: bool,
-    /// The hashes of the other scripts that have been loaded.
+    /// The hashes of the scripts that have been loaded.
     loaded: BTreeSet<&'static str>,
     /// Some services refuse a script without a key. They present one primary with all slots, so any key will do.
     probe_needs_key: bool,
@@ -78,6 +95,8 @@ struct Connections {
     /// When the server last sent or took data on the connection for calls.
     traffic: Time,
     next_probe: Time,
+    /// When the last successful probe was sent.
+    probed: Option<Time>,
     topics: Topics,
     failure: Option<String>,
 }
@@ -105,6 +124,8 @@ pub(in crate::redis) struct Primary {
     denial: Option<String>,
     /// Names the denied commands that only presence, feeds, webhooks, wildcards and the cleanup need.
     further_denial: Option<String>,
+    /// Whether the primary has refused a call for several histories.
+    needs_single_calls: bool,
 }
 
 impl Primary {
@@ -120,6 +141,7 @@ impl Primary {
             eviction: None,
             denial: None,
             further_denial: None,
+            needs_single_calls: false,
         }
     }
 
@@ -133,6 +155,11 @@ impl Primary {
 
     pub(in crate::redis) fn memory(&self) -> Option<EngineMemory> {
         self.memory
+    }
+
+    pub(in crate::redis) fn has_fresh_probe(&self, now: Time) -> bool {
+        let probed = self.connections.as_ref().and_then(|connections| connections.probed);
+        probed.is_some_and(|at| now.since(at) < PROBE_AGE_MAX)
     }
 
     pub(in crate::redis) fn nearly_full_since(&self) -> Option<Time> {
@@ -219,18 +246,20 @@ impl Primary {
             pipeline.calls.push((probe, Sent::Probe));
         }
         if !std::mem::replace(&mut connections.has_scripts, true) {
-            connections.loaded.clear();
-            pipeline.calls.extend(Scripts::load().map(|call| (call, Sent::Preparation)));
+            connections.loaded = Scripts::essential().map(|script| script.hash()).into();
+            pipeline.calls.extend(Scripts::essential().map(|script| (script.load(), Sent::Preparation)));
         }
         Some((pipeline, self.unavailable_since.is_none()))
     }
 
-    pub(in crate::redis) fn send(&mut self, now: Time, pipeline: Pipeline) -> Option<Vec<Call>> {
+    /// Returns the calls of a pipeline, each for at most `histories_max` histories.
+    pub(in crate::redis) fn send(&mut self, now: Time, pipeline: Pipeline, histories_max: usize) -> Option<Vec<Call>> {
         let connections = self.connections.as_mut()?;
         let scripts = pipeline.calls.iter().filter_map(|(call, _)| call.script());
         let missing = scripts.filter(|script| connections.loaded.insert(script.hash()));
         let loads: Vec<_> = missing.map(|script| (script.load(), Sent::Preparation)).collect();
-        let (calls, sent): (Vec<_>, _) = loads.into_iter().chain(pipeline.calls).unzip();
+        let batches = pipeline.into_batches(if self.needs_single_calls { 1 } else { histories_max });
+        let (calls, sent): (Vec<_>, _) = loads.into_iter().chain(batches).unzip();
         connections.calls = sent;
         connections.called = now;
         (!calls.is_empty()).then_some(calls)
@@ -246,6 +275,7 @@ impl Primary {
             let failure = match (sent, reply.items()) {
                 (Sent::Probe, Some([Reply::Bytes(id), process, is_trusted, used, max, findings @ ..])) => {
                     self.memory = used.number().zip(max.number()).and_then(|(used, max)| EngineMemory::new(used, max));
+                    connections.probed = Some(connections.called);
                     let since = self.nearly_full_since.unwrap_or(connections.called);
                     self.nearly_full_since = self.memory.is_some_and(EngineMemory::is_nearly_full).then_some(since);
                     if connections.replication_id.is_none() {
@@ -278,6 +308,13 @@ impl Primary {
                     None
                 }
                 (Sent::Preparation, _) => matches!(reply, Reply::Error(_)).then(|| reply.complaint()),
+                (Sent::Batch(count), _) => {
+                    if batches::needs_single_calls(&reply) && !std::mem::replace(&mut self.needs_single_calls, true) {
+                        reports.add(Event::EngineCallsSplit { reason: reports.redact(reply.complaint()) });
+                    }
+                    requests.extend(batches::split(reply, count));
+                    None
+                }
                 (Sent::Request, _) => {
                     requests.push(reply);
                     None

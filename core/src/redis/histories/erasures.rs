@@ -16,8 +16,10 @@ static ERASE: Script = Script::new(concat!(
     "#!lua flags=allow-oom\n",
     include_str!("../lua/replication.lua"),
     include_str!("../lua/header.lua"),
-    include_str!("../lua/watch.lua"),
     include_str!("../lua/history.lua"),
+    include_str!("../lua/further_keys.lua"),
+    include_str!("../lua/watch.lua"),
+    include_str!("../lua/retention.lua"),
     include_str!("../lua/marks.lua"),
     include_str!("../feeds/marks/mark.lua"),
     include_str!("../lua/erase.lua")

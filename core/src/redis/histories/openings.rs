@@ -13,15 +13,8 @@ use crate::redis::scheduling::port::{Failure, Port};
 use crate::redis::scheduling::queue::{Queued, REQUEST_WAIT};
 use crate::redis::shard_request::Open;
 use crate::redis::state::context::Context;
-use crate::redis::wire::scripts::{Call, Reply, Script};
+use crate::redis::wire::scripts::{Call, Reply, natural};
 
-static OPEN: Script = Script::new(concat!(
-    include_str!("../lua/replication.lua"),
-    include_str!("../lua/header.lua"),
-    include_str!("../lua/history.lua"),
-    include_str!("../lua/empty.lua"),
-    include_str!("../lua/open.lua")
-));
 // The results of `open.lua`.
 const ABSENT: u64 = 0;
 const EXISTS: u64 = 1;
@@ -43,7 +36,7 @@ fn is_defined(cx: &Context, name: &ChannelName) -> bool {
 }
 
 fn decode(reply: &Reply) -> Option<(Existence, Option<HistoryState>)> {
-    let numbers: Vec<u64> = reply.items()?.iter().map(Reply::number).collect::<Option<_>>()?;
+    let numbers: Vec<u64> = reply.doubles()?.map(natural).collect::<Option<_>>()?;
     match numbers[..] {
         [ABSENT] => Some((Existence::Absent, None)),
         [result @ (EXISTS | CREATED), log, offset, closed, messages, bytes] => {
@@ -94,17 +87,17 @@ impl Openings {
 impl Part for Openings {
     type Job = Queued<Open>;
 
+    const WEIGHT: usize = 1;
+
     fn port(&mut self) -> &mut Port<Self::Job> {
         &mut self.port
     }
 
     fn build(&mut self, cx: &mut Context, job: &mut Self::Job) -> Option<Call> {
         let Open { name, limits, creates, .. } = &job.request;
-        let mut call = OPEN.call(&[&cx.scripts.history_key(name)]);
-        cx.scripts.add_limits(&mut call, name, *limits);
         // A channel with a definition needs a history to have a cursor.
-        call.add([u8::from(*creates || is_defined(cx, name))]);
-        Some(call)
+        let creates = *creates || is_defined(cx, name);
+        Some(cx.scripts.open(name, *limits, creates))
     }
 
     fn on_reply(&mut self, cx: &mut Context, job: Self::Job, reply: Result<&Reply, Failure>) {

@@ -14,6 +14,7 @@ use crate::peer_message::engine::{FollowId, HistoryMessage, SharedPage};
 use crate::redis::connections::primary::Pipeline;
 use crate::redis::connections::slots::{Address, Redirect};
 use crate::redis::scheduling::queue::{Queue, Queued, REDIRECT_DELAY, REQUEST_WAIT, Route};
+use crate::redis::scheduling::turns::FULL_WEIGHT;
 use crate::redis::shard_request::{History, Read};
 use crate::redis::state::cleanup_queue::Task;
 use crate::redis::state::context::Context;
@@ -33,7 +34,11 @@ const CHECK: Wanted = Wanted { start: Start::Now, before: None, limit: 0, newest
 pub(in crate::redis) enum SentRead {
     /// Equal reads share a call. One that follows has the serial of its subscription, unless it goes to a primary that imports the
     /// slot.
-    Page(Vec<(WaitingRead, Option<u64>)>, Option<Arc<HeldRows>>),
+    Page {
+        reads: Vec<(WaitingRead, Option<u64>)>,
+        held: Option<Arc<HeldRows>>,
+        weight: usize,
+    },
     Check(ChannelName, u64),
 }
 
@@ -57,7 +62,7 @@ fn is_same((route, read): &WaitingRead, (other_route, other): &WaitingRead) -> b
 
 /// The call that renews a history. Its reply is a page for [`CHECK`].
 pub(in crate::redis) fn renewal(cx: &mut Context, history: &History) -> Call {
-    cx.scripts.read(history, &CHECK, None)
+    cx.scripts.read(history, &CHECK, None, FULL_WEIGHT)
 }
 
 /// Queues a trim if a read has found rows beyond the retention.
@@ -127,7 +132,7 @@ impl Reads {
             let mut popped = 0;
             while taken < share
                 && popped < PIPELINE_SUBSCRIPTIONS
-                && let Some((route, read)) = queue.pop_in_turn(cx, address, pipeline.calls_by_account())
+                && let Some((route, read)) = queue.pop_in_turn(cx, address, pipeline.weights())
             {
                 popped += 1;
                 let asks = route.asks();
@@ -140,7 +145,10 @@ impl Reads {
                 let Some((waiting, serial)) = ready else { continue };
                 taken += page_scale(waiting.1.request.wanted.limit);
                 let same = sent.iter_mut().find_map(|sent| match sent {
-                    SentRead::Page(reads, _) if reads.first().is_some_and(|(first, _)| is_same(first, &waiting)) => {
+                    SentRead::Page { reads, weight, .. }
+                        if *weight >= waiting.0.weight_min()
+                            && reads.first().is_some_and(|(first, _)| is_same(first, &waiting)) =>
+                    {
                         Some(reads)
                     }
                     _ => None,
@@ -152,9 +160,10 @@ impl Reads {
                 let Read { history, wanted, .. } = &waiting.1.request;
                 let cached = self.cache.get(&history.name);
                 let held = if wanted.newest { None } else { cached };
-                let call = cx.scripts.read(history, wanted, held.as_deref());
-                pipeline.add_for(waiting.0.account(), call, waiting.0.asks());
-                sent.push(SentRead::Page(vec![(waiting, serial)], held));
+                let weight = queue.weight_for(&waiting.0, address, pipeline.weights());
+                let call = cx.scripts.read(history, wanted, held.as_deref(), weight);
+                pipeline.add_for(waiting.0.account(), weight, call, waiting.0.asks());
+                sent.push(SentRead::Page { reads: vec![(waiting, serial)], held, weight });
             }
         }
         for (history, serial) in std::iter::from_fn(|| subscriptions.start_check(address)).take(PIPELINE_READS) {
@@ -188,8 +197,18 @@ impl Reads {
                     None => {}
                 };
             }
-            (SentRead::Page(reads, held), Some(reply)) => (reads, held, reply),
-            (SentRead::Page(reads, _), None) => {
+            (SentRead::Page { reads, weight, .. }, Some(Reply::Integer(needed))) if weight < FULL_WEIGHT => {
+                for ((mut route, read), serial) in reads {
+                    if let Some(serial) = serial {
+                        subscriptions.end_read(cx, &read.request.history.name, serial, None);
+                    }
+                    route.raise_weight(needed.unsigned_abs());
+                    self.push(cx, (route, read));
+                }
+                return;
+            }
+            (SentRead::Page { reads, held, .. }, Some(reply)) => (reads, held, reply),
+            (SentRead::Page { reads, .. }, None) => {
                 for (read, _) in reads {
                     self.push(cx, read);
                 }

@@ -21,14 +21,11 @@ use crate::redis::scheduling::queue::{Queue, Queued, REQUEST_WAIT, Route};
 use crate::redis::shard_request::Append;
 use crate::redis::state::cleanup_queue::Task;
 use crate::redis::state::context::Context;
-use crate::redis::wire::scripts::{AppendCall, Reply, decode_results, results_of};
-use crate::telemetry::event::Event;
+use crate::redis::wire::scripts::{Reply, decode_results};
 
 /// A pipeline takes no further append once it has this many bytes or appends.
 const PIPELINE_BYTES: usize = 1 << 20;
 const PIPELINE_APPENDS: usize = 1_024;
-/// The most histories in one call, which blocks the engine for about a millisecond. Redis Cluster gets a call for each.
-const CALL_HISTORIES: usize = 64;
 
 /// What a call has for one history.
 #[derive(Debug)]
@@ -43,8 +40,6 @@ pub(in crate::redis) struct Writes {
     /// The appends that are not in flight. Each of these channels has either a call in flight or one place in `queue`.
     waiting: BTreeMap<ChannelName, VecDeque<Queued<Append>>>,
     queue: Queue<ChannelName>,
-    /// Whether the engine has refused a call for several histories, because of their slots or the user's rights to one of them.
-    needs_single_calls: bool,
     shares: MemoryShares,
 }
 
@@ -108,20 +103,10 @@ impl Writes {
         cx: &mut Context,
         address: &Address,
         pipeline: &mut Pipeline,
-    ) -> Vec<Vec<SentAppends>> {
+    ) -> Vec<SentAppends> {
         let mut bytes = 0;
         let mut count = 0;
         let mut sent = Vec::new();
-        let mut call = AppendCall::default();
-        let mut histories = Vec::new();
-        let is_single = self.needs_single_calls || cx.topology.is_cluster();
-        let histories_max = if is_single {
-            1
-        } else if cx.has_small_limits {
-            2
-        } else {
-            CALL_HISTORIES
-        };
         let has_room = |bytes, count| bytes < PIPELINE_BYTES && count < PIPELINE_APPENDS;
         // Until then, this node does not know which feeds need marks.
         let may_write = cx.definitions.is_loaded() || mutant!(PublishesBeforeDefinitions);
@@ -143,23 +128,14 @@ impl Writes {
             if !cx.definitions.is_feed(&name) {
                 keys.extend(cx.scripts.wildcard_keys(&name));
             }
-            cx.scripts.add_appends(
-                &mut call,
+            let call = cx.scripts.append(
                 &newest.request.history,
                 keys,
                 !cx.leases.all_support(RECORDS_SINCE),
                 appends.iter().map(|append| &append.request),
             );
-            let asks = route.asks();
-            histories.push(SentAppends { name, route, appends });
-            if histories.len() == histories_max {
-                pipeline.add(cx.scripts.append(std::mem::take(&mut call)), asks);
-                sent.push(std::mem::take(&mut histories));
-            }
-        }
-        if !histories.is_empty() {
-            pipeline.add(cx.scripts.append(call), false);
-            sent.push(histories);
+            pipeline.add(call, route.asks());
+            sent.push(SentAppends { name, route, appends });
         }
         sent
     }
@@ -170,36 +146,13 @@ impl Writes {
         cx: &mut Context,
         subscriptions: &mut Subscriptions,
         from: &Address,
-        histories: Vec<SentAppends>,
+        SentAppends { name, mut route, appends }: SentAppends,
         reply: Option<&Reply>,
     ) {
-        let must_split =
-            histories.len() > 1 && reply.is_some_and(|reply| reply.has_code("CROSSSLOT") || reply.has_code("NOPERM"));
-        if let Some(reply) = reply.filter(|_| must_split && !self.needs_single_calls) {
-            self.needs_single_calls = true;
-            cx.reports.add(Event::EngineCallsSplit { reason: cx.reports.redact(reply.complaint()) });
-        }
-        for (index, sent) in histories.into_iter().enumerate() {
-            let own = reply.map(|reply| results_of(reply, index));
-            let reply = own.as_ref().map(|own| own.as_ref().map_or_else(|error| error, |results| *results));
-            let redirect = match reply {
-                _ if must_split => Some(Redirect::Again),
-                None if mutant!(RepeatsUnconfirmedWrite) => Some(Redirect::Again),
-                _ => reply.and_then(|reply| cx.topology.follow_redirect(cx.now, from, reply)),
-            };
-            self.finish(cx, subscriptions, sent, reply, redirect);
-        }
-    }
-
-    fn finish(
-        &mut self,
-        cx: &mut Context,
-        subscriptions: &mut Subscriptions,
-        sent: SentAppends,
-        reply: Option<&Reply>,
-        redirect: Option<Redirect>,
-    ) {
-        let SentAppends { name, mut route, appends } = sent;
+        let redirect = match reply {
+            None if mutant!(RepeatsUnconfirmedWrite) => Some(Redirect::Again),
+            _ => reply.and_then(|reply| cx.topology.follow_redirect(cx.now, from, reply)),
+        };
         let Some(waiting) = self.waiting.get_mut(&name) else { return debug_assert!(false, "{name} has no call") };
         let was_redirected = redirect.is_some();
         if let Some(delay) = redirect.and_then(|redirect| route.redirect(cx.now, redirect)) {

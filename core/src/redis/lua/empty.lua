@@ -1,5 +1,5 @@
 -- Creates histories without a message, in scripts that must also run on a primary that is full or refuses writes.
-local EMPTY_EXPIRY, EMPTY_MEMORY_SHARE = 600000, 0.75
+local EMPTY_EXPIRY, EMPTY_MEMORY_SHARE = '600000', 0.75
 local REFUSALS = {OOM = true, NOREPLICAS = true, MISCONF = true}
 
 -- Returns false if the primary refuses the write. The script continues without it.
@@ -12,16 +12,21 @@ local function try_write(...)
   return not failure
 end
 
--- Readers must leave memory for publishers.
-local function has_room_for_empty()
-  local memory = redis.call('INFO', 'memory')
-  local used, limit = string.match(memory, '\nused_memory:(%d+)'), string.match(memory, '\nmaxmemory:([1-9]%d*)')
-  return not (used and limit) or tonumber(used) < tonumber(limit) * EMPTY_MEMORY_SHARE
+-- Readers must leave memory for publishers. INFO costs as much as the rest of a read, so a call runs it at most once, and not at all if
+-- the relay has just found `ample_memory` (1 or 0).
+local has_room
+local function has_room_for_empty(ample_memory)
+  if ample_memory == 0 and has_room == nil then
+    local memory = redis.call('INFO', 'memory')
+    local used, limit = string.match(memory, '\nused_memory:(%d+)'), string.match(memory, '\nmaxmemory:([1-9]%d*)')
+    has_room = not (used and limit) or tonumber(used) < tonumber(limit) * EMPTY_MEMORY_SHARE
+  end
+  return ample_memory == 1 or has_room
 end
 
 -- Returns whether the history was created.
-local function create_empty()
-  if not (has_room_for_empty() and try_write('RPUSH', key, header())) then
+local function create_empty(ample_memory)
+  if not (has_room_for_empty(ample_memory) and try_write('RPUSH', key, header())) then
     return false
   end
   redis.call('PEXPIRE', key, EMPTY_EXPIRY)

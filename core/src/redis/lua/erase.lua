@@ -1,6 +1,8 @@
 -- Erases a history with the positions of its webhooks, and returns whether it existed.
 -- Its idempotency keys expire, and match no later history. The rows that its marks hold stay under another key until they are copied.
-local positions = KEYS[2]
+load_history(KEYS[1], ARGV[1])
+local positions, marks, sets = KEYS[2], find_further_keys(2, #KEYS)
+marks = marks or {}
 -- A mark lists at most this many deletions. Further ones only add to the count of a last entry, which is a gap for the feed.
 local DELETIONS_MAX, NO_CREATION = 100, -1
 if redis.acl_check_cmd('UNLINK', positions) then
@@ -9,11 +11,13 @@ end
 if not stored_header then
   return 0
 end
-local denial = check_wildcards()
-if denial then
-  return denial
+if sets then
+  local denial = open_wildcards(sets)
+  if denial then
+    return denial
+  end
+  notify_removal()
 end
-notify_removal()
 
 local waiting, readers = {}, 0
 for _, hash in ipairs(marks) do
@@ -23,7 +27,7 @@ for _, hash in ipairs(marks) do
 end
 
 locate()
-local first, held_bytes = first_held(last + 1, bytes)
+local first, held_bytes = first_held(last + 1, bytes, marks)
 local new_key = deleted_key(key, creation)
 -- RENAME fails without that permission, and while Redis Cluster moves the slot.
 if readers > 0 and held_bytes > 0 and not redis.pcall('RENAME', key, new_key).err then

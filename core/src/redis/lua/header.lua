@@ -6,17 +6,20 @@
 --
 -- The header then ends with a lineage: a space, the process that has started the generation, and the log id and last offset of each
 -- earlier one, oldest first. Older relays take that for another replication id, so they reset the history and drop the lineage.
-local HEADER, LOG_IDS = '>dddddB', 62 ^ 8
-local GENERATION, GENERATION_BYTES, GENERATIONS_MAX, GENERATIONS_AT = '>dd', 16, 8, 14
+local HEADER, GENERATION, GENERATIONS_AT = '>dddddB', '>dd', 14
 
 -- A log id that every call computes alike, so that a read can use it without storing it. `salt` is the replication id by default.
 local function derive_log(text, salt)
+  local LOG_IDS = 62 ^ 8
   return math.fmod(tonumber('0x' .. string.sub(redis.sha1hex((salt or replication_id) .. text), 1, 13)), LOG_IDS)
 end
 
 -- Returns the fields as they are under the current replication id, the lineage or '', and whether the stored header is outdated.
 local function decode_header(stored)
   local creation, log, last, bytes, last_time, closed, rest = struct.unpack(HEADER, stored)
+  if string.sub(stored, rest) == replication_id then
+    return creation, log, last, bytes, last_time, closed, '', false
+  end
   local space = string.find(stored, ' ', rest, true)
   local lineage = space and string.sub(stored, space) or ''
   local is_outdated = string.sub(stored, rest, space and space - 1 or -1) ~= replication_id
@@ -27,6 +30,7 @@ local function decode_header(stored)
     local is_same_process = string.sub(lineage, 2, GENERATIONS_AT - 1) == process
       or lineage == '' and log == derive_log(struct.pack('>d', creation), process)
     if not (is_trusted and is_same_process) then
+      local GENERATION_BYTES, GENERATIONS_MAX = 16, 8
       local generations = string.sub(lineage, GENERATIONS_AT) .. struct.pack(GENERATION, log, last)
       lineage = ' ' .. process .. string.sub(generations, -GENERATIONS_MAX * GENERATION_BYTES)
       log = derive_log(struct.pack('>d', log))

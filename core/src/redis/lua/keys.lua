@@ -5,27 +5,32 @@
 --
 -- Each kind has a list that limits its number. A listing has its time, the latest use of anything that has been evicted (only in the
 -- first listing), and the end of the name. A record is listed again at most once a minute, and a replaced listing is skipped.
-local REFUSED, UNKNOWN = -1, -2
+local UNKNOWN = -2
 local KEY_AGE, RELIST, KEYS_MAX, LISTINGS_STEP = 300000, 60000, 10000, 64
 local KEY_AGE_TEXT, LIST_AGE_TEXT = '300000', '360000'
 local ENTRY, ENTRY_BYTES, RUN, LISTING = '>dddd', 32, '>ddd', '>dd'
--- What this call has changed, by name and in order.
-local new_offsets, new_keys, records, changed_records = {}, {}, {}, {}
+-- What this call has changed for the loaded history, by name and in order.
+local new_offsets, new_keys, records, changed_records
+local function open_keys()
+  new_offsets, new_keys, records, changed_records = {}, {}, {}, {}
+end
 
 -- The strict keys of a batch are empty, or doubles: the age of the first attempt or -1, and for numbered keys the use of their
 -- ordinary key, the floor and the sequences. The names in KEYS are the record, if any, and then the ordinary keys.
 local UNUSED, STORED = 0, 2
 local function read_keys(index, count, strict)
-  local keys = {first = index, last = index + count - 1, age = #strict > 0 and struct.unpack('>d', strict) or -1}
-  if #strict > 8 then
-    keys.record, keys.sequences = KEYS[index], {}
-    keys.ordinary, keys.floor = struct.unpack('>dd', strict, 9)
-    for at = 25, #strict, 8 do
-      keys.sequences[#keys.sequences + 1] = struct.unpack('>d', strict, at)
-    end
-    keys.first, keys.last = index + 1, keys.ordinary == UNUSED and index or index + 1
+  if #strict <= 8 then
+    return {first = index, last = index + count - 1, age = #strict > 0 and struct.unpack('>d', strict) or -1}
   end
-  return keys
+  local age, ordinary, floor = struct.unpack('>ddd', strict)
+  local sequences = {}
+  for at = 25, #strict, 8 do
+    sequences[#sequences + 1] = struct.unpack('>d', strict, at)
+  end
+  return {
+    first = index + 1, last = ordinary == UNUSED and index or index + 1, age = age,
+    record = KEYS[index], ordinary = ordinary, floor = floor, sequences = sequences,
+  }
 end
 
 local function find_key(name)
@@ -44,7 +49,7 @@ local function load_record(name)
     if stored then
       local stored_creation, floor, _, listed = struct.unpack(ENTRY, stored)
       if stored_creation == creation then
-        record = {floor = floor, listed = listed, runs = string.sub(stored, ENTRY_BYTES + 1)}
+        record.floor, record.listed, record.runs = floor, listed, string.sub(stored, ENTRY_BYTES + 1)
       end
     end
     records[name] = record
@@ -81,16 +86,17 @@ local function check_keys(keys)
   return keys.age >= math.min(KEY_AGE, now - evicted_use) and UNKNOWN
 end
 
+local function end_run(runs, floor, first, count, offset)
+  if count > 0 and first + count > floor then
+    runs[#runs + 1] = struct.pack(RUN, first, count, offset)
+  end
+end
+
 local function add_to_record(record, keys)
   local runs, first, count, offset = {}, 0, 0, 0
   record.floor = math.max(record.floor, keys.floor)
-  local function end_run()
-    if count > 0 and first + count > record.floor then
-      runs[#runs + 1] = struct.pack(RUN, first, count, offset)
-    end
-  end
   for at = 1, #record.runs, 24 do
-    end_run()
+    end_run(runs, record.floor, first, count, offset)
     first, count, offset = struct.unpack(RUN, record.runs, at)
   end
   for index, sequence in ipairs(keys.sequences) do
@@ -98,11 +104,11 @@ local function add_to_record(record, keys)
     if sequence == first + count and own_offset == offset + count then
       count = count + 1
     else
-      end_run()
+      end_run(runs, record.floor, first, count, offset)
       first, count, offset = sequence, 1, own_offset
     end
   end
-  end_run()
+  end_run(runs, record.floor, first, count, offset)
   record.runs = table.concat(runs)
 end
 

@@ -1,16 +1,10 @@
--- The marks of a history. After `watch.lua` has taken its keys, the last of KEYS can be hashes of marks, one for each feed of which the
--- history is a source. A mark says that the messages after an offset wait for the feed, and holds them beyond the retention.
--- `marks/mark.lua` describes its format.
-local marks = {}
-while #KEYS > 1 and string.find(KEYS[#KEYS], '}:marks:', 1, true) do
-  marks[#marks + 1] = table.remove(KEYS)
-end
--- The marks that this call has set, by their hashes.
-local new_marks
+-- The marks of the loaded history. A mark says that the messages after an offset wait for a feed, and holds them beyond the retention.
+-- `marks/mark.lua` describes its format. Below, `marks` lists a hash for each feed of which the history is a source, and `new_marks` has
+-- the marks that this call has set, by their hashes.
 
 -- Returns the first offset that the marks hold, or `kept` if they hold none before it, and the memory of the rows between the two.
 -- `kept_bytes` are the sizes of all messages before `kept`.
-local function first_held(kept, kept_bytes)
+local function first_held(kept, kept_bytes, marks, new_marks)
   -- The frame's header, the row's own fields and Redis's bookkeeping, so that empty messages count too.
   local ROW_OVERHEAD = 64
   local oldest, deleted_bytes = kept, 0
@@ -26,7 +20,8 @@ local function first_held(kept, kept_bytes)
   if oldest == kept then
     return kept, 0
   end
-  local room, held_bytes = tonumber((select(2, string.match(context, CONTEXT)))) - deleted_bytes, 0
+  local held_bytes_max = select(4, struct.unpack(LIMITS, limits))
+  local room, held_bytes = held_bytes_max - deleted_bytes, 0
   local first = search(room > 0 and math.max(oldest, list_start) or kept, kept, function(_, bytes_before, offset)
     local size = kept_bytes - bytes_before + (kept - offset) * ROW_OVERHEAD
     held_bytes = size <= room and size or held_bytes
@@ -36,9 +31,11 @@ local function first_held(kept, kept_bytes)
 end
 
 -- Removes the rows beyond the retention that no mark holds, and returns their number. Call `locate` first.
-local function trim()
+local function trim(marks, new_marks)
   local kept, kept_bytes = first_kept()
-  kept = kept > list_start and first_held(kept, kept_bytes) or list_start
+  if marks and kept > list_start then
+    kept = first_held(kept, kept_bytes, marks, new_marks)
+  end
   if kept > list_start then
     redis.call('LTRIM', key, kept - list_start, '-1')
   end

@@ -23,9 +23,10 @@ end
 -- Returns an id that stays the same while this process runs and receives nothing from another primary, or UNKNOWN_PROCESS. Also returns
 -- false if the replication id stems from a promotion. That guards against a service with a constant `run_id`, and against
 -- `CONFIG RESETSTAT` after a failover and a failback.
-local UNKNOWN_PROCESS, process_id, is_unpromoted = '000000000000', nil, false
+local process_id, is_unpromoted
 local function read_process()
   if not process_id then
+    local UNKNOWN_PROCESS = '000000000000'
     local info = redis.pcall('INFO', 'server', 'stats')
     local run_id = type(info) == 'string' and string.match(info, '\nrun_id:(%x+)')
     local received = run_id and string.match(info, '\ntotal_net_repl_input_bytes:(%d+)')

@@ -1,17 +1,15 @@
--- Tells the wildcards of a namespace about a change of the history KEYS[1].
+-- Tells the wildcards of a namespace about a change of the loaded history.
 --
 -- A namespace with wildcards has two sorted sets of the channels that have a message: by name for snapshots, and by the time at which
--- the newest message expires. They are the last two keys of the call, and are removed from KEYS here. Other calls do not have them.
+-- the newest message expires.
 local names_key, expiries_key, wildcard_topic, channel_name
-if string.sub(KEYS[#KEYS], -9) == ':*}:names' then
-  names_key = table.remove(KEYS)
-  expiries_key = table.remove(KEYS)
-  wildcard_topic, channel_name = string.sub(names_key, 1, -6) .. 'changes', string.match(KEYS[1], '{([^{]*)}$')
-end
 
--- Returns an error if the user lacks a permission. Call it before the first write, because Redis does not roll back.
-local function check_wildcards()
-  local is_allowed = not names_key or redis.acl_check_cmd('ZADD', names_key, '0', '')
+-- Selects the sets that end at an index of KEYS, and returns an error if the user lacks a permission. Call it before the first write,
+-- because Redis does not roll back.
+local function open_wildcards(sets)
+  names_key, expiries_key = KEYS[sets], KEYS[sets - 1]
+  wildcard_topic, channel_name = string.sub(names_key, 1, -6) .. 'changes', string.match(key, '{([^{]*)}$')
+  local is_allowed = redis.acl_check_cmd('ZADD', names_key, '0', '')
     and redis.acl_check_cmd('ZREM', names_key, '') and redis.acl_check_cmd('ZRANGE', names_key, '0', '0')
     and redis.acl_check_cmd('SPUBLISH', wildcard_topic, '')
   return not is_allowed and redis.error_reply('WRS wildcards need the permissions ZADD, ZRANGE, ZREM and SPUBLISH')
@@ -27,10 +25,7 @@ local function publish_to_wildcards(notification)
 end
 
 -- Each new name removes up to two expired ones, so the sets stay small even if nobody takes a snapshot.
-local function notify_wildcards(notification, now, ttl, expiry)
-  if not names_key then
-    return
-  end
+local function notify_wildcards(notification, ttl, expiry)
   redis.call('ZADD', expiries_key, now + ttl, channel_name)
   if redis.call('ZADD', names_key, '0', channel_name) == 1 then
     local expired = redis.call('ZRANGE', expiries_key, '-inf', now, 'BYSCORE', 'LIMIT', 0, 2)
@@ -44,9 +39,7 @@ local function notify_wildcards(notification, now, ttl, expiry)
 end
 
 local function notify_removal()
-  if names_key then
-    unlist(channel_name)
-    publish_to_wildcards('')
-  end
+  unlist(channel_name)
+  publish_to_wildcards('')
 end
 

@@ -8,7 +8,7 @@ use crate::base::id::NodeSession;
 use crate::model::row_set::{RowSet, StoredRow};
 use crate::redis::shard_request::FeedHistory;
 use crate::redis::state::context::Context;
-use crate::redis::wire::scripts::{Call, Reply, Script};
+use crate::redis::wire::scripts::{Call, Reply, Script, append_source, lua_module};
 
 macro_rules! members {
     ($first_line:literal) => {
@@ -22,22 +22,13 @@ macro_rules! members {
     };
 }
 
-/// The append script is a function here, with arguments of its own.
 macro_rules! occupancy {
     ($first_line:literal) => {
         Script::new(concat!(
             $first_line,
-            include_str!("../lua/replication.lua"),
-            include_str!("../lua/header.lua"),
+            append_source!(),
             include_str!("stamp.lua"),
             include_str!("change.lua"),
-            "local function append(ARGV)\n",
-            include_str!("../lua/watch.lua"),
-            include_str!("../lua/history.lua"),
-            include_str!("../lua/marks.lua"),
-            include_str!("../lua/keys.lua"),
-            include_str!("../lua/append.lua"),
-            "end\n",
             include_str!("occupancy.lua")
         ))
     };

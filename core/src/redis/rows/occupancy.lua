@@ -1,9 +1,9 @@
 -- Changes the subscribers of a feed's sources, and appends the resulting records to the feed. KEYS[2] is the row set. ARGV starts
--- like that of the append script. Then follow the calling node, whether to announce it, whether the feed has the event `occupancy`,
+-- with the feed's limits. Then follow the calling node, whether to announce it, whether the feed has the event `occupancy`,
 -- and the changes. A row's key is a source, the byte 1, and a user if there is one. A user's value is the time of the token, and the info.
 -- Returns whether the set was reset, and the number of records.
-local rows, node, shows_sources = table.remove(KEYS, 2), ARGV[6], ARGV[8] == '1'
-local arguments, count, time = {ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5], '0', '0', '0', ''}, 0, nil
+local rows, node, shows_sources = table.remove(KEYS, 2), ARGV[2], ARGV[4] == '1'
+local arguments, count, time = {ARGV[1], ''}, 0, nil
 
 local function counted(text)
   return string.char(#text) .. text
@@ -45,10 +45,10 @@ local is_reset = open_rows(rows, node)
 if is_reset then
   record(nil, '', 'resync', '{}')
 end
-if ARGV[7] == '1' then
+if ARGV[3] == '1' then
   redis.call('SPUBLISH', rows, 'N' .. node)
 end
-for at = 9, #ARGV do
+for at = 5, #ARGV do
   local change = ARGV[at]
   local key = string.sub(change, 2, string.find(change, '\0', 1, true) - 1)
   local source, user = string.match(key, '^([^\1]*)\1(.*)$')
@@ -69,6 +69,6 @@ for at = 9, #ARGV do
     record(source, '', 'vacated', '{}')
   end
 end
-arguments[8] = tostring(count)
-local result = count > 0 and append(arguments)
-return result and result.err and result or {is_reset and 1 or 0, count}
+arguments[2] = struct.pack(BATCH, 0, 0, count)
+local result = count > 0 and append(arguments, 1, #arguments, 1, #KEYS)
+return type(result) == 'table' and result or {is_reset and 1 or 0, count}

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 
 use super::listeners::TopicEvent;
 use super::port::{Failure, Port};
+use super::turns::FULL_WEIGHT;
 use crate::base::boxed_map::Boxable;
 use crate::redis::connections::primary::Pipeline;
 use crate::redis::connections::slots::Address;
@@ -21,6 +22,9 @@ pub(in crate::redis) trait Part {
 
     /// Whether clients get what it reads. It then waits while the node [may have missed a ban](crate::redis::coordination::withholding).
     const IS_FOR_CLIENTS: bool = false;
+
+    /// What a call counts towards its account's [turn](super::turns).
+    const WEIGHT: usize = FULL_WEIGHT;
 
     fn port(&mut self) -> &mut Port<Self::Job>;
 
@@ -113,7 +117,7 @@ impl<P: Part> AnyPart for P {
             let Some(call) = self.build(cx, &mut waiting.job) else { continue };
             calls += 1;
             bytes += call.arguments().iter().map(Vec::len).sum::<usize>();
-            pipeline.add_for(route.account(), call, route.asks());
+            pipeline.add_for(route.account(), P::WEIGHT, call, route.asks());
             self.port().on_sent(address, route, waiting);
         }
     }

@@ -114,7 +114,7 @@ impl<J: Boxable> Port<J> {
         pipeline: &Pipeline,
     ) -> Option<(Route, Waiting<J>)> {
         self.queue.release_due(cx);
-        self.queue.pop_in_turn(cx, address, pipeline.calls_by_account())
+        self.queue.pop_in_turn(cx, address, pipeline.weights())
     }
 
     pub(in crate::redis) fn on_sent(&mut self, address: &Address, route: Route, waiting: Waiting<J>) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::turns::Turns;
+use super::turns::{FULL_WEIGHT, Turns};
 use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;
 use crate::base::boxed_map::{Boxable, BoxedMap};
@@ -34,11 +34,13 @@ pub(in crate::redis) struct Route {
     importer: Option<Address>,
     first_redirect: Option<Time>,
     account: Option<Account>,
+    /// The weight that the call is known to need in that turn.
+    weight_min: usize,
 }
 
 impl Route {
     pub(in crate::redis) fn to(tag: &str) -> Self {
-        Route { slot: slot_of(tag), importer: None, first_redirect: None, account: None }
+        Route { slot: slot_of(tag), importer: None, first_redirect: None, account: None, weight_min: 1 }
     }
 
     /// Makes the call wait for an account's [turn](super::turns).
@@ -48,6 +50,15 @@ impl Route {
 
     pub(in crate::redis) fn account(&self) -> Option<&Account> {
         self.account.as_ref()
+    }
+
+    pub(in crate::redis) fn weight_min(&self) -> usize {
+        self.weight_min
+    }
+
+    /// The call needs this weight. Its minimum at least doubles, so that the read of a growing history is repeated at most four times.
+    pub(in crate::redis) fn raise_weight(&mut self, needed: u64) {
+        self.weight_min = needed.max(2 * self.weight_min as u64).min(FULL_WEIGHT as u64) as usize;
     }
 
     pub(in crate::redis) fn asks(&self) -> bool {
@@ -105,20 +116,26 @@ impl<T: Boxable> Queue<T> {
         self.pop_in_turn(cx, address, &AccountCounts::default())
     }
 
-    /// Takes the next request for a primary whose pipeline has these `calls`. Those whose slot has moved meanwhile go to its new one.
+    /// Takes the next request for a primary whose pipeline has these `weights`. Those whose slot has moved meanwhile go to its new one.
     pub(in crate::redis) fn pop_in_turn(
         &mut self,
         cx: &Context,
         address: &Address,
-        calls: &AccountCounts,
+        weights: &AccountCounts,
     ) -> Option<(Route, T)> {
         loop {
-            let (route, item) = self.ready.get_mut(&Some(address.clone()))?.pop(calls)?;
+            let (route, item) = self.ready.get_mut(&Some(address.clone()))?.pop(weights)?;
             if route.target(cx) == Some(address) {
                 return Some((route, item));
             }
             self.push(cx, route, item);
         }
+    }
+
+    /// The weight for a read that [`Queue::pop_in_turn`] has just returned.
+    pub(in crate::redis) fn weight_for(&self, route: &Route, address: &Address, weights: &AccountCounts) -> usize {
+        let turns = self.ready.get(&Some(address.clone())).zip(route.account());
+        turns.map_or(FULL_WEIGHT, |(turns, account)| turns.even_weight(account, weights)).max(route.weight_min)
     }
 
     pub(in crate::redis) fn release_due(&mut self, cx: &Context) {

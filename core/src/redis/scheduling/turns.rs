@@ -1,8 +1,11 @@
 //! A queue in which accounts take turns, so that one account's backlog does not delay the others.
 //!
 //! It is round-robin over one FIFO per account. Requests without an account keep their order in one further FIFO, which gets every
-//! second turn because it serves many clients. An account that has [`CALLS_PER_ACCOUNT`] calls in a pipeline keeps its place for the
+//! second turn because it serves many clients. An account whose calls in a pipeline weigh [`TURN_WEIGHT`] keeps its place for the
 //! next one. A primary has one pipeline at a time, so this limits the account's calls in flight.
+//!
+//! A call's *weight* is the part of a page that it may return, so that many small calls can share a round trip. Only the engine knows
+//! the size of a read. An account's waiting reads therefore divide its turn evenly, and one that needs more is repeated with that weight.
 
 use std::collections::VecDeque;
 
@@ -10,8 +13,10 @@ use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;
 use crate::base::boxed_map::{Boxable, BoxedMap};
 
-/// The most calls of one account in a pipeline.
-const CALLS_PER_ACCOUNT: usize = 4;
+/// The weight of a call that may return a whole page. It must equal that in `read.lua`. The lowest weight is 1.
+pub(in crate::redis) const FULL_WEIGHT: usize = 16;
+/// A pipeline takes no further call of an account once its calls have this weight.
+const TURN_WEIGHT: usize = 4 * FULL_WEIGHT;
 
 /// A round-robin queue of items by account. An account without items has no entry, so the limit on the items bounds it.
 #[derive(Debug)]
@@ -43,10 +48,16 @@ impl<T: Boxable> Turns<T> {
         items.push_back(item);
     }
 
-    /// Takes the next item for a pipeline that has these calls.
-    pub(in crate::redis) fn pop(&mut self, calls: &AccountCounts) -> Option<T> {
+    /// The weight for an item that was just taken, if it shares the rest of the turn with the account's waiting items.
+    pub(in crate::redis) fn even_weight(&self, account: &Account, weights: &AccountCounts) -> usize {
+        let waiting = self.accounts.get(account).map_or(0, VecDeque::len);
+        (TURN_WEIGHT.saturating_sub(weights.of(Some(account))) / (1 + waiting)).min(FULL_WEIGHT)
+    }
+
+    /// Takes the next item for a pipeline whose calls have these weights.
+    pub(in crate::redis) fn pop(&mut self, weights: &AccountCounts) -> Option<T> {
         // The size of a pipeline limits how many accounts this skips.
-        let next = self.order.iter().position(|account| calls.of(Some(account)) < CALLS_PER_ACCOUNT);
+        let next = self.order.iter().position(|account| weights.of(Some(account)) < TURN_WEIGHT);
         let Some(index) = next.filter(|_| self.was_unlimited || self.unlimited.is_empty()) else {
             self.was_unlimited = true;
             return self.unlimited.pop_front();
@@ -91,14 +102,14 @@ mod tests {
     fn pipeline(turns: &mut Turns<&'static str>) -> String {
         let (mut calls, mut items) = (AccountCounts::default(), Vec::new());
         while let Some(item) = turns.pop(&calls) {
-            calls.add(account_of(item).as_ref());
+            calls.add_many(account_of(item).as_ref(), FULL_WEIGHT);
             items.push(item);
         }
         items.join(" ")
     }
 
     #[test]
-    fn accounts_take_turns_and_get_four_calls_per_pipeline() {
+    fn accounts_take_turns_and_get_four_pages_per_pipeline() {
         let mut turns = Turns::default();
         for item in "a1 a2 a3 a4 a5 a6 -1 -2 -3 -4 -5 b1 c1 b2".split(' ') {
             turns.push(account_of(item), item);

@@ -28,26 +28,53 @@ use crate::redis::shard_request::{Append, History, Revoke};
 
 const PROBE: &str =
     concat!("#!lua flags=no-writes\n", include_str!("../lua/replication.lua"), include_str!("../lua/probe.lua"));
-const APPEND: &str = concat!(
-    "#!lua\n",
-    include_str!("../lua/replication.lua"),
-    include_str!("../lua/header.lua"),
-    "local function append(KEYS, ARGV)\n",
-    include_str!("../lua/watch.lua"),
-    include_str!("../lua/history.lua"),
-    include_str!("../lua/marks.lua"),
-    include_str!("../lua/keys.lua"),
-    include_str!("../lua/append.lua"),
-    "end\n",
-    include_str!("../lua/appends.lua")
-);
-const READ: &str = concat!(
-    include_str!("../lua/replication.lua"),
-    include_str!("../lua/header.lua"),
-    include_str!("../lua/history.lua"),
-    include_str!("../lua/empty.lua"),
-    include_str!("../lua/read.lua")
-);
+/// A branch of the Lua function `load_module`, which runs these files of `lua/` and returns the listed functions.
+macro_rules! lua_module {
+    ($name:literal, [$($file:literal),*], [$($function:literal),*]) => {
+        concat!(
+            "if module_name == '", $name, "' then\n",
+            $(include_str!(concat!("../lua/", $file)),)*
+            "return {", $($function, " = ", $function, ", ",)* "}\nend\n"
+        )
+    };
+}
+/// The start of a script that calls the function in `append.lua`.
+macro_rules! append_source {
+    () => {
+        concat!(
+            include_str!("../lua/replication.lua"),
+            include_str!("../lua/header.lua"),
+            include_str!("../lua/history.lua"),
+            include_str!("../lua/further_keys.lua"),
+            "local function load_module(module_name)\n",
+            lua_module!("keys", ["keys.lua"], ["open_keys", "read_keys", "check_keys", "add_keys", "store_keys"]),
+            lua_module!("watch", ["watch.lua"], ["open_wildcards", "notify_wildcards"]),
+            lua_module!("marks", ["retention.lua", "marks.lua"], ["locate", "trim"]),
+            "end\n",
+            include_str!("../lua/append.lua"),
+        )
+    };
+}
+pub(in crate::redis) use {append_source, lua_module};
+/// A script whose function may create an empty history.
+macro_rules! reading_script {
+    ($function:literal) => {
+        Script::batched(concat!(
+            include_str!("../lua/replication.lua"),
+            include_str!("../lua/header.lua"),
+            include_str!("../lua/history.lua"),
+            include_str!("../lua/retention.lua"),
+            include_str!("../lua/empty.lua"),
+            include_str!(concat!("../lua/", $function, ".lua")),
+            concat!("local run = ", $function, "\n"),
+            include_str!("../lua/batch.lua")
+        ))
+    };
+}
+static APPEND: Script =
+    Script::batched(concat!("#!lua\n", append_source!(), "local run = append\n", include_str!("../lua/batch.lua")));
+static OPEN: Script = reading_script!("open");
+static READ: Script = reading_script!("read");
 const REVOKE: &str = concat!("#!lua flags=allow-oom\n", include_str!("../lua/revoke.lua"));
 /// Part of the probe's error.
 pub(in crate::redis) const IS_CLUSTER: &str = "part of a Redis Cluster";
@@ -60,7 +87,7 @@ const HELD_BYTES_MAX: u64 = 16 << 20;
 /// Lua computes exactly with sums of two such numbers.
 pub(in crate::redis) const NUMBER_MAX: u64 = 1 << 52;
 /// The kind of a batch with a key for each message (`append.lua`).
-const KEYED: usize = 2;
+const KEYED: u8 = 2;
 /// The errors with which the engine refuses a script before it has written anything.
 const REFUSALS: [&str; 10] =
     ["WRS", "READONLY", "LOADING", "MASTERDOWN", "NOREPLICAS", "MISCONF", "BUSY", "NOPERM", "WRONGTYPE", "CLUSTERDOWN"];
@@ -74,11 +101,21 @@ fn hash(script: &str) -> String {
 pub(in crate::redis) struct Script {
     source: &'static str,
     hash: OnceLock<String>,
+    is_batched: bool,
 }
 
 impl Script {
     pub(in crate::redis) const fn new(source: &'static str) -> Self {
-        Script { source, hash: OnceLock::new() }
+        Script { source, hash: OnceLock::new(), is_batched: false }
+    }
+
+    /// A script that ends with `batch.lua`. The first argument of its calls must be empty.
+    const fn batched(source: &'static str) -> Self {
+        Script { source, hash: OnceLock::new(), is_batched: true }
+    }
+
+    pub(super) fn is_batched(&self) -> bool {
+        self.is_batched
     }
 
     pub(in crate::redis) fn hash(&self) -> &str {
@@ -91,9 +128,16 @@ impl Script {
 
     /// Starts a call. The keys must be in one slot.
     pub(in crate::redis) fn call(&'static self, keys: &[&str]) -> Call {
-        let mut call = Call(Call::of(&["EVALSHA", self.hash(), &keys.len().to_string()]).0, Some(self));
-        call.add(keys);
-        call
+        self.call_with(keys.iter().copied(), [])
+    }
+
+    pub(super) fn call_with(
+        &'static self,
+        keys: impl ExactSizeIterator<Item = impl Into<Vec<u8>>>,
+        arguments: impl IntoIterator<Item = Vec<u8>>,
+    ) -> Call {
+        let start: [Vec<u8>; 3] = ["EVALSHA".into(), self.hash().into(), keys.len().to_string().into()];
+        Call(start.into_iter().chain(keys.map(Into::into)).chain(arguments).collect(), Some(self))
     }
 }
 
@@ -114,6 +158,13 @@ impl Call {
     /// The script that must be loaded first.
     pub(in crate::redis) fn script(&self) -> Option<&'static Script> {
         self.1
+    }
+
+    /// For the call of a script, returns the number of its keys, and those followed by its arguments.
+    pub(super) fn into_keys_and_arguments(self) -> (usize, impl Iterator<Item = Vec<u8>>) {
+        let mut words = self.0.into_iter();
+        let count = words.nth(2).and_then(|count| str::from_utf8(&count).ok()?.parse().ok());
+        (count.unwrap_or(0), words)
     }
 
     pub(in crate::redis) fn add_bytes(&mut self, value: impl Into<Vec<u8>>) {
@@ -172,6 +223,12 @@ impl Reply {
         if let Reply::Integer(number) = self { u64::try_from(*number).ok() } else { None }
     }
 
+    /// The numbers in a string of doubles.
+    pub(in crate::redis) fn doubles(&self) -> Option<impl ExactSizeIterator<Item = f64>> {
+        let (doubles, rest) = self.bytes()?.as_chunks();
+        rest.is_empty().then(|| doubles.iter().copied().map(f64::from_be_bytes))
+    }
+
     pub(in crate::redis) fn has_code(&self, code: &str) -> bool {
         matches!(self, Reply::Error(error) if error.split(' ').next() == Some(code))
     }
@@ -191,16 +248,15 @@ impl Reply {
     }
 }
 
-/// A call of the append script that is being built.
-#[derive(Debug)]
-pub(in crate::redis) struct AppendCall {
-    keys: Vec<String>,
-    arguments: Call,
+/// Converts a script's number. Returns `None` if it is negative, or too large for Lua to compute with.
+pub(in crate::redis) fn natural(number: f64) -> Option<u64> {
+    (0.0..=NUMBER_MAX as f64).contains(&number).then_some(number as u64)
 }
 
-impl Default for AppendCall {
-    fn default() -> Self {
-        AppendCall { keys: Vec::new(), arguments: Call::of(&[]) }
+/// A script unpacks one argument of doubles much faster than it parses an argument for each.
+fn put_doubles(out: &mut Vec<u8>, numbers: &[u64]) {
+    for number in numbers {
+        out.put_f64(NUMBER_MAX.min(*number) as f64);
     }
 }
 
@@ -208,13 +264,13 @@ impl Default for AppendCall {
 #[derive(Debug)]
 pub(in crate::redis) struct Scripts {
     prefix: String,
-    append: String,
-    read: String,
     random: Random,
     layout: Layout,
     retentions: Retentions,
     /// Whether marks may hold rows on the primary whose calls are being built.
     has_room_for_backlog: bool,
+    /// Whether empty histories need no check of that primary's memory (`empty.lua`).
+    has_ample_memory: bool,
     /// The process of that primary, from which new histories derive their log ids.
     process: String,
 }
@@ -223,18 +279,18 @@ impl Scripts {
     pub(in crate::redis) fn new(prefix: &str, random: Random) -> Self {
         Scripts {
             prefix: prefix.to_owned(),
-            append: hash(APPEND),
-            read: hash(READ),
             random,
             layout: Layout::default(),
             retentions: Retentions::default(),
             has_room_for_backlog: false,
+            has_ample_memory: false,
             process: String::new(),
         }
     }
 
-    /// The following calls go to the primary with this memory and process id.
-    pub(in crate::redis) fn prepare_for(&mut self, memory: Option<EngineMemory>, process: &str) {
+    /// The following calls go to the primary with this memory and process id. `is_fresh`: a probe has just reported them.
+    pub(in crate::redis) fn prepare_for(&mut self, memory: Option<EngineMemory>, is_fresh: bool, process: &str) {
+        self.has_ample_memory = is_fresh && memory.is_none_or(EngineMemory::is_ample);
         self.has_room_for_backlog = !(memory.is_some_and(EngineMemory::is_nearly_full) || mutant!(TrimsMarkedRows));
         process.clone_into(&mut self.process);
     }
@@ -249,8 +305,9 @@ impl Scripts {
         call
     }
 
-    pub(in crate::redis) fn load() -> [Call; 2] {
-        [APPEND, READ].map(|script| Call::of(&["SCRIPT", "LOAD", script]))
+    /// The scripts without which a primary is not usable.
+    pub(in crate::redis) fn essential() -> [&'static Script; 2] {
+        [&APPEND, &READ]
     }
 
     /// The key with a hash tag, such as a channel's name. It is also the channel of the key's notifications.
@@ -329,7 +386,7 @@ impl Scripts {
         self.has_room_for_backlog
     }
 
-    /// Adds the arguments of `history.lua`.
+    /// Adds the argument for `load_history` in `history.lua`.
     pub(in crate::redis) fn add_limits(&mut self, call: &mut Call, name: &ChannelName, limits: Retention) {
         self.add_trim_limits(call, name, limits, self.has_room_for_backlog);
     }
@@ -342,31 +399,36 @@ impl Scripts {
         limits: Retention,
         keeps_backlog: bool,
     ) {
-        let numbers = [limits.size, limits.bytes, limits.ttl_ms, limits.ttl_ms.max(EXPIRY_MS_MIN)];
-        call.add(numbers.map(|number| number.min(NUMBER_MAX)));
-        let held_bytes_max = if keeps_backlog { HELD_BYTES_MAX } else { 0 };
-        let mut context = format!("{} {held_bytes_max} {}", self.random.below(LOG_IDS), self.process).into_bytes();
-        for (at, low) in self.retentions.lowered(name, limits) {
-            let [size, bytes, ttl] = [low.size, low.bytes, low.ttl_ms].map(|number| number.min(NUMBER_MAX));
-            _ = write!(context, ";{at} {size} {bytes} {ttl}");
-        }
-        call.add_bytes(context);
+        call.add_bytes(self.encode_limits(name, limits, keeps_backlog));
     }
 
-    /// Adds the batches of one history to a call. `further` are the hashes in which it gets a mark, and then its
+    fn encode_limits(&mut self, name: &ChannelName, limits: Retention, keeps_backlog: bool) -> Vec<u8> {
+        let held_bytes_max = if keeps_backlog { HELD_BYTES_MAX } else { 0 };
+        let mut out = Vec::with_capacity(80);
+        put_doubles(&mut out, &[limits.size, limits.bytes, limits.ttl_ms, held_bytes_max, self.random.below(LOG_IDS)]);
+        _ = write!(out, "{}\0{}\0", limits.ttl_ms.clamp(EXPIRY_MS_MIN, NUMBER_MAX), self.process);
+        for (at, low) in self.retentions.lowered(name, limits) {
+            put_doubles(&mut out, &[at, low.size, low.bytes, low.ttl_ms]);
+        }
+        out
+    }
+
+    /// The first arguments of a [batched](Script::batched) script.
+    fn first_arguments(&mut self, name: &ChannelName, limits: Retention) -> impl Iterator<Item = Vec<u8>> + use<> {
+        [Vec::new(), self.encode_limits(name, limits, self.has_room_for_backlog)].into_iter()
+    }
+
+    /// A call that appends batches to a history. `further` are the hashes in which it gets a mark, and then its
     /// [`Scripts::wildcard_keys`]. With `has_old_relays`, numbered keys are also stored in the form that those relays look up.
-    pub(in crate::redis) fn add_appends<'a>(
+    pub(in crate::redis) fn append<'a>(
         &mut self,
-        AppendCall { keys, arguments }: &mut AppendCall,
         history: &History,
         further: Vec<String>,
         has_old_relays: bool,
         appends: impl Iterator<Item = &'a Append>,
-    ) {
-        let (key, first_key, counts_at) = (self.history_key(&history.name), keys.len(), arguments.0.len());
-        keys.push(key.clone());
-        arguments.add([0, 0]);
-        self.add_limits(arguments, &history.name, history.limits);
+    ) -> Call {
+        let key = self.history_key(&history.name);
+        let (mut keys, mut arguments) = (vec![key.clone()], Vec::new());
         let (mut has_keys, mut has_records) = (false, false);
         for append in appends {
             let (batch_keys, frames) = BatchKeys::split(&append.frames);
@@ -387,35 +449,40 @@ impl Scripts {
             let digest = append.key.filter(|_| ordinary != OrdinaryKey::Unused);
             keys.extend(digest.into_iter().chain(batch_keys.digests()).map(|digest| format!("{key}:{digest:032x}")));
             has_keys |= keys.len() > records_end;
-            let key_index = if keys.len() > keys_before { keys_before - first_key + 1 } else { 0 };
-            let kind = if batch_keys.are_per_message() { KEYED } else { has_end(frames).into() };
-            arguments.add([key_index, kind, frame::count(frames)]);
-            arguments.add_bytes(strict.as_ref().map(|strict| encode_strict_keys(strict, ordinary)).unwrap_or_default());
+            let mut description = Vec::with_capacity(48);
+            description.put_u32(if keys.len() > keys_before { keys_before as u32 } else { 0 });
+            description.put_u8(if batch_keys.are_per_message() { KEYED } else { has_end(frames).into() });
+            description.put_u32(frame::count(frames) as u32);
+            if let Some(strict) = &strict {
+                put_strict_keys(&mut description, strict, ordinary);
+            }
+            arguments.push(description);
             let messages = frame::ranges(frames).filter_map(|range| Some((range.start == 0, frames.get(range)?)));
             arguments
-                .0
                 .extend(messages.map(|(starts_batch, frame)| encode_message(append.publisher, starts_batch, frame)));
         }
         // The script derives these names, but Redis Cluster must know them.
         keys.extend(has_keys.then(|| format!("{key}:keys")));
         keys.extend(has_records.then(|| format!("{key}:publishers")));
         keys.extend(further);
-        let counts = [keys.len() - first_key, arguments.0.len() - counts_at - 2];
-        for (place, count) in arguments.0.iter_mut().skip(counts_at).zip(counts) {
-            place.clear();
-            _ = write!(place, "{count}");
-        }
+        APPEND.call_with(keys.into_iter(), self.first_arguments(&history.name, history.limits).chain(arguments))
     }
 
-    /// A call that appends. Its reply has an item for each history. See [`results_of`].
-    pub(in crate::redis) fn append(&self, AppendCall { keys, arguments }: AppendCall) -> Call {
-        let mut call = Call::of(&["EVALSHA", &self.append, &keys.len().to_string()]);
-        call.0.extend(keys.into_iter().map(String::into_bytes).chain(arguments.0));
-        call
+    /// A call that finds out whether a history exists. With `creates`, it creates an absent one.
+    pub(in crate::redis) fn open(&mut self, name: &ChannelName, limits: Retention, creates: bool) -> Call {
+        let request = vec![u8::from(creates), u8::from(self.has_ample_memory)];
+        OPEN.call_with([self.history_key(name)].into_iter(), self.first_arguments(name, limits).chain([request]))
     }
 
-    /// The reply leaves out the rows that the relay has `held`.
-    pub(in crate::redis) fn read(&mut self, history: &History, wanted: &Wanted, held: Option<&HeldRows>) -> Call {
+    /// The reply leaves out the rows that the relay has `held`. If the others exceed the call's `weight` in its account's turn, the
+    /// reply is the weight that they need.
+    pub(in crate::redis) fn read(
+        &mut self,
+        History { name, limits, .. }: &History,
+        wanted: &Wanted,
+        held: Option<&HeldRows>,
+        weight: usize,
+    ) -> Call {
         let (kind, log, number) = match wanted.start {
             Start::After(cursor) => ("after", cursor.log, cursor.offset),
             Start::Invalid => ("after", LOG_IDS, 0),
@@ -424,17 +491,13 @@ impl Scripts {
             Start::Last(count) => ("last", 0, count),
             Start::Age(millis) => ("age", 0, millis),
         };
-        let mut call = Call::of(&["EVALSHA", &self.read, "1", &self.history_key(&history.name)]);
-        self.add_limits(&mut call, &history.name, history.limits);
-        call.add([kind]);
-        call.add([log, number.min(NUMBER_MAX)]);
-        match wanted.before {
-            Some(before) => call.add([before.log, before.offset.min(NUMBER_MAX)]),
-            None => call.add(["", ""]),
-        }
-        call.add([wanted.limit.min(NUMBER_MAX), wanted.newest.into()]);
-        call.add(held.into_iter().flat_map(HeldRows::extent));
-        call
+        let mut request = Vec::with_capacity(88);
+        put_doubles(&mut request, &[log, number, wanted.limit, weight as u64]);
+        put_doubles(&mut request, &wanted.before.map_or([0; 2], |before| [before.log, before.offset]));
+        put_doubles(&mut request, &held.map_or([0; 3], HeldRows::extent));
+        request.extend([wanted.before.is_some(), wanted.newest, self.has_ample_memory].map(u8::from));
+        _ = write!(request, "{kind}\0");
+        READ.call_with([self.history_key(name)].into_iter(), self.first_arguments(name, *limits).chain([request]))
     }
 }
 
@@ -448,8 +511,7 @@ enum OrdinaryKey {
 }
 
 /// Encodes the age of the first attempt or -1. For numbered keys, `ordinary`, the floor and the sequences follow (`keys.lua`).
-fn encode_strict_keys(keys: &StrictKeys, ordinary: OrdinaryKey) -> Vec<u8> {
-    let mut out = Vec::new();
+fn put_strict_keys(out: &mut Vec<u8>, keys: &StrictKeys, ordinary: OrdinaryKey) {
     out.put_f64(keys.first_attempt_age_ms().map_or(-1.0, |age| age as f64));
     if let Some(numbered) = &keys.numbered {
         out.put_f64(f64::from(ordinary as u8));
@@ -458,7 +520,6 @@ fn encode_strict_keys(keys: &StrictKeys, ordinary: OrdinaryKey) -> Vec<u8> {
             out.put_f64(*sequence as f64);
         }
     }
-    out
 }
 
 /// Encodes what a message counts towards `bytes`, and the relay's part of its row.
@@ -515,38 +576,29 @@ pub(in crate::redis) fn decode_notification(mut payload: &[u8]) -> Option<Notifi
     Some(Notification { before, end: before.offset.checked_add(count)?, batches, bytes })
 }
 
-/// Returns what the reply to a call of the append script says about one of its histories. An error of the call applies to all.
-pub(in crate::redis) fn results_of(reply: &Reply, index: usize) -> Result<&Reply, Reply> {
-    match reply.items().map(|items| items.get(index)) {
-        None => Ok(reply),
-        Some(Some(Reply::Bytes(error))) => Err(Reply::Error(String::from_utf8_lossy(error).into_owned())),
-        Some(results) => results.ok_or(Reply::Other),
-    }
-}
-
 pub(in crate::redis) fn decode_results(reply: &Reply, count: usize) -> Option<Vec<Result<Cursor, StorageError>>> {
-    let Reply::Array(items) = reply else { return None };
-    let (log, offsets) = items.split_first().filter(|(_, offsets)| offsets.len() == count)?;
-    let result = |offset: &Reply| match offset {
-        Reply::Integer(-1) => Some(Err(StorageError::Refused(Refusal::Closed))),
-        Reply::Integer(-2) => Some(Err(StorageError::Refused(Refusal::OutcomeUnknown))),
-        _ => Some(Ok(Cursor { log: log.number()?, offset: offset.number()? })),
+    let mut numbers = reply.doubles().filter(|numbers| numbers.len() == 1 + count)?;
+    let log = natural(numbers.next()?)?;
+    let result = |offset: f64| match offset as i64 {
+        -1 => Some(Err(StorageError::Refused(Refusal::Closed))),
+        -2 => Some(Err(StorageError::Refused(Refusal::OutcomeUnknown))),
+        _ => Some(Ok(Cursor { log, offset: natural(offset)? })),
     };
-    offsets.iter().map(result).collect()
+    numbers.map(result).collect()
 }
 
 /// Decodes the earlier generations in a header (`header.lua`).
-pub(in crate::redis) fn decode_generations(earlier: &Reply, end: Cursor) -> Option<Generations> {
+pub(in crate::redis) fn decode_generations(earlier: &[u8], end: Cursor) -> Option<Generations> {
     let decode = |mut entry: &[u8]| {
         Some(Cursor { log: entry.try_get_f64().ok()? as u64, offset: entry.try_get_f64().ok()? as u64 })
     };
-    let earlier = earlier.bytes()?.chunks(2 * size_of::<f64>()).map(decode).collect::<Option<_>>()?;
+    let earlier = earlier.chunks(2 * size_of::<f64>()).map(decode).collect::<Option<_>>()?;
     Some(Generations::new(earlier, end))
 }
 
 /// Whether the reply to a read says that its history has rows beyond the retention.
 pub(in crate::redis) fn needs_trim(reply: &Reply) -> bool {
-    matches!(reply.items(), Some([.., Reply::Integer(1)]))
+    reply.bytes().is_some_and(|page| page.first() == Some(&1))
 }
 
 /// Decodes a page. Also returns the rows that the engine has sent, and the cursor before them.
@@ -555,33 +607,33 @@ pub(in crate::redis) fn decode_page(
     wanted: &Wanted,
     held: Option<&HeldRows>,
 ) -> Option<(SharedPage, Cursor, Bytes)> {
-    let Reply::Array(items) = reply else { return None };
-    let [log, first, last, closed, Reply::Integer(lost), before, more, Reply::Bytes(rows), omitted, earlier, _] =
-        &items[..]
-    else {
-        return None;
-    };
-    let (log, last, before, omitted) = (log.number()?, last.number()?, before.number()?, omitted.number()?);
+    let encoded = reply.bytes()?;
+    let (&[_, closed, more, earlier_bytes], mut rest) = encoded.split_first_chunk::<4>()?;
+    let lost = rest.try_get_f64().ok()? as i64;
+    let mut number = || natural(rest.try_get_f64().ok()?);
+    let (log, first, last, before, omitted) = (number()?, number()?, number()?, number()?, number()?);
+    let (earlier, rows) = rest.split_at_checked(earlier_bytes.into())?;
+    let rows = encoded.slice_ref(rows);
     let ((batches, count), is_shortened) = match omitted {
-        0 => (decode_rows(rows)?, false),
+        0 => (decode_rows(&rows)?, false),
         _ => held?
-            .complete(before, omitted, rows, PAGE_BYTES * page_scale(wanted.limit))
+            .complete(before, omitted, &rows, PAGE_BYTES * page_scale(wanted.limit))
             .and_then(|(rows, is_shortened)| Some((decode_rows(&rows)?, is_shortened)))?,
     };
     let page = Page {
-        resume: match *lost {
+        resume: match lost {
             -1 => Resume::New,
             0 => Resume::Exact,
             lost => Resume::Gap(u64::try_from(lost).ok()),
         },
         before: Cursor { log, offset: before },
         end: Cursor { log, offset: last },
-        first: first.number()?,
-        is_closed: closed.number()? == 1,
-        more: more.number()? == 1 || is_shortened,
+        first,
+        is_closed: closed == 1,
+        more: more == 1 || is_shortened,
         follows: wanted.follow && before + count == last,
         batches,
     };
     let generations = decode_generations(earlier, page.end)?;
-    Some((SharedPage { contents: page, generations }, Cursor { log, offset: before + omitted }, rows.clone()))
+    Some((SharedPage { contents: page, generations }, Cursor { log, offset: before + omitted }, rows))
 }

@@ -7,7 +7,8 @@ use crate::shared_sim::connection::API_TOKEN;
 use crate::shared_sim::stored;
 
 const MESSAGE_OVERHEAD: u64 = 256;
-const READS_IN_FLIGHT: usize = 4;
+const PAGES_IN_FLIGHT: usize = 4;
+const SMALL_READS_IN_FLIGHT: usize = 64;
 const WAITING_REQUESTS: usize = 8;
 
 /// Publishes in a random way, and returns whether the engine has stored the message.
@@ -81,6 +82,8 @@ pub fn read(world: &mut World) -> Check {
     // Equal reads would share a call.
     let route = *world.random.pick(&["/messages", "/presence", ""]).unwrap();
     let target = |limit: u64| format!("GET /channels/hall:1{route}?limit={limit}");
+    // `shared_batches.rs` tests the reads of large histories.
+    let in_flight = if route == "/presence" { PAGES_IN_FLIGHT } else { SMALL_READS_IN_FLIGHT };
     let backlog = world.random.between(30, 80);
     let reads: Vec<_> = (10..10 + backlog).map(|limit| world.request(USERS, &target(limit), &greedy, "")).collect();
     let others: Vec<_> = (1..=2).map(|limit| world.request(USERS, &target(limit), &modest, "")).collect();
@@ -89,8 +92,8 @@ pub fn read(world: &mut World) -> Check {
     for pipelines in 1..=reads.len() {
         world.fleet.relays[USERS].exchange(&mut world.fleet.engine);
         let count = done(world, &reads);
-        ensure(count <= pipelines * READS_IN_FLIGHT, || format!("{pipelines} pipelines had {count} reads of a user"))?;
-        ensure(count <= READS_IN_FLIGHT || done(world, &others) == others.len(), || {
+        ensure(count <= pipelines * in_flight, || format!("{pipelines} pipelines had {count} reads of a user"))?;
+        ensure(count <= PAGES_IN_FLIGHT || done(world, &others) == others.len(), || {
             "a reader waits behind another".into()
         })?;
     }

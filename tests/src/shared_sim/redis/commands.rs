@@ -168,6 +168,7 @@ impl Engine {
         let (script, name, arguments) = (execution.script, upper(&words[0]), &words[1..]);
         let (effect, keys) = classify(&name, arguments);
         self.script_commands += 1;
+        self.memory_queries += usize::from(name == "INFO" && arguments == [b"memory"]);
         if self.check_permission(words).is_err() {
             return Err("ERR The user executing the script can't run this command or subcommand".to_owned());
         }

@@ -94,6 +94,8 @@ pub struct Engine {
     pub script_reply_bytes: usize,
     /// The commands that scripts have run.
     pub script_commands: usize,
+    /// How many of them were `INFO memory`.
+    pub memory_queries: usize,
 }
 
 impl Engine {
@@ -132,6 +134,7 @@ impl Engine {
             script_calls: 0,
             script_reply_bytes: 0,
             script_commands: 0,
+            memory_queries: 0,
         }
     }
 

@@ -43,6 +43,7 @@ mod relays;
 mod revocations;
 mod schedules;
 mod shared_accounts;
+mod shared_batches;
 mod shared_cleanup;
 mod shared_feed_outages;
 mod shared_feeds;

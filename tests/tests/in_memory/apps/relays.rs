@@ -273,6 +273,13 @@ impl Relays {
         self.settle();
     }
 
+    /// Ends [`Relays::hold_packets`] for one round trip, which has at most one pipeline on each connection.
+    pub fn pass_round_trip(&mut self, relay: usize) {
+        self.faults(relay).is_stalled = false;
+        self.fleet.relays[relay].exchange(&mut self.fleet.engine);
+        self.hold_packets(relay, true);
+    }
+
     // The engine.
 
     pub fn engine(&mut self) -> &mut Engine {

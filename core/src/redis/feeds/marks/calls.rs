@@ -14,8 +14,8 @@ use crate::peer_message::engine::BacklogMessages;
 use crate::redis::state::context::Context;
 use crate::redis::wire::scripts::{Call, Reply, Script, decode_generations, decode_rows};
 
-/// Makes `history.lua` a function, because these scripts open many histories. It returns `nil` for one that does not exist.
-/// Only a trim needs the limits and the hashes of marks.
+/// Makes `history.lua` a function, because these scripts keep several histories open. It returns `nil` for one that does not exist.
+/// Only a trim needs the limits.
 macro_rules! script {
     ($flags:literal, $file:literal) => {
         Script::new(concat!(
@@ -23,9 +23,9 @@ macro_rules! script {
             include_str!("../../lua/replication.lua"),
             include_str!("../../lua/header.lua"),
             include_str!("mark.lua"),
-            "local function open_history(name, limits, hashes)\n",
-            "local KEYS, ARGV = {name, unpack(hashes or {})}, limits or {0, 0, 0, 0, '0 0 0'}\n",
+            "local function open_history(name, packed_limits)\n",
             include_str!("../../lua/history.lua"),
+            include_str!("../../lua/retention.lua"),
             include_str!("../../lua/marks.lua"),
             include_str!("opened.lua"),
             "end\n",
@@ -101,7 +101,7 @@ fn decode_found(source: &Source, mark: Cursor, history: &[Reply]) -> Option<Foun
     }
     let [log, last, earlier, before, rows] = history.as_array()?;
     let end = Cursor { log: log.number()?, offset: last.number()? };
-    let next = decode_generations(earlier, end)?.continue_after(mark, before.number()? + 1);
+    let next = decode_generations(earlier.bytes()?, end)?.continue_after(mark, before.number()? + 1);
     let rows = first_rows(rows.bytes()?, next.count);
     let (batches, count) = decode_rows(rows)?;
     found.messages = BacklogMessages { lost: next.lost, before: next.before, batches, ..found.messages };

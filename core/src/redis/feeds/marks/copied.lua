@@ -1,8 +1,8 @@
 -- Advances the marks in the hash KEYS[1], removes those that reach the end, and trims the rows that they have held. The histories follow
 -- in KEYS, and then the hashes of their other feeds. The arguments of each history are its log id when it was read or -1 if it was gone,
--- the log id and offset up to which the feed has it, and those of `history.lua`.
+-- the log id and offset up to which the feed has it, and its limits.
 -- Returns how many messages of each still wait, as far as that is known.
-local ARGUMENTS = 8
+local ARGUMENTS = 4
 local marks, count, results = KEYS[1], #ARGV / ARGUMENTS, {}
 local hashes = {marks, unpack(KEYS, count + 2)}
 
@@ -48,10 +48,10 @@ for index = 1, count do
   local mark = load_mark(marks, key)
   results[index] = 0
   if mark then
-    local history, is_deleted = open_marked(key, mark, {unpack(ARGV, at + 4, at + ARGUMENTS)}, hashes)
+    local history, is_deleted = open_marked(key, mark, ARGV[at + 4])
     results[index] = advance(key, mark, history, is_deleted, tonumber(ARGV[at + 1]), tonumber(ARGV[at + 2]), tonumber(ARGV[at + 3]))
     if history and not is_deleted then
-      history.trim()
+      history.trim(hashes)
     end
   end
 end

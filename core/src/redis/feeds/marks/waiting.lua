@@ -16,7 +16,7 @@ local function read(history, before)
       end
     end
   end
-  return #rows > 0 and history.join(rows) or ''
+  return #rows > 0 and history.join('', rows) or ''
 end
 
 for index = 2, #KEYS do
