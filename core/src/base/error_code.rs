@@ -169,7 +169,7 @@ error_codes! {
              disk](durability.md#a-nearly-full-disk) or the engine is full. Reads, leases, acks and deletes continue.";
         StorageUnavailable = "storage-unavailable", [503],
             "The storage had no leader for 5 seconds, or is opening or damaged. Or the engine has been unreachable \
-             for a second, or refuses the call. No message was stored.";
+             for a second or refuses the call, or too many requests wait for it. No message was stored.";
         NotConfirmed = "not-confirmed", [504, 422],
             "The write was not confirmed within 10 seconds, or the connection to the engine ended. It may be stored, \
              even after later messages. With 422, a webhook's endpoint did not return the challenge.";

@@ -195,6 +195,8 @@ pub(crate) enum StorageError {
     TooLargeToReplicate,
     /// The engine of the shared channels is unreachable, or refuses the call.
     EngineUnavailable,
+    /// The engine is reachable, but too many of this relay's requests wait for it.
+    RelayOverloaded,
     /// The engine has reached its `maxmemory`.
     EngineFull,
     /// The engine is nearly full, and the publisher's account has used its share of the rest.
@@ -207,7 +209,9 @@ impl StorageError {
     /// The machine-readable error code.
     pub(crate) fn code(self) -> ErrorCode {
         match self {
-            StorageError::Unavailable | StorageError::EngineUnavailable => ErrorCode::StorageUnavailable,
+            StorageError::Unavailable | StorageError::EngineUnavailable | StorageError::RelayOverloaded => {
+                ErrorCode::StorageUnavailable
+            }
             StorageError::EngineFull | StorageError::EngineShareUsed => ErrorCode::StorageFull,
             StorageError::Unconfirmed => ErrorCode::NotConfirmed,
             StorageError::TooLargeToReplicate => ErrorCode::TooLarge,
@@ -237,6 +241,9 @@ impl StorageError {
                 "a durable channel accepts at most 63 MiB in one message or batch; nothing was written"
             }
             StorageError::EngineUnavailable => "shared channels are unavailable (WRS_ENGINE), and nothing was written",
+            StorageError::RelayOverloaded => {
+                "too many requests for shared channels are waiting on this relay; nothing was written"
+            }
             StorageError::EngineFull => {
                 "the engine of the shared channels has reached its maxmemory; nothing was written"
             }

@@ -89,11 +89,11 @@ pub(crate) enum HistoryMessage {
     },
     ReadFailed {
         ticket: u64,
+        error: StorageError,
     },
-    /// `existence` is `None` if the engine is unavailable.
     Opened {
         caller: OpenCaller,
-        existence: Option<Existence>,
+        existence: Result<Existence, StorageError>,
         history: Option<HistoryState>,
     },
     Live {

@@ -294,7 +294,8 @@ impl Openings {
                 }
                 None => {
                     let error = match self.pending.get(&name).map(|pending| pending.stage) {
-                        Some(Stage::Asked { .. }) => STORE_UNAVAILABLE,
+                        // The store would have reported an outage by now.
+                        Some(Stage::Asked { .. }) => CreateError::Store(StorageError::RelayOverloaded),
                         _ => CreateError::Unavailable,
                     };
                     self.finish(&name, Err(error));

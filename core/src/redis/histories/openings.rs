@@ -7,10 +7,11 @@ use wrs_storage::protocol::{Cursor, Size};
 
 use crate::auth::account_counts::AccountCounts;
 use crate::base::name::ChannelName;
+use crate::model::storage::StorageError;
 use crate::peer_message::engine::{Existence, HistoryMessage, HistoryState};
 use crate::redis::scheduling::part::Part;
 use crate::redis::scheduling::port::{Failure, Port};
-use crate::redis::scheduling::queue::{Queued, REQUEST_WAIT};
+use crate::redis::scheduling::queue::{Queued, REQUEST_WAIT, expiry_error};
 use crate::redis::shard_request::Open;
 use crate::redis::state::context::Context;
 use crate::redis::wire::scripts::{Call, Reply, natural};
@@ -49,7 +50,12 @@ fn decode(reply: &Reply) -> Option<(Existence, Option<HistoryState>)> {
     }
 }
 
-fn respond(cx: &mut Context, job: &Queued<Open>, existence: Option<Existence>, history: Option<HistoryState>) {
+fn respond(
+    cx: &mut Context,
+    job: &Queued<Open>,
+    existence: Result<Existence, StorageError>,
+    history: Option<HistoryState>,
+) {
     cx.outbox.send(job.shard, HistoryMessage::Opened { caller: job.request.caller, existence, history });
 }
 
@@ -59,11 +65,11 @@ impl Openings {
         let account = job.request.account.as_ref();
         if self.pending_by_account.of(account) >= pending_max / ACCOUNT_SHARES {
             cx.reports.add_error("too many channels of one user or address wait to be opened");
-            return respond(cx, &job, None, None);
+            return respond(cx, &job, Err(StorageError::RelayOverloaded), None);
         }
         if self.pending >= pending_max {
             cx.reports.add_error("too many channels wait to be opened");
-            return respond(cx, &job, None, None);
+            return respond(cx, &job, Err(StorageError::RelayOverloaded), None);
         }
         self.pending += 1;
         self.pending_by_account.add(account);
@@ -75,12 +81,19 @@ impl Openings {
         self.port.call_for(cx, job.request.account.clone(), cx.scripts.history_tag(&name), job);
     }
 
-    fn finish(&mut self, cx: &mut Context, job: &Queued<Open>, found: Option<(Existence, Option<HistoryState>)>) {
+    fn finish(
+        &mut self,
+        cx: &mut Context,
+        job: &Queued<Open>,
+        found: Result<(Existence, Option<HistoryState>), StorageError>,
+    ) {
         self.pending -= 1;
         self.pending_by_account.remove(job.request.account.as_ref());
-        let Some((existence, history)) = found else { return respond(cx, job, None, None) };
-        let existence = if is_defined(cx, &job.request.name) { Existence::Exists } else { existence };
-        respond(cx, job, Some(existence), history);
+        match found {
+            Ok((_, history)) if is_defined(cx, &job.request.name) => respond(cx, job, Ok(Existence::Exists), history),
+            Ok((existence, history)) => respond(cx, job, Ok(existence), history),
+            Err(error) => respond(cx, job, Err(error), None),
+        }
     }
 }
 
@@ -107,11 +120,15 @@ impl Part for Openings {
                 if found.is_none() {
                     cx.reports.add_error(reply.complaint());
                 }
-                self.finish(cx, &job, found);
+                self.finish(cx, &job, found.ok_or(StorageError::EngineUnavailable));
             }
             // The call is safe to repeat.
             Err(Failure::Unconfirmed) if cx.now.since(job.since) < REQUEST_WAIT => self.send(cx, job),
-            Err(_) => self.finish(cx, &job, None),
+            Err(Failure::Unavailable) if cx.now.since(job.since) >= REQUEST_WAIT => {
+                let error = expiry_error(cx.is_down(cx.scripts.history_tag(&job.request.name)));
+                self.finish(cx, &job, Err(error));
+            }
+            Err(_) => self.finish(cx, &job, Err(StorageError::EngineUnavailable)),
         }
     }
 }

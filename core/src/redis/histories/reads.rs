@@ -10,10 +10,12 @@ use super::channel::Reader;
 use super::subscriptions::{Subscriptions, WaitingRead};
 use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
+use crate::base::time::Time;
+use crate::model::storage::StorageError;
 use crate::peer_message::engine::{FollowId, HistoryMessage, SharedPage};
 use crate::redis::connections::primary::Pipeline;
 use crate::redis::connections::slots::{Address, Redirect};
-use crate::redis::scheduling::queue::{Queue, Queued, REDIRECT_DELAY, REQUEST_WAIT, Route};
+use crate::redis::scheduling::queue::{Queue, Queued, REDIRECT_DELAY, REQUEST_WAIT, Route, expiry_error};
 use crate::redis::scheduling::turns::FULL_WEIGHT;
 use crate::redis::shard_request::{History, Read};
 use crate::redis::state::cleanup_queue::Task;
@@ -47,6 +49,8 @@ pub(in crate::redis) struct Reads {
     /// By shard, and by [`Read::is_for_clients`].
     queues: BTreeMap<(ShardId, bool), Queue<Queued<Read>>>,
     cache: RowCache,
+    /// When the reads for clients last had to wait because the node may have missed a ban.
+    withheld_at: Option<Time>,
 }
 
 pub(in crate::redis) fn route_of(cx: &Context, read: &Read) -> Route {
@@ -88,7 +92,8 @@ impl Reads {
             queue.retain(cx, |cx, Queued { shard, since, request }, is_down| {
                 let stays = request.persists || !is_down && cx.now.since(*since) < REQUEST_WAIT;
                 if !stays {
-                    cx.outbox.send(*shard, HistoryMessage::ReadFailed { ticket: request.ticket });
+                    let error = expiry_error(is_down || self.withheld_at >= Some(*since));
+                    cx.outbox.send(*shard, HistoryMessage::ReadFailed { ticket: request.ticket, error });
                 }
                 stays
             });
@@ -108,7 +113,10 @@ impl Reads {
             Some(_) if route.asks() && read.request.wanted.follow => queue.push_after(cx, REDIRECT_DELAY, route, read),
             Some(delay) => queue.push_after(cx, delay, route, read),
             None if read.request.persists => queue.push_after(cx, RETRY_DELAY, route_of(cx, &read.request), read),
-            None => cx.outbox.send(read.shard, HistoryMessage::ReadFailed { ticket: read.request.ticket }),
+            None => cx.outbox.send(
+                read.shard,
+                HistoryMessage::ReadFailed { ticket: read.request.ticket, error: StorageError::EngineUnavailable },
+            ),
         }
     }
 
@@ -121,6 +129,9 @@ impl Reads {
         pipeline: &mut Pipeline,
         serves_clients: bool,
     ) -> Vec<SentRead> {
+        if !serves_clients {
+            self.withheld_at = Some(cx.now);
+        }
         let mut sent = Vec::new();
         let is_ready = |((shard, is_for_clients), queue): &(&(ShardId, bool), &mut Queue<_>)| {
             (serves_clients || !is_for_clients) && queue.has_any_for(address) && cx.outbox.has_room_for_pages(*shard)

@@ -17,7 +17,7 @@ use crate::peer_message::engine::HistoryMessage;
 use crate::redis::connections::primary::Pipeline;
 use crate::redis::connections::slots::{Address, Redirect, slot_of};
 use crate::redis::feeds::marks;
-use crate::redis::scheduling::queue::{Queue, Queued, REQUEST_WAIT, Route};
+use crate::redis::scheduling::queue::{Queue, Queued, REQUEST_WAIT, Route, expiry_error};
 use crate::redis::shard_request::Append;
 use crate::redis::state::cleanup_queue::Task;
 use crate::redis::state::context::Context;
@@ -91,8 +91,9 @@ impl Writes {
         self.shares.expire(cx.now);
         self.queue.retain(cx, |cx, name, is_down| {
             let (Some(waiting), now) = (self.waiting.get_mut(name), cx.now) else { return false };
+            let error = expiry_error(is_down || !cx.definitions.is_loaded());
             while let Some(append) = waiting.pop_front_if(|append| is_down || now.since(append.since) >= REQUEST_WAIT) {
-                respond(cx, append, Err(StorageError::EngineUnavailable));
+                respond(cx, append, Err(error));
             }
             !waiting.is_empty() || self.waiting.remove(name).is_none()
         });

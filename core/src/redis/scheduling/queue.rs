@@ -8,6 +8,7 @@ use crate::auth::account_counts::AccountCounts;
 use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::ShardId;
 use crate::base::time::Time;
+use crate::model::storage::StorageError;
 use crate::redis::connections::slots::{Address, Redirect, slot_of};
 use crate::redis::state::context::Context;
 
@@ -17,6 +18,11 @@ pub(in crate::redis) const REQUEST_WAIT: Duration = Duration::from_secs(10);
 pub(in crate::redis) const REDIRECT_WAIT: Duration = Duration::from_secs(5);
 /// The pause before each repeat but the first.
 pub(in crate::redis) const REDIRECT_DELAY: Duration = Duration::from_millis(100);
+
+/// The error for a request that has expired in its queue. Unless an outage has blocked that, it has waited behind other requests.
+pub(in crate::redis) fn expiry_error(is_blocked: bool) -> StorageError {
+    if is_blocked { StorageError::EngineUnavailable } else { StorageError::RelayOverloaded }
+}
 
 /// A request, its shard, and when it arrived.
 #[derive(Debug)]

@@ -164,6 +164,7 @@ table! {
         EngineMemoryPerUser => "maxmemory",
         EngineReadsPerUser => "engine-reads-per-user",
         RelayRequestsPerUser => "relay-requests-per-user",
+        EngineQueue => "engine-queue",
     }
 }
 

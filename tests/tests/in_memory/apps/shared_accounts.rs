@@ -120,6 +120,33 @@ fn abandoned_reads_of_one_user_leave_room_for_others() {
 }
 
 #[test]
+fn a_refusal_tells_an_overloaded_relay_from_an_unavailable_engine() {
+    let namespaces = json!({"room": {"pattern": "pub-sub", "shared": true}});
+    for (is_silent, cause) in [(false, "Too many requests"), (true, "unavailable (WRS_ENGINE)")] {
+        let mut relays = Relays::start_with_small_limits(Kind::Single, &[1], &namespaces, &[]);
+        relays.wait(SECOND);
+        let mut page = relays.socket(0, "/connect", API_TOKEN);
+        // At three opens in a round trip, the queue takes longer than a request may wait.
+        relays.faults(0).latency = 300;
+        relays.hold_packets(0, is_silent);
+        for room in 0..70 {
+            relays.write_text(&page, &json!({"op": "subscribe", "channel": format!("room:{room}")}).to_string());
+        }
+        relays.wait(SECOND / 5);
+        let request = relays.send(0, "GET", "/channels/room:last/messages", API_TOKEN, "", "");
+        relays.wait(12 * SECOND);
+        let mut refusals = relays.frames(&mut page);
+        refusals.retain(|frame| frame["status"] == 503);
+        assert!(!refusals.is_empty());
+        refusals.push(body(&relays.response(&request).unwrap()));
+        for refusal in refusals {
+            assert!(refusal["code"] == "storage-unavailable" && refusal.to_string().contains(cause), "{refusal}");
+        }
+        assert_eq!(times_reached(&mut relays, "engine-queue") == 0, is_silent);
+    }
+}
+
+#[test]
 fn first_uses_of_one_user_leave_room_for_others() {
     let allow = json!({"channels": "room:*", "may": "receive"});
     let namespaces = json!({"room": {"pattern": "pub-sub", "shared": true, "allow": allow}});

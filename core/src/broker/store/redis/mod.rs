@@ -90,9 +90,9 @@ fn history(bus: &Bus, channel: ChannelId) -> Option<History> {
     Some(History { channel, name: bus.catalogue.name_of(channel)?.clone(), limits: bus.retention(channel)? })
 }
 
-fn opened(caller: OpenCaller, existence: Option<Existence>, history: Option<HistoryState>) -> StoreEvent {
+fn opened(caller: OpenCaller, existence: Result<Existence, StorageError>, history: Option<HistoryState>) -> StoreEvent {
     let summary = |HistoryState { end, is_closed, size }| HistorySummary { end: convert::cursor(end), is_closed, size };
-    StoreEvent::Opened(caller, existence.ok_or(StorageError::EngineUnavailable), history.map(summary))
+    StoreEvent::Opened(caller, existence, history.map(summary))
 }
 
 impl Redis {
@@ -116,7 +116,11 @@ impl Redis {
         if batch.frames.len() as u64 > APPEND_BYTES_MAX {
             return finish_append(bus, pending, Err(StorageError::TooLargeToReplicate));
         }
-        let Some(history) = history(bus, channel).filter(|_| self.appends.len() < PENDING_MAX) else {
+        if self.appends.len() >= PENDING_MAX {
+            bus.limit_reached(Limit::EngineQueue);
+            return finish_append(bus, pending, Err(StorageError::RelayOverloaded));
+        }
+        let Some(history) = history(bus, channel) else {
             return finish_append(bus, pending, Err(StorageError::EngineUnavailable));
         };
         let shard = ShardAddr { session: batch.from.life.0, shard: batch.from.shard.0 };
@@ -138,11 +142,12 @@ impl Redis {
         Read { channel, ticket, wanted, persists }: Read,
         account: Option<Account>,
     ) {
-        if !persists && self.reads_by_account.of(account.as_ref()) >= READS_PER_ACCOUNT {
-            bus.limit_reached(Limit::EngineReadsPerUser);
-            return bus.report_store(StoreEvent::ReadFailed(ticket, StorageError::EngineUnavailable));
+        let has_used_share = self.reads_by_account.of(account.as_ref()) >= READS_PER_ACCOUNT;
+        if !persists && (has_used_share || self.reads.len() >= PENDING_MAX) {
+            bus.limit_reached(if has_used_share { Limit::EngineReadsPerUser } else { Limit::EngineQueue });
+            return bus.report_store(StoreEvent::ReadFailed(ticket, StorageError::RelayOverloaded));
         }
-        match history(bus, channel).filter(|_| persists || self.reads.len() < PENDING_MAX) {
+        match history(bus, channel) {
             Some(history) => self.send_read(
                 bus,
                 ticket.0,
@@ -219,6 +224,13 @@ impl Redis {
         if self.uncredited >= CREDIT_STEP {
             bus.send_to_engine(Content::Credit(std::mem::take(&mut self.uncredited)));
         }
+        if let HistoryMessage::Written { result: Err(error), .. }
+        | HistoryMessage::ReadFailed { error, .. }
+        | HistoryMessage::Opened { existence: Err(error), .. } = &message
+            && *error == StorageError::RelayOverloaded
+        {
+            bus.limit_reached(Limit::EngineQueue);
+        }
         let event = match message {
             HistoryMessage::Written { number, result, .. } => {
                 let Some(batch) = self.appends.remove(&number) else { return };
@@ -228,10 +240,10 @@ impl Redis {
                 return finish_append(bus, batch, result.map(convert::cursor));
             }
             HistoryMessage::Page { ticket, page, follow } => self.on_page(bus, ticket, page, follow),
-            HistoryMessage::ReadFailed { ticket } => self
+            HistoryMessage::ReadFailed { ticket, error } => self
                 .take_read(ticket)
                 .filter(|pending| matches!(pending.purpose, Purpose::Reader))
-                .map(|_| StoreEvent::ReadFailed(Ticket(ticket), StorageError::EngineUnavailable)),
+                .map(|_| StoreEvent::ReadFailed(Ticket(ticket), error)),
             HistoryMessage::Live { channel, before, batch } => match self.followed.get(&channel) {
                 Some(followed) if bus.is_withheld(followed.name.namespace()) => self.interrupt(bus, channel),
                 followed => followed.map(|_| StoreEvent::Live(channel, convert::batch(before, batch))),
