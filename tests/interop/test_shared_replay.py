@@ -13,9 +13,9 @@ from functools import partial
 import httpx
 import pytest
 from feed_readers import Endpoint, Reader, start_programs
-from processes import PATIENCE, Broker, eventually, recent_releases, released
+from processes import PATIENCE, ROOT, Broker, eventually, recent_releases, released
 from shared_relays import API_TOKEN, Relay, cli
-from test_shared_failover import Cluster, await_reply, start_server
+from test_shared_failover import Cluster, await_reply, read_until, start_server
 
 # The default exceeds a page of a history and a webhook's batch. Together, the records exceed the window of a feed's owner.
 RECORDS = int(os.environ.get("WRS_FEED_RECORDS", "2400"))
@@ -146,6 +146,27 @@ def fail_over(primary: Broker, replica: Broker) -> None:
     await_reply(replica, "ROLE", "master")
 
 
+def promote(replica: Broker) -> None:
+    """A planned failover in Redis Cluster."""
+
+    def is_promoted() -> bool:
+        # On a busy machine, an attempt can time out.
+        if sum("Manual failover timed out" in line for line in replica.server.lines) == len(attempts):
+            attempts.append(cli(replica, "CLUSTER", "FAILOVER"))
+        return "master" in cli(replica, "ROLE")
+
+    attempts: list[str] = []
+    eventually(is_promoted, lambda: (attempts, replica.server.lines))
+
+
+def add_documented_user(servers: Sequence[Broker]) -> str:
+    """Runs the manual's `ACL SETUSER`, and returns the servers' URLs for that user."""
+    rules = (ROOT / "docs/shared.md").read_text().split("ACL SETUSER ")[1].split("```")[0]
+    for server in servers:
+        await_reply(server, f"ACL SETUSER {rules}", "OK")
+    return " ".join(server.url.replace("//", "//wrs:PASSWORD@") for server in servers)
+
+
 def test_a_planned_failover_repeats_only_what_was_in_flight(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
     primary, replica = start_with_replica(stack, tmp_path)
     relays = [Relay(stack, binary, f"{primary.url} {replica.url}", **SETTINGS) for _ in range(2)]
@@ -161,23 +182,13 @@ def test_a_failover_and_a_moved_slot_of_a_cluster_repeat_only_what_was_in_flight
     steady = next(name for name in rooms if cluster.slot(name) < 8192)
     moving = next(name for name in rooms if cluster.slot(name) >= 8192)
 
-    def promote_replica() -> None:
-        def is_promoted() -> bool:
-            # On a busy machine, an attempt can time out.
-            if sum("Manual failover timed out" in line for line in replica.server.lines) == len(attempts):
-                attempts.append(cli(replica, "CLUSTER", "FAILOVER"))
-            return "master" in cli(replica, "ROLE")
-
-        attempts: list[str] = []
-        eventually(is_promoted, lambda: (attempts, replica.server.lines))
-
     def move_slots() -> None:
         for channel in (moving, feed):
             cluster.move_slot(channel, replica, first)
 
     relays = [Relay(stack, binary, first.url, **SETTINGS) for _ in range(2)]
     application = Application(relays, feed, [steady, moving])
-    check_only_messages_in_flight_repeat(application, binary, [first, second, replica], [promote_replica, move_slots])
+    check_only_messages_in_flight_repeat(application, binary, [first, second, replica], [partial(promote, replica), move_slots])
 
 
 @pytest.mark.parametrize("release", recent_releases())
@@ -185,7 +196,8 @@ def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack
     has_generations = release != "12afee6"
     primary, replica = start_with_replica(stack, tmp_path)
     programs = [binary, released("build-released", release)]
-    new, old = (Relay(stack, program, f"{primary.url} {replica.url}", **SETTINGS) for program in programs)
+    urls = add_documented_user([primary, replica])
+    new, old = (Relay(stack, program, urls, **SETTINGS) for program in programs)
     application = Application([new, old], "feed:app", ["room:1", "room:2"])
     if not has_generations:
         new.logged("engine-old-relay")
@@ -206,3 +218,21 @@ def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack
         copies = [record.data for record in follower.records].count(application.confirmed[0])
         assert copies == 1 if has_generations else copies >= 2, follower.name
     assert not [line for line in new.lines + old.lines if "malformed" in line or "feed-bypassed" in line]
+
+
+def test_released_relays_run_beside_new_ones_in_a_changing_cluster(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    programs = [binary, released("build-released")]
+    cluster = Cluster(stack, tmp_path)
+    first, _, replica = cluster.nodes
+    urls = add_documented_user(cluster.nodes)
+    relays = [Relay(stack, program, urls, **SETTINGS) for program in programs]
+    room = next(name for name in (f"room:{number}" for number in range(12)) if cluster.slot(name) >= 8192)
+    application = Application(relays, "feed:app", [room])
+    clients = [relay.subscribe(room) for relay in relays]
+    for event in (partial(promote, replica), partial(cluster.move_slot, room, replica, first)):
+        application.publish_during(event)
+        for relay, client in zip(relays, clients, strict=True):
+            assert read_until(client, application.confirmed[-1]) == (application.confirmed, 1)
+            assert relay.stored(room) == application.confirmed
+    application.await_delivery([application.endpoint])
+    assert not [line for relay in relays for line in relay.lines if "malformed" in line or "NOPERM" in line]
