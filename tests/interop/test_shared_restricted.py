@@ -26,10 +26,16 @@ def poll(relay: Relay, channel: str, since: str = "all") -> Any:
     return page
 
 
+def leave_4_mib_free(engine: Broker) -> None:
+    used = int(re.findall(r"used_memory:(\d+)", cli(engine, "INFO", "memory"))[0])
+    cli(engine, "CONFIG", "SET", "maxmemory", str(used + (4 << 20)))
+
+
 def test_a_full_engine_that_refuses_subscriptions_serves_reads_and_bans(stack: ExitStack, binary: str) -> None:
     engine = Broker(stack, "redis")
     old = Relay(stack, binary, engine.url)
     old.publish("room:1", "kept")
+    cli(engine, "SETRANGE", "other", str(20 << 20), "x")
     cli(engine, "CONFIG", "SET", "maxmemory", "1")
     # A full Redis 8 refuses the command by itself.
     if "denyoom" not in cli(engine, "COMMAND", "INFO", "ssubscribe"):
@@ -42,7 +48,8 @@ def test_a_full_engine_that_refuses_subscriptions_serves_reads_and_bans(stack: E
     revoke(old, "ada", ban=-1)
     new.await_status("ada", 401)
 
-    cli(engine, "CONFIG", "SET", "maxmemory", "0")
+    # A relay that cannot subscribe to the revocations serves clients only while the engine is short of memory.
+    leave_4_mib_free(engine)
     old.publish("room:1", "later")
     assert client.frame()["data"] == "later"
     cli(engine, "ACL", "SETUSER", "default", "+ssubscribe")
@@ -85,8 +92,7 @@ def test_readers_of_empty_channels_leave_memory_for_publishers(stack: ExitStack,
     assert (early.frame()["data"], int(cli(engine, "TTL", "wrs:{room:1}")) > 80_000) == ("first", True)
 
     cli(engine, "SETRANGE", "other", str(20 << 20), "x")
-    used = int(re.findall(r"used_memory:(\d+)", cli(engine, "INFO", "memory"))[0])
-    cli(engine, "CONFIG", "SET", "maxmemory", str(used + (4 << 20)))
+    leave_4_mib_free(engine)
     # The relay's next probe finds the new limit.
     unused = (f"room:probe{number}" for number in range(100_000))
     eventually(lambda: relay.request("PUT", next(unused), "{}")[0] == 503, lambda: relay.lines)
