@@ -14,8 +14,10 @@ import { KEY_LENGTH_MAX, UNSETTLED_MAX } from './keys.js';
 /** @typedef {{ deliveries: ChannelDelivery[], room: number, isFailing: boolean, done: Promise<void> }} Batch */
 /** @typedef {{ batches: ChannelDelivery[][], room: number, done: Promise<void> }} SharedRequest */
 
+// The most that one channel sends per round trip. A server or a proxy with a lower limit responds with 413.
+const BATCH_BYTES_MAX = 256 * 1024;
 // Every server accepts a body of this size, whatever its maximum message size.
-const BATCH_BYTES_MAX = 16 * 1024;
+const SMALL_BODY_BYTES = 16 * 1024;
 // The server's limits for one request: 1,000 deliveries, and 16 times the maximum message size.
 const DELIVERIES_MAX = 1000;
 const COPIES_MAX = 16;
@@ -28,6 +30,9 @@ const REPLACE_IGNORED = 'The field "messages[].replace" is unknown';
 
 /** The start of a channel's name up to its first colon, or `''` for an id. @param {string} channel */
 const namespaceOf = (channel) => /^[^:]*:/.exec(channel)?.[0] ?? '';
+
+/** What a message for one channel adds to a request. @param {{ message: Message, channel: string }} delivery */
+const sizeOf = ({ message, channel }) => message.size + Buffer.byteLength(JSON.stringify([channel])) + ENVELOPE_BYTES;
 
 /**
  * Encodes a message once, for its size and for all its attempts.
@@ -60,6 +65,8 @@ export class Batcher {
   #newest = new Map();
   /** The requests that further batches can still join, by namespace or id. @type {Map<string, SharedRequest>} */
   #open = new Map();
+  /** The limit for a batch's requests. It is halved when one is too large. */
+  #bodyBytesMax = BATCH_BYTES_MAX;
 
   /** @param {Http} http */
   constructor(http) {
@@ -80,7 +87,7 @@ export class Batcher {
 
   /** Publishes to channels of one namespace, and returns the finished deliveries. @param {string[]} channels @param {Message | Promise<Message>} message */
   async publishInNamespace(channels, message) {
-    const size = 'then' in message || channels.length !== 1 ? Infinity : message.size + Buffer.byteLength(JSON.stringify(channels)) + ENVELOPE_BYTES;
+    const size = 'then' in message || channels.length !== 1 ? Infinity : sizeOf({ message, channel: channels[0] });
     const newest = this.#newest.get(channels[0]);
     const batch = newest && size <= newest.room && newest.deliveries.length < UNSETTLED_MAX ? newest : this.#enqueue(channels, message);
     batch.room -= size;
@@ -129,13 +136,29 @@ export class Batcher {
       if (!message.hasKey) message.fields += `,"key":"${publisher.nextKey()}"`;
       message.hasKey = true;
     }
-    try {
-      await retryPending(this.#http, deliveries, async (pending) => {
+    /** @type {number | undefined} */
+    let progressAt = since;
+    const attempt = async (/** @type {ChannelDelivery[]} */ pending) => {
+      const isFirst = pending[0].outcome === undefined;
+      if (size > BATCH_BYTES_MAX) {
+        for (const part of split(pending)) await this.#send([part]);
+      } else if (size > SMALL_BODY_BYTES) {
+        // The server stores the resent tasks of a group one by one, so a large retry could time out again.
+        await this.#sendInParts(pending, isFirst ? size : SMALL_BODY_BYTES);
+        if (!isFirst && !(pending[0].outcome instanceof RelayError)) progressAt = now();
+      } else {
         // A retry goes alone, because its `resent` would apply to the whole request.
-        if (size <= BATCH_BYTES_MAX && pending[0].outcome === undefined) await this.#share(pending, size);
-        else for (const part of split(pending)) await this.#send([part]);
-        abandonOvertaken(pending);
-      }, { since });
+        await (isFirst ? this.#share(pending, size) : this.#send([pending]));
+      }
+      abandonOvertaken(pending);
+    };
+    try {
+      // A full queue accepts a large batch bit by bit, so the time for its retries counts from its last progress.
+      while (progressAt !== undefined) {
+        const options = { since: progressAt };
+        progressAt = undefined;
+        await retryPending(this.#http, deliveries, attempt, options);
+      }
     } finally {
       this.#http.publishers.giveBack(publisher);
     }
@@ -150,7 +173,7 @@ export class Batcher {
       /** @type {SharedRequest} */
       const request = {
         batches: [],
-        room: BATCH_BYTES_MAX,
+        room: SMALL_BODY_BYTES,
         done: endOfIteration().then(() => {
           if (this.#open.get(scope) === request) this.#open.delete(scope);
           return this.#send(request.batches);
@@ -183,7 +206,33 @@ export class Batcher {
       // Nothing was published, and one bad message must not fail those of other callers.
       if (isOneMessage || ![400, 413].includes(error.status)) for (const delivery of deliveries) delivery.record(error);
       else if (batches.length > 1) await Promise.all(batches.map((batch) => this.#send([batch])));
-      else await this.#sendOneByOne(deliveries);
+      else await this.#sendSmaller(deliveries, error);
+    }
+  }
+
+  /** Divides the messages of one channel, after their request was refused as a whole. @param {ChannelDelivery[]} deliveries @param {RelayError} error */
+  async #sendSmaller(deliveries, error) {
+    const size = deliveries.reduce((sum, delivery) => sum + sizeOf(delivery), 0);
+    if (size <= SMALL_BODY_BYTES) return this.#sendOneByOne(deliveries);
+    const half = Math.max(size / 2, SMALL_BODY_BYTES);
+    await this.#sendInParts(deliveries, half);
+    // If a message was too large by itself, the response says nothing about the limit for a request.
+    const isBodyLimit = error.status === 413 && !deliveries.some(({ outcome }) => outcome instanceof RelayError && outcome.status === 413);
+    if (isBodyLimit) this.#bodyBytesMax = Math.min(this.#bodyBytesMax, half);
+  }
+
+  /** Sends the messages of one channel in consecutive requests, until one needs a retry. @param {ChannelDelivery[]} deliveries @param {number} bytesMax */
+  async #sendInParts(deliveries, bytesMax) {
+    const rest = [...deliveries];
+    while (rest.length) {
+      let room = Math.min(bytesMax, this.#bodyBytesMax);
+      const end = rest.findIndex((delivery, index) => (room -= sizeOf(delivery)) < 0 && index > 0);
+      const part = rest.splice(0, end < 0 ? rest.length : end);
+      // The previous connection is free again by then. A new one would start with a small congestion window.
+      await endOfIteration();
+      await this.#send([part]);
+      const failed = part.find(({ isPending }) => isPending);
+      if (failed) for (const delivery of rest.splice(0)) delivery.record(heldBack('channel', relayError(failed.outcome)));
     }
   }
 
@@ -194,14 +243,18 @@ export class Batcher {
     for (const delivery of deliveries) {
       const cause = blocked.get(delivery.lane);
       if (cause) {
-        const error = new RelayError(`An earlier message of the group has failed: ${cause.message}`, cause.status, cause.code, cause.retryAfter);
-        delivery.record(Object.assign(error, { isUncertain: false }));
+        delivery.record(heldBack('group', cause));
         continue;
       }
       await this.#send([[delivery]]);
       if (delivery.lane && delivery.isPending) blocked.set(delivery.lane, relayError(delivery.outcome));
     }
   }
+}
+
+/** The error of a message that was not sent. @param {string} scope @param {RelayError} cause */
+function heldBack(scope, { message, status, code, retryAfter }) {
+  return Object.assign(new RelayError(`An earlier message of the ${scope} has failed: ${message}`, status, code, retryAfter), { isUncertain: false });
 }
 
 /**
@@ -251,7 +304,7 @@ function groupByNamespace(channels) {
 /** Divides deliveries into requests that the server accepts. @param {ChannelDelivery[]} deliveries */
 function* split(deliveries) {
   const { message } = deliveries[0];
-  const copies = Math.floor(COPIES_MAX * BATCH_BYTES_MAX / message.size);
+  const copies = Math.floor(COPIES_MAX * SMALL_BODY_BYTES / message.size);
   const count = message === deliveries.at(-1)?.message ? Math.min(Math.max(copies, COPIES_MAX), DELIVERIES_MAX) : DELIVERIES_MAX;
   for (let start = 0; start < deliveries.length; start += count) yield deliveries.slice(start, start + count);
 }

@@ -13,6 +13,7 @@ import { Relay } from '../backend/index.js';
 import { PATIENCE_MS } from './helpers.mjs';
 
 const NUMBERED = /^~([\w-]{22})\.(0|[1-9]\d*)\.(0|[1-9]\d*)$/;
+const SIXTY = [...Array(60).keys()];
 
 const lose = (response) => response.destroy();
 const refuse = (status, code) => (response) => response.writeHead(status, { 'Content-Type': 'application/problem+json' }).end(JSON.stringify({ message: 'No.', code }));
@@ -144,6 +145,60 @@ test('channels share requests of at most 16 KiB, and each call gets its own rece
   assert.deepEqual(receipts.map(({ cursor }) => cursor), Array.from({ length: 200 }, (_, index) => `room:${index % 100}-${index}`));
   assert.equal(sizes.length, 3);
   assert.ok(Math.max(...sizes) <= 16 * 1024, String(sizes));
+});
+
+/** Publishes 60 messages of 10 kB at once. `fault` may return another response to a request, given the numbers of its messages. */
+async function publishLarge(t, fault, options) {
+  const stored = [];
+  const respond = (response, messages) => {
+    const numbers = messages.map(({ data }) => Number(data));
+    const action = fault(numbers) || store;
+    if (action === store) stored.push(...numbers);
+    action(response, messages);
+  };
+  const { relay, requests } = await scripted(t, Array(200).fill(respond), options);
+  const settled = await Promise.allSettled(SIXTY.map((number) => relay.publish('room:a', String(number).padEnd(10_000))));
+  return { stored, errors: settled.map(({ reason }) => reason), counts: requests.map(({ keys }) => keys.length) };
+}
+
+test('60 messages of 10 kB for one channel take three requests', async (t) => {
+  const { stored, counts } = await publishLarge(t, () => false);
+  assert.deepEqual([stored, counts], [SIXTY, [25, 25, 10]]);
+});
+
+test('a 413 halves the batch, and all later ones', async (t) => {
+  const { stored, counts } = await publishLarge(t, ({ length }) => length > 8 && refuse(413));
+  assert.deepEqual([stored, counts], [SIXTY, [25, 12, 6, 6, 6, 6, 1, 6, 6, 6, 6, 1, 6, 4]]);
+});
+
+for (const status of [400, 413]) {
+  test(`a message of a large batch that causes ${status} fails alone`, async (t) => {
+    const { stored, errors, counts } = await publishLarge(t, (numbers) => numbers.includes(7) && refuse(status));
+    assert.deepEqual([stored, errors[7].status], [SIXTY.filter((number) => number !== 7), status]);
+    assert.deepEqual(counts.slice(-2), [25, 10], 'later batches have shrunk');
+  });
+}
+
+for (const retryFor of [30, 0]) {
+  test(`the second half of a batch does not overtake the first, with retryFor ${retryFor}`, async (t) => {
+    const faults = [refuse(413), refuse(504)];
+    const { stored, errors } = await publishLarge(t, () => faults.shift(), { retryFor });
+    assert.deepEqual(stored, SIXTY.slice(retryFor ? 0 : 25));
+    assert.deepEqual([errors[11]?.isUncertain, errors[12]?.isUncertain], retryFor ? [undefined, undefined] : [true, false]);
+  });
+}
+
+test('a large batch is retried in small requests', async (t) => {
+  const faults = [lose];
+  const { stored, counts } = await publishLarge(t, () => faults.shift());
+  assert.deepEqual([stored, counts], [SIXTY, [25, ...Array(25).fill(1), 25, 10]]);
+});
+
+test('a large batch is retried for longer than retryFor while it advances', async (t) => {
+  // Each of the first seven messages is refused once. Their backoffs add up to more than the limit.
+  const refused = new Set();
+  const { stored } = await publishLarge(t, ([first]) => first < 7 && !refused.has(first) && refused.add(first) && refuse(503), { retryFor: 2 });
+  assert.deepEqual(stored, SIXTY);
 });
 
 test('a channel that is retried holds up no other channel of its request, and keeps its order', async (t) => {
