@@ -76,6 +76,7 @@ pub(super) fn write_bytes(write: &Write) -> usize {
         Operation::AppendStrict(append, options) => {
             frames(append) + further(&options.0) + protocol::encoded_len(&options.1)
         }
+        Operation::AppendMixed(append, tasks) => frames(append) + protocol::encoded_len(tasks),
         Operation::OfferRun(append, offer) => frames(append) + protocol::encoded_len(offer),
         Operation::Replace(append, replacement) => frames(append) + protocol::encoded_len(replacement),
         Operation::NackWithFailure { error, failure, .. } | Operation::NackWithin { error, failure, .. } => {

@@ -10,8 +10,8 @@ use super::sessions::Outcome;
 use super::update::Update;
 use super::{feeds, groups};
 use crate::protocol::{
-    Append, AppendOptions, Feeds, GroupRun, Offered, Publisher, PublisherRecord, Quota, Refusal, Replacement,
-    ShardAddr, StrictKeys, Verdict, Written,
+    Append, AppendOptions, Feeds, GroupRun, MixedTasks, Offered, Publisher, PublisherRecord, Quota, Refusal,
+    Replacement, ShardAddr, StrictKeys, TaskTerms, Verdict, Written,
 };
 
 /// What a write needs to know beyond its channel.
@@ -32,6 +32,8 @@ struct Parts<'a> {
     strict: Option<&'a StrictKeys>,
     /// See [`Replacement::identity`].
     identity: Option<u128>,
+    /// Unless it is empty, it applies in place of `identity` and the append's delay.
+    terms: &'a [TaskTerms],
 }
 
 impl Header {
@@ -51,13 +53,26 @@ impl Header {
         origin: Origin,
     ) -> Result<Outcome> {
         let (before, Origin { shard, room, bytes_max, effects }) = (self.last(), origin);
-        let parts = Parts { runs: &options.groups, keys: &options.keys, strict, identity: None };
+        let parts = Parts { runs: &options.groups, keys: &options.keys, strict, identity: None, terms: &[] };
         let outcome =
             self.append_within(update, append, parts, options.quota, Origin { shard, room, bytes_max, effects })?;
         if let Some(Feeds { name, keys }) = &options.feeds {
             feeds::add(update, name, keys, before..self.last(), effects)?;
         }
         Ok(outcome)
+    }
+
+    pub(super) fn append_mixed(
+        &mut self,
+        update: &mut Update,
+        append: Append,
+        tasks: &MixedTasks,
+        origin: Origin,
+    ) -> Result<Outcome> {
+        let MixedTasks { options, strict, terms } = tasks;
+        let parts =
+            Parts { runs: &options.groups, keys: &options.keys, strict: strict.as_ref(), identity: None, terms };
+        self.append_within(update, append, parts, options.quota, origin)
     }
 
     pub(super) fn replace(
@@ -68,8 +83,13 @@ impl Header {
         origin: Origin,
     ) -> Result<Outcome> {
         let Replacement { options, strict, identity, offer } = replacement;
-        let parts =
-            Parts { runs: &options.groups, keys: &options.keys, strict: strict.as_ref(), identity: Some(*identity) };
+        let parts = Parts {
+            runs: &options.groups,
+            keys: &options.keys,
+            strict: strict.as_ref(),
+            identity: Some(*identity),
+            terms: &[],
+        };
         let (Some(offer), Some(group)) = (*offer, GroupRun::expand(parts.runs).next().flatten()) else {
             return self.append_within(update, append, parts, options.quota, origin);
         };
@@ -132,7 +152,7 @@ impl Header {
     }
 
     fn append(&mut self, update: &mut Update, append: Append, parts: Parts, origin: Origin) -> Result<Outcome> {
-        let Parts { runs, keys, strict, identity } = parts;
+        let Parts { runs, keys, strict, identity, terms } = parts;
         let numbered = strict.and_then(|strict| strict.numbered.as_ref());
         let record = numbered
             .map(|keys| update.publishers.find(update.map, update.channel, update.now.time, keys))
@@ -178,7 +198,10 @@ impl Header {
                 let Append { time, messages, .. } = append;
                 origin.effects.push(Effect::Appended { channel, before, publisher, time, messages });
             }
-            Content::Queue(queue) => queue.append(update, &append, runs, identity)?,
+            Content::Queue(queue) => {
+                let common = TaskTerms { delay_ms: append.delay_ms, identity };
+                queue.append(update, &append, runs, terms.iter().copied().chain(std::iter::repeat(common)))?;
+            }
             _ => {}
         }
         self.content = content;

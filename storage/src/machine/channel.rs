@@ -51,6 +51,7 @@ impl Header {
             Operation::AppendStrict(append, options) => {
                 self.append_with(update, append, &options.0, Some(&options.1), origin)
             }
+            Operation::AppendMixed(append, tasks) => self.append_mixed(update, append, &tasks, origin),
             Operation::Replace(append, replacement) => self.replace(update, append, &replacement, origin),
             Operation::OfferRun(append, offer) => self.offer_run(update, append, &offer, origin),
             Operation::Copied(copied) => feeds::advance(update, &copied).map(done),

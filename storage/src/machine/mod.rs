@@ -24,7 +24,8 @@
 //! and dead indexes. A backup has none of those.
 //!
 //! Format 6 starts with `Command::UseFormat6`. A new record then replaces older ones even if they exceed their room. The format adds
-//! optional last fields to a queue's header and to its index of records. A backup has neither.
+//! optional last fields to a queue's header and to its index of records. A backup has neither. `Operation::AppendMixed` needs this
+//! format, but writes the same rows as single appends.
 //!
 //! A **log entry** is an `entry::Entry` in postcard.
 //!

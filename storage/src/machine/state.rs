@@ -216,6 +216,9 @@ impl Machine {
         if self.format < FORMAT_5 && operation.needs_version_11() {
             self.format = FORMAT_5;
         }
+        if self.format < FORMAT_6 && operation.needs_version_12() {
+            self.format = FORMAT_6;
+        }
         let is_from_earlier_log =
             operation.lease().is_some_and(|lease| self.now.may_have_replaced(channel, lease.task));
         let task = if let Operation::Cancel(task) | Operation::Run(task) = operation { Some(task) } else { None };

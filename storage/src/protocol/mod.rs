@@ -29,8 +29,8 @@ pub use node::{
 };
 pub use offerer::Offerer;
 pub use request::{
-    Append, AppendOptions, Feeds, Message, Messages, Operation, PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, Quota,
-    Record, Records, Replacement, Request, Start, Target, Wanted, Write, page_scale,
+    Append, AppendOptions, Feeds, Message, Messages, MixedTasks, Operation, PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX,
+    Quota, Record, Records, Replacement, Request, Start, Target, TaskTerms, Wanted, Write, page_scale,
 };
 pub use response::{
     Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting, Written,

@@ -284,6 +284,8 @@ pub enum Operation {
     },
     /// Like `Ack`. The result is dropped unless this ack creates a record.
     AckWithResult(Lease, TaskResult),
+    /// Adds tasks that differ in their delay, or in what they replace. It needs protocol version 12 on every replica.
+    AppendMixed(Append, Box<MixedTasks>),
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -306,6 +308,23 @@ pub struct Replacement {
     pub identity: u128,
     /// Before storage format 5, present if the task is a run of the schedule that owns the group.
     pub offer: Option<Offer>,
+}
+
+/// The options of tasks that each have their own terms. They need room as if none of them replaced a task.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MixedTasks {
+    pub options: AppendOptions,
+    pub strict: Option<StrictKeys>,
+    /// One for each task.
+    pub terms: Vec<TaskTerms>,
+}
+
+/// When a task is due, and what it replaces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TaskTerms {
+    pub delay_ms: u64,
+    /// Present if the task is a replacement. See [`Replacement::identity`].
+    pub identity: Option<u128>,
 }
 
 /// The records of an append's messages. A feed that can take them at once gets them in the same step, and no message waits for it.
@@ -362,6 +381,7 @@ impl Operation {
             | Operation::AppendForFeeds(append, ..)
             | Operation::AppendWith(append, _)
             | Operation::AppendStrict(append, _)
+            | Operation::AppendMixed(append, _)
             | Operation::Replace(append, _)
             | Operation::OfferRun(append, _) => Some(append),
             _ => None,
@@ -444,6 +464,11 @@ impl Operation {
             Operation::Configure { settings, .. } | Operation::Pause(settings) => has_keep(settings),
             _ => self.append().is_some_and(|append| has_keep(&append.settings)),
         }
+    }
+
+    /// Whether versions before protocol version 12 cannot apply it.
+    pub fn needs_version_12(&self) -> bool {
+        matches!(self, Operation::AppendMixed(..))
     }
 
     /// The length of an ack's result, and 0 for any other operation.

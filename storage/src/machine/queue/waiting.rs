@@ -9,7 +9,7 @@ use crate::machine::map::Result;
 use crate::machine::rows;
 use crate::machine::sessions::Outcome;
 use crate::machine::update::Update;
-use crate::protocol::{Append, Cursor, GroupRun, Message, Refusal, Written};
+use crate::protocol::{Append, Cursor, GroupRun, Message, Refusal, TaskTerms, Written};
 
 impl Queue {
     /// Returns what these tasks would add to the queue's charge, or why it cannot take them.
@@ -54,10 +54,11 @@ impl Queue {
         update: &mut Update,
         append: &Append,
         groups: &[GroupRun],
-        identity: Option<u128>,
+        terms: impl Iterator<Item = TaskTerms>,
     ) -> Result<()> {
-        let due = after(update.now.time, append.delay_ms);
-        for (Message { size, frame }, name) in append.messages.iter().zip(GroupRun::expand(groups)) {
+        let tasks = append.messages.iter().zip(GroupRun::expand(groups)).zip(terms);
+        for ((Message { size, frame }, name), TaskTerms { delay_ms, identity }) in tasks {
+            let due = after(update.now.time, delay_ms);
             self.last += 1;
             self.controls.totals.added += u64::from(update.has_format_4);
             self.size += 1;

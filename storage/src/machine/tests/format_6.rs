@@ -153,3 +153,32 @@ fn a_backup_has_nothing_of_format_6() {
     });
     assert_eq!(old, new);
 }
+
+#[test]
+fn mixed_tasks_leave_the_same_rows_as_single_appends() {
+    let [mut joined, mut single] = [Command::UseFormat5, Command::UseFormat6].map(Store::in_format);
+    let mut mixed = MixedTasks { options: AppendOptions::default(), strict: None, terms: Vec::new() };
+    for number in 0..105 {
+        let group = [Some("a"), Some("a"), Some("b"), None, Some("a")][number % 5];
+        let identity = group.and([Some(1), Some(1), Some(1), None, Some(2), Some(2), Some(1)][number % 7]);
+        let delay_ms = [MINUTE_MS, 0, 5][number % 3];
+        GroupRun::push(&mut mixed.options.groups, group);
+        mixed.terms.push(TaskTerms { delay_ms, identity });
+
+        let append = Append { delay_ms, ..messages(keeping(DAY_MS), 1, 1) };
+        let mut options = AppendOptions::default();
+        GroupRun::push(&mut options.groups, group);
+        let operation = match identity {
+            Some(identity) => {
+                Operation::Replace(append, Box::new(Replacement { options, strict: None, identity, offer: None }))
+            }
+            None => Operation::AppendWith(append, Box::new(options)),
+        };
+        single.write(operation).unwrap();
+    }
+    joined.write(Operation::AppendMixed(messages(keeping(DAY_MS), 105, 1), Box::new(mixed))).unwrap();
+    assert!(joined.machine.has_format_6());
+    assert!(single.machine.size(&single.map, CHANNEL).unwrap().messages < 105, "no task was replaced");
+    assert_eq!(joined.machine.task_record_totals(), single.machine.task_record_totals());
+    assert_eq!(joined.backup(), single.backup());
+}

@@ -316,6 +316,7 @@ impl Channel {
             | Operation::AppendForFeeds(..)
             | Operation::AppendWith(..)
             | Operation::AppendStrict(..)
+            | Operation::AppendMixed(..)
             | Operation::Replace(..)
             | Operation::NackWithFailure { .. }
             | Operation::AckWithResult(..)
