@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::bus::interface::{Notification, Rejection};
+use super::router::NewMessage;
 use super::router::authority::Authority;
 use super::router::membership::Membership;
 use super::*;
@@ -179,8 +180,7 @@ impl Rig {
                 cx,
                 &publisher,
                 Default::default(),
-                Default::default(),
-                std::iter::once((Kind::Text, text.as_bytes())),
+                std::iter::once(NewMessage { kind: Kind::Text, payload: text.as_bytes(), meta: Default::default() }),
             );
         });
         self.notifications()

@@ -9,9 +9,6 @@ use crate::api::message_key::{KeyName, MessageKey, NumberedKey, scope_key};
 use crate::auth::grant::Grant;
 use crate::broker::router::BatchOptions;
 
-/// The most payload of messages that are joined into one batch.
-pub(super) const JOINED_BYTES_MAX: usize = 64 << 10;
-
 /// Whether the response confirms `keys=strict`: the client has requested it, and all nodes and relays use records.
 #[inline]
 pub(super) fn applies_strict_keys(io: &Io, is_requested: bool) -> bool {

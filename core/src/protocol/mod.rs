@@ -10,6 +10,7 @@ mod clients;
 mod first_use;
 mod frames;
 pub(crate) mod io;
+mod joining;
 mod keys;
 mod outcomes;
 mod page_cache;

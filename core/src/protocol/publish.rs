@@ -25,8 +25,8 @@ use crate::base::id::ChannelId;
 use crate::base::serial_map::SerialMap;
 use crate::broker::bus::interface::{AdapterId, Batch, Key, Notification, Tag};
 use crate::broker::clients::publishes::Publisher;
-use crate::broker::router::BatchOptions;
 use crate::broker::router::table::FirstHop;
+use crate::broker::router::{BatchOptions, NewMessage, Placement};
 use crate::client_memory::Charge;
 use crate::codec::meta::MessageMeta;
 use crate::codec::trace::TraceContext;
@@ -274,14 +274,19 @@ fn send_batch(
     (key, is_strict): (Option<MessageKey>, bool),
     task: Option<&TaskOptions>,
 ) -> Stage {
-    let (delay_ms, group, replaces) =
-        task.map_or((0, None, false), |task| (task.delay_ms, task.group.as_deref(), task.replaces));
+    let placement = task.map_or_else(Placement::default, |task| Placement {
+        delay_ms: task.delay_ms,
+        group: task.group.as_deref(),
+        replaces: task.replaces,
+    });
     let keys = StoredKeys::of(io, &publisher.grant, key.map(|key| key.for_close(posted.closes())), is_strict);
     let traces = task.filter(|task| task.trace.is_some()).map_or(&[][..], |task| std::slice::from_ref(&task.trace));
-    let options = BatchOptions { delay_ms, group, replaces, traces, is_receipt_first: true, ..keys.options() };
+    let options = BatchOptions { placement, traces, is_receipt_first: true, ..keys.options() };
+    let meta = meta.borrowed();
+    let messages = posted.messages().map(|(kind, payload)| NewMessage { kind, payload, meta });
     match posted.closes() {
-        true => io.broker.close_stream(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
-        false => io.broker.publish_batch(&mut io.cx, publisher, options, meta.borrowed(), posted.messages()),
+        true => io.broker.close_stream(&mut io.cx, publisher, options, messages),
+        false => io.broker.publish_batch(&mut io.cx, publisher, options, messages),
     }
 
     Stage::Receipt

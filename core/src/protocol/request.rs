@@ -25,7 +25,7 @@ use crate::broker::bus::interface::Subscribe;
 use crate::codec::handshake;
 use crate::codec::handshake::Upgrade;
 use crate::codec::http::{FieldName, Fields, Query, RequestHead, ascii};
-use crate::codec::meta::MessageMeta;
+use crate::codec::meta::{MessageMeta, MetaRef};
 use crate::context::Cx;
 use crate::model::channel::Channel;
 use crate::settings::{Config, Secret};
@@ -77,19 +77,30 @@ pub(super) fn message_meta(
     identity: Option<&Arc<Identity>>,
     has_api_token: impl FnOnce() -> bool,
 ) -> Result<MessageMeta, Problem> {
+    check_meta(broker, requested.borrowed(), has_api_token)?;
+    requested.user = requested.user.or_else(|| Some(identity?.user().clone()));
+    Ok(requested)
+}
+
+/// Checks the user and the event name that a client has requested.
+#[inline]
+pub(super) fn check_meta(
+    broker: &Broker,
+    requested: MetaRef,
+    has_api_token: impl FnOnce() -> bool,
+) -> Result<(), Problem> {
     if requested.user.is_some() && !has_api_token() {
         return Err(
             Problem::forbidden("Publishing on behalf of a user requires the API token.").coded(ErrorCode::OtherUser)
         );
     }
     // A verified user needs no such check, because named channels exist only once all nodes support them.
-    if !requested.borrowed().is_empty() && !broker.supports_apps() {
+    if !requested.is_empty() && !broker.supports_apps() {
         let detail = "A node of the cluster runs an older version without users and event names. Retry after all nodes have \
                       been upgraded.";
         return Err(Problem::unavailable(detail, RETRY_AFTER));
     }
-    requested.user = requested.user.or_else(|| Some(identity?.user().clone()));
-    Ok(requested)
+    Ok(())
 }
 
 impl<'r> HttpRequest<'r> {

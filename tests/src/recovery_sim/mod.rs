@@ -10,10 +10,12 @@
 //! | `servers`, `settings` | The node of `kit`, the cluster of `cluster_sim` or the relays of `shared_sim`, and their configuration |
 //! | `connection`, `clients` | The publisher, and the consumers that connect to a server |
 //! | `endpoint` | The endpoints of webhooks, and the checks of `Retry-After` and of attempts |
+//! | `bursts` | Counts the round trips of many publishes on the same servers, without a fault |
 //! | `ledger` | What was published, and what each consumer has received |
 //!
 //! Times are in milliseconds.
 
+mod bursts;
 mod clients;
 mod connection;
 mod endpoint;
@@ -25,6 +27,7 @@ mod settings;
 use serde_json::json;
 
 use crate::kit::client::Piece;
+pub use bursts::Bursts;
 use clients::{Client, Publisher};
 use connection::Connection;
 use endpoint::Endpoints;

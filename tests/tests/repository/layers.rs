@@ -8,13 +8,14 @@ use std::fs;
 use std::path::Path;
 
 /// The modules in `protocol` that adapters share. Every other one is an adapter.
-const SHARED: [&str; 19] = [
+const SHARED: [&str; 20] = [
     "adapter",
     "admission",
     "clients",
     "first_use",
     "frames",
     "io",
+    "joining",
     "keys",
     "mod",
     "outcomes",

@@ -1,6 +1,7 @@
 //! The deterministic simulations of nodes, clusters and Raft. Select one by name: `--test simulations history_simulation`.
 
 mod accounts_simulation;
+mod burst_simulation;
 mod capacity_simulation;
 mod closing_simulation;
 mod cluster_simulation;

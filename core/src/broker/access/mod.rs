@@ -1,7 +1,7 @@
 //! What a connected client may do, and for how long: tokens, rights from the backend, and quotas.
 
 pub(super) mod key_waiters;
-pub(super) mod quotas;
+pub(crate) mod quotas;
 pub(super) mod recheck;
 pub(super) mod revocation;
 pub(crate) mod rights;

@@ -6,12 +6,45 @@ use std::sync::Arc;
 use crate::auth::account::Account;
 use crate::auth::grant::Grant;
 use crate::base::id::{ChannelId, ConnId, FIRST_SHARD, ShardId};
+use crate::base::time::Time;
 use crate::broker::bus::interface::BrokerEvent;
+use crate::broker::bus::quota_state::Quotas;
 use crate::broker::bus::{Bus, Common, Deferred, Timer};
 use crate::broker::router::Sender;
+use crate::model::catalogue::Catalogue;
 use crate::model::refusal::PublishError;
 use crate::peer_message::{NodeCommand, RateUse};
 use crate::telemetry::metrics::Limit;
+
+/// What the quotas would accept from one publisher now, if each message were published on its own.
+#[derive(Debug)]
+pub(crate) struct Headroom {
+    size_max: Option<u64>,
+    messages: usize,
+}
+
+impl Headroom {
+    /// Returns whether a further message of this size is within the quotas. Only publishing it counts towards them.
+    pub(crate) fn take(&mut self, size: usize) -> bool {
+        let fits = self.messages > 0 && self.size_max.is_none_or(|limit| size as u64 <= limit);
+        self.messages -= usize::from(fits);
+        fits
+    }
+}
+
+pub(in crate::broker) fn headroom(
+    quotas: &Quotas,
+    catalogue: &Catalogue,
+    now: Time,
+    channel: ChannelId,
+    account: impl FnOnce() -> Option<Account>,
+) -> Headroom {
+    let limited = quotas.limits_messages().then(|| quotas.of(catalogue, channel));
+    let Some((namespace, limits)) = limited.flatten() else { return Headroom { size_max: None, messages: usize::MAX } };
+    let messages =
+        limits.message_rate.and_then(|rate| Some(quotas.available(now, &(namespace.clone(), account()?), rate)));
+    Headroom { size_max: limits.message_size, messages: messages.unwrap_or(usize::MAX) }
+}
 
 /// Checks messages of these sizes, and counts them if they may be published.
 #[inline]

@@ -1,10 +1,12 @@
 //! Publishes messages, with or without a subscription.
 
+use std::net::IpAddr;
+
 use crate::auth::grant::Grant;
 use crate::auth::tokens::Only;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::broker::access::quotas;
+use crate::broker::access::quotas::{self, Headroom};
 use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::clients::publishes;
 use crate::broker::clients::publishes::Publisher;
@@ -14,7 +16,7 @@ use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::codec::payload::Payload;
 use crate::context::Cx;
-use crate::model::channel::{APPEND_OPTIONS_SINCE, RECORDS_SINCE};
+use crate::model::channel::{APPEND_OPTIONS_SINCE, FORMAT_6_SINCE, RECORDS_SINCE};
 use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
 
@@ -109,10 +111,9 @@ impl Broker {
         cx: &mut Cx,
         publisher: &Publisher,
         options: BatchOptions,
-        meta: MetaRef<'m>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+        messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
-        let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, options, meta, messages);
+        let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, options, messages);
         self.send_receipts(cx, sent);
     }
 
@@ -122,10 +123,10 @@ impl Broker {
         store::may_prefer_batches(&self.shared.catalogue)
     }
 
-    /// Whether a batch costs much less than its single messages, and is accepted like them because no quota applies. A message
-    /// that `is_pipelined` would wait for the receipt of the one before it.
+    /// Whether a batch costs much less than its single messages. A message that `is_pipelined` would wait for the receipt of the
+    /// one before it.
     pub(crate) fn prefers_batches(&self, id: ChannelId, is_pipelined: bool, has_keys: bool) -> bool {
-        let (quotas, catalogue, router) = (&self.shared.common.quotas, &self.shared.catalogue, &self.shared.router);
+        let (catalogue, router) = (&self.shared.catalogue, &self.shared.router);
         let Some(channel) = catalogue.channel(id) else { return false };
         let is_possible = match has_keys && channel.history.is_some() {
             true => router.membership.members().all_support(APPEND_OPTIONS_SINCE),
@@ -134,11 +135,21 @@ impl Broker {
         };
         // The bridge takes one key for a batch, and has its own limit for a message.
         let is_exported = || router.exports.as_ref().is_some_and(|exports| exports.exported(catalogue, id).is_some());
-        let limits = || quotas.limits_messages().then(|| quotas.of(catalogue, id)).flatten();
         is_possible
             && (is_pipelined || store::prefers_batches(catalogue, id))
             && !((is_pipelined || has_keys) && is_exported())
-            && limits().is_none_or(|(_, limits)| limits.message_size.is_none() && limits.message_rate.is_none())
+    }
+
+    /// What the quotas leave to a publisher. `sender` is present for [`Broker::publish_as`].
+    pub(crate) fn headroom(&self, now: Time, grant: &Grant, from: IpAddr, sender: Option<&Sender>) -> Headroom {
+        let state = &self.shared.common.quotas;
+        let account = || sender.map_or_else(|| grant.account(from), |sender| state.account(sender.client.serial));
+        quotas::headroom(state, &self.shared.catalogue, now, grant.channel(), account)
+    }
+
+    /// Whether the tasks of a batch may differ in their delay, and in what they replace.
+    pub(crate) fn supports_mixed_tasks(&self) -> bool {
+        self.members().all_support(FORMAT_6_SINCE)
     }
 
     /// Whether every node or relay keeps the records of publishers, and notes the keys that it evicts.
@@ -168,10 +179,9 @@ impl Broker {
         cx: &mut Cx,
         publisher: &Publisher,
         options: BatchOptions,
-        meta: MetaRef<'m>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+        messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
-        self.publishes.close_stream(&mut self.shared.bus(cx), publisher, options, meta, messages);
+        self.publishes.close_stream(&mut self.shared.bus(cx), publisher, options, messages);
     }
 
     /// Publishes messages as a subscriber. `Notification::Published` follows for `tag`, unless the subscriber gets
@@ -181,10 +191,9 @@ impl Broker {
         cx: &mut Cx,
         (tag, sender): (Tag, &Sender),
         options: BatchOptions,
-        meta: MetaRef<'m>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+        messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
-        let sent = self.publishes.publish_as(&mut self.shared.bus(cx), (tag, sender), options, meta, messages);
+        let sent = self.publishes.publish_as(&mut self.shared.bus(cx), (tag, sender), options, messages);
         self.send_receipts(cx, sent);
     }
 

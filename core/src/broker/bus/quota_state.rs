@@ -26,6 +26,11 @@ struct Meter {
     unreported_until: Time,
 }
 
+/// What one message costs at this rate.
+fn interval(rate: u64) -> Duration {
+    Duration::from_nanos((1_000_000_000 / rate.max(1)).max(1))
+}
+
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Quotas {
     /// The namespaces that have any limit.
@@ -106,6 +111,12 @@ impl Quotas {
         self.accounts.get(&serial).cloned()
     }
 
+    /// How many single messages [`Quotas::take`] would accept now.
+    pub(in crate::broker) fn available(&self, now: Time, meter: &(Arc<str>, Account), rate: u64) -> usize {
+        let used = self.meters.get(meter).map_or(Duration::ZERO, |meter| meter.full_at.max(now).since(now));
+        usize::try_from(SECOND.saturating_sub(used).as_nanos() / interval(rate).as_nanos()).unwrap_or(usize::MAX)
+    }
+
     /// Counts messages unless the account has used up its burst. Returns `None` then, and otherwise what the siblings must learn.
     ///
     /// A shard reports only what exceeds its equal share of a burst, because all shares together stay within the limit.
@@ -116,7 +127,7 @@ impl Quotas {
         (messages, rate): (u32, u64),
         shards: u16,
     ) -> Option<Option<RateUse>> {
-        let interval = Duration::from_nanos((1_000_000_000 / rate.max(1)).max(1));
+        let interval = interval(rate);
         let meter = self.meters.entry((namespace.clone(), account.clone())).or_default();
         if meter.full_at + interval > now + SECOND {
             return None;

@@ -58,8 +58,8 @@ impl Publisher {
     }
 
     /// Returns false after it has reported a refusal.
-    fn is_within_quotas<'m>(&self, bus: &mut Bus, messages: impl Iterator<Item = (Kind, &'m [u8])>) -> bool {
-        let result = self.check_quotas(bus, messages.map(|(_, payload)| payload.len()));
+    fn is_within_quotas<'m>(&self, bus: &mut Bus, messages: impl Iterator<Item = NewMessage<'m>>) -> bool {
+        let result = self.check_quotas(bus, messages.map(|message| message.payload.len()));
         result.map_err(|error| refuse(bus, self.tag, error)).is_ok()
     }
 }
@@ -240,17 +240,15 @@ impl Publishes {
         bus: &mut Bus,
         publisher: &Publisher,
         options: BatchOptions,
-        meta: MetaRef<'m>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+        messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
         let (sender, first_hop) = open(bus, publisher)?;
         if bus.router.exports.is_some()
             && exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
-            || !publisher.is_within_quotas(bus, messages.clone())
+            || !options.is_counted && !publisher.is_within_quotas(bus, messages.clone())
         {
             return None;
         }
-        let messages = messages.map(|(kind, payload)| NewMessage { kind, payload, meta });
         if options.is_receipt_first
             && first_hop == FirstHop::Plain(To::Everyone)
             && bus.membership().is_directory(sender.channel)
@@ -272,8 +270,7 @@ impl Publishes {
         bus: &mut Bus,
         publisher: &Publisher,
         options: BatchOptions,
-        meta: MetaRef<'m>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+        messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
         let Some((sender, first_hop)) = open(bus, publisher) else { return };
         if exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
@@ -286,7 +283,7 @@ impl Publishes {
         bus.flush();
         let Some(pattern) = bus.router.table.at(sender.slot).map(|entry| entry.pattern) else { return };
         let mut frames = options.start_frames();
-        for (kind, payload) in messages {
+        for NewMessage { kind, payload, meta } in messages {
             bus.metrics().message_in(pattern, payload.len());
             meta.encode(&mut frames, kind.opcode(), payload);
         }
@@ -303,12 +300,12 @@ impl Publishes {
         bus: &mut Bus,
         (tag, sender): (Tag, &Sender),
         options: BatchOptions,
-        meta: MetaRef<'m>,
-        messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+        messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
         let first_hop = bus.router.table.at(sender.slot)?.way;
-        if let Err(error) =
-            messages.clone().try_for_each(|(_, payload)| quotas::check_subscriber(bus, sender, payload.len()))
+        if !options.is_counted
+            && let Err(error) =
+                messages.clone().try_for_each(|message| quotas::check_subscriber(bus, sender, message.payload.len()))
         {
             refuse(bus, tag, error);
             return None;
@@ -316,14 +313,7 @@ impl Publishes {
         if bus.router.exports.is_some() && exports::refuse_oversized(bus, tag, sender.channel, messages.clone()) {
             return None;
         }
-        self.send(
-            bus,
-            tag,
-            *sender,
-            first_hop,
-            options,
-            messages.map(|(kind, payload)| NewMessage { kind, payload, meta }),
-        )
+        self.send(bus, tag, *sender, first_hop, options, messages)
     }
 
     /// Records the use of a channel, and asks its directory for the count.

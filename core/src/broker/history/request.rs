@@ -15,6 +15,8 @@ pub(in crate::broker) struct TaskOptions {
     pub(in crate::broker) delay_ms: u64,
     pub(in crate::broker) groups: Vec<GroupRun>,
     pub(in crate::broker) replaces: bool,
+    /// `delay_ms` and `replaces` of each task after the first. It is empty unless separate publishes were joined.
+    pub(in crate::broker) later: Vec<(u64, bool)>,
     /// Empty, or one for all tasks, or one for each.
     pub(in crate::broker) traces: Vec<Option<TraceContext>>,
 }

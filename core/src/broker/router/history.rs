@@ -24,6 +24,16 @@ use crate::telemetry::metrics::Counter;
 /// The most requests for which the queue keeps memory while it is empty.
 const IDLE_REQUESTS: usize = 64;
 
+/// Where a task joins its work queue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Placement<'a> {
+    /// How long it waits before a worker can take it.
+    pub(crate) delay_ms: u64,
+    pub(crate) group: Option<&'a str>,
+    /// Whether it takes the place of its group's last task.
+    pub(crate) replaces: bool,
+}
+
 /// What a batch needs apart from its messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BatchOptions<'a> {
@@ -32,18 +42,15 @@ pub(crate) struct BatchOptions<'a> {
     pub(crate) message_keys: &'a [u128],
     /// For numbered keys and for retries. It excludes `message_keys`.
     pub(crate) strict_keys: Option<&'a StrictKeys>,
-    /// In a work queue: how long the tasks wait before a worker can take them, and their group.
-    pub(crate) delay_ms: u64,
-    pub(crate) group: Option<&'a str>,
-    /// Unless it is empty, it applies in place of `group`, for tasks of several groups.
-    pub(crate) groups: &'a [GroupRun],
-    /// Whether each task takes the place of its group's last one.
-    pub(crate) replaces: bool,
+    /// In a work queue, that of the first task.
+    pub(crate) placement: Placement<'a>,
+    /// One for each further task. If it is empty, all tasks have the name and the placement of the first.
+    pub(crate) later_placements: &'a [Placement<'a>],
     /// Empty, or one trace context for all tasks, or one for each.
     pub(crate) traces: &'a [Option<TraceContext>],
     /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
     pub(crate) is_receipt_first: bool,
-    /// Whether the metrics have counted the messages already, in a batch that the store has refused.
+    /// Whether the metrics and quotas have counted the messages already, in a batch that the store has refused.
     pub(crate) is_counted: bool,
     /// The size of the messages' frames, or 0 if it is not known.
     pub(crate) frames_len: usize,
@@ -65,6 +72,22 @@ impl BatchOptions<'_> {
         }
         frames
     }
+
+    #[inline]
+    fn for_tasks(&self, batch: &Batch) -> TaskOptions {
+        let (Placement { delay_ms, group, replaces }, later) = (self.placement, self.later_placements);
+        let mut groups = Vec::new();
+        if group.is_some() || later.iter().any(|task| task.group.is_some()) {
+            let count = if later.is_empty() { frame::count(BatchKeys::split(&batch.frames).1) } else { 1 };
+            groups =
+                vec![GroupRun { group: group.map(str::to_owned), count: u32::try_from(count).unwrap_or(u32::MAX) }];
+            for task in later {
+                GroupRun::push(&mut groups, task.group);
+            }
+        }
+        let later = later.iter().map(|task| (task.delay_ms, task.replaces)).collect();
+        TaskOptions { delay_ms, groups, replaces, later, traces: self.traces.to_vec() }
+    }
 }
 
 impl Router {
@@ -76,17 +99,7 @@ impl Router {
         if self.table.at(slot).is_none_or(|entry| entry.has_primary) {
             self.append_at_primary(channel, batch, Some(conn), out);
         } else {
-            let count = || u32::try_from(frame::count(BatchKeys::split(&batch.frames).1)).unwrap_or(u32::MAX);
-            let groups = match options.group.filter(|_| options.groups.is_empty()) {
-                Some(group) => vec![GroupRun { group: Some(group.to_owned()), count: count() }],
-                None => options.groups.to_vec(),
-            };
-            let options = TaskOptions {
-                delay_ms: options.delay_ms,
-                groups,
-                replaces: options.replaces,
-                traces: options.traces.to_vec(),
-            };
+            let options = options.for_tasks(&batch);
             self.append_here(channel, batch, options);
         }
         if self.outgoing.is_full(channel) && self.outgoing.pause(conn, channel) {

@@ -33,8 +33,8 @@ fn a_publish_leaves_no_entry() {
     let (mut rig, grant) = shard_with_channel(None);
     let key = rig.call(|broker, cx| broker.next_key(cx));
     let publisher = Publisher { tag: Tag { adapter: ADAPTER, key }, grant, conn: conn(1), from: FROM };
-    let messages = std::iter::once((Kind::Text, &b"hi"[..]));
-    rig.call(|broker, cx| broker.publish_batch(cx, &publisher, Default::default(), Default::default(), messages));
+    let messages = std::iter::once(NewMessage { kind: Kind::Text, payload: b"hi", meta: Default::default() });
+    rig.call(|broker, cx| broker.publish_batch(cx, &publisher, Default::default(), messages));
     assert_eq!(entries(&rig), 1, "the deletion of the channel must end the request");
     let receipt = receive(&mut rig, DIRECTORY, DirectoryMessage::Counted(key.0, 7));
     assert!(matches!(receipt[..], [Notification::Published { clients: 7, .. }]), "{receipt:?}");

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use ::http::{Method, StatusCode};
 use smallvec::SmallVec;
-use wrs_storage::protocol::GroupRun;
 
 use super::order::GroupOrder;
 use super::{ID, new_tag};
@@ -23,15 +22,16 @@ use crate::base::id::ConnId;
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::channels::open::Opener;
 use crate::broker::clients::publishes::Publisher;
-use crate::broker::router::BatchOptions;
 use crate::broker::router::table::FirstHop;
+use crate::broker::router::{BatchOptions, NewMessage, Placement};
 use crate::client_memory::Charge;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::pattern::To;
 use crate::model::refusal::PublishError;
 use crate::model::storage::StorageError;
 use crate::protocol::io::Io;
-use crate::protocol::keys::{JOINED_BYTES_MAX, JoinedKeys, StoredKeys};
+use crate::protocol::joining::{Candidate, Joiner};
+use crate::protocol::keys::StoredKeys;
 use crate::protocol::refusal_state::Caller;
 use crate::protocol::request::{channel, check_delay, check_task_name, message_meta, not_serving, task_group};
 use crate::users::{Access, NOTHING, Principal};
@@ -278,38 +278,38 @@ impl Batch {
         }
 
         append.has_group = group.is_some();
-        let (mut groups, mut is_counted) = (Vec::new(), false);
+        let mut is_counted = false;
         if let Some(order) = self.order.as_mut() {
             is_counted = order.is_repeated(index);
             if append.has_group {
-                let fits = fits_append(io, &grant, principal, &self.request, entry);
+                let fits = fits_append(io, &grant, &self.client, &self.request, entry);
                 append.followers = order.take_followers(index, |pair| self.request.group(pair), fits);
                 let pairs = append.pairs().map(|pair| self.request.group(pair));
-                order.on_sent(index, pairs.clone().flatten().cloned(), !append.followers.is_empty());
-                groups = group_runs(pairs);
+                order.on_sent(index, pairs.flatten().cloned(), !append.followers.is_empty());
             }
         }
         let followers = append.followers.iter().filter_map(|pair| Some(self.request.pair(*pair)?.1));
         let later_keys = followers.clone().filter_map(|entry| Some(entry.key?.name));
         let keys = StoredKeys::of_batch(io, &grant, key, later_keys, self.request.wants_strict_keys);
         let publisher = Publisher { tag: new_tag(io), grant, conn: *conn, from: *from };
-        let entries = std::iter::once(entry).chain(followers);
+        let entries = std::iter::once(entry).chain(followers.clone());
         let mut traces = Vec::new();
         if entries.clone().any(|entry| entry.trace.is_some()) {
-            traces.extend(entries.clone().map(|entry| entry.trace.clone()));
+            traces.extend(entries.map(|entry| entry.trace.clone()));
         }
+        let later = followers.map(candidate);
+        let later_placements: Vec<_> = later.clone().map(Candidate::placement).collect();
         let options = BatchOptions {
-            delay_ms,
-            group: group.as_deref(),
-            groups: &groups,
+            placement: Placement { delay_ms, group: group.as_deref(), replaces },
+            later_placements: &later_placements,
             traces: &traces,
-            replaces,
             is_receipt_first: self.is_single(),
             is_counted,
             ..keys.options()
         };
-        let messages = entries.map(|entry| (entry.kind, &entry.payload[..]));
-        io.broker.publish_batch(&mut io.cx, &publisher, options, meta.borrowed(), messages);
+        let first = NewMessage { kind: entry.kind, payload, meta: meta.borrowed() };
+        let messages = std::iter::once(first).chain(later.map(|next| next.message(&publisher.grant)));
+        io.broker.publish_batch(&mut io.cx, &publisher, options, messages);
         Ok(Started::Sent(publisher, append))
     }
 
@@ -436,36 +436,35 @@ fn target(io: &Io, channel: &Arc<str>) -> Result<ChannelRef, Problem> {
 }
 
 /// Returns the test for each further pair of an append that starts with the task `first`.
-fn fits_append(
+fn fits_append<'m>(
     io: &Io,
-    grant: &Grant,
-    principal: &Principal,
+    grant: &'m Grant,
+    client: &Client,
     request: &BatchRequest,
-    first: &BatchEntry,
+    first: &'m BatchEntry,
 ) -> impl FnMut(usize) -> bool {
     // The key of a retry is likely to be known, which would refuse the whole append.
     let is_retry = |entry: &BatchEntry| entry.key.is_some_and(|key| key.resent_ms.is_some());
-    let (mut bytes, mut keys) = (first.payload.len(), JoinedKeys::new(first.key.map(|key| key.name)));
+    // An append without keys is split like one with keys, so the queue's answer for the latter applies.
+    let may_join = !is_retry(first) && io.broker.prefers_batches(grant.channel(), true, true);
+    let headroom = io.broker.headroom(io.cx.now, grant, client.from, None);
+    let mut joiner =
+        Joiner::new(candidate(first), grant, client.principal.has_api_token(), headroom).filter(|_| may_join);
     move |pair| {
-        let Some((_, next)) = request.pair(pair) else { return false };
-        bytes += next.payload.len();
-        // An append without keys is split like one with keys, so the queue's answer for the latter applies.
-        io.broker.prefers_batches(grant.channel(), true, true)
-            && (&next.meta, &next.token, next.delay_ms, next.replaces)
-                == (&first.meta, &first.token, first.delay_ms, first.replaces)
-            && (!first.replaces || next.group == first.group)
-            && !is_retry(first)
-            && !is_retry(next)
-            && bytes <= JOINED_BYTES_MAX
-            && task_group(io, grant, (next.group.as_ref(), next.replaces), || principal.has_api_token()).is_ok()
-            && keys.add(next.key.map(|key| key.name))
+        let Some(((_, next), joiner)) = request.pair(pair).zip(joiner.as_mut()) else { return false };
+        next.token == first.token && !is_retry(next) && joiner.add(io, candidate(next))
     }
 }
 
-fn group_runs<'g>(groups: impl Iterator<Item = Option<&'g Arc<str>>>) -> Vec<GroupRun> {
-    let mut runs: Vec<GroupRun> = Vec::new();
-    for group in groups {
-        GroupRun::push(&mut runs, group.map(|group| &**group));
+fn candidate(entry: &BatchEntry) -> Candidate<'_> {
+    let BatchEntry { kind, ref payload, ref meta, key, delay_ms, ref group, replaces, .. } = *entry;
+    Candidate {
+        kind,
+        payload,
+        meta: meta.borrowed(),
+        key: key.map(|key| key.name),
+        delay_ms,
+        group: group.as_ref(),
+        replaces,
     }
-    runs
 }

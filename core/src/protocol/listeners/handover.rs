@@ -8,7 +8,7 @@ use super::{ID, Listeners};
 use crate::api::problem::Problem;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::clients::publishes::Publisher;
-use crate::broker::router::BatchOptions;
+use crate::broker::router::{BatchOptions, NewMessage};
 use crate::client_memory::{Charge, Exhausted};
 use crate::codec::axon::Outgoing;
 use crate::codec::frame::{CloseCode, Fault};
@@ -49,12 +49,12 @@ impl Listeners {
         let (meta, publisher) =
             (MetaRef { user: None, name }, Publisher { tag, grant: client.grant.clone(), conn, from });
         io.conns().hold_input(conn);
-        let messages = std::iter::once((kind, &payload[..]));
+        let messages = std::iter::once(NewMessage { kind, payload, meta });
         if client.protocol == Protocol::Axon(AxonSocket::Req) {
-            io.broker.publish_as(&mut io.cx, (tag, &client.sender), BatchOptions::default(), meta, messages);
+            io.broker.publish_as(&mut io.cx, (tag, &client.sender), BatchOptions::default(), messages);
         } else {
             // Without a worker, this is refused like a POST. A client's own job would be returned to it, and lost.
-            io.broker.publish_batch(&mut io.cx, &publisher, BatchOptions::default(), meta, messages);
+            io.broker.publish_batch(&mut io.cx, &publisher, BatchOptions::default(), messages);
         }
         handover.attempt = Some(publisher);
         client.set_timer(io, Some(io.cx.now + RECEIPT_TIMEOUT));

@@ -1,7 +1,7 @@
 //! Publishes that arrive together are stored as one batch, if each would cost a sync or wait for the receipt of the one before it.
 //!
 //! They wait in their channel's lane until the read ends, or another operation follows. The first one is then checked as usual, and
-//! takes along those after it that differ only in their id, key and data. Each still gets its own response.
+//! takes along those after it that a [`Joiner`] accepts. Each still gets its own response.
 //!
 //! The store refuses a batch with keys if it has one of them already. The lane then starts the same publishes again, one by one.
 
@@ -12,10 +12,14 @@ use super::operation::{ChannelAction, ChannelOperation, Operation, Parsed, Reply
 use super::session::{Attempt, Session};
 use crate::api::json_message::JsonMessage;
 use crate::api::message_key::KeyName;
+use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
-use crate::codec::message::Kind;
-use crate::protocol::keys::{JOINED_BYTES_MAX, JoinedKeys};
+use crate::broker::router::{Placement, Sender};
+use crate::codec::meta::MetaRef;
+use crate::protocol::io::Io;
+use crate::protocol::joining::{Candidate, Joiner};
+use crate::protocol::request::is_queue;
 
 /// The usual size of an encoded receipt.
 const RECEIPT_BYTES: usize = 80;
@@ -32,14 +36,27 @@ fn plain_message(operation: &ChannelOperation) -> Option<&JsonMessage> {
     }
 }
 
+fn candidate(message: &JsonMessage) -> Candidate<'_> {
+    let JsonMessage { kind, ref payload, ref name, key, delay_ms, ref group, replaces, .. } = *message;
+    let meta = MetaRef { user: None, name: name.as_deref() };
+    Candidate { kind, payload, meta, key, delay_ms, group: group.as_ref(), replaces }
+}
+
 /// The publishes of a batch. It is empty for a single one.
 #[derive(Default)]
 pub(super) struct Joined(Vec<ChannelOperation>);
 
 impl Joined {
-    /// The messages after the first.
-    pub(super) fn later_messages(&self) -> impl Iterator<Item = (Kind, &[u8])> + Clone {
-        self.0.iter().skip(1).filter_map(plain_message).map(|message| (message.kind, &message.payload[..]))
+    /// The publishes after the first.
+    pub(super) fn later(&self) -> impl Iterator<Item = Candidate<'_>> + Clone {
+        self.0.iter().skip(1).filter_map(plain_message).map(candidate)
+    }
+
+    /// It is empty unless the channel is a work queue.
+    #[inline]
+    pub(super) fn later_placements(&self, io: &Io, grant: &Grant) -> Vec<Placement<'_>> {
+        let has_tasks = !self.0.is_empty() && is_queue(io.broker, grant.channel());
+        if has_tasks { self.later().map(Candidate::placement).collect() } else { Vec::new() }
     }
 
     pub(super) fn later_keys(&self) -> impl Iterator<Item = KeyName> {
@@ -110,22 +127,21 @@ impl Session<'_, '_> {
         !needs_both && self.io.broker.prefers_batches(channel, operation.pipeline.is_some(), key.is_some())
     }
 
-    /// Takes the waiting publishes that can join `first`, which is being started on this channel.
-    pub(super) fn join_waiting(&mut self, first: &ChannelOperation, channel: ChannelId) -> Joined {
+    /// Takes the waiting publishes that can join `first`, which is being started. `sender` is the subscription that publishes it.
+    pub(super) fn join_waiting(&mut self, first: &ChannelOperation, grant: &Grant, sender: Option<&Sender>) -> Joined {
         let waiting = self.client.queue.as_ref().map_or(0, |queue| queue.joinable(&first.channel));
-        let Some(message) = plain_message(first).filter(|_| waiting > 0 && self.prefers_batches(first, channel)) else {
+        let Some(message) =
+            plain_message(first).filter(|_| waiting > 0 && self.prefers_batches(first, grant.channel()))
+        else {
             return Joined::default();
         };
-        let (mut bytes, mut keys) = (message.payload.len(), JoinedKeys::new(message.key));
+        let io = &*self.io;
+        let headroom = io.broker.headroom(io.cx.now, grant, self.client.info.from, sender);
+        let joiner = Joiner::new(candidate(message), grant, self.client.principal.has_api_token(), headroom);
+        let Some((mut joiner, queue)) = joiner.zip(self.client.queue.as_mut()) else { return Joined::default() };
         let fits = |next: &ChannelOperation| {
-            plain_message(next).is_some_and(|other| {
-                bytes += other.payload.len();
-                (next.pipeline, &next.token, &other.name) == (first.pipeline, &first.token, &message.name)
-                    && (other.delay_ms, &other.group, other.replaces)
-                        == (message.delay_ms, &message.group, message.replaces)
-                    && bytes <= JOINED_BYTES_MAX
-                    && keys.add(other.key)
-            })
+            (next.pipeline, &next.token) == (first.pipeline, &first.token)
+                && plain_message(next).is_some_and(|next| joiner.add(io, candidate(next)))
         };
         let copy = || ChannelOperation {
             reply: Reply::Frame(None),
@@ -134,7 +150,7 @@ impl Session<'_, '_> {
             pipeline: first.pipeline,
             action: ChannelAction::Publish(message.clone()),
         };
-        Joined(self.queue().take_batch(first, copy, fits))
+        Joined(queue.take_batch(first, copy, fits))
     }
 
     /// Queues the publishes of a refused batch again, ahead of those that have waited for it.
@@ -148,18 +164,19 @@ impl Session<'_, '_> {
         }
     }
 
-    /// `end` is the cursor of the batch's last message.
+    /// `end` is the cursor of the batch's last message. Only the receipts of a work queue repeat the group.
     pub(super) fn send_receipts(
         &mut self,
         operations: &[ChannelOperation],
         end: Option<Cursor>,
         clients: u64,
-        group: Option<&str>,
+        has_groups: bool,
     ) {
         let mut out = BytesMut::with_capacity(operations.len() * RECEIPT_BYTES);
         for (operation, later) in operations.iter().zip((0..operations.len() as u64).rev()) {
             let Some(id) = operation.id() else { continue };
             let cursor = end.map(|end| Cursor { offset: end.offset.saturating_sub(later), ..end });
+            let group = plain_message(operation).and_then(|message| message.group.as_deref()).filter(|_| has_groups);
             self.client.format.behavior.put_event(&mut out, &Event::Receipt { id, cursor, clients, group });
         }
         if !out.is_empty() {

@@ -16,7 +16,7 @@ use crate::auth::grant::{Denied, Intent};
 use crate::base::cursor::Cursor;
 use crate::broker::bus::interface::{Key, Notification};
 use crate::broker::clients::publishes::Publisher;
-use crate::broker::router::{BatchOptions, NewMessage};
+use crate::broker::router::{BatchOptions, NewMessage, Placement};
 use crate::codec::meta::{MessageMeta, MetaRef};
 use crate::model::name::ChannelRef;
 use crate::model::pattern::Pattern;
@@ -87,24 +87,26 @@ impl Session<'_, '_> {
             conn: self.client.conn(),
             from: self.client.info.from,
         };
-        let joined = self.join_waiting(operation, grant.channel());
+        let joined = self.join_waiting(operation, &grant, sender.as_ref());
+        let later_placements = joined.later_placements(self.io, &grant);
         let keys = StoredKeys::of_batch(self.io, &grant, key, joined.later_keys(), self.client.wants_strict_keys);
         let options = BatchOptions {
-            delay_ms: message.delay_ms,
-            group: group.as_deref(),
-            replaces: message.replaces,
+            placement: Placement { delay_ms: message.delay_ms, group: group.as_deref(), replaces: message.replaces },
+            later_placements: &later_placements,
             is_counted: self.client.queue.as_ref().is_some_and(|queue| queue.is_repeating(&operation.channel)),
             ..keys.options()
         };
-        let messages = std::iter::once((kind, payload)).chain(joined.later_messages());
+        let later = joined.later().map(|next| next.message(&grant));
+        let messages = std::iter::once(NewMessage { kind, payload, meta }).chain(later);
         let Io { broker, cx, .. } = &mut *self.io;
         match &sender {
-            Some(sender) => broker.publish_as(cx, (publisher.tag, sender), options, meta, messages),
-            None => broker.publish_batch(cx, &publisher, options, meta, messages),
+            Some(sender) => broker.publish_as(cx, (publisher.tag, sender), options, messages),
+            None => broker.publish_batch(cx, &publisher, options, messages),
         }
         let key = publisher.tag.key;
         let channel = operation.channel.clone();
         let blocks = sender.is_some() || operation.pipeline.is_some() || keys.are_per_message();
+        let group = group.or_else(|| later_placements.iter().find_map(|task| task.group).map(Into::into));
         let stage =
             Stage::Publishing { reply: joined.into_reply(Self::take_reply(operation)), channel, publisher, group };
         self.begin_request(key, stage, blocks, REQUEST_TIMEOUT);
@@ -135,7 +137,7 @@ impl Session<'_, '_> {
     pub(super) fn send_receipt(&mut self, reply: &Reply, cursor: Option<Cursor>, clients: u64, group: Option<&str>) {
         match reply {
             Reply::Frame(Some(id)) => self.send(&Event::Receipt { id, cursor, clients, group }),
-            Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, group),
+            Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, group.is_some()),
             _ => {}
         }
     }

@@ -163,7 +163,7 @@ pub(super) enum Stage {
         reply: Reply,
         channel: ChannelRef,
         publisher: Publisher,
-        /// The group of a task, which its receipt repeats.
+        /// The group of a task, which its receipt repeats. For a batch it is that of any task, and each receipt has its own.
         group: Option<std::sync::Arc<str>>,
     },
     /// The key set, its turn or the backend, after which this token is verified.

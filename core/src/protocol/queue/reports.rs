@@ -19,7 +19,7 @@ use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Notification};
 use crate::broker::channels::open::Opener;
 use crate::broker::clients::publishes::Publisher;
-use crate::broker::router::BatchOptions;
+use crate::broker::router::{BatchOptions, NewMessage};
 use crate::codec::message::Kind;
 use crate::codec::meta::{DEAD_LETTER_NAME, MetaRef};
 use crate::model::feed::GAP_NAME;
@@ -161,9 +161,9 @@ impl Reports {
         let (grant, from) = (Grant::by_api_token(target), Ipv4Addr::LOCALHOST.into());
         let publisher = |key| Publisher { tag: tag(key), grant: grant.clone(), conn: NO_CONNECTION, from };
         let request = self.begin_step(io, queue, |key| Step::Publishing(publisher(key), marks));
-        let messages = reports.iter().map(|report| (Kind::Text, report.as_bytes()));
         let meta = MetaRef { name: Some(DEAD_LETTER_NAME), ..MetaRef::default() };
-        io.broker.publish_batch(&mut io.cx, &publisher(request), BatchOptions::default(), meta, messages);
+        let messages = reports.iter().map(|report| NewMessage { kind: Kind::Text, payload: report.as_bytes(), meta });
+        io.broker.publish_batch(&mut io.cx, &publisher(request), BatchOptions::default(), messages);
     }
 
     fn unmark(&mut self, io: &mut Io, queue: ChannelId, marks: Vec<(Cursor, u64)>) {

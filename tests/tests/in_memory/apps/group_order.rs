@@ -9,8 +9,9 @@ use wrs_tests::cluster_sim::replay::{run_in_parallel, seeds};
 use wrs_tests::kit::client::frame;
 use wrs_tests::sim::random::Random;
 
-use super::app::{API_TOKEN, Socket, body};
+use super::app::{API_TOKEN, App, Socket, body};
 use super::queues::{Jobs, start, texts};
+use super::stores::with_protocol;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -85,11 +86,8 @@ fn alternating_groups_keep_the_order_of_the_request_and_share_their_syncs() {
                 task
             })
             .collect();
-        jobs.app.wait(2 * SECOND);
-        let syncs = jobs.app.metric("wrs_storage_syncs_total");
-        let results = post(&mut jobs, &tasks);
-        jobs.app.wait(2 * SECOND);
-        assert!(jobs.app.metric("wrs_storage_syncs_total") - syncs <= 10);
+        let (results, syncs) = count_syncs(&mut jobs, |jobs| post(jobs, &tasks));
+        assert!(syncs <= 10);
 
         let leased = jobs.lease("limit=1000");
         assert_eq!(texts(&leased, "data"), Vec::from_iter((0..1_000).map(data)));
@@ -101,6 +99,111 @@ fn alternating_groups_keep_the_order_of_the_request_and_share_their_syncs() {
             assert_eq!(post(&mut jobs, &tasks), results, "a retry gets the same receipts");
         }
     }
+}
+
+/// Returns the result of `send`, and how many syncs it has caused.
+fn count_syncs<T>(jobs: &mut Jobs, send: impl FnOnce(&mut Jobs) -> T) -> (T, usize) {
+    let syncs = |jobs: &mut Jobs| {
+        jobs.app.wait(2 * SECOND);
+        jobs.app.metric("wrs_storage_syncs_total")
+    };
+    let before = syncs(jobs);
+    (send(jobs), syncs(jobs) - before)
+}
+
+#[test]
+fn tasks_that_differ_in_their_options_share_their_syncs() {
+    let steps =
+        json!({"name": ["charge", "invoice", "ship"], "delay": ["1d", "2d", "3d"], "replace": [true, true, true]});
+    for (field, values) in steps.as_object().unwrap() {
+        let mut jobs = named_queue(&json!({}));
+        jobs.add(&["first"]);
+        let tasks = Vec::from_iter((0..900).map(|number| {
+            // Together they exceed the bytes of one append.
+            let mut task = task(Some(&format!("order-{}", number / 3)), &format!("{number:080}"));
+            task[field] = values[number % 3].clone();
+            task
+        }));
+        let (results, syncs) = count_syncs(&mut jobs, |jobs| post(jobs, &tasks));
+        assert_eq!(statuses(&results), [200; 900]);
+        assert!(syncs <= 5, "{syncs} syncs with {field}");
+    }
+}
+
+/// Tasks with every combination of options. One in eleven has an invalid group.
+fn mixed_tasks() -> Vec<Value> {
+    let mut random = Random::new(1);
+    Vec::from_iter((0..44).map(|number| {
+        let group =
+            if number % 11 == 10 { Some("a b") } else { [Some("a"), Some("b"), None][random.below(3) as usize] };
+        let mut task = task(group, &number.to_string());
+        task["key"] = format!("key-{number}").into();
+        task["replace"] = (group.is_some() && random.below(4) > 0).into();
+        for (field, value) in [("name", "ship"), ("delay", "1h")] {
+            if random.below(3) == 0 {
+                task[field] = value.into();
+            }
+        }
+        task
+    }))
+}
+
+/// Returns the receipts of [`mixed_tasks`] followed by the tasks in each state, and the number of syncs.
+fn add_mixed(queue: &Value, send: fn(&mut Jobs, &[Value]) -> Vec<Value>) -> (Vec<Value>, usize) {
+    let mut jobs = named_queue(queue);
+    jobs.add(&["first"]);
+    let (results, syncs) = count_syncs(&mut jobs, |jobs| send(jobs, &mixed_tasks()));
+    let offset = |item: &Value| Some(item["cursor"].as_str()?.rsplit_once('-')?.1.to_owned());
+    let mut seen = Vec::from_iter(results.iter().map(|result| json!([offset(result), result["group"]])));
+    for state in ["ready", "delayed", "blocked"] {
+        let page = jobs.ok("GET", &format!("/tasks?state={state}&limit=100"), "");
+        let tasks = page["data"].as_array().unwrap().iter();
+        seen.extend(tasks.map(|task| json!([state, offset(task), task["data"], task["name"], task["group"]])));
+    }
+    (seen, syncs)
+}
+
+#[test]
+fn mixed_tasks_are_stored_like_single_ones() {
+    let singly = |jobs: &mut Jobs, tasks: &[Value]| tasks.chunks(1).flat_map(|task| post(jobs, task)).collect();
+    let pipelined = |jobs: &mut Jobs, tasks: &[Value]| {
+        let mut socket = jobs.app.socket("/connect", API_TOKEN);
+        publish_pipelined(jobs, &mut socket, 1, tasks)
+    };
+    let queue = json!({"groupLimit": 5});
+    let (expected, _) = add_mixed(&queue, singly);
+    let size = expected.len() - mixed_tasks().len();
+    assert!(size < 40, "no task was replaced");
+    for send in [post, pipelined] {
+        let (seen, syncs) = add_mixed(&queue, send);
+        assert_eq!(seen, expected);
+        assert!(syncs <= 8, "{syncs} syncs");
+        // This queue has room only because of the replacements.
+        assert_eq!(add_mixed(&json!({"groupLimit": 5, "size": size}), send).0, expected);
+
+        let (seen, syncs) = with_protocol(11, || add_mixed(&queue, send));
+        assert_eq!(seen, expected);
+        assert!(syncs > 8, "an older replica cannot apply mixed tasks");
+    }
+}
+
+#[test]
+fn a_task_gains_no_rights_by_joining_another() {
+    let namespaces = json!({"jobs": {"pattern": "work-queue", "allow": [{"channels": "jobs:*", "may": ["send"]}]}});
+    let schedules = r#"WRS_SCHEDULES={"tick":{"queue":"jobs:a","cron":"0 0 1 1 *"}}"#;
+    let mut app = App::start(&namespaces, &["WRS_DATA_DIR=data", schedules]);
+    let ada = app.jwt("ada", &json!({}));
+    for (field, value) in
+        json!({"user": "bob", "name": "tick", "group": "schedule:tick", "replace": true}).as_object().unwrap()
+    {
+        let mut tasks = vec![task(Some("a"), "x"); 5];
+        tasks[3][field] = value.clone();
+        app.manage("POST", "/channels/jobs:a/messages", "first");
+        let response = body(&app.request("POST", "/messages", &ada, "", &json!({"messages": tasks}).to_string()));
+        assert_eq!(statuses(response["data"].as_array().unwrap()), [200, 200, 200, 403, 200], "{field}");
+    }
+    let blocked = app.manage("GET", "/channels/jobs:a/tasks?state=blocked", "");
+    assert_eq!(texts(blocked.as_array().unwrap(), "user"), ["ada"; 15]);
 }
 
 /// A backend that saves edits of documents, and retries the refused ones first.
@@ -121,7 +224,8 @@ impl Editor {
             None => statuses(&post(jobs, &self.unconfirmed)),
             Some(socket) => {
                 self.pipeline += 1;
-                publish_pipelined(jobs, socket, self.pipeline, &self.unconfirmed)
+                let responses = publish_pipelined(jobs, socket, self.pipeline, &self.unconfirmed);
+                responses.iter().map(|response| response["status"].as_u64().unwrap_or(200)).collect()
             }
         };
         assert!(statuses.iter().all(|status| [200, 424, 503].contains(status)), "{statuses:?}");
@@ -131,11 +235,13 @@ impl Editor {
     }
 }
 
-fn publish_pipelined(jobs: &mut Jobs, socket: &mut Socket, pipeline: u64, tasks: &[Value]) -> Vec<u64> {
+fn publish_pipelined(jobs: &mut Jobs, socket: &mut Socket, pipeline: u64, tasks: &[Value]) -> Vec<Value> {
     let mut bytes = Vec::new();
     for (id, task) in tasks.iter().enumerate() {
         let mut operation = json!({"op": "publish", "id": id, "channel": "jobs:a", "pipeline": pipeline});
-        for field in ["data", "group", "replace", "key"].into_iter().filter(|field| task.get(field).is_some()) {
+        for field in
+            ["data", "group", "replace", "key", "name", "delay"].into_iter().filter(|field| task.get(field).is_some())
+        {
             operation[field] = task[field].clone();
         }
         frame(&mut bytes, 0x81, operation.to_string().as_bytes(), [1, 2, 3, 4]);
@@ -146,7 +252,7 @@ fn publish_pipelined(jobs: &mut Jobs, socket: &mut Socket, pipeline: u64, tasks:
     responses.retain(|response| response["id"].is_u64());
     responses.sort_by_key(|response| response["id"].as_u64());
     assert_eq!(responses.len(), tasks.len());
-    responses.iter().map(|response| response["status"].as_u64().unwrap_or(200)).collect()
+    responses
 }
 
 /// Returns the number of refusals.

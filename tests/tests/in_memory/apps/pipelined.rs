@@ -209,6 +209,50 @@ fn a_retry_is_stored_once_however_it_is_batched() {
 }
 
 #[test]
+fn quotas_apply_to_each_message_of_a_batch_once() {
+    fn scenario(is_subscribed: bool) {
+        let allow = json!([{"channels": "log:*", "may": ["receive", "send"]}]);
+        let log =
+            json!({"pattern": "pub-sub", "history": true, "maxMessageSize": 3, "maxMessageRate": 5, "allow": allow});
+        let mut app = App::start(&json!({"log": log}), &[]);
+        app.manage("POST", "/channels/log:a/messages", "0");
+        let mut socket = app.socket("/connect", &app.jwt("ada", &json!({})));
+        let subscribe = is_subscribed.then(|| json!({"op": "subscribe", "channel": "log:a", "echo": false}));
+        send(&mut app, &mut socket, subscribe.as_slice());
+        let mut codes = |data: &[&str]| {
+            app.wait(Duration::from_secs(1));
+            field(&send(&mut app, &mut socket, &keyed(data)), "code").join(" ")
+        };
+        assert_eq!(codes(&["long", "a", "bbb", "wide", "c"]), "too-large - - too-large -");
+        // The known key makes the store refuse the batch, whose messages are then published again.
+        assert_eq!(codes(&["d", "a", "e", "f", "g"]), "- - - - -");
+        assert_eq!(codes(&["h", "i", "j", "k", "l", "m", "n"]), "- - - - - rate-limit pipeline-failed");
+        assert_eq!(field(&stored(&mut app, "log:a"), "data").concat(), "abbbcdefghijkl");
+    }
+    on_stores(&[Store::Memory, Store::Disk, Store::Redis], &[|| scenario(false), || scenario(true)]);
+}
+
+#[test]
+fn each_message_of_a_batch_keeps_its_name_and_a_raw_subscriber_gets_none() {
+    on_stores(
+        &[Store::Memory, Store::Disk, Store::Redis],
+        &[|| {
+            let mut app = App::start(&json!({"log": {"pattern": "pub-sub", "history": true}}), &[]);
+            app.manage("POST", "/channels/log:a/messages", "0");
+            let (mut raw, mut socket) =
+                (app.socket("/channels/log:a/connect", API_TOKEN), app.socket("/connect", API_TOKEN));
+            send(&mut app, &mut socket, &[]);
+            let mut operations = keyed(&["a", "b", "c", "d", "e"]);
+            (operations[1]["name"], operations[2]["name"]) = ("one".into(), "two".into());
+            operations[4]["delay"] = "1h".into();
+            assert_eq!(field(&send(&mut app, &mut socket, &operations), "event"), ["ok", "ok", "ok", "ok", "error"]);
+            assert_eq!(field(&stored(&mut app, "log:a"), "name"), ["-", "one", "two", "-"]);
+            assert_eq!(app.texts(&mut raw), ["a", "b", "c", "d"]);
+        }],
+    );
+}
+
+#[test]
 fn a_retried_task_is_added_once_however_it_is_batched() {
     let mut app = App::start(&json!({"log": {"pattern": "work-queue"}}), &["WRS_DATA_DIR=data"]);
     app.manage("POST", "/channels/log:a/messages", "0");

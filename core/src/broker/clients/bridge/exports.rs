@@ -8,6 +8,7 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::history::Batch;
 use crate::broker::history::stream_end::take_end_of_batch;
+use crate::broker::router::NewMessage;
 use crate::broker::router::export::{BRIDGE, export};
 use crate::codec::batch_keys::BatchKeys;
 use crate::codec::message::Kind;
@@ -22,10 +23,10 @@ pub(in crate::broker) fn refuse_oversized<'m>(
     bus: &mut Bus,
     tag: Tag,
     channel: ChannelId,
-    mut messages: impl Iterator<Item = (Kind, &'m [u8])>,
+    mut messages: impl Iterator<Item = NewMessage<'m>>,
 ) -> bool {
     let is_refused = bus.router.exports.as_ref().is_some_and(|exports| {
-        messages.any(|(_, payload)| !exports.fits(payload)) && exports.exported(bus.catalogue, channel).is_some()
+        messages.any(|message| !exports.fits(message.payload)) && exports.exported(bus.catalogue, channel).is_some()
     });
     if is_refused {
         bus.metrics().increase(Counter::MessagesRefused, 1);

@@ -3,13 +3,14 @@
 use sha2::{Digest, Sha256};
 use wrs_storage::protocol::{
     self as stored, Append, AppendOptions, Blob, ChannelKey, GroupRun, Kind, LeaseLimits, Message, Operation,
-    QueueOptions, Quota, Replacement, RunOffer, Settings,
+    QueueOptions, Quota, Replacement, RunOffer, Settings, TaskTerms,
 };
 
 use crate::auth::account::digest;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
+use crate::broker::history::request::TaskOptions;
 use crate::codec::end::has_end;
 use crate::codec::frame;
 use crate::codec::source::Source;
@@ -108,12 +109,30 @@ pub(super) fn groups(bus: &Bus, id: ChannelId, frames: &[u8], given: Vec<GroupRu
     Some(runs)
 }
 
-/// A digest of the user and the name of a batch's tasks. It is stored, so it must never change.
+/// A digest of the user and the name of the first task in `frames`. It is stored, so it must never change.
 pub(super) fn identity(frames: &[u8]) -> u128 {
     let [user, name, _] = frame::annotated(frames).next().map(|(annotation, ..)| annotation).unwrap_or_default();
     // A name contains no space.
     let digest = Sha256::new().chain_update(name).chain_update(b" ").chain_update(user).finalize();
     u128::from_le_bytes(digest.first_chunk().copied().unwrap_or_default())
+}
+
+/// The terms of each task, unless those of the first one describe the whole append.
+#[inline]
+pub(super) fn mixed_terms(append: &Append, options: &TaskOptions) -> Option<Vec<TaskTerms>> {
+    let first = (options.delay_ms, options.replaces);
+    if options.later.iter().all(|task| *task == first && !options.replaces) {
+        return None;
+    }
+    let tasks = std::iter::once(&first).chain(&options.later).zip(&append.messages);
+    let terms: Vec<_> = tasks
+        .map(|(&(delay_ms, replaces), task)| TaskTerms {
+            delay_ms,
+            identity: replaces.then(|| identity(&task.frame.0)),
+        })
+        .collect();
+    // `Operation::Replace` takes only one group.
+    (options.groups.len() > 1 || terms.iter().any(|task| Some(task) != terms.first())).then_some(terms)
 }
 
 /// The write that offers a schedule's run. `batch` has its task.

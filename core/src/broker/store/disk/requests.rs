@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use wrs_storage::protocol::{
-    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Input, Kind, Operation, Refusal, Replacement, Request, TakeDetails,
-    TaskList, Written,
+    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Input, Kind, MixedTasks, Operation, Refusal, Replacement, Request,
+    TakeDetails, TaskList, Written,
 };
 
 use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations, records};
@@ -102,6 +102,7 @@ impl Disk {
         };
         let (keys, frames) = BatchKeys::split(&batch.frames);
         let mut append = operations::append(batch, frames, settings, bus.millis(), options.delay_ms);
+        let terms = operations::mixed_terms(&append, &options);
         if !options.traces.is_empty() && settings.is_queue() && bus.all_support(FORMAT_5_SINCE) {
             operations::attach_traces(&mut append, &options.traces);
         }
@@ -113,22 +114,26 @@ impl Disk {
         let feeds = operations::feeds(bus.catalogue, channel);
         let strict = keys.strict();
         // An older node may have joined since the batch was made.
-        if strict.is_some() && !bus.all_support(RECORDS_SINCE) || options.replaces && !bus.all_support(CONTROLS_SINCE) {
+        if strict.is_some() && !bus.all_support(RECORDS_SINCE)
+            || options.replaces && !bus.all_support(CONTROLS_SINCE)
+            || terms.is_some() && !bus.all_support(FORMAT_6_SINCE)
+        {
             return finish_append(bus, pending, Err(StorageError::Unavailable));
         }
         if settings.is_queue() {
             self.use_newest_format(bus);
         }
-        if options.replaces {
+        if options.replaces || terms.is_some() {
             let groups = groups.unwrap_or_default();
             let options = AppendOptions { keys: keys.digests().collect(), quota, groups, ..AppendOptions::default() };
-            let replacement = Replacement { options, strict, identity: operations::identity(frames), offer: None };
-            return self.write_newer(
-                bus,
-                key,
-                Operation::Replace(append, Box::new(replacement)),
-                Write::Append(pending),
-            );
+            let operation = match terms {
+                Some(terms) => Operation::AppendMixed(append, Box::new(MixedTasks { options, strict, terms })),
+                None => {
+                    let identity = operations::identity(frames);
+                    Operation::Replace(append, Box::new(Replacement { options, strict, identity, offer: None }))
+                }
+            };
+            return self.write_newer(bus, key, operation, Write::Append(pending));
         }
         let has_options = !keys.is_empty() || feeds.is_some();
         if has_options && bus.all_support(APPEND_OPTIONS_SINCE) {
