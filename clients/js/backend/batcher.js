@@ -11,13 +11,17 @@ import { KEY_LENGTH_MAX, UNSETTLED_MAX } from './keys.js';
 /** @import { Http } from './http.js' */
 /** @import { Receipt } from './types.js' */
 /** @typedef {{ fields: string, size: number, hasKey: boolean, group?: string | number, replace?: boolean }} Message `fields` is JSON without its braces. */
-/** @typedef {{ deliveries: ChannelDelivery[], room: number, isFailing: boolean, done: Promise<void> }} Batch */
+/** @typedef {{ deliveries: ChannelDelivery[], room: number, window: number, isFailing: boolean, done: Promise<void> }} Batch */
 /** @typedef {{ batches: ChannelDelivery[][], room: number, done: Promise<void> }} SharedRequest */
 
 // The most that one channel sends per round trip. A server or a proxy with a lower limit responds with 413.
 const BATCH_BYTES_MAX = 256 * 1024;
 // Every server accepts a body of this size, whatever its maximum message size.
 const SMALL_BODY_BYTES = 16 * 1024;
+// A burst starts with small requests, which grow by this factor while they take less than this time. On a slow or shared link, a
+// large one would time out, and a channel without a history would deliver its retry too.
+const WINDOW_GROWTH_MAX = 4;
+const WINDOW_MS = 2000;
 // The server's limits for one request: 1,000 deliveries, and 16 times the maximum message size.
 const DELIVERIES_MAX = 1000;
 const COPIES_MAX = 16;
@@ -33,6 +37,7 @@ const namespaceOf = (channel) => /^[^:]*:/.exec(channel)?.[0] ?? '';
 
 /** What a message for one channel adds to a request. @param {{ message: Message, channel: string }} delivery */
 const sizeOf = ({ message, channel }) => message.size + Buffer.byteLength(JSON.stringify([channel])) + ENVELOPE_BYTES;
+const totalSize = (/** @type {ChannelDelivery[]} */ deliveries) => deliveries.reduce((sum, delivery) => sum + sizeOf(delivery), 0);
 
 /**
  * Encodes a message once, for its size and for all its attempts.
@@ -100,7 +105,7 @@ export class Batcher {
 
   /** @param {string[]} channels @param {Message | Promise<Message>} firstMessage */
   #enqueue(channels, firstMessage) {
-    const batch = /** @type {Batch} */ ({ deliveries: /** @type {ChannelDelivery[]} */ ([]), room: BATCH_BYTES_MAX, isFailing: false });
+    const batch = /** @type {Batch} */ ({ deliveries: /** @type {ChannelDelivery[]} */ ([]), room: BATCH_BYTES_MAX, window: SMALL_BODY_BYTES, isFailing: false });
     batch.done = this.#run(batch, channels, firstMessage);
     return batch;
   }
@@ -119,13 +124,29 @@ export class Batcher {
     await (earlier.length || 'then' in firstMessage ? Promise.allSettled([firstMessage, ...earlier.map(({ done }) => done)]) : null);
     const size = BATCH_BYTES_MAX - batch.room;
     batch.room = 0;
-    // During an outage, the time in the queue counts as time spent retrying.
-    const since = earlier.some(({ isFailing }) => isFailing) ? queued : now();
+    batch.isFailing = earlier.some(({ isFailing }) => isFailing);
+    batch.window = earlier[0]?.window ?? batch.window;
     try {
-      await this.#deliver(batch.deliveries, size, since);
-      batch.isFailing = batch.deliveries.some(({ outcome }) => outcome instanceof RelayError && outcome.isTemporary);
+      await this.#deliverInWindows(batch, size, queued);
     } finally {
       for (const channel of channels) if (this.#newest.get(channel) === batch) this.#newest.delete(channel);
+    }
+  }
+
+  /** Delivers as many bytes at a time as the link has recently carried in `WINDOW_MS`. @param {Batch} batch @param {number} size @param {number} queued */
+  async #deliverInWindows(batch, size, queued) {
+    const isWhole = size <= batch.window || size > BATCH_BYTES_MAX;
+    const rest = [...batch.deliveries];
+    while (rest.length) {
+      const part = isWhole ? rest.splice(0) : takeBytes(rest, batch.window);
+      const bytes = isWhole ? size : totalSize(part);
+      const startedAt = now();
+      // During an outage, the time in the queue counts as time spent retrying.
+      await this.#deliver(part, bytes, batch.isFailing ? queued : startedAt);
+      batch.isFailing = part.some(({ outcome }) => outcome instanceof RelayError && outcome.isTemporary);
+      // A quick refusal says nothing about the link, and the size of a list is not known.
+      const carried = batch.isFailing || bytes === Infinity ? 0 : bytes * WINDOW_MS / (now() - startedAt);
+      batch.window = Math.max(SMALL_BODY_BYTES, Math.min(carried, batch.window * WINDOW_GROWTH_MAX, BATCH_BYTES_MAX));
     }
   }
 
@@ -212,7 +233,7 @@ export class Batcher {
 
   /** Divides the messages of one channel, after their request was refused as a whole. @param {ChannelDelivery[]} deliveries @param {RelayError} error */
   async #sendSmaller(deliveries, error) {
-    const size = deliveries.reduce((sum, delivery) => sum + sizeOf(delivery), 0);
+    const size = totalSize(deliveries);
     if (size <= SMALL_BODY_BYTES) return this.#sendOneByOne(deliveries);
     const half = Math.max(size / 2, SMALL_BODY_BYTES);
     await this.#sendInParts(deliveries, half);
@@ -225,9 +246,7 @@ export class Batcher {
   async #sendInParts(deliveries, bytesMax) {
     const rest = [...deliveries];
     while (rest.length) {
-      let room = Math.min(bytesMax, this.#bodyBytesMax);
-      const end = rest.findIndex((delivery, index) => (room -= sizeOf(delivery)) < 0 && index > 0);
-      const part = rest.splice(0, end < 0 ? rest.length : end);
+      const part = takeBytes(rest, Math.min(bytesMax, this.#bodyBytesMax));
       // The previous connection is free again by then. A new one would start with a small congestion window.
       await endOfIteration();
       await this.#send([part]);
@@ -250,6 +269,12 @@ export class Batcher {
       if (delivery.lane && delivery.isPending) blocked.set(delivery.lane, relayError(delivery.outcome));
     }
   }
+}
+
+/** Removes the first deliveries that fit into `room`, and at least one. @param {ChannelDelivery[]} deliveries @param {number} room */
+function takeBytes(deliveries, room) {
+  const end = deliveries.findIndex((delivery, index) => (room -= sizeOf(delivery)) < 0 && index > 0);
+  return deliveries.splice(0, end < 0 ? deliveries.length : end);
 }
 
 /** The error of a message that was not sent. @param {string} scope @param {RelayError} cause */

@@ -147,11 +147,17 @@ test('channels share requests of at most 16 KiB, and each call gets its own rece
   assert.ok(Math.max(...sizes) <= 16 * 1024, String(sizes));
 });
 
-/** Publishes 60 messages of 10 kB at once. `fault` may return another response to a request, given the numbers of its messages. */
-async function publishLarge(t, fault, options) {
+/**
+ * Publishes 60 messages of 10 kB at once. `fault` may return another response to a request, given the numbers of its messages.
+ * The clock advances only by `uploadMs` for each message that is sent.
+ */
+async function publishLarge(t, fault, { uploadMs = 1, ...options } = {}) {
   const stored = [];
+  let time = performance.now();
+  t.mock.method(performance, 'now', () => time);
   const respond = (response, messages) => {
     const numbers = messages.map(({ data }) => Number(data));
+    time += numbers.length * uploadMs;
     const action = fault(numbers) || store;
     if (action === store) stored.push(...numbers);
     action(response, messages);
@@ -161,14 +167,26 @@ async function publishLarge(t, fault, options) {
   return { stored, errors: settled.map(({ reason }) => reason), counts: requests.map(({ keys }) => keys.length) };
 }
 
-test('60 messages of 10 kB for one channel take three requests', async (t) => {
+test('60 messages of 10 kB for one channel take five requests', async (t) => {
   const { stored, counts } = await publishLarge(t, () => false);
-  assert.deepEqual([stored, counts], [SIXTY, [25, 25, 10]]);
+  assert.deepEqual([stored, counts], [SIXTY, [1, 6, 18, 25, 10]]);
+});
+
+for (const [uploadMs, countMax] of [[1200, 1], [450, 4]]) {
+  test(`requests stay small on a link that takes ${uploadMs} ms per message`, async (t) => {
+    const { stored, counts } = await publishLarge(t, () => false, { uploadMs });
+    assert.deepEqual([stored, Math.max(...counts)], [SIXTY, countMax]);
+  });
+}
+
+test('the failure of a small request does not fail the messages that wait behind it', async (t) => {
+  const { stored } = await publishLarge(t, ([first]) => first === 0 && refuse(503), { retryFor: 0 });
+  assert.deepEqual(stored, SIXTY.slice(1));
 });
 
 test('a 413 halves the batch, and all later ones', async (t) => {
   const { stored, counts } = await publishLarge(t, ({ length }) => length > 8 && refuse(413));
-  assert.deepEqual([stored, counts], [SIXTY, [25, 12, 6, 6, 6, 6, 1, 6, 6, 6, 6, 1, 6, 4]]);
+  assert.deepEqual([stored, counts], [SIXTY, [1, 6, 18, 9, 4, 4, 1, 4, 4, 1, 4, 4, 4, 4, 4, 4, 1, 4, 4, 2]]);
 });
 
 for (const status of [400, 413]) {
@@ -182,22 +200,23 @@ for (const status of [400, 413]) {
 for (const retryFor of [30, 0]) {
   test(`the second half of a batch does not overtake the first, with retryFor ${retryFor}`, async (t) => {
     const faults = [refuse(413), refuse(504)];
-    const { stored, errors } = await publishLarge(t, () => faults.shift(), { retryFor });
-    assert.deepEqual(stored, SIXTY.slice(retryFor ? 0 : 25));
-    assert.deepEqual([errors[11]?.isUncertain, errors[12]?.isUncertain], retryFor ? [undefined, undefined] : [true, false]);
+    const { stored, errors } = await publishLarge(t, ([first]) => first === 25 && faults.shift(), { retryFor });
+    assert.deepEqual(stored, SIXTY.filter((number) => retryFor || number < 25 || number >= 50));
+    assert.deepEqual([errors[36]?.isUncertain, errors[37]?.isUncertain], retryFor ? [undefined, undefined] : [true, false]);
   });
 }
 
 test('a large batch is retried in small requests', async (t) => {
   const faults = [lose];
-  const { stored, counts } = await publishLarge(t, () => faults.shift());
-  assert.deepEqual([stored, counts], [SIXTY, [25, ...Array(25).fill(1), 25, 10]]);
+  const { stored, counts } = await publishLarge(t, ([first]) => first === 25 && faults.shift());
+  assert.deepEqual([stored, counts], [SIXTY, [1, 6, 18, 25, ...Array(25).fill(1), 10]]);
 });
 
 test('a large batch is retried for longer than retryFor while it advances', async (t) => {
-  // Each of the first seven messages is refused once. Their backoffs add up to more than the limit.
+  // Seven messages of one batch are refused once each. Their backoffs grow beyond the limit.
   const refused = new Set();
-  const { stored } = await publishLarge(t, ([first]) => first < 7 && !refused.has(first) && refused.add(first) && refuse(503), { retryFor: 2 });
+  const fault = ([first]) => first >= 25 && first < 32 && !refused.has(first) && refused.add(first) && refuse(503);
+  const { stored } = await publishLarge(t, fault, { retryFor: 1 });
   assert.deepEqual(stored, SIXTY);
 });
 
