@@ -12,6 +12,7 @@
 //! | `endpoint` | The endpoints of webhooks, and the checks of `Retry-After` and of attempts |
 //! | `bursts` | Counts the round trips of many publishes on the same servers, without a fault |
 //! | `ledger` | What was published, and what each consumer has received |
+//! | `replay` | Without a fault: the round trips in which a returning user catches up on many channels |
 //!
 //! Times are in milliseconds.
 
@@ -21,6 +22,7 @@ mod connection;
 mod endpoint;
 mod ledger;
 mod plan;
+mod replay;
 mod servers;
 mod settings;
 
@@ -34,6 +36,7 @@ use endpoint::Endpoints;
 use ledger::Ledger;
 pub use plan::{Consumer, Deployment, Fault, Plan};
 use plan::{FEED, Failure, QUEUE};
+pub use replay::replay_round_trips;
 use servers::Servers;
 
 /// The interval at which clients and endpoints act.

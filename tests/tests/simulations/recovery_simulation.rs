@@ -34,6 +34,20 @@ fn the_seeds_cover_every_consumer_on_every_deployment() {
     }
 }
 
+#[test]
+fn a_connection_replays_fifty_channels_in_a_few_round_trips() {
+    for (store, deployment, prefix) in [
+        ("memory", Deployment::Cluster, "room:1"),
+        ("disk", Deployment::Cluster, "stream:ada:1"),
+        ("Redis", Deployment::Relays, "stream:ada:1"),
+    ] {
+        let counts =
+            recovery_sim::replay_round_trips(deployment, prefix).unwrap_or_else(|why| panic!("{store}: {why}"));
+        println!("{store}: {counts:?}");
+        assert!(counts.iter().all(|count| *count <= 15), "{store}: {counts:?}");
+    }
+}
+
 /// Fails unless one of the first seeds that `matters` selects fails with the mutant, and passes without it.
 fn assert_noticed(mutant: Mutation, matters: impl Fn(&Plan) -> bool) {
     let noticed = (0..10_000).filter(|seed| matters(&Plan::of(*seed))).take(20).find_map(|seed| {

@@ -16,6 +16,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Gap, Resume, Since};
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::history::page::{StoredBatch, batches};
+use crate::broker::history::page_share::PageShare;
 use crate::broker::history::stream_end::resumes_at_end;
 use crate::broker::router::Sender;
 pub(crate) use crate::broker::router::membership::ShardAddr;
@@ -225,6 +226,8 @@ pub(crate) struct Replay {
     pub(crate) page: Box<Page>,
     /// Whether live messages follow. Otherwise the next page is read after `Broker::subscriber_flushed`.
     pub(crate) is_live: bool,
+    /// The most that the next page can have.
+    pub(crate) next_page: PageShare,
 }
 
 impl Replay {

@@ -608,5 +608,9 @@ pub(in crate::broker) fn activate(
     let subscriber = Receiver { echo: request.echo, seated: is_admitted, stamp: position, ..sink.receiver() };
     bus.router.table.seat(slot, key.0, subscriber);
     counts::on_local_change(bus, channel, subscriber_count(bus, slot));
-    (sender, page.map(|page| readers.replay(bus, channel, key, subscriber, page)))
+    let mut replay = page.map(|page| readers.replay(bus, channel, key, subscriber, page));
+    if let Some(replay) = replay.as_mut().filter(|_| role == Role::Added) {
+        readers.fit_next_page(replay);
+    }
+    (sender, replay)
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wrs_storage::protocol::PAGE_MESSAGES;
+use wrs_storage::protocol::{PAGE_BYTES, PAGE_MESSAGES};
 
 use crate::auth::account::Account;
 use crate::base::boxed_map::BoxedMap;
@@ -16,7 +16,8 @@ use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
 use crate::broker::bus::{Bus, Deferred, Recipient};
 use crate::broker::directory::usage;
-use crate::broker::history::page::{StoredBatch, after, batches, shorten};
+use crate::broker::history::page::{StoredBatch, after, batches};
+use crate::broker::history::page_share::PageShare;
 use crate::broker::history::page_size::PageSize;
 use crate::broker::history::request;
 use crate::broker::history::stream_end::{take_end, take_end_of_batch};
@@ -470,16 +471,20 @@ impl Readers {
         mut page: Box<Page>,
     ) -> Replay {
         let is_small = needs_small_pages(bus);
+        let share = self.page_sizes.get(&key).map_or(PageShare::WHOLE, PageSize::share);
         if is_small {
-            shorten(&mut page, SMALL_PAGE_MESSAGES as usize, SMALL_PAGE_BYTES);
+            share.cut(&mut page, SMALL_PAGE_MESSAGES as usize, SMALL_PAGE_BYTES);
+        } else if share != PageShare::WHOLE {
+            share.cut(&mut page, PAGE_MESSAGES as usize, PAGE_BYTES);
         }
         match page.follows || is_small {
             true => _ = self.page_sizes.remove(&key),
             false => self.page_sizes.entry(key).or_default().on_page(bus.now, &page),
         }
+        let (client, next_page) = (bus.client(key), PageShare::WHOLE);
         if let Some(end) = take_end(&mut page) {
             end_subscriber(bus, channel, key, subscriber, end);
-            return Replay { client: bus.client(key), channel, subscriber, page, is_live: false };
+            return Replay { client, channel, subscriber, page, is_live: false, next_page };
         }
         let (end, mut is_live) = (after(page.before, &page.frames), false);
         if let Some((reading, subscribers)) = reading(bus, channel) {
@@ -494,12 +499,20 @@ impl Readers {
                 self.unpark(bus, channel);
             }
         }
-        let replay = Replay { client: bus.client(key), channel, subscriber, page, is_live };
+        let replay = Replay { client, channel, subscriber, page, is_live, next_page };
         // The next page is normally requested when this one has been written. A page of skipped messages writes nothing.
         if !replay.page.follows && replay.skips_any() && replay.batches().next().is_none() {
             self.query_for_subscriber(bus, channel, key, end);
         }
         replay
+    }
+
+    /// After the first page of one of a connection's many subscriptions: limits the next page to the expected rest of the history.
+    pub(in crate::broker) fn fit_next_page(&mut self, replay: &mut Replay) {
+        if let Some(size) = self.page_sizes.get_mut(&Key::of(replay.client)) {
+            size.fit_rest(&replay.page);
+            replay.next_page = size.share();
+        }
     }
 
     /// Completes a read, or lets it wait with the live group.

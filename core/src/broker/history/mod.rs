@@ -14,7 +14,7 @@
 //! | `primary` | the primary's state in one epoch: handover, then serving |
 //! | `outgoing` | on the publisher's shard: batches that the primary has not confirmed |
 //! | `reading` | on the subscriber's shard: positions, and who is live or catching up |
-//! | `page_size` | how large the pages of a reader that catches up are |
+//! | `page_size`, `page_share` | how large the pages of a reader that catches up are |
 //!
 //! These modules only hold state. The broker connects them and sends the messages.
 
@@ -27,6 +27,7 @@ pub(super) mod latest;
 mod log;
 mod outgoing;
 pub(crate) mod page;
+pub(crate) mod page_share;
 pub(super) mod page_size;
 mod primary;
 mod reading;

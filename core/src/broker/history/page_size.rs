@@ -6,6 +6,7 @@
 
 use wrs_storage::protocol::{PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX};
 
+use super::page_share::PageShare;
 use crate::base::time::Time;
 use crate::codec::frame;
 use crate::peer_message::{LINK_LIST_MAX, Page};
@@ -20,6 +21,8 @@ const SLOW_FACTOR: u32 = 8;
 pub(in crate::broker) struct PageSize {
     /// How often the ordinary size is doubled.
     doublings: u32,
+    /// The share of an ordinary page that the next one may take.
+    share: PageShare,
     /// The offset of the history's end in the previous page.
     end: Option<u64>,
     requested: Time,
@@ -27,10 +30,21 @@ pub(in crate::broker) struct PageSize {
 }
 
 impl PageSize {
+    /// Makes the next page just large enough for the rest of the history after `page`, if that is less than an ordinary page.
+    pub(in crate::broker) fn fit_rest(&mut self, page: &Page) {
+        self.share = PageShare::for_rest(page);
+    }
+
+    pub(in crate::broker) fn share(&self) -> PageShare {
+        self.share
+    }
+
     /// A page has arrived, and the reader needs another one.
     pub(in crate::broker) fn on_page(&mut self, now: Time, page: &Page) {
         self.received = now;
-        let Some(previous) = self.end.replace(page.end.offset) else { return };
+        // A share of a page does not show whether whole ones are large enough.
+        let is_whole = std::mem::take(&mut self.share) == PageShare::WHOLE;
+        let Some(previous) = self.end.replace(page.end.offset).filter(|_| is_whole) else { return };
         let (added, read) = (page.end.offset.saturating_sub(previous), frame::count(&page.frames) as u64);
         if added > read / 2 && !mutant!(CatchesUpInFixedPages) {
             self.doublings = PAGE_SCALE_MAX.ilog2().min(self.doublings + 1);
@@ -46,7 +60,8 @@ impl PageSize {
             self.doublings = self.doublings.saturating_sub(2);
         }
         self.requested = now;
-        PAGE_MESSAGES * (1 << self.doublings).min(send_buffer / PAGE_BYTES).max(1) as u64
+        let pages = (1 << self.doublings).min(send_buffer / PAGE_BYTES).max(1);
+        self.share.of(PAGE_MESSAGES as usize * pages) as u64
     }
 }
 

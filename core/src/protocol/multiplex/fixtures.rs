@@ -8,6 +8,7 @@ use crate::auth::tokens::Permissions;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::Key;
+use crate::broker::history::page_share::PageShare;
 use crate::codec::events::DeliveredMessage;
 use crate::codec::frame::OpCode;
 use crate::codec::meta::MetaRef;
@@ -60,6 +61,7 @@ pub(super) fn subscription(number: u64, progress: Progress) -> Subscription {
         echo: true,
         omits_namespace: false,
         progress,
+        next_page: PageShare::WHOLE,
         has_presence_parts: false,
     }
 }

@@ -1,41 +1,44 @@
 //! Shares one connection between its channels: slow readers, history replay and presence lists.
 //!
-//! Channels that are behind take turns, and a page is only requested when the connection has drained.
+//! Channels that are behind take turns, and a page is only requested when the connection has drained. A channel with few
+//! messages left takes only a share of a page, so many of them are read in one round trip.
 
 use super::session::Session;
 use super::subscriptions::{Progress, Subscription, Subscriptions};
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{Key, Replay};
 use crate::broker::consumers::readers::Backlog;
+use crate::broker::history::page_share::PageShare;
 use crate::protocol::request::channel;
 
-/// How many channels may wait for a page at once. With two, one unavailable primary does not hold up all others.
-const TURNS: usize = 2;
+/// A connection may wait for the parts of two pages at once, so one page that does not arrive does not hold up all others.
+const PARTS_MAX: usize = 2 * PageShare::WHOLE.parts();
 
 /// The turns of one pass over a connection's subscriptions.
 struct Turns {
-    taken: usize,
+    free_parts: usize,
     /// The channel that was the last to get a turn. The next pass starts after it.
     last: Option<ChannelId>,
 }
 
 impl Turns {
     fn new(subscriptions: &Subscriptions, last: Option<ChannelId>) -> Self {
-        Turns {
-            taken: subscriptions.iter().filter(|subscription| subscription.progress == Progress::Reading).count(),
-            last,
-        }
+        let reading = subscriptions.iter().filter(|subscription| subscription.progress == Progress::Reading);
+        let taken = reading.map(|subscription| subscription.next_page.parts()).sum();
+        Turns { free_parts: PARTS_MAX.saturating_sub(taken), last }
     }
 
-    /// Returns whether a subscription may catch up now. One that reads a history needs a turn, and gets it if one is free.
+    /// Returns whether a subscription may catch up now. One that reads a history needs a turn, and gets it if its page fits.
     fn admit(&mut self, subscription: &mut Subscription, has_history: impl FnOnce(ChannelId) -> bool) -> bool {
         if subscription.progress == Progress::Behind && has_history(subscription.channel) {
-            if self.taken >= TURNS {
+            let Some(free_parts) = self.free_parts.checked_sub(subscription.next_page.parts()) else {
+                // Smaller pages must not keep overtaking this one.
+                self.free_parts = 0;
                 return false;
-            }
+            };
             subscription.progress = Progress::Reading;
             self.last = Some(subscription.channel);
-            self.taken += 1;
+            self.free_parts = free_parts;
         }
         matches!(subscription.progress, Progress::Behind | Progress::Reading)
     }
@@ -75,6 +78,7 @@ impl Session<'_, '_> {
             (false, true) => Progress::Joining,
             (false, false) => Progress::Behind,
         };
+        subscription.next_page = replay.next_page;
         let bytes = match self.client.format.is_direct {
             false => self.stream_page(replay),
             true => self.io.replay(replay),
@@ -169,6 +173,17 @@ mod tests {
             page_arrives(&mut all, served);
             assert_eq!(pass(&mut all, &mut last, |_| true), expected);
         }
+    }
+
+    #[test]
+    fn short_pages_share_a_turn_and_do_not_overtake_a_whole_one() {
+        let (mut all, mut last) = (subscriptions(&[Behind; 6]), None);
+        for number in [2, 3, 4, 6] {
+            all.by_key(Key(number)).unwrap().next_page = PageShare::holding(1, 1);
+        }
+        assert_eq!(pass(&mut all, &mut last, |_| true), [1, 2, 3, 4]);
+        page_arrives(&mut all, 1);
+        assert_eq!(pass(&mut all, &mut last, |_| true), [5, 6, 2, 3, 4]);
     }
 
     proptest! {

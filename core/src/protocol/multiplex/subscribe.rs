@@ -19,6 +19,7 @@ use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{Admitted, Key, RightsChange, Sink, Subscribe, Tag};
+use crate::broker::history::page_share::PageShare;
 use crate::client_memory::Trust;
 use crate::codec::frame::CloseCode;
 use crate::model::name::ChannelRef;
@@ -185,6 +186,7 @@ impl Session<'_, '_> {
             echo,
             omits_namespace,
             progress: Progress::Live,
+            next_page: PageShare::WHOLE,
             has_presence_parts: false,
         };
         let label = subscription.label(self.io.cx.config);

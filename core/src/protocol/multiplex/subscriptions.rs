@@ -4,6 +4,7 @@ use crate::auth::grant::Grant;
 use crate::auth::tokens::Permissions;
 use crate::base::id::{ChannelId, ClientId};
 use crate::broker::bus::interface::Key;
+use crate::broker::history::page_share::PageShare;
 use crate::broker::router::Sender;
 use crate::broker::router::table::SlotIndex;
 use crate::model::name::{ChannelName, ChannelRef};
@@ -37,6 +38,8 @@ pub(super) struct Subscription {
     pub(super) echo: bool,
     pub(super) omits_namespace: bool,
     pub(super) progress: Progress,
+    /// What its next turn takes of the pages that the connection may wait for.
+    pub(super) next_page: PageShare,
     /// Whether the broker has parts of the presence list for it.
     pub(super) has_presence_parts: bool,
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::app::{API_TOKEN, App, Socket, body};
+use super::stores::{Store, on_stores};
 
 pub fn namespaces() -> Value {
     let open = |name: &str| json!([{"channels": format!("{name}:*"), "may": ["receive", "send"]}]);
@@ -437,6 +438,57 @@ fn replay_takes_turns_and_does_not_count_as_slow() {
         |room: &str, n| frames.iter().position(|frame| frame["channel"] == room && frame["data"] == payload(n));
     let (last_to_begin, first_to_end) = (rooms.map(|room| position(room, 16)), rooms.map(|room| position(room, 119)));
     assert!(last_to_begin.iter().max() < first_to_end.iter().min());
+}
+
+/// Replays histories that have 16 short messages and then those of these sizes, to a client that reads in rounds. Returns how many
+/// channels each round has messages of, after their first pages.
+fn replay_in_rounds(channels: usize, later_sizes: &[usize]) -> Vec<usize> {
+    /// Two pages may be requested while 64 KiB are unsent.
+    const ROUND_BYTES_MAX: usize = (64 + 2 * 256) << 10;
+    let mut app = start(&[]);
+    let rooms: Vec<_> = (0..channels).map(|number| format!("room:{number}")).collect();
+    let sizes = [&[4; 16], later_sizes].concat();
+    let expected: Vec<_> =
+        sizes.iter().enumerate().map(|(n, size)| format!("{n:04}{}", "x".repeat(size - 4))).collect();
+    for text in &expected {
+        app.manage("POST", "/messages", &json!({"messages": [{"channels": rooms, "data": text}]}).to_string());
+    }
+    let mut ada = joined(&mut app, "ada", "live:1", json!({}));
+    app.node.stall(ada.conn);
+    post(&mut app, "live:1", &"x".repeat(64 << 10));
+    for room in &rooms {
+        app.node.write_text(ada.conn, &json!({"op": "subscribe", "channel": room, "since": "all"}).to_string());
+    }
+    app.wait(Duration::from_secs(1));
+    let (mut frames, mut rounds) = (app.frames(&mut ada), Vec::new());
+    while data(&frames).len() <= channels * expected.len() {
+        // The client reads what was sent so far, which the server learns with its next write.
+        app.node.stall(ada.conn);
+        app.node.write_text(ada.conn, r#"{"op":"ping","id":1}"#);
+        app.wait(Duration::from_secs(1));
+        let round = app.frames(&mut ada);
+        let bytes = data(&round).concat().len();
+        assert!((1..=ROUND_BYTES_MAX).contains(&bytes), "{bytes} bytes after {rounds:?}");
+        rounds.push(rooms.iter().filter(|room| round.iter().any(|frame| frame["channel"] == **room)).count());
+        frames.extend(round);
+    }
+    for room in rooms {
+        let own: Vec<Value> = frames.iter().filter(|frame| frame["channel"] == room).cloned().collect();
+        assert!(data(&own) == expected, "{room}");
+    }
+    rounds
+}
+
+#[test]
+fn short_histories_share_two_pages_even_if_their_later_messages_are_larger() {
+    on_stores(
+        &[Store::Memory, Store::Disk, Store::Redis],
+        &[
+            || assert!(replay_in_rounds(40, &[16_000])[0] >= 32),
+            || assert!(replay_in_rounds(9, &[15_000, 90_000])[0] > 2),
+            || assert_eq!(replay_in_rounds(9, &[90_000]).iter().max(), Some(&2)),
+        ],
+    );
 }
 
 #[test]
