@@ -50,6 +50,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is reaching the limit {{ $labels.limit }}"
           action: "Raise the limit if the traffic is legitimate."
+      # One message to many users can fill a namespace for only a few minutes, so this alert does not wait long.
+      - alert: WrsNamespaceFillingUp
+        expr: wrs_fullest_namespace_percent >= 80
+        for: 1m
+        annotations:
+          summary: "A namespace on {{ $labels.instance }} has {{ $value }}% of its maxChannels"
+          action: "The console's Namespaces view shows which. Raise its maxChannels, or shorten its timeout. A full namespace refuses new channels unless it has empty, unused ones."
       - alert: WrsSlowClients
         expr: rate(wrs_slow_clients_total[5m]) > 1
         for: 5m

@@ -141,6 +141,21 @@ tests:
               action: "The console shows the errors of the delayed tasks. Pause the queue so that they keep their attempts, fix the worker or what it depends on, and resume it."
       - {eval_time: 8m, alertname: WrsQueueFailing, exp_alerts: []}
 
+  - name: a namespace alerts while it is nearly full
+    interval: 1m
+    input_series:
+      - {series: 'wrs_fullest_namespace_percent{instance="a"}', values: 79x4 80x4 10}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: WrsNamespaceFillingUp, exp_alerts: []}
+      - eval_time: 6m
+        alertname: WrsNamespaceFillingUp
+        exp_alerts:
+          - exp_labels: {instance: a}
+            exp_annotations:
+              summary: "A namespace on a has 80% of its maxChannels"
+              action: "The console's Namespaces view shows which. Raise its maxChannels, or shorten its timeout. A full namespace refuses new channels unless it has empty, unused ones."
+      - {eval_time: 10m, alertname: WrsNamespaceFillingUp, exp_alerts: []}
+
   - name: evicted and skipped records each alert for ten minutes, once for all replicas
     interval: 1m
     input_series:

@@ -162,6 +162,7 @@ fn view(now: Time, cluster: &Cluster, peer_links: &PeerLinks, not_ready: Option<
 /// On shard 0: updates the gauges about the whole node.
 pub(super) fn update_gauges(io: &mut Io, cluster: &Cluster) {
     let is_ready = io.cx.env.phase == context::Phase::Serving && not_ready(io, cluster).is_none();
+    let fullest_namespace = fullest_namespace_percent(io);
     let (metrics, has_leader, members) = (io.broker.metrics_mut(), cluster.is_led(), cluster.members());
     metrics.set_gauge(Gauge::Ready, is_ready.into());
     metrics.set_gauge(Gauge::Led, has_leader.into());
@@ -170,6 +171,14 @@ pub(super) fn update_gauges(io: &mut Io, cluster: &Cluster) {
     metrics.set_gauge(Gauge::LiveMembers, if has_leader { members.live_count() as u64 } else { 0 });
     metrics.set_gauge(Gauge::Apart, cluster.apart().is_some().into());
     metrics.set_gauge(Gauge::ClientMemoryBytes, io.cx.env.memory.used() as u64);
+    metrics.set_gauge(Gauge::FullestNamespace, fullest_namespace);
+}
+
+fn fullest_namespace_percent(io: &Io) -> u64 {
+    let (catalogue, namespaces) = (io.broker.catalogue(), io.broker.namespaces().iter());
+    let percentages = namespaces
+        .filter_map(|(name, namespace)| (100 * catalogue.namespace_len(name)).checked_div(namespace.max_channels));
+    percentages.max().unwrap_or(0)
 }
 
 /// Sends this shard's metrics to the shard that has asked for them.

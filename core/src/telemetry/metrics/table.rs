@@ -96,6 +96,7 @@ table! {
         Clients => series("wrs_clients", "Connected clients."),
         Connections => series("wrs_connections", "Open sockets, including those of clients."),
         Channels => series("wrs_channels", "Number of channels."),
+        FullestNamespace => series("wrs_fullest_namespace_percent", "The channels of the fullest namespace, as a percentage of its maxChannels."),
         Wildcards => series("wrs_wildcard_subscriptions", "Wildcard subscriptions of this node's clients."),
         Draining => series("wrs_draining", "1 while the node is draining."),
         Links => series("wrs_links", "Other nodes that this node is connected to."),

@@ -1,9 +1,10 @@
-//! `GET /namespaces`.
+//! `GET /namespaces`, and the gauge of the fullest one.
 
 use serde_json::{Value, json};
 use wrs_tests::kit::node::Node;
 
 use super::app::{API_TOKEN, App, body};
+use super::stores::{Store, on_stores};
 
 #[test]
 fn a_row_has_the_settings_the_rules_and_the_number_of_channels() {
@@ -41,6 +42,25 @@ fn a_row_has_the_settings_the_rules_and_the_number_of_channels() {
         row("room", room),
     ]);
     assert_eq!(app.manage("GET", "/namespaces", ""), expected);
+}
+
+#[test]
+fn the_gauge_follows_the_namespace_that_is_nearest_to_its_limit() {
+    fn scenario() {
+        let namespace = |limit: u64| json!({"pattern": "pub-sub", "history": true, "maxChannels": limit});
+        let mut app = App::start(&json!({"room": namespace(10), "user": namespace(3)}), &[]);
+        assert_eq!(app.metric("wrs_fullest_namespace_percent"), 0);
+        for (method, path, percent) in [
+            ("POST", "room:a/messages", 10),
+            ("POST", "room:b/messages", 20),
+            ("POST", "user:a/messages", 33),
+            ("DELETE", "user:a", 20),
+        ] {
+            app.manage(method, &format!("/channels/{path}"), if method == "POST" { "hello" } else { "" });
+            assert_eq!(app.metric("wrs_fullest_namespace_percent"), percent, "{method} {path}");
+        }
+    }
+    on_stores(&[Store::Memory, Store::Disk, Store::Redis], &[scenario]);
 }
 
 #[test]
