@@ -287,6 +287,10 @@ impl Catalogue {
         }
         let created = if channel.is_basic() { 0 } else { number };
         self.channels.insert(id, Entry { channel: self.deduplicated(channel), since: now, created });
+        if let Some(name) = name {
+            // The requests that have waited for the channel look its name up next.
+            self.set_hints(id, self.name_hint(name.as_str()));
+        }
         Outcome::Created
     }
 
@@ -365,17 +369,27 @@ impl Catalogue {
 
     /// Returns the channel with this name, which may be [unconfirmed](Catalogue::is_confirmed).
     pub(crate) fn find(&self, name: &str) -> Option<ChannelId> {
-        let hint = self.name_hints.of(self.channels.len(), name.as_bytes());
+        let hint = self.name_hint(name);
         if let Some((id, entry)) = self.channels.entry_at(hint)
             && entry.channel.name.as_ref().is_some_and(|own| own.as_str() == name)
         {
             return Some(*id);
         }
         let id = self.names.find(name)?;
-        self.channels.get_with_hint(&id, hint)?;
-        // The caller usually looks the id up next.
-        self.id_hint(id).set(hint.get());
-        Some(id)
+        self.set_hints(id, hint).then_some(id)
+    }
+
+    /// Points the hints of a channel's name and id at its entry, because a lookup of the id usually follows one of the name. Returns
+    /// false if there is no entry.
+    fn set_hints(&self, id: ChannelId, name_hint: &Hint) -> bool {
+        let exists = self.channels.get_with_hint(&id, name_hint).is_some();
+        self.id_hint(id).set(name_hint.get());
+        exists
+    }
+
+    #[inline]
+    fn name_hint(&self, name: &str) -> &Hint {
+        self.name_hints.of(self.channels.len(), name.as_bytes())
     }
 
     fn id_hint(&self, id: ChannelId) -> &Hint {
@@ -571,6 +585,16 @@ mod tests {
             .map(|(n, name)| catalogue.apply(Time::ZERO, n, &create(n, name)).0);
         assert_eq!(outcomes, [Created, Taken, Taken, Created, Full]);
         assert_eq!((catalogue.len(), catalogue.find("a:2"), catalogue.find("a:3")), (2, Some(id(2)), None));
+    }
+
+    #[test]
+    fn a_new_name_is_found_without_a_search() {
+        let mut catalogue = Catalogue::new();
+        for (n, name) in [(1, "a:1"), (2, "a:2")] {
+            catalogue.apply(Time::ZERO, n, &create(n, name));
+        }
+        catalogue.names = Names::default();
+        assert_eq!(catalogue.find("a:2"), Some(id(2)));
     }
 
     #[test]

@@ -157,10 +157,10 @@ pub(in crate::broker) fn is_publish_dropped(
     namespaces: &Namespaces,
     name: &ChannelName,
 ) -> bool {
-    catalogue.find(name.as_str()).is_none()
-        && namespaces
-            .settings_on_use(name)
-            .is_some_and(|(settings, _)| settings.pattern == Pattern::PubSub && settings.history.is_none())
+    namespaces
+        .settings_on_use(name)
+        .is_some_and(|(settings, _)| settings.pattern == Pattern::PubSub && settings.history.is_none())
+        && catalogue.find(name.as_str()).is_none()
 }
 
 /// Why a name has no channel, if that is known without opening it.

@@ -64,8 +64,8 @@ impl UnusedChannels {
                 || self.searches.iter().any(|(other, search)| other.as_deref() == *namespace && search.has_waiting())
         };
         let limit = name.map(|name| Some(name.namespace())).into_iter().chain([None]).find(must_wait);
-        let exists = name.is_some_and(|name| bus.catalogue.find(name.as_str()).is_some());
-        let Some(namespace) = limit.filter(|_| !exists).map(|namespace| namespace.map(str::to_owned)) else {
+        let exists = || name.is_some_and(|name| bus.catalogue.find(name.as_str()).is_some());
+        let Some(namespace) = limit.filter(|_| !exists()).map(|namespace| namespace.map(str::to_owned)) else {
             return parts.control.submit(bus, proposal);
         };
         self.searches.entry(namespace.clone()).or_insert_with(|| Search::new(namespace)).add(bus, parts, proposal);
