@@ -21,7 +21,7 @@ export default [
   { files: ['clients/js/ai/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, ['ReadableStream', 'performance', 'structuredClone']) } },
   { files: ['clients/js/ai/server/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_NODE, ['ReadableStream', 'Response', 'structuredClone']) } },
   { files: ['core/src/web/console/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES, IN_CONSOLE) } },
-  { files: ['clients/js/{backend,testing}/*.js', 'examples/job-queue/*.js', 'benches/peers/gateway/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_NODE, ['DOMException', 'Request', 'Response', 'performance']) } },
+  { files: ['clients/js/{backend,testing}/*.js', 'examples/job-queue/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_NODE, ['DOMException', 'Request', 'Response', 'performance']) } },
   { files: ['clients/js/test/*.mjs'], languageOptions: { globals: globals(['Response']) } },
   { files: ['**/*.jest.cjs'], languageOptions: { globals: globals(EVERYWHERE, IN_NODE, ['afterAll', 'afterEach', 'beforeAll', 'expect', 'test']) } },
   { files: ['**/*.mjs', 'eslint.config.mjs'], languageOptions: { globals: globals(EVERYWHERE, IN_PAGES, IN_NODE) } },

@@ -105,7 +105,6 @@
 //! | `--server COMMAND` | `target/release/wrs` | the server |
 //! | `--baseline COMMAND` | none | another build of wrs, for the publish, consume and steady cells |
 //! | `--valkey COMMAND`, `--nats COMMAND` | none | the peers; JetStream needs NATS 2.10 or later |
-//! | `--gateway COMMAND` | none | `node benches/peers/gateway/server.js`, our baseline in front of Valkey, for the publishes of the shipped clients |
 //! | `--cells NAME,…` | `publish,consume` | name prefixes of the cells to run; `list` prints all names |
 //! | `--data-dir DIRECTORY` | `target` | an existing directory on the disk to measure |
 //! | `--preload LIBRARY` | none | `LD_PRELOAD` for wrs and Valkey; JetStream then runs only unsynced with three replicas |

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use wrs_benches::load::server::Server;
 
-use crate::gateway::Gateway;
 use crate::jetstream::JetStream;
 use crate::relay::Relay;
 use crate::setup::{Layout, Scratch, Setup, System};
@@ -21,7 +20,6 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Kind<'a> {
     Wrs { program: &'a str },
     Valkey { program: &'a str },
-    Gateway { program: &'a str, valkey: &'a str },
     JetStream { program: &'a str, is_synced: bool },
 }
 
@@ -69,7 +67,6 @@ impl Contender {
         let system: Box<dyn System> = match kind {
             Kind::Wrs { program } => Box::new(Relay::start(program, setup, &scratch, layout)?),
             Kind::Valkey { program } => Box::new(Valkey::start(program, setup, &scratch, layout)?),
-            Kind::Gateway { program, valkey } => Box::new(Gateway::start(program, valkey, setup, &scratch, layout)?),
             Kind::JetStream { program, is_synced } => {
                 Box::new(JetStream::start(program, is_synced, setup, &scratch, layout)?)
             }

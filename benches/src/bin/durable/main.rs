@@ -1,4 +1,4 @@
-//! Measures durable channels and work queues beside Valkey streams, a gateway in front of them, and NATS JetStream. Linux only.
+//! Measures durable channels and work queues beside Valkey streams and NATS JetStream. Linux only.
 //!
 //! The options are documented in `benches/src/lib.rs`, and the method in `docs/performance.md`.
 
@@ -12,8 +12,6 @@ mod contender;
 mod delivery;
 #[cfg(target_os = "linux")]
 mod feeds;
-#[cfg(target_os = "linux")]
-mod gateway;
 #[cfg(target_os = "linux")]
 mod jetstream;
 #[cfg(target_os = "linux")]

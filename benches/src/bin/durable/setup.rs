@@ -20,8 +20,6 @@ pub struct Setup {
     /// Another build of wrs to compare with.
     pub baseline: Option<String>,
     pub valkey: Option<String>,
-    /// The command of the gateway that runs in front of `valkey`.
-    pub gateway: Option<String>,
     pub nats: Option<String>,
     pub preload: Option<String>,
     pub rounds: usize,
@@ -41,7 +39,6 @@ impl Setup {
             "baseline",
             "minutes",
             "valkey",
-            "gateway",
             "nats",
             "preload",
             "rounds",
@@ -56,16 +53,12 @@ impl Setup {
             Some("none") => Ok(None),
             _ => arguments.get_or(name, default).map(Some),
         };
-        if arguments.all("gateway").next().is_some() && arguments.all("valkey").next().is_none() {
-            return Err("--gateway needs --valkey.".to_owned());
-        }
         let seconds = arguments.get_or("seconds", 3.0)?;
         Ok(Setup {
             wrs: arguments.get_or("server", "target/release/wrs".to_owned())?,
             baseline: arguments.get("baseline")?,
             minutes: arguments.get_or("minutes", 6)?,
             valkey: arguments.get("valkey")?,
-            gateway: arguments.get("gateway")?,
             nats: arguments.get("nats")?,
             preload: arguments.get("preload")?,
             rounds: arguments.get_or("rounds", 3)?,

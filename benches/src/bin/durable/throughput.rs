@@ -157,16 +157,9 @@ impl Row<'_> {
     }
 }
 
-/// The gateway, if it can run a cell. It has one node, and neither subscribers nor workers.
-fn gateway<'a>(setup: &'a Setup, cell: &Cell) -> Option<(&'static str, Kind<'a>)> {
-    let kind = Kind::Gateway { program: setup.gateway.as_deref()?, valkey: setup.valkey.as_deref()? };
-    let is_supported = cell.layout.nodes == 1 && matches!(cell.work, Work::Post | Work::Js(_));
-    is_supported.then_some(("Gateway and Valkey", kind))
-}
-
 fn run_cell(setup: &Setup, cell: &Cell) -> io::Result<()> {
     let mut rows = Vec::new();
-    for (name, kind) in contender::kinds(setup, cell.layout).into_iter().chain(gateway(setup, cell)) {
+    for (name, kind) in contender::kinds(setup, cell.layout) {
         let contender = Contender::start(setup, kind, cell.layout)?;
         let mut row = Row { name, kind, cell, contender, queued: 0, samples: Vec::new() };
         row.prepare().map_err(|error| row.name_error(&error))?;

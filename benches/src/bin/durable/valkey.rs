@@ -30,10 +30,6 @@ impl Valkey {
         }
         Ok(Valkey { server, layout })
     }
-
-    pub fn into_server(self) -> Server {
-        self.server
-    }
 }
 
 impl System for Valkey {

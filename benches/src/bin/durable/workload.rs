@@ -40,7 +40,6 @@ impl Work {
             (Kind::Wrs { .. }, Work::Post | Work::Streams) => POST_LABEL,
             (Kind::Wrs { .. }, Work::Js(_)) => JS_LABEL,
             (Kind::Wrs { .. }, Work::Consume(_)) => "confirmed `ack` on a WebSocket with a JWT",
-            (Kind::Gateway { .. }, _) => "the same request as to wrs",
             (Kind::Valkey { .. }, Work::Post | Work::Js(_)) => "`SET NX EX` and `XADD`",
             (Kind::Valkey { .. }, Work::Streams) => "`SET NX EX`, `XADD` and `PUBLISH`",
             (Kind::Valkey { .. }, Work::Consume(_)) => "`XREADGROUP` and `XACK`",
