@@ -104,10 +104,10 @@
 //! |---|---|---|
 //! | `--server COMMAND` | `target/release/wrs` | the server |
 //! | `--baseline COMMAND` | none | another build of wrs, for the publish, consume and steady cells |
-//! | `--valkey COMMAND`, `--nats COMMAND` | none | the peers; JetStream needs NATS 2.10 or later |
+//! | `--valkey COMMAND`, `--nats COMMAND` | none | the peers, which sync every write; JetStream needs NATS 2.10 or later for that |
 //! | `--cells NAME,…` | `publish,consume` | name prefixes of the cells to run; `list` prints all names |
 //! | `--data-dir DIRECTORY` | `target` | an existing directory on the disk to measure |
-//! | `--preload LIBRARY` | none | `LD_PRELOAD` for wrs and Valkey; JetStream then runs only unsynced with three replicas |
+//! | `--preload LIBRARY` | none | `LD_PRELOAD` for wrs and Valkey; JetStream is then left out |
 //! | `--rounds`, `--seconds` | 3, 3 | number of rounds, seconds of each measurement |
 //! | `--minutes` | 6 | the length of a steady cell for each system |
 //! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |

@@ -20,7 +20,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Kind<'a> {
     Wrs { program: &'a str },
     Valkey { program: &'a str },
-    JetStream { program: &'a str, is_synced: bool },
+    JetStream { program: &'a str },
 }
 
 /// The builds of wrs, by name.
@@ -30,24 +30,13 @@ pub fn builds(setup: &Setup) -> Vec<(&'static str, &str)> {
     builds
 }
 
-/// The systems that can run a cell, by name. wrs is the first.
+/// The systems that can run any workload in this layout, by name. wrs is the first.
 pub fn kinds(setup: &Setup, layout: Layout) -> Vec<(&'static str, Kind<'_>)> {
     let mut kinds: Vec<_> = builds(setup).into_iter().map(|(name, program)| (name, Kind::Wrs { program })).collect();
     if let Some(program) = &setup.valkey
         && layout.nodes == 1
     {
         kinds.push(("Valkey", Kind::Valkey { program }));
-    }
-    if let Some(program) = &setup.nats
-        && layout.channels == 1
-    {
-        // A preloaded library cannot slow the syncs of a Go program.
-        if setup.preload.is_none() || layout.nodes > 1 {
-            kinds.push(("JetStream, default", Kind::JetStream { program, is_synced: false }));
-        }
-        if setup.preload.is_none() {
-            kinds.push(("JetStream, synced", Kind::JetStream { program, is_synced: true }));
-        }
     }
     kinds
 }
@@ -67,9 +56,7 @@ impl Contender {
         let system: Box<dyn System> = match kind {
             Kind::Wrs { program } => Box::new(Relay::start(program, setup, &scratch, layout)?),
             Kind::Valkey { program } => Box::new(Valkey::start(program, setup, &scratch, layout)?),
-            Kind::JetStream { program, is_synced } => {
-                Box::new(JetStream::start(program, is_synced, setup, &scratch, layout)?)
-            }
+            Kind::JetStream { program } => Box::new(JetStream::start(program, setup, &scratch, layout)?),
         };
         Ok(Contender { system, scratch, counted: Duration::ZERO })
     }

@@ -186,7 +186,7 @@ pub fn run(setup: &Setup) -> io::Result<()> {
         let label = if namespace.is_some() { POST_LABEL } else { "`PUB` with `+OK`" };
         let column = |index| {
             let values: Vec<f64> = samples.iter().filter_map(|sample| sample.get(index).copied()).collect();
-            summary(&values, |value| format!("{value:.0}")).unwrap_or_default()
+            summary(&values, |value| format!("{value:.1}")).unwrap_or_default()
         };
         writeln!(io::stdout(), "| {name} | {PUBLISHERS} × {label} | {} |", [0, 1, 2].map(column).join(" | "))
     })

@@ -1,4 +1,4 @@
-//! NATS JetStream: a stream in files, and a pull consumer as the queue. Syncing every write needs NATS 2.10 or later.
+//! NATS JetStream with `sync_interval: always`: one stream in files with a subject per channel, and a pull consumer as the queue.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -11,6 +11,7 @@ use crate::setup::{Format, Layout, Retention, Scratch, Setup, System, cyclic, re
 
 pub struct JetStream {
     servers: Vec<Server>,
+    channels: usize,
 }
 
 fn publish(subject: &str, reply: &str, payload: &str, out: &mut Vec<u8>) {
@@ -45,21 +46,15 @@ fn call_api(address: SocketAddr, subject: &str, body: &str) -> io::Result<()> {
 }
 
 impl JetStream {
-    pub fn start(
-        program: &str,
-        is_synced: bool,
-        setup: &Setup,
-        scratch: &Scratch,
-        layout: Layout,
-    ) -> io::Result<JetStream> {
+    pub fn start(program: &str, setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<JetStream> {
         let listeners: io::Result<Vec<_>> = (0..layout.nodes).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
         let links = listeners?.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>()?;
         let routes: Vec<String> = links.iter().map(|link| format!("nats://{link}")).collect();
         let mut servers = Vec::new();
         for (node, link) in links.iter().enumerate() {
             let (store, file) = (scratch.path(&node.to_string()), scratch.path(&format!("{node}.conf")));
-            let sync = if is_synced { ", sync_interval: always" } else { "" };
-            let mut config = format!("server_name: n{node}\njetstream {{ store_dir: {store:?}{sync} }}\n");
+            let mut config =
+                format!("server_name: n{node}\njetstream {{ store_dir: {store:?}, sync_interval: always }}\n");
             if layout.nodes > 1 {
                 config += &format!("cluster {{ name: bench, listen: \"{link}\", routes: {routes:?} }}\n");
             }
@@ -70,7 +65,9 @@ impl JetStream {
         let address = cyclic(&servers, 0)?.address;
         let (retention, replicas) =
             (if layout.retention == Retention::Queue { "workqueue" } else { "limits" }, layout.nodes);
-        let stream = format!(r#"{{"name":"s","storage":"file","retention":"{retention}","num_replicas":{replicas}}}"#);
+        let stream = format!(
+            r#"{{"name":"s","subjects":["s.*"],"storage":"file","retention":"{retention}","num_replicas":{replicas}}}"#
+        );
         call_api(address, "STREAM.CREATE.s", &stream)?;
         if layout.retention == Retention::Queue {
             let consumer = r#"{"stream_name":"s","config":{"durable_name":"workers","ack_policy":"explicit","max_ack_pending":-1}}"#;
@@ -78,7 +75,7 @@ impl JetStream {
         }
         // A node drops publishes until it has learned of the stream's subject.
         servers.iter().try_for_each(|server| call_api(server.address, "STREAM.INFO.s", ""))?;
-        Ok(JetStream { servers })
+        Ok(JetStream { servers, channels: layout.channels })
     }
 
     fn client(&self, inbox: String, index: usize, batch: usize, role: Role) -> io::Result<Connection> {
@@ -93,7 +90,8 @@ impl System for JetStream {
     }
 
     fn publisher(&self, index: usize, format: Format) -> io::Result<Connection> {
-        self.client(format!("p{index}"), index, format.batch(), Role::Publisher(Box::new(Messages::new(index)), format))
+        let role = Role::Publisher { messages: Box::new(Messages::new(index)), format, channels: self.channels };
+        self.client(format!("p{index}"), index, format.batch(), role)
     }
 
     fn worker(&self, index: usize, batch: usize) -> io::Result<Connection> {
@@ -102,7 +100,7 @@ impl System for JetStream {
 }
 
 enum Role {
-    Publisher(Box<Messages>, Format),
+    Publisher { messages: Box<Messages>, format: Format, channels: usize },
     Worker { received: usize },
 }
 
@@ -115,11 +113,12 @@ struct NatsClient {
 impl Client for NatsClient {
     fn request(&mut self, out: &mut Vec<u8>) {
         match &mut self.role {
-            Role::Publisher(messages, format) => {
+            Role::Publisher { messages, format, channels } => {
                 for _ in 0..self.batch {
+                    let subject = format!("s.{}", messages.channel(*channels));
                     match format.new_key() {
-                        Some(key) => publish_with_key("s", &self.inbox, &key, messages.payload(), out),
-                        None => publish("s", &self.inbox, messages.payload(), out),
+                        Some(key) => publish_with_key(&subject, &self.inbox, &key, messages.payload(), out),
+                        None => publish(&subject, &self.inbox, messages.payload(), out),
                     }
                 }
             }
@@ -141,7 +140,7 @@ impl Client for NatsClient {
         let end = start + words.next_back().and_then(number).ok_or_else(|| unexpected(input))? + 2;
         let Some(payload) = input.get(start..end) else { return Ok((0, 0)) };
         match (&mut self.role, words.nth(2).filter(|reply| !reply.is_empty())) {
-            (Role::Publisher(..), _) if payload.starts_with(br#"{"stream""#) => Ok((end, 1)),
+            (Role::Publisher { .. }, _) if payload.starts_with(br#"{"stream""#) => Ok((end, 1)),
             (Role::Worker { .. }, None) if payload == b"\r\n" => Ok((end, 1)),
             (Role::Worker { received }, Some(ack)) => {
                 publish(&String::from_utf8_lossy(ack), &self.inbox, "", out);

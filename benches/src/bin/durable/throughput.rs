@@ -15,6 +15,8 @@ use crate::workload::{self, Publishers, Work};
 
 /// The tasks that the workers acknowledge in one round, unless its time ends first.
 const TASKS_PER_ROUND: u64 = 100_000;
+/// JetStream gets a shorter warm-up, because it syncs each message separately on one node.
+const JETSTREAM_WARM_UP_DIVISOR: u64 = 10;
 
 pub struct Cell {
     pub name: &'static str,
@@ -99,7 +101,8 @@ impl Row<'_> {
         if self.cell.warm_up > 0 {
             let mut publishers = self.publishers()?;
             let mut confirmed = 0;
-            while confirmed < self.cell.warm_up {
+            let divisor = if matches!(self.kind, Kind::JetStream { .. }) { JETSTREAM_WARM_UP_DIVISOR } else { 1 };
+            while confirmed < self.cell.warm_up / divisor {
                 confirmed += publishers.run(None, Duration::from_millis(500))?.confirmed;
             }
         }
@@ -157,9 +160,15 @@ impl Row<'_> {
     }
 }
 
+/// JetStream, if it can run a cell. A preloaded library cannot slow the syncs of a Go program, and our client does not subscribe.
+fn jetstream<'a>(setup: &'a Setup, cell: &Cell) -> Option<(&'static str, Kind<'a>)> {
+    let kind = Kind::JetStream { program: setup.nats.as_deref()? };
+    (setup.preload.is_none() && cell.work != Work::Streams).then_some(("JetStream", kind))
+}
+
 fn run_cell(setup: &Setup, cell: &Cell) -> io::Result<()> {
     let mut rows = Vec::new();
-    for (name, kind) in contender::kinds(setup, cell.layout) {
+    for (name, kind) in contender::kinds(setup, cell.layout).into_iter().chain(jetstream(setup, cell)) {
         let contender = Contender::start(setup, kind, cell.layout)?;
         let mut row = Row { name, kind, cell, contender, queued: 0, samples: Vec::new() };
         row.prepare().map_err(|error| row.name_error(&error))?;
