@@ -6,7 +6,7 @@
 //! | `socket_bench` | real servers over loopback, compared with other WebSocket servers (peers) |
 //! | `compression` | the size of compressed messages, compared with zlib level 6 |
 //! | `durable` | durable channels and work queues, compared with Valkey and NATS JetStream |
-//! | `scale` | many small channels that a backend publishes to, on many shards and nodes, compared with Valkey |
+//! | `scale` | many small channels that a backend publishes to, on many shards and nodes, compared with Valkey and Centrifugo |
 //! | `overload` | peak memory and stalls under extreme loads, and wildcards, compared with NATS |
 //!
 //! # `micro`
@@ -144,12 +144,15 @@
 //! | `stateless-costs` | The engine's scripts, commands and CPU time for publishes, feed records, presence and occupancy on two relays, without their idle work. Publishes have no key. Each of 1,000 channels has one operation in flight. A batch of presence is 250 users in 4 rooms at once. Joins and occupancy are the difference from a subscription without them. Then 8 and 256 relays are idle. |
 //! | `stateless-growth` | Joins, feed records and 20,000 idle members on 2, 4 and 8 relays. Each channel has clients on two of them. |
 //! | `stateless-death` | 5,000 users on 4 relays are in 20 rooms of ten each, with presence and a feed of it. One relay is killed, and half of its users reconnect. Other clients ping and publish every 5 ms. |
+//! | `centrifugo-node` | wrs and Centrifugo get the load of `post`, on channels with a history. Then 400 users per round connect, and subscribe to five new channels each. Then a backend sends one message without a key to 1,000 new channels at a time. Last, `RssAnon` for 4,000 idle users. |
+//! | `centrifugo-relays` | The first three of those on three nodes that share a Valkey, whose CPU time is also reported separately. |
 //!
 //! | Option | Default | Meaning |
 //! |---|---|---|
 //! | `--server NAME=COMMAND` | `wrs=target/release/wrs` | a wrs server; repeatable |
 //! | `--baseline NAME=COMMAND` | none | an older build of the server with this name, for `single` |
-//! | `--valkey COMMAND` | none | for `post` and `catch-up`, and the engine of `shared-…` and `stateless-…`; `redis-server` works too |
+//! | `--valkey COMMAND` | none | for `post` and `catch-up`, and the engine of `shared-…`, `stateless-…` and `centrifugo-relays`; `redis-server` works too |
+//! | `--centrifugo COMMAND` | none | Centrifugo 6, for `centrifugo-…` |
 //! | `--shared-channels COUNT` | 1,000 | scales all channel counts of `shared-…`, `stateless-costs` and `stateless-growth` |
 //! | `--members COUNT` | 100,000 | the members of `stateless-death` |
 //! | `--idle-relays COUNT` | 256 | the most relays of `stateless-costs` |

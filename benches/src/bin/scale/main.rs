@@ -1,7 +1,9 @@
-//! Measures many small channels that a backend publishes to, on many shards and nodes and beside Valkey. Linux only.
+//! Measures many small channels that a backend publishes to, on many shards and nodes and beside Valkey and Centrifugo. Linux only.
 //!
 //! The cells and options are documented in `benches/src/lib.rs`.
 
+#[cfg(target_os = "linux")]
+mod centrifugo;
 #[cfg(target_os = "linux")]
 mod clients;
 #[cfg(target_os = "linux")]
@@ -39,7 +41,7 @@ fn measure() -> Result<(), String> {
     use wrs_benches::load::server::{lift_file_limit, pin};
 
     for run in run::Run::from_arguments()? {
-        let cells = [shards::run, nodes::run, requests::run, shared::run, stateless::run];
+        let cells = [shards::run, nodes::run, requests::run, shared::run, stateless::run, centrifugo::run];
         let prepared = lift_file_limit().and_then(|()| pin(run.load_core())).and_then(|()| run.print_head());
         let measured = prepared.and_then(|()| cells.iter().try_for_each(|cells| cells(&run)));
         measured.map_err(|error| format!("{}: {error}", run.name()))?;

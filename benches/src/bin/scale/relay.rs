@@ -110,6 +110,11 @@ impl Relay {
         Ok(Relay { cluster: Cluster::start(command, run.server_core(), nodes, joined, environment)? })
     }
 
+    /// Wraps the nodes of another product, for the methods that do not depend on the protocol.
+    pub fn from_nodes(nodes: Vec<Server>) -> Relay {
+        Relay { cluster: Cluster { nodes } }
+    }
+
     pub fn processes(&self) -> Vec<Process> {
         self.cluster.nodes.iter().map(Server::process).collect()
     }
@@ -152,7 +157,7 @@ impl Relay {
     }
 
     /// Returns the socket and the bytes that were read after the handshake.
-    fn upgrade(&self, node: usize, path: &str) -> io::Result<(TcpStream, Vec<u8>)> {
+    pub fn upgrade(&self, node: usize, path: &str) -> io::Result<(TcpStream, Vec<u8>)> {
         let room = Room::plain(self.address(node)?, path.to_owned());
         let mut stream = driver::connect(room.address)?;
         let input = conn::upgrade(&mut stream, &room)?;

@@ -7,10 +7,11 @@ use std::time::Duration;
 use wrs_benches::arguments::Arguments;
 use wrs_benches::report::{summary, two_decimals};
 
-const OPTIONS: [&str; 11] = [
+const OPTIONS: [&str; 12] = [
     "server",
     "baseline",
     "valkey",
+    "centrifugo",
     "cells",
     "shared-channels",
     "members",
@@ -20,7 +21,7 @@ const OPTIONS: [&str; 11] = [
     "server-core",
     "load-core",
 ];
-const CELLS: [&str; 17] = [
+const CELLS: [&str; 19] = [
     "memory",
     "subscribe",
     "wildcard",
@@ -38,6 +39,8 @@ const CELLS: [&str; 17] = [
     "stateless-costs",
     "stateless-growth",
     "stateless-death",
+    "centrifugo-node",
+    "centrifugo-relays",
 ];
 const SHARED_CHANNELS: NonZeroUsize = NonZeroUsize::new(1_000).unwrap();
 const MEMBERS: NonZeroUsize = NonZeroUsize::new(100_000).unwrap();
@@ -48,6 +51,7 @@ pub struct Run {
     server: String,
     baseline: Option<String>,
     valkey: Option<String>,
+    centrifugo: Option<String>,
     cells: String,
     shared_channels: NonZeroUsize,
     members: NonZeroUsize,
@@ -93,6 +97,7 @@ impl Run {
                 server: batch_scheduled(server),
                 baseline: baselines.iter().find(|(of, _)| *of == name).map(|(_, command)| batch_scheduled(command)),
                 valkey: arguments.all("valkey").last().map(batch_scheduled),
+                centrifugo: arguments.all("centrifugo").last().map(batch_scheduled),
                 cells: cells.clone(),
                 shared_channels: arguments.get_or("shared-channels", SHARED_CHANNELS)?,
                 members: arguments.get_or("members", MEMBERS)?,
@@ -120,6 +125,10 @@ impl Run {
 
     pub fn valkey(&self) -> Option<&str> {
         self.valkey.as_deref()
+    }
+
+    pub fn centrifugo(&self) -> Option<&str> {
+        self.centrifugo.as_deref()
     }
 
     pub fn shared_channels(&self) -> usize {

@@ -19,8 +19,8 @@ use crate::run::{Run, print_ratio, print_row};
 use crate::valkey::Valkey;
 use crate::workload::{self, SUBSCRIBERS, Sample, Workload};
 
-const BACKENDS: usize = 64;
-const HISTORY_MESSAGES: usize = 100;
+pub const BACKENDS: usize = 64;
+pub const HISTORY_MESSAGES: usize = 100;
 /// Channels are drawn at random, and this many messages for each fill almost all histories.
 const WARM_UP_MESSAGES: usize = 120;
 /// Less than a connection's limit.
@@ -47,7 +47,7 @@ pub fn run(run: &Run) -> io::Result<()> {
 }
 
 /// Starts independent relays that share the namespace `bench` in an engine. Without an engine, they form a cluster.
-fn start_relays(run: &Run, engine: Option<&Valkey>, count: usize) -> io::Result<Relay> {
+pub fn start_relays(run: &Run, engine: Option<&Valkey>, count: usize) -> io::Result<Relay> {
     let namespaces = json!({ "bench": {
         "pattern": "pub-sub",
         "shared": engine.is_some(),
@@ -61,7 +61,7 @@ fn start_relays(run: &Run, engine: Option<&Valkey>, count: usize) -> io::Result<
     Relay::start_with(run, run.server(), count, engine.is_none(), &settings)
 }
 
-fn name(channel: usize) -> String {
+pub fn name(channel: usize) -> String {
     format!("bench:{channel}")
 }
 

@@ -1,7 +1,9 @@
 //! Connections that load a service, and the CPU time that its processes spend on them.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use wrs_benches::load::driver::{self, Connection, Limits};
 use wrs_benches::load::server::Process;
@@ -63,23 +65,46 @@ impl Workload {
     }
 
     fn measure(&mut self, clients: usize, limits: Limits) -> io::Result<Sample> {
-        let threads = || self.processes.iter().map(|process| process.cpu_by_thread()).collect::<io::Result<Vec<_>>>();
-        let engine_cpu = || self.engine.map_or(Ok(Duration::ZERO), Process::cpu);
-        let (before, engine_before) = (threads()?, engine_cpu()?);
         let clients = self.clients.get_mut(..clients).ok_or_else(|| io::Error::other("too few clients"))?;
+        let meter = Meter::start(&self.processes, self.engine)?;
         let outcome = driver::publish_to(clients, self.batch, None, limits, &mut self.subscribers, self.copies)?;
-        let engine = engine_cpu()?.saturating_sub(engine_before);
+        // The driver's rate excludes the time that it takes to register the connections.
+        Ok(Sample { rate: outcome.rate(), ..meter.finish(outcome.confirmed)? })
+    }
+}
+
+/// The CPU times of a service's threads and of its engine at the start of a measurement.
+pub struct Meter {
+    threads: Vec<(Process, BTreeMap<OsString, Duration>)>,
+    engine: Option<Process>,
+    engine_cpu: Duration,
+    start: Instant,
+}
+
+impl Meter {
+    pub fn start(processes: &[Process], engine: Option<Process>) -> io::Result<Meter> {
+        let threads = processes.iter().map(|process| Ok((*process, process.cpu_by_thread()?)));
+        let threads = threads.collect::<io::Result<_>>()?;
+        let engine_cpu = engine.map_or(Ok(Duration::ZERO), Process::cpu)?;
+        Ok(Meter { threads, engine, engine_cpu, start: Instant::now() })
+    }
+
+    /// Divides the time since the start among this many units of work.
+    pub fn finish(self, units: u64) -> io::Result<Sample> {
+        let elapsed = self.start.elapsed();
+        let engine = self.engine.map_or(Ok(Duration::ZERO), Process::cpu)?.saturating_sub(self.engine_cpu);
         let (mut total, mut busiest) = (Duration::ZERO, Duration::ZERO);
-        for (after, before) in threads()?.iter().zip(&before) {
+        for (process, before) in &self.threads {
+            let after = process.cpu_by_thread()?;
             let spent = after.iter().map(|(id, cpu)| cpu.saturating_sub(before.get(id).copied().unwrap_or_default()));
             total += spent.clone().sum::<Duration>();
             busiest += spent.max().unwrap_or_default();
         }
-        let micros_per_unit = |cpu: Duration| cpu.as_secs_f64() * 1e6 / outcome.confirmed as f64;
+        let micros_per_unit = |cpu: Duration| cpu.as_secs_f64() * 1e6 / units as f64;
         Ok(Sample {
             cpu_micros: micros_per_unit(total + engine),
             engine_micros: micros_per_unit(engine),
-            rate: outcome.rate(),
+            rate: units as f64 / elapsed.as_secs_f64(),
             busiest_share: busiest.div_duration_f64(total),
         })
     }

@@ -1,0 +1,66 @@
+//! Cells that give wrs and Centrifugo the same work, on one node and on three nodes that share a Valkey.
+//!
+//! Every row starts new servers, and all channels have a history. A ratio above 1 favors wrs.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `service` | the servers of either product, and the loads on them |
+//! | `product` | what clients send to each product, and how they read its responses |
+//! | `node` | the configuration of Centrifugo |
+
+mod node;
+mod product;
+mod service;
+
+use std::io;
+
+use self::service::Service;
+use crate::requests::print_efficiency;
+use crate::run::{Run, print_ratio};
+use crate::workload::Sample;
+
+const RELAYS: usize = 3;
+
+pub fn run(run: &Run) -> io::Result<()> {
+    let Some(program) = run.centrifugo() else { return Ok(()) };
+    let start =
+        |engine, nodes| Ok((Service::wrs(run, engine, nodes)?, Service::centrifugo(run, program, engine, nodes)?));
+    if run.wants("centrifugo-node") {
+        compare(run, "one node", || start(None, 1))?;
+        let (mut ours, mut theirs) = start(None, 1)?;
+        let sizes = (theirs.bytes_per_idle_user()? / 1e3, ours.bytes_per_idle_user()? / 1e3);
+        print_ratio("Memory of an idle user with a channel, Centrifugo ÷ wrs", "", "kB", [sizes].into_iter())?;
+    }
+    if let Some(engine) = run.valkey().filter(|_| run.wants("centrifugo-relays")) {
+        compare(run, "three relays and their engine", || start(Some(engine), RELAYS))?;
+    }
+    Ok(())
+}
+
+fn compare(run: &Run, layout: &str, start: impl Fn() -> io::Result<(Service, Service)>) -> io::Result<()> {
+    print("Publishes to two subscribers", layout, &publishes(run, start()?)?)?;
+    print("Users who subscribe to five new channels", layout, &alternate(run, start()?, Service::log_in_users)?)?;
+    print("Offline users who get one message", layout, &alternate(run, start()?, Service::notify_offline_users)?)
+}
+
+fn publishes(run: &Run, (mut ours, mut theirs): (Service, Service)) -> io::Result<Vec<(Sample, Sample)>> {
+    let (mut our_load, mut their_load) = (ours.publishes()?, theirs.publishes()?);
+    run.alternate(|| our_load.sample(run.duration()), || their_load.sample(run.duration()))
+}
+
+fn alternate(
+    run: &Run,
+    (mut ours, mut theirs): (Service, Service),
+    load: fn(&mut Service) -> io::Result<Sample>,
+) -> io::Result<Vec<(Sample, Sample)>> {
+    run.alternate(|| load(&mut ours), || load(&mut theirs))
+}
+
+fn print(work: &str, layout: &str, rounds: &[(Sample, Sample)]) -> io::Result<()> {
+    print_efficiency(&format!("{work}, {layout} ÷ Centrifugo"), "", rounds)?;
+    if rounds.iter().any(|(ours, _)| ours.engine_micros > 0.0) {
+        let rates = rounds.iter().map(|(ours, theirs)| (1e3 / ours.engine_micros, 1e3 / theirs.engine_micros));
+        print_ratio(&format!("{work}, only the engine ÷ Centrifugo"), "", "k per CPU-second", rates)?;
+    }
+    Ok(())
+}
