@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use crate::base::name::WILDCARD;
+use crate::base::name::{WILDCARD, segments};
 
 /// The most segments of a channel name.
 const SEGMENTS_MAX: usize = 8;
@@ -169,7 +169,7 @@ impl ChannelPattern {
 
     #[inline]
     fn matches_by(&self, name: &str, is_match: impl Fn(&Segment, &str) -> bool) -> bool {
-        let mut actual = name.split(':');
+        let mut actual = segments(name);
         self.0.iter().all(|segment| actual.next().is_some_and(|actual| is_match(segment, actual)))
             && (actual.next().is_none() || self.0.last() == Some(&Segment::Wildcard))
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::channel_pattern::Token;
 use super::pattern_set::{Prefix, search};
-use crate::base::name::{ChannelName, SEPARATOR, WILDCARD};
+use crate::base::name::{ChannelName, SEPARATOR, WILDCARD, segments};
 use crate::base::shared_map::SharedMap;
 
 /// The patterns that start with the segments which lead to this node. A clone takes constant time.
@@ -79,7 +79,7 @@ impl<T> PatternMap<T> {
 
     /// Visits the value of each pattern that matches a name.
     pub(crate) fn for_each_match<'a>(&'a self, name: &ChannelName, mut visit: impl FnMut(&'a T)) {
-        _ = search(self, 0, false, name.as_str().split(SEPARATOR), &mut |value| {
+        _ = search(self, 0, false, segments(name.as_str()), &mut |value| {
             visit(value);
             ControlFlow::Continue(())
         });

@@ -5,10 +5,9 @@
 //! allocates nothing beyond the list, which matters because every JWT with a list of rights has its own.
 
 use std::ops::ControlFlow;
-use std::str::Split;
 
 use super::channel_pattern::{ChannelPattern, Token};
-use crate::base::name::SEPARATOR;
+use crate::base::name::segments;
 
 /// Patterns without placeholders, each with a value.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,11 +62,11 @@ impl<'a, T> Prefix<'a, T> for &'a [(ChannelPattern, T)] {
 }
 
 /// `patterns` match the first `depth` segments of a name, and `rest` are its other segments.
-pub(super) fn search<'a, T: 'a>(
+pub(super) fn search<'a, 'n, T: 'a>(
     patterns: impl Prefix<'a, T>,
     depth: usize,
     is_after_wildcard: bool,
-    mut rest: Split<'_, char>,
+    mut rest: impl Iterator<Item = &'n str> + Clone,
     visit: &mut impl FnMut(&'a T) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
     let segment = rest.next();
@@ -90,7 +89,7 @@ impl<T> PatternSet<T> {
 
     /// Visits the value of each pattern that covers a valid name.
     pub(crate) fn for_each_match(&self, name: &str, mut visit: impl FnMut(&T)) {
-        _ = search(&*self.0, 0, false, name.split(SEPARATOR), &mut |value| {
+        _ = search(&*self.0, 0, false, segments(name), &mut |value| {
             visit(value);
             ControlFlow::Continue(())
         });
@@ -98,7 +97,7 @@ impl<T> PatternSet<T> {
 
     /// Returns whether any one pattern covers a valid name or wildcard.
     pub(crate) fn covers(&self, name: &str) -> bool {
-        search(&*self.0, 0, false, name.split(SEPARATOR), &mut |_| ControlFlow::Break(())).is_break()
+        search(&*self.0, 0, false, segments(name), &mut |_| ControlFlow::Break(())).is_break()
     }
 }
 

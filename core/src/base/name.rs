@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::base::id::ChannelId;
+use crate::base::text::split;
 
 /// The maximum length of a name in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 200;
@@ -122,8 +123,14 @@ impl ChannelName {
 
     /// The first segment.
     pub(crate) fn namespace(&self) -> &str {
-        self.0.split(SEPARATOR).next().unwrap_or_default()
+        segments(&self.0).next().unwrap_or_default()
     }
+}
+
+/// The segments of a name or pattern.
+#[inline]
+pub(crate) fn segments(name: &str) -> impl Iterator<Item = &str> + Clone {
+    split(name, SEPARATOR as u8)
 }
 
 impl Borrow<str> for ChannelName {

@@ -103,7 +103,7 @@ pub(crate) fn position(bytes: &[u8], delimiter: u8) -> Option<usize> {
 
 /// Splits at every `delimiter`. See [`split_once`].
 #[inline]
-pub(crate) fn split(text: &str, delimiter: u8) -> impl Iterator<Item = &str> {
+pub(crate) fn split(text: &str, delimiter: u8) -> impl Iterator<Item = &str> + Clone {
     let mut rest = Some(text);
     std::iter::from_fn(move || {
         let text = rest.take()?;

@@ -55,6 +55,7 @@ impl<'a> ResponseHead<'a> {
 
     /// Writes a header. If the value contains a control character other than a tab, the header is omitted. Values may come from
     /// clients, so this prevents header injection.
+    #[inline]
     pub fn header(self, name: &'static str, value: &str) -> Self {
         // Check all bytes without an early exit, because nearly all values are valid.
         if value.bytes().fold(true, |good, byte| good & is_value_byte(byte)) {

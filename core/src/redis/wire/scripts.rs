@@ -312,7 +312,7 @@ impl Scripts {
 
     /// The key with a hash tag, such as a channel's name. It is also the channel of the key's notifications.
     pub(in crate::redis) fn key(&self, tag: &str) -> String {
-        format!("{}:{{{tag}}}", self.prefix)
+        [&self.prefix, ":{", tag, "}"].concat()
     }
 
     /// What all keys start with.
