@@ -12,6 +12,7 @@ use crate::peer_message::engine::{Existence, HistoryMessage, HistoryState};
 use crate::redis::scheduling::part::Part;
 use crate::redis::scheduling::port::{Failure, Port};
 use crate::redis::scheduling::queue::{Queued, REQUEST_WAIT, expiry_error};
+use crate::redis::scheduling::turns::FULL_WEIGHT;
 use crate::redis::shard_request::Open;
 use crate::redis::state::context::Context;
 use crate::redis::wire::scripts::{Call, Reply, natural};
@@ -25,9 +26,12 @@ const PENDING_MAX: usize = 1 << 17;
 /// One account may have one of so many parts of them.
 const ACCOUNT_SHARES: usize = 8;
 
+/// A request, and its weight in the turn of its account.
+type Job = (Queued<Open>, usize);
+
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Openings {
-    port: Port<Queued<Open>>,
+    port: Port<Job>,
     pending: usize,
     pending_by_account: AccountCounts,
 }
@@ -73,12 +77,13 @@ impl Openings {
         }
         self.pending += 1;
         self.pending_by_account.add(account);
-        self.send(cx, job);
+        let weight = if account.is_some() { 1 } else { FULL_WEIGHT };
+        self.send(cx, job, weight);
     }
 
-    fn send(&mut self, cx: &Context, job: Queued<Open>) {
+    fn send(&mut self, cx: &Context, job: Queued<Open>, weight: usize) {
         let name = job.request.name.clone();
-        self.port.call_for(cx, job.request.account.clone(), cx.scripts.history_tag(&name), job);
+        self.port.call_for(cx, job.request.account.clone(), cx.scripts.history_tag(&name), (job, weight));
     }
 
     fn finish(
@@ -98,23 +103,26 @@ impl Openings {
 }
 
 impl Part for Openings {
-    type Job = Queued<Open>;
+    type Job = Job;
 
-    const WEIGHT: usize = 1;
+    fn weight((_, weight): &Job) -> usize {
+        *weight
+    }
 
     fn port(&mut self) -> &mut Port<Self::Job> {
         &mut self.port
     }
 
-    fn build(&mut self, cx: &mut Context, job: &mut Self::Job) -> Option<Call> {
+    fn build(&mut self, cx: &mut Context, (job, weight): &mut Job) -> Option<Call> {
         let Open { name, limits, creates, .. } = &job.request;
         // A channel with a definition needs a history to have a cursor.
         let creates = *creates || is_defined(cx, name);
-        Some(cx.scripts.open(name, *limits, creates))
+        Some(cx.scripts.open(name, *limits, creates, *weight))
     }
 
-    fn on_reply(&mut self, cx: &mut Context, job: Self::Job, reply: Result<&Reply, Failure>) {
+    fn on_reply(&mut self, cx: &mut Context, (job, weight): Job, reply: Result<&Reply, Failure>) {
         match reply {
+            Ok(Reply::Integer(_)) if weight < FULL_WEIGHT => self.send(cx, job, FULL_WEIGHT),
             Ok(reply) => {
                 let found = decode(reply);
                 if found.is_none() {
@@ -123,7 +131,7 @@ impl Part for Openings {
                 self.finish(cx, &job, found.ok_or(StorageError::EngineUnavailable));
             }
             // The call is safe to repeat.
-            Err(Failure::Unconfirmed) if cx.now.since(job.since) < REQUEST_WAIT => self.send(cx, job),
+            Err(Failure::Unconfirmed) if cx.now.since(job.since) < REQUEST_WAIT => self.send(cx, job, weight),
             Err(Failure::Unavailable) if cx.now.since(job.since) >= REQUEST_WAIT => {
                 let error = expiry_error(cx.is_down(cx.scripts.history_tag(&job.request.name)));
                 self.finish(cx, &job, Err(error));

@@ -4,8 +4,10 @@
 local function open(arguments, at, _, first_key)
   local ABSENT, EXISTS, CREATED, RESULT = 0, 1, 2, '>dddddd'
   load_history(KEYS[first_key], arguments[at])
-  if not stored_header then
-    local creates, ample_memory = struct.unpack('BB', arguments[at + 1])
+  local creates, ample_memory, weight = struct.unpack('BBB', arguments[at + 1])
+  if weight < weight_of_search() then
+    return weight_of_search()
+  elseif not stored_header then
     return creates == 1 and create_empty(ample_memory) and struct.pack(RESULT, CREATED, log, 0, 0, 0, 0) or struct.pack('>d', ABSENT)
   end
   locate()

@@ -1,9 +1,11 @@
 -- Reads a page, like storage/src/machine/page.rs. It declares no flags, so that it also runs on a primary that refuses writes.
 -- `Scripts::read` encodes the request, and `decode_page` decodes the result.
-local PAGE_BYTES, PAGE_MESSAGES = 262144, 1024
 
 -- Renews or creates the loaded history. Returns the offset of the oldest message within the retention.
 local function renew(expiry, is_outdated, ample_memory)
+  -- A damaged history fails here, so that retries do not keep it from expiring.
+  locate()
+  local first = first_kept()
   if stored_header then
     if is_outdated then
       try_write('LSET', key, '-1', header())
@@ -16,8 +18,7 @@ local function renew(expiry, is_outdated, ample_memory)
     -- No message ever gets this log id. It changes before a history can have been created and have expired unseen.
     log = derive_log(key .. math.floor((now + derive_log(key)) / tonumber(expiry)))
   end
-  locate()
-  return (first_kept())
+  return first
 end
 
 -- Returns the offset before the page, and how many messages are lost: -1 for a reader without a cursor, and -2 for a cursor from
@@ -64,13 +65,14 @@ local function read_rows(after, wanted, newest, limit)
   return rows
 end
 
--- A read with less than the FULL_WEIGHT may return only that part of a page (`turns.rs`). Otherwise it returns the weight that it needs.
 local function read(arguments, at, _, first_key)
-  local FULL_WEIGHT = 16
   local expiry, is_outdated = load_history(KEYS[first_key], arguments[at])
   -- The relay has the rows of `held_log` after `held_after` and up to `held_last`. The reply leaves them out.
   local start_log, number, limit, weight, before_log, before_offset, held_log, held_after, held_last, has_before, from_end, ample_memory, kind =
     struct.unpack('>dddddddddBBBs', arguments[at + 1])
+  if weight < weight_of_search() then
+    return weight_of_search()
+  end
   local first, newest = renew(expiry, is_outdated, ample_memory), from_end == 1
   local start, lost = find_start(first, kind, start_log, number)
   local upto = last
@@ -81,9 +83,9 @@ local function read(arguments, at, _, first_key)
   local wanted = math.min(limit, upto - start)
   local held = held_log == log and held_after <= start and start < held_last and math.min(held_last - start, wanted) or 0
   local after, count = newest and upto - wanted or start + held, wanted - held
-  if count > 0 and weight < FULL_WEIGHT then
-    local size = bytes_before_offset(after + count + 1) - bytes_before_offset(after + 1)
-    local needed = math.ceil(FULL_WEIGHT * math.max(size / PAGE_BYTES, count / PAGE_MESSAGES))
+  if wanted > 0 and weight < FULL_WEIGHT then
+    -- Held rows count too, because the relay sends them to the reader.
+    local needed = weight_of(bytes_before_offset(after + count + 1) - bytes_before_offset(after - held + 1), wanted)
     if needed > weight then
       return needed
     end

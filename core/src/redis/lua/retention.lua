@@ -7,9 +7,18 @@ local function locate(length)
   list_start = last > 0 and last + 2 - (length or redis.call('LLEN', key)) or 1
 end
 
+-- The sizes of the rows that the whole call has examined.
+local examined_bytes = 0
+-- Returns the time of a row, and the sizes of all messages before it.
+local function examine(offset)
+  local row = redis.call('LINDEX', key, offset - list_start)
+  examined_bytes = examined_bytes + #row
+  return struct.unpack(ROW, row)
+end
+
 -- The sizes of all messages before an offset.
 local function bytes_before_offset(offset)
-  return offset > last and bytes or (select(2, struct.unpack(ROW, redis.call('LINDEX', key, offset - list_start))))
+  return offset > last and bytes or (select(2, examine(offset)))
 end
 
 -- Returns the first offset from `low` that matches, or `high`. All later ones must match too.
@@ -17,7 +26,7 @@ local function search(low, high, matches)
   local stride = 0
   while low < high do
     local probe = low + math.min(stride, math.floor((high - low) / 2))
-    local time, bytes_before = struct.unpack(ROW, redis.call('LINDEX', key, probe - list_start))
+    local time, bytes_before = examine(probe)
     if matches(time, bytes_before, probe) then
       high = probe
     else

@@ -24,7 +24,9 @@ pub(in crate::redis) trait Part {
     const IS_FOR_CLIENTS: bool = false;
 
     /// What a call counts towards its account's [turn](super::turns).
-    const WEIGHT: usize = FULL_WEIGHT;
+    fn weight(_job: &Self::Job) -> usize {
+        FULL_WEIGHT
+    }
 
     fn port(&mut self) -> &mut Port<Self::Job>;
 
@@ -117,7 +119,7 @@ impl<P: Part> AnyPart for P {
             let Some(call) = self.build(cx, &mut waiting.job) else { continue };
             calls += 1;
             bytes += call.arguments().iter().map(Vec::len).sum::<usize>();
-            pipeline.add_for(route.account(), P::WEIGHT, call, route.asks());
+            pipeline.add_for(route.account(), P::weight(&waiting.job), call, route.asks());
             self.port().on_sent(address, route, waiting);
         }
     }

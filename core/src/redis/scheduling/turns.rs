@@ -13,7 +13,7 @@ use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;
 use crate::base::boxed_map::{Boxable, BoxedMap};
 
-/// The weight of a call that may return a whole page. It must equal that in `read.lua`. The lowest weight is 1.
+/// The weight of a call that may return a whole page. It must equal that in `weight.lua`. The lowest weight is 1.
 pub(in crate::redis) const FULL_WEIGHT: usize = 16;
 /// A pipeline takes no further call of an account once its calls have this weight.
 const TURN_WEIGHT: usize = 4 * FULL_WEIGHT;

@@ -65,6 +65,7 @@ macro_rules! reading_script {
             include_str!("../lua/history.lua"),
             include_str!("../lua/retention.lua"),
             include_str!("../lua/empty.lua"),
+            include_str!("../lua/weight.lua"),
             include_str!(concat!("../lua/", $function, ".lua")),
             concat!("local run = ", $function, "\n"),
             include_str!("../lua/batch.lua")
@@ -468,13 +469,19 @@ impl Scripts {
         APPEND.call_with(keys.into_iter(), self.first_arguments(&history.name, history.limits).chain(arguments))
     }
 
-    /// A call that finds out whether a history exists. With `creates`, it creates an absent one.
-    pub(in crate::redis) fn open(&mut self, name: &ChannelName, limits: Retention, creates: bool) -> Call {
-        let request = vec![u8::from(creates), u8::from(self.has_ample_memory)];
+    /// A call that finds out whether a history exists. With `creates`, it creates an absent one. See [`Scripts::read`] for `weight`.
+    pub(in crate::redis) fn open(
+        &mut self,
+        name: &ChannelName,
+        limits: Retention,
+        creates: bool,
+        weight: usize,
+    ) -> Call {
+        let request = vec![u8::from(creates), u8::from(self.has_ample_memory), weight as u8];
         OPEN.call_with([self.history_key(name)].into_iter(), self.first_arguments(name, limits).chain([request]))
     }
 
-    /// The reply leaves out the rows that the relay has `held`. If the others exceed the call's `weight` in its account's turn, the
+    /// The reply leaves out the rows that the relay has `held`. If the page exceeds the call's `weight` in its account's turn, the
     /// reply is the weight that they need.
     pub(in crate::redis) fn read(
         &mut self,

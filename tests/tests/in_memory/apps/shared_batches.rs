@@ -151,17 +151,21 @@ fn a_user_gets_four_pages_or_many_small_reads_in_a_round_trip() {
             relays.request(0, "POST", &target, API_TOKEN, "Content-Type: application/x-ndjson\r\n", &lines);
         }
         let token = relays.jwt("eve", &json!({}));
-        let mut reads = request_reads(&mut relays, 0..rooms, &token);
-        let mut ended = Vec::new();
-        for _ in 0..6 {
-            relays.pass_round_trip(0);
-            let done: Vec<_> = reads.extract_if(.., |read| relays.response(read).is_some()).collect();
-            for read in &done {
-                assert_eq!(body(&relays.response(read).unwrap())["data"].as_array().unwrap().len(), count);
+        // The second time, the relay has the rows in its cache.
+        for _ in 0..2 {
+            let mut reads = request_reads(&mut relays, 0..rooms, &token);
+            let mut ended = Vec::new();
+            for _ in 0..6 {
+                relays.pass_round_trip(0);
+                let done: Vec<_> = reads.extract_if(.., |read| relays.response(read).is_some()).collect();
+                for read in &done {
+                    assert_eq!(body(&relays.response(read).unwrap())["data"].as_array().unwrap().len(), count);
+                }
+                ended.push(done.len());
             }
-            ended.push(done.len());
+            assert_eq!((reads.len(), ended.iter().max()), (0, Some(&expected)), "{count} of {size} bytes: {ended:?}");
+            relays.hold_packets(0, false);
         }
-        assert_eq!((reads.len(), ended.iter().max()), (0, Some(&expected)), "{count} of {size} bytes: {ended:?}");
     }
 }
 
@@ -179,4 +183,32 @@ fn subscriptions_whose_first_read_was_too_large_get_every_message_once() {
         let frames = relays.frames(&mut page);
         assert!(frames.iter().filter_map(|frame| frame["data"].as_str()).eq([large.as_str(), "5"]));
     });
+}
+
+#[test]
+fn large_messages_use_up_a_turn_even_if_none_is_returned() {
+    // Earlier small messages hide the large one from the estimate. The second target only opens the history.
+    for (small, target) in [(0, "/messages?since=now&wait=0"), (0, ""), (100, "/messages?since=now&wait=0")] {
+        let allow = json!({"channels": "room:*", "may": "receive"});
+        let room =
+            json!({"pattern": "pub-sub", "shared": true, "history": {"size": 1, "bytes": "1MiB"}, "allow": allow});
+        let mut relays = Relays::start_with_shards(Kind::Single, &[1], &json!({"room": room}), &[]);
+        relays.wait(SECOND);
+        for room in 0..9 {
+            for text in std::iter::repeat_n("x".to_owned(), small).chain(["x".repeat(900_000)]) {
+                relays.manage(0, "POST", &format!("/channels/room:{room}/messages"), &text);
+            }
+        }
+        let token = relays.jwt("eve", &json!({}));
+        relays.hold_packets(0, true);
+        let request = |room| relays.send(0, "GET", &format!("/channels/room:{room}{target}"), &token, "", "");
+        let mut waiting: Vec<_> = (0..9).map(request).collect();
+        for _ in 0..12 {
+            relays.pass_round_trip(0);
+            let is_done = |socket: &mut Socket| relays.response(socket).is_some_and(|response| response.status == 200);
+            let ended = waiting.extract_if(.., is_done).count();
+            assert!(ended <= 5, "{ended} of {target:?} after {small} small messages");
+        }
+        assert!(waiting.is_empty());
+    }
 }
