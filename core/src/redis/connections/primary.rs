@@ -30,8 +30,8 @@ enum Sent {
     /// Loads a script, or allows the next call on a slot that is being imported.
     Preparation,
     Request,
-    /// So many requests in one call.
-    Batch(usize),
+    /// So many requests in one call of the script with this hash.
+    Batch(usize, &'static str),
 }
 
 /// The next calls for a primary.
@@ -65,14 +65,21 @@ impl Pipeline {
         &self.by_account
     }
 
-    /// Joins consecutive calls for up to `histories_max` histories.
-    fn into_batches(self, histories_max: usize) -> impl Iterator<Item = (Call, Sent)> {
+    /// Joins consecutive calls for up to `histories_max` histories, except those of the `unbatched` scripts.
+    fn into_batches(
+        self,
+        histories_max: usize,
+        unbatched: &BTreeSet<&'static str>,
+    ) -> impl Iterator<Item = (Call, Sent)> {
         let mut calls = self.calls.into_iter().peekable();
         std::iter::from_fn(move || {
             let (first, sent) = calls.next()?;
+            let Some(hash) = first.script().map(|script| script.hash()).filter(|hash| !unbatched.contains(hash)) else {
+                return Some((first, sent));
+            };
             let others = std::iter::from_fn(|| calls.next_if(|(call, _)| batches::can_join(&first, call)));
             let others: Vec<Call> = others.take(histories_max - 1).map(|(call, _)| call).collect();
-            let sent = if others.is_empty() { sent } else { Sent::Batch(1 + others.len()) };
+            let sent = if others.is_empty() { sent } else { Sent::Batch(1 + others.len(), hash) };
             Some((batches::join(first, others), sent))
         })
     }
@@ -124,8 +131,8 @@ pub(in crate::redis) struct Primary {
     denial: Option<String>,
     /// Names the denied commands that only presence, feeds, webhooks, wildcards and the cleanup need.
     further_denial: Option<String>,
-    /// Whether the primary has refused a call for several histories.
-    needs_single_calls: bool,
+    /// The hashes of the scripts for which the primary has refused a call with several histories.
+    unbatched: BTreeSet<&'static str>,
 }
 
 impl Primary {
@@ -141,7 +148,7 @@ impl Primary {
             eviction: None,
             denial: None,
             further_denial: None,
-            needs_single_calls: false,
+            unbatched: BTreeSet::new(),
         }
     }
 
@@ -258,7 +265,7 @@ impl Primary {
         let scripts = pipeline.calls.iter().filter_map(|(call, _)| call.script());
         let missing = scripts.filter(|script| connections.loaded.insert(script.hash()));
         let loads: Vec<_> = missing.map(|script| (script.load(), Sent::Preparation)).collect();
-        let batches = pipeline.into_batches(if self.needs_single_calls { 1 } else { histories_max });
+        let batches = pipeline.into_batches(histories_max, &self.unbatched);
         let (calls, sent): (Vec<_>, _) = loads.into_iter().chain(batches).unzip();
         connections.calls = sent;
         connections.called = now;
@@ -308,8 +315,8 @@ impl Primary {
                     None
                 }
                 (Sent::Preparation, _) => matches!(reply, Reply::Error(_)).then(|| reply.complaint()),
-                (Sent::Batch(count), _) => {
-                    if batches::needs_single_calls(&reply) && !std::mem::replace(&mut self.needs_single_calls, true) {
+                (Sent::Batch(count, hash), _) => {
+                    if batches::needs_single_calls(&reply) && self.unbatched.insert(hash) {
                         reports.add(Event::EngineCallsSplit { reason: reports.redact(reply.complaint()) });
                     }
                     requests.extend(batches::split(reply, count));

@@ -97,6 +97,15 @@ fn each_history_of_a_call_has_its_own_error() {
             }
             assert_eq!(read_together(&mut relays, 0..5), ["0", "1", "2", "503", "4"], "{fault}");
             assert!(relays.node(0).lines.iter().any(|line| line.contains(fault)));
+
+            // Publishes still share their calls.
+            relays.hold_packets(0, true);
+            for room in [0, 1, 2, 4] {
+                relays.send(0, "POST", &format!("/channels/room:{room}/messages"), API_TOKEN, "", "x");
+            }
+            relays.engine().script_calls = 0;
+            relays.hold_packets(0, false);
+            assert!(matches!(relays.engine().script_calls, 1..=2), "{fault}");
         }
     }
 }
