@@ -318,7 +318,7 @@ impl Link {
         if let Some(primary) = topology.primary(address) {
             primary.fail(*now, reason, reports);
         }
-        topology.on_primary_failed(*now, reason);
+        self.cx.on_primary_failed(reason);
         self.end_subscriptions(address);
         self.end_calls(address, &[]);
     }

@@ -294,8 +294,10 @@ impl Openings {
                 }
                 None => {
                     let error = match self.pending.get(&name).map(|pending| pending.stage) {
-                        // The store would have reported an outage by now.
-                        Some(Stage::Asked { .. }) => CreateError::Store(StorageError::RelayOverloaded),
+                        Some(Stage::Asked { .. }) if is_progressing => {
+                            CreateError::Store(StorageError::RelayOverloaded)
+                        }
+                        Some(Stage::Asked { .. }) => STORE_UNAVAILABLE,
                         _ => CreateError::Unavailable,
                     };
                     self.finish(&name, Err(error));

@@ -133,7 +133,7 @@ impl Part for Openings {
             // The call is safe to repeat.
             Err(Failure::Unconfirmed) if cx.now.since(job.since) < REQUEST_WAIT => self.send(cx, job, weight),
             Err(Failure::Unavailable) if cx.now.since(job.since) >= REQUEST_WAIT => {
-                let error = expiry_error(cx.is_down(cx.scripts.history_tag(&job.request.name)));
+                let error = expiry_error(cx, job.since, cx.is_down(cx.scripts.history_tag(&job.request.name)));
                 self.finish(cx, &job, Err(error));
             }
             Err(_) => self.finish(cx, &job, Err(StorageError::EngineUnavailable)),

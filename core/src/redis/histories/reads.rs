@@ -92,7 +92,7 @@ impl Reads {
             queue.retain(cx, |cx, Queued { shard, since, request }, is_down| {
                 let stays = request.persists || !is_down && cx.now.since(*since) < REQUEST_WAIT;
                 if !stays {
-                    let error = expiry_error(is_down || self.withheld_at >= Some(*since));
+                    let error = expiry_error(cx, *since, is_down || self.withheld_at >= Some(*since));
                     cx.outbox.send(*shard, HistoryMessage::ReadFailed { ticket: request.ticket, error });
                 }
                 stays

@@ -91,8 +91,8 @@ impl Writes {
         self.shares.expire(cx.now);
         self.queue.retain(cx, |cx, name, is_down| {
             let (Some(waiting), now) = (self.waiting.get_mut(name), cx.now) else { return false };
-            let error = expiry_error(is_down || !cx.definitions.is_loaded());
             while let Some(append) = waiting.pop_front_if(|append| is_down || now.since(append.since) >= REQUEST_WAIT) {
+                let error = expiry_error(cx, append.since, is_down || !cx.definitions.is_loaded());
                 respond(cx, append, Err(error));
             }
             !waiting.is_empty() || self.waiting.remove(name).is_none()

@@ -20,8 +20,12 @@ pub(in crate::redis) const REDIRECT_WAIT: Duration = Duration::from_secs(5);
 pub(in crate::redis) const REDIRECT_DELAY: Duration = Duration::from_millis(100);
 
 /// The error for a request that has expired in its queue. Unless an outage has blocked that, it has waited behind other requests.
-pub(in crate::redis) fn expiry_error(is_blocked: bool) -> StorageError {
-    if is_blocked { StorageError::EngineUnavailable } else { StorageError::RelayOverloaded }
+pub(in crate::redis) fn expiry_error(cx: &Context, since: Time, is_blocked: bool) -> StorageError {
+    if is_blocked || cx.has_failed_since(since) {
+        StorageError::EngineUnavailable
+    } else {
+        StorageError::RelayOverloaded
+    }
 }
 
 /// A request, its shard, and when it arrived.

@@ -38,6 +38,8 @@ pub(in crate::redis) struct Context {
     /// The distance between the slots that can have marks. It is 1 except in simulations.
     pub(in crate::redis) slot_stride: u16,
     last_serial: u64,
+    /// When the connections to a primary last failed.
+    failed_at: Option<Time>,
 }
 
 impl Context {
@@ -63,12 +65,23 @@ impl Context {
             has_small_limits: false,
             slot_stride: 1,
             last_serial: 0,
+            failed_at: None,
         }
     }
 
     /// Whether the primary of a hash tag has been unavailable for so long that requests are refused.
     pub(in crate::redis) fn is_down(&self, tag: &str) -> bool {
         self.topology.is_down(self.now, self.topology.owner(slot_of(tag)))
+    }
+
+    pub(in crate::redis) fn on_primary_failed(&mut self, reason: &str) {
+        self.failed_at = Some(self.now);
+        self.topology.on_primary_failed(self.now, reason);
+    }
+
+    /// A primary that accepts connections but no calls, as during `CLIENT PAUSE`, fails repeatedly without being down.
+    pub(in crate::redis) fn has_failed_since(&self, time: Time) -> bool {
+        self.failed_at >= Some(time)
     }
 
     /// Whether the limits of every live relay are known.
