@@ -191,6 +191,8 @@ for (const version of Object.keys(PACKAGES)) {
     test('a prompt that could not be sent stays for a retry', async (t) => {
       const app = new Application(t, version);
       const [tab] = await app.openTabs(1);
+      // This route names no user, and the client reports its own only with the next frame.
+      await soon(() => tab.client.user, app.user);
       app.intercept = ({ method }) => (method === 'POST' ? new Response('', { status: 503 }) : undefined);
       await tab.chat.sendMessage({ text: 'weather Oslo' });
       await app.reloaded();
