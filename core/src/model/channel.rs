@@ -41,6 +41,8 @@ pub(crate) const CONTROLS_SINCE: u8 = 10;
 pub(crate) const FORMAT_5_SINCE: u8 = 11;
 /// The version that introduced storage format 6, which changes how records are evicted, and tracks the failures of a queue.
 pub(crate) const FORMAT_6_SINCE: u8 = 12;
+/// The version that introduced a cap on the bytes of a page.
+pub(crate) const PAGE_CAPS_SINCE: u8 = 12;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// The longest `keep` of a work queue, in milliseconds.

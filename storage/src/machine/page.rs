@@ -7,7 +7,7 @@ use super::header::History;
 use super::history::{MessageRow, message_key, scan_messages};
 use super::map::{Direction, Map, Result};
 use super::rows;
-use crate::protocol::{Batch, Blob, ChannelKey, PAGE_BYTES, Page, Resume, Start, Wanted, page_scale};
+use crate::protocol::{Batch, Blob, ChannelKey, PAGE_BYTES, Page, PageLimit, Resume, Start, Wanted};
 
 /// The most bytes of frames in an ordinary page or a list of tasks, unless the first frame alone is longer.
 pub(crate) fn page_bytes() -> usize {
@@ -88,15 +88,17 @@ impl Reader<'_> {
 
     /// Returns the messages in `(start, upto]` that fit into a page, and the offset before the first.
     fn copy(&self, start: u64, upto: u64, wanted: &Wanted) -> Result<(u64, Vec<Stored>)> {
-        let start = if wanted.newest { start.max(upto.saturating_sub(wanted.limit)) } else { start };
-        let upto = upto.min(start.saturating_add(wanted.limit));
+        let limit = PageLimit::decode(wanted.limit);
+        let start = if wanted.newest { start.max(upto.saturating_sub(limit.messages())) } else { start };
+        let upto = upto.min(start.saturating_add(limit.messages()));
         let direction = if wanted.newest { Direction::Backward } else { Direction::Forward };
         // The end of a stream does not displace the newest message.
         let count_min = if wanted.newest && self.history.is_closed && upto == self.history.last { 2 } else { 1 };
+        let bytes_max = limit.bytes().min(page_bytes() * limit.scale());
         let (mut messages, mut bytes) = (Vec::new(), 0);
         scan_messages(self.map, self.channel, start + 1..upto + 1, direction, |_, row, frame| {
             bytes += frame.len();
-            let fits = bytes <= page_bytes() * page_scale(wanted.limit) || messages.len() < count_min;
+            let fits = bytes <= if messages.len() < count_min { limit.first_bytes() } else { bytes_max };
             if fits {
                 messages.push((row, frame.to_vec()));
             }

@@ -7,6 +7,7 @@ mod blob;
 mod controls;
 mod node;
 mod offerer;
+mod page_limit;
 mod request;
 mod response;
 #[cfg(test)]
@@ -28,9 +29,10 @@ pub use node::{
     BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
 };
 pub use offerer::Offerer;
+pub use page_limit::{PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, PageLimit};
 pub use request::{
-    Append, AppendOptions, Feeds, Message, Messages, MixedTasks, Operation, PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX,
-    Quota, Record, Records, Replacement, Request, Start, Target, TaskTerms, Wanted, Write, page_scale,
+    Append, AppendOptions, Feeds, Message, Messages, MixedTasks, Operation, Quota, Record, Records, Replacement,
+    Request, Start, Target, TaskTerms, Wanted, Write,
 };
 pub use response::{
     Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting, Written,

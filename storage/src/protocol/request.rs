@@ -550,24 +550,12 @@ pub enum Start {
     Age(u64),
 }
 
-/// The most bytes of frames in an ordinary page, unless the first frame alone is longer.
-pub const PAGE_BYTES: usize = 256 << 10;
-/// The [`Wanted::limit`] of a full ordinary page.
-pub const PAGE_MESSAGES: u64 = 1_024;
-/// The size of the largest page, in ordinary pages. It fits into one frame of a link between nodes.
-pub const PAGE_SCALE_MAX: u64 = 16;
-
-/// The size of a page with this [`Wanted::limit`], in ordinary pages. A reader asks for more bytes by asking for more messages, which
-/// needs no new field. A store of an older version responds with ordinary pages.
-pub fn page_scale(limit: u64) -> usize {
-    (limit / PAGE_MESSAGES).clamp(1, PAGE_SCALE_MAX) as usize
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Wanted {
     pub start: Start,
     /// Only messages before this one.
     pub before: Option<Cursor>,
+    /// An encoded [`PageLimit`](super::PageLimit).
     pub limit: u64,
     /// Whether to return the newest of them rather than the oldest, if there are more.
     pub newest: bool,

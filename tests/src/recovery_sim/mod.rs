@@ -36,7 +36,7 @@ use endpoint::Endpoints;
 use ledger::Ledger;
 pub use plan::{Consumer, Deployment, Fault, Plan};
 use plan::{FEED, Failure, QUEUE};
-pub use replay::replay_round_trips;
+pub use replay::{ReplayCost, replay_costs};
 use servers::Servers;
 
 /// The interval at which clients and endpoints act.

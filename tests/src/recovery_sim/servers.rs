@@ -77,6 +77,11 @@ impl Servers {
         self.now
     }
 
+    /// What the engine has returned to all relays. Returns `None` in the other deployments.
+    pub(super) fn script_reply_bytes(&self) -> Option<usize> {
+        if let Processes::Relays(fleet) = &self.processes { Some(fleet.engine.script_reply_bytes) } else { None }
+    }
+
     fn node(&mut self, server: usize) -> &mut Node {
         match &mut self.processes {
             Processes::Node(node) => node,

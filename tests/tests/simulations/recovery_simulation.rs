@@ -34,17 +34,37 @@ fn the_seeds_cover_every_consumer_on_every_deployment() {
     }
 }
 
+/// Each store, and the prefix of its channels.
+const STORES: [(&str, Deployment, &str); 3] = [
+    ("memory", Deployment::Cluster, "room:1"),
+    ("disk", Deployment::Cluster, "stream:ada:1"),
+    ("Redis", Deployment::Relays, "stream:ada:1"),
+];
+
 #[test]
 fn a_connection_replays_fifty_channels_in_a_few_round_trips() {
-    for (store, deployment, prefix) in [
-        ("memory", Deployment::Cluster, "room:1"),
-        ("disk", Deployment::Cluster, "stream:ada:1"),
-        ("Redis", Deployment::Relays, "stream:ada:1"),
-    ] {
-        let counts =
-            recovery_sim::replay_round_trips(deployment, prefix).unwrap_or_else(|why| panic!("{store}: {why}"));
-        println!("{store}: {counts:?}");
-        assert!(counts.iter().all(|count| *count <= 15), "{store}: {counts:?}");
+    for (store, deployment, prefix) in STORES {
+        let costs = recovery_sim::replay_costs(deployment, prefix, 50, &[200; 50]).expect(store);
+        println!("{store}: {costs:?}");
+        assert!(costs.iter().all(|cost| cost.round_trips <= 15), "{store}: {costs:?}");
+    }
+}
+
+#[test]
+fn a_replay_reads_each_message_once_even_if_later_ones_are_larger() {
+    const CHANNELS: usize = 6;
+    for (store, deployment, prefix) in STORES {
+        // The first page has 16 messages. The first large one exceeds the next page, or fits into it alone.
+        for large in [30_000, 15_000] {
+            let sizes = [vec![20; 16], vec![large; 4]].concat();
+            let costs = recovery_sim::replay_costs(deployment, prefix, CHANNELS, &sizes).expect(store);
+            // One of three nodes has the messages itself, whereas every relay reads them.
+            let copies = if deployment == Deployment::Cluster { costs.len() - 1 } else { costs.len() };
+            let needed = copies * CHANNELS * sizes.iter().sum::<usize>();
+            let percent = 100 * costs.iter().map(|cost| cost.bytes).sum::<usize>() / needed;
+            println!("{store}: {percent} %");
+            assert!((100..115).contains(&percent), "{store}: {percent} % with {large} bytes: {costs:?}");
+        }
     }
 }
 

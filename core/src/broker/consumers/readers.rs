@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wrs_storage::protocol::{PAGE_BYTES, PAGE_MESSAGES};
+use wrs_storage::protocol::{PAGE_BYTES, PAGE_MESSAGES, PageLimit};
 
 use crate::auth::account::Account;
 use crate::base::boxed_map::BoxedMap;
@@ -26,7 +26,7 @@ use crate::broker::router::Sender;
 use crate::broker::router::table::{Receiver, SlotIndex};
 use crate::broker::store;
 use crate::effect::Effect;
-use crate::model::channel::Slow;
+use crate::model::channel::{PAGE_CAPS_SINCE, Slow};
 use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::{Page, Ticket, Wanted};
 use crate::telemetry::metrics::Counter;
@@ -160,8 +160,13 @@ impl Readers {
         account: Option<Account>,
         channel: ChannelId,
         reader: Reader,
-        wanted: Wanted,
+        mut wanted: Wanted,
     ) -> Ticket {
+        // An older node may have joined since the reader got a share of a page. `replay` then shortens the page.
+        let messages = PageLimit::decode(wanted.limit).messages();
+        if wanted.limit != messages && !bus.all_support(PAGE_CAPS_SINCE) {
+            wanted.limit = messages;
+        }
         let ticket = bus.next_ticket();
         let (translated, group_pages) = Default::default();
         self.queries
@@ -308,7 +313,7 @@ impl Readers {
         if let Some((reading, _)) = reading(bus, channel) {
             reading.apart.insert(key.0, CatchingUp { at, standing: CatchUpState::Asked });
             let limit = match self.page_sizes.get_mut(&key) {
-                _ if needs_small_pages(bus) => SMALL_PAGE_MESSAGES,
+                _ if needs_small_pages(bus) => self.share_of(key).limit(SMALL_PAGE_MESSAGES, SMALL_PAGE_BYTES),
                 Some(size) => size.next_limit(bus.now, bus.config.send_buffer_bytes_max),
                 None => PAGE_MESSAGES,
             };
@@ -316,6 +321,10 @@ impl Readers {
                 (bus.common.quotas.account(key.0), Wanted { limit, ..following(Since::Cursor(at)) });
             self.query_for(bus, account, channel, Reader::Subscriber(key), wanted);
         }
+    }
+
+    fn share_of(&self, key: Key) -> PageShare {
+        self.page_sizes.get(&key).map_or(PageShare::WHOLE, PageSize::share)
     }
 
     pub(in crate::broker) fn remove_subscriber(&mut self, key: Key) {
@@ -471,7 +480,7 @@ impl Readers {
         mut page: Box<Page>,
     ) -> Replay {
         let is_small = needs_small_pages(bus);
-        let share = self.page_sizes.get(&key).map_or(PageShare::WHOLE, PageSize::share);
+        let share = self.share_of(key);
         if is_small {
             share.cut(&mut page, SMALL_PAGE_MESSAGES as usize, SMALL_PAGE_BYTES);
         } else if share != PageShare::WHOLE {
@@ -508,8 +517,10 @@ impl Readers {
     }
 
     /// After the first page of one of a connection's many subscriptions: limits the next page to the expected rest of the history.
-    pub(in crate::broker) fn fit_next_page(&mut self, replay: &mut Replay) {
-        if let Some(size) = self.page_sizes.get_mut(&Key::of(replay.client)) {
+    pub(in crate::broker) fn fit_next_page(&mut self, bus: &Bus, replay: &mut Replay) {
+        if let Some(size) = self.page_sizes.get_mut(&Key::of(replay.client))
+            && bus.all_support(PAGE_CAPS_SINCE)
+        {
             size.fit_rest(&replay.page);
             replay.next_page = size.share();
         }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use wrs_storage::protocol::{PAGE_BYTES, Verdict, page_scale};
+use wrs_storage::protocol::{PageLimit, Verdict};
 
 use super::Place;
 use super::duplicates::Senders;
@@ -422,8 +422,9 @@ impl HistoryLog {
     /// Copies as many messages in `(start, end]` as fit into a page, from the end if `newest` is set. Also returns the
     /// offset range that was copied, in the same notation.
     fn copy_range(&self, start: u64, end: u64, limit: u64, newest: bool) -> (Vec<PageRun>, Bytes, (u64, u64)) {
-        let start = if newest { start.max(end.saturating_sub(limit)) } else { start };
-        let end = end.min(start.saturating_add(limit));
+        let limit = PageLimit::decode(limit);
+        let start = if newest { start.max(end.saturating_sub(limit.messages())) } else { start };
+        let end = end.min(start.saturating_add(limit.messages()));
         let size = |range: &std::ops::Range<usize>| range.end - range.start;
         let mut frames = Vec::with_capacity(end.saturating_sub(start).min(CHUNK_MESSAGES) as usize);
         for batch in self.runs_behind(start).take_while(|batch| batch.first <= end) {
@@ -443,7 +444,8 @@ impl HistoryLog {
         let mut skipped = 0;
         // The end of a stream must not displace the newest message.
         let is_end_first = newest && end == self.last && self.closed_at().is_some();
-        while bytes > PAGE_BYTES * page_scale(limit) && frames.len() - skipped > 1 + usize::from(is_end_first) {
+        let count_min = 1 + usize::from(is_end_first);
+        while bytes > if frames.len() - skipped > count_min { limit.bytes() } else { limit.first_bytes() } {
             let gone = if newest { frames.get(skipped) } else { frames.last() };
             bytes -= gone.map_or(0, |(_, (range, _))| size(range));
             if newest { skipped += 1 } else { frames.truncate(frames.len() - 1) }
@@ -524,6 +526,8 @@ impl HistoryLog {
 
 #[cfg(test)]
 mod tests {
+    use wrs_storage::protocol::PAGE_BYTES;
+
     use proptest::prelude::*;
 
     use super::*;

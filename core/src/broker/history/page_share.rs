@@ -1,9 +1,9 @@
 //! A fraction of a page, so that a connection can read many short histories at once in the memory of a few pages.
 //!
-//! A share is estimated from a subscription's first page. The stores limit a read only by messages and by whole pages of bytes, so the
-//! reader's shard cuts off what exceeds the share. All later pages are whole, so a wrong estimate costs one read.
+//! A share is estimated from a subscription's first page. The store returns no more than the share, even if that leaves the page
+//! empty. All later pages are whole, so a wrong estimate costs one round trip.
 
-use wrs_storage::protocol::{PAGE_BYTES, PAGE_MESSAGES};
+use wrs_storage::protocol::{PAGE_BYTES, PAGE_MESSAGES, PageLimit};
 
 use super::page::shorten;
 use crate::codec::frame;
@@ -46,8 +46,16 @@ impl PageShare {
     }
 
     /// This share of a whole page's messages or bytes.
-    pub(super) fn of(self, whole: usize) -> usize {
+    fn of(self, whole: usize) -> usize {
         whole / usize::from(PARTS) * self.parts()
+    }
+
+    /// The limit of a read for this share of `messages` and `bytes`. A whole page has no cap, so that any message fits.
+    pub(in crate::broker) fn limit(self, messages: u64, bytes: usize) -> u64 {
+        if self == PageShare::WHOLE {
+            return messages;
+        }
+        PageLimit::capped(self.of(messages as usize) as u32, self.of(bytes) as u32).encode()
     }
 
     /// Shortens a page to this share of `messages` and `bytes`. Only a whole page keeps a first message that is larger.

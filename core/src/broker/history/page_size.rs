@@ -61,7 +61,7 @@ impl PageSize {
         }
         self.requested = now;
         let pages = (1 << self.doublings).min(send_buffer / PAGE_BYTES).max(1);
-        self.share.of(PAGE_MESSAGES as usize * pages) as u64
+        self.share.limit(PAGE_MESSAGES * pages as u64, PAGE_BYTES)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use wrs_storage::protocol::{Start, Wanted, page_scale};
+use wrs_storage::protocol::{PageLimit, Start, Wanted};
 
 use super::channel::Reader;
 use super::subscriptions::{Subscriptions, WaitingRead};
@@ -154,7 +154,7 @@ impl Reads {
                     false => Some(((route, read), None)),
                 };
                 let Some((waiting, serial)) = ready else { continue };
-                taken += page_scale(waiting.1.request.wanted.limit);
+                taken += PageLimit::decode(waiting.1.request.wanted.limit).scale();
                 let same = sent.iter_mut().find_map(|sent| match sent {
                     SentRead::Page { reads, weight, .. }
                         if *weight >= waiting.0.weight_min()

@@ -37,11 +37,9 @@ local function find_start(first, kind, start_log, number)
   return first - 1, -1
 end
 
--- Returns the oldest or `newest` of the `wanted` rows after an offset, as far as they fit into a page with this limit.
-local function read_rows(after, wanted, newest, limit)
-  local PAGE_SCALE_MAX, ROW_BYTES, ROWS_PER_CALL = 16, 35, 16
-  -- See `page_scale` in storage/src/protocol/request.rs.
-  local page_bytes = PAGE_BYTES * math.max(1, math.min(math.floor(limit / PAGE_MESSAGES), PAGE_SCALE_MAX))
+-- Returns the oldest or `newest` of the `wanted` rows after an offset, as far as they fit into a page (`PageLimit`).
+local function read_rows(after, wanted, newest, page_bytes, first_bytes)
+  local ROW_BYTES, ROWS_PER_CALL = 35, 16
   -- The end of a stream does not displace the newest message.
   local count_min = newest and closed == 1 and after + wanted == last and 2 or 1
   local rows, size, is_full = {}, 0, false
@@ -52,7 +50,7 @@ local function read_rows(after, wanted, newest, limit)
     for index = 1, count do
       local row = range[newest and count + 1 - index or index]
       size = size + #row - ROW_BYTES
-      is_full = size > page_bytes and #rows >= count_min
+      is_full = size > (#rows < count_min and first_bytes or page_bytes)
       if is_full then
         break
       end
@@ -68,8 +66,8 @@ end
 local function read(arguments, at, _, first_key)
   local expiry, is_outdated = load_history(KEYS[first_key], arguments[at])
   -- The relay has the rows of `held_log` after `held_after` and up to `held_last`. The reply leaves them out.
-  local start_log, number, limit, weight, before_log, before_offset, held_log, held_after, held_last, has_before, from_end, ample_memory, kind =
-    struct.unpack('>dddddddddBBBs', arguments[at + 1])
+  local limit, page_bytes, first_bytes, start_log, number, weight, before_log, before_offset, held_log, held_after, held_last,
+    has_before, from_end, ample_memory, kind = struct.unpack('>dddddddddddBBBs', arguments[at + 1])
   if weight < weight_of_search() then
     return weight_of_search()
   end
@@ -90,7 +88,7 @@ local function read(arguments, at, _, first_key)
       return needed
     end
   end
-  local rows = count > 0 and read_rows(after, count, newest, limit) or {}
+  local rows = count > 0 and read_rows(after, count, newest, page_bytes, first_bytes) or {}
   local before, has_more = newest and upto - #rows or start, held + #rows < upto - start
   -- A trim needs the keys of the marks, with which a read would fail while its slot moves. So the relay sends another call for that,
   -- unless the history is so busy that its appends trim it.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use wrs_storage::protocol::Cursor;
+use wrs_storage::protocol::{Cursor, PageLimit};
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
@@ -48,21 +48,20 @@ impl HeldRows {
         [self.before.log, self.before.offset, self.last()]
     }
 
-    /// Joins `count` rows after an offset and those that the engine has sent. Also returns whether some did not fit into `bytes_max`,
-    /// which must equal the limit in `read.lua`.
+    /// Joins `count` rows after an offset and those that the engine has sent. Also returns whether some did not fit into the page.
     pub(in crate::redis) fn complete(
         &self,
         after: u64,
         count: u64,
         sent: &Bytes,
-        bytes_max: usize,
+        limit: PageLimit,
     ) -> Option<(Vec<u8>, bool)> {
         let start = usize::try_from(after.checked_sub(self.before.offset)?).ok()?;
         let end = start.checked_add(usize::try_from(count).ok()?).filter(|end| *end <= self.rows.len())?;
         let (mut page, mut size) = (Vec::new(), 0);
         for row in self.rows.range(start..end).cloned().chain(split(sent.clone())) {
             size += row.len().saturating_sub(size_of::<u32>() + ROW_BYTES);
-            if size > bytes_max && !page.is_empty() {
+            if size > if page.is_empty() { limit.first_bytes() } else { limit.bytes() } {
                 return Some((page, true));
             }
             page.extend_from_slice(&row);
@@ -134,7 +133,7 @@ impl RowCache {
 mod tests {
     use std::ops::Range;
 
-    use wrs_storage::protocol::PAGE_BYTES;
+    use wrs_storage::protocol::PAGE_MESSAGES;
 
     use super::*;
 
@@ -167,8 +166,11 @@ mod tests {
         assert_eq!(add(&mut cache, "a:1", 7, 7..10, 500), Some([7, 4, 9]));
         assert_eq!(add(&mut cache, "a:1", 7, 11..14, 500), Some([7, 4, 9]));
         let held = cache.get(&ChannelName::parse("a:1").unwrap()).unwrap();
-        assert_eq!(held.complete(5, 4, &rows(10..12, 500), PAGE_BYTES), Some((rows(6..12, 500).to_vec(), false)));
-        assert_eq!(held.complete(5, 5, &Bytes::new(), PAGE_BYTES), None);
+        assert_eq!(
+            held.complete(5, 4, &rows(10..12, 500), PageLimit::decode(PAGE_MESSAGES)),
+            Some((rows(6..12, 500).to_vec(), false))
+        );
+        assert_eq!(held.complete(5, 5, &Bytes::new(), PageLimit::decode(PAGE_MESSAGES)), None);
         assert_eq!(add(&mut cache, "a:1", 7, 2..4, 500), Some([7, 1, 3]));
         assert_eq!(add(&mut cache, "a:1", 8, 4..5, 500), Some([8, 3, 4]));
         cache.expire(Time::ZERO + AGE_MAX);
@@ -184,6 +186,9 @@ mod tests {
         }
         assert_eq!(cache.channels.len(), 8);
         let held = cache.get(&ChannelName::parse("a:9").unwrap()).unwrap();
-        assert_eq!(held.complete(9, 41, &Bytes::new(), PAGE_BYTES), Some((rows(10..12, 100_000).to_vec(), true)));
+        assert_eq!(
+            held.complete(9, 41, &Bytes::new(), PageLimit::decode(PAGE_MESSAGES)),
+            Some((rows(10..12, 100_000).to_vec(), true))
+        );
     }
 }

@@ -6,8 +6,7 @@ use std::sync::OnceLock;
 use bytes::{Buf, BufMut, Bytes};
 use sha1::{Digest, Sha1};
 use wrs_storage::protocol::{
-    Batch, Blob, Cursor, LOG_IDS, PAGE_BYTES, Page, Publisher, Refusal, Resume, ShardAddr, Start, StrictKeys, Wanted,
-    page_scale,
+    Batch, Blob, Cursor, LOG_IDS, Page, PageLimit, Publisher, Refusal, Resume, ShardAddr, Start, StrictKeys, Wanted,
 };
 
 use super::held_rows::{HeldRows, ROW_BYTES};
@@ -498,8 +497,9 @@ impl Scripts {
             Start::Last(count) => ("last", 0, count),
             Start::Age(millis) => ("age", 0, millis),
         };
-        let mut request = Vec::with_capacity(88);
-        put_doubles(&mut request, &[log, number, wanted.limit, weight as u64]);
+        let (mut request, limit) = (Vec::with_capacity(104), PageLimit::decode(wanted.limit));
+        put_doubles(&mut request, &[limit.messages(), limit.bytes() as u64, limit.first_bytes() as u64]);
+        put_doubles(&mut request, &[log, number, weight as u64]);
         put_doubles(&mut request, &wanted.before.map_or([0; 2], |before| [before.log, before.offset]));
         put_doubles(&mut request, &held.map_or([0; 3], HeldRows::extent));
         request.extend([wanted.before.is_some(), wanted.newest, self.has_ample_memory].map(u8::from));
@@ -624,7 +624,7 @@ pub(in crate::redis) fn decode_page(
     let ((batches, count), is_shortened) = match omitted {
         0 => (decode_rows(&rows)?, false),
         _ => held?
-            .complete(before, omitted, &rows, PAGE_BYTES * page_scale(wanted.limit))
+            .complete(before, omitted, &rows, PageLimit::decode(wanted.limit))
             .and_then(|(rows, is_shortened)| Some((decode_rows(&rows)?, is_shortened)))?,
     };
     let page = Page {
