@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use serde_json::json;
+use wrs_core::shared::Reply;
 
 use super::app::{API_TOKEN, body};
 use super::relays::{Kind, Relays, Socket, on_each_engine};
@@ -108,6 +109,21 @@ fn each_history_of_a_call_has_its_own_error() {
             assert!(matches!(relays.engine().script_calls, 1..=2), "{fault}");
         }
     }
+}
+
+#[test]
+fn failed_reads_do_not_keep_a_damaged_history_from_expiring() {
+    let mut relays = start(Kind::Single);
+    publish_numbers(&mut relays, 0..3);
+    assert_eq!(read_together(&mut relays, 0..3), ["0", "1", "2"]);
+    let keys = ["wrs:{room:1}", "wrs:{room:2}"];
+    relays.command(&["LSET", keys[1], "0", "damaged"]);
+    for key in keys {
+        relays.command(&["PEXPIRE", key, "60000"]);
+    }
+    assert_eq!(read_together(&mut relays, 0..3), ["0", "1", "503"]);
+    let is_renewed = keys.map(|key| matches!(relays.command(&["PTTL", key]), Reply::Integer(60_001..)));
+    assert_eq!(is_renewed, [true, false]);
 }
 
 #[test]
