@@ -171,6 +171,9 @@ impl From<Rejection> for Problem {
                 "This address has reached its client limit (WRS_MAX_CLIENTS_PER_ADDRESS). Close another connection first.",
                 RETRY_AFTER,
             ).because(Reason::ClientLimit),
+            Rejection::RelayOverloaded => {
+                Problem::unavailable("Too many requests for shared channels are waiting on this relay. Retry later.", RETRY_AFTER)
+            }
             Rejection::Unavailable => {
                 Problem::unavailable("The channel is temporarily unavailable. Retry later.", RETRY_AFTER)
             }

@@ -191,6 +191,8 @@ pub(crate) enum Rejection {
     JwtRevoked,
     /// The cluster cannot decide now.
     Unavailable,
+    /// The read of its first page has waited behind too many other requests.
+    RelayOverloaded,
 }
 
 /// Messages that were published together.

@@ -311,8 +311,10 @@ impl Openings {
         while self.has_work() && self.allowance.is_left(bus.now) {
             self.allowance.spend(bus.now, 0);
             if let Some((tag, result)) = self.results.pop_front() {
-                if result.is_ok() {
-                    self.progress = bus.now;
+                match result {
+                    Ok(_) => self.progress = bus.now,
+                    Err(CreateError::Store(StorageError::RelayOverloaded)) => bus.limit_reached(Limit::EngineQueue),
+                    Err(_) => {}
                 }
                 bus.notify(tag, Notification::Opened(result));
             } else if let Some((_, name)) = self.queued.pop_first() {

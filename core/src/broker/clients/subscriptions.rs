@@ -26,6 +26,7 @@ use crate::broker::router::Sender;
 use crate::broker::router::owner::needs_approval;
 use crate::broker::router::table::{Entry, FirstHop, Receiver, SlotIndex};
 use crate::model::pattern::Pattern;
+use crate::model::storage::StorageError;
 use crate::peer_message::{AssignedBatch, AssignedMessage, LinkMessage, NodeCommand, Page, Wanted};
 use crate::settings::Config;
 use crate::telemetry::event::Event;
@@ -65,17 +66,19 @@ impl Pending {
     }
 }
 
-/// The owner's or shard 0's response to a request for admission.
+/// The owner's or shard 0's response to a request for admission, or the store's refusal of its first page.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::broker) struct Decision {
     pub(in crate::broker) verdict: Verdict,
     /// The client's position in the round-robin queue.
     pub(in crate::broker) position: Option<u64>,
+    /// Why the first page could not be read.
+    pub(in crate::broker) error: Option<StorageError>,
 }
 
 impl From<Verdict> for Decision {
     fn from(verdict: Verdict) -> Self {
-        Decision { verdict, position: None }
+        Decision { verdict, position: None, error: None }
     }
 }
 
@@ -345,7 +348,7 @@ impl Subscriptions {
         let mut any = false;
         for &AssignedMessage { serial, stamp, .. } in &assigned.handed {
             if self.pending.get(&Key(serial)).is_some_and(|pending| pending.asked.is_some()) {
-                self.settle(bus, readers, Key(serial), Decision { verdict: Verdict::Seated, position: Some(stamp) });
+                self.settle(bus, readers, Key(serial), Decision { position: Some(stamp), ..Verdict::Seated.into() });
                 any = true;
             }
         }
@@ -364,6 +367,7 @@ impl Subscriptions {
             Verdict::NodeFull => Rejection::NodeFull,
             Verdict::AddressFull => Rejection::AddressFull,
             Verdict::ChannelFull => Rejection::ChannelFull,
+            Verdict::Undecided if decision.error == Some(StorageError::RelayOverloaded) => Rejection::RelayOverloaded,
             Verdict::Undecided => Rejection::Unavailable,
             Verdict::Seated => {
                 // The workers of a queue lease their tasks instead.
@@ -391,6 +395,7 @@ impl Subscriptions {
                 | Rejection::JwtExpired
                 | Rejection::JwtRevoked
                 | Rejection::Unavailable
+                | Rejection::RelayOverloaded
                 | Rejection::PresenceFull
                 | Rejection::MemoryExhausted => {}
             }

@@ -88,7 +88,13 @@ impl Broker {
                 Subscriptions::decide(bus, client, channel, pull, epoch)
             }
             LinkMessage::Seated { client, verdict, epoch, stamp } => {
-                subscriptions.on_decision(bus, readers, Key::of(client), epoch, Decision { verdict, position: stamp });
+                subscriptions.on_decision(
+                    bus,
+                    readers,
+                    Key::of(client),
+                    epoch,
+                    Decision { position: stamp, ..verdict.into() },
+                );
             }
             LinkMessage::Leave { client, channel } => {
                 if let Some(owner) = bus.router.owners.get_mut(&channel) {

@@ -1,11 +1,11 @@
 //! Passes the results of requests to their requesters: receipts, and the responses of the store and of URLs.
 
-use crate::auth::admission::Verdict;
 use crate::base::id::{ChannelId, NodeSession};
 use crate::broker::Broker;
 use crate::broker::bus::interface::{BrokerEvent, Notification};
 use crate::broker::channels::statistics::Purpose;
 use crate::broker::clients::publishes::Sent;
+use crate::broker::clients::subscriptions::Decision;
 use crate::broker::consumers::readers::Reader;
 use crate::broker::directory::counts;
 use crate::broker::store::announce_retentions;
@@ -92,12 +92,12 @@ impl Broker {
         cx: &mut Cx,
         channel: ChannelId,
         reader: Reader,
-        verdict: Verdict,
+        decision: Decision,
     ) {
         let bus = &mut self.shared.bus(cx);
         match reader {
             Reader::Statistics(ticket) => self.statistics.on_history_end(bus, ticket, channel, None),
-            Reader::Pending(key) => self.subscriptions.settle(bus, &mut self.readers, key, verdict.into()),
+            Reader::Pending(key) => self.subscriptions.settle(bus, &mut self.readers, key, decision),
             // Their adapters end them.
             Reader::Group | Reader::Subscriber(_) | Reader::Read(_) => {}
         }

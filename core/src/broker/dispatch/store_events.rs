@@ -7,6 +7,7 @@ use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::bus::Deferred;
 use crate::broker::bus::interface::Key;
+use crate::broker::clients::subscriptions::Decision;
 use crate::broker::consumers::readers::Reader;
 use crate::broker::history::event::StoreEvent;
 use crate::broker::store::FEED_WRITER;
@@ -39,7 +40,8 @@ impl Broker {
             StoreEvent::Translated(ticket, cursor) => self.readers.on_translated(ticket, cursor),
             StoreEvent::ReadFailed(ticket, error) => {
                 if let Some((channel, reader)) = self.readers.fail_query(bus, ticket, error) {
-                    self.on_query_dropped(cx, channel, reader, Verdict::Undecided);
+                    let decision = Decision { error: Some(error), ..Verdict::Undecided.into() };
+                    self.on_query_dropped(cx, channel, reader, decision);
                 }
             }
             StoreEvent::Live(channel, batch) => self.readers.on_live(bus, channel, batch),

@@ -86,7 +86,7 @@ impl Broker {
     /// No primary will respond to the queries about one channel, or about any.
     pub(super) fn drop_history_queries(&mut self, cx: &mut Cx, channel: Option<ChannelId>) {
         for (channel, reader) in self.readers.drop_queries(channel) {
-            self.on_query_dropped(cx, channel, reader, Verdict::Absent);
+            self.on_query_dropped(cx, channel, reader, Verdict::Absent.into());
         }
     }
 }

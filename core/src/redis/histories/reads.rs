@@ -15,7 +15,7 @@ use crate::model::storage::StorageError;
 use crate::peer_message::engine::{FollowId, HistoryMessage, SharedPage};
 use crate::redis::connections::primary::Pipeline;
 use crate::redis::connections::slots::{Address, Redirect};
-use crate::redis::scheduling::queue::{Queue, Queued, REDIRECT_DELAY, REQUEST_WAIT, Route, expiry_error};
+use crate::redis::scheduling::queue::{Queue, Queued, REDIRECT_DELAY, Route, refusal};
 use crate::redis::scheduling::turns::FULL_WEIGHT;
 use crate::redis::shard_request::{History, Read};
 use crate::redis::state::cleanup_queue::Task;
@@ -90,12 +90,12 @@ impl Reads {
         self.cache.expire(cx.now);
         for queue in self.queues.values_mut() {
             queue.retain(cx, |cx, Queued { shard, since, request }, is_down| {
-                let stays = request.persists || !is_down && cx.now.since(*since) < REQUEST_WAIT;
-                if !stays {
-                    let error = expiry_error(cx, *since, is_down || self.withheld_at >= Some(*since));
+                let error =
+                    refusal(cx, *since, is_down, self.withheld_at >= Some(*since)).filter(|_| !request.persists);
+                if let Some(error) = error {
                     cx.outbox.send(*shard, HistoryMessage::ReadFailed { ticket: request.ticket, error });
                 }
-                stays
+                error.is_none()
             });
         }
     }

@@ -17,7 +17,7 @@ use crate::peer_message::engine::HistoryMessage;
 use crate::redis::connections::primary::Pipeline;
 use crate::redis::connections::slots::{Address, Redirect, slot_of};
 use crate::redis::feeds::marks;
-use crate::redis::scheduling::queue::{Queue, Queued, REQUEST_WAIT, Route, expiry_error};
+use crate::redis::scheduling::queue::{Queue, Queued, Route, refusal};
 use crate::redis::shard_request::Append;
 use crate::redis::state::cleanup_queue::Task;
 use crate::redis::state::context::Context;
@@ -90,9 +90,11 @@ impl Writes {
     pub(in crate::redis) fn expire(&mut self, cx: &mut Context) {
         self.shares.expire(cx.now);
         self.queue.retain(cx, |cx, name, is_down| {
-            let (Some(waiting), now) = (self.waiting.get_mut(name), cx.now) else { return false };
-            while let Some(append) = waiting.pop_front_if(|append| is_down || now.since(append.since) >= REQUEST_WAIT) {
-                let error = expiry_error(cx, append.since, is_down || !cx.definitions.is_loaded());
+            let Some(waiting) = self.waiting.get_mut(name) else { return false };
+            while let Some(error) =
+                waiting.front().and_then(|oldest| refusal(cx, oldest.since, is_down, !cx.definitions.is_loaded()))
+                && let Some(append) = waiting.pop_front()
+            {
                 respond(cx, append, Err(error));
             }
             !waiting.is_empty() || self.waiting.remove(name).is_none()

@@ -14,6 +14,8 @@ use crate::redis::state::context::Context;
 
 /// The longest wait of a request that is not for established subscribers.
 pub(in crate::redis) const REQUEST_WAIT: Duration = Duration::from_secs(10);
+/// The longest wait behind other requests. The adapters give up after [`REQUEST_WAIT`] without knowing why, so this is shorter.
+const OVERLOAD_WAIT: Duration = Duration::from_secs(9);
 /// How long a call that has not run is repeated.
 pub(in crate::redis) const REDIRECT_WAIT: Duration = Duration::from_secs(5);
 /// The pause before each repeat but the first.
@@ -26,6 +28,13 @@ pub(in crate::redis) fn expiry_error(cx: &Context, since: Time, is_blocked: bool
     } else {
         StorageError::RelayOverloaded
     }
+}
+
+/// The error for a queued read or write that may wait no longer. `is_withheld`: the relay has not been able to serve clients.
+pub(in crate::redis) fn refusal(cx: &Context, since: Time, is_down: bool, is_withheld: bool) -> Option<StorageError> {
+    let error = expiry_error(cx, since, is_down || is_withheld);
+    let wait = if error == StorageError::RelayOverloaded { OVERLOAD_WAIT } else { REQUEST_WAIT };
+    (is_down || cx.now.since(since) >= wait).then_some(error)
 }
 
 /// A request, its shard, and when it arrived.

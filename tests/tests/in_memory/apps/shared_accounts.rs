@@ -139,10 +139,39 @@ fn a_refusal_tells_an_overloaded_relay_from_an_unavailable_engine() {
         refusals.retain(|frame| frame["status"] == 503);
         assert!(!refusals.is_empty());
         refusals.push(body(&relays.response(&request).unwrap()));
-        for refusal in refusals {
+        for refusal in &refusals {
             assert!(refusal["code"] == "storage-unavailable" && refusal.to_string().contains(cause), "{refusal}");
         }
-        assert_eq!(times_reached(&mut relays, "engine-queue") == 0, is_silent);
+        assert_eq!(times_reached(&mut relays, "engine-queue"), if is_silent { 0 } else { refusals.len() as u64 });
+    }
+}
+
+#[test]
+fn every_refused_read_names_an_overload_but_a_paused_engine_is_none() {
+    for is_paused in [false, true] {
+        let mut relays = start(Kind::Single);
+        let token = relays.jwt("eve", &json!({}));
+        let mut page = relays.socket(0, "/connect", &token);
+        relays.manage(0, "POST", MESSAGES, &"x".repeat(600_000));
+        // Each of these reads takes a quarter of the user's turn.
+        (relays.faults(0).latency, relays.faults(0).is_paused) = (200, is_paused);
+        let read = |limit| relays.send(0, "GET", &format!("{MESSAGES}?since=now&wait=0&limit={limit}"), &token, "", "");
+        let mut requests: Vec<_> = (1..=200).map(read).collect();
+        requests.push(relays.send(0, "GET", "/channels/room:1/stream", &token, "", ""));
+        relays.write_text(&page, r#"{"op":"subscribe","channel":"room:1"}"#);
+        relays.wait(12 * SECOND);
+
+        let mut refusals = relays.frames(&mut page);
+        refusals.retain(|frame| frame["status"] == 503);
+        let responses = requests.iter().map(|request| relays.response(request).unwrap());
+        refusals.extend(responses.filter(|response| response.status == 503).map(|response| body(&response)));
+        assert!(refusals.len() > 100, "{}", refusals.len());
+        for refusal in &refusals {
+            assert_eq!(refusal.to_string().contains("Too many requests"), !is_paused, "{refusal}");
+        }
+        // The subscription has the code that it had in 0.7.
+        assert_eq!(refusals[0]["code"], "unavailable");
+        assert_eq!(times_reached(&mut relays, "engine-queue"), if is_paused { 0 } else { refusals.len() as u64 });
     }
 }
 

@@ -228,6 +228,8 @@ impl Redis {
         | HistoryMessage::ReadFailed { error, .. }
         | HistoryMessage::Opened { existence: Err(error), .. } = &message
             && *error == StorageError::RelayOverloaded
+            // `Openings` counts these, because it also refuses clients while their request is still queued.
+            && !matches!(message, HistoryMessage::Opened { caller: OpenCaller::FirstUse(_), .. })
         {
             bus.limit_reached(Limit::EngineQueue);
         }
