@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 /// A smaller map has one hint for all keys.
 const LARGE_MAP_LEN: usize = 8 << 10;
-/// A large map has 128 KiB of hints, which is at most 16 bytes per key.
+/// A large map has 256 KiB of hints, which is at most 32 bytes per key.
 const TABLE_BITS: u32 = 15;
 const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
@@ -39,11 +39,18 @@ impl Hint {
     }
 }
 
+/// A hint in a table, and further bits of the hash of the key that last used it.
+#[derive(Default)]
+struct TaggedHint {
+    tag: AtomicU32,
+    hint: Hint,
+}
+
 /// The hints of one map. The clones of a large one share them.
 #[derive(Default)]
 pub(crate) struct Hints {
     single: Hint,
-    table: OnceLock<Arc<[Hint]>>,
+    table: OnceLock<Arc<[TaggedHint]>>,
 }
 
 impl Hints {
@@ -55,8 +62,17 @@ impl Hints {
 
     #[inline]
     fn in_table(&self, key: &[u8]) -> &Hint {
-        let table = self.table.get_or_init(|| (0..1 << TABLE_BITS).map(|_| Hint::default()).collect());
-        table.get((hash(0, key) >> (u64::BITS - TABLE_BITS)) as usize).unwrap_or(&self.single)
+        let table = self.table.get_or_init(|| (0..1 << TABLE_BITS).map(|_| TaggedHint::default()).collect());
+        let hash = hash(0, key);
+        let Some(TaggedHint { tag, hint }) = table.get((hash >> (u64::BITS - TABLE_BITS)) as usize) else {
+            return &self.single;
+        };
+        // Checking another key's hint would load an entry that is rarely in the CPU's cache.
+        if tag.load(Ordering::Relaxed) != hash as u32 {
+            tag.store(hash as u32, Ordering::Relaxed);
+            hint.set(0);
+        }
+        hint
     }
 }
 
@@ -77,6 +93,17 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    fn a_key_of_a_large_map_keeps_its_hint_and_gets_none_of_another_key() {
+        let hints = Hints::default();
+        for number in 1..2 << TABLE_BITS {
+            let hint = || hints.of(LARGE_MAP_LEN, format!("user:{number}").as_bytes());
+            assert_eq!(hint().get(), 0);
+            hint().set(number);
+            assert_eq!(hint().get(), number);
+        }
+    }
 
     #[test]
     fn most_keys_of_a_large_map_have_a_hint_of_their_own() {

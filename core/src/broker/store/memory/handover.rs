@@ -27,17 +27,18 @@ fn send_records(bus: &mut Bus, to: ShardAddr, channel: ChannelId, keys: &Keys) {
 
 impl Memory {
     /// Starts a history from the logs that were reported for it, if this shard is its primary and has not started it yet.
-    pub(super) fn start(&mut self, bus: &mut Bus, channel: ChannelId) {
+    /// Returns whether it has done so.
+    pub(super) fn start(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
         if self.histories.keepers.contains_key(&channel)
             || self.histories.idle_log(channel).is_some()
             || bus.retention(channel).is_none()
             || !bus.catalogue.is(channel, |channel| channel.has_primary())
         {
-            return;
+            return false;
         }
         let here = bus.addr();
         let Some((_, replica)) = bus.membership().placement(channel).filter(|(primary, _)| *primary == here) else {
-            return;
+            return false;
         };
         let logs = self.shard.log_ends(channel);
         let count = logs.len();
@@ -56,6 +57,7 @@ impl Memory {
         if count > 0 && self.committed(channel).is_none() {
             self.shard.wait_for(channel, count);
         }
+        true
     }
 
     /// The primary has a log, and any log contains all committed messages. The replica gets the same one.

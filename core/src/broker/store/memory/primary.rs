@@ -29,12 +29,9 @@ fn origin_of(put: &Put) -> Origin {
 }
 
 impl Memory {
-    /// Appends and commits a new batch in one step, if it has to wait for neither a replica nor a window. This looks the history
+    /// Appends and commits a new batch without a replica in one step, unless it has to wait for a window. This looks the history
     /// up once, and does not wake an idle primary. Returns `None` if nothing has changed.
     fn commit_directly(&mut self, bus: &mut Bus, channel: ChannelId, put: &Put) -> Option<()> {
-        if bus.members().lives().nth(1).is_some() || has_consumers(bus, channel) {
-            return None;
-        }
         let limits = bus.retention(channel)?;
         let audience = Audience::of(bus, channel);
         let origin = origin_of(put);
@@ -64,8 +61,14 @@ impl Memory {
 
     /// Handles `LinkMessage::Put`.
     pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, put: Box<Put>) {
-        if self.commit_directly(bus, channel, &put).is_some() {
-            return;
+        // The first message of a history needs a second attempt.
+        while bus.members().lives().nth(1).is_none() && !has_consumers(bus, channel) {
+            if self.commit_directly(bus, channel, &put).is_some() {
+                return;
+            }
+            if !self.start(bus, channel) {
+                break;
+            }
         }
         if let Some(queue) = self.request_queue(bus, channel) {
             return queue.push(LinkMessage::Put { channel, epoch, put });
