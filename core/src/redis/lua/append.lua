@@ -8,7 +8,7 @@ local keys_module, watch_module, marks_module
 
 local function append(arguments, at, last_argument, first_key, last_key)
   local CLOSES, KEYED, REFUSED = 1, 2, -1
-  local expiry, _, size_max, bytes_max, ttl = load_history(KEYS[first_key], arguments[at])
+  local expiry, _, size_max, bytes_max, ttl, is_lowered = load_history(KEYS[first_key], arguments[at])
   if not redis.acl_check_cmd('SPUBLISH', key, '') then
     return redis.error_reply('WRS the user may not run SPUBLISH on the channel')
   end
@@ -92,7 +92,13 @@ local function append(arguments, at, last_argument, first_key, last_key)
   local is_next_second = not stored_header or time_before < now - now % 1000
   local size_step, bytes_step = size_max / 8, bytes_max / 8
   local may_exceed = size_step < 1 or bytes_step < 1 or before < last - last % size_step or bytes_before < bytes - bytes % bytes_step
-  if may_exceed or is_next_second and before > 0 then
+  local needs_trim = may_exceed or is_next_second and before > 0
+  -- Preparing the search takes a quarter of a call for one history, so it is skipped if even the oldest row is within the limits.
+  if needs_trim and not is_lowered and length and length <= size_max then
+    local oldest_time, bytes_removed = struct.unpack(ROW, redis.call('LINDEX', key, '0'))
+    needs_trim = oldest_time <= now - ttl or bytes - bytes_removed > bytes_max
+  end
+  if needs_trim then
     marks_module = marks_module or load_module('marks')
     marks_module.locate(length)
     marks_module.trim(marks, new_marks)

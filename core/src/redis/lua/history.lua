@@ -10,9 +10,9 @@ local key, limits, stored_header, creation, log, last, bytes, last_time, closed,
 -- process at the relay's last probe. Any lowered limits follow (`retentions.rs`).
 local LIMITS = '>dddddss'
 
--- Returns the key's expiry, whether the stored header is outdated, and the size, bytes and ttl.
+-- Returns the key's expiry, whether the stored header is outdated, the size, bytes and ttl, and whether lowered limits apply.
 local function load_history(name, packed_limits)
-  local size_max, bytes_max, ttl, _, random_id, expiry, process = struct.unpack(LIMITS, packed_limits)
+  local size_max, bytes_max, ttl, _, random_id, expiry, process, lowered_at = struct.unpack(LIMITS, packed_limits)
   local is_outdated = false
   key, limits, stored_header = name, packed_limits, redis.call('LINDEX', name, '-1')
   if stored_header then
@@ -22,7 +22,7 @@ local function load_history(name, packed_limits)
     last, bytes, last_time, closed, lineage = 0, 0, 0, 0, ''
   end
   now = math.max(last_time, read_clock())
-  return expiry, is_outdated, size_max, bytes_max, ttl
+  return expiry, is_outdated, size_max, bytes_max, ttl, lowered_at <= #packed_limits
 end
 
 local function header()

@@ -118,6 +118,20 @@ fn publish_and_delete(relays: &mut Relays, room: &str) {
 }
 
 #[test]
+fn publishes_alone_keep_a_history_at_each_of_its_limits() {
+    for history in [json!({"size": 3}), json!({"bytes": 3_000}), json!({"ttl": "3s"})] {
+        let room = json!({"pattern": "pub-sub", "shared": true, "history": history});
+        let relays = &mut Relays::start(Kind::Single, 1, &json!({"room": room}), &[]);
+        let stored = [(); 5].map(|()| {
+            relays.wait(SECOND);
+            relays.manage(0, "POST", "/channels/room:1/messages", &"x".repeat(1_000));
+            stored_rows(relays, "room:1")
+        });
+        assert_eq!(stored, [1, 2, 3, 3, 3], "{history}");
+    }
+}
+
+#[test]
 fn a_full_engine_gets_lower_limits_for_channels_that_nobody_uses() {
     on_each_engine(|kind| {
         let relays = &mut start(kind, 1, 10);
