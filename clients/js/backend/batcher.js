@@ -50,6 +50,9 @@ export function encodeMessage(message) {
 
 /** @extends {Delivery<Receipt>} */
 class ChannelDelivery extends Delivery {
+  /** Lets the caller continue before the rest of the batch has ended. @type {((value?: unknown) => void) | undefined} */
+  release;
+
   /** @param {Message} message @param {string} channel */
   constructor(message, channel) {
     super();
@@ -99,7 +102,11 @@ export class Batcher {
     const ready = 'then' in message ? await message : message;
     const deliveries = channels.map((channel) => new ChannelDelivery(ready, channel));
     for (const delivery of deliveries) batch.deliveries.push(delivery);
-    await batch.done;
+    await new Promise((resolve, reject) => {
+      // A message for several channels has a batch to itself.
+      if (deliveries.length === 1) deliveries[0].release = resolve;
+      batch.done.then(resolve, reject);
+    });
     return deliveries;
   }
 
@@ -143,6 +150,7 @@ export class Batcher {
       const startedAt = now();
       // During an outage, the time in the queue counts as time spent retrying.
       await this.#deliver(part, bytes, batch.isFailing ? queued : startedAt);
+      if (rest.length) for (const { release } of part) release?.();
       batch.isFailing = part.some(({ outcome }) => outcome instanceof RelayError && outcome.isTemporary);
       // A quick refusal says nothing about the link, and the size of a list is not known.
       const carried = batch.isFailing || bytes === Infinity ? 0 : bytes * WINDOW_MS / (now() - startedAt);
@@ -171,7 +179,10 @@ export class Batcher {
         // A retry goes alone, because its `resent` would apply to the whole request.
         await (isFirst ? this.#share(pending, size) : this.#send([pending]));
       }
-      abandonOvertaken(pending);
+      if (pending.some(({ isPending }) => isPending)) {
+        abandonOvertaken(pending);
+        releaseFinished(pending);
+      }
     };
     try {
       // A full queue accepts a large batch bit by bit, so the time for its retries counts from its last progress.
@@ -250,6 +261,7 @@ export class Batcher {
       // The previous connection is free again by then. A new one would start with a small congestion window.
       await endOfIteration();
       await this.#send([part]);
+      if (rest.length) releaseFinished(part);
       const failed = part.find(({ isPending }) => isPending);
       if (failed) for (const delivery of rest.splice(0)) delivery.record(heldBack('channel', relayError(failed.outcome)));
     }
@@ -277,6 +289,11 @@ function takeBytes(deliveries, room) {
   return deliveries.splice(0, end < 0 ? deliveries.length : end);
 }
 
+/** @param {ChannelDelivery[]} deliveries */
+function releaseFinished(deliveries) {
+  for (const { isPending, release } of deliveries) if (!isPending) release?.();
+}
+
 /** The error of a message that was not sent. @param {string} scope @param {RelayError} cause */
 function heldBack(scope, { message, status, code, retryAfter }) {
   return Object.assign(new RelayError(`An earlier message of the ${scope} has failed: ${message}`, status, code, retryAfter), { isUncertain: false });
@@ -287,7 +304,6 @@ function heldBack(scope, { message, status, code, retryAfter }) {
  * replace a newer task. @param {ChannelDelivery[]} deliveries
  */
 function abandonOvertaken(deliveries) {
-  if (!deliveries.some(({ isPending }) => isPending)) return;
   const published = new Set();
   for (const delivery of [...deliveries].reverse()) {
     if (!(delivery.outcome instanceof RelayError)) published.add(delivery.lane);

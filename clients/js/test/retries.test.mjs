@@ -153,18 +153,23 @@ test('channels share requests of at most 16 KiB, and each call gets its own rece
  */
 async function publishLarge(t, fault, { uploadMs = 1, ...options } = {}) {
   const stored = [];
+  const lastRequests = [];
   let time = performance.now();
   t.mock.method(performance, 'now', () => time);
   const respond = (response, messages) => {
     const numbers = messages.map(({ data }) => Number(data));
     time += numbers.length * uploadMs;
+    for (const number of numbers) lastRequests[number] = requests.length;
     const action = fault(numbers) || store;
     if (action === store) stored.push(...numbers);
     action(response, messages);
   };
   const { relay, requests } = await scripted(t, Array(200).fill(respond), options);
-  const settled = await Promise.allSettled(SIXTY.map((number) => relay.publish('room:a', String(number).padEnd(10_000))));
-  return { stored, errors: settled.map(({ reason }) => reason), counts: requests.map(({ keys }) => keys.length) };
+  // The calls that have waited for a request after their own.
+  const late = [];
+  const publish = (number) => relay.publish('room:a', String(number).padEnd(10_000)).finally(() => lastRequests[number] < requests.length && late.push(number));
+  const settled = await Promise.allSettled(SIXTY.map(publish));
+  return { stored, late, errors: settled.map(({ reason }) => reason), counts: requests.map(({ keys }) => keys.length) };
 }
 
 test('60 messages of 10 kB for one channel take five requests', async (t) => {
@@ -203,6 +208,16 @@ for (const retryFor of [30, 0]) {
     const { stored, errors } = await publishLarge(t, ([first]) => first === 25 && faults.shift(), { retryFor });
     assert.deepEqual(stored, SIXTY.filter((number) => retryFor || number < 25 || number >= 50));
     assert.deepEqual([errors[36]?.isUncertain, errors[37]?.isUncertain], retryFor ? [undefined, undefined] : [true, false]);
+  });
+}
+
+const refuseLast = (response, { length }) => response.end(JSON.stringify({ data: Array.from({ length }, (_, index) => ({ status: index < length - 1 ? 200 : 503 })) }));
+
+for (const [what, fault, retryFor] of [['succeeds', false], ['is lost', lose], ['is halved', refuse(413)], ['is stored in part', refuseLast], ['fails', refuse(503), 0]]) {
+  test(`no call waits for later messages if a request ${what}`, async (t) => {
+    const faults = [fault];
+    const { late } = await publishLarge(t, ([first]) => first === 1 && faults.shift(), { retryFor });
+    assert.deepEqual(late, []);
   });
 }
 
