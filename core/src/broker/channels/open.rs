@@ -38,6 +38,8 @@ use crate::users::namespaces::Namespaces;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The longest wait of a patient client.
 pub(crate) const PATIENT_WAIT_MAX: Duration = Duration::from_secs(120);
+/// A store that has had no result for this long is unavailable rather than busy.
+const STORE_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The most proposals of one shard that await their outcome. Further names are queued.
 const PROPOSALS_MAX: usize = 256;
 /// How often a name is proposed. Another attempt is needed if the random id is in use.
@@ -143,8 +145,10 @@ pub(in crate::broker) struct Openings {
     proposals: usize,
     unconfirmed: BTreeSet<(u64, ChannelName)>,
     timeouts: BTreeSet<(Time, ChannelName)>,
-    /// When a name last became usable.
+    /// When a name last became usable, or the store last had a result.
     progress: Time,
+    /// Until when the store counts as working, because of its last result.
+    store_works_until: Time,
     /// The results that are not reported yet.
     results: VecDeque<(Tag, Result<Opened, CreateError>)>,
     allowance: Allowance,
@@ -222,6 +226,10 @@ impl Openings {
 
     /// The store has responded to the request with this number.
     pub(in crate::broker) fn on_opened(&mut self, bus: &Bus, number: u64, result: Result<Existence, StorageError>) {
+        // Under a quota, the second requests wait behind all first ones, so it can be long until a name becomes usable.
+        if result.is_ok() {
+            (self.progress, self.store_works_until) = (bus.now, bus.now + STORE_SILENCE_MAX);
+        }
         let Some(name) = self.asked.remove(&number) else { return };
         let Some(pending) = self.pending.get_mut(&name) else { return };
         let existence = match result {
@@ -294,7 +302,7 @@ impl Openings {
                 }
                 None => {
                     let error = match self.pending.get(&name).map(|pending| pending.stage) {
-                        Some(Stage::Asked { .. }) if is_progressing => {
+                        Some(Stage::Asked { .. }) if now < self.store_works_until => {
                             CreateError::Store(StorageError::RelayOverloaded)
                         }
                         Some(Stage::Asked { .. }) => STORE_UNAVAILABLE,

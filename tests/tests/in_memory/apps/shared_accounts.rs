@@ -147,6 +147,40 @@ fn a_refusal_tells_an_overloaded_relay_from_an_unavailable_engine() {
 }
 
 #[test]
+fn only_the_engines_replies_decide_whether_a_first_use_has_met_an_overload() {
+    // The quota makes a first use open its channel twice.
+    let allow = json!({"channels": "room:*", "may": "receive"});
+    let room = json!({"pattern": "pub-sub", "shared": true, "maxChannelsPerUser": 100, "allow": allow});
+    let namespaces = json!({"room": room, "local": {"pattern": "pub-sub", "history": {"size": 1}}});
+    for (is_paused, cause) in [(false, "Too many requests"), (true, "unavailable (WRS_ENGINE)")] {
+        let mut relays = Relays::start_with_small_limits(Kind::Single, &[1], &namespaces, &["WRS_MAX_CREATE_RATE=0"]);
+        relays.wait(11 * SECOND);
+        let tokens: Vec<_> = (0..80).map(|user| relays.jwt(&user.to_string(), &json!({}))).collect();
+        let mut pages: Vec<_> = tokens.iter().map(|token| relays.socket(0, "/connect", token)).collect();
+        (relays.faults(0).latency, relays.faults(0).is_paused) = (300, is_paused);
+        for (room, page) in pages.iter().enumerate() {
+            relays.write_text(page, &json!({"op": "subscribe", "channel": format!("room:{room}")}).to_string());
+        }
+        let request = relays.send(0, "GET", "/channels/room:last/messages", &tokens[0], "", "");
+        for second in 0..30 {
+            if is_paused {
+                relays.manage(0, "POST", &format!("/channels/local:{second}/messages"), "x");
+            }
+            relays.wait(SECOND);
+        }
+        let mut frames: Vec<_> = pages.iter_mut().flat_map(|page| relays.frames(page)).collect();
+        frames.retain(|frame| frame["channel"].is_string());
+        let (opened, mut refusals): (Vec<_>, Vec<_>) = frames.into_iter().partition(|frame| frame["event"] == "open");
+        assert_eq!((opened.len() + refusals.len(), opened.len() > 20), (80, !is_paused), "{} opened", opened.len());
+        refusals.push(body(&relays.response(&request).unwrap()));
+        for refusal in &refusals {
+            assert!(refusal.to_string().contains(cause), "{refusal}");
+        }
+        assert_eq!(times_reached(&mut relays, "engine-queue"), if is_paused { 0 } else { refusals.len() as u64 });
+    }
+}
+
+#[test]
 fn every_refused_read_names_an_overload_but_a_paused_engine_is_none() {
     for is_paused in [false, true] {
         let mut relays = start(Kind::Single);
