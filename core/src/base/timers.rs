@@ -19,6 +19,7 @@ impl<K: Ord + Copy> Timers<K> {
     }
 
     /// Moves the timer of `key` from the deadline in `slot` to `at`, and updates `slot`. `None` cancels the timer.
+    #[inline]
     pub fn set(&mut self, slot: &mut Option<Time>, key: K, at: Option<Time>) {
         if *slot == at {
             return;

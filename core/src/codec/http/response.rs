@@ -55,7 +55,8 @@ impl<'a> ResponseHead<'a> {
 
     /// Writes a header. If the value contains a control character other than a tab, the header is omitted. Values may come from
     /// clients, so this prevents header injection.
-    #[inline]
+    // Most names and many values are constants, whose checks and copies then need no loop.
+    #[inline(always)]
     pub fn header(self, name: &'static str, value: &str) -> Self {
         // Check all bytes without an early exit, because nearly all values are valid.
         if value.bytes().fold(true, |good, byte| good & is_value_byte(byte)) {

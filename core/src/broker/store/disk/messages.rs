@@ -50,6 +50,7 @@ pub(super) fn shard_of(ticket: u64) -> ShardId {
 }
 
 /// Addresses a storage thread's output to the shard that handles it.
+#[inline]
 pub(crate) fn address(output: &Output) -> (ShardId, Message) {
     let shard = match output {
         Output::Responses { to, leadership, .. } if to.session == leadership.session => ShardId(to.shard),
