@@ -181,7 +181,7 @@ export class Batcher {
       }
       if (pending.some(({ isPending }) => isPending)) {
         abandonOvertaken(pending);
-        releaseFinished(pending);
+        if (size > SMALL_BODY_BYTES) releaseFinished(deliveries);
       }
     };
     try {
@@ -289,9 +289,12 @@ function takeBytes(deliveries, room) {
   return deliveries.splice(0, end < 0 ? deliveries.length : end);
 }
 
-/** @param {ChannelDelivery[]} deliveries */
+/** Stops at the first pending delivery, because a program may await only its last call before it exits. @param {ChannelDelivery[]} deliveries */
 function releaseFinished(deliveries) {
-  for (const { isPending, release } of deliveries) if (!isPending) release?.();
+  for (const { isPending, release } of deliveries) {
+    if (isPending) return;
+    release?.();
+  }
 }
 
 /** The error of a message that was not sent. @param {string} scope @param {RelayError} cause */

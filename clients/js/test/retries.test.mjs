@@ -221,6 +221,19 @@ for (const [what, fault, retryFor] of [['succeeds', false], ['is lost', lose], [
   });
 }
 
+for (const size of [10, 10_000]) {
+  test(`a call of ${size} bytes does not end while an earlier one of its channel awaits a retry`, async (t) => {
+    const refuseFirst = (response) => response.end(JSON.stringify({ data: [{ status: 503 }, { status: 200 }] }));
+    const { relay, requests } = await scripted(t, [store, refuseFirst]);
+    // A fast first request lets the other two messages share the second.
+    const time = performance.now();
+    t.mock.method(performance, 'now', () => time);
+    const calls = [16_250, size, size].map((length) => relay.publish('room:a', 'x'.repeat(length)));
+    await calls.at(-1);
+    assert.deepEqual(requests.map(({ keys }) => keys.length), [1, 2, 1]);
+  });
+}
+
 test('a large batch is retried in small requests', async (t) => {
   const faults = [lose];
   const { stored, counts } = await publishLarge(t, ([first]) => first === 25 && faults.shift());
