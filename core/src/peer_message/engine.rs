@@ -95,6 +95,8 @@ pub(crate) enum HistoryMessage {
         caller: OpenCaller,
         existence: Result<Existence, StorageError>,
         history: Option<HistoryState>,
+        /// Whether any primary has failed so recently that other requests may still wait because of that.
+        follows_failure: bool,
     },
     Live {
         channel: ChannelId,

@@ -24,8 +24,8 @@ pub struct Faults {
     pub push_delay: u64,
     /// Nothing arrives in either direction, and connections stay open.
     pub is_stalled: bool,
-    /// As with `CLIENT PAUSE WRITE`, probes succeed, but a pipeline with a loaded script waits.
-    pub is_paused: bool,
+    /// As with `CLIENT PAUSE WRITE`, probes succeed, but a pipeline waits if a loaded script gets a key with this prefix.
+    pub paused_keys: Option<&'static str>,
     /// Connections break, and new ones are refused.
     pub is_cut_off: bool,
 }
@@ -238,8 +238,10 @@ impl Session {
 
     /// Returns whether the engine has run anything.
     fn serve(&mut self, server: &mut dyn Server, network: &mut Network) -> bool {
-        let may_write = |(_, calls): &(u64, Vec<Call>)| calls.iter().any(|call| call.arguments()[0] == b"EVALSHA");
-        let is_blocked = network.faults.is_paused && self.calls.0.front().is_some_and(may_write);
+        let is_blocked = network.faults.paused_keys.zip(self.calls.0.front()).is_some_and(|(prefix, (_, calls))| {
+            let scripts = calls.iter().map(Call::arguments).filter(|words| words[0] == b"EVALSHA");
+            scripts.flatten().any(|word| word.starts_with(prefix.as_bytes()))
+        });
         let calls = if is_blocked { None } else { self.calls.take(network.now) };
         let mut changes = self.changes.take(network.now);
         let mut errors = Vec::new();

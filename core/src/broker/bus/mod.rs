@@ -185,6 +185,8 @@ pub(super) struct Common {
     pub(super) engine_revocations: EngineRevocations,
     /// See [`Current::lacks_definitions`].
     pub(super) lacks_definitions: bool,
+    /// Until then, an opening that times out has waited behind other requests, and not for an unavailable engine.
+    pub(super) engine_works_until: Time,
     pub(super) leases: Leases,
     pub(super) leased_namespaces: relays::LeasedNamespaces,
     /// What the link to Redis must get before any other request of this shard.

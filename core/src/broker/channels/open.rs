@@ -38,8 +38,6 @@ use crate::users::namespaces::Namespaces;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The longest wait of a patient client.
 pub(crate) const PATIENT_WAIT_MAX: Duration = Duration::from_secs(120);
-/// A store that has had no result for this long is unavailable rather than busy.
-const STORE_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The most proposals of one shard that await their outcome. Further names are queued.
 const PROPOSALS_MAX: usize = 256;
 /// How often a name is proposed. Another attempt is needed if the random id is in use.
@@ -147,8 +145,6 @@ pub(in crate::broker) struct Openings {
     timeouts: BTreeSet<(Time, ChannelName)>,
     /// When a name last became usable, or the store last had a result.
     progress: Time,
-    /// Until when the store counts as working, because of its last result.
-    store_works_until: Time,
     /// The results that are not reported yet.
     results: VecDeque<(Tag, Result<Opened, CreateError>)>,
     allowance: Allowance,
@@ -228,7 +224,7 @@ impl Openings {
     pub(in crate::broker) fn on_opened(&mut self, bus: &Bus, number: u64, result: Result<Existence, StorageError>) {
         // Under a quota, the second requests wait behind all first ones, so it can be long until a name becomes usable.
         if result.is_ok() {
-            (self.progress, self.store_works_until) = (bus.now, bus.now + STORE_SILENCE_MAX);
+            self.progress = bus.now;
         }
         let Some(name) = self.asked.remove(&number) else { return };
         let Some(pending) = self.pending.get_mut(&name) else { return };
@@ -287,7 +283,8 @@ impl Openings {
         }
     }
 
-    pub(in crate::broker) fn on_timer(&mut self, now: Time) {
+    pub(in crate::broker) fn on_timer(&mut self, bus: &Bus) {
+        let now = bus.now;
         self.timer = None;
         while self.allowance.is_left(now)
             && let Some((_, name)) = self.timeouts.first().filter(|(timeout, _)| *timeout <= now).cloned()
@@ -302,7 +299,7 @@ impl Openings {
                 }
                 None => {
                     let error = match self.pending.get(&name).map(|pending| pending.stage) {
-                        Some(Stage::Asked { .. }) if now < self.store_works_until => {
+                        Some(Stage::Asked { .. }) if now < bus.common.engine_works_until => {
                             CreateError::Store(StorageError::RelayOverloaded)
                         }
                         Some(Stage::Asked { .. }) => STORE_UNAVAILABLE,

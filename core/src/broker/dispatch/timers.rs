@@ -42,7 +42,7 @@ impl Broker {
             Timer::Rechecks => self.rechecks.on_timer(bus),
             Timer::PublisherReport(channel) => self.publisher_reports.on_timer(bus, channel),
             Timer::Openings => {
-                self.openings.on_timer(bus.now);
+                self.openings.on_timer(bus);
                 self.openings.advance(bus, &mut self.control, &self.namespaces);
             }
             Timer::EntryUpdates => self.entry_updates.on_timer(bus, &mut self.control, &self.namespaces),

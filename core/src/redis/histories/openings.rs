@@ -60,7 +60,8 @@ fn respond(
     existence: Result<Existence, StorageError>,
     history: Option<HistoryState>,
 ) {
-    cx.outbox.send(job.shard, HistoryMessage::Opened { caller: job.request.caller, existence, history });
+    let (caller, follows_failure) = (job.request.caller, cx.has_failed_within(REQUEST_WAIT));
+    cx.outbox.send(job.shard, HistoryMessage::Opened { caller, existence, history, follows_failure });
 }
 
 impl Openings {

@@ -84,6 +84,10 @@ impl Context {
         self.failed_at >= Some(time)
     }
 
+    pub(in crate::redis) fn has_failed_within(&self, span: Duration) -> bool {
+        self.failed_at.is_some_and(|at| self.now.since(at) < span)
+    }
+
     /// Whether the limits of every live relay are known.
     pub(in crate::redis) fn knows_highest_limits(&self) -> bool {
         self.scripts.retentions().knows_all_relays() && self.now.since(self.leases.read_at()) < LIMITS_AGE_MAX

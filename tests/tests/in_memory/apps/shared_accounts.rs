@@ -157,7 +157,7 @@ fn only_the_engines_replies_decide_whether_a_first_use_has_met_an_overload() {
         relays.wait(11 * SECOND);
         let tokens: Vec<_> = (0..80).map(|user| relays.jwt(&user.to_string(), &json!({}))).collect();
         let mut pages: Vec<_> = tokens.iter().map(|token| relays.socket(0, "/connect", token)).collect();
-        (relays.faults(0).latency, relays.faults(0).is_paused) = (300, is_paused);
+        (relays.faults(0).latency, relays.faults(0).paused_keys) = (300, is_paused.then_some(""));
         for (room, page) in pages.iter().enumerate() {
             relays.write_text(page, &json!({"op": "subscribe", "channel": format!("room:{room}")}).to_string());
         }
@@ -181,6 +181,23 @@ fn only_the_engines_replies_decide_whether_a_first_use_has_met_an_overload() {
 }
 
 #[test]
+fn a_paused_primary_is_no_overload_while_the_others_open_channels() {
+    const PAUSED: &str = "wrs:{room:paused}";
+    let mut relays = start(Kind::Cluster);
+    relays.faults(0).paused_keys = Some(PAUSED);
+    let request = relays.send(0, "GET", "/channels/room:paused/messages", API_TOKEN, "", "");
+    for room in 2..50 {
+        if relays.engine().primary_of(&format!("wrs:{{room:{room}}}")) != relays.engine().primary_of(PAUSED) {
+            relays.manage(0, "POST", &format!("/channels/room:{room}/messages"), "x");
+        }
+        relays.wait(SECOND / 4);
+    }
+    let refusal = body(&relays.response(&request).unwrap());
+    assert!(refusal.to_string().contains("unavailable (WRS_ENGINE)"), "{refusal}");
+    assert_eq!(times_reached(&mut relays, "engine-queue"), 0);
+}
+
+#[test]
 fn every_refused_read_names_an_overload_but_a_paused_engine_is_none() {
     for is_paused in [false, true] {
         let mut relays = start(Kind::Single);
@@ -188,7 +205,7 @@ fn every_refused_read_names_an_overload_but_a_paused_engine_is_none() {
         let mut page = relays.socket(0, "/connect", &token);
         relays.manage(0, "POST", MESSAGES, &"x".repeat(600_000));
         // Each of these reads takes a quarter of the user's turn.
-        (relays.faults(0).latency, relays.faults(0).is_paused) = (200, is_paused);
+        (relays.faults(0).latency, relays.faults(0).paused_keys) = (200, is_paused.then_some(""));
         let read = |limit| relays.send(0, "GET", &format!("{MESSAGES}?since=now&wait=0&limit={limit}"), &token, "", "");
         let mut requests: Vec<_> = (1..=200).map(read).collect();
         requests.push(relays.send(0, "GET", "/channels/room:1/stream", &token, "", ""));

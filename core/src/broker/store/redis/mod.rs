@@ -11,6 +11,8 @@ pub(super) mod occupancy;
 mod wildcards;
 mod withheld;
 
+use std::time::Duration;
+
 use consumers::Consumers;
 use generations::{Ancestry, Next};
 use wildcards::Watches;
@@ -37,6 +39,8 @@ use crate::webhook::HookId;
 
 /// The most writes of one shard that may wait. The same limit applies to reads.
 const PENDING_MAX: usize = 1 << 16;
+/// An engine that has opened nothing for this long is unavailable rather than busy.
+const OPEN_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The most of those reads that one account may have. A read stays after its client has left, so connections do not limit them.
 const READS_PER_ACCOUNT: usize = PENDING_MAX / 8;
 
@@ -250,7 +254,12 @@ impl Redis {
                 Some(followed) if bus.is_withheld(followed.name.namespace()) => self.interrupt(bus, channel),
                 followed => followed.map(|_| StoreEvent::Live(channel, convert::batch(before, batch))),
             },
-            HistoryMessage::Opened { caller, existence, history } => Some(opened(caller, existence, history)),
+            HistoryMessage::Opened { caller, existence, history, follows_failure } => {
+                if existence.is_ok() {
+                    bus.common.engine_works_until = if follows_failure { bus.now } else { bus.now + OPEN_SILENCE_MAX };
+                }
+                Some(opened(caller, existence, history))
+            }
             HistoryMessage::Positions(message) => return self.on_positions(bus, message),
             HistoryMessage::Watch(message) => return self.watches.on_message(bus, message),
             HistoryMessage::Behind { channel } => {
