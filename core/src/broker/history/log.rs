@@ -392,6 +392,12 @@ impl HistoryLog {
 
     /// Builds the response to the page request `ticket` from the messages up to `committed`.
     pub fn page(&self, ticket: Ticket, wanted: &Wanted, committed: u64, now: Time) -> Page {
+        // For released callers, the whole limit counts messages.
+        self.capped_page(ticket, &Wanted { limit: wanted.limit.min(u32::MAX.into()), ..*wanted }, committed, now)
+    }
+
+    /// Like [`HistoryLog::page`], but the limit is an encoded [`PageLimit`].
+    pub(crate) fn capped_page(&self, ticket: Ticket, wanted: &Wanted, committed: u64, now: Time) -> Page {
         let end = if mutant!(ShowsUnreleased) { self.last } else { committed };
         let before_first = (self.first() - 1).min(end);
         let (resume, start) = match wanted.since {
@@ -526,9 +532,8 @@ impl HistoryLog {
 
 #[cfg(test)]
 mod tests {
-    use wrs_storage::protocol::PAGE_BYTES;
-
     use proptest::prelude::*;
+    use wrs_storage::protocol::PAGE_BYTES;
 
     use super::*;
     use crate::base::id::ShardId;

@@ -54,7 +54,7 @@ impl Memory {
         wanted: Wanted,
     ) {
         if let Some((committed, log)) = self.committed(channel).zip(self.log(channel)) {
-            let page = Box::new(log.page(ticket, &wanted, committed, bus.now));
+            let page = Box::new(log.capped_page(ticket, &wanted, committed, bus.now));
             bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Page(consumer, page)));
         }
     }

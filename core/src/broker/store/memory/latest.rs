@@ -34,7 +34,7 @@ impl Memory {
                     self.trim(bus, channel);
                     let page = self.log(channel).map(|log| {
                         let committed = if mutant!(SnapshotsUncommitted) { log.last } else { committed };
-                        log.page(Ticket(ticket), &latest::WANTED, committed, bus.now)
+                        log.capped_page(Ticket(ticket), &latest::WANTED, committed, bus.now)
                     });
                     let value = page.and_then(|page| latest::of_page(channel, page));
                     bytes += value.as_ref().map_or(0, |value| value.frame.len());

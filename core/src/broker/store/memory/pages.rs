@@ -116,7 +116,7 @@ impl Memory {
             Some(closed) => wanted_when_closed(wanted, log.end(), bus.now.since(closed)),
             None => wanted,
         };
-        let page = Box::new(log.page(ticket, &wanted, primary.released, bus.now));
+        let page = Box::new(log.capped_page(ticket, &wanted, primary.released, bus.now));
         if page.follows {
             let newest = primary.followers.entry(from).or_insert(ticket);
             *newest = ticket.max(*newest);
