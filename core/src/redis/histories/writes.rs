@@ -47,6 +47,15 @@ fn respond(cx: &mut Context, Queued { shard, request, .. }: Queued<Append>, resu
     cx.outbox.send(shard, HistoryMessage::Written { number: request.number, result });
 }
 
+fn refuse_overdue(cx: &mut Context, waiting: &mut VecDeque<Queued<Append>>, is_down: bool) {
+    while let Some(error) =
+        waiting.front().and_then(|oldest| refusal(cx, oldest.since, is_down, !cx.definitions.is_loaded()))
+        && let Some(append) = waiting.pop_front()
+    {
+        respond(cx, append, Err(error));
+    }
+}
+
 impl Writes {
     pub(in crate::redis) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
@@ -91,12 +100,7 @@ impl Writes {
         self.shares.expire(cx.now);
         self.queue.retain(cx, |cx, name, is_down| {
             let Some(waiting) = self.waiting.get_mut(name) else { return false };
-            while let Some(error) =
-                waiting.front().and_then(|oldest| refusal(cx, oldest.since, is_down, !cx.definitions.is_loaded()))
-                && let Some(append) = waiting.pop_front()
-            {
-                respond(cx, append, Err(error));
-            }
+            refuse_overdue(cx, waiting, is_down);
             !waiting.is_empty() || self.waiting.remove(name).is_none()
         });
     }
@@ -186,6 +190,8 @@ impl Writes {
         for (append, result) in appends.into_iter().zip(results) {
             respond(cx, append, result);
         }
+        // A busy channel is sent again at once, so `expire` never finds it in the queue.
+        refuse_overdue(cx, waiting, false);
         if waiting.is_empty() {
             self.waiting.remove(&name);
         } else {

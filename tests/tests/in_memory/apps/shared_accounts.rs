@@ -227,6 +227,30 @@ fn every_refused_read_names_an_overload_but_a_paused_engine_is_none() {
 }
 
 #[test]
+fn a_publish_that_an_overloaded_relay_refuses_is_not_stored() {
+    let mut relays = start(Kind::Single);
+    // Each message fills a pipeline, so the queue takes longer than a request may wait.
+    let message = "x".repeat(1 << 20);
+    // With a round trip above a second, the last message in flight could get a 504.
+    relays.faults(0).latency = 400;
+    let requests: Vec<_> = (0..15).map(|_| relays.send(0, "POST", MESSAGES, API_TOKEN, "", &message)).collect();
+    relays.wait(12 * SECOND);
+
+    let responses = requests.iter().map(|request| relays.response(request).unwrap());
+    let (stored, refused): (Vec<_>, Vec<_>) = responses.partition(|response| response.status < 300);
+    assert!(stored.len() > 2 && refused.len() > 2, "{} stored", stored.len());
+    for refusal in refused.iter().map(body) {
+        assert!(refusal.to_string().contains("Too many requests"), "{refusal}");
+    }
+    assert_eq!(times_reached(&mut relays, "engine-queue"), refused.len() as u64);
+
+    relays.faults(0).latency = 0;
+    relays.wait(2 * SECOND);
+    let receipt = relays.manage(0, "POST", MESSAGES, "last");
+    assert!(receipt["cursor"].as_str().unwrap().ends_with(&format!("-{}", stored.len() + 2)), "{receipt}");
+}
+
+#[test]
 fn first_uses_of_one_user_leave_room_for_others() {
     let allow = json!({"channels": "room:*", "may": "receive"});
     let namespaces = json!({"room": {"pattern": "pub-sub", "shared": true, "allow": allow}});
