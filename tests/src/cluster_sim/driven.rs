@@ -23,7 +23,7 @@ pub(crate) struct DrivenCluster(World);
 
 impl DrivenCluster {
     /// Forms the cluster. `settings` have the form `NAME=value`, and `latency` is that of one direction between nodes.
-    pub(crate) fn start(seed: u64, settings: &[&str], latency: u64) -> Result<Self, String> {
+    pub(crate) fn start(seed: u64, settings: &[&str], latency: u64, protocol: u8) -> Result<Self, String> {
         let variables = settings.iter().filter_map(|setting| setting.split_once('='));
         let variables = variables.map(|(name, value)| (name.into(), value.into()));
         let (parsed, options) =
@@ -34,6 +34,7 @@ impl DrivenCluster {
             auth: parsed.config.auth.clone().map(|auth| Auth { rules, ..auth }),
             cluster_secret: Some(Secret::new("a secret of the simulation")),
             bind: [0, 0, 0, 0].into(),
+            protocol,
             ..parsed.config
         };
         let (root, mut random) = (Random::new(seed), Random::new(seed).branch(7));

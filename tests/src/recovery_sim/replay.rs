@@ -29,13 +29,14 @@ pub struct ReplayCost {
 /// A request has failed, or a message is missing or out of order.
 pub fn replay_costs(
     deployment: Deployment,
+    protocol: u8,
     prefix: &'static str,
     channels: usize,
     sizes: &[usize],
 ) -> Result<Vec<ReplayCost>, String> {
     let (consumers, fault) = (Vec::new(), Fault::Burst);
-    let mut run =
-        Run::start(0, Plan { deployment, latency: LATENCY, channel: prefix, consumers, fault, ..Plan::of(0) })?;
+    let plan = Plan { deployment, protocol, latency: LATENCY, channel: prefix, consumers, fault, ..Plan::of(0) };
+    let mut run = Run::start(0, plan)?;
     let channels: Vec<_> = (0..channels).map(|index| format!("{prefix}-{index}")).collect();
     let texts: Vec<_> = sizes.iter().enumerate().map(|(index, size)| format!("{index:0size$}")).collect();
     let messages: Vec<_> = texts.iter().map(|text| json!({"channels": channels, "data": text})).collect();

@@ -60,7 +60,9 @@ impl Servers {
                 let identity = Identity { shards, key, started: Duration::ZERO };
                 Processes::Node(Box::new(Node::start_as(&variables, identity, |_| ())))
             }
-            Deployment::Cluster => Processes::Cluster(Box::new(DrivenCluster::start(seed, &variables, plan.latency)?)),
+            Deployment::Cluster => {
+                Processes::Cluster(Box::new(DrivenCluster::start(seed, &variables, plan.latency, plan.protocol)?))
+            }
             Deployment::Relays => {
                 let mut fleet = Fleet::new(Engine::new(Kind::Single));
                 for _ in 0..count {

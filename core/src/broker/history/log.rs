@@ -581,6 +581,17 @@ mod tests {
     const ALL: Retention = Retention { size: u64::MAX, ttl_ms: u64::MAX, bytes: u64::MAX };
 
     #[test]
+    fn only_the_internal_limit_of_a_page_has_a_cap_on_bytes() {
+        let log = log(&[3]);
+        // Each frame has three bytes.
+        let wanted = Wanted { limit: PageLimit::capped(100, 6).encode(), ..wanted(Since::All) };
+        assert_eq!(numbers(&log.capped_page(Ticket(1), &wanted, 3, at(1_000))), [1, 2]);
+        for limit in [wanted.limit, 1 << 32, u64::MAX] {
+            assert_eq!(numbers(&log.page(Ticket(1), &Wanted { limit, ..wanted }, 3, at(1_000))), [1, 2, 3]);
+        }
+    }
+
+    #[test]
     fn a_resent_keyed_batch_gets_its_first_result() {
         let batch = |keys: &[u128]| {
             let mut frames = BytesMut::new();
