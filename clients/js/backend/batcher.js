@@ -173,7 +173,7 @@ export class Batcher {
         for (const part of split(pending)) await this.#send([part]);
       } else if (size > SMALL_BODY_BYTES) {
         // The server stores the resent tasks of a group one by one, so a large retry could time out again.
-        await this.#sendInParts(pending, isFirst ? size : SMALL_BODY_BYTES);
+        await this.#sendInParts(pending, isFirst ? size : SMALL_BODY_BYTES, () => releaseFinished(deliveries));
         if (!isFirst && !(pending[0].outcome instanceof RelayError)) progressAt = now();
       } else {
         // A retry goes alone, because its `resent` would apply to the whole request.
@@ -219,8 +219,8 @@ export class Batcher {
     return open.done;
   }
 
-  /** Makes one attempt, in one request. @param {ChannelDelivery[][]} batches */
-  async #send(batches) {
+  /** Makes one attempt, in one request. @param {ChannelDelivery[][]} batches @param {() => void} [betweenParts] */
+  async #send(batches, betweenParts) {
     const deliveries = batches.length === 1 ? batches[0] : batches.flat();
     const isOneMessage = deliveries.every(({ message }) => message === deliveries[0].message);
     const messages = isOneMessage
@@ -238,30 +238,36 @@ export class Batcher {
       // Nothing was published, and one bad message must not fail those of other callers.
       if (isOneMessage || ![400, 413].includes(error.status)) for (const delivery of deliveries) delivery.record(error);
       else if (batches.length > 1) await Promise.all(batches.map((batch) => this.#send([batch])));
-      else await this.#sendSmaller(deliveries, error);
+      else await this.#sendSmaller(deliveries, error, betweenParts);
     }
   }
 
-  /** Divides the messages of one channel, after their request was refused as a whole. @param {ChannelDelivery[]} deliveries @param {RelayError} error */
-  async #sendSmaller(deliveries, error) {
+  /**
+   * Divides the messages of one channel, after their request was refused as a whole.
+   * @param {ChannelDelivery[]} deliveries @param {RelayError} error @param {() => void} [betweenParts]
+   */
+  async #sendSmaller(deliveries, error, betweenParts) {
     const size = totalSize(deliveries);
     if (size <= SMALL_BODY_BYTES) return this.#sendOneByOne(deliveries);
     const half = Math.max(size / 2, SMALL_BODY_BYTES);
-    await this.#sendInParts(deliveries, half);
+    await this.#sendInParts(deliveries, half, betweenParts);
     // If a message was too large by itself, the response says nothing about the limit for a request.
     const isBodyLimit = error.status === 413 && !deliveries.some(({ outcome }) => outcome instanceof RelayError && outcome.status === 413);
     if (isBodyLimit) this.#bodyBytesMax = Math.min(this.#bodyBytesMax, half);
   }
 
-  /** Sends the messages of one channel in consecutive requests, until one needs a retry. @param {ChannelDelivery[]} deliveries @param {number} bytesMax */
-  async #sendInParts(deliveries, bytesMax) {
+  /**
+   * Sends the messages of one channel in consecutive requests, until one needs a retry.
+   * @param {ChannelDelivery[]} deliveries @param {number} bytesMax @param {() => void} [betweenParts]
+   */
+  async #sendInParts(deliveries, bytesMax, betweenParts) {
     const rest = [...deliveries];
     while (rest.length) {
       const part = takeBytes(rest, Math.min(bytesMax, this.#bodyBytesMax));
       // The previous connection is free again by then. A new one would start with a small congestion window.
       await endOfIteration();
-      await this.#send([part]);
-      if (rest.length) releaseFinished(part);
+      await this.#send([part], betweenParts);
+      if (rest.length) betweenParts?.();
       const failed = part.find(({ isPending }) => isPending);
       if (failed) for (const delivery of rest.splice(0)) delivery.record(heldBack('channel', relayError(failed.outcome)));
     }

@@ -234,6 +234,19 @@ for (const size of [10, 10_000]) {
   });
 }
 
+test('calls end in order when a retry in several requests skips a stored message', async (t) => {
+  const storeSecond = (response) => response.end(JSON.stringify({ data: [503, 200, 503, 503, 503].map((status) => ({ status })) }));
+  const { relay, requests } = await scripted(t, [store, storeSecond]);
+  // A fast first request lets the other messages share the second.
+  const time = performance.now();
+  t.mock.method(performance, 'now', () => time);
+  const ended = [];
+  const lengths = [16_000, ...Array(5).fill(7000)];
+  await Promise.all(lengths.map((length, index) => relay.publish('room:a', 'x'.repeat(length)).then(() => ended.push(index))));
+  assert.deepEqual(requests.map(({ keys }) => keys.length), [1, 5, 2, 2]);
+  assert.deepEqual(ended, [0, 1, 2, 3, 4, 5]);
+});
+
 test('a large batch is retried in small requests', async (t) => {
   const faults = [lose];
   const { stored, counts } = await publishLarge(t, ([first]) => first === 25 && faults.shift());
