@@ -98,7 +98,7 @@ pub struct Wanted {
     pub since: Since,
     /// Selects only the messages before this one.
     pub before: Option<Cursor>,
-    /// The maximum number of messages.
+    /// The maximum number of messages. Between shards, the upper 32 bits can hold a cap on the page's bytes.
     pub limit: u64,
     /// Whether to return the newest messages instead of the oldest if there are more than `limit`.
     pub newest: bool,

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use wrs_storage::protocol::{PageLimit, Verdict};
+use wrs_storage::protocol::{PAGE_BYTES, PageLimit, Verdict};
 
 use super::Place;
 use super::duplicates::Senders;
@@ -392,12 +392,17 @@ impl HistoryLog {
 
     /// Builds the response to the page request `ticket` from the messages up to `committed`.
     pub fn page(&self, ticket: Ticket, wanted: &Wanted, committed: u64, now: Time) -> Page {
-        // For released callers, the whole limit counts messages.
-        self.capped_page(ticket, &Wanted { limit: wanted.limit.min(u32::MAX.into()), ..*wanted }, committed, now)
+        // For released callers, the limit only counts messages. It neither caps nor scales the bytes.
+        let wanted = Wanted { limit: wanted.limit.min(u32::MAX.into()), ..*wanted };
+        self.page_within(PAGE_BYTES, ticket, &wanted, committed, now)
     }
 
     /// Like [`HistoryLog::page`], but the limit is an encoded [`PageLimit`].
     pub(crate) fn capped_page(&self, ticket: Ticket, wanted: &Wanted, committed: u64, now: Time) -> Page {
+        self.page_within(PageLimit::decode(wanted.limit).bytes(), ticket, wanted, committed, now)
+    }
+
+    fn page_within(&self, bytes_max: usize, ticket: Ticket, wanted: &Wanted, committed: u64, now: Time) -> Page {
         let end = if mutant!(ShowsUnreleased) { self.last } else { committed };
         let before_first = (self.first() - 1).min(end);
         let (resume, start) = match wanted.since {
@@ -419,7 +424,7 @@ impl HistoryLog {
             true => before.offset.saturating_sub(1).clamp(start, end),
             false => start,
         });
-        let (runs, frames, given) = self.copy_range(start, upto, wanted.limit, wanted.newest);
+        let (runs, frames, given) = self.copy_range(start, upto, wanted.limit, bytes_max, wanted.newest);
         let more = if wanted.newest { given.0 > start } else { given.1 < upto };
         let follows = wanted.follow && given.1 == end;
         Page { ticket, resume, before: self.at(given.0), end: self.at(end), more, follows, runs, frames }
@@ -427,7 +432,14 @@ impl HistoryLog {
 
     /// Copies as many messages in `(start, end]` as fit into a page, from the end if `newest` is set. Also returns the
     /// offset range that was copied, in the same notation.
-    fn copy_range(&self, start: u64, end: u64, limit: u64, newest: bool) -> (Vec<PageRun>, Bytes, (u64, u64)) {
+    fn copy_range(
+        &self,
+        start: u64,
+        end: u64,
+        limit: u64,
+        bytes_max: usize,
+        newest: bool,
+    ) -> (Vec<PageRun>, Bytes, (u64, u64)) {
         let limit = PageLimit::decode(limit);
         let start = if newest { start.max(end.saturating_sub(limit.messages())) } else { start };
         let end = end.min(start.saturating_add(limit.messages()));
@@ -451,7 +463,7 @@ impl HistoryLog {
         // The end of a stream must not displace the newest message.
         let is_end_first = newest && end == self.last && self.closed_at().is_some();
         let count_min = 1 + usize::from(is_end_first);
-        while bytes > if frames.len() - skipped > count_min { limit.bytes() } else { limit.first_bytes() } {
+        while bytes > if frames.len() - skipped > count_min { bytes_max } else { limit.first_bytes() } {
             let gone = if newest { frames.get(skipped) } else { frames.last() };
             bytes -= gone.map_or(0, |(_, (range, _))| size(range));
             if newest { skipped += 1 } else { frames.truncate(frames.len() - 1) }
@@ -475,7 +487,7 @@ impl HistoryLog {
     /// Returns the chunk of a log transfer that follows `sent`. The first chunk includes the deduplication state.
     pub fn piece(&self, sent: Option<u64>) -> Piece {
         let after = sent.unwrap_or(self.first() - 1);
-        let (runs, frames, (after, upto)) = self.copy_range(after, self.last, CHUNK_MESSAGES, false);
+        let (runs, frames, (after, upto)) = self.copy_range(after, self.last, CHUNK_MESSAGES, PAGE_BYTES, false);
         let (seen, keys) =
             if sent.is_none() { (self.senders.export(), self.keys.export()) } else { Default::default() };
         // The remaining messages may have expired during the transfer.
@@ -533,7 +545,6 @@ impl HistoryLog {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use wrs_storage::protocol::PAGE_BYTES;
 
     use super::*;
     use crate::base::id::ShardId;
@@ -589,6 +600,14 @@ mod tests {
         for limit in [wanted.limit, 1 << 32, u64::MAX] {
             assert_eq!(numbers(&log.page(Ticket(1), &Wanted { limit, ..wanted }, 3, at(1_000))), [1, 2, 3]);
         }
+    }
+
+    #[test]
+    fn only_the_internal_limit_of_a_page_scales_its_bytes() {
+        let (log, wanted) = (log(&[50_000]), Wanted { limit: 50_000, ..wanted(Since::All) });
+        assert!(!log.capped_page(Ticket(1), &wanted, log.last, at(1_000)).more);
+        let page = log.page(Ticket(1), &wanted, log.last, at(1_000));
+        assert!(page.more && (PAGE_BYTES - 7..=PAGE_BYTES).contains(&page.frames.len()));
     }
 
     #[test]
