@@ -47,15 +47,6 @@ fn respond(cx: &mut Context, Queued { shard, request, .. }: Queued<Append>, resu
     cx.outbox.send(shard, HistoryMessage::Written { number: request.number, result });
 }
 
-fn refuse_overdue(cx: &mut Context, waiting: &mut VecDeque<Queued<Append>>, is_down: bool) {
-    while let Some(error) =
-        waiting.front().and_then(|oldest| refusal(cx, oldest.since, is_down, !cx.definitions.is_loaded()))
-        && let Some(append) = waiting.pop_front()
-    {
-        respond(cx, append, Err(error));
-    }
-}
-
 impl Writes {
     pub(in crate::redis) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
@@ -95,12 +86,18 @@ impl Writes {
         }
     }
 
-    /// Refuses the appends that have waited for too long.
+    /// Refuses the appends that have waited for too long while their channel awaits its turn. A channel with a call in flight keeps
+    /// its appends, because backpressure limits them, and a publisher without receipts could not retry.
     pub(in crate::redis) fn expire(&mut self, cx: &mut Context) {
         self.shares.expire(cx.now);
         self.queue.retain(cx, |cx, name, is_down| {
             let Some(waiting) = self.waiting.get_mut(name) else { return false };
-            refuse_overdue(cx, waiting, is_down);
+            while let Some(error) =
+                waiting.front().and_then(|oldest| refusal(cx, oldest.since, is_down, !cx.definitions.is_loaded()))
+                && let Some(append) = waiting.pop_front()
+            {
+                respond(cx, append, Err(error));
+            }
             !waiting.is_empty() || self.waiting.remove(name).is_none()
         });
     }
@@ -190,8 +187,6 @@ impl Writes {
         for (append, result) in appends.into_iter().zip(results) {
             respond(cx, append, result);
         }
-        // A busy channel is sent again at once, so `expire` never finds it in the queue.
-        refuse_overdue(cx, waiting, false);
         if waiting.is_empty() {
             self.waiting.remove(&name);
         } else {

@@ -24,6 +24,13 @@ fn times_reached(relays: &mut Relays, limit: &str) -> u64 {
     metrics.lines().find_map(|line| line.split_once(&format!("\"{limit}\"}} "))).unwrap().1.parse().unwrap()
 }
 
+/// How many messages a channel has ever stored, according to the cursor of one more.
+fn stored_count(relays: &mut Relays, target: &str) -> u64 {
+    relays.faults(0).latency = 0;
+    let receipt = relays.manage(0, "POST", target, "last");
+    receipt["cursor"].as_str().unwrap().rsplit('-').next().unwrap().parse::<u64>().unwrap() - 1
+}
+
 fn status(relays: &Relays, request: &Socket) -> Option<u16> {
     relays.response(request).map(|response| response.status)
 }
@@ -229,25 +236,44 @@ fn every_refused_read_names_an_overload_but_a_paused_engine_is_none() {
 #[test]
 fn a_publish_that_an_overloaded_relay_refuses_is_not_stored() {
     let mut relays = start(Kind::Single);
+    let targets: Vec<_> = (2..17).map(|room| format!("/channels/room:{room}/messages")).collect();
+    for target in &targets {
+        relays.manage(0, "POST", target, "first");
+    }
     // Each message fills a pipeline, so the queue takes longer than a request may wait.
     let message = "x".repeat(1 << 20);
-    // With a round trip above a second, the last message in flight could get a 504.
     relays.faults(0).latency = 400;
-    let requests: Vec<_> = (0..15).map(|_| relays.send(0, "POST", MESSAGES, API_TOKEN, "", &message)).collect();
-    relays.wait(12 * SECOND);
+    let requests: Vec<_> =
+        targets.iter().map(|target| relays.send(0, "POST", target, API_TOKEN, "", &message)).collect();
+    relays.wait(14 * SECOND);
 
-    let responses = requests.iter().map(|request| relays.response(request).unwrap());
-    let (stored, refused): (Vec<_>, Vec<_>) = responses.partition(|response| response.status < 300);
-    assert!(stored.len() > 2 && refused.len() > 2, "{} stored", stored.len());
-    for refusal in refused.iter().map(body) {
-        assert!(refusal.to_string().contains("Too many requests"), "{refusal}");
+    let mut refused = 0;
+    for (target, request) in targets.iter().zip(&requests) {
+        let response = relays.response(request).unwrap();
+        let is_stored = response.status == 200;
+        assert!(is_stored || body(&response).to_string().contains("Too many requests"), "{}", body(&response));
+        assert_eq!(stored_count(&mut relays, target), 1 + u64::from(is_stored));
+        refused += u64::from(!is_stored);
     }
-    assert_eq!(times_reached(&mut relays, "engine-queue"), refused.len() as u64);
+    assert!((1..5).contains(&refused), "{refused}");
+    assert_eq!(times_reached(&mut relays, "engine-queue"), refused);
+}
 
-    relays.faults(0).latency = 0;
-    relays.wait(2 * SECOND);
-    let receipt = relays.manage(0, "POST", MESSAGES, "last");
-    assert!(receipt["cursor"].as_str().unwrap().ends_with(&format!("-{}", stored.len() + 2)), "{receipt}");
+#[test]
+fn publishers_without_receipts_lose_nothing_in_the_backlog_of_one_channel() {
+    let namespaces =
+        json!({"room": {"pattern": "pub-sub", "shared": true, "allow": {"channels": "room:1", "may": "send"}}});
+    let mut relays = Relays::start_with_shards(Kind::Single, &[1], &namespaces, &[]);
+    relays.manage(0, "POST", MESSAGES, "first");
+    let token = relays.jwt("ada", &json!({}));
+    let sockets: Vec<_> = (0..8).map(|_| relays.socket(0, "/channels/room:1/connect", &token)).collect();
+    // Each message fills a pipeline, so the last one waits for 14 seconds.
+    relays.faults(0).latency = 1_000;
+    for socket in &sockets {
+        relays.write_text(socket, &"x".repeat(1 << 20));
+    }
+    relays.wait(20 * SECOND);
+    assert_eq!(stored_count(&mut relays, MESSAGES), 1 + 8);
 }
 
 #[test]
