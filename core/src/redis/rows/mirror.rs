@@ -52,7 +52,7 @@ pub(super) struct Mirror {
     bytes: usize,
     own_bytes: usize,
     round: u64,
-    /// While a page is read: the ids that were removed meanwhile.
+    /// While a page is read: the ids that were removed meanwhile, and the whole rows of which only that value was.
     removed: Option<BTreeSet<Bytes>>,
     followers: BoxedMap<ShardId, Follower>,
 }
@@ -83,12 +83,21 @@ impl Mirror {
         let removed = self.removed.take().unwrap_or_default();
         let is_changed =
             |id: Bytes| removed.contains(&id) || self.rows.get(&id).is_some_and(|entry| entry.round == self.round);
-        rows.retain(|row| !is_changed(row.id()) || mutant!(PageOverridesNotifications));
+        rows.retain(|row| {
+            !is_changed(row.id()) && !removed.contains(row.bytes()) || mutant!(PageOverridesNotifications)
+        });
         rows
     }
 
     /// Applies a row or a removal.
     pub(super) fn apply(&mut self, now: Time, row: &StoredRow) {
+        if let Some(removed) = self.removed.as_mut().filter(|_| row.value().is_none()) {
+            removed.insert(row.id());
+        }
+        self.replace(now, row);
+    }
+
+    fn replace(&mut self, now: Time, row: &StoredRow) {
         let id = row.id();
         let is_present = row.value().is_some();
         if let Some(entry) = self.rows.get_mut(&id).filter(|entry| entry.row == *row) {
@@ -102,8 +111,6 @@ impl Mirror {
         if is_present {
             self.bytes += ENTRY_BYTES + row.bytes().len();
             self.rows.insert(id.clone(), Entry { row: row.clone(), seen: now, round: self.round });
-        } else if let Some(removed) = &mut self.removed {
-            removed.insert(id.clone());
         }
         for follower in
             self.followers.values_mut().filter(|follower| follower.listed.as_ref().is_none_or(|last| id <= last))
@@ -117,9 +124,12 @@ impl Mirror {
 
     /// Removes a row if it still has this value.
     pub(super) fn remove_exact(&mut self, now: Time, row: &StoredRow) {
-        if self.rows.get(&row.id()).is_some_and(|entry| entry.row == *row) {
-            self.apply(now, &row.removal());
+        let Some(entry) = self.rows.get(&row.id()).filter(|entry| entry.row == *row) else { return };
+        if let Some(removed) = &mut self.removed {
+            // A row of an earlier round may have been written again without a notification. Only the page has that value.
+            removed.insert(if entry.round == self.round { row.id() } else { row.bytes().clone() });
         }
+        self.replace(now, &row.removal());
     }
 
     pub(super) fn has_missing(&self) -> bool {
@@ -187,5 +197,32 @@ impl Mirror {
         follower.is_scheduled = false;
         let (channel, sync_id, is_complete) = (follower.channel, follower.sync_id, follower.listed.is_none());
         Some(RowsMessage::Changes { channel, sync_id, rows, is_complete, link_bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::{ClientId, NodeSession};
+
+    fn row(generation: u32) -> StoredRow {
+        let client = ClientId { life: NodeSession(7), shard: ShardId(0), serial: 1 };
+        StoredRow::new(b"ada", client, generation, Some(b""))
+    }
+
+    #[test]
+    fn removing_one_value_of_a_row_spares_only_a_newer_one_in_the_pending_page() {
+        for (is_notified, generation, stays) in [(false, 2, true), (false, 1, false), (true, 0, false)] {
+            let mut mirror = Mirror::default();
+            mirror.apply(Time::ZERO, &row(1));
+            mirror.start_round();
+            mirror.start_page();
+            if is_notified {
+                mirror.apply(Time::ZERO, &row(1));
+            }
+            mirror.remove_exact(Time::ZERO, &row(1));
+            assert_eq!(mirror.len(), 0);
+            assert_eq!(mirror.end_page(vec![row(generation)]).len(), usize::from(stays), "generation {generation}");
+        }
     }
 }
