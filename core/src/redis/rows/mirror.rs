@@ -52,7 +52,7 @@ pub(super) struct Mirror {
     bytes: usize,
     own_bytes: usize,
     round: u64,
-    /// While a page is read: the ids that were removed meanwhile, and the whole rows of which only that value was.
+    /// While a page is read: what it must not restore. An id excludes every value, and a whole row only that value.
     removed: Option<BTreeSet<Bytes>>,
     followers: BoxedMap<ShardId, Follower>,
 }
@@ -84,7 +84,7 @@ impl Mirror {
         let is_changed =
             |id: Bytes| removed.contains(&id) || self.rows.get(&id).is_some_and(|entry| entry.round == self.round);
         rows.retain(|row| {
-            !is_changed(row.id()) && !removed.contains(row.bytes()) || mutant!(PageOverridesNotifications)
+            (!is_changed(row.id()) && !removed.contains(row.bytes())) || mutant!(PageOverridesNotifications)
         });
         rows
     }
@@ -208,6 +208,17 @@ mod tests {
     fn row(generation: u32) -> StoredRow {
         let client = ClientId { life: NodeSession(7), shard: ShardId(0), serial: 1 };
         StoredRow::new(b"ada", client, generation, Some(b""))
+    }
+
+    #[test]
+    fn a_pending_page_does_not_restore_a_user_who_has_left() {
+        let mut mirror = Mirror::default();
+        mirror.apply(Time::ZERO, &row(1));
+        mirror.start_round();
+        mirror.start_page();
+        mirror.remove_exact(Time::ZERO, &row(1));
+        mirror.apply(Time::ZERO, &row(2).removal());
+        assert_eq!(mirror.end_page(vec![row(2)]), []);
     }
 
     #[test]
