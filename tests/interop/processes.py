@@ -36,10 +36,10 @@ def unshared(*options: str) -> list[str]:
     return command
 
 
-def recent_releases() -> list[str]:
-    """The last release, whose server CI builds. With WRS_TEST_NIGHTLY, all that have the packages' streams."""
+def recent_releases(oldest: str = "12afee6") -> list[str]:
+    """The last release, whose server CI builds. With WRS_TEST_NIGHTLY, all since `oldest` (default: the first with streams)."""
     commits = (ROOT / "tests/released/RELEASES").read_text().split()
-    return commits[commits.index("12afee6") if os.environ.get("WRS_TEST_NIGHTLY") else -1 :]
+    return commits[commits.index(oldest) if os.environ.get("WRS_TEST_NIGHTLY") else -1 :]
 
 
 def released(script: str, commit: str = "") -> str:

@@ -62,11 +62,12 @@ def test_the_guarantees_reach_the_application(stack: ExitStack, binary: str) -> 
 
 def test_each_side_keeps_the_released_guarantees_with_the_released_other_side(stack: ExitStack, binary: str) -> None:
     pairs = [
-        ["--clients", f"{released('extract-released')}/clients", "--server", binary],
-        ["--server", released("build-released"), *BACKLOG_SEEDS],
         # This release promises less than the later ones.
         ["--released", "clients", "--clients", f"{released('extract-released', '12afee6')}/clients", "--server", binary],
     ]
+    for commit in recent_releases("ecce06d"):
+        pairs.append(["--clients", f"{released('extract-released', commit)}/clients", "--server", binary])
+        pairs.append(["--server", released("build-released", commit), *BACKLOG_SEEDS])
     if "12afee6" in recent_releases():
         pairs.append(["--released", "server", "--server", released("build-released", "12afee6")])
     require_passed(run_drivers(stack, [pair + RELEASED_SEEDS for pair in pairs]))

@@ -220,8 +220,9 @@ def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack
     assert not [line for line in new.lines + old.lines if "malformed" in line or "feed-bypassed" in line]
 
 
-def test_released_relays_run_beside_new_ones_in_a_changing_cluster(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
-    programs = [binary, released("build-released")]
+@pytest.mark.parametrize("release", recent_releases("ecce06d"))
+def test_released_relays_run_beside_new_ones_in_a_changing_cluster(stack: ExitStack, binary: str, tmp_path: pathlib.Path, release: str) -> None:
+    programs = [binary, released("build-released", release)]
     cluster = Cluster(stack, tmp_path)
     first, _, replica = cluster.nodes
     urls = add_documented_user(cluster.nodes)

@@ -130,7 +130,7 @@ export class Checks {
     for (const old of before.messages) {
       const kept = after.messages.find(({ id }) => id === old.id);
       // The edits of version 0.5 are not checked, and those of 0.6 and 0.7 only against other turns.
-      const isTrusted = isEdit && (cause.release === '0.5' || (cause.release && old.id.startsWith('note')));
+      const isTrusted = isEdit && (cause.release === '0.5' || (['0.6', '0.7'].includes(cause.release) && old.id.startsWith('note')));
       if (kept && textOf(kept).startsWith(textOf(old))) this.#checkCalls(old, kept);
       else this.#expect(isTrusted || ((isEdit || this.#isRecovery(before, old, cause)) && cause.shown.has(old.id)), 'nothing-lost', `"${textOf(old)}" was removed`);
     }

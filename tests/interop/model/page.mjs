@@ -12,7 +12,7 @@ function tokenOf(signToken, user, channels) {
   return signToken(JWT_SECRET, user, { receive: channels, send: channels, claims: { iat, exp: iat + TOKEN_SECONDS } });
 }
 
-/** The last release of wrs.js has no `isUncertain`, and reports an unknown outcome with the status 0. */
+/** The wrs.js of 12afee6 has no `isUncertain`, and reports an unknown outcome with the status 0. */
 function describePageError({ name, message, status, code, isUncertain = !status }) {
   return describeError({ name, message, status, code, isUncertain });
 }

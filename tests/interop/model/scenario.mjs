@@ -405,7 +405,7 @@ export class Scenario {
     return [...channels, ...[...new Set(viewed)].map((channel) => ['node', channel])];
   }
 
-  /** In the last release, the hooks on one channel share a view. */
+  /** In the release 12afee6, the hooks on one channel share a view. */
   #mayAddView(channel) {
     return this.#world.features.has('views') || ![...this.#record.page.views.values()].some((observed) => observed.channel === channel);
   }

@@ -23,6 +23,8 @@ const PATTERNS: [&str; 2] = ["pub-sub", "push-pull"];
 const CHANNELS: usize = 6;
 /// The version of the cluster protocol of `c2d0500`, the first release with names, durable channels and the options of webhooks.
 const DURABLE_SINCE: u64 = 6;
+/// The version of the cluster protocol of `cf99715`, the first release that reads the current format of the store.
+const STORE_FORMAT_SINCE: u64 = 12;
 
 /// Creates a channel with a history, which the first release (`d8e5f08`) does not support.
 fn create_newer(server: &Server) -> Response {
@@ -161,8 +163,9 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
         }
         let scratch = Scratch::new();
         let directory = format!("WRS_DATA_DIR={}", scratch.path().display());
-        // The queues now have the newest store format, which no released version can read.
-        older_node_is_refused(&mut cluster, runtime, &[&directory]);
+        if released_version >= STORE_FORMAT_SINCE { released_node_joins(&mut cluster, runtime, &[&directory]); } else {
+// The queues now have a store format that this release cannot read.
+older_node_is_refused(&mut cluster, runtime, &[&directory]); }
     } else if has_histories {
         released_node_joins(&mut cluster, runtime, &[]);
     } else {

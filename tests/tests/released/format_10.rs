@@ -15,8 +15,7 @@ pub struct Queue<'a> {
     pub node: Node<'a>,
     pub channel: &'a Channel,
     pub wanted: &'a Value,
-    /// The number of leases that a restore has ended.
-    pub ended_leases: u64,
+    pub is_restored: bool,
 }
 
 impl Queue<'_> {
@@ -27,7 +26,7 @@ impl Queue<'_> {
         }
         if let Some(leases) = self.wanted["allowance"]["leases"].as_u64() {
             // The stored leases count towards the concurrency, and the last lease towards the rate.
-            assert_eq!(self.lease_all(), leases + self.ended_leases);
+            assert_eq!(self.lease_all(), leases + self.ended_leases());
             assert_eq!(self.manage("PATCH", "", &[], r#"{"queue":{"concurrency":-1,"rate":false}}"#), 200);
         }
         if let Some(replacements) = self.wanted.get("replacements") {
@@ -71,12 +70,26 @@ impl Queue<'_> {
     /// The totals continue, and a restore adds the leases that it has ended. A paused queue leases nothing.
     fn check_activity(&self, activity: &Value) {
         let mut activity = activity.clone();
-        activity["totals"]["failed"] = (activity["totals"]["failed"].as_u64().unwrap() + self.ended_leases).into();
+        activity["totals"]["failed"] = (activity["totals"]["failed"].as_u64().unwrap() + self.ended_leases()).into();
+        // A backup has no series of failures.
+        if self.is_restored
+            && let Some(failing_for) = activity.get_mut("failingFor")
+        {
+            *failing_for = 0.into();
+        }
         assert_contains(&self.node.describe(self.wanted), &activity);
         if activity["paused"] == true {
             assert_eq!(self.lease_all(), 0);
             assert_eq!(self.manage("POST", "/resume", &[], ""), 200);
         }
+        if self.wanted["failing"] == true {
+            self.check_failures(activity["failingFor"].as_u64().unwrap());
+        }
+    }
+
+    /// The number of leases that a restore has ended.
+    fn ended_leases(&self) -> u64 {
+        if self.is_restored { items(&self.wanted["lists"]["leased"]).len() as u64 } else { 0 }
     }
 
     /// Each group gets a further replacement. The check of the queue's order then shows which tasks those have spared.

@@ -13,9 +13,9 @@ use crate::text;
 const LARGE_TASKS: usize = 25;
 const LARGE_TASK_BYTES: usize = 60_000;
 
-/// Every replica counts the stored records, including those that are only in its log.
-pub fn check_record_count(servers: &[&Server], count: &Value) {
-    let sample = format!("wrs_task_records {count}");
+/// Waits until every server reports this value.
+pub fn await_metric(servers: &[&Server], name: &str, value: &Value) {
+    let sample = format!("{name} {value}");
     let has_sample =
         |server: &&Server| server.get(&format!("/metrics?auth={API_TOKEN}")).text().lines().any(|line| line == sample);
     until(&format!("every node reports {sample}"), || servers.iter().all(has_sample).then_some(()));
@@ -37,6 +37,7 @@ impl Queue<'_> {
     pub fn check_records(&self, records: &[Value]) {
         let server = self.node.server;
         assert_contains(&self.records(), &json!(records));
+        self.check_records_by_group(records);
         for record in records {
             let found = server.get(&task_path(self.channel, record, "&finished=true")).json()["data"].take();
             assert_contains(&found, record);

@@ -42,11 +42,15 @@ mod embed_81942de;
 #[rustfmt::skip]
 #[allow(clippy::useless_vec, reason = "the program stays as it was written")]
 mod embed_c2d0500;
+#[path = "../../released/cf99715/embed.rs"]
+#[rustfmt::skip]
+mod embed_cf99715;
 #[path = "../../released/d8e5f08/embed.rs"]
 #[expect(deprecated, reason = "a released program may get deprecation warnings")]
 mod embed_d8e5f08;
 mod format_10;
 mod format_11;
+mod format_12;
 mod format_9;
 mod multiplexed;
 mod release;
@@ -69,6 +73,8 @@ release::release_tests!(data_6f57215, folder: "6f57215", namespaces: "jobs, room
 release::release_tests!(data_4a74399, folder: "4a74399", namespaces: "jobs, room, stream, user");
 // The records of tasks, traces, schedules by their names, and a backup of a history that is being trimmed.
 release::release_tests!(data_ecce06d, folder: "ecce06d", namespaces: "jobs, room, stream, user");
+// Series of failures, records by their group, batches of differing tasks, and a store whose records exceed their room.
+release::release_tests!(data_cf99715, folder: "cf99715", namespaces: "jobs, room, stream, user");
 
 #[test]
 fn a_program_written_against_d8e5f08_builds_and_runs() {
@@ -106,6 +112,11 @@ fn a_program_written_against_4a74399_builds_and_runs() {
 }
 
 #[test]
+fn a_program_written_against_cf99715_builds_and_runs() {
+    embed_cf99715::main();
+}
+
+#[test]
 fn released_data_directories_open_with_smol() {
     every_folder_opens(Kind::Smol);
 }
@@ -128,6 +139,7 @@ fn every_folder_opens(kind: Kind) {
             data_6f57215::FOLDER,
             data_81942de::FOLDER,
             data_c2d0500::FOLDER,
+            data_cf99715::FOLDER,
             data_ecce06d::FOLDER,
             data_names::FOLDER,
             data_durable::FOLDER,

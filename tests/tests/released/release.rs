@@ -17,7 +17,7 @@ use crate::data_durable::{assert_contains, contains};
 use crate::duplicates::Duplicates;
 use crate::format_9::{check_bulk, check_generations, check_numbered_keys};
 use crate::format_10::Queue;
-use crate::format_11::{check_record_count, remove_workers};
+use crate::format_11::{await_metric, remove_workers};
 use crate::multiplexed::{check_batch_keys, check_presence, check_wildcard};
 use crate::{released, start_copy, text};
 
@@ -215,7 +215,8 @@ fn check_store(servers: &[&Server], store: &Value) {
     let is_restored = store.get("backup").is_some();
     let node = |number: usize| Node { server: servers[number % servers.len()], env: &store["env"] };
     if let Some(count) = store.get("taskRecords") {
-        check_record_count(servers, count);
+        // Every replica counts the stored records, including those that are only in its log.
+        await_metric(servers, "wrs_task_records", count);
     }
     for (number, wanted) in items(&store["channels"]).iter().enumerate() {
         println!("  {}", wanted["name"]);
@@ -230,6 +231,8 @@ fn check_store(servers: &[&Server], store: &Value) {
         check_presence(&node(number), wanted);
         if wanted.get("schedules").is_some() {
             stored.queue(store).check_schedules();
+        } else if let Some(shrunk) = wanted.get("shrunk") {
+            stored.queue(store).check_shrunk_records(shrunk);
         } else if wanted.get("queue").is_some() {
             stored.check_queue(store);
         } else if let Some(bulk) = wanted.get("bulk") {
@@ -251,7 +254,7 @@ fn check_store(servers: &[&Server], store: &Value) {
     node(0).check_catalogue(store);
     if store["taskRecords"].as_u64() > Some(0) {
         let (channel, wanted) = find(store, |channel| channel["finished"].is_array() && channel["drops"] != true);
-        Queue { node: node(0), channel: &channel, wanted, ended_leases: 0 }.check_eviction();
+        Queue { node: node(0), channel: &channel, wanted, is_restored }.check_eviction();
     }
     if let Some(quota) = store.get("quota") {
         check_quota(&node(0), quota);
@@ -440,9 +443,8 @@ impl Stored<'_> {
     }
 
     fn queue<'a>(&'a self, store: &'a Value) -> Queue<'a> {
-        let ended_leases = if self.is_restored { items(&self.wanted["lists"]["leased"]).len() as u64 } else { 0 };
         let node = Node { server: self.server, env: &store["env"] };
-        Queue { node, channel: self.channel, wanted: self.wanted, ended_leases }
+        Queue { node, channel: self.channel, wanted: self.wanted, is_restored: self.is_restored }
     }
 
     fn check_queue(&self, store: &Value) {
