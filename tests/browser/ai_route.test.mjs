@@ -231,6 +231,32 @@ describe('chatRoute', { concurrency: true }, () => {
     assert.equal(app.conversation.title, 'Kept');
   });
 
+  test('runs a turn once although the response to every save is lost', async (t) => {
+    function save(...row) {
+      app.store.save(...row);
+      throw new Error('The response was lost.');
+    }
+    const app = new RouteApplication(t, 7, { store: { load: (...key) => app.store.load(...key), save } });
+    app.tool.resolve('sunny');
+    const tab = await app.openTab();
+    await app.post(prompt('weather Oslo'));
+    await app.agree([tab], ANSWERED);
+    assert.deepEqual([app.turns.length, errorsOf([tab])], [1, []]);
+  });
+
+  test("does not take another writer's claim for its own after a failed save", async (t) => {
+    function save(user, id, value, version) {
+      if (!value.turn?.isClaimed) return app.store.save(user, id, value, version);
+      app.store.save(user, id, { ...value, turn: { ...value.turn, claimId: value.turn.claimId && 'other' } }, version);
+      throw new Error('The save has failed.');
+    }
+    const app = new RouteApplication(t, 7, { store: { load: (...key) => app.store.load(...key), save } });
+    app.tool.resolve('sunny');
+    await app.post(prompt('weather Oslo'));
+    await Promise.all(app.background);
+    assert.deepEqual(app.turns, []);
+  });
+
   test('shows the saved conversation while wrs is down', async (t) => {
     const url = `http://127.0.0.1:${await freePort()}`;
     const app = new RouteApplication(t, 7, { relay: new Relay(url, '', { retryFor: 0 }) });

@@ -64,6 +64,8 @@ export interface Turn {
   /** When the turn was created or, later, claimed, in Unix milliseconds. */
   since: number;
   isClaimed: boolean;
+  /** Makes each claim unique, so that a writer whose save has thrown cannot take another's claim for its own. */
+  claimId?: string;
   task?: { queue: string; cursor: string };
 }
 

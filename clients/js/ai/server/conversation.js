@@ -97,7 +97,8 @@ export class Conversation {
 
   /** Runs a turn, unless it has ended or has had a writer. @param {string} turnId @param {AbortSignal} [cancelled] */
   async run(turnId, cancelled) {
-    const claimed = await this.#updateUnclaimed(turnId, (state) => ({ ...state, turn: { ...state.turn, isClaimed: true, since: Date.now() } }));
+    const claimId = randomId(16);
+    const claimed = await this.#updateUnclaimed(turnId, (state) => ({ ...state, turn: { ...state.turn, isClaimed: true, claimId, since: Date.now() } }));
     if (isRunning(claimed)) {
       const { body, context = {}, messageId } = claimed.turn;
       const input = { messages: claimed.messages, user: this.#user, id: this.#id, body, context };

@@ -1,4 +1,5 @@
 // One conversation in the application's store. Every change is a compare-and-set, so backends need no lock.
+import { isDeepStrictEqual } from 'node:util';
 import { warn } from '../../backend/http.js';
 import { Refusal } from './refusal.js';
 import { toState } from './state.js';
@@ -63,6 +64,7 @@ export class Row {
     try {
       isSaved = await this.#store.save(this.#user, this.#id, state, version);
     } catch (error) {
+      if (await this.#hasSaved(state, version)) return state;
       const storable = withStorableText(state);
       if (!storable) throw error;
       const saved = await this.#write(storable, version);
@@ -71,6 +73,12 @@ export class Row {
     }
     if (typeof isSaved !== 'boolean') throw new TypeError('store.save must return true or false.');
     return isSaved ? state : null;
+  }
+
+  /** Whether a save that has thrown has taken effect, as when only its response was lost. @param {State} state @param {unknown} version */
+  async #hasSaved(state, version) {
+    const row = await this.#read().catch(() => null);
+    return row !== null && !isDeepStrictEqual(row.version, version) && isDeepStrictEqual(row.state, JSON.parse(JSON.stringify(state)));
   }
 
   async #read() {
