@@ -296,7 +296,7 @@ fn survivors_recover_once_all_dead_nodes_are_replaced() {
         }
         run_workload(&mut sim, millis(300));
         sim.run_for(millis(500));
-        // Changes that only the lost majority had stored may be lost. The survivors' changes are kept.
+        // Permitted by docs/cluster.md#recover-from-the-loss-of-a-majority: changes that only the lost nodes had may be lost.
         assert!(clusters(&sim) <= 2, "seed {seed}");
     }
 }

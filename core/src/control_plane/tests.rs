@@ -63,6 +63,7 @@ fn a_killed_leader_is_replaced_and_evicted_in_time() {
             }
             assert!(sim.now.since(begin) < millis(7_000), "seed {seed}: {}", sim.describe());
         }
+        // Permitted by docs/cluster.md#when-a-node-fails: a tied vote adds up to 3 seconds.
         if sim.now.since(begin) > millis(3_500) {
             late += 1;
         }
@@ -163,6 +164,7 @@ fn joining_needs_force_where_channels_or_a_cluster_would_be_lost() {
     sim.run_for(millis(20));
     assert_eq!(sim.nodes[&b].responses[&ticket], Err(Refused::WouldLoseChannels));
     let ticket = join(&mut sim, b, a, true);
+    // Permitted by docs/cluster.md#join-manually: a forced join loses the node's channels.
     sim.created.clear();
     sim.converge_within(millis(6_000));
     assert_eq!(sim.nodes[&b].responses[&ticket], Ok(Done::Joined));

@@ -96,6 +96,7 @@ fn an_older_node_and_a_newer_channel_are_never_both_accepted() {
             }
             other => panic!("seed {seed}: {other:?}"),
         }
+        // Permitted by docs/cluster.md#join-manually: a join can fail, which leaves the node outside the cluster.
         sim.check_nothing_lost_except(older);
     }
     assert!(let_in > 2 && refused > 2, "{let_in} {refused}");
@@ -118,6 +119,7 @@ fn a_log_that_once_had_a_newer_entry_rejects_older_nodes() {
         sim.run_for(millis(50));
         assert_eq!(sim.outcome_of(0, ticket), Some(Outcome::Created));
         sim.reset(0);
+        // Permitted by docs/channels.md#delete-channels: a reset deletes all channels.
         sim.created.clear();
         for _ in 0..30 {
             sim.create(0);

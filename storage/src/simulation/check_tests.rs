@@ -123,6 +123,7 @@ fn flip_bits(seed: u64) {
         world.background_percent = 100;
         world.run_until("the files are checked", 3_000, |world| world.has_checked(id));
     }
+    // Permitted by docs/durability.md#durable-channels: a single replica loses its data if its disk is damaged.
     if nodes > 1 || world.health(id) == Health::Ready {
         world.clients.load = Load::Mixed;
         world.wait_for_write(10_000);

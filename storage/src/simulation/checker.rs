@@ -73,6 +73,8 @@ pub(super) struct Checker {
     acked_at: BTreeMap<Cursor, u64>,
     /// The messages that must not be lost.
     seen: BTreeSet<(ChannelKey, u64)>,
+    /// The generation and the highest id at the time when each of those tasks was first seen.
+    first_seen: BTreeMap<u64, (u64, u64)>,
     /// The archive's messages that the last recovery has left behind.
     left_behind: BTreeSet<u64>,
     /// The tasks for which an ack was sent.
@@ -94,6 +96,7 @@ impl Checker {
 
     /// After a backup is restored, later messages are gone and generations repeat. Cursors must still be unique.
     pub(super) fn expect_loss(&mut self) {
+        // Permitted by docs/recovery.md#back-up: a backup has only what was confirmed before it began.
         *self = Checker { next_id: self.next_id, messages: std::mem::take(&mut self.messages), ..Checker::default() };
     }
 
@@ -107,10 +110,20 @@ impl Checker {
         &self.archived() - &self.left_behind
     }
 
-    /// A recovery has kept only these messages of the archive, and any part of the queue.
+    /// A recovery has kept only these messages of the archive, and so the tasks that precede any of them in the log.
     pub(super) fn expect_only(&mut self, kept: &BTreeSet<u64>) {
+        // Permitted by docs/recovery.md#recover-the-storage: messages that only the lost replicas had are gone.
         self.left_behind = &self.archived() - kept;
-        self.seen.retain(|(channel, _)| *channel != QUEUE);
+        let mut seen = std::mem::take(&mut self.seen);
+        seen.retain(|(channel, id)| *channel != QUEUE || self.precedes_any(*id, kept));
+        self.seen = seen;
+    }
+
+    /// Whether a client saw this task before it published one of these messages of the archive, in the same generation.
+    fn precedes_any(&self, task: u64, messages: &BTreeSet<u64>) -> bool {
+        let (generation, last_id) = self.first_seen[&task];
+        let is_in = |log| messages.range(last_id + 1..).any(|id| self.cursors.contains_key(&(*id, log)));
+        self.log(generation, ARCHIVE).is_some_and(is_in)
     }
 
     pub(super) fn on_leadership(&mut self, node: u64, ended: Option<Leadership>, started: Option<Leadership>) {
@@ -136,7 +149,9 @@ impl Checker {
         self.on_log(generation, channel, cursor.log);
         assert_eq!(*self.messages.entry((channel, cursor)).or_insert(id), id, "{cursor:?} names two messages");
         assert_eq!(*self.cursors.entry((id, cursor.log)).or_insert(cursor), cursor, "message {id} is stored twice");
-        self.seen.insert((channel, id));
+        if self.seen.insert((channel, id)) && channel == QUEUE {
+            self.first_seen.insert(id, (generation, self.next_id));
+        }
     }
 
     /// Returns the cursor after the batch.
@@ -155,7 +170,8 @@ impl Checker {
     }
 
     pub(super) fn start_read(&self, generation: u64, channel: ChannelKey, after: Option<Cursor>) -> ReadContext {
-        // A deposed leader of an earlier generation is not compared with the new one.
+        // Permitted by docs/recovery.md#recover-the-storage: cursors change, so a leader from before a recovery is not compared with the
+        // new one.
         let newest = self.log(generation, channel).and_then(|log| {
             let range = (channel, Cursor { log, offset: 0 })..=(channel, Cursor { log, offset: u64::MAX });
             self.messages.range(range).next_back().map(|((_, cursor), _)| *cursor)
@@ -168,6 +184,7 @@ impl Checker {
         self.pages += 1;
         self.on_log(generation, read.channel, page.end.log);
         assert!(read.newest.is_none_or(|newest| newest <= page.end), "{page:?} lacks {:?}", read.newest);
+        // Permitted by docs/history.md#retention: the oldest messages beyond a history's limits are removed.
         let kept_from = if read.channel == RESIZED {
             assert!(page.first > read.removed, "the removed message {} has returned", page.first);
             self.removed = self.removed.max(page.first - 1);
@@ -177,6 +194,7 @@ impl Checker {
         };
         let expected = match read.after {
             None => (Resume::New, kept_from),
+            // Permitted by docs/recovery.md#restore: an old cursor gets a gap.
             Some(after) if after.log != page.end.log => (Resume::Gap(None), kept_from),
             Some(after) if after.offset < kept_from => (Resume::Gap(Some(kept_from - after.offset)), kept_from),
             Some(after) => (Resume::Exact, after.offset),
@@ -199,6 +217,7 @@ impl Checker {
         let granted = Granted { requested_at, received_at: now, is_nacked: false };
         for (other, known) in self.leases.range(Lease { serial: 0, ..lease }..=Lease { serial: u64::MAX, ..lease }) {
             assert_ne!(other.serial, lease.serial, "{lease:?} is granted twice");
+            // Permitted by docs/queues.md#guarantees: a task is leased again after a nack or an expired lease.
             let (first, second) = if other.serial < lease.serial { (known, &granted) } else { (&granted, known) };
             assert!(
                 first.is_nacked || second.received_at >= first.requested_at + LEASE_MS,

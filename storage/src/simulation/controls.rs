@@ -75,6 +75,7 @@ impl Checker {
                 self.on_added(task, new.options.groups.remove(0).group, Some(new.identity));
             }
             (Operation::NackWithFailure { .. }, Ok(_)) => self.confirmed_nacks += 1,
+            // Permitted by docs/errors.md#work-queues: `queue-full`, `lease-lost`, `no-task` and `not-waiting`.
             (Operation::AppendGrouped(..) | Operation::Replace(..), Err(Refusal::StorageFull | Refusal::QueueFull))
             | (Operation::NackWithFailure { .. }, Err(Refusal::LeaseLost))
             | (Operation::Run(_), Ok(_) | Err(Refusal::NoTask | Refusal::NotWaiting))
@@ -93,13 +94,14 @@ impl Checker {
     fn on_lease(&mut self, now: u64, lease: Lease) {
         self.leases += 1;
         self.held.insert(lease, self.earliest_start + LEASE_MS);
-        // A late ack of an expired lease deletes the task, and so ends its newer lease too.
+        // Permitted by docs/queues.md#groups: a late ack of an expired lease finishes the task, and so ends its newer lease too.
         let is_valid = |(held, until): &(&Lease, &u64)| **until > now && !self.acked.contains(&held.task);
         let valid = self.held.iter().filter(is_valid).count() as u32;
         assert!(self.limits.concurrency.is_none_or(|limit| valid <= limit.get()), "{valid} leases are valid");
         self.starts.push(self.earliest_start);
         if let Some(rate) = self.limits.rate {
             for (further, start) in (0..).zip(self.starts.iter().rev()) {
+                // Permitted by docs/queue-operations.md#limit-concurrency-and-rate: the rate has a tolerance of one lease and 100 ms.
                 assert!(
                     further * 1_000 <= u64::from(rate.count.get()) * (now - start + 100),
                     "{lease:?} exceeds {rate:?}"
@@ -125,6 +127,7 @@ impl Checker {
     fn has_ended(&self, cursor: Cursor) -> bool {
         let task = &self.tasks[&cursor];
         let next = || self.tasks.range(cursor..).skip(1).find(|(_, next)| next.group == task.group);
+        // Permitted by docs/queues.md#replace-a-waiting-task: the next task deletes one that has never been leased.
         let is_replaceable = task.identity.is_some() && !task.was_leased;
         self.acked.contains(&cursor) || is_replaceable && next().is_some_and(|(_, next)| next.identity == task.identity)
     }
@@ -166,6 +169,7 @@ impl Run {
     fn exchange(&mut self) {
         // A new leader can start a lease before it repeats the confirmation of a resume.
         self.client.send(&mut self.world);
+        // Permitted by docs/errors.md#status-codes: an unconfirmed write may have taken effect.
         let may_have_resumed = self.client.uncertain_writes().any(|operation| matches!(operation, Operation::Resume));
         for (reply, made_at) in self.client.exchange(&mut self.world, 50) {
             let checker = &mut self.checker;

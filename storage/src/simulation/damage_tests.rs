@@ -98,6 +98,7 @@ pub(super) fn a_damaged_file_of_a_single_node_is_harmless_or_refused() {
                 assert!(world.node(1).process.as_mut().unwrap().partition.rows() == rows, "the rows have changed");
                 world.run_until("the node leads", 1_000, |world| world.leader().is_some());
             } else {
+                // Permitted by docs/durability.md#durable-channels: a single replica loses its data if its disk is damaged.
                 assert!(
                     store_files(&intact).contains(&name) || name == newest_segment(&intact),
                     "{name} is not needed"

@@ -129,6 +129,9 @@ struct State {
     unsynced_names: Vec<NameChange>,
     inodes: Vec<Weak<Mutex<Inode>>>,
     capacity: u64,
+    was_limited: bool,
+    /// Whether a sync has failed since the last call of `take_sync_failure`.
+    has_failed_sync: bool,
     /// Whether files cannot be opened, as with a wrong owner.
     is_denied: bool,
     /// Each open file holds a clone.
@@ -326,7 +329,18 @@ impl SimulatedDisk {
     }
 
     pub(super) fn set_capacity(&self, bytes: u64) {
-        self.state().capacity = bytes;
+        let mut state = self.state();
+        state.capacity = bytes;
+        state.was_limited |= bytes < CAPACITY;
+    }
+
+    /// Whether a test has ever lowered the capacity.
+    pub(super) fn was_limited(&self) -> bool {
+        self.state().was_limited
+    }
+
+    pub(super) fn take_sync_failure(&self) -> bool {
+        std::mem::take(&mut self.state().has_failed_sync)
     }
 
     pub(super) fn set_denied(&self, is_denied: bool) {
@@ -469,6 +483,7 @@ impl File for SimulatedFile {
         let mut state = self.disk.state();
         state.count_write()?;
         if state.tripped.take_if(|trip| *trip == Trip::SyncFailure).is_some() {
+            state.has_failed_sync = true;
             return Err(io::Error::from_raw_os_error(5));
         }
         self.inode.lock().unwrap().settle(PAGE, || true);

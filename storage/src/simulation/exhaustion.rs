@@ -60,6 +60,7 @@ fn run_round(world: &mut World) {
 }
 
 fn assert_service_returns(world: &mut World) {
+    // Permitted by docs/limits.md#file-descriptors: a replica reopens within 30 seconds after a shortage.
     world.run_until("service returns", RETURN_MS, |world| {
         world.ids().into_iter().all(|id| !matches!(world.health(id), Health::OutOfSpace | Health::Inaccessible))
     });
@@ -96,6 +97,7 @@ fn excess(world: &mut World, id: u64) -> Option<String> {
         names.map(|name| node.disk.open(name).unwrap().size().unwrap())
     };
     let (table_bytes, listed_bytes) = (file_sizes("table-").sum(), partition.inspect().unwrap().table_bytes);
+    // Permitted by docs/recovery.md#erase-deleted-data: deleted data stays in tables and logs, and a history keeps hidden messages.
     let limits = [
         ("tables that the manifest does not list", table_bytes, listed_bytes),
         // Half of a table may be garbage, and the small blocks of a simulation have large indexes.

@@ -72,12 +72,14 @@ impl Model {
         if let Some((stored, next)) = self.awaited
             && next <= if stored == definition { due } else { since }
         {
-            // A node reports the runs between `after` and the one that it has added.
+            // Permitted by docs/schedules.md#late-and-missed-runs: only the latest run is added, and the others are reported as missed.
             let is_covered = is_added && result.after < next && next <= due;
+            // Permitted by docs/schedules.md#define-a-schedule: an overdue run is missed if the new expression lacks its time.
             let is_reported = self.overdue.contains(&next) && !next.is_multiple_of(definition);
             assert!(is_covered || is_reported, "the run at {next} is lost without a trace: {offer:?} has {result:?}");
         }
         if is_added {
+            // Permitted by docs/root/CHANGELOG.md#070-ecce06d: beside nodes of 0.6, a moved or edited schedule can repeat or lose a run.
             assert!(!has_format_5 || !self.added.contains(&due), "the run at {due} is added twice");
             assert!(due.is_multiple_of(definition), "the schedule has no run at {due}");
             let tasks = self.tasks.entry(queue).or_default();
@@ -153,6 +155,7 @@ impl Run {
                 self.missed += u64::from(is_missed);
             }
             Ok(Written::OfferAgain) => {}
+            // Permitted by docs/schedules.md#late-and-missed-runs: a refused run is retried only until the next one is due.
             Err(Refusal::StorageFull) => self.model.awaited = None,
             other => assert!(other == Err(Refusal::Deleted) && self.deleted.contains(&queue), "{other:?}"),
         }

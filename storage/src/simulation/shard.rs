@@ -128,6 +128,7 @@ impl Shard {
     pub(super) fn end(self, clients: &mut Clients) {
         let publishes = self.unconfirmed.into_iter().filter_map(|(_, publish)| publish);
         clients.retries.extend(publishes.filter(|publish| publish.keys != Keys::None));
+        // Permitted by docs/publish.md#numbered-keys: a first attempt is stored again if it arrives after its retry was evicted.
         if clients.evicts_keys {
             clients.retries_at = clients.now + IN_FLIGHT_MS_MAX;
         }
@@ -465,16 +466,24 @@ impl Shard {
                 }
             }
             (_, Some(publish), Err(Refusal::OutcomeUnknown)) => {
+                // Permitted by docs/publish.md#retry-safely: `outcome-unknown` if the channel may have forgotten the key.
                 let may_be_evicted = publish.is_resent && (clients.evicts_keys || now - publish.first_sent > 240_000);
+                // Permitted by docs/publish.md#numbered-keys: `outcome-unknown` for a message below a later floor.
                 let may_be_below_floor = matches!(publish.keys, Keys::Numbered(publisher) if publisher % 2 == 1);
                 assert!(may_be_evicted || may_be_below_floor, "the outcome of {:?} is needlessly unknown", publish.ids);
             }
-            (_, Some(_), Err(Refusal::StorageFull | Refusal::Deleted)) => checker.refused += 1,
+            (_, Some(_), Err(Refusal::StorageFull)) => checker.refused += 1,
+            // Permitted by docs/errors.md#status-codes: a deleted channel does not exist. The tests delete only short histories.
+            (_, Some(publish), Err(Refusal::Deleted)) if publish.channel >= SHORT && publish.channel != RESIZED => {
+                checker.refused += 1
+            }
             (Operation::Ack(lease), _, Ok(_)) => checker.on_ack_confirmed(now, lease),
+            // Permitted by docs/errors.md#work-queues: `lease-lost` for a nack after its lease has ended.
             (Operation::Nack { .. }, _, Ok(_) | Err(Refusal::LeaseLost))
             | (Operation::Delete | Operation::Configure { .. }, _, Ok(_)) => {}
-            // A recovery has ended the lease.
-            (Operation::Ack(_) | Operation::Nack { .. }, _, Err(_)) if generation > 1 => {}
+            // Permitted by docs/errors.md#work-queues: `lease-lost` or `unknown-task` for a lease from before a recovery.
+            (Operation::Ack(_) | Operation::Nack { .. }, _, Err(Refusal::LeaseLost | Refusal::Foreign))
+                if generation > 1 => {}
             (operation, _, result) => panic!("{operation:?} has the result {result:?}"),
         }
     }

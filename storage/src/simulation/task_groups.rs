@@ -94,9 +94,11 @@ impl GroupChecker {
                     self.add(Cursor { offset, ..end }, ids(&message.frame.0)[0]);
                 }
             }
+            // Permitted by docs/errors.md#work-queues: `no-task` for the cancel of a task that is gone.
             (Operation::Ack(Lease { task, .. }), Ok(_)) | (Operation::Cancel(task), Ok(_) | Err(Refusal::NoTask)) => {
                 self.deleted_at.entry(task).or_insert(now);
             }
+            // Permitted by docs/errors.md#work-queues: `lease-lost` for a nack or a release after its lease has ended.
             (Operation::AppendGrouped(..), Err(Refusal::StorageFull))
             | (Operation::NackWithError { .. } | Operation::GiveBack { .. }, Ok(_) | Err(Refusal::LeaseLost)) => {}
             (operation, result) => panic!("{operation:?} has the result {result:?}"),

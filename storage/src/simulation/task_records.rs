@@ -66,6 +66,7 @@ impl Run {
             match reply {
                 Reply::Written(_, Ok(Written::Appended(task))) => _ = self.added.insert(task),
                 Reply::Written(Operation::Cancel(task), Ok(_)) => _ = self.cancelled.insert(task),
+                // Permitted by docs/errors.md#work-queues: `no-task` for the cancel of a task that is gone.
                 Reply::Written(Operation::Append(_), Err(Refusal::StorageFull))
                 | Reply::Written(Operation::Cancel(_), Err(Refusal::NoTask))
                 | Reply::Written(Operation::AckWithResult(..), Ok(_)) => {}
@@ -119,6 +120,7 @@ impl Run {
                 self.world.process(id).unwrap().partition.inspect().unwrap().task_records;
             assert_eq!((count, count + evicted + skipped), (self.records.len() as u64, finished));
             assert!(bytes <= task_record_budget((self.world.bytes_max)(3)));
+            // Permitted by docs/limits.md#task-records: records are evicted or skipped without room, and counted.
             assert!(!is_roomy || count == finished, "a record is lost although there was room");
         }
     }

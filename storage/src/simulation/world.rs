@@ -9,7 +9,7 @@ use super::network::{self, Network, Packet, Payload};
 use super::shard::{Clients, Load, Shard};
 use crate::partition::{Partition, Sizes};
 use crate::protocol::{
-    BackupEvent, DiskStatus, Founding, Health, Input, Leadership, Member, Output, Response, Status, View,
+    BackupEvent, DiskStatus, Founding, Health, Input, Leadership, Member, Output, Refusal, Response, Status, View,
 };
 
 pub(super) const SIZES: Sizes = Sizes {
@@ -36,6 +36,8 @@ pub(super) const SIZES: Sizes = Sizes {
 };
 /// The value for a healthy disk. See [`World::background_percent`].
 pub(super) const BACKGROUND_PERCENT: u64 = 10;
+/// A `max-storage` that no run reaches.
+const BYTES_MAX: u64 = 1 << 40;
 const CLIENT_INTERVAL_MS: u64 = 100;
 
 pub(super) struct Process {
@@ -74,6 +76,8 @@ pub(super) struct World {
     pub(super) sizes: Sizes,
     /// Each node's `WRS_MAX_STORAGE`, by its id.
     pub(super) bytes_max: fn(u64) -> u64,
+    /// Whether any node has run on a disk with a lowered capacity.
+    has_limited_disk: bool,
     pub(super) founding: Option<Founding>,
     /// The longest time that the control log takes to reach a node.
     pub(super) view_delay_max: u64,
@@ -111,7 +115,8 @@ impl World {
                 retries_at: 0,
             },
             sizes: SIZES,
-            bytes_max: |_| 1 << 40,
+            bytes_max: |_| BYTES_MAX,
+            has_limited_disk: false,
             founding: None,
             view_delay_max: 20,
             loss_percent: 0,
@@ -431,6 +436,7 @@ impl World {
             Some(Trip::Kill | Trip::PowerLoss) => {}
         });
         process.busy_until = self.now + 1;
+        self.has_limited_disk |= disk.was_limited();
         let tripped = disk.tripped();
         for output in outputs {
             self.on_output(id, output);
@@ -461,6 +467,15 @@ impl World {
         }
     }
 
+    /// The clients accept `StorageFull`, because only the world knows whether it has a cause.
+    fn check_refusals(&self, id: u64, responses: &[Response]) {
+        let is_full =
+            |response: &Response| matches!(response, Response::Written { result: Err(Refusal::StorageFull), .. });
+        // Permitted by docs/errors.md#storage-and-operations: `storage-full` if a disk or `max-storage` is full.
+        let may_be_full = self.has_limited_disk || (self.bytes_max)(id) < BYTES_MAX;
+        assert!(may_be_full || !responses.iter().any(is_full), "node {id} refuses a write although there is room");
+    }
+
     fn announce_leadership(&mut self, id: u64) {
         let Some(leadership) = self.process(id).and_then(|process| process.status.leadership) else { return };
         for to in self.nodes.values().filter_map(|node| node.member.session) {
@@ -471,6 +486,9 @@ impl World {
 
     fn on_output(&mut self, id: u64, output: Output) {
         let Some(own_session) = self.process(id).map(|process| process.session) else { return };
+        if let Output::Responses { responses, .. } = &output {
+            self.check_refusals(id, responses);
+        }
         match output {
             Output::Responses { to, leadership, responses } if to.shard != 0 => {
                 self.outside_responses.extend(responses.into_iter().map(|response| (leadership, response)))
@@ -502,6 +520,8 @@ impl World {
             Output::Undecodable(reason) => panic!("node {id}: {reason}"),
             Output::Fatal(message) => {
                 self.note(&format!("node {id}: fatal: {message}"));
+                // Permitted by docs/durability.md#disk-failures: a failed sync terminates the process.
+                assert!(self.node(id).disk.take_sync_failure(), "node {id} ends without a failed sync: {message}");
                 self.crash(id, Trip::PowerLoss);
             }
         }
@@ -509,6 +529,7 @@ impl World {
 
     fn on_status(&mut self, id: u64, status: Status) {
         let (node, health, leadership) = (self.node(id), status.health, status.leadership);
+        // Permitted by docs/durability.md#replicas: a replica whose file is corrupt or missing is `damaged`.
         assert!(health != Health::Damaged || node.may_be_damaged, "node {id} is damaged");
         let previous = std::mem::replace(&mut node.process.as_mut().unwrap().status, status);
         if (previous.health, previous.leadership) != (health, leadership) {

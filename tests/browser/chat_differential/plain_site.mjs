@@ -1,11 +1,12 @@
 // The oracle: the SDK's own transport with a plain route, and the intended differences that docs/conversations.md lists.
-// Each difference is marked with its name in that list. This file uses nothing of the package.
+// This file uses nothing of the package.
 
 const NO_RESULT = 'The tool call was interrupted and has no result. The tool may have run.';
 const NOT_APPROVED = 'The user has not approved this call.';
 
-/** Difference: open calls. `hasSentApprovals` says whether an approved tool can have started. */
+/** `hasSentApprovals` says whether an approved tool can have started. */
 function closePart(part, hasSentApprovals) {
+  // Permitted by docs/conversations.md#differences-from-the-sdks-transport: Stop, a failure and a new prompt close open calls.
   if (part.state === 'streaming') return { ...part, state: 'done' };
   if (!part.toolCallId || part.state.startsWith('output-')) return part;
   if (!part.approval || (part.approval.approved && hasSentApprovals)) return { ...part, state: 'output-error', errorText: NO_RESULT };
@@ -14,7 +15,7 @@ function closePart(part, hasSentApprovals) {
 }
 
 const close = (message, hasSentApprovals) => ({ ...message, parts: message.parts.map((part) => closePart(part, hasSentApprovals)) });
-/** Difference: empty answers. */
+// Permitted by docs/conversations.md#differences-from-the-sdks-transport: an empty answer is removed.
 const hasContent = ({ parts }) => parts.some(({ type }) => type !== 'step-start');
 
 export class PlainSite {
@@ -36,7 +37,7 @@ export class PlainSite {
 
   close() {}
 
-  /** Difference: hidden messages. */
+  // Permitted by docs/conversations.md#differences-from-the-sdks-transport: the model also gets hidden messages.
   hideAll() {}
 
   async stop() {
@@ -44,7 +45,7 @@ export class PlainSite {
     if (chat.status !== 'streaming') return;
     const stopped = close(chat.lastMessage, true);
     await chat.stop();
-    // Difference: open calls. The result of a page's tool that ends after Stop is not kept.
+    // Permitted by docs/conversations.md#differences-from-the-sdks-transport: after Stop, unsent results are discarded.
     chat.messages = chat.messages.with(-1, stopped);
   }
 
@@ -59,7 +60,7 @@ export class PlainSite {
     const isContinuation = posted.at(-1).role === 'assistant';
     const messages = isContinuation ? posted : posted.map((message) => close(message, false));
     this.#chat.messages = globalThis.structuredClone(messages);
-    // Difference: the body of a continuation.
+    // Permitted by docs/conversations.md#differences-from-the-sdks-transport: a continuation inherits its prompt's body.
     this.#lastBody = { number: number ?? (isContinuation ? this.#lastBody.number : undefined) };
     const result = await this.#run({ messages, signal, body: this.#lastBody });
     const chunks = result.toUIMessageStream({ originalMessages: messages, generateMessageId: this.#ai.generateId });

@@ -21,6 +21,8 @@ export class Checks {
   mayInterrupt = false;
   /** Whether a fault may have kept a running writer from wrs or from saving. A short outage of the database does not. */
   mayLoseWriter = false;
+  /** Whether a backend may have waited for wrs in vain. */
+  mayMissRelay = false;
   #log;
   #retries;
   #runs = new Map();
@@ -70,12 +72,15 @@ export class Checks {
 
   /** The agent has found its signal not aborted. A Stop can take a moment to arrive, but a writer can know that it has been silent. */
   onNextStep(user, stream) {
+    // Permitted by docs/conversations.md#when-something-fails: after a freeze of under 30 seconds, a process learns of a Stop only from its
+    // next request.
     const wasSilent = performance.now() - this.#appendedAt.get(stream) > SILENCE_MS_MAX;
     this.#expect(!wasSilent || this.savedOf(user).stream === stream, 'no-step-after-end', 'an agent has continued after its turn was found dead');
   }
 
   onResponse(text) {
-    this.#expect(this.mayLoseWriter || !text.includes('"isRelayDown":true'), 'wrs-is-not-blamed', 'a load has reported that wrs is down');
+    // Permitted by docs/conversations.md#when-something-fails: tabs show an error while wrs does not respond.
+    this.#expect(this.mayMissRelay || !text.includes('"isRelayDown":true'), 'wrs-is-not-blamed', 'a load has reported that wrs is down');
   }
 
   onExpiry(stream) {
@@ -83,6 +88,7 @@ export class Checks {
   }
 
   onRun(request, messages) {
+    // Permitted by docs/conversations.md#when-something-fails: with `retry`, a turn runs up to three times.
     const runsMax = this.#retries && !callsOf(messages.at(-1)).some(({ state }) => state === 'approval-responded') ? RETRIED_RUNS_MAX : 1;
     this.#expect(count(this.#runs, request) <= (this.mayInterrupt ? runsMax : 1), 'run-once', `request ${request} has run too often`);
   }
@@ -99,6 +105,7 @@ export class Checks {
     this.#log(`${name} error: ${message}`);
     const isResponse = lastPost?.trigger === 'submit-message' && lastPost.messages.at(-1)?.role === 'assistant';
     this.#expect(status !== 409 || !isResponse, 'response-once', `${name} shows a lost race as an error`);
+    // Permitted by docs/conversations.md#when-something-fails: tabs show an error if a turn has lost its process or wrs.
     this.#expect(this.mayInterrupt || !/interrupted|reached/.test(message), 'alive-is-not-dead', `${name}: ${message}`);
   }
 
@@ -129,14 +136,16 @@ export class Checks {
     const isEdit = post && (post.trigger === 'regenerate-message' || (post.messageId && post.messages.at(-1).role === 'user'));
     for (const old of before.messages) {
       const kept = after.messages.find(({ id }) => id === old.id);
-      // The edits of version 0.5 are not checked, and those of 0.6 and 0.7 only against other turns.
+      // Permitted by docs/root/CHANGELOG.md#080-cf99715: the edits of pages before 0.8 can delete an added message.
+      // Permitted by docs/root/CHANGELOG.md#060-4a74399: the edits of pages of 0.5 are not checked.
       const isTrusted = isEdit && (cause.release === '0.5' || (['0.6', '0.7'].includes(cause.release) && old.id.startsWith('note')));
       if (kept && textOf(kept).startsWith(textOf(old))) this.#checkCalls(old, kept);
+      // Permitted by docs/conversations.md#guarantees: an edit or the removal of a failed turn removes messages that its tab has shown.
       else this.#expect(isTrusted || ((isEdit || this.#isRecovery(before, old, cause)) && cause.shown.has(old.id)), 'nothing-lost', `"${textOf(old)}" was removed`);
     }
     if (post && !isEdit) this.#checkStart(before.messages.at(-1), post.messages.at(-1));
     this.#trackPrompts(before, after);
-    if (before.stream && !after.stream && !this.#expired.has(before.stream)) this.#checkEnd(before.stream, after);
+    if (before.stream && !after.stream) this.#checkEnd(before.stream, after);
   }
 
   /** Whether the page has removed `old`, which belongs to the failed turns at the end. */
@@ -172,12 +181,15 @@ export class Checks {
 
   #checkEnd(stream, { messages, ending }) {
     const last = messages.at(-1);
-    const chunks = this.#streamed.get(stream) ?? [];
+    // Permitted by docs/conversations.md#when-something-fails: another request saves the partial answer from the stream, so it is lost with
+    // that stream.
+    const chunks = this.#expired.has(stream) ? [] : this.#streamed.get(stream) ?? [];
     const hasCall = ({ toolCallId }) => !toolCallId || callsOf(last).some((call) => call.toolCallId === toolCallId);
     const text = chunks.map(({ delta }) => delta ?? '').join('');
     this.#expect(!text || (last.role === 'assistant' && textOf(last).includes(text) && chunks.every(hasCall)), 'partial-is-kept', `"${text}" was not saved`);
     const waitsForPage = ({ type, state }) => type === 'tool-locate' || state === 'approval-requested';
     this.#expect(callsOf(last).filter(isOpen).every(waitsForPage), 'calls-are-closed', "a server's tool is open after its turn");
+    // Permitted by docs/conversations.md#guarantees: after Stop or an interruption, a call without a result becomes an error.
     if (this.mayLoseWriter || this.#stopped.has(stream)) return;
     for (const call of callsOf(last).filter(({ toolCallId }) => chunks.some((chunk) => chunk.toolCallId === toolCallId))) this.#checkWhole(call, ending?.error);
   }
@@ -185,6 +197,7 @@ export class Checks {
   /** A writer that nothing has interrupted saves all that the database takes, and reports the rest. */
   #checkWhole(call, error) {
     const output = this.#outputs.get(call.toolCallId);
+    // Permitted by docs/conversations.md#when-the-store-fails: refused values are reduced, and refused characters are replaced.
     if (output === REFUSED_OUTPUTS.large || output === REFUSED_OUTPUTS.nested) {
       this.#expect(/not be saved/.test(call.errorText) && /not be saved/.test(error), 'whole-is-saved', 'a reduced answer does not say so');
     } else if (output) {

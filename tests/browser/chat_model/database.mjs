@@ -52,8 +52,6 @@ export class Database {
   maybeFail() {
     if (!this.#random?.chance(0.25)) return;
     const fault = this.#random.pick([() => this.#startOutage(), () => this.#startOutage(), () => { this.#losesResponse = true; }]);
-    // A turn whose claim fails is found dead later.
-    this.#world.checks.mayInterrupt = true;
     if (this.#random.chance(0.6)) this.#atLastSave = fault;
     else fault();
   }
@@ -98,6 +96,9 @@ export class Database {
     const seconds = this.#random.pick(OUTAGE_SECONDS);
     this.#condition = this.#random.pick(['down', 'read-only']);
     this.#world.log(`the database is ${this.#condition} for ${seconds} s`);
+    // Permitted by docs/conversations.md#when-the-store-fails: a turn whose start cannot be recorded does not run.
+    this.#world.checks.mayInterrupt = true;
+    // Permitted by docs/conversations.md#when-the-store-fails: a writer gives up after two minutes.
     this.#world.checks.mayLoseWriter ||= seconds === OUTAGE_SECONDS.at(-1);
     await sleep(seconds);
     this.#condition = null;

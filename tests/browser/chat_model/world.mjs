@@ -92,6 +92,7 @@ export class World {
       this.log(`STEP ${kind} ${index}`);
       this.checks.mayLoseWriter ||= FAULTS.includes(kind);
       this.checks.mayInterrupt ||= FAULTS.includes(kind);
+      this.checks.mayMissRelay ||= kind === 'outage' || kind === 'freeze';
       this.database.maybeFail();
       this.#steps[kind](this.#tabs[index], new Random(this.#plan.integer(0, 1e9)));
       await sleep(this.#plan.chance(0.04) ? WAIT_SECONDS_MAX + 5 : this.#plan.pick(PAUSES));
@@ -205,6 +206,7 @@ export class World {
   /** A random freeze rarely falls into the short time before a model's next step. */
   async #thawAfterTurn() {
     this.log('STEP thaw');
+    this.checks.mayMissRelay = true;
     this.#steps.race(null, this.random);
     await sleep(0.4);
     this.#backends[0].freeze(42);
@@ -241,6 +243,8 @@ export class World {
       const now = performance.now();
       for (const tab of this.#tabs.filter(({ isReleased }) => !isReleased)) {
         const { stream } = this.checks.savedOf(tab.user);
+        // Permitted by docs/conversations.md#guarantees: only a tab that reaches a backend must stop waiting.
+        // Permitted by docs/conversations.md#when-the-store-fails: a turn keeps running while the store is down.
         const isExcused = !tab.isBusy || !tab.reachesBackend || tab.isPosting || this.database.isFailing || this.#backends.every(({ isFrozen }) => isFrozen);
         if (isExcused || !waits.has(tab) || (stream && stream !== waits.get(tab).stream)) waits.set(tab, { since: now, stream });
         const since = Math.max(waits.get(tab).since, this.#excusedAt.get(tab.user) ?? 0);
@@ -289,8 +293,9 @@ export class World {
       this.checks.fail(rule, tabs.map(({ name, chat }) => `${name} is ${chat.status}: ${describe(chat.messages)}`).join('\n'));
     };
     const isIdle = () => !this.checks.savedOf(user).stream && !tabs.some(({ isBusy }) => isBusy);
-    // A backend that has crashed right after a save has told no tab.
-    if (this.checks.mayInterrupt) await this.server.manage('POST', `/channels/conversations:${user}/messages`, 'main');
+    // Permitted by docs/conversations.md#when-something-fails: only the next request ends the turn of a dead process, which may have told
+    // no tab.
+    if (this.checks.mayLoseWriter) await this.server.manage('POST', `/channels/conversations:${user}/messages`, 'main');
     // A page's tool can start another turn, and a connection can still be backing off.
     let busyAt = performance.now();
     await expect('wait-ends', () => {
@@ -302,13 +307,14 @@ export class World {
     tabs[0].chat.queueEnabled = false;
     const text = tabs[0].ask('talk');
     await expect('can-send', () => isIdle() && this.checks.savedOf(user).messages.at(-2)?.parts[0].text === text);
-    // A tab keeps the prompts that it could not send.
+    // Permitted by docs/conversations.md#errors-in-the-page: a tab keeps the prompts that it could not send.
     const agrees = ({ chat }) => {
       const unsent = chat.messages.filter(({ id, role }) => role === 'user' && !this.checks.wasSaved(id));
       return isDeepStrictEqual(JSON.parse(JSON.stringify(chat.messages)), JSON.parse(JSON.stringify([...this.checks.savedOf(user).messages, ...unsent])));
     };
     await expect('tabs-agree', () => tabs.every(agrees));
     const keepsPrompts = ({ chat, postedIds }) => [...postedIds].every((id) => this.checks.wasSaved(id) || chat.messages.some((message) => message.id === id));
+    // Permitted by docs/conversations.md#guarantees: a change of the user clears the chat.
     await expect('prompt-is-kept', () => tabs.filter(({ hasChangedUser }) => !hasChangedUser).every(keepsPrompts));
   }
 }

@@ -12,6 +12,7 @@ const isShort = (channel) => channel.includes('-short:');
 const viewsOf = ({ page }, kind) => [...page?.views ?? []].filter(([, observed]) => observed.kind === kind);
 
 /** Whether the ledger has everything that the channel has ever stored. */
+// Permitted by docs/history.md#detect-missed-messages: a history that evicts messages or is reset has gaps.
 const isComplete = ({ ledger }, channel) => !ledger.hasLostData && !isShort(channel);
 
 /** A message is stored once, or fails as uncertain. A history that was lost may store it again, because that has lost the first copy too. */
@@ -21,8 +22,9 @@ function* checkPublishes(record) {
     const copies = ledger.messages(channel).filter((message) => message.data === data);
     const cursors = new Set(copies.map(({ cursor }) => cursor));
     if (result?.cursor) cursors.add(result.cursor);
+    // Permitted by docs/durability.md#what-survives: a lost history has lost the first copy and its key, so a retry is stored again.
     const epochs = new Set([...cursors].map((cursor) => splitCursor(cursor).epoch));
-    // Without records, a channel remembers its last 10,000 keys.
+    // Permitted by docs/publish.md#retry-safely: without numbered keys, a channel remembers only its last 10,000.
     const mayRepeat = isExhausted && !features.has('records') && channel === record.names.log;
     if (epochs.size < cursors.size && !mayRepeat) yield violation('stored-once', `${data} is stored more than once.`, [...cursors]);
     if (user !== null && copies.some((message) => Number(message.user.slice('user'.length)) > user)) {
@@ -30,9 +32,12 @@ function* checkPublishes(record) {
     }
     if (!result) continue;
     if (result.error) {
-      // Another call can have the same key.
-      if (!result.error.isUncertain && copies.length && !key) yield violation('certain-failure', `${data} is stored, but has failed with`, result.error);
-      if (result.error.status >= 400 && result.error.status < 500 && !result.error.isUncertain && result.error.status !== 401) {
+      const mayOtherHaveStored = key && publishes.some((other) => other.key === key && (!other.result?.error || other.result.error.isUncertain));
+      // Permitted by docs/packages.md#errors-and-retries: after an uncertain error, the message may have been stored.
+      if (!result.error.isUncertain && copies.length && !mayOtherHaveStored) yield violation('certain-failure', `${data} is stored, but has failed with`, result.error);
+      // Permitted by docs/views.md#login-and-logout: a change of the user rejects queued messages.
+      const isOfEarlierUser = result.error.status === 401 && user !== null && user < record.page.user;
+      if (result.error.status >= 400 && result.error.status < 500 && !result.error.isUncertain && !isOfEarlierUser) {
         yield violation('not-refused', `${data} is valid, but was refused with`, result.error);
       }
       continue;
@@ -46,6 +51,7 @@ function* checkPublishes(record) {
 function* checkPublishOrder({ publishes, ledger }) {
   const last = new Map();
   for (const { by, channel, data, key, user, result } of publishes) {
+    // Permitted by docs/errors.md#storage-and-operations: an unconfirmed message may be stored after later ones.
     if (!['page', 'join', 'node'].includes(by) || key || !result || result.error) continue;
     const cursor = result.cursor ?? (!ledger.hasLostData && ledger.messages(channel).find((message) => message.data === data)?.cursor);
     if (!cursor) continue;
@@ -59,7 +65,7 @@ function* checkPublishOrder({ publishes, ledger }) {
 /** A subscriber gets each message after its start once and in order, or a gap. A gap has a cause. */
 function* checkDeliveries(record, name, { channel, since }, { events, openedAt }) {
   const { ledger, publishes, features } = record;
-  // The hooks of the last release do not report each gap.
+  // Permitted by docs/root/CHANGELOG.md#050-6f57215: the hooks of 12afee6 do not report each gap.
   const seesGaps = name === 'join' || features.has('views');
   const highest = new Map();
   let previous = null;
@@ -76,6 +82,7 @@ function* checkDeliveries(record, name, { channel, since }, { events, openedAt }
     if (number <= highest.get(epoch)) yield violation('delivered-once', `${name} has got ${event.cursor} again or out of order.`, events);
     highest.set(epoch, number);
     const mayHideGap = !seesGaps && !isComplete(record, channel);
+    // Permitted by docs/history.md#detect-missed-messages: a reset does not count the missed messages.
     if (previous && !gaps.includes(null) && !mayHideGap) {
       const reported = gaps.reduce((sum, lost) => sum + lost, 0);
       if (epoch !== previous.epoch || number - previous.number - 1 !== reported) {
@@ -84,7 +91,7 @@ function* checkDeliveries(record, name, { channel, since }, { events, openedAt }
     }
     if (!previous && !gaps.length && !mayHideGap) {
       const isAfterStart = ({ tick }) => (since === 'all' && isComplete(record, channel)) || (openedAt !== null && tick > openedAt);
-      // A call that repeats a key gets the receipt of the first one, so it says nothing about when the message was stored.
+      // Permitted by docs/publish.md#retry-safely: a call that repeats a key gets the receipt of the first one.
       const isRepeat = ({ key, tick }) => key && publishes.some((other) => other.key === key && other.tick < tick);
       const missed = publishes.filter((publish) => !isRepeat(publish)).find((publish) => {
         const receipt = publish.channel === channel && publish.result?.cursor && splitCursor(publish.result.cursor);
@@ -119,9 +126,10 @@ function* checkViewsCaughtUp(record) {
       continue;
     }
     if (!hasLast(events, channel)) yield violation('caught-up', `${id} lacks the last message.`, { events, status: view.get().status });
+    // Permitted by docs/root/CHANGELOG.md#050-6f57215: 12afee6 has no views.
     if (!features.has('views')) continue;
     const sinceGap = events.slice(events.findLastIndex(({ isGap }) => isGap) + 1).map(({ cursor }) => cursor).slice(-keep);
-    // A view without `since` also shows messages that it has copied from another one.
+    // Permitted by docs/views.md#messages: a view without `since` also shows messages that it has copied from another one.
     if (shown.length > keep || !isDeepStrictEqual(shown.slice(-sinceGap.length), sinceGap)) yield violation('snapshot', `${id} shows other messages than it has got.`, { shown, events });
     if (gaps !== events.filter(({ isGap }) => isGap).length || hasGap !== gaps > 0) yield violation('snapshot', `${id} counts ${gaps} gaps.`, events);
   }
@@ -137,24 +145,26 @@ function outputOfRun({ writes, jobs }, channel, run) {
 function* checkStreamViews(record) {
   const { features, stoppedStreams, ledger } = record;
   for (const [id, { channel, snapshots }] of viewsOf(record, 'stream')) {
-    // The readers of the last release do not notice a history that has lost its start.
+    // Permitted by docs/streams.md#messages: without `index`, as in 12afee6, a reader can miss a loss.
     if (!features.has('reruns') && ledger.hasLostData) continue;
     for (const [index, snapshot] of snapshots.entries()) {
       const { status, text, events = [], result, attempt } = snapshot;
-      // Another user's view starts again.
+      // Permitted by docs/views.md#login-and-logout: a change of the user clears all views.
       const previous = features.has('events') && record.page.user === 0 && snapshots[index - 1];
       if (previous && !(text.startsWith(previous.text) && events.length >= previous.events.length) && attempt <= previous.attempt) {
         yield violation('attempt-rises', `${id} has replaced its output within one attempt.`, [previous, snapshot]);
       }
+      // Permitted by docs/streams.md#read-a-stream: a part of the output is missing if the history has lost it.
+      const mayLackPart = ['incomplete', 'failed'].includes(status) && !isComplete(record, channel);
+      if (status === 'incomplete' && !mayLackPart) yield violation('false-gap', `${id} is incomplete, but ${channel} has lost nothing.`, snapshot);
       if (status === 'done') {
         if (!isDeepStrictEqual({ text, events }, outputOfRun(record, channel, result))) yield violation('done-is-whole', `${id} is done with`, snapshot);
-      } else if (status !== 'incomplete' && status !== 'failed' && (text || events.length)) {
+      } else if (!mayLackPart && (text || events.length)) {
         const whole = outputOfRun(record, channel, text ? text.split('.')[0] : events[0].data.run);
         const isStart = whole?.text.startsWith(text) && isDeepStrictEqual(events, whole.events.slice(0, events.length));
         if (!isStart) yield violation('one-writer', `${id} shows something that no writer has written.`, snapshot);
       }
-      const mayBeStopped = stoppedStreams.has(channel) || ledger.hasLostData || record.page.user > 0;
-      if (status === 'stopped' && !mayBeStopped) yield violation('stopped-by-user', `${id} is stopped, but nobody has stopped it.`, snapshot);
+      if (status === 'stopped' && !stoppedStreams.has(channel)) yield violation('stopped-by-user', `${id} is stopped, but nobody has stopped it.`, snapshot);
     }
   }
 }
@@ -173,7 +183,7 @@ function* checkStreamsEnded(record) {
     const end = endOf(record, channel);
     const snapshot = view.get();
     const isExact = snapshot.status === (end?.end ?? 'stopped') && (end?.end !== 'done' || snapshot.result === end.result);
-    // After a loss, a view may have ended in the earlier history.
+    // Permitted by docs/shared.md#after-a-failure: a lost stream is open again, so a view may have ended in the earlier history.
     const alternatives = record.ledger.hasLostData ? ['done', 'failed', 'stopped', 'incomplete'] : ['incomplete'];
     if (!isExact && (isComplete(record, channel) || !alternatives.includes(snapshot.status))) yield violation('stream-ends', `${id} does not show the end.`, { end, snapshot });
   }
@@ -182,11 +192,15 @@ function* checkStreamsEnded(record) {
 /** A block that is not a job returns normally only if the stream has its output, or if a user has stopped it. */
 function* checkWriters(record) {
   for (const { channel, run, fails, lastAttempt, line, result } of record.writes) {
+    // Permitted by docs/streams.md#if-the-writer-dies: a killed writer cannot end its stream.
     if (!result || line.isKilled) continue;
     const { error, hasReturned } = result;
+    // Permitted by docs/streams.md#write-a-stream: a block raises if a message fails, or if its stream has ended.
     if (error && !['PlannedFailure', 'RelayError', 'StreamClosed'].includes(error.name)) yield violation('writer-error', `${run} has raised`, error);
+    // Permitted by docs/streams.md#stop-a-stream: Stop interrupts a block, which then ends normally.
     if (error || record.stoppedStreams.has(channel)) continue;
     if (fails || !hasReturned) yield violation('block-runs', `The call of ${run} has returned although its block has not, and nobody has stopped it.`);
+    // Permitted by docs/streams.md#if-the-stream-has-already-ended: a job runs without output.
     else if (lastAttempt === undefined && !record.ledger.hasLostData && endOf(record, channel)?.result !== run) yield violation('answer-kept', `${run} has returned, but the stream ends with`, endOf(record, channel));
   }
 }
@@ -201,10 +215,12 @@ function* checkJobs(record) {
     if (result?.cursor) tasks.add(result.cursor);
     if (tasks.size > 1) yield violation('stored-once', `${id} was added more than once.`, [...tasks]);
     if (tasks.size && result?.error && !result.error.isUncertain) yield violation('certain-failure', `${id} was added, but has failed with`, result.error);
+    // Permitted by docs/streams.md#write-from-a-task: the task of a stopped stream is acknowledged.
     if (!isQueueDrained || !tasks.size || stoppedStreams.has(channel)) continue;
-    // The writers of the last release take a failed stream for Stop.
+    // Permitted by docs/root/CHANGELOG.md#050-6f57215: the writers of 12afee6 take a failed or reset stream for Stop.
     if (!features.has('reruns') && (ledger.hasLostData || endOf(record, channel)?.end === 'failed')) continue;
     if (!runs.some(({ hasReturned }) => hasReturned)) yield violation('job-runs', `${id} has left the queue, but no block has returned.`, runs);
+    // Permitted by docs/history.md#close-a-stream: a history that is lost is open again.
     if (!ledger.hasLostData && !ledger.latest(channel).isClosed) yield violation('job-ends-stream', `${id} has left the queue, but its stream is open.`, runs);
   }
 }
@@ -215,6 +231,7 @@ function* checkWorkers({ workers, warnings }) {
     const held = line.audit.mostHeld();
     if (held > concurrency) yield violation('leases-fit-slots', `${worker} has held ${held} leases with ${concurrency} slots.`);
     if (!hasEnded || line.isKilled) continue;
+    // Permitted by docs/queues.md#guarantees: a task whose ack fails runs again when its lease expires.
     const dropped = line.audit.unconfirmed().filter((cursor) => !warnings.some((warning) => warning.includes(`Cannot ack task ${cursor}:`)));
     if (dropped.length) yield violation('ack-confirmed', `${worker} has seen no result for the acks of`, dropped);
   }

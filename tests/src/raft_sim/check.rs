@@ -197,6 +197,8 @@ impl World {
             let replica = &self.nodes[id.0 as usize - 1];
             let same =
                 |log: &ShadowLog| log.at(view.commit).is_some_and(|remote_entry| remote_entry.chain == summary.chain);
+            // Permitted by docs/durability.md#durable-channels: a commit needs a majority that has synced it, even if one of those disks is
+            // lost afterwards.
             same(&replica.lost_log) || (!replica.stranger && same(&replica.durable))
         };
         if !confs.iter().any(|conf| holds_quorum(conf, durable)) {
@@ -355,7 +357,7 @@ impl World {
 
     /// Checks that a leader reports overload only while it has unapplied entries, whose completion will make room.
     fn check_overloaded(&mut self, slot: usize) {
-        // In a batch, an input may have been refused before the other inputs made room.
+        // Permitted by docs/errors.md#status-codes: a refusal at a limit. In a batch, later inputs may have made room again.
         if self.plan.batch_ppm > 0 || self.healing {
             return;
         }

@@ -223,6 +223,7 @@ impl World {
         if is_complete {
             return self.fail("a read has one response", format!("read {token} fails after it had a response"));
         }
+        // Permitted by docs/cluster.md#when-the-network-fails: a request fails without a leader.
         self.coverage.hit("reads failed");
         if self.waits_for(client, token) {
             self.clients[client].waiting = None;
@@ -288,6 +289,7 @@ impl World {
         if before.outcome != ProposalOutcome::Pending {
             return self.fail("an outcome is reported once", format!("proposal {ticket} was {:?}", before.outcome));
         }
+        // Permitted by docs/errors.md#status-codes: a change with an unknown outcome may be committed.
         if outcome == ProposalOutcome::Failed && before.committed_at != 0 {
             let detail =
                 format!("proposal {ticket} is committed at {} and was reported as failed", before.committed_at);

@@ -44,6 +44,7 @@ impl World {
     /// Checks that a healed core commits, and then that the fully healed cluster converges and becomes idle.
     pub(super) fn check_liveness(&mut self) {
         let Some(core) = self.draw_core() else {
+            // Permitted by docs/cluster.md#recover-from-the-loss-of-a-majority: no changes are accepted without a majority.
             self.coverage.hit("liveness not owed");
             return;
         };
@@ -247,12 +248,13 @@ impl World {
         let Some((leader, conf)) = self.leader_conf() else { return false };
         let committed = self.nodes[leader].view.commit;
         let mut members = conf.members().into_iter().map(|id| &self.nodes[id.0 as usize - 1]);
+        // Permitted by docs/cluster.md#replace-a-disk: a node that has lost its disk catches up only once it has replaced its former self.
         if !members.all(|node| !node.is_alive() || node.stranger || node.app.applied >= committed) {
             return false;
         }
         let is_exempt = |node: (usize, u32)| {
             let proposer = &self.nodes[node.0];
-            // A node that has crashed or was removed may never learn the outcome of its proposals.
+            // Permitted by docs/errors.md#status-codes: an outcome can stay unknown, here to a node that has crashed or was removed.
             proposer.boot != node.1 || !proposer.is_alive() || proposer.stranger || !conf.contains(NodeId(proposer.id))
         };
         let open = self

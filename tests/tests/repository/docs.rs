@@ -114,15 +114,17 @@ fn the_errors_page_is_up_to_date() {
     assert_up_to_date("docs/errors.md", &errors_page());
 }
 
-/// Collects the Markdown files below `folder`, skipping build output, dependencies, hidden folders and symbolic links.
-fn pages(folder: &Path, found: &mut Vec<PathBuf>) {
+/// Collects the files with these extensions below `folder`, skipping build output, dependencies, hidden folders and symbolic links.
+fn files(folder: &Path, extensions: &[&str], found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
         let (path, name) = (entry.path(), entry.file_name());
         if path.is_dir() {
             if name != "target" && name != "node_modules" && !name.to_string_lossy().starts_with('.') {
-                pages(&path, found);
+                files(&path, extensions, found);
             }
-        } else if path.extension().is_some_and(|ending| ending == "md") && !path.is_symlink() {
+        } else if path.extension().is_some_and(|ending| extensions.iter().any(|wanted| ending == *wanted))
+            && !path.is_symlink()
+        {
             found.push(path);
         }
     }
@@ -134,10 +136,35 @@ fn anchor(heading: &str) -> String {
     kept.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c)).collect::<String>().replace(' ', "-")
 }
 
+fn has_section(page: &Path, wanted: &str) -> bool {
+    let is_heading = |line: &str| line.starts_with('#') && anchor(line.trim_matches('#')) == wanted;
+    std::fs::read_to_string(page).is_ok_and(|text| text.lines().any(is_heading))
+}
+
+/// See "Exceptions in checks" in `tests/README.md`.
+#[test]
+fn every_exception_in_a_check_cites_an_existing_section() {
+    // In two parts, so that this file has no citation.
+    const MARKER: &str = concat!("Permitted ", "by ");
+    let (mut sources, mut citations, mut broken) = (Vec::new(), 0, Vec::new());
+    files(&root(), &["rs", "js", "mjs", "py"], &mut sources);
+    for source in sources {
+        for rest in std::fs::read_to_string(&source).unwrap().split(MARKER).skip(1) {
+            let target = rest.split([':', '\n']).next().unwrap();
+            let exists = |(page, section): (&str, &str)| has_section(&root().join(page), section);
+            if !target.starts_with("docs/") || !target.split_once('#').is_some_and(exists) {
+                broken.push(format!("{}: {target}", source.display()));
+            }
+            citations += 1;
+        }
+    }
+    assert!(citations > 0 && broken.is_empty(), "of {citations} citations, these name no section: {broken:#?}");
+}
+
 #[test]
 fn links_between_pages_resolve() {
     let mut found = Vec::new();
-    pages(&root(), &mut found);
+    files(&root(), &["md"], &mut found);
     assert!(found.len() > 10, "the pages exist: {found:?}");
     let mut dead = Vec::new();
     for page in found {
@@ -148,9 +175,7 @@ fn links_between_pages_resolve() {
             }
             let (file, part) = target.split_once('#').unwrap_or((target, ""));
             let file = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
-            let heads =
-                |text: String| text.lines().any(|line| line.starts_with('#') && anchor(line.trim_matches('#')) == part);
-            if !file.exists() || !part.is_empty() && !std::fs::read_to_string(&file).is_ok_and(heads) {
+            if !file.exists() || !part.is_empty() && !has_section(&file, part) {
                 dead.push(format!("{}: {target}", page.display()));
             }
         }

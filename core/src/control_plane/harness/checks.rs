@@ -45,12 +45,9 @@ impl Sim {
                 self.created.insert(id);
                 let cluster = self.nodes[&n].cluster.cluster();
                 for (other, peer) in &self.nodes {
+                    // Permitted by docs/durability.md#channel-operations: only the live nodes must have a confirmed change.
                     let holds = self.has_lease(*other) && peer.cluster.cluster() == cluster;
-                    let applied = peer.applying.iter().all(|(_, number)| *number > peer.number);
-                    assert!(
-                        !holds || !applied || peer.catalogue.get(id).is_some(),
-                        "confirmed before node {other} applied it"
-                    );
+                    assert!(!holds || peer.catalogue.get(id).is_some(), "confirmed before node {other} applied it");
                 }
             }
             Outcome::NoLeader | Outcome::TooNew => {
@@ -60,6 +57,7 @@ impl Sim {
                     "a rejected change was applied"
                 );
             }
+            // Permitted by docs/errors.md#status-codes: a change with an unknown outcome may or may not be applied.
             Outcome::Unknown => {}
             other => panic!("{other:?}"),
         }

@@ -11,6 +11,7 @@ use crate::shared_sim::uplink::Faults;
 
 /// A relay notices a silent connection within this many milliseconds, as "Shared revocations" in the manual says.
 const SILENCE_NOTICED: u64 = 2_200;
+const FAILOVERS: &str = "failovers during a ban";
 
 /// The channels of one round, and the text that marks everything after its ban.
 struct Scene {
@@ -90,7 +91,9 @@ fn ban_during(world: &mut World, millis: u64, fail: impl Fn(&mut World), heal: f
     world.send(newcomer, &json!({"op": "subscribe", "channel": scene.hall}));
     world.wait(millis);
 
+    let failovers = world.counts.get(FAILOVERS).copied();
     heal(world);
+    let has_failed_over = world.counts.get(FAILOVERS).copied() > failovers;
     world.faults().delays = world.random.coin();
     for _ in 0..3 {
         banned.read(world, &scene);
@@ -100,10 +103,10 @@ fn ban_during(world: &mut World, millis: u64, fail: impl Fn(&mut World), heal: f
     *world.faults() = Faults::default();
     let recovered = world.eventually(|world| {
         for client in &honest.streams {
-            // A failover closes a WebSocket that cannot show a gap.
-            world
-                .has_received(*client, "messages were missed")
-                .or_else(|_| world.has_received(*client, &scene.secret))?;
+            // Permitted by docs/shared.md#resets: a failover closes a WebSocket that cannot show a gap.
+            if !(has_failed_over && world.text(*client).contains("messages were missed")) {
+                world.has_received(*client, &scene.secret)?;
+            }
         }
         world.has_received(banned.streams[0], "revoked")
     });
@@ -124,6 +127,7 @@ pub fn while_cut_off(world: &mut World) -> Check {
     let heal = |world: &mut World| {
         let primary = world.random.below(world.fleet.engine.primaries() as u64) as usize;
         if world.random.coin() {
+            world.count(FAILOVERS);
             world.fleet.engine.fail_over(primary, false);
         }
         world.faults().is_cut_off = false;
@@ -147,6 +151,7 @@ pub fn while_stalled(world: &mut World) -> Check {
 }
 
 pub fn while_packets_are_held(world: &mut World) -> Check {
+    // Permitted by docs/shared.md#shared-revocations: a relay needs 2 seconds to notice a silent connection.
     let millis = duration(world, SILENCE_NOTICED);
     // The connections resume at different times.
     let heal = |world: &mut World| {

@@ -31,7 +31,7 @@ fn publish(world: &mut World, token: &str, text: &str) -> Check<bool> {
     }
     world.wait(0);
     let is_stored = !stored::take_appended(&mut world.fleet.engine).is_empty();
-    // A client that has closed its connection cannot be notified.
+    // Permitted by docs/durability.md#live-messages: a client that has closed its connection is not notified.
     if !is_stored && way < 4 {
         world.has_received(client, "has used its share")?;
     }
@@ -57,7 +57,7 @@ pub fn fill_memory(world: &mut World) -> Check {
             ensure(number < earlier || total <= share, || format!("a user has published {total} of {share} bytes"))?;
             used = total;
         } else {
-            // Frames and the user's name count too.
+            // Permitted by docs/limits.md#shares-of-the-engine: a refusal above the user's share. Frames and the user's name count too.
             let fits = number < earlier || total + 64 * (number + 1) <= share;
             ensure(!fits, || format!("a user was refused at {total} of {share} bytes"))?;
             world.count("refused publishes");

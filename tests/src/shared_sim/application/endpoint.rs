@@ -53,14 +53,14 @@ impl Endpoint {
         let id = head.lines().find_map(|line| line.strip_prefix("webhook-id: ")).unwrap();
         let body: Value = serde_json::from_slice(&call.request.bytes[1]).unwrap();
         if let Some((other, _)) = self.busy.filter(|(other, until)| now < *until && stage.serving.contains(other)) {
-            // The owner changes when a relay comes or returns, while the old one's request may be on its way.
+            // Permitted by docs/webhooks.md#on-relays: the previous relay's request can still be in flight after a takeover.
             ensure!(other != relay && now <= stage.due.deliveries, "relays {other} and {relay} deliver at once");
         }
         let status = if stage.is_storm && now <= stage.due.last() && stage.random.chance(20_000) { 500 } else { 200 };
         if status == 200 {
             self.failures = 0;
         } else {
-            // The manual's retry delay starts at about a second, and doubles with each failure.
+            // Permitted by docs/webhooks.md#retries: the delay starts at a second, and doubles with each failure.
             self.retry_due = now + (LAG << self.failures);
             self.failures += 1;
         }
@@ -74,6 +74,7 @@ impl Endpoint {
         let messages = match body["type"].as_str().unwrap() {
             "message" => std::slice::from_ref(&body["data"]),
             "messages" => body["data"].as_array().unwrap(),
+            // Permitted by docs/webhooks.md#on-relays: a gap after a failover.
             "gap" if stage.has_reset() => {
                 stage.count("gaps of webhooks");
                 return Ok(());

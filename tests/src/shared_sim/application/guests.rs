@@ -109,18 +109,25 @@ impl Guest {
                         "relay {relay} has missed a recheck: {object}"
                     );
                 }
-                (None | Some("hello" | "open" | "gap"), _) => {}
+                (None | Some("hello" | "open"), _) => {}
+                // Permitted by docs/shared.md#resets: a gap after a failover.
+                (Some("gap"), _) => ensure!(stage.has_reset(), "a gap without a reset of the engine: {object}"),
                 (Some("error"), _) if object["status"] == 503 && stage.may_refuse(relay) => has_ended = true,
-                (Some("error" | "unsubscribed"), Right::Withdrawing(_) | Right::Withdrawn { .. }) => has_ended = true,
+                (Some("error" | "unsubscribed"), Right::Withdrawing(_) | Right::Withdrawn { .. }) => {
+                    ensure!(object["status"] == 403 || object["code"] == 4403, "a wrong refusal: {object}");
+                    has_ended = true;
+                }
                 _ => return Err(format!("an unexpected event on relay {relay}: {object}")),
             }
         }
-        // A recheck whose request to the backend times out, as in a stall, closes the connection.
-        let may_be_closed = stage.may_refuse(relay) && connection.end(stage.relays()).is_some();
+        // Permitted by docs/authorize.md#withdraw-a-right: 1013 if the request to the backend times out, as in a stall.
+        let may_be_closed =
+            stage.may_refuse(relay) && connection.end(stage.relays()).is_some_and(|why| why.contains("1013"));
         if has_ended || may_be_closed || stage.has_ended(connection)? {
             connection.close(stage.relays());
             self.connection = None;
         } else if let Right::Withdrawn { time, .. } = self.right {
+            // Permitted by docs/shared.md#leases: a relay without a lease delivers nothing, and rechecks when it returns.
             let is_overdue = !stage.is_isolated(relay) && stage.is_overdue(time, stage.due.arrivals);
             ensure!(!is_overdue, "relay {relay} has not ended the subscription");
         }

@@ -113,7 +113,9 @@ impl Member {
             match object["event"].as_str() {
                 Some("open") => presence.visits.get_mut(&session.visit).unwrap().opened = Some(stage.now()),
                 Some("error") if is_refused || object["status"] == 503 && stage.may_refuse(relay) => is_refused = true,
-                None | Some("hello" | "gap") => {}
+                None | Some("hello") => {}
+                // Permitted by docs/shared.md#resets: a gap after a failover.
+                Some("gap") => ensure!(stage.has_reset(), "a gap without a reset of the engine: {object}"),
                 Some(_) => session
                     .view
                     .apply(stage, presence, relay, self.room, &object)
@@ -123,6 +125,8 @@ impl Member {
         if is_refused || stage.has_ended(&session.connection)? {
             self.leave(stage, presence);
         } else if !stage.is_isolated(relay) {
+            // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: the lists of a relay without the engine stop changing, so they
+            // are not compared.
             let visit = &presence.visits[&session.visit];
             let is_waiting = visit.opened.is_none() || session.view.users.is_none();
             ensure!(
@@ -151,6 +155,7 @@ impl View {
         let is_listed = self.users.is_some_and(|users| users >> user & 1 == 1);
         match event["event"].as_str().unwrap() {
             "presence" => {
+                // Permitted by docs/presence.md#follow-changes: the list is sent again after falling far behind, as on a slow network.
                 ensure!(self.users.is_none() || stage.is_storm, "the list is sent again");
                 let users = event["users"].as_array().unwrap().iter();
                 self.next_list = users.fold(self.next_list, |list, member| list | 1 << parse_user(&member["user"]));

@@ -8,9 +8,6 @@ use super::publishers::{Backlog, Message, parse_number};
 use super::stage::{Check, Stage, ensure};
 use crate::shared_sim::connection::{Connection, parse_cursor};
 
-/// After a gap, a relay may wait this long before it sends a snapshot.
-const SNAPSHOT_DELAY: u64 = 5_000;
-
 struct Entry {
     number: u64,
     /// `None` after a reconnect, because the new relay may lag behind the old one.
@@ -41,6 +38,7 @@ impl Mirror {
     /// A message that precedes the success of a `DELETE` can be deleted with its channel.
     pub fn on_deleted(&mut self, stage: &Stage, channel: &str) {
         self.removed.insert(channel.to_owned(), stage.now());
+        // Permitted by docs/wildcards.md#order-and-delivery: a message that races with its channel's deletion can be lost.
         self.backlog.forget(|message| message.channel == channel);
     }
 
@@ -51,6 +49,7 @@ impl Mirror {
         let connection = self.connection.insert(stage.connect());
         connection.send(stage.relays(), &json!({"op": "subscribe", "channel": "device:*", "since": -1}));
         for entry in self.entries.values_mut() {
+            // Permitted by docs/wildcards.md#resume: the values of the new relay can be older.
             entry.cursor = None;
         }
         self.restart(stage, false);
@@ -63,6 +62,7 @@ impl Mirror {
         for entry in self.entries.values_mut() {
             entry.is_stale = true;
         }
+        // Permitted by docs/wildcards.md#order-and-delivery: messages can be missing before a gap or a reconnect.
         self.backlog.forget(|_| true);
     }
 
@@ -74,7 +74,9 @@ impl Mirror {
         let (relay, objects) = (connection.relay, connection.receive(stage.relays()));
         let mut must_reconnect = stage.has_ended(connection)?;
         for object in objects {
-            must_reconnect |= object["status"] == 503 && stage.may_refuse(relay);
+            // Permitted by docs/shared.md#when-the-engine-is-full-or-refuses-writes: a full Redis 8 refuses new subscriptions.
+            must_reconnect |=
+                object["status"] == 503 && (stage.may_refuse(relay) || stage.is_only_full && !self.is_open);
             if !must_reconnect {
                 self.apply(stage, relay, &object).map_err(|why| format!("{why} on relay {relay}: {object}"))?;
             }
@@ -82,7 +84,7 @@ impl Mirror {
         if must_reconnect {
             self.reconnect(stage);
         } else if !stage.is_isolated(relay) {
-            let is_overdue = stage.is_overdue(self.started + SNAPSHOT_DELAY, stage.due.arrivals);
+            let is_overdue = stage.is_overdue(self.started, stage.due.arrivals);
             ensure!(self.is_synced || !is_overdue, "relay {relay} has not finished a snapshot");
             self.backlog.check(stage, stage.due.arrivals)?;
         }
@@ -94,6 +96,7 @@ impl Mirror {
         match object["event"].as_str() {
             Some("hello") => {}
             Some("open") => self.restart(stage, true),
+            // Permitted by docs/wildcards.md#on-relays: a gap after a lost connection, a failover or a moved slot.
             Some("gap") if stage.may_refuse(relay) => {
                 stage.count("gaps of wildcards");
                 self.restart(stage, true);
@@ -132,7 +135,7 @@ impl Mirror {
             let mirrored = self.entries.get(channel).map(|entry| entry.number);
             ensure!(mirrored == Some(*number), "a mirror has {mirrored:?} for {channel}, and the engine {number}");
         }
-        // What the engine loses without a word is only missing from the next snapshot.
+        // Permitted by docs/wildcards.md#snapshots: an evicted message causes no event, and is only missing from later snapshots.
         let surplus = self.entries.keys().find(|channel| !stored.contains_key(*channel));
         ensure!(surplus.is_none() || stage.may_have_lost(self.started), "a mirror still has {surplus:?}");
         Ok(())

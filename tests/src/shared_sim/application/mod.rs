@@ -63,6 +63,7 @@ fn run_failure(world: &mut World, failure: Failure) -> Check {
     world.work(calm)?;
     world.stage.failed_at = world.stage.now();
     world.stage.is_storm = false;
+    world.stage.is_only_full = failure == Failure::Full;
     world.stage.last_isolated = None;
     world.suffer(failure)?;
     world.recover()

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use super::names::FEED;
 use super::stage::{Check, LAG, Stage, ensure};
 use crate::shared_sim::connection::Connection;
+use crate::shared_sim::stored::key_of;
 
 /// How long a publish waits for a slot that is being moved, before it gets 503.
 const REDIRECTS_MAX: u64 = 5_000;
@@ -16,6 +18,15 @@ pub struct Message {
     pub channel: String,
     pub sent: u64,
     pub relay: usize,
+}
+
+impl Message {
+    /// Whether the engine has since lost data on the primary of its channel, or of the feed that copies it.
+    fn may_be_lost(&self, stage: &Stage) -> bool {
+        let tags = if self.channel.starts_with("device:") { &["device:*"][..] } else { &[&self.channel, FEED] };
+        let has_hit = |primary| tags.iter().any(|tag| stage.fleet.engine.primary_of(&key_of(tag)) == primary);
+        stage.may_have_lost(self.sent) && stage.only_reset_primary.is_none_or(has_hit)
+    }
 }
 
 pub fn parse_number(data: &Value) -> u64 {
@@ -30,6 +41,8 @@ pub struct Publishers {
     pub last_number: u64,
     /// Whether a slot is being moved, and nothing else fails.
     pub is_slot_moving: bool,
+    /// When each channel was last being erased.
+    erased_at: BTreeMap<String, u64>,
 }
 
 impl Publishers {
@@ -43,6 +56,10 @@ impl Publishers {
         pending.insert(number, Message { number, channel: channel.to_owned(), sent: stage.now(), relay });
     }
 
+    pub fn on_erasing(&mut self, stage: &Stage, channel: &str) {
+        self.erased_at.insert(channel.to_owned(), stage.now());
+    }
+
     /// Returns the messages that have been confirmed.
     pub fn step(&mut self, stage: &mut Stage) -> Result<Vec<Message>, String> {
         let (mut confirmed, mut ended) = (Vec::new(), Vec::new());
@@ -52,9 +69,16 @@ impl Publishers {
                 let may_fail = stage.may_refuse(*relay);
                 match (message, object["status"].as_u64()) {
                     (Some(message), None) => confirmed.push(message),
-                    // Its channel is being erased.
-                    (Some(message), Some(404 | 503 | 504)) if message.channel.starts_with("device:") => {}
+                    // Permitted by docs/errors.md#status-codes: a publish that races with a deletion finds no channel, or has an unknown
+                    // outcome.
+                    (Some(message), Some(404 | 503 | 504))
+                        if self.erased_at.get(&message.channel) >= Some(&message.sent) => {}
+                    // Permitted by docs/shared.md#when-the-engine-is-full-or-refuses-writes: publishes get 503.
+                    (Some(_), Some(503)) if stage.is_only_full && object["code"] == "storage-full" => {
+                        stage.count("refused publishes")
+                    }
                     (Some(_), Some(503)) if may_fail => stage.count("refused publishes"),
+                    // Permitted by docs/errors.md#storage-and-operations: 504 if the connection to the engine ends.
                     (Some(_), Some(504)) if may_fail && !self.is_slot_moving => stage.count("unconfirmed publishes"),
                     _ => return Err(format!("a publisher on relay {relay} gets {object}")),
                 }
@@ -63,7 +87,8 @@ impl Publishers {
                 ended.push(*relay);
             }
             for message in pending.values().filter(|_| !stage.is_isolated(*relay)) {
-                // While a slot moves, it can wait behind an earlier message of its channel.
+                // Permitted by docs/limits.md#shares-of-the-engine: a publish can wait behind others of its channel, which wait for their
+                // slot.
                 let due = if self.is_slot_moving { message.sent + 2 * REDIRECTS_MAX + LAG } else { stage.due.arrivals };
                 ensure!(
                     !stage.is_overdue(message.sent, due),
@@ -111,7 +136,8 @@ impl Backlog {
 
     /// Checks that no message is late, if the failure excuses that until `due`.
     pub fn check(&mut self, stage: &Stage, due: u64) -> Check {
-        self.forget(|message| stage.may_have_lost(message.sent));
+        self.forget(|message| message.may_be_lost(stage));
+        // Permitted by docs/webhooks.md#falling-behind: a consumer lags while it works through its backlog.
         let due = due.max(self.caught_up_at + LAG);
         match self.waiting.values().find(|(_, confirmed)| stage.is_overdue(*confirmed, due)) {
             Some((message, at)) => {

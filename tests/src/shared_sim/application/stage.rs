@@ -72,12 +72,16 @@ pub struct Stage {
     pub failed_at: u64,
     /// Whether failures overlap. Then only order, rechecks and the final state are promised.
     pub is_storm: bool,
+    /// Whether the current failure is a full engine, during which reads and subscribers continue.
+    pub is_only_full: bool,
     /// When a primary was last replaced, lost its data, or took over a slot.
     pub reset_at: Option<u64>,
     /// When a primary last got a new replication id without any of that.
     pub backed_up_at: Option<u64>,
     /// When the engine last lost data.
     pub lost_at: Option<u64>,
+    /// The primary that was last reset, unless that failure can have hit several.
+    pub only_reset_primary: Option<usize>,
     /// Whether a primary has lost its data while a slot was moving, and so perhaps only some keys of that slot.
     pub has_partial_loss: bool,
     /// How often each thing of interest has happened.
@@ -117,7 +121,8 @@ impl Stage {
 
     /// Whether a relay may refuse requests now.
     pub fn may_refuse(&self, relay: usize) -> bool {
-        self.now() <= self.due.arrivals || !self.serving.contains(&relay)
+        // Permitted by docs/shared.md#after-a-failure: errors while a relay or the engine is unavailable.
+        self.now() <= self.due.arrivals && !self.is_only_full || !self.serving.contains(&relay)
     }
 
     /// Whether the current failure has reset a part of the engine.
@@ -127,17 +132,20 @@ impl Stage {
 
     /// Whether the current failure has made the relays write some of their rows of presence and occupancy again.
     pub fn has_reset_rows(&self) -> bool {
+        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: presence and occupancy are rebuilt after a failover or a backup.
         self.has_reset() || self.backed_up_at.is_some_and(|at| at >= self.failed_at)
     }
 
     /// Whether a consumer that got a message at this time may get it again, because the failure can have undone its progress. If only
     /// some keys of a slot were lost, a history can have survived its positions.
     pub fn may_repeat(&self, received: u64) -> bool {
+        // Permitted by docs/feeds.md#messages: delivery is at least once, and a failure can repeat messages.
         received + LAG >= self.failed_at || self.has_partial_loss
     }
 
     /// Whether the engine may have lost what was sent at this time.
     pub fn may_have_lost(&self, sent: u64) -> bool {
+        // Permitted by docs/shared.md#after-a-failure: a failover or a restart of the engine can lose confirmed messages.
         self.lost_at.is_some_and(|at| sent <= at)
     }
 
@@ -180,7 +188,7 @@ impl Stage {
     pub fn request(&mut self, target: &str, body: &str) -> Request {
         let relay = self.pick_relay();
         let connection = Connection::request(self.relays(), relay, target, API_TOKEN, body);
-        Request { connection, target: target.to_owned(), sent: self.now() }
+        Request { connection, target: target.to_owned(), sent: self.now(), waits_since: self.now() }
     }
 }
 
@@ -188,6 +196,8 @@ pub struct Request {
     connection: Connection,
     target: String,
     pub sent: u64,
+    /// When it was sent, or when its relay was last isolated.
+    waits_since: u64,
 }
 
 impl Request {
@@ -198,14 +208,16 @@ impl Request {
     pub fn poll(&mut self, stage: &mut Stage) -> Result<Option<(u16, Value)>, String> {
         let (relay, target) = (self.connection.relay, &self.target);
         let Some(response) = self.connection.response(stage.relays()) else {
-            let is_late = stage.now() > self.sent + Request::TIMEOUT + LAG;
-            ensure!(
-                !is_late || stage.is_storm || stage.is_isolated(relay),
-                "{target} has no response from relay {relay}"
-            );
+            // Permitted by docs/cluster.md#when-a-node-pauses: a stalled node does not serve its own clients.
+            if stage.is_isolated(relay) {
+                self.waits_since = stage.now();
+            }
+            let is_late = stage.now() > self.waits_since + Request::TIMEOUT + LAG;
+            ensure!(!is_late, "{target} has no response from relay {relay}");
             return Ok(stage.has_ended(&self.connection)?.then_some((0, Value::Null)));
         };
         let (status, body) = (response.status, serde_json::from_slice(&response.body).unwrap_or_default());
+        // Permitted by docs/shared.md#requests-reach-every-relay: a request can fail while a relay or the engine does not respond.
         let is_excused = stage.may_refuse(relay) || self.sent <= stage.due.last();
         ensure!(status < 500 || status >= 503 && is_excused, "{target} gets {status} from relay {relay}: {body}");
         Ok(Some((status, body)))

@@ -72,9 +72,11 @@ impl World {
             due: Due::default(),
             failed_at: 0,
             is_storm: false,
+            is_only_full: false,
             reset_at: None,
             backed_up_at: None,
             lost_at: None,
+            only_reset_primary: None,
             has_partial_loss: false,
             counts,
         };
@@ -200,6 +202,8 @@ impl World {
         let stage = &mut self.stage;
         for message in self.publishers.step(stage)? {
             if message.channel.starts_with("room:") {
+                // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: a gap replaces what a new relay publishes before the feed is
+                // created again.
                 let knows_feed = stage.knew_feed(message.relay, message.sent);
                 if knows_feed {
                     self.consumer.expect(stage, &message);
@@ -278,6 +282,7 @@ impl World {
         for mirror in &mut self.mirrors {
             mirror.on_deleted(&self.stage, device);
         }
+        self.publishers.on_erasing(&self.stage, device);
         let send = || self.stage.request(&format!("DELETE /channels/{device}?everywhere=true"), "");
         match request.get_or_insert_with(send).poll(&mut self.stage)? {
             Some((200 | 404, _)) => self.erasure = None,
@@ -299,7 +304,7 @@ impl World {
         for room in 0..ROOMS {
             let rows = self.list(&format!("{}/presence", names::room(room)))?;
             let users = rows.iter().fold(0, |users, row| users | 1 << parse_user(&row["user"]));
-            // The pages are of different times, and this list lacks those who have just left.
+            // Permitted by docs/presence.md#list-the-users: this list lacks those who have just left.
             self.presence
                 .check_list(&self.stage, room, users, !(1 << ANYBODY))
                 .map_err(|why| format!("/presence: {why}"))?;
@@ -338,6 +343,8 @@ impl World {
         let value = |device: String| {
             let key = engine.keys().into_iter().find(|key| key.ends_with(&format!("{{{device}}}")))?;
             let list = key.replace(&format!("{{{device}}}"), ":names");
+            // Permitted by docs/shared.md#after-a-failure: data of a primary without persistence is lost, here the name that a snapshot
+            // needs.
             if self.stage.has_partial_loss && matches!(engine.command(&["ZSCORE", &list, &device]), Reply::Other) {
                 return None;
             }

@@ -54,8 +54,10 @@ fn feed_topic(record: &Value) -> String {
 
 fn topic(value: &Value) -> String {
     match text(&value["event"]) {
+        // Permitted by docs/feeds.md#occupancy-and-presence: records are ordered only within a source, and not relative to its messages.
         _ if is_feed_record(value) => feed_topic(value),
         "ok" | "error" => format!("operation {}", value["id"]),
+        // Permitted by docs/presence.md#follow-changes: presence events are not ordered relative to messages.
         "join" | "leave" => format!("presence of {}", text(&value["user"])),
         "state" => format!("state {} of {}", value["state"], text(&value["user"])),
         "presence" | "synced" | "expiring" => text(&value["event"]).to_owned(),
@@ -72,7 +74,7 @@ fn sorted_values(object: &Value) -> Value {
 
 fn normalize(value: &mut Value) {
     if is_feed_record(value) {
-        // Its place in the feed depends on the order of the sources. A change of occupancy has the time at which it was noticed.
+        // Permitted by docs/feeds.md#messages: sources are not ordered, so a record's place and time can differ.
         value["cursor"] = Value::Null;
         value["time"] = Value::Null;
         if value["source"].is_object() && value["source"]["cursor"].is_null() {
@@ -98,7 +100,7 @@ fn normalize(value: &mut Value) {
                 fields.remove("shared");
             }
             if fields.get("format").is_some_and(|format| format == "raw") {
-                // A raw webhook passes a gap without a request, so its position races with the response.
+                // Permitted by docs/webhooks.md#raw-format: a gap causes no request, so the position races with the response.
                 fields.remove("cursor");
                 fields.remove("lag");
             }
@@ -133,6 +135,7 @@ impl Observations {
         let ends = self.values().filter(|(_, value)| matches!(value["code"].as_u64(), Some(4000..)));
         let ends: Vec<(Sequence, bool)> =
             ends.map(|(sequence, value)| (sequence.clone(), value["code"] == 4410)).collect();
+        // Permitted by docs/presence.md#follow-changes: presence events are not ordered relative to messages, so the end can overtake them.
         self.0.retain(|sequence, _| {
             let can_race = |is_closed_stream: bool| {
                 let state_prefix = if is_closed_stream { "state " } else { "state null " };

@@ -38,11 +38,12 @@ pub fn remove_differences(
         // A connection with several channels ends with the code of its last one, and does not name it.
         let has_expired = expired.contains(&sequence.channel) || sequence.channel.is_empty() && !expired.is_empty();
         for (expected, actual) in expected.iter_mut().zip(relays.0.get_mut(sequence).into_iter().flatten()) {
+            // Permitted by docs/scaling.md#what-stays-per-relay: the `timeout` deletes no history, so the test has deleted it.
             if has_expired && expected["code"] == 4408 && actual["code"] == 4404 {
                 actual["code"] = expected["code"].clone();
                 used.push(LIFETIME);
             }
-            // The receipt of a close races with the end of the subscriptions, so a relay can also count more than the node.
+            // Permitted by docs/publish.md#publish-a-message: `clients` counts the connected clients, which a close is disconnecting.
             if has_ended_stream
                 && let Some(clients) = expected.pointer("/body/data/clients")
                 && let Some(own) = actual.pointer_mut("/body/data/clients")
@@ -84,9 +85,12 @@ fn difference_in(field: &str, node: &Value, relays: &Value) -> Option<&'static s
     let is_only_about_expiry = |warnings: &Value| matches!(warnings.as_array().map(Vec::as_slice), Some([Value::String(only)]) if only.starts_with("This channel expires"));
     match field {
         _ if node == relays => None,
+        // Permitted by docs/scaling.md#what-stays-per-relay: `clients` covers only one relay.
         "clients" if relays.as_u64()? < node.as_u64()? => Some(COUNTS),
+        // Permitted by docs/scaling.md#what-stays-per-relay: the `timeout` deletes no history.
         "countdown" if node.is_u64() && relays.is_u64() => Some(LIFETIME),
         "warnings" if is_only_about_expiry(node) && relays.is_null() => Some(LIFETIME),
+        // Permitted by docs/scaling.md#what-stays-per-relay: a shared channel has no token.
         "token" if relays.is_null() => Some(REFUSED),
         _ => None,
     }

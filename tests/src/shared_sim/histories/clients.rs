@@ -88,11 +88,13 @@ impl Subscriber {
     fn check(&mut self, object: &Value, record: &mut Record) -> Result<(), String> {
         let skipped = match object["event"].as_str() {
             Some("hello") => return Ok(()),
+            // Permitted by docs/errors.md#storage-and-operations: 503 while the engine is unreachable.
             Some("error") if object["status"] == 503 => {
                 self.is_refused = true;
                 return Ok(());
             }
             Some("open") if self.position.is_none() => None,
+            // Permitted by docs/history.md#detect-missed-messages: a gap that counts the evicted messages, or reports a reset.
             Some("open" | "gap") => Some(object["lost"].as_u64()),
             Some(_) => return Err("an unexpected event".to_owned()),
             None => {
@@ -193,7 +195,9 @@ impl Publisher {
                     record.add(&channel, cursor, &data)?;
                     record.results.insert(data, true);
                 }
+                // Permitted by docs/errors.md#status-codes: 503 for a message that is never stored.
                 (None, Some(503)) => _ = record.results.insert(data, false),
+                // Permitted by docs/errors.md#status-codes: after 504, the message may or may not be stored.
                 (None, Some(504)) => record.unconfirmed += 1,
                 _ => return Err(format!("a publisher received {object}")),
             }

@@ -114,6 +114,7 @@ impl World {
         }
         let mut waited = 0;
         while let Err(why) = self.check_recovery() {
+            // Permitted by docs/shared.md#resets: an idle channel that changes without a notification is checked within 200 seconds.
             if waited > if drops { RECOVERY_FROM_DROPS } else { RECOVERY } {
                 return Err(why);
             }
@@ -186,6 +187,11 @@ impl World {
                 self.expected_bans.insert(user, *bans);
                 self.revocations += 1;
             } else {
+                assert!(
+                    matches!(status, None | Some(503 | 504)) || status == Some(404) && !*bans,
+                    "a change of {user} gets {status:?}"
+                );
+                // Permitted by docs/errors.md#status-codes: a revocation on relays may have happened although it has failed.
                 self.expected_bans.remove(user);
             }
             status.is_none()

@@ -647,7 +647,7 @@ fn every_confirmed_message_is_copied_on_a_network_with_delays() {
     for seed in 0..2 {
         let mut relays = with_feed(Relays::start_with_small_limits(Kind::Single, &[1, 2, 2], &namespaces(), &[]));
         let mut random = Random::new(seed);
-        let (mut running, mut confirmed) = (vec![0, 1, 2], BTreeSet::new());
+        let (mut running, mut confirmed, mut refused) = (vec![0, 1, 2], BTreeSet::new(), Vec::new());
         for number in 0..150 {
             let at = random.below(3) as usize;
             if number % 50 == 49 {
@@ -657,8 +657,12 @@ fn every_confirmed_message_is_copied_on_a_network_with_delays() {
             relays.faults(running[at]).delays = true;
             let source = format!("room:{}", random.below(if number < 100 { 4 } else { 40 }));
             let target = format!("/channels/{source}/messages");
-            if outcome(&mut relays, running[at], "POST", &target, &number.to_string()) == "200" {
-                confirmed.insert(format!("{source} {number}"));
+            match &outcome(&mut relays, running[at], "POST", &target, &number.to_string())[..3] {
+                "200" => _ = confirmed.insert(format!("{source} {number}")),
+                // Permitted by docs/errors.md#status-codes: 503 for a message that is never stored, and 504 for one that may be.
+                "503" => refused.push(format!("{source} {number}")),
+                "504" => {}
+                status => panic!("seed {seed}: a publish gets {status}"),
             }
         }
         for relay in &running {
@@ -667,6 +671,7 @@ fn every_confirmed_message_is_copied_on_a_network_with_delays() {
         relays.wait(30 * SECOND);
         let copies = summaries(&mut relays, running[0]);
         assert!(confirmed.len() > 100 && confirmed.iter().all(|summary| copies.contains(summary)), "seed {seed}");
+        assert!(!refused.iter().any(|summary| copies.contains(summary)), "seed {seed}: a refused message is stored");
         let copies: Vec<_> = copies.into_iter().filter(|summary| confirmed.contains(summary)).collect();
         assert!(by_source(&copies).values().all(|texts| texts.is_sorted_by_key(|text| text.parse::<u32>().unwrap())));
     }

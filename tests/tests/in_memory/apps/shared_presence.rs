@@ -40,6 +40,8 @@ fn start(kind: Kind, count: usize) -> Relays {
 struct Client {
     socket: Socket,
     has_list: bool,
+    /// Whether its subscription has got 503.
+    is_refused: bool,
     users: BTreeSet<String>,
     partial: BTreeSet<String>,
     /// Each with its user, by member id.
@@ -51,7 +53,14 @@ impl Client {
     fn connect(relays: &mut Relays, relay: usize, user: &str, channel: &str) -> Self {
         let token = if user.is_empty() { API_TOKEN.to_owned() } else { relays.jwt(user, &json!({})) };
         let socket = relays.socket(relay, &format!("/connect?channels={channel}"), &token);
-        Client { socket, has_list: false, users: BTreeSet::new(), partial: BTreeSet::new(), states: BTreeMap::new() }
+        Client {
+            socket,
+            has_list: false,
+            is_refused: false,
+            users: BTreeSet::new(),
+            partial: BTreeSet::new(),
+            states: BTreeMap::new(),
+        }
     }
 
     /// Subscribes to [`ROOM`], and reads the list.
@@ -78,6 +87,7 @@ impl Client {
         for frame in relays.frames(&mut self.socket) {
             let (event, user) =
                 (frame["event"].as_str().unwrap_or(""), frame["user"].as_str().unwrap_or("").to_owned());
+            self.is_refused |= frame["status"] == 503;
             match event {
                 "presence" => {
                     let users = frame["users"].as_array().unwrap().iter();
@@ -677,7 +687,8 @@ fn run_with_faults(seed: u64) {
     for (name, client) in &mut visitors {
         check(relays, name, client);
     }
-    expected.extend(visitors.iter().filter(|(_, client)| client.has_list).map(|(name, _)| name.clone()));
+    // Permitted by docs/errors.md#storage-and-operations: a subscription gets 503 while the engine is unreachable.
+    expected.extend(visitors.iter().filter(|(_, client)| !client.is_refused).map(|(name, _)| name.clone()));
     expected.sort();
     assert_eq!(listed(relays), expected, "seed {seed}");
     for (number, client) in steady.iter_mut().enumerate() {

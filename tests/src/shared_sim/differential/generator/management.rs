@@ -47,7 +47,7 @@ impl Generator {
         let mut events = vec!["message"];
         if feed == FEEDS[0] {
             events.extend(["occupancy", "presence"]);
-            // Earlier subscribers would cause the difference `occupancy`, and shift all cursors of the feed.
+            // Permitted by docs/scaling.md#what-stays-per-relay: earlier subscribers would get occupancy records, which shift all cursors.
             if !std::mem::replace(&mut self.has_occupancy_feed, true) {
                 step.extend(self.connections.clone().iter().map(|open| self.disconnect_client(open.client)));
             }
@@ -86,7 +86,7 @@ impl Generator {
             _ => {}
         }
         self.with_webhooks.insert(channel);
-        // Relays would create an absent channel, which is part of the difference `lifetime`.
+        // Permitted by docs/scaling.md#what-stays-per-relay: a webhook would create an absent channel on relays.
         let mut step = if is_feed { Vec::new() } else { vec![self.operator(format!("PUT /channels/{channel}"))] };
         step.push(self.manage(format!("POST /channels/{channel}/hooks"), webhook));
         step
@@ -149,7 +149,7 @@ impl Generator {
             _ => {
                 let (limit, new) = self.pick(&HISTORY_LIMITS);
                 let old = std::mem::replace(&mut self.namespaces[namespace]["history"][limit], new.into());
-                // A higher limit could bring evicted messages back, which is part of the difference `history`.
+                // Permitted by docs/scaling.md#what-stays-per-relay: a higher limit could bring evicted messages back.
                 if old.as_u64() < Some(new) {
                     for channel in &channels {
                         step.push(self.operator(format!("DELETE /channels/{channel}?everywhere=true")));
