@@ -99,6 +99,7 @@ export class World {
     }
     if (this.checks.mayInterrupt && this.#plan.chance(0.4)) await this.#abandonTurn();
     else if (this.checks.mayLoseWriter && this.#plan.chance(0.3)) await this.#thawAfterTurn();
+    else if (this.#tabs[2].isReleased) await this.#editAfterMissedTurn();
     if (!this.checks.violations.length) await this.#heal();
     this.#isHealing = this.#hasEnded = true;
     for (const tab of this.#tabs) tab.close();
@@ -211,6 +212,17 @@ export class World {
     await sleep(0.4);
     this.#backends[0].freeze(42);
     await sleep(WAIT_SECONDS_MAX);
+  }
+
+  /** Only the revision protects against the outdated edit of an older page, which random steps rarely produce. */
+  async #editAfterMissedTurn() {
+    this.log('STEP outdated edit');
+    await sleep(2);
+    this.#steps.cut(this.#tabs[2]);
+    this.#steps.ask(this.#tabs[0], this.random);
+    await sleep(2);
+    this.#steps.edit(this.#tabs[2], this.random);
+    await sleep(1);
   }
 
   #setTrap(tab, random, fault) {
