@@ -15,9 +15,6 @@ const BACKOFF_SECONDS_MAX = 5;
 // An older server warns about the options that this client adds, which the application cannot change.
 const OWN_OPTION_WARNING = /^The (parameter "(keys|resent)"|field "(acks|stack|messages\[\]\.trace(parent|state))") is unknown/;
 
-/** How long a failed attempt has waited beyond its timeout because of its upload, in milliseconds. @type {WeakMap<RelayError, number>} */
-const uploadWaits = new WeakMap();
-
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
 export const channelPath = (/** @type {string[]} */ ...segments) => (
   `/channels/${segments.map((segment) => encodeURIComponent(segment).replaceAll('%3A', ':')).join('/')}`);
@@ -168,10 +165,9 @@ export class Http {
       while (!exchange.isDone) text += await exchange.read(silenceSeconds);
     } catch (cause) {
       const error = this.#failed(index, exchange, text, cause);
-      const uploadWait = Math.max(0, Math.min(uploadSeconds * 1000, now() - startedAt - silenceSeconds * 1000));
-      uploadWaits.set(error, uploadWait);
       // A timer can fire slightly early.
-      if (uploadWait > uploadSeconds * 900 && mayCauseTimeout(size) && !stop?.aborted) {
+      const isTimeout = now() - startedAt > silenceSeconds * 1000 + uploadSeconds * 900;
+      if (isTimeout && mayCauseTimeout(size) && !stop?.aborted) {
         close();
         if (await this.#responds(index, Math.min(silenceSeconds, PROBE_SECONDS), stop)) this.#uploadRate.onTimeout(size, uploadSeconds);
       }
@@ -205,13 +201,14 @@ export class Http {
     const backoff = new Backoff();
     let uncertain;
     for (;;) {
+      const countsUntil = now() + RESPONSE_SECONDS * 1000;
       try {
         return await attempt();
       } catch (caught) {
         const error = temporary(caught);
         if (error.isUncertain) uncertain = error;
-        // Otherwise one silent node would use up the time in which a large request can reach another.
-        deadline = Math.min(deadline + (uploadWaits.get(error) ?? 0), until);
+        // A large request waits longer for a silent node, which must not use up the time for trying another.
+        deadline = Math.min(deadline + Math.max(0, now() - countsUntil), until);
         const delay = backoff.after(error);
         // A later 503 must not hide that an earlier attempt may have taken effect.
         if ((uncertain && !repeatable) || now() + delay * 1000 > deadline) throw uncertain ?? error;

@@ -139,12 +139,6 @@ test('a request that is abandoned before it has a connection is never sent', asy
   assert.deepEqual(paths, ['/one', '/two']);
 });
 
-test('the time for an upload to a silent node does not prevent the retry on another', async (t) => {
-  const nodes = [await scripted(t, () => {}), await scripted(t, (socket) => socket.end(SIZED))];
-  const client = new Http(nodes.map(({ port }) => `http://127.0.0.1:${port}`), 'token', 1.5);
-  assert.deepEqual(await client.retry(() => client.send('POST', '/', 'x'.repeat(52_000), { timeout: 0.05 })), JSON.parse(BODY));
-});
-
 test('the time for an upload grows after timeouts, and shrinks after a quick success', () => {
   const rate = new UploadRate();
   const size = 1024 * 1024;

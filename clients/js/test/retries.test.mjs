@@ -261,6 +261,39 @@ test('a large batch is retried for longer than retryFor while it advances', asyn
   assert.deepEqual(stored, SIXTY);
 });
 
+/** Publishes 150 kB on a fake clock. `stateOf` gets a node's name and the seconds so far. Returns the error, if any, and the seconds taken. */
+async function publishDuringOutage(t, nodes, retryFor, stateOf) {
+  const startedAt = performance.now();
+  let seconds = 0;
+  t.mock.method(performance, 'now', () => startedAt + seconds * 1000);
+  async function fetch({ url }) {
+    const { hostname, pathname } = new URL(url);
+    const state = stateOf(hostname, seconds);
+    if (state === 'up') return Response.json({ keys: 'strict', data: [{ status: 200, cursor: 'a-1' }] });
+    // A refusal stands for its backoff too, which does not move this clock.
+    seconds += state === 'silent' && pathname !== '/healthz' ? 20 : 5;
+    throw Object.assign(new Error(state), state === 'down' && { code: 'ECONNREFUSED' });
+  }
+  const relay = new Relay(nodes.map((node) => `http://${node}`), 'token', { retryFor, fetch });
+  const error = await relay.publish('room:a', 'x'.repeat(150_000)).then(() => null, (caught) => caught);
+  return { error, seconds };
+}
+
+test('one timeout of a large publish extends its retries only once', async (t) => {
+  const stateOf = (node, seconds) => (seconds ? (seconds < 45 ? 'down' : 'up') : 'silent');
+  const { error, seconds } = await publishDuringOutage(t, ['a'], 30, stateOf);
+  assert.deepEqual([error?.isUncertain, seconds], [true, 40]);
+});
+
+test('the time for an upload and a probe of a silent node does not prevent the retry on another', async (t) => {
+  assert.deepEqual(await publishDuringOutage(t, ['a', 'b'], 20, (node) => (node === 'a' ? 'silent' : 'up')), { error: null, seconds: 25 });
+});
+
+test('a large publish to a silent node ends after two attempts', async (t) => {
+  const { error, seconds } = await publishDuringOutage(t, ['a'], 30, () => 'silent');
+  assert.deepEqual([error?.isUncertain, seconds], [true, 50]);
+});
+
 test('a channel that is retried holds up no other channel of its request, and keeps its order', async (t) => {
   const stored = [];
   let isFull = true;

@@ -132,14 +132,6 @@ def test_an_upload_gets_more_time_than_a_small_request(peer: Peer, connect: Conn
         request("POST", "/", "x" * 200)
 
 
-@pytest.mark.usefixtures("short_timeout")
-def test_the_time_for_an_upload_to_a_silent_node_does_not_prevent_the_retry_on_another(stack: contextlib.ExitStack, peer: Peer) -> None:
-    with Relay([Peer(stack).url, peer.url], retry_for=2) as relay:
-        call = peer.threads.submit(relay.request, "PUT", "/", "x" * 64_000)
-        respond(peer.accept(), sized(b"1"))
-        assert call.result(PATIENCE) == 1
-
-
 def test_the_time_for_an_upload_grows_after_timeouts_and_shrinks_after_a_quick_success() -> None:
     rate, size, allowed = UploadRate(), 1024 * 1024, []
     for _ in range(4):

@@ -12,8 +12,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
+import httpx
 import pytest
 from wrs_client import AsyncRelay, Relay, RelayError
+from wrs_client._client import Client
+from wrs_client._http import Http
 
 NUMBERED = re.compile(r"~([\w-]{22})\.(0|[1-9]\d*)\.\2")
 
@@ -209,3 +212,50 @@ def test_resending_to_a_server_without_strict_keys_warns_once(server: Scripted, 
         publish("a", text)
         counts.append(len(caplog.messages))
     assert counts == [0, 1, 1]
+
+
+class Outage:
+    """A network and its clock. `state_of` gets a node's name and the seconds so far."""
+
+    def __init__(self, state_of: Callable[[str, float], str]) -> None:
+        self._state_of = state_of
+        self._seconds = 0.0
+
+    def monotonic(self) -> float:
+        return self._seconds
+
+    time = monotonic
+
+    async def sleep(self, seconds: float) -> None:
+        self._seconds += seconds
+
+    async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
+        request = build()
+        state = self._state_of(request.url.host, self._seconds)
+        if state == "up":
+            return httpx.Response(200, json={"keys": "strict", "data": [{"status": 200, "cursor": "a-1"}]})
+        if state == "down":
+            raise httpx.ConnectError("refused", request=request)
+        self._seconds += request.extensions["timeout"]["read"]
+        raise httpx.ReadTimeout("", request=request)
+
+    def publish(self, nodes: list[str], retry_for: float) -> Any:
+        with pytest.MonkeyPatch.context() as patch:
+            for module in ("_http", "_delivery"):
+                patch.setattr(f"wrs_client.{module}.time", self)
+            http = Http(self, [f"http://{node}" for node in nodes], None, retry_for)
+            return asyncio.run(Client(http).publish("room:a", "x" * 150_000))
+
+
+@pytest.mark.parametrize(("later_state", "seconds_min", "seconds_max"), [("down", 29, 35), ("silent", 49, 50)])
+def test_each_timeout_of_a_large_publish_extends_its_retries_only_once(later_state: str, seconds_min: int, seconds_max: int) -> None:
+    outage = Outage(lambda _, seconds: later_state if seconds else "silent")
+    with pytest.raises(RelayError) as raised:
+        outage.publish(["a"], 30)
+    assert raised.value.is_uncertain
+    assert seconds_min < outage.monotonic() < seconds_max
+
+
+def test_the_time_for_an_upload_and_a_probe_of_a_silent_node_does_not_prevent_the_retry_on_another() -> None:
+    outage = Outage(lambda node, _: "silent" if node == "a" else "up")
+    assert outage.publish(["a", "b"], 20).cursor == "a-1"

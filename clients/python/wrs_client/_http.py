@@ -162,14 +162,15 @@ class Http:
         backoff = Backoff()
         uncertain = None
         while True:
+            counts_until = time.monotonic() + RESPONSE_SECONDS
             try:
                 return await attempt()
             except RelayError as error:
                 if not error.is_temporary or (error.is_uncertain and not repeatable):
                     raise
                 uncertain = error if error.is_uncertain else uncertain
-                # Otherwise one silent node would use up the time in which a large request can reach another.
-                deadline = min(deadline + _upload_wait(error), until)
+                # A large request waits longer for a silent node, which must not use up the time for trying another.
+                deadline = min(deadline + max(0, time.monotonic() - counts_until), until)
                 delay = backoff.after(error)
                 if time.monotonic() + delay > deadline:
                     # A later 503 must not hide that an earlier attempt may have taken effect.
@@ -231,15 +232,6 @@ class Frames:
 
     async def close(self) -> None:
         await self._lines.close()
-
-
-def _upload_wait(error: RelayError) -> float:
-    """How long a failed attempt has waited beyond its timeout because of its upload."""
-    if isinstance(error.__cause__, httpx.ReadTimeout | httpx.WriteTimeout):
-        # The exception of a mock may have no request.
-        with contextlib.suppress(RuntimeError):
-            return float(error.__cause__.request.extensions.get("upload_seconds", 0))
-    return 0
 
 
 def _check(response: httpx.Response) -> None:
