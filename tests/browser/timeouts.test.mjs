@@ -76,19 +76,31 @@ const slowResponse = (parts, seconds, { signal }, ends = true) => new Response(n
   },
 }));
 
-for (const [name, frame] of [['heartbeats', () => '!beat {}'], ['messages', () => `1-${Date.now()}\nhello`]]) {
-  test(`each change of address is noticed after 80 s, if ${name} have arrived in between`, async (t) => {
-    const world = fakeWorld(t);
-    closeAfter(t, join(CHANNEL));
-    const deaf = [];
-    for (let change = 0; change < 3; change++) {
-      await world.pass(30);
-      world.send(frame());
-      deaf.push(await world.untilReconnect());
-    }
-    assert.deepEqual(deaf, [80, 80, 80]);
-  });
-}
+test('each change of address is noticed after 80 s, if a heartbeat has arrived in between', async (t) => {
+  const world = fakeWorld(t);
+  closeAfter(t, join(CHANNEL));
+  const deaf = [];
+  for (let change = 0; change < 3; change++) {
+    await world.pass(30);
+    world.send('!beat {}');
+    deaf.push(await world.untilReconnect());
+  }
+  assert.deepEqual(deaf, [80, 80, 80]);
+});
+
+test('sparse messages do not shorten the wait for a rare heartbeat', async (t) => {
+  const world = fakeWorld(t);
+  closeAfter(t, join(CHANNEL));
+  await world.pass(0);
+  assert.equal(await world.untilReconnect(), 80);
+  for (const sequence of [1, 2, 3]) {
+    await world.pass(25);
+    world.send(`1-${sequence}\nhello`);
+    assert.equal(await world.untilReconnect(95), Infinity);
+    world.send('!beat {}');
+  }
+  assert.equal(await world.untilReconnect(), 240);
+});
 
 test('large messages on a slow WebSocket get more time, although small ones precede them', async (t) => {
   const world = fakeWorld(t);
