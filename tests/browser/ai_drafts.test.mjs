@@ -109,4 +109,22 @@ describe('the stream of an answer', { concurrency: true }, () => {
     await Promise.all(app.background);
     assert.deepEqual([before === 300_000, await readTimeout(), (await relay.history(stream)).isClosed], [false, 300_000, true]);
   });
+
+  const step = { type: 'start-step' };
+  const output = { type: 'tool-output-available', toolCallId: 'a', output: 1 };
+  for (const [ending, chunks, isKept] of [
+    ["a call of a page's tool", [CALL], true],
+    ["a step after a call of a page's tool", [CALL, step, stored(1)], true],
+    ['a result, after which a page can ask for the next step', [CALL, output], true],
+    ['a step after a result', [CALL, output, step, stored(1)], false],
+    ['an error after a call', [CALL, { type: 'error', errorText: 'No.' }], false],
+  ]) {
+    test(`${isKept ? 'is kept for an offline tab' : 'expires soon'} if it ends with ${ending}`, async (t) => {
+      const app = new RouteApplication(t, 7, { run: () => globalThis.ReadableStream.from([step, ...chunks]) });
+      const { stream } = await (await app.post(PROMPT)).json();
+      // The turn adds further work before it ends.
+      for (const work of app.background) await work;
+      assert.equal((await relay.request('GET', `/channels/${stream}`)).data.timeout !== 300_000, isKept);
+    });
+  }
 });

@@ -12,7 +12,8 @@ import { Refusal } from './refusal.js';
 import { Row } from './row.js';
 import { saveAnswer } from './save-answer.js';
 import {
-  INTERRUPTED, STOPPED, accept, bodyOf, endTurn, failedIdsOf, hasShownAll, isContinuation, mayRetry, saveRebuilt, startTurn, stopBetweenTurns, visibleMessagesOf,
+  INTERRUPTED, STOPPED, accept, bodyOf, endTurn, failedIdsOf, hasShownAll, isContinuation, mayRetry, saveRebuilt, startTurn,
+  stopBetweenTurns, visibleMessagesOf, waitsForPage,
 } from './state.js';
 import { Writer } from './writer.js';
 
@@ -45,7 +46,8 @@ export class Conversation {
     this.#channel = `${settings.namespaces.conversations}:${user}`;
     this.#row = new Row(settings.store, user, id, ({ stream }, after) => {
       background.add(`notify ${this.#channel}`, settings.relay.publish(this.#channel, id, { name: CHANGE_NAME }));
-      if (stream && stream !== after.stream) background.add(`shorten the timeout of ${stream}`, expireSoon(settings.relay, stream));
+      // A tab runs tools and continues an agent only when it reads the stream, and it may be offline now.
+      if (stream && stream !== after.stream && !waitsForPage(after)) background.add(`shorten the timeout of ${stream}`, expireSoon(settings.relay, stream));
     });
   }
 

@@ -181,11 +181,16 @@ export function endTurn(state, answer, ending) {
   return { ...state, messages: saved, stream: null, turn: null, ending: { ...ending, messageIds }, lastBody: state.turn?.body ?? {} };
 }
 
-/** Stops an agent whose turn has ended with tool calls, so that no tab continues it by itself. @param {State} state @returns {State | null} */
+/** Whether the last turn has ended with tool calls, so that a page may run them or ask for the next step. @param {State} state */
+export function waitsForPage({ messages, turn, ending }) {
+  const parts = messages.at(-1)?.parts ?? [];
+  const lastStep = parts.findLastIndex(({ type }) => type === 'step-start');
+  return !turn && ending?.isComplete !== false && parts.some((part, index) => isToolCall(part) && (index > lastStep || part.state === 'input-available'));
+}
+
+/** Stops an agent that waits for a page, so that no tab continues it by itself. @param {State} state @returns {State | null} */
 export function stopBetweenTurns(state) {
-  const parts = state.messages.at(-1)?.parts ?? [];
-  const lastStep = parts.slice(parts.findLastIndex(({ type }) => type === 'step-start') + 1);
-  if (state.turn || state.ending?.isComplete === false || !lastStep.some(isToolCall)) return null;
+  if (!waitsForPage(state)) return null;
   return { ...state, messages: state.messages.map(closeParts), ending: STOPPED, revision: afterStop(state.revision) };
 }
 
