@@ -178,3 +178,42 @@ with app.app_context():
         asyncio.run(working)
 print(seen)
 """) == ("[1, 2]", [])
+
+
+@both_kinds
+def test_an_uncommitted_change_to_a_row_of_the_callers_flask_session_is_logged_once(run, kind):
+    assert run(kind, ["read", "own", "committed", "changed", "changed", "flushed"], """
+import flask, flask_sqlalchemy, logging
+app, stop, handled, errors = flask.Flask("shop"), threading.Event(), [], []
+app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite:///" + os.environ["DATABASE"]
+db = flask_sqlalchemy.SQLAlchemy(app)
+logging.getLogger("wrs_client").addFilter(lambda record: record.levelname != "ERROR" or errors.append((len(handled), *record.args)))
+
+class Counter:
+    id = db.Column(db.Integer, primary_key=True)
+    sent = db.Column(db.Integer, default=0)
+
+class Campaign(Counter, db.Model): pass
+class Account(Counter, db.Model): pass
+
+def handle(task):
+    handled.append(campaign.id)
+    if task.data == "own":
+        db.session.get(Campaign, 1).sent += 1
+    elif task.data in ("committed", "changed"):
+        campaign.sent += 1
+    elif task.data == "flushed":
+        account.sent += 1
+        db.object_session(account).flush()
+        stop.set()
+    (db.object_session(campaign) if task.data == "committed" else db.session).commit()
+
+with app.app_context():
+    db.create_all()
+    db.session.add_all([campaign := Campaign(), account := Account()])
+    db.session.commit()
+    working = (Relay if os.environ["KIND"] == "threads" else AsyncRelay)(URL, API).work(os.environ["QUEUE"], handle, stop=stop)
+    if working:
+        asyncio.run(working)
+print(errors)
+""") == ("[(4, 'Campaign'), (6, 'Account')]", [])

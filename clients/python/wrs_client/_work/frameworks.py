@@ -4,6 +4,7 @@ import contextlib
 import sys
 from collections.abc import Iterator
 from types import ModuleType, TracebackType
+from typing import Any
 
 from .._events import Task
 from .._http import log
@@ -44,6 +45,9 @@ class _FlaskContext:
         self._flask = flask
         self._inherited = dict(vars(flask.g))
         self._context = flask.current_app.app_context()
+        # A test can replace `db.session` with a plain session, which has no registry.
+        sessions = getattr(getattr(flask.current_app.extensions.get("sqlalchemy"), "session", None), "registry", None)
+        self._caller_session = sessions() if sessions and sessions.has() else None
 
     def __enter__(self) -> None:
         # A receiver of `appcontext_pushed` may replace these.
@@ -51,6 +55,10 @@ class _FlaskContext:
         self._context.push()
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+        if self._caller_session is not None:
+            # Another task can change the session during the check, which then runs again at the end of that task.
+            with contextlib.suppress(RuntimeError):
+                _report_uncommitted(self._caller_session)
         own = vars(self._context.g)
         # If the handler has left a context of its own on top, `pop` would fail the finished task. Both end with the task's context variables.
         if not self._flask.current_app or vars(self._flask.g) is not own:
@@ -60,6 +68,20 @@ class _FlaskContext:
             if own[name] is self._inherited[name]:
                 del own[name]
         self._context.pop(error)
+
+
+def _report_uncommitted(session: Any) -> None:
+    """Logs each model once, because its changes stay in the session and would be reported after every later task."""
+    models = {type(row) for row in (*session.new, *session.dirty, *session.deleted)}
+    # A lazy load flushes the session. SQLAlchemy has no public list of the flushed changes.
+    models |= {state.class_ for name in ("_new", "_dirty", "_deleted") for state in getattr(session.get_transaction(), name, ())}
+    for model in models - (reported := session.info.setdefault("wrs_reported_models", set())):
+        reported.add(model)
+        log.error(
+            "Changes to a row of %s are not committed, because it belongs to the db.session of the code that called work(). "
+            "Each task has its own db.session, so load the row inside the handler.",
+            model.__name__,
+        )
 
 
 def _uses_django() -> bool:
