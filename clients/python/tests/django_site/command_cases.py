@@ -11,7 +11,7 @@ from django.test import override_settings
 from site_tasks import crash, describe, has_urlconf, sleep, wait_for_cancellation
 from support import Process, tasks, until, working
 from wrs_client import Relay
-from wrs_client.django._handler import Handler
+from wrs_client.django._handler import Handler, _start_in_child
 
 MANAGE = """
 from django.core.management import execute_from_command_line
@@ -104,6 +104,20 @@ def test_a_process_loads_the_urlconf_like_its_parent_and_a_crash_names_the_funct
     start(f"default --processes 1 {flag}").logged(r"\(site_tasks.crash\) failed in attempt 1. .* status 3")
     until(lambda: has_urlconf.get_result(result.id).is_finished, True)
     assert has_urlconf.get_result(result.id).return_value == (not flag)
+
+
+def test_a_process_runs_the_checks_without_a_database(monkeypatch):
+    """Django 6.1 takes `None` for all databases, and connects to them to check a `GeneratedField`."""
+    checked = []
+
+    def check(databases, **_):
+        checked.append(databases)
+        return []
+
+    monkeypatch.setattr(checks.registry.registry, "registered_checks", set())
+    checks.register(check)
+    _start_in_child("default", "default", runs_checks=True)
+    assert checked == [[]]
 
 
 def test_a_stuck_thread_ends_the_workers_of_all_queues(start):

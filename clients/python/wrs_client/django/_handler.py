@@ -93,7 +93,8 @@ def _start_in_child(alias: str, queue: str, runs_checks: bool) -> Handler:
         django.setup()
     if runs_checks:
         # The parent has reported their messages. They also import the URLconf and other modules, which register receivers and hooks.
-        checks.run_checks()
+        # Checks that query a database would end the worker if it replaces a child during an outage.
+        checks.run_checks(databases=[])
     return Handler(alias, queue)
 
 
