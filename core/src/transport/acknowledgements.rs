@@ -5,17 +5,14 @@
 //! judged as follows:
 //!
 //! - Progress on a connection that had a backlog proves that the client reads, because full buffers make room only then.
-//! - Other acknowledgements prove nothing. If they amount to a download, that may still be on its way from the proxy, so the client gets
-//!   more time for its pong.
+//! - Other acknowledgements prove nothing. The ping may still be on its way from the proxy, or wait for a busy client, so every such
+//!   client gets more time for its pong.
 
 use super::Transport;
-use super::session::{PING_BYTES_MAX, Phase, Role};
+use super::session::{Phase, Role};
 use crate::base::id::ConnId;
 use crate::base::time::Time;
 use crate::context::Cx;
-
-/// How many bytes between two pings count as a download. Even the slowest reader gets through fewer within the default interval.
-const DOWNLOAD_BYTES_MIN: u32 = 7 << 10;
 
 impl Transport {
     /// The connection's other end is a proxy.
@@ -41,17 +38,8 @@ impl Transport {
         let outflow = &mut session.read_rate.outflow;
         let had_backlog = outflow.record_backlog(has_backlog);
         match &mut session.phase {
-            Phase::Client(client) if outflow.is_proxied() && !session.framing.is_raw() => {
-                let progress = (bytes as u32).wrapping_sub(std::mem::replace(&mut client.taken, bytes as u32));
-                if progress <= PING_BYTES_MAX {
-                    return;
-                }
-                if had_backlog {
-                    client.hear(cx.now);
-                }
-                if progress >= DOWNLOAD_BYTES_MIN {
-                    outflow.record_download();
-                }
+            Phase::Client(client) if outflow.is_proxied() && !session.framing.is_raw() && !had_backlog => {
+                client.taken = bytes as u32;
             }
             // A direct client acknowledges only while it is alive, although its own buffer may delay its pong. Streams send no pongs.
             Phase::Client(client) | Phase::Stream(client) => client.took(cx.now, bytes),

@@ -118,8 +118,10 @@ impl Connections<'_> {
             client.hear(now);
         }
         let silence = now.since(client.heard);
-        let is_downloading = session.read_rate.outflow.explains_silence(silence, interval.unwrap_or_default());
-        let is_silent = client.lost(interval).is_some() && !is_downloading;
+        // Behind a proxy, a client has two intervals for its pong. Silence is checked once per interval, and a pong arrives just after
+        // a check, so a limit of three whole intervals would keep a vanished client for four.
+        let has_more_time = session.read_rate.outflow.is_proxied() && silence < interval.unwrap_or_default() * 5 / 2;
+        let is_silent = client.lost(interval).is_some() && !has_more_time;
         let encoding = client.sender.form;
         let has_tagged_beats = client.beats && encoding == Encoding::TAGGED;
         client.pinged = now;

@@ -25,7 +25,7 @@ use crate::codec::sockjs;
 use crate::settings::Config;
 
 /// The maximum size of a ping on the wire, including TLS overhead.
-pub(super) const PING_BYTES_MAX: u32 = 64;
+const PING_BYTES_MAX: u32 = 64;
 /// The least rate of a request body, in bytes per second. TLS and HTTP/2 deliver it in pieces of up to 16 KiB, and at this rate
 /// one of those arrives within the default `WRS_HANDSHAKE_TIMEOUT`.
 const UPLOAD_RATE_MIN: u32 = 2 << 10;

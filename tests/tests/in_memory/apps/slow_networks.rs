@@ -203,11 +203,28 @@ fn a_direct_client_stays_while_it_acknowledges_messages() {
 
 #[test]
 fn a_vanished_client_is_closed_although_its_proxy_acknowledges() {
-    assert_eq!(seconds_until_closed(|_| (0, 0)), Some(60));
-    assert_eq!(seconds_until_closed(|_| (20, 0)), Some(60), "an occasional message");
+    assert_eq!(seconds_until_closed(|_| (0, 0)), Some(90));
+    assert_eq!(seconds_until_closed(|_| (20, 0)), Some(90), "an occasional message");
     assert_eq!(seconds_until_closed(|_| (10_000, 0)), Some(90), "a busy channel");
     let fills_the_proxy = |second| if second < 50 { (10_000, 0) } else { (0, 10_000) };
     assert_eq!(seconds_until_closed(fills_the_proxy), Some(90));
+}
+
+#[test]
+fn a_client_behind_a_proxy_has_a_minute_for_each_pong_and_is_closed_within_two() {
+    const PONG: [u8; 6] = [0x8A, 0x80, 0, 0, 0, 0];
+    // The first ping is sent after 30 seconds.
+    for delay in [0, 14, 16, 40, 59] {
+        let mut app = start();
+        let socket = app.socket_with("/channels/room:1/connect", API_TOKEN, "X-Forwarded-For: 192.0.2.7\r\n");
+        app.node.run_for((30 + delay) * SECOND);
+        assert!(!app.node.has_ended(socket.conn), "{delay}");
+        app.node.write(socket.conn, &PONG);
+        app.node.run_for(74 * SECOND);
+        assert!(!app.node.has_ended(socket.conn), "{delay}");
+        app.node.run_for(31 * SECOND);
+        assert_eq!(app.close_code(&socket), Some(1008), "{delay}");
+    }
 }
 
 #[test]
