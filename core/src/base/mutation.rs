@@ -424,10 +424,10 @@ faults! {
     OF_RECOVERY {
         ResumesAtOldestMessage, "after a gap, a webhook continues with the message that is evicted next";
         CatchesUpInFixedPages, "a reader gets at most one ordinary page per round trip to the store";
-        KeepsConcurrencyWhenRefused, "each refusal pauses a queue's webhook, which then returns to its full concurrency";
+        KeepsConcurrencyWhenRefused, "a failure does not lower the concurrency of a queue's webhook";
         WaitsOutFailingTasks, "each task that always fails doubles the pause of a queue's webhook";
-        PausesForEachFailingTask, "tasks that always fail pause a queue's webhook whenever they return";
-        ChargesEveryProbe, "each probe during an outage uses an attempt of its task";
+        IgnoresLastAttempts, "a queue's webhook keeps sending after a last attempt has failed";
+        ProbesWithEveryRetry, "during an outage, a queue's webhook sends retries before the retry delay has passed";
         IgnoresRetryAfter, "a queue's webhook sends other tasks before the time that the endpoint has asked for";
         JoinsDistantOutages, "the outage of a queue's webhook continues while it has no tasks";
         KeepsFailuresWhileIdle, "a raw webhook counts as failing after the messages that failed have expired";

@@ -56,7 +56,7 @@ pub(crate) use catalogue::{HookChange, Hooks};
 pub use delivery::{Ahead, Delivery, LastTry, RequestOutcome, Step};
 pub(crate) use delivery::{RETRY, RETRY_AFTER_MAX, describe_status};
 pub(crate) use options::{BasicAuth, BodyFormat, Headers, PushOptions, RequestOptions};
-pub(crate) use pacing::{Attempt, Pacing, Unavailable};
+pub(crate) use pacing::{Attempt, Pacing};
 pub(crate) use pusher_urls::pusher_urls;
 pub use request::{CALL_PROGRESS_BYTES, CALL_TIMEOUT, CallId, Callable, RESPONSE_BYTES_MAX, UrlRequest, UrlResponse};
 pub use retry::retry_after;

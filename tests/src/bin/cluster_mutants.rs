@@ -54,7 +54,9 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_RELAY_LIMITS, |seed| limits::run(seed).err()),
         (mutation::OF_ACCOUNTS, |seed| accounts::run(seed).err()),
         (&application_mutants, |seed| application::run(seed).err()),
-        (mutation::OF_RECOVERY, |seed| wrs_tests::recovery_sim::run(seed).err()),
+        (mutation::OF_RECOVERY, |seed| {
+            wrs_tests::recovery_sim::run(seed).and_then(|_| wrs_tests::recovery_sim::run_situation(seed)).err()
+        }),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_WAITING, |seed| wrs_tests::waiting_sim::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),

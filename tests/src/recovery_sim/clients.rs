@@ -120,6 +120,7 @@ impl Client {
             _ => {
                 for piece in connection.pieces(servers) {
                     match piece {
+                        // Permitted by docs/errors.md#status-codes: 503 and 504 while a node or the store is unavailable.
                         Piece::Response(response) if response.status >= 503 => connection.has_ended = true,
                         Piece::Response(response) if response.status == 200 => {
                             self.on_page(now, ledger, &parse(&response.body)?)
@@ -222,7 +223,9 @@ impl Client {
 
     fn on_line(&mut self, now: u64, ledger: &mut Ledger, line: &str) -> Result<(), String> {
         match line.split_once(": ") {
-            _ if line.starts_with("HTTP/1.1 4") => return Err(format!("{:?} got {line}", self.kind)),
+            _ if line.starts_with("HTTP/1.1 ") && !matches!(&line[9..12], "200" | "503") => {
+                return Err(format!("{:?} got {line}", self.kind));
+            }
             _ if line.starts_with('{') => self.on_object(now, ledger, &parse(line.as_bytes())?),
             Some(("id", cursor)) => self.cursor = cursor.to_owned(),
             Some(("event", "wrs.gap")) => ledger.record_gap(now, self.index),

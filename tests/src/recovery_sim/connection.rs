@@ -74,7 +74,8 @@ impl Connection {
         let end = self.line.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
         let lines: Vec<_> = String::from_utf8_lossy(&self.line[..end]).lines().map(str::to_owned).collect();
         self.line.drain(..end);
-        self.has_ended |= has_ended || lines.iter().any(|line| line == "0" || line.starts_with("HTTP/1.1 5"));
+        // Permitted by docs/errors.md#status-codes: 503 while a node or the store is unavailable.
+        self.has_ended |= has_ended || lines.iter().any(|line| line == "0" || line.starts_with("HTTP/1.1 503"));
         lines
     }
 

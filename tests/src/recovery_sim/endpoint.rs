@@ -1,15 +1,16 @@
 //! The endpoints of the webhooks. Each takes [`WORK`] for a request, and that of a queue has a capacity.
 //!
-//! Invariants: no request is sent before a `Retry-After` has passed, and an outage uses at most one attempt per retry delay, after those
-//! of the requests that were in flight.
+//! Invariants: no request is sent before a `Retry-After` has passed. During an outage, a queue's webhook sends at most one probe per
+//! second, and one retry per retry delay.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::Value;
 use wrs_core::host::UrlResponse;
 
+use super::attempts::Attempts;
 use super::ledger::Ledger;
-use super::plan::{CONCURRENCY, Failure, Fault, Plan};
+use super::plan::{CONCURRENCY, Deployment, Failure, Fault, Plan};
 use super::servers::{Call, Servers};
 use super::{SECOND, TICK, WORK};
 
@@ -27,21 +28,38 @@ struct Request {
 pub(super) struct Endpoints {
     capacity: (usize, Failure),
     fault: Fault,
+    may_change_owner: bool,
     /// How all requests fail, and until when.
     outage: Option<(Failure, u64)>,
     requests: VecDeque<Request>,
     /// For each consumer, the time of its last `Retry-After`, and its end.
     waits: BTreeMap<usize, (u64, u64)>,
-    /// The tasks whose last request has failed in an outage, by cursor, with its `attempt`.
-    failed: BTreeMap<String, u64>,
-    /// How many such requests have used an attempt, as the task's next request has shown.
-    used_attempts: usize,
+    attempts: Attempts,
+    /// The cursor of each task's request that an outage has failed.
+    failed: Vec<String>,
+}
+
+/// The response for a failure, or for a success.
+pub(super) fn response(failure: Option<Failure>) -> Result<UrlResponse, String> {
+    let (status, retry_after) = match failure {
+        Some(Failure::Unreachable) => return Err("connection refused".to_owned()),
+        Some(Failure::Status(status)) => (status, None),
+        Some(Failure::RetryAfter(seconds)) => (429, Some(seconds.to_string())),
+        None => (204, None),
+    };
+    Ok(UrlResponse { status, retry_after, body: Vec::new() })
+}
+
+/// The cursor and the attempt, if this is the body of a task.
+fn task(body: &Value) -> Option<(&str, u64)> {
+    body["data"]["cursor"].as_str().zip(body["data"]["attempt"].as_u64())
 }
 
 impl Endpoints {
-    pub(super) fn new(plan: &Plan) -> Self {
-        let (outage, requests, waits, failed, used_attempts) = Default::default();
-        Endpoints { capacity: plan.capacity, fault: plan.fault, outage, requests, waits, failed, used_attempts }
+    pub(super) fn new(&Plan { capacity, fault, deployment, .. }: &Plan) -> Self {
+        let may_change_owner = deployment == Deployment::Cluster && matches!(fault, Fault::Pause(_));
+        let (outage, requests, waits, attempts, failed) = Default::default();
+        Endpoints { capacity, fault, may_change_owner, outage, requests, waits, attempts, failed }
     }
 
     pub(super) fn fail(&mut self, now: u64, failure: Failure, span: u64) {
@@ -58,8 +76,11 @@ impl Endpoints {
             else {
                 return Ok(());
             };
-            let outcome = self.finish(servers.now(), ledger, &request);
-            servers.respond(&request.call, outcome);
+            match request.failure {
+                Some(failure) => self.on_failure(servers.now(), ledger, &request, failure),
+                None => deliver(servers.now(), ledger, &request),
+            }
+            servers.respond(&request.call, response(request.failure));
         }
     }
 
@@ -75,9 +96,9 @@ impl Endpoints {
             return Err(format!("a request has arrived {} ms before the end of Retry-After", until - now));
         }
         let outage = self.outage.filter(|(_, until)| now < *until).map(|(failure, _)| failure);
-        if let Some((task, attempt)) = body["data"]["cursor"].as_str().zip(body["data"]["attempt"].as_u64()) {
-            self.used_attempts += usize::from(self.failed.remove(task).is_some_and(|earlier| earlier < attempt));
-            self.failed.extend(outage.map(|_| (task.to_owned(), attempt)));
+        if let Some((cursor, attempt)) = task(&body) {
+            self.attempts.on_request(now, cursor, attempt)?;
+            self.failed.extend(outage.map(|_| cursor.to_owned()));
         }
         let busy = self.requests.iter().filter(|request| request.failure.is_none()).count();
         let failure = outage
@@ -88,43 +109,47 @@ impl Endpoints {
         Ok(())
     }
 
-    fn finish(&mut self, now: u64, ledger: &mut Ledger, request: &Request) -> Result<UrlResponse, String> {
-        let Request { consumer, body, .. } = request;
-        let response = |status| UrlResponse { status, ..UrlResponse::default() };
-        match request.failure {
-            Some(Failure::Unreachable) => return Err("connection refused".to_owned()),
-            Some(Failure::Status(status)) => return Ok(response(status)),
-            Some(Failure::RetryAfter(seconds)) => {
-                // A queue whose owner has changed does not know what the previous one was told.
-                if !matches!(self.fault, Fault::Pause(_)) {
-                    self.waits.insert(*consumer, (now, now + seconds * SECOND));
-                }
-                return Ok(UrlResponse { retry_after: Some(seconds.to_string()), ..response(429) });
-            }
-            None => {}
+    fn on_failure(&mut self, now: u64, ledger: &mut Ledger, request: &Request, failure: Failure) {
+        if let Some((cursor, _)) = task(&request.body) {
+            let until = self.attempts.on_failure(now, cursor, failure);
+            ledger.record_backoff(request.body["data"]["data"].as_str().unwrap(), until);
         }
-        let mut receive = |data: &Value| ledger.receive(*consumer, data.as_str().unwrap_or_default());
-        match body["type"].as_str() {
-            Some("gap") => ledger.record_gap(now, *consumer),
-            Some("messages") => body["data"].as_array().unwrap().iter().for_each(|message| receive(&message["data"])),
-            Some(_) => receive(&body["data"]["data"]),
-            None => receive(body),
+        // Permitted by docs/workers.md#when-the-endpoint-fails: a webhook that moves to another node forgets its pause.
+        if let Failure::RetryAfter(seconds) = failure
+            && !self.may_change_owner
+        {
+            self.waits.insert(request.consumer, (now, now + seconds * SECOND));
         }
-        Ok(response(204))
     }
 
-    pub(super) fn check_attempts(&self) -> Result<(), String> {
+    pub(super) fn check_probes(&self) -> Result<(), String> {
         let Fault::Outage(failure, span) = self.fault else { return Ok(()) };
-        let delays = match failure {
+        // Permitted by docs/workers.md#when-the-endpoint-fails: requests fail until the limit is one, which each success of an earlier
+        // request raises by a half. Probes then follow a second apart.
+        let requests_max = CONCURRENCY + CONCURRENCY / 2 + (span / SECOND) as usize;
+        // Permitted by docs/workers.md#when-the-endpoint-fails: one retry per retry delay.
+        let retries_max = match failure {
             Failure::RetryAfter(seconds) => (span / SECOND / seconds) as usize,
-            // They end after 1, 3, 7, 15 ... seconds.
+            // The delays end after 1, 3, 7, 15 ... seconds.
             _ => (span / SECOND + 1).ilog2() as usize,
         };
-        // A request from before the outage can succeed during it, which lets one more follow.
-        let allowed = CONCURRENCY + 1 + delays;
-        match self.used_attempts {
-            used if used > allowed => Err(format!("the outage has used {used} attempts instead of at most {allowed}")),
-            _ => Ok(()),
+        let requests = self.failed.len();
+        let retries = requests - self.failed.iter().collect::<BTreeSet<_>>().len();
+        if requests > requests_max || retries > retries_max {
+            return Err(format!(
+                "the outage had {requests} of {requests_max} requests, and {retries} of {retries_max} retries"
+            ));
         }
+        Ok(())
+    }
+}
+
+fn deliver(now: u64, ledger: &mut Ledger, Request { consumer, body, .. }: &Request) {
+    let mut receive = |data: &Value| ledger.receive(*consumer, data.as_str().unwrap_or_default());
+    match body["type"].as_str() {
+        Some("gap") => ledger.record_gap(now, *consumer),
+        Some("messages") => body["data"].as_array().unwrap().iter().for_each(|message| receive(&message["data"])),
+        Some(_) => receive(&body["data"]["data"]),
+        None => receive(body),
     }
 }

@@ -9,22 +9,27 @@
 //! | `plan` | What a seed selects |
 //! | `servers`, `settings` | The node of `kit`, the cluster of `cluster_sim` or the relays of `shared_sim`, and their configuration |
 //! | `connection`, `clients` | The publisher, and the consumers that connect to a server |
-//! | `endpoint` | The endpoints of webhooks, and the checks of `Retry-After` and of attempts |
+//! | `endpoint` | The endpoints of webhooks, and the checks of `Retry-After` and of probes |
+//! | `attempts` | The check of each pushed task's attempts and backoff |
+//! | `situations`, `pushes` | A queue's webhook against endpoints that fail in typical ways, with targets for delays and dead letters |
 //! | `bursts` | Counts the round trips of many publishes on the same servers, without a fault |
 //! | `ledger` | What was published, and what each consumer has received |
 //! | `replay` | Without a fault: the round trips in which a returning user catches up on many channels |
 //!
 //! Times are in milliseconds.
 
+mod attempts;
 mod bursts;
 mod clients;
 mod connection;
 mod endpoint;
 mod ledger;
 mod plan;
+mod pushes;
 mod replay;
 mod servers;
 mod settings;
+mod situations;
 
 use serde_json::json;
 
@@ -36,8 +41,10 @@ use endpoint::Endpoints;
 use ledger::Ledger;
 pub use plan::{Consumer, Deployment, Fault, Plan};
 use plan::{FEED, Failure, QUEUE};
+pub use pushes::run_situation;
 pub use replay::{ReplayCost, replay_costs};
 use servers::Servers;
+pub use situations::SITUATIONS;
 
 /// The interval at which clients and endpoints act.
 const TICK: u64 = 50;
@@ -45,6 +52,8 @@ const TICK: u64 = 50;
 const WORK: u64 = 100;
 /// All consumers must be well this long after a fault has ended.
 const DEADLINE: u64 = 60_000;
+/// After this long, the backoff of tasks that always fail leaves the others time to catch up.
+const FAILING_TASKS_DEADLINE: u64 = 600 * SECOND;
 const SECOND: u64 = 1_000;
 const HOUR: u64 = 3_600 * SECOND;
 
@@ -127,6 +136,7 @@ impl Run {
             connection.take().into_iter().for_each(|connection| connection.close(&mut self.servers));
             match response.status {
                 200..300 => return Ok(()),
+                // Permitted by docs/errors.md#status-codes: a server that is not ready responds with 503.
                 503 => {}
                 status => return Err(format!("{line} got {status}: {}", response.body.escape_ascii())),
             }
@@ -150,13 +160,10 @@ impl Run {
         let healed = self.servers.now();
         self.run_until_well()?;
         let well = self.servers.now();
-        while let Some(task) = self.ledger.missing_task(healed) {
-            if self.servers.now() > healed + DEADLINE {
-                return Err(format!("task {task} has not arrived"));
-            }
-            self.step(TICK)?;
+        while self.ledger.awaits_messages(self.servers.now(), healed, healed)? {
+            self.run_for(SECOND, TICK)?;
         }
-        self.endpoints.check_attempts()?;
+        self.endpoints.check_probes()?;
         Ok(well - healed)
     }
 
@@ -184,7 +191,7 @@ impl Run {
             self.run_for(span, tick)?;
             self.run_for(quiet, HOUR)?;
         }
-        // A webhook that is not disabled tries again within its longest delay.
+        // Permitted by docs/webhooks.md#retries: the next attempt can follow after five minutes.
         self.run_for(400 * SECOND, 10 * SECOND)?;
         self.publisher.is_paused = false;
         Ok(())
@@ -195,12 +202,24 @@ impl Run {
     }
 
     fn run_until_well(&mut self) -> Result<(), String> {
-        // Subscribers have no retry delays to wait for, and a heavy load is expensive to simulate.
-        let (start, deadline) = (self.servers.now(), if self.plan.padding > 0 { DEADLINE / 4 } else { DEADLINE });
+        let (start, has_failing_tasks) = (self.servers.now(), self.plan.fault == Fault::FailingTasks);
+        let deadline = if has_failing_tasks {
+            // Permitted by docs/workers.md#when-the-endpoint-fails: failing tasks delay the others whenever they return.
+            FAILING_TASKS_DEADLINE
+        } else if self.plan.padding > 0 {
+            // Subscribers have no retry delays to wait for, and a heavy load is expensive to simulate.
+            DEADLINE / 4
+        } else {
+            DEADLINE
+        };
         self.ledger.start_window(start);
         while let Some(trouble) = self.ledger.trouble(self.servers.now()) {
             if self.servers.now() > start + deadline {
                 return Err(trouble.to_owned());
+            }
+            // Each of the other tasks must still meet the usual deadline.
+            if has_failing_tasks && self.servers.now().is_multiple_of(SECOND) {
+                self.ledger.awaits_messages(self.servers.now(), u64::MAX, start)?;
             }
             self.step(TICK)?;
         }

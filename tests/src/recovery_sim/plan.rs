@@ -178,6 +178,7 @@ impl Plan {
     fn with_history(mut self, random: &mut Random) -> Plan {
         // A request for one message takes up to four further round trips to the store, which leaves too little for any load.
         let mut kinds: Vec<_> = Consumer::ALL.into_iter().take_while(|kind| *kind != PushQueue).collect();
+        // Permitted by docs/webhooks.md#falling-behind: a webhook without batches can be slower than its channel.
         kinds.retain(|kind| self.latency == 0 || !matches!(kind, Webhook | RawWebhook));
         random.shuffle(&mut kinds);
         self.consumers = kinds[..3].to_vec();

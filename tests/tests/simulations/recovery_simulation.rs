@@ -8,7 +8,7 @@
 use wrs_core::unstable::mutation::{self, Mutation};
 use wrs_core::unstable::settings::PROTOCOL;
 use wrs_tests::cluster_sim::replay;
-use wrs_tests::recovery_sim::{self, Consumer, Deployment, Fault, Plan};
+use wrs_tests::recovery_sim::{self, Consumer, Deployment, Fault, Plan, SITUATIONS};
 
 #[test]
 #[ignore = "long: scripts/test-long"]
@@ -21,6 +21,13 @@ fn every_consumer_recovers_while_the_load_continues() {
     let gaps: u64 = runs.iter().map(|run| run.gaps).sum();
     println!("{} seeds: {gaps} gaps. The slowest: {:?}", runs.len(), runs.iter().max_by_key(|run| run.recovery));
     assert!(gaps > 0 || runs.len() < 20, "no fault has caused a gap");
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_push_queue_meets_its_targets_in_each_situation() {
+    let seeds = replay::seeds(0..SITUATIONS as u64, 0..6 * SITUATIONS as u64);
+    println!("{}", replay::run_in_parallel(&seeds, recovery_sim::run_situation).join("\n"));
 }
 
 #[test]
@@ -92,18 +99,31 @@ fn assert_noticed(mutant: Mutation, matters: impl Fn(&Plan) -> bool) {
     assert_eq!(recovery_sim::run(seed).err(), None);
 }
 
+fn assert_noticed_in_a_situation(mutant: Mutation) {
+    mutation::switch_on(Some(mutant));
+    // The last situations have the fewest tasks.
+    let noticed = (0..SITUATIONS as u64).rev().find_map(|seed| recovery_sim::run_situation(seed).err());
+    mutation::switch_on(None);
+    println!("{mutant:?}: {}", noticed.unwrap_or_else(|| panic!("{mutant:?} survives")));
+}
+
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn the_property_notices_each_mutant() {
     for (mutant, _) in mutation::OF_RECOVERY {
+        if matches!(
+            mutant,
+            Mutation::KeepsConcurrencyWhenRefused | Mutation::IgnoresLastAttempts | Mutation::ProbesWithEveryRetry
+        ) {
+            assert_noticed_in_a_situation(*mutant);
+            continue;
+        }
         assert_noticed(*mutant, |plan| {
             let has = |consumer| plan.deployment == Deployment::Node && plan.consumers.contains(&consumer);
             match mutant {
                 Mutation::ResumesAtOldestMessage => has(Consumer::BatchWebhook) && plan.fault == Fault::Burst,
                 Mutation::CatchesUpInFixedPages => plan.has_small_pages,
-                Mutation::WaitsOutFailingTasks | Mutation::PausesForEachFailingTask => {
-                    has(Consumer::PushQueue) && plan.fault == Fault::FailingTasks
-                }
+                Mutation::WaitsOutFailingTasks => has(Consumer::PushQueue) && plan.fault == Fault::FailingTasks,
                 Mutation::JoinsDistantOutages => has(Consumer::PushQueue) && plan.fault == Fault::TwoOutages,
                 Mutation::KeepsFailuresWhileIdle => has(Consumer::RawWebhook) && plan.fault == Fault::TwoOutages,
                 _ => has(Consumer::PushQueue) && matches!(plan.fault, Fault::Outage(_, 10_000..)),

@@ -67,8 +67,6 @@ struct Delivery {
     webhook: WebhookId,
     version: u64,
     attempt: Attempt,
-    has_waited: bool,
-    may_overload: bool,
     lease: Lease,
     call: CallId,
     timeout: Duration,
@@ -76,20 +74,12 @@ struct Delivery {
     _reserved: (Charge, PushSlot),
 }
 
-/// A webhook's request for tasks.
-#[derive(Clone, Copy, Debug)]
-struct Take {
-    /// The timeout that its leases allow for.
-    timeout: Duration,
-    /// When it was made, in milliseconds since 1970.
-    millis: u64,
-}
-
 /// What a key stands for.
 #[derive(Debug)]
 enum Pending {
     Timer(WebhookId),
-    Take(WebhookId, Take),
+    /// A request for tasks, with the timeout that their leases allow for.
+    Take(WebhookId, Duration),
     Delivery(Delivery),
     /// An ack, a nack or a release.
     Write,
@@ -202,8 +192,7 @@ impl Pushes {
             (None, Some(free @ 1..)) => {
                 let key = io.broker.next_key(&mut io.cx);
                 webhook.take = Some(key);
-                let (timeout, millis) = (Duration::from_millis(timeout_ms), io.broker.millis());
-                self.pending.insert(key, Pending::Take(id, Take { timeout, millis }));
+                self.pending.insert(key, Pending::Take(id, Duration::from_millis(timeout_ms)));
                 let take = StorageRequest::Take {
                     limit: free.min(room),
                     lease_ms: Some(timeout_ms + LEASE_MARGIN_MS),
@@ -221,16 +210,22 @@ impl Pushes {
         }
     }
 
+    fn send_or_give_back(&mut self, io: &mut Io, id: WebhookId, task: &Task, timeout: Duration) {
+        let attempts = io.broker.catalogue().channel(id.0).and_then(|channel| channel.queue()?.attempts);
+        let (is_retry, is_last) = (task.attempt > 1, attempts.is_some_and(|attempts| task.attempt >= attempts));
+        // A paused webhook delays no task, because another worker could take it and `Retry-After` can last a day.
+        let webhook = self.webhooks.get_mut(&id).filter(|webhook| webhook.pacing.paused_until(io.cx.now).is_none());
+        let delay = webhook.and_then(|webhook| webhook.pacing.defer(io.cx.now, is_retry, is_last));
+        if delay.is_some() || self.send(io, id, task, timeout, is_last).is_none() {
+            let delay_ms = delay.unwrap_or_default().as_micros().div_ceil(1_000) as u64;
+            self.write(io, id.0, Operation::GiveBack { lease: task.lease, delay_ms });
+        }
+    }
+
     /// Returns `None` if the task cannot be sent now.
-    fn send(&mut self, io: &mut Io, id: WebhookId, task: &Task, Take { timeout, millis }: Take) -> Option<()> {
+    fn send(&mut self, io: &mut Io, id: WebhookId, task: &Task, timeout: Duration, is_last: bool) -> Option<()> {
         let (node_max, queue_room) = self.shared_limits(id);
         self.free_slots(io, id).filter(|free| *free > 0 && queue_room > 0)?;
-        let attempts = io.broker.catalogue().channel(id.0)?.queue()?.attempts;
-        if attempts.is_some_and(|attempts| task.attempt >= attempts)
-            && self.webhooks.get_mut(&id)?.pacing.defers_last_attempt(io.cx.now)
-        {
-            return None;
-        }
         let slot = io.cx.env.memory.try_push_slot(node_max)?;
         let (request, webhook) =
             (push_request::build(enabled(io, id)?, task, io.broker.millis()), self.webhooks.get_mut(&id)?);
@@ -239,40 +234,25 @@ impl Pushes {
             webhook.not_before = io.cx.now + RECHECK_AFTER;
             return None;
         };
-        // Tasks that always time out return again and again. If each of their failures counted as an overload, a few of them would
-        // keep the limit at one.
-        let (has_waited, may_overload) = (task.time < millis, task.attempt == 1 && webhook.in_flight > 0);
         webhook.in_flight += 1;
         let (key, mut timer) = (io.broker.next_key(&mut io.cx), None);
         let call = io.broker.push_task(&mut io.cx, tag(key), request);
         io.set_timer(&mut timer, ID, AdapterTimer::Client(key), Some(io.cx.now + timeout));
         io.count(Counter::HookCalls);
-        let (version, attempt, lease) = (webhook.version, webhook.pacing.on_send(io.cx.now), task.lease);
-        let delivery = Delivery {
-            webhook: id,
-            version,
-            attempt,
-            has_waited,
-            may_overload,
-            lease,
-            call,
-            timeout,
-            timer,
-            _reserved: (charge, slot),
-        };
+        let (version, attempt, lease) = (webhook.version, webhook.pacing.on_send(io.cx.now, is_last), task.lease);
+        let delivery =
+            Delivery { webhook: id, version, attempt, lease, call, timeout, timer, _reserved: (charge, slot) };
         self.pending.insert(key, Pending::Delivery(delivery));
         Some(())
     }
 
-    fn on_tasks(&mut self, io: &mut Io, id: WebhookId, take: Take, response: StorageResponse) {
+    fn on_tasks(&mut self, io: &mut Io, id: WebhookId, timeout: Duration, response: StorageResponse) {
         let Some(webhook) = self.webhooks.get_mut(&id) else { return };
         webhook.take = None;
         match response {
             StorageResponse::Tasks(tasks) => {
                 for task in &tasks {
-                    if self.send(io, id, task, take).is_none() {
-                        self.write(io, id.0, Operation::GiveBack { lease: task.lease, delay_ms: 0 });
-                    }
+                    self.send_or_give_back(io, id, task, timeout);
                 }
                 if !tasks.is_empty() {
                     io.broker.record_use(&mut io.cx, id.0);
@@ -284,21 +264,10 @@ impl Pushes {
     }
 
     fn on_result(&mut self, io: &mut Io, key: Key, mut delivery: Delivery, result: PushResult) {
-        let Delivery { webhook: id @ (channel, hook), version, attempt, has_waited, may_overload, lease, .. } =
-            delivery;
+        let Delivery { webhook: id @ (channel, hook), version, attempt, lease, .. } = delivery;
         io.set_timer(&mut delivery.timer, ID, AdapterTimer::Client(key), None);
         drop(delivery);
-        let response = result.unavailable(may_overload);
-        let operation = match self.webhooks.get(&id) {
-            Some(webhook) if attempt == Attempt::FreeProbe && result.endpoint == Endpoint::Unavailable => {
-                Operation::GiveBack {
-                    lease,
-                    delay_ms: webhook.pacing.task_delay(io.cx.now, response).as_millis() as u64,
-                }
-            }
-            _ => result.operation(lease),
-        };
-        self.write(io, channel, operation);
+        self.write(io, channel, result.operation(lease));
         io.broker.metrics_mut().increase(Counter::HookFailures, u64::from(result.error.is_some()));
         let Some(webhook) = self.webhooks.get_mut(&id) else { return };
         webhook.in_flight -= 1;
@@ -313,10 +282,10 @@ impl Pushes {
                 Endpoint::Gone => Some(HookChange::Gone(version)),
                 Endpoint::Unavailable => webhook
                     .pacing
-                    .on_unavailable(io.cx.now, attempt, webhook.in_flight, response)
+                    .on_unavailable(io.cx.now, attempt, webhook.in_flight, result.retry_after)
                     .then_some(HookChange::Disable(version)),
                 Endpoint::Available => {
-                    webhook.pacing.on_available(io.cx.now, attempt, has_waited);
+                    webhook.pacing.on_available(io.cx.now, attempt);
                     None
                 }
             };
@@ -359,7 +328,9 @@ impl Pushes {
 
     pub(super) fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match (self.pending.remove(&key), notification) {
-            (Some(Pending::Take(id, take)), Notification::Storage(response)) => self.on_tasks(io, id, take, response),
+            (Some(Pending::Take(id, timeout)), Notification::Storage(response)) => {
+                self.on_tasks(io, id, timeout, response)
+            }
             (Some(Pending::Delivery(delivery)), Notification::UrlResponse(response)) => {
                 self.on_result(io, key, delivery, PushResult::of(response, io.broker.millis()))
             }

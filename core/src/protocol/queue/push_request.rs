@@ -9,8 +9,7 @@ use super::encode;
 use crate::api::queue::{nack, task_cursor};
 use crate::codec::{frame, trace};
 use crate::webhook::{
-    BodyFormat, Hook, RETRY_AFTER_MAX, Unavailable, UrlRequest, UrlResponse, describe_status, put_head, raw_body,
-    retry_after,
+    BodyFormat, Hook, RETRY_AFTER_MAX, UrlRequest, UrlResponse, describe_status, put_head, raw_body, retry_after,
 };
 
 /// `millis` is the time since 1970.
@@ -59,7 +58,7 @@ pub(super) struct PushResult {
     pub(super) status: Option<u16>,
     /// `None` for a success.
     pub(super) error: Option<String>,
-    retry_after: Option<Duration>,
+    pub(super) retry_after: Option<Duration>,
     is_dead: bool,
 }
 
@@ -89,17 +88,6 @@ impl PushResult {
         let retry_after =
             response.retry_after.and_then(|text| retry_after(&text, millis)).map(|delay| delay.min(RETRY_AFTER_MAX));
         PushResult { endpoint, status: Some(status), error, retry_after, is_dead }
-    }
-
-    /// `may_overload` says whether the number of requests is the likeliest cause of a 504.
-    pub(super) fn unavailable(&self, may_overload: bool) -> Unavailable {
-        let is_refusal = self.status == Some(429) || self.retry_after.is_some();
-        Unavailable {
-            retry_after: self.retry_after,
-            is_gateway_error: matches!(self.status, Some(502 | 504)),
-            is_refusal,
-            is_overload: is_refusal || (may_overload && self.status == Some(504)),
-        }
     }
 
     /// The ack or the nack of the task.

@@ -58,6 +58,7 @@ fn simulate(driver: &mut Driver) -> Result<(), String> {
         let is_empty = driver.eventually(|driver| {
             let queue = &driver.request(None, &line, "")?["data"];
             let is_empty = ["ready", "delayed", "leased", "blocked"].iter().all(|state| queue[state] == 0);
+            // Permitted by docs/workers.md#push-tasks-to-a-url: `WRS-Dead`, which every tenth task gets, makes a dead letter.
             ensure!(!is_empty || queue["dead"] == count / 10, "the wrong tasks are dead: {queue}");
             Ok(if is_empty || endpoint(driver).settled.len() > settled {
                 Ok(is_empty)
@@ -66,6 +67,7 @@ fn simulate(driver: &mut Driver) -> Result<(), String> {
             })
         })?;
         if is_empty {
+            // Permitted by docs/queues.md#guarantees: a task can arrive twice, so only distinct tasks count.
             let settled = &endpoint(driver).settled;
             ensure!(
                 settled.len() as u64 == count,

@@ -124,7 +124,7 @@ fn a_timeout_fails_the_attempt_and_pauses_the_webhook() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn an_outage_of_a_minute_costs_one_attempt_per_retry_delay_and_no_task() {
+fn an_outage_of_a_minute_costs_one_attempt_per_request_and_no_task() {
     let mut jobs = Jobs::new(json!({}));
     jobs.add_lines("", 1_000);
     jobs.hook(json!({"concurrency": 8}));
@@ -139,8 +139,8 @@ fn an_outage_of_a_minute_costs_one_attempt_per_retry_delay_and_no_task() {
         }
         jobs.app.wait(SECOND / 10);
     }
-    // The retry delays end after 1, 3, 7, 15, 31 and 63 seconds. There are 24 probes a second apart, and then one every two seconds.
-    assert_eq!((used, failed, delivered.len(), jobs.counts()), (8 + 5, 8 + 24 + 17, 1_000, [0; 4]));
+    // Eight requests fail at once. Probes follow a second apart for 31 seconds, and then two seconds apart.
+    assert_eq!((used, failed, delivered.len(), jobs.counts()), (8 + 31 + 14, 8 + 31 + 14, 1_000, [0; 4]));
 }
 
 #[test]
