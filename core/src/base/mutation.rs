@@ -123,6 +123,14 @@ faults! {
         ConfirmsBehindFence, "a publish by id is confirmed while the expiry of its channel is proposed";
     }
 
+    /// Faults that need a node's failure and channels that are older than their timeout, with their descriptions.
+    OF_SWARM {
+        StartsHistoryBetweenEpochs, "the expiry of a feed's source starts its history before the epoch is open";
+        CountsFromCreation, "an evicted node counts the timeouts of its channels from their creation";
+        ForgetsUseOnFailedNode, "the uses that only a failed node knew of do not keep a channel";
+        RefusesSentPublishes, "an evicted node responds with 503 to publishes and requests that other nodes may have";
+    }
+
     /// Faults of closing a stream, with their descriptions.
     OF_CLOSING {
         AppendsAfterEnd, "a primary appends messages after the end";

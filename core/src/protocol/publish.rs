@@ -239,12 +239,18 @@ impl Publishers {
         }
     }
 
-    /// The node was evicted. Other requests get 503, but the partition may have stored these.
-    fn give_up_durable(&mut self, io: &mut Io) {
-        let is_sent = |pending: &Pending| matches!(pending.stage, Stage::Receipt) && pending.is_durable(io);
+    /// The node was evicted. Delayed requests get 503, but other nodes may have stored or delivered these.
+    fn give_up_sent(&mut self, io: &mut Io) {
+        let is_sent = |pending: &Pending| match pending.stage {
+            Stage::DelayedBatch(..) | Stage::DelayedRequest(..) => false,
+            Stage::Receipt | Stage::Replies(_) => !mutant!(RefusesSentPublishes) || pending.is_durable(io),
+        };
         let sent: Vec<Key> = self.pending.iter().filter(|(_, pending)| is_sent(pending)).map(|(key, _)| key).collect();
         for key in sent {
-            self.complete(io, key, |_| Err(unconfirmed("This node is no longer part of its cluster.")));
+            self.complete(io, key, |pending| match &pending.stage {
+                Stage::Replies(replies) => replies.response(),
+                _ => Err(unconfirmed("This node is no longer part of its cluster.")),
+            });
         }
     }
 
@@ -313,7 +319,7 @@ impl Adapter for Publishers {
 
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         if event == NodeEvent::Evicted && !mutant!(RefusesSentWrites) {
-            self.give_up_durable(io);
+            self.give_up_sent(io);
         }
         while let Some(key) = self.pending.first().map(|(key, _)| key).filter(|_| event == NodeEvent::LastCall) {
             self.complete(io, key, |pending| match &pending.stage {

@@ -15,7 +15,7 @@ use super::io::Io;
 use super::outcomes::add_warnings;
 use super::request::{
     HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, needs_upgrade, owner_unreachable,
-    require_api_token, require_tasks, wall_clock,
+    require_api_token, require_tasks, shutting_down, wall_clock,
 };
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
@@ -378,7 +378,22 @@ impl Adapter for WebhookApi {
         }
     }
 
-    fn on_node(&mut self, _io: &mut Io, _event: NodeEvent) {}
+    fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
+        if matches!(event, NodeEvent::Evicted | NodeEvent::LastCall) {
+            // A plain 503 would claim that nothing was changed.
+            let proposed =
+                self.pending.iter().filter(|(_, pending)| matches!(pending.stage, Stage::Commit | Stage::State));
+            for key in proposed.map(|(key, _)| *key).collect::<Vec<_>>() {
+                self.on_request_timeout(io, key);
+            }
+        }
+        while event == NodeEvent::LastCall
+            && let Some(key) = self.pending.keys().next().copied()
+            && let Some(pending) = self.remove(io, key)
+        {
+            io.complete(pending.conn, Err(shutting_down()));
+        }
+    }
 
     fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
         let Some(pending) = self.remove(io, key) else { return };

@@ -29,7 +29,7 @@ use crate::api::{RETRY_AFTER, Rendering, Response};
 use crate::auth::tokens::{ScopedToken, ScopedTokenId};
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
-use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::bus::interface::{AdapterId, Description, Key, Notification, Tag};
 use crate::control_plane::SCOPED_TOKENS_SINCE;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::channel::Channel;
@@ -234,8 +234,13 @@ impl Adapter for Management {
         if event != NodeEvent::LastCall {
             return;
         }
-        for (_, (stream, pending)) in self.pending.extract_if(.., is_due) {
+        for (_, (stream, pending)) in self.pending.extract_if(.., is_due).collect::<Vec<_>>() {
             let problem = match pending {
+                // The channel exists, and its token is shown only once.
+                Pending::Created(_) => {
+                    self.on_described(io, stream, pending, &Description::default());
+                    continue;
+                }
                 Pending::Withdrawn(withdrawal) => {
                     let response = withdrawal.into_response(io);
                     io.respond(stream, response);
@@ -257,8 +262,7 @@ impl Adapter for Management {
                     StatusCode::GATEWAY_TIMEOUT,
                     "The node is shutting down. Check whether the change was applied before you retry.",
                 ),
-                Pending::Created(_)
-                | Pending::Get
+                Pending::Get
                 | Pending::Permissions(_)
                 | Pending::List
                 | Pending::Cluster(_)
