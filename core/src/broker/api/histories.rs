@@ -28,6 +28,9 @@ impl Broker {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
         usage::record_read(&mut self.shared.bus(cx), grant.channel());
         self.readers.start_read(&mut self.shared.bus(cx), tag, account, grant.channel(), wanted);
+        if wanted.follow {
+            self.publisher_reports.on_wait(&mut self.shared.bus(cx), grant.channel());
+        }
     }
 
     /// Makes a read complete with its first page, even if that is empty. Returns false if it is already waiting for new messages.

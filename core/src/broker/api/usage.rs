@@ -17,7 +17,9 @@ impl Broker {
     /// A request waits for a task, which keeps a named queue in use until [`Broker::end_wait`].
     pub(crate) fn begin_wait(&mut self, cx: &mut Cx, channel: ChannelId, key: Key) {
         if !self.ignores_workers(channel) {
-            self.shared.bus(cx).begin_request(channel, key);
+            let bus = &mut self.shared.bus(cx);
+            bus.begin_request(channel, key);
+            self.publisher_reports.on_wait(bus, channel);
         }
     }
 

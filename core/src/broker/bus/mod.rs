@@ -193,6 +193,8 @@ pub(super) struct Common {
     pub(super) first_engine_request: Option<Box<Content>>,
     /// Whether the node has left its cluster for good.
     pub(super) has_left: bool,
+    /// When another node last left the cluster, or zero.
+    pub(super) last_departure: Time,
 }
 
 impl Common {
@@ -341,7 +343,7 @@ impl<'a> Bus<'a> {
         &self.router.authority
     }
 
-    /// The last time at which this node refused all clients because it had lost its lease, or zero.
+    /// The last time at which this node refused all clients because it had no lease, or zero.
     pub(super) fn last_outage(&self) -> Time {
         self.authority().last_outage(self.now, self.config.out_after())
     }

@@ -106,8 +106,6 @@ pub(in crate::broker) fn deadline(bus: &Bus, channel: ChannelId, active: Time) -
     let timeout = bus.catalogue.channel(channel).and_then(usage::timeout)?;
     let is_kept = store::is_kept_by_webhooks(bus.catalogue, channel);
     let active = if is_kept { bus.now } else { active.max(usage::local_tally(bus, channel).active) };
-    // The clients that an outage has closed need time to reconnect.
-    let active = if mutant!(ExpiresAfterOutage) { active } else { active.max(bus.last_outage()) };
     Some(active + timeout).filter(|deadline| *deadline < Time::MAX)
 }
 

@@ -497,7 +497,7 @@ impl Subscriptions {
             // Some subscribers are recipients too. Their departure must not keep an abandoned stream from expiring.
             if bus.router.is_admitted(channel, client.serial) {
                 bus.router.dismiss(channel, client.serial);
-                usage::record_named(bus, channel);
+                usage::record_unannounced(bus, channel);
             } else {
                 usage::record_read(bus, channel);
             }

@@ -16,7 +16,7 @@ use crate::peer_message::{LinkMessage, Message, PeerId, Unicast};
 /// How long a report waits for others. The manual allows 250 ms until it has arrived.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 
-fn is_alone(bus: &Bus) -> bool {
+pub(super) fn is_alone(bus: &Bus) -> bool {
     bus.members().lives().nth(1).is_none()
 }
 

@@ -1,14 +1,26 @@
-//! Keeps a named channel in use while publish-only clients are connected.
+//! Reports the use of a channel by publish-only clients, and by requests that wait for longer than its timeout.
 //!
 //! Such clients are not announced to other nodes, so a shard that has some reports a use twice per [`usage::lifetime`]. The channel
 //! then outlives a crash of their node for long enough that they can reconnect.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::usage;
+use super::{counts, usage};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::{Bus, Timer};
+
+/// The longest `wait` of a poll or lease request. With a longer timeout, it is enough that the start of the wait is reported.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Whether this shard has a request that may wait for longer than the other nodes would keep its channel after a crash.
+fn has_long_wait(bus: &Bus, channel: ChannelId) -> bool {
+    !counts::is_alone(bus)
+        && bus.catalogue.channel(channel).and_then(usage::timeout).is_some_and(|timeout| timeout < WAIT_MAX)
+        && bus.router.table.get(channel).is_some_and(|table_entry| table_entry.has_pending_requests())
+        && usage::is_kept_by_readers(bus, channel)
+}
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct PublisherReports {
@@ -16,17 +28,24 @@ pub(in crate::broker) struct PublisherReports {
 }
 
 impl PublisherReports {
-    /// Reports a use of a named channel, and repeats that while it has publish-only clients on this shard.
+    /// Reports the use of a channel, and repeats that while it has such clients on this shard.
     pub(in crate::broker) fn report(&mut self, bus: &mut Bus, channel: ChannelId) {
         let mut timer = self.timers.remove(&channel).flatten();
         let has_publishers = bus.router.table.get(channel).is_some_and(|table_entry| table_entry.guests.is_some());
-        let is_due = has_publishers && bus.catalogue.name_of(channel).is_some();
+        let is_due = has_publishers || has_long_wait(bus, channel);
         let lifetime = bus.catalogue.channel(channel).and_then(usage::lifetime).filter(|_| is_due);
-        let at = lifetime.map(|lifetime| bus.now + lifetime / 2);
+        let at = lifetime.map(|lifetime| bus.now + lifetime.max(usage::NAMED_TIMEOUT_MIN) / 2);
         bus.set_timer(&mut timer, Timer::PublisherReport(channel), at);
         if timer.is_some() {
             self.timers.insert(channel, timer);
-            usage::record(bus, channel);
+            usage::record_unannounced(bus, channel);
+        }
+    }
+
+    /// A request has started that may wait for a message or task.
+    pub(in crate::broker) fn on_wait(&mut self, bus: &mut Bus, channel: ChannelId) {
+        if has_long_wait(bus, channel) && !self.timers.contains_key(&channel) {
+            self.report(bus, channel);
         }
     }
 

@@ -11,7 +11,7 @@ use crate::base::id::{ChannelId, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Key;
-use crate::broker::router::table::{ChannelEntry, Nodes};
+use crate::broker::router::table::ChannelEntry;
 use crate::model::channel::Channel;
 use crate::peer_message::Tally;
 use crate::peer_message::directory::DirectoryMessage;
@@ -20,7 +20,7 @@ use crate::peer_message::directory::DirectoryMessage;
 /// namespace.
 pub(in crate::broker) const SWEEP_AFTER: Duration = Duration::from_secs(600);
 /// A named channel is checked once per timeout for as long as it has clients, so a shorter timeout counts as this one.
-const NAMED_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+pub(super) const NAMED_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 /// The report of a use waits for at most this fraction of the time that was left until the channel would have expired.
 const REPORT_DIVISOR: u32 = 20;
 
@@ -56,10 +56,13 @@ pub(in crate::broker) fn record(bus: &mut Bus, channel: ChannelId) {
     }
 }
 
-/// Like [`record`], for a use that only counts on a channel with a name.
-pub(in crate::broker) fn record_named(bus: &mut Bus, channel: ChannelId) {
+/// Like [`record`], for clients that other shards do not know of. They keep a named channel in use. On any other, only their messages
+/// count, which the router has noted on this shard alone.
+pub(in crate::broker) fn record_unannounced(bus: &mut Bus, channel: ChannelId) {
     if bus.catalogue.name_of(channel).is_some() {
         record(bus, channel);
+    } else if let Some(at) = bus.catalogue.channel(channel).and_then(lifetime).and(bus.router.table.last_use(channel)) {
+        bus.send_to_directory(channel, DirectoryMessage::Used(channel, at, None));
     }
 }
 
@@ -114,25 +117,56 @@ pub(in crate::broker) fn is_live(bus: &Bus, node: NodeSession) -> bool {
     bus.members().node_of(node).is_some()
 }
 
+/// Whether a node that has just left had subscribers on a channel.
+fn has_departure(bus: &Bus, entry: &ChannelEntry) -> bool {
+    entry.nodes.as_deref().is_some_and(|nodes| nodes.interested.iter().any(|node| !is_live(bus, *node)))
+}
+
 /// Whether a client of this shard waits on a channel, or one of a node that has just left.
 pub(in crate::broker) fn has_waiters(bus: &Bus, channel: ChannelId) -> bool {
-    let has_departure = |nodes: &Nodes| nodes.interested.iter().any(|node| !is_live(bus, *node));
-    bus.router.table.get(channel).is_some_and(|entry: &ChannelEntry| {
+    bus.router.table.get(channel).is_some_and(|entry| {
         entry.is_announced()
             || entry.has_pending_requests() && !mutant!(IgnoresWaitingRequests)
-            || entry.nodes.as_deref().is_some_and(has_departure)
+            || has_departure(bus, entry)
     })
 }
 
-/// The last use of a channel that this shard knows of.
+/// Whether it is a use of a channel that a node with subscribers leaves. Such a node reports no uses, because it expects to be asked.
+pub(in crate::broker) fn is_used_by_departure(bus: &Bus, channel: ChannelId) -> bool {
+    !mutant!(ForgetsUseOnFailedNode) || is_kept_by_readers(bus, channel)
+}
+
+/// Any node that leaves can take its latest uses with it, so its departure counts as a use of every channel. It counts as at most
+/// one lifetime after the `known` use, or a node that keeps crashing would stop all expiry.
+fn with_unreported_uses(bus: &Bus, channel: ChannelId, known: Time) -> Time {
+    let departure = bus.common.last_departure;
+    // The delay would hide the last two mutants on all but very old channels.
+    if departure <= known
+        || mutant!(ForgetsUseOnFailedNode)
+        || mutant!(CountsFromCreation) && bus.catalogue.get(channel).is_some_and(|entry| known <= entry.since)
+        || mutant!(StartsHistoryBetweenEpochs) && !bus.is_current(bus.epoch())
+    {
+        return known;
+    }
+    bus.catalogue.channel(channel).and_then(lifetime).map_or(known, |lifetime| departure.min(known + lifetime))
+}
+
+/// The last time at which a channel may have been used, as far as this shard knows.
 pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time> {
-    let is_in_use = has_waiters(bus, channel) && is_kept_by_readers(bus, channel);
-    if is_in_use { Some(bus.now) } else { bus.router.table.last_use(channel) }
+    let has_departure = || bus.router.table.get(channel).is_some_and(|entry| has_departure(bus, entry));
+    if has_waiters(bus, channel)
+        && (is_kept_by_readers(bus, channel) || has_departure() && is_used_by_departure(bus, channel))
+    {
+        return Some(bus.now);
+    }
+    bus.router.table.last_use(channel).map(|known| with_unreported_uses(bus, channel, known))
 }
 
 /// This shard's subscribers of a channel, and its last use. The creation or a change of the channel counts as one.
 pub(in crate::broker) fn local_tally(bus: &Bus, channel: ChannelId) -> Tally {
-    let changed = bus.catalogue.get(channel).map(|entry| entry.since);
-    let active = last_use(bus, channel).max(changed).unwrap_or(Time::ZERO);
+    let changed = bus.catalogue.get(channel).map_or(Time::ZERO, |entry| entry.since);
+    // The clients that an outage has closed need time to reconnect, and an evicted node has forgotten all uses.
+    let start = if mutant!(ExpiresAfterOutage) { changed } else { changed.max(bus.last_outage()) };
+    let active = last_use(bus, channel).unwrap_or(Time::ZERO).max(with_unreported_uses(bus, channel, start));
     Tally { clients: bus.subscriber_count(channel) as u64, active }
 }

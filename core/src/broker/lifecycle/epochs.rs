@@ -39,6 +39,7 @@ impl Broker {
             .collect();
         bus.router.outbox.retain(|(to, _)| !ended.contains(to));
         for node in &ended {
+            bus.common.last_departure = bus.now;
             bus.emit(BrokerEvent::NodeEnded(*node));
             self.rechecks.on_node_ended(bus, *node);
         }

@@ -11,7 +11,7 @@ pub(crate) struct Authority {
     opened: u64,
     /// The epoch that was open when the lease was lost, or 0. It continues if the lease comes back.
     suspended: u64,
-    /// When a lease last arrived after the grace period of the one before.
+    /// When the first lease arrived, or the last one that came after the grace period of the one before.
     recovered_at: Time,
     sealed: u64,
     spent: u64,
@@ -73,9 +73,12 @@ impl Authority {
         self.lease = until;
     }
 
-    /// The last time at which the lease had been expired for `grace`, so that the node had no clients. It is zero if there is none.
+    /// The last time at which the node had no clients, because its session had no lease yet, or the lease had been expired for
+    /// `grace`. It is zero if there is none.
     pub(crate) fn last_outage(&self, now: Time, grace: Duration) -> Time {
-        if self.lease > Time::ZERO && now.since(self.lease) >= grace { now } else { self.recovered_at }
+        let is_out =
+            if self.lease == Time::ZERO { !mutant!(CountsFromCreation) } else { now.since(self.lease) >= grace };
+        if is_out { now } else { self.recovered_at }
     }
 
     /// Closes the open epoch and returns true, if the lease expired at least `grace()` ago.

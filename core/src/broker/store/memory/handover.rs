@@ -36,6 +36,10 @@ impl Memory {
         {
             return false;
         }
+        // Between epochs, the logs of the other shards are unknown.
+        if !bus.is_current(bus.epoch()) && !mutant!(StartsHistoryBetweenEpochs) {
+            return false;
+        }
         let here = bus.addr();
         let Some((_, replica)) = bus.membership().placement(channel).filter(|(primary, _)| *primary == here) else {
             return false;
