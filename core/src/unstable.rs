@@ -93,6 +93,11 @@ pub mod invariants {
     pub fn must_be_read(shard: &Shard, conn: ConnId) -> bool {
         shard.must_be_read(conn)
     }
+
+    /// The node sessions that a shard regards as live.
+    pub fn live_sessions(shard: &Shard) -> impl Iterator<Item = super::id::NodeSession> {
+        shard.members().lives()
+    }
 }
 
 pub mod metrics {

@@ -196,6 +196,10 @@ impl Shard {
         self.transport.is_ready_for_input(conn) && !self.broker.has_pause_cause(conn)
     }
 
+    pub(crate) fn members(&self) -> &members::Members {
+        self.broker.members()
+    }
+
     /// Handles a call of the host that is not an [`Input`].
     pub(crate) fn call_adapters(&mut self, now: Time, out: &mut Actions, call: impl FnOnce(&mut Adapters, &mut Io)) {
         let mut dispatcher = self.dispatcher(now, out);
