@@ -5,8 +5,10 @@
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
 
+use wrs_core::unstable::mutation::{OF_SWARM, switch_on};
 use wrs_core::unstable::settings::PROTOCOL;
 use wrs_tests::cluster_sim::durable::saturation;
+use wrs_tests::cluster_sim::durable::staged::{self, SCENARIOS};
 use wrs_tests::cluster_sim::{durable, replay};
 
 #[test]
@@ -60,4 +62,20 @@ fn saturated_links_evict_no_node_and_depose_no_leader() {
 fn saturated_links_make_nodes_unready_in_protocol_version_6() {
     let seen = saturation::saturate(0, 6, true).unwrap();
     assert!(seen.unready > 0, "{seen:?}");
+}
+
+#[test]
+fn a_staged_failure_loses_no_use_and_refuses_nothing_that_was_sent() {
+    replay::run_in_parallel(&replay::seeds(0..SCENARIOS, 0..5 * SCENARIOS), staged::run);
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn the_staged_failures_notice_each_mutant() {
+    for (mutant, _) in OF_SWARM {
+        switch_on(Some(*mutant));
+        let failure = (0..3 * SCENARIOS).find_map(|seed| staged::run(seed).err());
+        switch_on(None);
+        println!("{mutant:?}: {}", failure.unwrap_or_else(|| panic!("{mutant:?} was not detected")));
+    }
 }

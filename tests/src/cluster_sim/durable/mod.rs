@@ -17,6 +17,7 @@
 //! | `saturation` | A separate run with saturated links |
 //! | `push_queue` | A separate run in which a webhook is the worker of a queue with groups |
 //! | `restart` | A separate run about `can-stop` while a replica restarts |
+//! | `staged` | Separate runs about expiry and unknown outcomes, each with one staged failure |
 //! | `write_batches` | A separate run in which each shard publishes to many channels at once |
 
 /// Returns the formatted message as an error unless the condition holds.
@@ -42,6 +43,7 @@ mod readers;
 pub mod restart;
 pub mod saturation;
 mod setup;
+pub mod staged;
 mod tasks;
 mod updates;
 pub mod wildcards;

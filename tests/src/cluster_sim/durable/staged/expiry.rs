@@ -1,0 +1,137 @@
+//! Invariant: a channel works for a whole timeout after its last use, whichever node knew of that use. It expires in the end.
+
+use serde_json::{Value, json};
+
+use super::{NODES, Stage, with_token};
+use crate::cluster_sim::durable::connection::Connection;
+use crate::cluster_sim::durable::context::text;
+use crate::sim::{MILLI, SECOND};
+
+/// It exceeds the time that the cluster needs to evict a node.
+const TIMEOUT: u64 = 12 * SECOND;
+
+fn history(timeout: u64) -> Value {
+    json!({"pattern": "pub-sub", "history": true, "timeout": timeout / MILLI})
+}
+
+fn with_flag(mut settings: Value, flag: &str) -> Value {
+    settings[flag] = true.into();
+    settings
+}
+
+/// Checks channels that were last used at `used`, before the last failure.
+fn expect_whole_timeout(stage: &mut Stage, channels: &[String], used: u64, timeout: u64) -> Result<(), String> {
+    stage.run_until(used + timeout - 2 * SECOND)?;
+    for channel in channels {
+        let body = stage.request(&format!("GET {channel}"), "")?;
+        let left = (used + timeout).saturating_sub(stage.now()) / MILLI;
+        ensure!(body["data"]["countdown"].as_u64() >= Some(left), "{left} ms must be left of {body}");
+    }
+    // Permitted by docs/channels.md#expiry-after-a-failure: the countdown starts again.
+    stage.driver.step(timeout + 2 * SECOND)?;
+    channels.iter().try_for_each(|channel| stage.expect_absent(channel))
+}
+
+/// Connects a client to each channel on the victim, with a token that may only publish.
+fn connect_publishers(stage: &mut Stage, channels: &[String]) -> Result<Vec<Connection>, String> {
+    let mut publishers = Vec::new();
+    for channel in channels {
+        let token = text(&stage.request(&format!("POST {channel}/tokens"), r#"{"may":["send"]}"#)?["token"]);
+        let target = stage.victim_shard();
+        publishers.push(Connection::websocket(stage.world(), target, &format!("{channel}/connect?token={token}"), ""));
+    }
+    Ok(publishers)
+}
+
+/// Publishes on each connection for more than two timeouts. Returns the time of the last messages.
+fn keep_publishing(stage: &mut Stage, clients: &mut [Connection]) -> Result<u64, String> {
+    for _ in 0..7 {
+        stage.driver.step(TIMEOUT / 3)?;
+        for client in &mut *clients {
+            client.next_event(stage.world())?;
+            ensure!(client.can_send(stage.world()), "{client:?} was closed");
+            client.send(stage.world(), &["message".to_owned()]);
+        }
+    }
+    let used = stage.now();
+    stage.driver.step(100 * MILLI)?;
+    Ok(used)
+}
+
+pub(super) fn sources_time_out_between_epochs(stage: &mut Stage) -> Result<(), String> {
+    let feed = json!({"pattern": "pub-sub", "history": true, "feed": {"channels": ["room:*"]}});
+    stage.request("PUT /channels/feed:app", &feed.to_string())?;
+    let channels = stage.create(&history(SECOND))?;
+    stage.crash();
+    stage.driver.step(TIMEOUT)?;
+    stage.publish(stage.survivor, &channels)
+}
+
+pub(super) fn each_node_is_evicted(stage: &mut Stage) -> Result<(), String> {
+    let timeout = 4 * TIMEOUT;
+    let channels = stage.create(&with_flag(history(timeout), "durable"))?;
+    stage.driver.step(timeout / 2)?;
+    let used = stage.now();
+    stage.publish(stage.survivor, &channels)?;
+    stage.driver.step(SECOND)?;
+    (0..NODES).try_for_each(|slot| stage.evict(slot))?;
+    expect_whole_timeout(stage, &channels, used, timeout)
+}
+
+pub(super) fn the_node_of_all_clients_crashes(stage: &mut Stage) -> Result<(), String> {
+    let mut channels = stage.create_unnamed(&history(TIMEOUT))?;
+    let mut clients = connect_publishers(stage, &channels)?;
+    let streams = stage.create(&with_flag(history(TIMEOUT), "closable"))?;
+    for channel in stage.create_unnamed(&history(TIMEOUT))?.into_iter().chain(streams) {
+        let target = stage.victim_shard();
+        clients.push(Connection::websocket(stage.world(), target, &with_token(&format!("{channel}/connect")), ""));
+        channels.push(channel);
+    }
+    let used = keep_publishing(stage, &mut clients)?;
+    stage.crash();
+    expect_whole_timeout(stage, &channels, used, TIMEOUT)
+}
+
+pub(super) fn a_node_crashes_after_its_receipts(stage: &mut Stage) -> Result<(), String> {
+    let channels = stage.create(&history(TIMEOUT))?;
+    stage.driver.step(TIMEOUT / 2)?;
+    let (used, target) = (stage.now(), stage.victim_shard());
+    stage.publish(target, &channels)?;
+    stage.crash();
+    expect_whole_timeout(stage, &channels, used, TIMEOUT)
+}
+
+pub(super) fn the_node_of_waiting_requests_crashes(stage: &mut Stage) -> Result<(), String> {
+    let queues = stage.create(&json!({"pattern": "work-queue", "timeout": TIMEOUT / MILLI}))?;
+    let rooms = stage.create(&history(TIMEOUT))?;
+    for (queue, room) in queues.iter().zip(&rooms) {
+        let target = stage.victim_shard();
+        stage.send(target, &format!("POST {queue}/leases?wait=60s"), "");
+        stage.send(target, &format!("GET {room}/messages?wait=60s"), "");
+    }
+    stage.driver.step(5 * TIMEOUT / 2)?;
+    stage.crash();
+    expect_whole_timeout(stage, &[queues, rooms].concat(), stage.now(), TIMEOUT)
+}
+
+/// No node fails here, but the shard of such a client forgets the channel.
+pub(super) fn publish_only_clients_leave(stage: &mut Stage) -> Result<(), String> {
+    let channels = stage.create_unnamed(&history(TIMEOUT))?;
+    let mut clients = connect_publishers(stage, &channels)?;
+    let used = keep_publishing(stage, &mut clients)?;
+    for client in &mut clients {
+        client.close(stage.world());
+    }
+    expect_whole_timeout(stage, &channels, used, TIMEOUT)
+}
+
+pub(super) fn a_node_keeps_crashing(stage: &mut Stage) -> Result<(), String> {
+    let channels = stage.create(&history(TIMEOUT))?;
+    let until = stage.now() + 4 * TIMEOUT;
+    while stage.now() < until {
+        stage.crash();
+        stage.driver.step(TIMEOUT / 2)?;
+        stage.heal()?;
+    }
+    channels.iter().try_for_each(|channel| stage.expect_absent(channel))
+}
