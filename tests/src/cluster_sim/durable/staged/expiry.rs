@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{NODES, Stage, with_token};
+use super::{NODES, Stage};
 use crate::cluster_sim::durable::connection::Connection;
 use crate::cluster_sim::durable::context::text;
 use crate::sim::{MILLI, SECOND};
@@ -32,11 +32,12 @@ fn expect_whole_timeout(stage: &mut Stage, channels: &[String], used: u64, timeo
     channels.iter().try_for_each(|channel| stage.expect_absent(channel))
 }
 
-/// Connects a client to each channel on the victim, with a token that may only publish.
-fn connect_publishers(stage: &mut Stage, channels: &[String]) -> Result<Vec<Connection>, String> {
+/// Connects a client to each channel on the victim, with a token that has these rights.
+fn connect(stage: &mut Stage, channels: &[String], rights: &[&str]) -> Result<Vec<Connection>, String> {
     let mut publishers = Vec::new();
     for channel in channels {
-        let token = text(&stage.request(&format!("POST {channel}/tokens"), r#"{"may":["send"]}"#)?["token"]);
+        let token =
+            text(&stage.request(&format!("POST {channel}/tokens"), &json!({"may": rights}).to_string())?["token"]);
         let target = stage.victim_shard();
         publishers.push(Connection::websocket(stage.world(), target, &format!("{channel}/connect?token={token}"), ""));
     }
@@ -79,14 +80,12 @@ pub(super) fn each_node_is_evicted(stage: &mut Stage) -> Result<(), String> {
 }
 
 pub(super) fn the_node_of_all_clients_crashes(stage: &mut Stage) -> Result<(), String> {
-    let mut channels = stage.create_unnamed(&history(TIMEOUT))?;
-    let mut clients = connect_publishers(stage, &channels)?;
-    let streams = stage.create(&with_flag(history(TIMEOUT), "closable"))?;
-    for channel in stage.create_unnamed(&history(TIMEOUT))?.into_iter().chain(streams) {
-        let target = stage.victim_shard();
-        clients.push(Connection::websocket(stage.world(), target, &with_token(&format!("{channel}/connect")), ""));
-        channels.push(channel);
-    }
+    let mut channels = stage.create(&with_flag(history(TIMEOUT), "closable"))?;
+    channels.extend(stage.create_unnamed(&history(TIMEOUT))?);
+    let mut clients = connect(stage, &channels, &["send", "receive"])?;
+    let unread = stage.create_unnamed(&history(TIMEOUT))?;
+    clients.extend(connect(stage, &unread, &["send"])?);
+    channels.extend(unread);
     let used = keep_publishing(stage, &mut clients)?;
     stage.crash();
     expect_whole_timeout(stage, &channels, used, TIMEOUT)
@@ -117,7 +116,7 @@ pub(super) fn the_node_of_waiting_requests_crashes(stage: &mut Stage) -> Result<
 /// No node fails here, but the shard of such a client forgets the channel.
 pub(super) fn publish_only_clients_leave(stage: &mut Stage) -> Result<(), String> {
     let channels = stage.create_unnamed(&history(TIMEOUT))?;
-    let mut clients = connect_publishers(stage, &channels)?;
+    let mut clients = connect(stage, &channels, &["send"])?;
     let used = keep_publishing(stage, &mut clients)?;
     for client in &mut clients {
         client.close(stage.world());
