@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use wrs_core::config::Config;
 use wrs_core::unstable::codec::deflate::Inflate;
 
+use super::checks::frames::check_reconnect_code;
 use super::plan::{Aim, Forming, Nemesis, Plan, pick};
 use super::world::World;
 use crate::kit::client::{Piece, Stream, upgrade};
@@ -161,7 +162,8 @@ impl Run {
         for _ in 0..CONNECTS_MAX {
             for piece in self.finish(reader.conn) {
                 match piece {
-                    Piece::Frame(0x88, code) => reader.has_end = code.starts_with(&STREAM_CLOSED.to_be_bytes()),
+                    Piece::Frame(0x88, code) if code.starts_with(&STREAM_CLOSED.to_be_bytes()) => reader.has_end = true,
+                    Piece::Frame(0x88, code) => check_reconnect_code(&code)?,
                     Piece::Frame(0x81, frame) => {
                         let frame = String::from_utf8_lossy(&frame);
                         reader.messages.extend(frame.split_once('\n').map(|(at, text)| (at.into(), text.into())));
@@ -261,10 +263,12 @@ impl Run {
             let is_valid = match write.reply.0 {
                 200 if write.closes => receipt == end && (write.body.is_empty() || is_last),
                 200 => position.is_some_and(|position| messages[position].0 == receipt),
+                // Permitted by docs/history.md#close-it: messages after the end are refused.
                 409 => is_refused(write) && !write.body.is_empty() && position.is_none(),
-                // The outcome is unknown, because an evicted node fails its pending requests even if they were applied
-                // (`docs/cluster.md`, "When a node fails").
-                0 | 503 | 504 => !write.closes || position.is_none() || is_last,
+                // Permitted by docs/publish.md#retry-safely: 503 if the message was not published. After 504 or no response, it
+                // may be stored.
+                503 => position.is_none(),
+                0 | 504 => !write.closes || position.is_none() || is_last,
                 _ => false,
             };
             if !is_valid {
@@ -297,6 +301,7 @@ impl Run {
             self.world.run_for(pause);
         }
         sent.into_iter().try_for_each(|conn| match self.reply(conn) {
+            // Permitted by docs/errors.md#status-codes: 404 once the channel is deleted.
             (200 | 404, _) => Ok(()),
             reply => Err(format!("a request during a deletion got {reply:?}")),
         })

@@ -35,6 +35,7 @@ impl Endpoint {
         let body: Value = serde_json::from_slice(&request.bytes[1]).map_err(|error| error.to_string())?;
         let task: u64 =
             body["data"]["data"].as_str().and_then(|text| text.parse().ok()).ok_or(format!("{body} is not a task"))?;
+        // Permitted by docs/queues.md#guarantees: a task can arrive again, so only its predecessor is checked.
         if let Some(earlier) = task.checked_sub(GROUPS).filter(|earlier| !self.settled.contains(earlier)) {
             return Err(format!("task {task} overtakes task {earlier} of its group"));
         }

@@ -85,6 +85,7 @@ impl Flow {
         let piece = self.parser.next(inflate).map_err(|reason| format!("read malformed data: {reason}"))?;
         let Some(piece) = piece else { return Ok(None) };
         let digest = digest(&piece);
+        // Permitted by docs/subscribe.md#close-codes: with 1013, queued messages are discarded.
         while self.truncated && self.unread_digests.front().is_some_and(|next| *next != digest) {
             self.unread_digests.pop_front();
         }

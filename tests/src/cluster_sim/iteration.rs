@@ -9,7 +9,7 @@ use wrs_core::host::{PeerMessage, perform};
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
 use wrs_core::time::Time;
-use wrs_core::unstable::invariants::must_be_read;
+use wrs_core::unstable::invariants::{live_sessions, must_be_read};
 use wrs_core::unstable::metrics::Gauge;
 use wrs_core::unstable::peer_message::{LinkMessage, Order};
 
@@ -66,6 +66,10 @@ impl World {
         state.nodes[slot].workers[shard].has_filled_window = false;
         state.print_trace(|| format!("#{} {slot}.{shard} {}", state.model.now.tick, describe_input(&input)));
         self.processes[slot][shard].handle(local_time, input, &mut self.actions);
+        if shard == 0 && state.model.strict.is_none() {
+            let live = live_sessions(&self.processes[slot][shard]).collect();
+            state.model.record_live_sessions((slot, state.nodes[slot].pid), live);
+        }
         perform(&mut self.actions, &mut SimHost { slot, shard, state });
         self.check_pauses(slot, shard);
     }

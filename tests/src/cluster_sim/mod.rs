@@ -71,7 +71,7 @@ pub mod world;
 
 use std::collections::BTreeMap;
 
-use plan::Aim;
+use plan::{Aim, Forming};
 use state::Event;
 use world::World;
 
@@ -124,6 +124,11 @@ pub fn run_with_aim(seed: u64, aim: Aim) -> Result<Report, String> {
     if aim.disks && !world.has_violation() {
         // The nemesis counts a node as unavailable until it has settled, and would inject few disk faults before then.
         world.run_for(nemesis::SETTLING_TIME);
+    }
+    // Slow disks and threads can cost a lease, and clusters that were formed without seeds may still be merging.
+    let plan = &world.state.plan;
+    if plan.memory && aim.lag_us == 0 && !matches!(plan.forming, Forming::ByHand | Forming::Domain) {
+        world.state.model.healthy_since = Some(world.state.now());
     }
     if !world.has_violation() {
         world.state.agenda.after(0, Event::ClientAction);

@@ -20,6 +20,9 @@ use crate::patterns::{Candidate, Expected, MessageKind, expected_outcome};
 pub(super) const PATTERNS: [Pattern; 5] =
     [Pattern::Echo, Pattern::PubSub, Pattern::PushPull, Pattern::ReqRepl, Pattern::FanInOut];
 
+/// How long a healthy cluster may take to delete a channel, in nanoseconds.
+const COMMIT_TIME_MAX: u64 = 1_000_000_000;
+
 /// A point in a run, both as a position in the sequence of inputs and as a time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Timestamp {
@@ -278,6 +281,12 @@ pub struct Model {
     /// The node sessions that have ended, as prefixes of client ids. `ended_processes` has the processes that have ended.
     pub ended_sessions: BTreeSet<String>,
     pub(super) ended_processes: BTreeSet<(usize, u64)>,
+    /// The live node sessions that shard 0 of each process has last seen.
+    pub(super) live_sessions: BTreeMap<(usize, u64), Vec<NodeSession>>,
+    /// The node sessions that any node has stopped regarding as live, as prefixes of client ids.
+    pub(super) departed_sessions: BTreeSet<String>,
+    /// When a node last saw the live sessions change, in true time.
+    pub(super) membership_changed_at: u64,
     /// When the latest lease of each node session ends, in true time.
     pub lease_ends: BTreeMap<NodeSession, u64>,
     /// When the eviction of a node session was first applied, in true time.
@@ -357,6 +366,7 @@ impl Model {
     /// Whether a channel certainly exists.
     pub fn certainly_exists(&self, channel_index: usize) -> bool {
         let channel = &self.channels[channel_index];
+        // Permitted by docs/channels.md#when-channels-expire: a channel with a timeout can expire during a check.
         let may_expire = match &self.strict {
             None => channel.can_expire(),
             Some(strict) => {
@@ -368,6 +378,35 @@ impl Model {
             }
         };
         channel.pending_deletes == 0 && channel.deleted_at.is_none() && !channel.is_uncertain && !may_expire
+    }
+
+    /// Whether a channel must exist at this moment. Unlike one that [certainly exists](Model::certainly_exists), it may expire soon.
+    pub(super) fn must_exist(&self, channel_index: usize) -> bool {
+        let channel = &self.channels[channel_index];
+        let may_be_deleted = channel.pending_deletes > 0 || channel.deleted_at.is_some() || channel.is_uncertain;
+        self.certainly_exists(channel_index)
+            || self.strict.is_none() && !may_be_deleted && self.now.time < channel.earliest_expiry
+    }
+
+    /// The least true time in which a node counts this many milliseconds. In a cluster, its clock may run fast.
+    pub(super) fn shortest_span(&self, millis: u64) -> u64 {
+        millis * if self.strict.is_some() { 1_000_000 } else { 980_000 }
+    }
+
+    /// Records the node sessions that a process regards as live.
+    pub(super) fn record_live_sessions(&mut self, process: (usize, u64), live: Vec<NodeSession>) {
+        let known = self.live_sessions.entry(process).or_default();
+        if *known != live {
+            let departed = known.iter().filter(|session| !live.contains(session));
+            self.departed_sessions.extend(departed.map(|session| format!("{:016x}", session.0)));
+            self.membership_changed_at = self.now.time;
+            *known = live;
+        }
+    }
+
+    /// Whether the cluster has continued without a client's node, which may not know that yet.
+    pub(super) fn is_on_departed_node(&self, client: &Client) -> bool {
+        client.id.get(..16).is_some_and(|session| self.departed_sessions.contains(session))
     }
 
     /// The number of clients that are connected to a channel.
@@ -409,10 +448,15 @@ impl Model {
         let now = self.now;
         self.messages[message].accepted_at = Some(now);
         let channel = self.messages[message].channel;
+        let timeout = self.shortest_span(self.channels[channel].timeout.unwrap_or(0));
+        // Permitted by docs/channels.md#expiry-after-a-failure: the clients of an evicted node keep no channel alive.
+        let is_use = !self.is_on_departed_node(&self.clients[client_index]);
         let channel = &mut self.channels[channel];
         channel.last_active_at = channel.last_active_at.max(now.time);
-        if now.time < channel.earliest_expiry {
-            channel.earliest_expiry = channel.earliest_expiry.max(now.time + channel.timeout.unwrap_or(0) * 1_000_000);
+        // Permitted by docs/channels.md#when-channels-expire: a message without a receipt can be too late for an expiry that
+        // has begun.
+        if is_use && now.time < channel.earliest_expiry {
+            channel.earliest_expiry = channel.earliest_expiry.max(now.time + timeout);
         }
         channel.messages.push(message);
     }
@@ -479,11 +523,11 @@ impl Model {
 
     /// Records that a node has closed a socket.
     ///
-    /// Invariant: an admitted client gets a close frame first, and a prompt client gets a response to each complete request. If
-    /// the node is shutting down (`is_stopping`), a channel list may be cut off (`docs/cluster.md`, "Graceful shutdown").
+    /// Invariant: an admitted client gets a close frame first, and a prompt client gets a response to each complete request.
     pub fn closed_by_node(&mut self, is_stopping: bool, client_index: usize, unsent: usize) {
         let client = &self.clients[client_index];
         let awaits_response = |request: &PendingRequest| {
+            // Permitted by docs/cluster.md#graceful-shutdown: a list that has begun can be cut off.
             request.received_at.is_some() && !(is_stopping && request.kind == RequestKind::List)
         };
         if client.ended.is_none() && client.admitted_at.is_some() {
@@ -491,10 +535,8 @@ impl Model {
                 "client {client_index} was disconnected without a close frame, with {unsent} bytes unsent"
             ));
         }
-        // A request timeout closes the connection, so pipelined requests get no response (`handshake-timeout` in
-        // `docs/limits.md`).
-        let excused =
-            client.got_request_timeout || self.strict.as_ref().is_some_and(|strict| strict.may_abort(self.now.time));
+        // Permitted by docs/limits.md#slow-connections: a 408 ends the transfer, so pipelined requests get no response.
+        let excused = client.got_request_timeout || self.strict.as_ref().is_some_and(StrictModel::may_abort);
         if client.ended.is_none()
             && client.is_prompt()
             && !excused
@@ -517,27 +559,14 @@ impl Model {
         let channel = &mut self.channels[channel_index];
         if channel.expired_at.is_none() {
             channel.expired_at = Some(now);
-            if self.strict.is_some() {
-                return self.check_countdown(channel_index);
-            }
-            let timeout = channel.timeout.map(|timeout| timeout * 1_000_000);
-            // Clocks may run 1% fast, and a report of activity may be in flight while the deletion is committed. Activity on a
-            // node that was not live may never be reported, so only a healthy cluster is checked.
+            self.check_countdown(channel_index);
+            // In a healthy cluster, a message is too late only while the deletion is committed.
+            let channel = &self.channels[channel_index];
             let idle = now.time.saturating_sub(channel.last_active_at);
-            let was_healthy =
-                self.healthy_since.is_some_and(|was_healthy| was_healthy + 1_000_000_000 < channel.last_active_at);
-            let grace = 1_000_000_000;
-            match timeout {
-                None => self.record_violation(format!("channel {id} expired although it has no timeout")),
-                Some(timeout) if was_healthy && idle > grace && idle < timeout / 100 * 98 => {
-                    let description = format!(
-                        "channel {id} expired after {} ms, before its timeout of {} ms",
-                        idle / 1_000_000,
-                        timeout / 1_000_000
-                    );
-                    self.record_violation(description);
-                }
-                Some(_) => {}
+            let timeout = self.shortest_span(channel.timeout.unwrap_or(0));
+            let was_healthy = self.healthy_since.is_some_and(|since| since + COMMIT_TIME_MAX < channel.last_active_at);
+            if was_healthy && (COMMIT_TIME_MAX..timeout).contains(&idle) {
+                self.record_violation(format!("channel {id} expired only {} ms after a message", idle / 1_000_000));
             }
         }
     }

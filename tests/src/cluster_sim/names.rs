@@ -40,6 +40,7 @@ struct Run {
 }
 
 fn is_unknown(status: u16) -> bool {
+    // Permitted by docs/errors.md#status-codes: the outcome is unknown after 504, as it is without a response.
     matches!(status, 0 | 504)
 }
 
@@ -128,6 +129,8 @@ impl Run {
             None => count(201) <= 1,
         };
         let has_right_tokens = successes.clone().all(|(status, body)| body["token"].is_string() == (*status == 201));
+        // Permitted by docs/cluster.md#when-a-node-fails: creations get 503 while there is no leader.
+        // Permitted by docs/errors.md#channels-and-subscriptions: 409 if the channel exists with other settings.
         let are_expected = replies.iter().all(|(status, _)| matches!(status, 0 | 200 | 201 | 409 | 503 | 504));
         if !is_valid || ids.len() > 1 || !has_right_tokens || !are_expected {
             let statuses: Vec<u16> = replies.iter().map(|(status, _)| *status).collect();
@@ -161,6 +164,7 @@ impl Run {
         let known = known.or_insert(Some(None));
         let not_before = &reply["data"]["notBefore"];
         *known = match (status, known.clone()) {
+            // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable, which changes nothing.
             (503, known) => known,
             (0 | 504, _) | (200 | 404, None) => None,
             (200, Some(old)) if kind > 1 && old.as_ref().and_then(Value::as_u64) <= not_before.as_u64() => {

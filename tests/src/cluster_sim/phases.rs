@@ -155,6 +155,7 @@ impl World {
             let worker = &self.state.nodes[slot].workers[shard];
             let had_expired = worker.late_renewal_at >= started_at
                 || worker.lease.is_some_and(|end| end <= self.state.local_time(slot));
+            // Permitted by docs/cluster.md#when-the-network-fails: 503 while a node has not heard from its leader.
             let is_valid = status == Some(200) || status == Some(503) && had_expired;
             if !is_valid && !self.has_violation() {
                 let reason = format!("node {slot} is ready, but its shard {shard} responded with {status:?}");
@@ -291,6 +292,7 @@ impl World {
     /// Stops the random phase, heals all faults and restarts the nodes. One node may stay down if the cluster can spare it.
     pub fn heal(&mut self) {
         self.is_random_phase_over = true;
+        self.state.model.healthy_since = None;
         let now = self.state.now();
         self.state.print_trace(|| "everything heals".to_owned());
         self.state.network.heal();
@@ -383,6 +385,7 @@ impl World {
     /// Checks the invariants of the healed cluster.
     pub fn check_healed_cluster(&mut self) {
         // A node correctly withdraws if a sync takes more than a third of an election timeout, so healed disks must be faster.
+        // Permitted by docs/durability.md#disk-failures: a cluster continues without a node whose disk is unresponsive.
         let sync_max = self.state.plan.config.election_timeout_min.as_nanos() as u64 / 3;
         for directory in self.state.nodes.iter_mut().filter_map(|node| node.directory.as_mut()) {
             directory.sync_max = sync_max;
@@ -453,7 +456,7 @@ impl World {
             let Some(ids) = self.list_channels(slot) else { return };
             for (channel_index, channel) in self.state.model.channels.iter().enumerate() {
                 let is_listed = ids.contains(&channel.id);
-                if self.state.model.certainly_exists(channel_index) && !is_listed {
+                if self.state.model.must_exist(channel_index) && !is_listed {
                     return self
                         .state
                         .model
@@ -468,12 +471,14 @@ impl World {
             }
             let is_unknown = |id: &&String| !self.state.model.channels.iter().any(|channel| channel.id == **id);
             let unknown_count = ids.iter().filter(is_unknown).count() as u64;
+            // Permitted by docs/errors.md#status-codes: a creation with an unknown outcome may have happened.
             if unknown_count > self.state.model.unknown_creations() && !self.state.model.is_state_lost {
                 return self
                     .state
                     .model
                     .record_violation(format!("node {slot} has {unknown_count} channels that no client created"));
             }
+            // Permitted by docs/channels.md#when-channels-expire: a channel can expire between two lists.
             let may_expire = |id: &String| self.state.model.channels.iter().any(|c| c.id == *id && c.can_expire());
             let permanent: Vec<String> = ids.iter().filter(|id| !may_expire(id)).cloned().collect();
             match &first {
@@ -517,10 +522,12 @@ impl World {
 
     /// Invariant: no node lists a channel that should have expired long ago.
     fn check_expirations(&mut self) {
+        // Permitted by docs/channels.md#when-channels-expire: a channel can briefly outlive its timeout.
         let grace = 5 * SECOND + 2 * self.state.plan.config.election_timeout_max.as_nanos() as u64;
         let started = self.state.nodes.iter().map(|node| node.started_at).max().unwrap_or(0);
         let now = self.state.now();
-        let since = self.state.last_fault_at.max(started);
+        // Permitted by docs/channels.md#expiry-after-a-failure: countdowns start again when a node leaves or returns.
+        let since = self.state.last_fault_at.max(started).max(self.state.model.membership_changed_at);
         let is_overdue = |channel: &super::model::Channel| {
             let idle =
                 now.saturating_sub(channel.last_active_at.max(channel.created_at.time).max(since) + grace) / MILLI;

@@ -91,6 +91,8 @@ pub struct Aim {
     pub upgrade: bool,
     /// Whether new nodes support only the oldest protocol version.
     pub straggler: bool,
+    /// Whether the older nodes of a preformed cluster are listed with the newest version, so that their links cannot carry every message.
+    pub wrong_versions: bool,
     /// Whether all nodes have disks, and disk faults are the most frequent kind (`WRS_SIM_DISKS`).
     pub disks: bool,
 }
@@ -106,7 +108,7 @@ impl Aim {
         }
         let lag_us = pick(random, &[0, 500, 4_000, 20_000]);
         let hang = random.below(3) == 0;
-        Aim { harsh, disks, upgrade, rush: true, lag_us, hang, straggler: false }
+        Aim { harsh, disks, upgrade, rush: true, lag_us, hang, ..Aim::default() }
     }
 }
 
@@ -334,7 +336,7 @@ impl Plan {
             incarnation: 1 + slot as u64,
             address: Plan::address(slot),
             shards: self.shards[slot],
-            version: VERSION,
+            version: if self.aim.upgrade && !self.aim.wrong_versions { PROTOCOL_MIN } else { VERSION },
             life: None,
         };
         let members = (0..self.nodes).map(|slot| (id(slot), member(slot))).collect();

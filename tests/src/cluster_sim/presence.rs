@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use wrs_core::config::{HostFacts, Options};
 use wrs_core::unstable::codec::deflate::Inflate;
 
+use super::checks::frames::check_reconnect_code;
 use super::clients::WINDOW_PROMPT;
 use super::flow::ReadSpeed;
 use super::plan::UNIX_START;
@@ -93,9 +94,11 @@ impl Client {
                     self.is_open = true;
                     self.id = response.field("WRS-Client-Id").unwrap_or_default().to_owned();
                 }
+                // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable, and 504 for an unknown
+                // outcome.
                 Piece::Response(response) if matches!(response.status, 503 | 504) => return Ok(None),
                 Piece::Response(response) => return Err(format!("a handshake got {response:?}")),
-                Piece::Frame(0x88, _) => return Ok(None),
+                Piece::Frame(0x88, payload) => return check_reconnect_code(&payload).map(|()| None),
                 Piece::Frame(0x89, payload) => frame(&mut outgoing, 0x8A, &payload, [1, 2, 3, 4]),
                 Piece::Frame(_, text) => {
                     if !self.handle(&serde_json::from_slice(&text).map_err(|error| error.to_string())?)? {
@@ -122,8 +125,10 @@ impl Client {
                 true
             }
             ("state", Some(list)) => self.states.on_state(&channel, list, event),
+            // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable, and 504 for an unknown outcome.
             ("error", _) if matches!(event["status"].as_u64(), Some(503 | 504)) => return Ok(false),
             ("presence", known) => {
+                // Permitted by docs/presence.md#update-rate: a slow subscriber gets the whole list again.
                 let is_expected = known.is_none() || self.states.on_repeated_list(&channel);
                 let users = event["users"].as_array().into_iter().flatten();
                 let list: List = users.map(|entry| (text(&entry["user"]), entry["info"].clone())).collect();
@@ -356,6 +361,7 @@ impl World {
             self.state.disconnect_from_dead_nodes();
             match self.state.presence().difference() {
                 Some(difference) if self.state.now() > until => return Err(difference),
+                // Permitted by docs/presence.md#failures: the users of a failed node leave only after a while.
                 Some(_) => correct_since = self.state.now(),
                 None => {}
             }

@@ -20,6 +20,8 @@ pub fn run_all(world: &mut World) {
         if world.has_violation() {
             return;
         }
+        // Permitted by docs/channels.md#when-channels-expire: the others can expire during a probe. `record_expiry` checks when
+        // they do.
         if world.state.model.certainly_exists(channel_index) {
             check_no_recipient(world, channel_index);
             check_existing_channel(world, channel_index);
@@ -58,6 +60,7 @@ fn check_newer_channel(world: &mut World) {
     let are_upgraded = known.all(|(slot, node)| state.plan.is_upgraded(slot, node.pid));
     let is_valid = match &outcome {
         Some((201, _)) => are_upgraded,
+        // Permitted by docs/cluster.md#rolling-upgrades: new features work only after the last node is upgraded.
         Some((503, detail)) => !are_upgraded && detail.contains("an older version"),
         _ => false,
     };
@@ -87,8 +90,9 @@ pub(super) fn await_admission(world: &mut World, client_index: usize) -> bool {
     match client.response.as_ref().map(|response| response.status) {
         Some(101) => true,
         Some(429) => false,
-        // A single node may be at `max-clients` (`docs/limits.md`), or the channel may just have expired.
+        // Permitted by docs/limits.md#configurable-limits: 503 at `max-clients`.
         Some(503) if world.state.model.strict.is_some() => false,
+        // Permitted by docs/channels.md#when-channels-expire: the channel has just expired.
         Some(404)
             if client
                 .channel
@@ -219,6 +223,7 @@ fn check_round_robin(world: &mut World, channel_index: usize, sender: usize) {
     let is_even = counts.values().all(|count| *count == message_indices.len() / workers.len());
     let n = workers.len();
     let is_cyclic = order.windows(n + 1).all(|window| window[0] == window[n]);
+    // Permitted by docs/patterns.md#push-pull: jobs for a worker that disconnects are lost.
     if all_stayed && !(is_even && is_cyclic) && !world.has_violation() {
         world.state.model.record_violation(format!(
             "channel {channel_index} is not round-robin: workers {workers:?} received in the order {order:?}"
@@ -252,6 +257,7 @@ fn make_room(world: &mut World, slot: usize) -> bool {
             world.state.model.certainly_exists(*channel_index) && ids.contains(&channels[*channel_index].id)
         })
         .collect();
+    // Permitted by docs/settings.md#limits: simultaneous creations on several nodes can exceed `max-channels`.
     let excess = (ids.len() as u64 + 1).saturating_sub(max) as usize;
     if known.len() < excess {
         return false;

@@ -12,6 +12,7 @@ use wrs_core::config::PusherApp;
 use wrs_core::unstable::codec::deflate::Inflate;
 use wrs_core::unstable::pusher::sign;
 
+use super::checks::frames::check_reconnect_code;
 use super::clients::WINDOW_PROMPT;
 use super::flow::ReadSpeed;
 use super::plan::{Aim, Forming, Nemesis, Plan, pick};
@@ -79,9 +80,16 @@ impl PusherPresenceRun {
         while let Some(piece) = conn.stream.next(&mut self.inflate)? {
             match piece {
                 Piece::Response(response) if response.status == 101 => {}
+                // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable.
                 Piece::Response(response) if response.status == 503 => return Ok(None),
                 Piece::Response(response) => return Err(format!("a client got {}", response.status)),
-                Piece::Frame(first, _) if first & 0x0F == 8 => return Ok(None),
+                // Permitted by docs/pusher.md#users: `terminate_connections` closes with 4009.
+                Piece::Frame(0x88, payload)
+                    if payload.starts_with(&4009u16.to_be_bytes()) && !self.backends.is_empty() =>
+                {
+                    return Ok(None);
+                }
+                Piece::Frame(0x88, payload) => return check_reconnect_code(&payload).map(|()| None),
                 Piece::Frame(first, text) if first & 0x0F == 1 => {
                     let message: Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
                     if message["event"] == "pusher_internal:subscription_succeeded" && message["channel"] != ROOM {
@@ -243,6 +251,7 @@ impl World {
         if let Err(reason) = self.wait_until_healthy(self.convergence_timeout()) {
             return self.state.model.record_violation(format!("the cluster did not recover: {reason}"));
         }
+        // Permitted by docs/pusher.md#node-failures: the members of a failed node are removed only after a while.
         let until = self.state.now() + CONVERGENCE_TIMEOUT;
         while !self.has_violation() {
             self.run_for(100 * MILLI);

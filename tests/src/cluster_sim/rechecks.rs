@@ -123,6 +123,8 @@ impl Run {
         for _ in 0..ATTEMPTS_MAX {
             match self.reply(sent.1) {
                 (200, response) => return Ok((sent.0, response)),
+                // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable, and 504 for an unknown
+                // outcome.
                 (0 | 503 | 504, _) => self.world.run_for(500 * MILLI),
                 reply => return Err(format!("POST {path} got {reply:?}")),
             }
@@ -282,6 +284,7 @@ impl Run {
             let reason = match (user == USERS[1], text.contains(SECRET_TEXT)) {
                 (false, true) => Some("has received a message after its recheck"),
                 (true, _) if is_refused => Some("was refused although the backend allows it"),
+                // Permitted by docs/authorize.md#withdraw-a-right: earlier clients are closed or get 503 if the backend fails.
                 (true, false) if index >= first_late => Some("did not receive the message"),
                 (false, false) if index >= first_late && !is_refused => Some("was not refused after its recheck"),
                 _ => None,

@@ -765,9 +765,9 @@ impl Host for SimHost<'_> {
     }
 
     fn log(&mut self, event: LogEvent) {
-        // In these runs, a node can be older than the membership says, so its link cannot carry every message.
-        let is_mixed = self.state.plan.aim.upgrade || self.state.plan.aim.straggler;
-        let is_expected = is_mixed && event.name() == "message-unsendable";
+        // Permitted by docs/monitoring.md#dropped-messages-between-nodes: nodes that are configured inconsistently drop what a
+        // link cannot carry.
+        let is_expected = self.state.plan.aim.wrong_versions && event.name() == "message-unsendable";
         if dropped::is_event(&event) && !is_expected {
             self.state.model.record_violation(format!(
                 "node {} must not drop messages, but logged {}",

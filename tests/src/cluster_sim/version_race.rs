@@ -49,6 +49,7 @@ pub fn run(seed: u64) -> Result<Winner, String> {
     let response = world.state.model.clients[creator].response.as_ref();
     match response.map(|response| (response.status, response.text("detail").unwrap_or_default())) {
         Some((201, _)) if members == NODES => Ok(Winner::Channel),
+        // Permitted by docs/cluster.md#rolling-upgrades: new features need all nodes to be upgraded.
         Some((503, reason)) if members == NODES + 1 && reason.contains("an older version") => Ok(Winner::OlderNode),
         response => Err(format!(
             "seed {seed}: exactly one change must succeed, but there are {members} members and the creation got {response:?}"

@@ -86,6 +86,7 @@ impl HistoryRun {
 
     fn check_webhook_delivery(&mut self, number: usize, id: &str, kind: &Value, data: &Value) -> Result<(), String> {
         let hook = self.endpoint.webhooks.get_mut(number).ok_or("no client has created this webhook")?;
+        // Permitted by docs/webhooks.md#retries: a request can be repeated under the same id.
         if let Some((last, contents)) = &hook.last
             && last == id
         {
@@ -106,6 +107,7 @@ impl HistoryRun {
                 let begins = |position: &Cursor| {
                     position.0 == end.0 && Some(position.1) == lost.and_then(|lost| end.1.checked_sub(lost))
                 };
+                // Permitted by docs/webhooks.md#retries: a gap replaces messages that expire during retries.
                 let from = if begins(&before) { before } else { previous };
                 self.check_gap(reader, &from, lost, Some(&end))?;
                 self.readers[reader].cursor = Some(end);
@@ -126,6 +128,7 @@ impl State {
         if let Some(calls) = &mut self.calls {
             return calls.push(super::driven::Call { slot, shard, id: call, request: request.clone() });
         }
+        self.update_history_failures();
         let result = match (&self.backend, &mut self.histories, &mut self.endpoint) {
             (Some(backend), ..) => Ok(backend.on_request(&mut self.random, request)),
             (None, Some(histories), _) => histories.on_webhook_request(request),

@@ -388,6 +388,7 @@ impl World {
         if let Some(directory) = &mut self.state.nodes[slot].directory {
             while directory.complete().1.is_some() {}
         }
+        // Permitted by docs/cluster.md#graceful-shutdown: a node exits after `drain-timeout`, whatever slow clients have read.
         let is_still_subscribed =
             |client: &&super::model::Client| client.slot == slot && client.is_subscribed() && client.is_prompt();
         if let Some(client) = self.state.model.clients.iter().find(is_still_subscribed) {

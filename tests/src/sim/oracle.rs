@@ -48,6 +48,7 @@ impl Positions {
 pub struct Observation<M: Model> {
     /// The time of the request.
     pub from: u64,
+    // Permitted by docs/publish.md#retry-safely: without a response, the outcome is unknown.
     /// The time of the response. Without one, the operation may have taken effect at any time after `from`, or never.
     pub to: Option<u64>,
     /// The request.

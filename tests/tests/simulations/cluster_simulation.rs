@@ -187,7 +187,7 @@ fn the_eviction_checks_notice_each_mutant() {
 /// If the credit were not returned, the window between the two nodes would stay full and publishers would stay paused.
 #[test]
 fn messages_that_a_link_cannot_carry_return_their_credit() {
-    replay::run_all("cluster_simulation", &[645], REPLAY_INTERVAL, EVENTS_MIN, cluster_sim::run);
+    cluster_sim::run_with_aim(645, Aim { wrong_versions: true, ..Aim::of(645) }).unwrap();
 }
 
 #[test]

@@ -6,6 +6,15 @@
 use crate::cluster_sim::model::{EndReason, Message, Model, Timestamp};
 use crate::patterns::{ERRORS, Expected, MessageKind, expected_outcome};
 
+/// Invariant: a well-behaved client of a channel that stays is closed only with a code that asks it to reconnect.
+pub(in crate::cluster_sim) fn check_reconnect_code(payload: &[u8]) -> Result<(), String> {
+    match payload.first_chunk().map_or(1005, |code| u16::from_be_bytes(*code)) {
+        // Permitted by docs/subscribe.md#close-codes: the node stops or has lost its cluster, or the client is too slow.
+        1001 | 1012 | 1013 => Ok(()),
+        code => Err(format!("a client was closed with {code}")),
+    }
+}
+
 impl Model {
     /// Checks a frame that a node has queued for a client.
     pub fn check_frame(&mut self, client_index: usize, first_byte: u8, payload: &[u8]) {
@@ -24,8 +33,7 @@ impl Model {
         self.record_end(client_index, EndReason::Closed(code));
     }
 
-    /// Invariant: a client is closed at most once, with a code that has a cause (`docs/subscribe.md`, "Close codes"). In a
-    /// cluster, any node may stop or lose its lease, so 1001 and 1012 are always accepted.
+    /// Invariant: a client is closed at most once, with a code that has a cause.
     fn check_close_code(&mut self, client_index: usize, code: u16) {
         let client = &self.clients[client_index];
         if client.ended.is_some() {
@@ -40,10 +48,14 @@ impl Model {
         let is_valid = match (&self.strict, code) {
             _ if client.expected_close_codes.contains(&code) => true,
             (Some(strict), _) => self.may_close(strict, client, code),
-            (None, 1001 | 1012) => true,
+            // Permitted by docs/subscribe.md#close-codes: the node stops, or has lost its cluster.
+            (None, 1001 | 1012) => self.healthy_since.is_none(),
+            // Permitted by docs/limits.md#slow-subscribers: a slow subscriber is closed.
             (None, 1013) => !client.is_prompt(),
             (None, 4404) => removed,
-            (None, 4408) => channel.is_some_and(|channel| channel.can_expire() || channel.is_uncertain),
+            (None, 4408) => {
+                channel.is_some_and(|channel| self.now.time >= channel.earliest_expiry || channel.is_uncertain)
+            }
             (None, _) => false,
         };
         if !is_valid {
@@ -81,6 +93,8 @@ impl Model {
         let verb = message.verb;
         let client = &self.clients[client_index];
         let message = &self.messages[message_index];
+        // Permitted by docs/limits.md#configurable-limits: `max-message-rate` pauses a connection, so its messages can be
+        // delivered later.
         let is_old = |at: Timestamp| {
             self.strict.as_ref().is_some_and(|strict| at < strict.quiescent_at && !strict.is_rate_limited())
         };

@@ -9,6 +9,7 @@ impl Model {
     pub fn check_response(&mut self, client_index: usize, response: &Response) {
         let status = response.status;
         *self.statuses.entry(status).or_default() += 1;
+        // Permitted by docs/limits.md#slow-connections: an incomplete request gets 408.
         if status == 408
             && self.clients[client_index].pending_requests.iter().all(|request| request.received_at.is_none())
         {
@@ -38,6 +39,7 @@ impl Model {
             RequestKind::Status(statuses) => Model::check_status(status, statuses),
             RequestKind::Unchecked => Ok(()),
         };
+        let result = result.and_then(|()| self.check_availability(received_at, &request.kind, response));
         self.clients[client_index].response = Some(response.clone());
         if let Err(reason) = result {
             let slot = self.clients[client_index].slot;
@@ -47,6 +49,24 @@ impl Model {
                 request.kind, response.head
             ));
         }
+    }
+
+    /// Invariant: a healthy cluster is available.
+    fn check_availability(
+        &self,
+        received_at: Timestamp,
+        kind: &RequestKind,
+        response: &Response,
+    ) -> Result<(), String> {
+        let is_healthy = self.healthy_since.is_some_and(|since| since <= received_at.time);
+        if !is_healthy || response.status < 500 || *kind == RequestKind::Unchecked {
+            return Ok(());
+        }
+        let detail = response.text("detail").unwrap_or_default();
+        // Permitted by docs/limits.md#configurable-limits: 503 at `max-channels`.
+        // Permitted by docs/cluster.md#rolling-upgrades: new features work only after the last node is upgraded.
+        let has_cause = ["WRS_MAX_CHANNELS", "an older version"].iter().any(|cause| detail.contains(cause));
+        if has_cause { Ok(()) } else { Err(format!("the cluster has no fault, but says: {detail}")) }
     }
 
     fn check_status(status: u16, statuses: &[u16]) -> Result<(), String> {
@@ -59,9 +79,7 @@ impl Model {
             200 | 101 if request.channel_was_deleted && !channel.is_uncertain => {
                 Err(format!("channel {channel_index} was deleted before the request"))
             }
-            404 if request.channel_existed && self.certainly_exists(channel_index) => {
-                Err(format!("channel {channel_index} must exist"))
-            }
+            404 if self.must_exist(channel_index) => Err(format!("channel {channel_index} must exist")),
             200 | 101 | 404 => Ok(()),
             503 if self.may_refuse(&request.kind, 503) => Ok(()),
             _ => Err("the status is not valid for this request".to_owned()),
@@ -80,7 +98,7 @@ impl Model {
         }
         for (channel_index, channel) in self.channels.iter().enumerate() {
             let is_listed = ids.contains(&&*channel.id);
-            if !is_listed && channel.created_at < received_at && self.certainly_exists(channel_index) {
+            if !is_listed && channel.created_at < received_at && self.must_exist(channel_index) {
                 return Err(format!("channel {channel_index} is missing from {ids:?}"));
             }
             if is_listed
@@ -93,8 +111,9 @@ impl Model {
         Ok(())
     }
 
-    /// Invariant: a refusal has a cause. In a cluster, a request may also time out with 504 (`docs/errors.md`).
+    /// Invariant: a refusal has a cause.
     fn check_refusal(&self, request_kind: &RequestKind, status: u16) -> Result<(), String> {
+        // Permitted by docs/errors.md#status-codes: in a cluster with a fault, the outcome can be unknown.
         match self.may_refuse(request_kind, status) || status == 504 && self.strict.is_none() {
             true => Ok(()),
             false => Err("the request was refused without a cause".to_owned()),
@@ -144,7 +163,7 @@ impl Model {
             is_uncertain: false,
             clients: Vec::new(),
             last_active_at: received_at.time,
-            earliest_expiry: timeout.map_or(u64::MAX, |timeout| received_at.time + timeout * 1_000_000),
+            earliest_expiry: timeout.map_or(u64::MAX, |timeout| received_at.time + self.shortest_span(timeout)),
             messages: Vec::new(),
             peak_clients: 0,
         });
@@ -202,7 +221,7 @@ impl Model {
         let channel_index = self.clients[client_index].channel.ok_or("the client requested no channel")?;
         match response.status {
             101 | 404 | 503 => self.check_existence(channel_index, request, response.status)?,
-            429 if self.channels[channel_index].limit.is_some() || self.may_refuse(&request.kind, 429) => {}
+            429 if self.may_be_at_limit(&self.clients[client_index], channel_index) => {}
             other => return Err(format!("a join must not get {other}")),
         }
         if response.status != 101 {
@@ -221,7 +240,10 @@ impl Model {
         self.channels[channel_index].clients.push(client_index);
         let now = self.now.time;
         let is_counted = |client_index: &&usize| {
-            self.clients[**client_index].is_subscribed() && self.clients[**client_index].stalled_until <= now
+            let client = &self.clients[**client_index];
+            // Permitted by docs/cluster.md#when-a-node-fails: the clients of an evicted node count for a limited time, in which
+            // a paused one cannot close them.
+            client.is_subscribed() && !(now < client.stalled_until && self.is_on_departed_node(client))
         };
         let count = self.channels[channel_index].clients.iter().filter(is_counted).count() as u64;
         let ids: Vec<(usize, String)> = self.channels[channel_index]

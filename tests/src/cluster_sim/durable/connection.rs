@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::cluster_sim::checks::frames::check_reconnect_code;
 use crate::cluster_sim::flow::ReadSpeed;
 use crate::cluster_sim::world::World;
 use crate::kit::client::{Piece, frame, upgrade};
@@ -11,6 +12,7 @@ use crate::sim::{MILLI, SECOND};
 const RESPONSE_TIMEOUT: u64 = 15 * SECOND;
 /// How long bytes can still arrive after the node has closed the connection or has died.
 const LINGER: u64 = 20 * MILLI;
+pub(super) const STREAM_CLOSED: u16 = 4410;
 
 /// A node and one of its shards.
 pub(super) type Target = (usize, usize);
@@ -33,10 +35,12 @@ pub(super) struct Reply {
 impl Reply {
     /// Whether the request may or may not have had its effect.
     pub(super) fn is_unknown(&self) -> bool {
+        // Permitted by docs/errors.md#status-codes: the outcome is unknown after 504, as it is without a response.
         matches!(self.status, 0 | 504)
     }
 
     pub(super) fn is_temporary(&self) -> bool {
+        // Permitted by docs/errors.md#status-codes: 503 while the node, its disk or the cluster is unavailable.
         self.is_unknown() || self.status == 503
     }
 }
@@ -143,10 +147,18 @@ impl Connection {
             match self.next_piece(world) {
                 Some(Piece::Response(response)) => match response.status {
                     101 => self.has_response = true,
+                    // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable, and 504 for an unknown
+                    // outcome.
                     503 | 504 => break None,
                     status => return Err(format!("a handshake got {status}: {}", response.body.escape_ascii())),
                 },
-                Some(Piece::Frame(0x88, payload)) => break payload.first_chunk().copied().map(u16::from_be_bytes),
+                Some(Piece::Frame(0x88, payload)) => {
+                    let code = payload.first_chunk().copied().map(u16::from_be_bytes);
+                    if code != Some(STREAM_CLOSED) {
+                        check_reconnect_code(&payload)?;
+                    }
+                    break code;
+                }
                 Some(Piece::Frame(_, text)) => {
                     return Ok(Some(SocketEvent::Text(String::from_utf8_lossy(&text).into_owned())));
                 }

@@ -67,7 +67,8 @@ impl Client {
                 Some("hello") => self.connection.send(&mut cx.world, &std::mem::take(&mut self.unsent)),
                 Some("open" | "ok") => self.pending -= 1,
                 Some("synced") => self.is_synced = true,
-                Some("gap") => {
+                // Permitted by docs/wildcards.md#order-and-delivery: a gap when a node starts or stops.
+                Some("gap") if text(&frame["channel"]).contains('*') => {
                     self.messages.clear();
                     self.is_synced = false;
                 }

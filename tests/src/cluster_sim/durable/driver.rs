@@ -130,6 +130,8 @@ impl Driver {
             let error = format!("{line} on {target:?} got {reply:?}");
             match reply.status {
                 200 | 201 => Ok(Ok(reply.body)),
+                // Permitted by docs/errors.md#status-codes: an earlier attempt with an unknown outcome may have deleted the
+                // channel.
                 404 if line.starts_with("DELETE") => Ok(Ok(reply.body)),
                 _ if reply.is_temporary() => Ok(Err(error)),
                 _ => Err(error),

@@ -70,6 +70,7 @@ impl Client for Post {
         self.tries_left -= 1;
         match reply.status {
             200 => return self.on_receipt(cx, &text(&reply.body["data"]["cursor"])).map(|()| true),
+            // Permitted by docs/history.md#close-it: messages after the end are refused.
             409 if self.kind == Kind::Closable && reply.body["code"] == "closed" => self.tries_left = 0,
             _ => ensure!(reply.is_temporary(), "{} got {reply:?}", self.line),
         }
@@ -105,8 +106,11 @@ impl Client for SocketPublisher {
     fn poll(&mut self, cx: &mut Context) -> Result<bool, String> {
         while let Some(event) = self.connection.next_event(&mut cx.world)? {
             match event {
+                // Permitted by docs/durability.md#durable-channels: publishers get errors during an outage, and this socket has
+                // no receipts that say which messages are stored.
                 SocketEvent::Text(_) => self.has_error = true,
                 SocketEvent::Ended(_) => {
+                    // Permitted by docs/durability.md#live-messages: the messages of a sender that disconnects can be lost.
                     cx.ledger(self.kind).add_sequence(std::mem::take(&mut self.sent), false);
                     if cx.phase == Phase::Faults && cx.below(8) == 0 {
                         *self = SocketPublisher::new(cx, self.kind);
@@ -136,6 +140,8 @@ pub(super) struct Pipeline {
     kind: Kind,
     messages: Vec<String>,
     confirmed: usize,
+    /// Each message once for every attempt at it that has not got 503.
+    unrefused: Vec<String>,
     tries_left: u32,
     connection: Option<Connection>,
     is_sent: bool,
@@ -145,7 +151,16 @@ pub(super) struct Pipeline {
 impl Pipeline {
     pub(super) fn new(cx: &mut Context, kind: Kind) -> Pipeline {
         let messages = (0..=cx.below(4)).map(|_| cx.new_message()).collect();
-        Pipeline { kind, messages, confirmed: 0, tries_left: TRIES_MAX, connection: None, is_sent: false, sends_at: 0 }
+        Pipeline {
+            kind,
+            messages,
+            confirmed: 0,
+            unrefused: Vec::new(),
+            tries_left: TRIES_MAX,
+            connection: None,
+            is_sent: false,
+            sends_at: 0,
+        }
     }
 
     /// Returns whether the attempt continues.
@@ -157,7 +172,17 @@ impl Pipeline {
         }
         ensure!(frame["id"] == self.messages[self.confirmed], "{self:?} got {frame}");
         if frame["event"] != "ok" {
+            // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable, and 504 for an unknown outcome.
             ensure!(frame["status"] == 503 || frame["status"] == 504, "{self:?} got {frame}");
+            let message = &self.messages[self.confirmed];
+            if frame["status"] == 503
+                && let Some(attempt) = self.unrefused.iter().position(|sent| sent == message)
+            {
+                self.unrefused.remove(attempt);
+                if self.tries_left == 1 && !self.unrefused.contains(message) {
+                    cx.ledger(self.kind).refuse(message);
+                }
+            }
             return Ok(false);
         }
         let ledger = cx.ledger(self.kind);
@@ -192,6 +217,7 @@ impl Client for Pipeline {
         }
         if connection.can_send(&cx.world) && !std::mem::replace(&mut self.is_sent, true) {
             let open = self.messages[self.confirmed..].iter();
+            self.unrefused.extend(open.clone().cloned());
             let operations: Vec<String> = open.map(|message| cx.keyed_publish(self.kind, message, 1)).collect();
             connection.send(&mut cx.world, &operations);
         }

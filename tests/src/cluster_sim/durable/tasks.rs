@@ -57,13 +57,14 @@ impl Tasks {
         let task = self.task(&lease.text);
         ensure!(task.acked_at.is_none_or(|at| requested_at < at), "{lease:?} follows a confirmed ack");
         ensure!(now >= task.ready_at, "{lease:?} comes before the task's delay has passed");
+        // Permitted by docs/queues.md#guarantees: a task is delivered at least once.
         ensure!((1..=ATTEMPTS).contains(&lease.attempt), "{lease:?} exceeds the queue's attempts");
         let attempt = Attempt { received_at: now, valid_until: requested_at + at_least(LEASE_SECONDS) };
         ensure!(task.attempts.insert(lease.attempt, attempt).is_none(), "two workers got {lease:?}");
         Ok(())
     }
 
-    /// Records that a lease may end early, because its worker has sent a nack or has a WebSocket that may close.
+    /// Records that a lease may end early, because its worker has sent a nack or its WebSocket has closed.
     pub(super) fn on_possible_release(&mut self, lease: &Lease, now: u64) {
         let attempt = self.task(&lease.text).attempts.get_mut(&lease.attempt).expect("the lease was recorded");
         attempt.valid_until = attempt.valid_until.min(now);
@@ -88,6 +89,7 @@ impl Tasks {
             let task = self.task(text);
             match dead.contains(text) {
                 true => ensure!(task.acked_at.is_none(), "{text:?} is dead after a confirmed ack"),
+                // Permitted by docs/errors.md#status-codes: an ack with an unknown outcome may have removed the task.
                 false => ensure!(task.acks > 0, "{text:?} left the queue without an ack"),
             }
             for (earlier, later) in task.attempts.values().zip(task.attempts.values().skip(1)) {

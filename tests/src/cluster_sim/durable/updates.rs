@@ -52,6 +52,7 @@ impl UpdatedHistory {
                 ensure!(log(&text(&info["cursor"])) == log(&self.first), "{info} is not the log of {}", self.first);
                 let size = info["history"]["size"].as_u64().unwrap_or_default();
                 ensure!((info["closable"] == true) == is_closable(size), "{info} mixes two changes");
+                // Permitted by docs/errors.md#status-codes: a `PATCH` without a confirmation may still be taking effect.
                 if info["history"]["size"] != count {
                     return Ok(Err(format!("the history has {count} messages, and node {slot} shows {info}")));
                 }

@@ -46,6 +46,8 @@ impl Command {
         match (self.name, error) {
             ("ack", None) => cx.tasks.on_ack_confirmed(&self.lease, now),
             ("ack", Some("storage-unavailable")) => cx.tasks.on_ack_refused(&self.lease),
+            // Permitted by docs/errors.md#storage-and-operations: the storage has no leader, or has not confirmed the write.
+            // Permitted by docs/errors.md#work-queues: the lease of a nack has ended.
             (_, None | Some("storage-unavailable" | "not-confirmed")) | ("nack", Some("lease-lost")) => {}
             (_, Some(code)) => return Err(format!("{self:?} got {code}")),
         }
@@ -110,6 +112,8 @@ pub(super) struct SocketWorker {
     /// When its slot became free.
     requested_at: u64,
     task: Option<Lease>,
+    /// All that it has got on this connection.
+    leases: Vec<Lease>,
     /// When it connects, or finishes its task.
     acts_at: u64,
     unconfirmed: VecDeque<Command>,
@@ -123,7 +127,7 @@ impl SocketWorker {
             return command.on_result(cx, object["code"].as_str());
         }
         let lease = receive(cx, &object, self.requested_at)?;
-        cx.tasks.on_possible_release(&lease, self.requested_at);
+        self.leases.push(lease.clone());
         ensure!(self.task.replace(lease).is_none(), "a worker with prefetch=1 got a second task: {frame}");
         self.acts_at = cx.now() + if cx.phase == Phase::Faults { cx.below(SECOND) } else { 0 };
         Ok(())
@@ -147,6 +151,11 @@ impl Client for SocketWorker {
                 SocketEvent::Text(frame) => self.on_frame(cx, &frame)?,
                 SocketEvent::Ended(code) => {
                     ensure!(code.is_none_or(|code| code < 4400), "{self:?} is closed with {code:?}");
+                    // Permitted by docs/workers.md#process-tasks-over-a-websocket: the tasks of a worker that disconnects fail
+                    // at once.
+                    for lease in &self.leases {
+                        cx.tasks.on_possible_release(lease, 0);
+                    }
                     *self = SocketWorker { acts_at: cx.now() + cx.below(SECOND), ..SocketWorker::default() };
                 }
             }

@@ -13,10 +13,14 @@ impl HistoryRun {
     /// Records a message's cursor, from a receipt or a delivery. Invariant: a cursor always names the same message, and a log
     /// stores each message once.
     pub(super) fn record_cursor(&mut self, cursor: &Cursor, message: u64) -> Result<(), String> {
+        if self.unrefused_attempts.get(&message) == Some(&0) {
+            return Err(format!("message {message} is stored, although all its attempts got 503"));
+        }
         let known = *self.message_at.entry(cursor.clone()).or_insert(message);
         if known != message {
             return Err(format!("cursor {}-{} names both message {known} and message {message}", cursor.0, cursor.1));
         }
+        // Permitted by docs/durability.md#histories-in-memory: a history that was reset is empty, so it stores a retry again.
         let offset = *self.offsets.entry((cursor.0.clone(), message)).or_insert(cursor.1);
         if offset != cursor.1 {
             return Err(format!("message {message} is stored twice in log {}, at {offset} and {}", cursor.0, cursor.1));
@@ -24,11 +28,21 @@ impl HistoryRun {
         Ok(())
     }
 
-    /// Handles a retry that was refused with `outcome-unknown`. Invariant: that happens only if keys are evicted
-    /// (`docs/publish.md`, "Retry safely").
+    /// Handles a 503. Invariant: that attempt has stored nothing.
+    pub(super) fn on_refused(&mut self, message: u64) -> Result<(), String> {
+        let attempts = self.unrefused_attempts.entry(message).or_insert(1);
+        *attempts -= 1;
+        if *attempts == 0 && self.message_at.values().any(|stored| *stored == message) {
+            return Err(format!("all attempts at message {message} got 503, although it is stored"));
+        }
+        Ok(())
+    }
+
+    /// Handles a retry that was refused with `outcome-unknown`. Invariant: that happens only if keys are evicted.
     pub(super) fn on_unknown(&mut self, message: u64) -> Result<(), String> {
         self.unknown_outcomes += 1;
         self.unconfirmed_posts.retain(|open| *open != message);
+        // Permitted by docs/publish.md#retry-safely: a retry is refused if its key may have been forgotten.
         if self.evicts_keys {
             Ok(())
         } else {
@@ -39,7 +53,9 @@ impl HistoryRun {
     /// The messages that readers must get: those of connected senders, if the run allows no loss.
     pub(super) fn required_messages(&self) -> Vec<u64> {
         let senders = self.conns.values().filter(|conn| matches!(conn.role, Role::Sender | Role::Publisher));
-        senders.flat_map(|conn| conn.sent.iter().copied()).filter(|_| self.forbids_loss && self.gaps == 0).collect()
+        // Permitted by docs/history.md#detect-missed-messages: readers miss the messages of a gap.
+        let is_complete = !self.may_be_reset && !self.evicts_keys && self.gaps == 0;
+        senders.flat_map(|conn| conn.sent.iter().copied()).filter(|_| is_complete).collect()
     }
 
     /// Records a delivery. Invariant: a message directly follows the reader's cursor, or the gap that was reported.
@@ -79,7 +95,7 @@ impl HistoryRun {
         let previous = subscriber.cursor.replace(cursor.clone());
         subscriber.gap = None;
         match (previous, resume) {
-            // A gap may open while a poll without a cursor waits.
+            // Permitted by docs/history.md#detect-missed-messages: a gap can open while a poll without a cursor waits.
             (None, "new" | "gap") => Ok(()),
             (Some(previous), "exact") if previous == cursor => Ok(()),
             (Some(previous), "gap") => self.check_gap(reader, &previous, lost, Some(&cursor)),
@@ -87,8 +103,8 @@ impl HistoryRun {
         }
     }
 
-    /// Invariant: a gap's size matches its cursors, and a gap of unknown size leads to a new log. If the run permits no loss,
-    /// only messages beyond the history's size may be missed (`docs/history.md`, "Retention").
+    /// Invariant: a gap's size matches its cursors, and a gap of unknown size leads to a new log. Unless memory is short,
+    /// only messages beyond the history's size may be missed.
     pub(in crate::cluster_sim) fn check_gap(
         &mut self,
         reader: usize,
@@ -99,7 +115,7 @@ impl HistoryRun {
         self.gaps += 1;
         let Some(lost) = lost else {
             let is_new_log = cursor.is_none_or(|cursor| cursor.0 != previous.0);
-            return match self.forbids_loss || !is_new_log {
+            return match !self.may_be_reset || !is_new_log {
                 true => Err(format!(
                     "reader {reader} at {previous:?} got an unjustified gap of unknown size, to {cursor:?}"
                 )),
@@ -112,7 +128,8 @@ impl HistoryRun {
             ));
         }
         // The log has at most `sent` messages, so the last one missed is among the newest `size`, which must be retained.
-        if self.forbids_loss && self.sent - (previous.1 + lost).min(self.sent) < self.size {
+        // Permitted by docs/limits.md#history-memory: when memory is full, messages are evicted whatever their retention.
+        if !self.evicts_keys && self.sent - (previous.1 + lost).min(self.sent) < self.size {
             return Err(format!(
                 "reader {reader} missed {lost} messages after {previous:?}, of which some must be retained ({} sent)",
                 self.sent

@@ -4,7 +4,7 @@
 //! all clients agree on the message at each cursor, and every missed message is reported as a gap.
 //!
 //! On even seeds with at least three nodes and enough history memory, one node fails at a time, and no message within the
-//! channel's retention may be missed. Other runs may lose messages (`docs/durability.md`, "Histories in memory").
+//! channel's retention may be missed. In other runs, the history can be reset or evicted.
 
 mod checks;
 
@@ -14,6 +14,7 @@ use serde_json::Value;
 use wrs_core::config::{Auth, Rules, Secret};
 use wrs_core::unstable::codec::deflate::Inflate;
 
+use super::checks::frames::check_reconnect_code;
 use super::clients::WINDOW_PROMPT;
 use super::event_reader::EventReader;
 use super::flow::ReadSpeed;
@@ -124,6 +125,10 @@ pub struct HistoryRun {
     size: u64,
     /// Whether the run permits no loss within the channel's retention.
     forbids_loss: bool,
+    /// Whether so many nodes have failed that the history may have been reset.
+    may_be_reset: bool,
+    /// For each message with a key or a refusal: its attempts that have not been refused with 503.
+    unrefused_attempts: BTreeMap<u64, u32>,
     /// Every connection of the run. `conns` has the open ones.
     all_connections: BTreeSet<usize>,
     conns: BTreeMap<usize, Conn>,
@@ -171,6 +176,7 @@ pub(super) fn parse_cursor(text: &str) -> Option<Cursor> {
 impl HistoryRun {
     /// Returns the key for an attempt at a message, and the value of `resent` if it is a retry.
     fn attempt(&mut self, message: u64, now: u64) -> (String, Option<u64>) {
+        *self.unrefused_attempts.entry(message).or_default() += 1;
         let is_retry = self.first_sent.contains_key(&message);
         let age = now - *self.first_sent.entry(message).or_insert(now);
         let publisher = message / PUBLISHER_MESSAGES;
@@ -187,6 +193,7 @@ impl HistoryRun {
     /// Whether a client retries a message while there are faults. A store never refuses a first attempt, not even one that arrives
     /// after its retry was stored and evicted. So where keys are evicted, the first attempt must have ended.
     fn may_retry(&self, message: u64) -> bool {
+        // Permitted by docs/publish.md#numbered-keys: a first attempt that arrives after its evicted retry is stored twice.
         !self.evicts_keys || self.message_at.values().any(|stored| *stored == message)
     }
 
@@ -213,6 +220,7 @@ impl HistoryRun {
                 ) => {
                     connection.is_open = response.status == 101;
                     if response.status != 101 {
+                        // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable.
                         return if response.status == 503 {
                             Ok(true)
                         } else {
@@ -225,6 +233,8 @@ impl HistoryRun {
                     return Ok(true);
                 }
                 (Some(Piece::Response(response)), Role::Post(message)) => {
+                    // Permitted by docs/publish.md#retry-safely: 503 if the message was not published, and 504 if that is
+                    // unknown.
                     if response.status == 200 {
                         let position = response
                             .text("cursor")
@@ -242,7 +252,9 @@ impl HistoryRun {
                         }
                     } else if response.status == 409 && response.body.ends_with(br#""code":"outcome-unknown"}"#) {
                         self.on_unknown(message)?;
-                    } else if !matches!(response.status, 503 | 504) {
+                    } else if response.status == 503 {
+                        self.on_refused(message)?;
+                    } else if response.status != 504 {
                         return Err(format!("a post got {}", response.status));
                     }
                     return Ok(true);
@@ -254,7 +266,7 @@ impl HistoryRun {
                 }
                 (Some(Piece::Frame(first, payload)), Role::Reader(reader, _)) => {
                     if first & 0x0F == 8 {
-                        return Ok(true);
+                        return check_reconnect_code(&payload).map(|()| true);
                     }
                     let text = String::from_utf8_lossy(&payload).into_owned();
                     if let Some(notification) = text.strip_prefix('!') {
@@ -270,7 +282,9 @@ impl HistoryRun {
                         )?;
                     }
                 }
-                (Some(Piece::Frame(first, _)), _) if first & 0x0F == 8 => return Ok(true),
+                (Some(Piece::Frame(first, payload)), _) if first & 0x0F == 8 => {
+                    return check_reconnect_code(&payload).map(|()| true);
+                }
                 (Some(Piece::Frame(..)), _) => {}
             }
         }
@@ -280,7 +294,13 @@ impl HistoryRun {
     fn read_multiplexed(&mut self, role: Role, frame: &[u8]) -> Result<bool, String> {
         let frame: Value = serde_json::from_slice(frame).map_err(|error| error.to_string())?;
         match (frame["event"].as_str(), role) {
-            (Some("error"), _) if matches!(frame["status"].as_u64(), Some(503 | 504)) => return Ok(false),
+            // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable, and 504 for an unknown outcome.
+            (Some("error"), _) if matches!(frame["status"].as_u64(), Some(503 | 504)) => {
+                if let Some(message) = frame["id"].as_u64().filter(|_| frame["status"] == 503) {
+                    self.on_refused(message)?;
+                }
+                return Ok(false);
+            }
             (Some("error"), _) if frame["code"] == "outcome-unknown" => {
                 self.on_unknown(frame["id"].as_u64().ok_or("an error without an id")?)?;
             }
@@ -304,6 +324,7 @@ impl HistoryRun {
             let line: Vec<u8> = connection.text.drain(..index + end.len()).collect();
             if !std::mem::replace(&mut connection.is_open, true) {
                 if !line.starts_with(b"HTTP/1.1 200") {
+                    // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable.
                     return if line.starts_with(b"HTTP/1.1 503") {
                         Ok(true)
                     } else {
@@ -326,6 +347,7 @@ impl HistoryRun {
 
     fn read_poll(&mut self, conn: usize, reader: usize, status: u16, body: &[u8]) -> Result<(), String> {
         if status != 200 {
+            // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable.
             return if status == 503 { Ok(()) } else { Err(format!("a poll got {status}")) };
         }
         let json: Value = serde_json::from_slice(body).map_err(|error| error.to_string())?;
@@ -350,7 +372,9 @@ impl HistoryRun {
 
 /// Whether a client's failure is the status or close code of an absent channel. A bare 404 could also be an offset or a message.
 fn is_channel_gone(failure: &str) -> bool {
-    ["got 404", "HTTP/1.1 404", r#""status":404"#, r#""code":4404"#].iter().any(|text| failure.contains(text))
+    ["got 404", "HTTP/1.1 404", r#""status":404"#, r#""code":4404"#, "closed with 4404"]
+        .iter()
+        .any(|text| failure.contains(text))
 }
 
 impl State {
@@ -359,12 +383,23 @@ impl State {
         self.histories.as_ref().is_some_and(|histories| histories.all_connections.contains(&client_index))
     }
 
+    /// Tells a history run whether the failures so far can have reset its history.
+    pub(super) fn update_history_failures(&mut self) {
+        let Some(histories) = &mut self.histories else { return };
+        let failures = self.model.departed_sessions.len().max(self.model.ended_processes.len());
+        // Permitted by docs/durability.md#histories-in-memory: a reset after a second failure, or after one in a cluster of
+        // two.
+        histories.may_be_reset = !histories.forbids_loss && failures >= if self.plan.nodes > 2 { 2 } else { 1 };
+    }
+
     /// Passes received bytes to a client of a history run.
     pub(super) fn history_client_reads(&mut self, client_index: usize, bytes: &[u8]) {
+        self.update_history_failures();
         let Some(histories) = &mut self.histories else { return };
         match histories.read(client_index, bytes) {
             Ok(false) => {}
             Ok(true) => self.end_history_client(client_index),
+            // Permitted by docs/durability.md#channel-operations: a channel is kept only while a majority runs.
             Err(reason) if self.model.is_state_lost && is_channel_gone(&reason) => histories.is_channel_lost = true,
             Err(reason) => self.model.record_violation(format!("client {client_index}: {reason}")),
         }
@@ -792,9 +827,6 @@ pub fn run(seed: u64) -> Result<[u64; 4], String> {
             return Err(format!("seed {seed}: the channel was not created: {response:?}"));
         };
         let readers = (0..readers).map(|_| Reader::default()).collect();
-        // Loss is permitted if memory is short, because the primary and the replica may evict at different times
-        // (`docs/limits.md`, "History memory"). It is also permitted with two nodes, since neither is a majority alone
-        // (`docs/durability.md`, "Histories in memory").
         let forbids_loss = forbids_loss && !small && world.state.plan.nodes > 2;
         let has_strict_keys = small || !seed.is_multiple_of(3);
         world.state.histories = Some(Box::new(HistoryRun {

@@ -61,6 +61,7 @@ impl ClientStates {
         };
         let entry = (user.to_owned(), event["state"].clone());
         let highest = self.highest.insert((channel.to_owned(), member.to_owned()), version);
+        // Permitted by docs/presence.md#update-rate: only the newest value is sent, so numbers can be skipped.
         users.contains_key(user)
             && highest <= Some(version)
             && known.insert(member.to_owned(), entry.clone()) != Some(entry)

@@ -8,11 +8,11 @@ const LIMIT: u64 = SMALL_MEMORY as u64;
 /// A lower bound for what each of many idempotency keys counts towards the limit.
 const KEY_BYTES: u64 = 64;
 
-/// Invariant: a node's histories fit into the limit once its shards have exchanged their usage. An eighth more is allowed for
-/// sender counters, which are not evicted (`docs/limits.md`, "Bookkeeping"). Returns the usage.
+/// Invariant: a node's histories fit into the limit once its shards have exchanged their usage. Returns the usage.
 fn check_limit(load: &mut Workload) -> Result<u64, String> {
     load.world.run_for(SECOND);
     let used = load.metric("wrs_history_bytes");
+    // Permitted by docs/limits.md#bookkeeping: the counters of publishing threads can exceed the limit.
     if used <= LIMIT + LIMIT / 8 {
         Ok(used)
     } else {

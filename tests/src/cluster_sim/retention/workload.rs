@@ -21,6 +21,8 @@ struct Channel {
     token: String,
     /// Acknowledged messages by cursor.
     acknowledged: BTreeMap<String, String>,
+    /// The messages that got 503.
+    refused: Vec<String>,
 }
 
 /// A publish request without a response yet.
@@ -71,6 +73,7 @@ impl Workload {
             self.world.state.disconnect(conn);
             match self.world.state.model.clients[conn].response.take() {
                 Some(response) if response.status < 300 => return Ok(response),
+                // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable.
                 Some(response) if response.status == 503 && self.world.state.now() < until => self.world.run_for(POLL),
                 response => return Err(format!("{head} got {:?}", response.map(|response| response.head))),
             }
@@ -83,7 +86,7 @@ impl Workload {
         for _ in 0..count {
             let response = self.request("POST /channels HTTP/1.1", &body)?;
             let (id, token) = response.text("id").zip(response.text("token")).ok_or("a channel without an id")?;
-            self.channels.push(Channel { id, token, acknowledged: BTreeMap::new() });
+            self.channels.push(Channel { id, token, acknowledged: BTreeMap::new(), refused: Vec::new() });
         }
         Ok(self.channels.len() - count..self.channels.len())
     }
@@ -136,8 +139,12 @@ impl Workload {
         let state = &mut self.world.state;
         self.pending.retain(|Pending { conn, channel, text }| {
             let Some(response) = state.model.clients[*conn].response.take() else { return true };
-            if let Some(cursor) = response.text("cursor").filter(|_| response.status == 200) {
-                self.channels[*channel].acknowledged.insert(cursor, text.clone());
+            match (response.status, response.text("cursor")) {
+                (200, Some(cursor)) => _ = self.channels[*channel].acknowledged.insert(cursor, text.clone()),
+                // Permitted by docs/publish.md#retry-safely: 503 if the message was not published, and 504 if that is unknown.
+                (503, _) => self.channels[*channel].refused.push(text.clone()),
+                (504, _) => {}
+                _ => state.model.record_violation(format!("a publish got {}", response.head)),
             }
             if state.model.clients[*conn].is_connected() {
                 state.disconnect(*conn);
@@ -205,7 +212,7 @@ impl Workload {
         self.wait("a node to exit", |load| !load.world.state.is_up(slot))
     }
 
-    /// Invariant: every acknowledged message can be read at its cursor. Returns how many there are.
+    /// Invariant: every acknowledged message can be read at its cursor, and no refused one. Returns how many there are.
     pub(super) fn verify(&mut self) -> Result<usize, String> {
         self.collect_receipts();
         let mut lost = 0;
@@ -218,6 +225,10 @@ impl Workload {
             let has = |cursor: &str, text: &str| {
                 messages.iter().any(|message| message["cursor"] == cursor && message["data"] == text)
             };
+            let is_stored = |text: &&String| messages.iter().any(|message| message["data"] == **text);
+            if let Some(text) = self.channels[at].refused.iter().find(is_stored) {
+                return Err(format!("{text} got 503, but is stored"));
+            }
             lost += self.channels[at].acknowledged.iter().filter(|(cursor, text)| !has(cursor, text)).count();
         }
         let all = self.channels.iter().map(|channel| channel.acknowledged.len()).sum();

@@ -76,6 +76,7 @@ impl State {
     /// Called when a drain times out. Invariant: no well-behaved client is still connected to that shard.
     pub fn check_drain_timeout(&mut self, slot: usize, shard: usize) {
         let State { model, connections, .. } = self;
+        // Permitted by docs/cluster.md#graceful-shutdown: slow clients and the handover can last until `drain-timeout`.
         let well_behaved = model.clients.iter().position(|client| {
             let is_well_behaved = client.is_prompt() && !client.behavior.may_stall && !client.behavior.is_unchecked();
             is_well_behaved && connections[client.conn_index].ends[1].owner() == Some((slot, shard))
@@ -91,7 +92,7 @@ impl State {
 impl Model {
     /// Invariant: a node does not close a socket while its client is reading fast enough.
     pub fn check_socket_close(&mut self, client_index: usize, unsent: usize) {
-        let Some(strict) = self.strict.as_ref().filter(|strict| !strict.may_abort(self.now.time)) else { return };
+        let Some(strict) = self.strict.as_ref().filter(|strict| !strict.may_abort()) else { return };
         let now = self.now.time;
         let client = &self.clients[client_index];
         let period = strict.config.keepalive_timeout;
@@ -103,6 +104,7 @@ impl Model {
             client.flow.progress.as_ref().is_some_and(|progress| progress.has_waited_for(now, period) && !meets_rate);
         let is_reading = now.saturating_sub(client.flow.flushed_at) < 100 * MILLI && !is_too_slow && client.is_prompt();
         let well_behaved = !client.behavior.may_stall && (!client.has_sent_fin || is_api_client);
+        // Permitted by docs/limits.md#slow-connections: a client that sends or reads too slowly is closed.
         if is_reading && unsent > 0 && well_behaved {
             self.record_violation(format!(
                 "client {client_index} was closed with {unsent} bytes unsent although it is reading"
@@ -136,6 +138,8 @@ impl World {
         let flow = &client.flow;
         let is_subscribed = client.is_subscribed();
         let is_prompt = client.is_prompt();
+        // Permitted by docs/limits.md#configurable-limits: `max-message-rate` pauses a connection, which delays all that it has
+        // sent.
         let is_rate_limited = is_subscribed && strict.is_rate_limited();
         let is_backlogged = !is_subscribed && !is_prompt;
         if !socket.is_reading && !is_rate_limited && !is_backlogged {
@@ -154,6 +158,7 @@ impl World {
             return Err("reads a response too slowly, but is still connected".to_owned());
         }
         // The same applies to pings. A client with a backlog may also be slow to send its pong.
+        // Permitted by docs/subscribe.md#pings: a ping can wait behind a download.
         let grace = if flow.unsent > 0 { config.keepalive_timeout } else { Duration::ZERO };
         let silence = now.saturating_sub(client.last_read_at.max(flow.read));
         let missed_pings = config.ping_interval.is_some_and(|ping| silence >= nanos(ping * 4 + grace) + SLACK);

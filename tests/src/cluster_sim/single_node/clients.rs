@@ -83,7 +83,7 @@ impl State {
     /// frame or response, unless `may_abort` permits it.
     pub fn client_reads_eof(&mut self, client_index: usize) {
         let client = &self.model.clients[client_index];
-        let excused = self.model.strict.as_ref().is_some_and(|strict| strict.may_abort(self.now()));
+        let excused = self.model.strict.as_ref().is_some_and(|strict| strict.may_abort());
         if client.flow.is_incomplete() && !client.behavior.is_unchecked() && !excused {
             self.model
                 .record_violation(format!("the stream of client {client_index} ended within a frame or response"));

@@ -91,9 +91,6 @@ impl World {
     fn stall_shards(&mut self, span: u64) {
         let until = self.state.now() + span;
         let is_long = 2 * span > nanos(self.state.plan.config.keepalive_timeout);
-        if let Some(strict) = self.state.model.strict.as_mut().filter(|_| is_long) {
-            strict.stall_excused_until = until + 50 * MILLI;
-        }
         let all = is_long || self.state.random.coin();
         for shard in 0..self.state.nodes[0].workers.len() {
             if all || self.state.random.coin() {
@@ -199,6 +196,8 @@ impl World {
         let latest = channel.last_active_at.max(channel.created_at.time) + timeout * MILLI;
         let min = channel.earliest_expiry.saturating_sub(self.state.now()) / MILLI;
         let max = latest.saturating_sub(before) / MILLI + 1;
+        // Permitted by docs/limits.md#configurable-limits: `max-message-rate` pauses a connection, so the time of the last
+        // message is unknown.
         let is_valid = (min as i64..=max as i64).contains(&countdown) || is_rate_limited;
         is_valid.then_some(()).ok_or(format!("the countdown is {countdown} ms, expected {min} to {max}"))
     }

@@ -10,9 +10,6 @@ use super::super::flow::{ReadSpeed, nanos};
 use super::super::model::{Client, Model, PendingRequest, RequestKind, Timestamp};
 use crate::patterns::guarantee;
 
-/// A client limit below this number is low enough to be reached.
-const REACHABLE_LIMIT: u64 = 1_000;
-
 /// The model's additional state for a single node.
 #[derive(Debug)]
 pub struct StrictModel {
@@ -22,8 +19,6 @@ pub struct StrictModel {
     pub draining: bool,
     /// Whether its unsent bytes have ever exceeded `max-unsent`. It may then close clients with a backlog (`docs/limits.md`).
     pub exceeded_max_unsent: bool,
-    /// The true time until which the node may time clients out because its own shards were stalled.
-    pub stall_excused_until: u64,
     /// When the node was last quiescent.
     pub quiescent_at: Timestamp,
 }
@@ -31,13 +26,7 @@ pub struct StrictModel {
 impl StrictModel {
     /// Creates the state for a node that has not started yet.
     pub fn new(config: Config) -> StrictModel {
-        StrictModel {
-            config,
-            draining: false,
-            exceeded_max_unsent: false,
-            stall_excused_until: 0,
-            quiescent_at: Timestamp::default(),
-        }
+        StrictModel { config, draining: false, exceeded_max_unsent: false, quiescent_at: Timestamp::default() }
     }
 
     /// Whether `max-message-rate` is set. The node then pauses reading (`docs/limits.md`), so the model cannot know when it
@@ -46,26 +35,46 @@ impl StrictModel {
         self.config.message_rate_max > 0
     }
 
-    /// Whether the node may close a connection with responses outstanding: above `max-unsent` (`docs/limits.md`), during a drain
-    /// (`docs/cluster.md`, "Graceful shutdown"), or after a stall of about `keepalive-timeout`, in which a client's deadline may
-    /// have passed without a chance to read.
-    pub fn may_abort(&self, now: u64) -> bool {
-        self.exceeded_max_unsent || self.draining || now < self.stall_excused_until
+    /// Whether the node may close a connection with responses outstanding.
+    pub fn may_abort(&self) -> bool {
+        // Permitted by docs/limits.md#configurable-limits: above `max-unsent`, clients with a backlog are closed.
+        // Permitted by docs/cluster.md#graceful-shutdown: a stopping node closes its clients, and can cut a response off.
+        self.exceeded_max_unsent || self.draining
     }
 }
 
 impl Model {
-    /// Whether the node may refuse a request with this status, because it is stopping or at a limit (`docs/limits.md`). In a
-    /// cluster, 503 is always accepted (`docs/cluster.md`, "When a node fails").
+    /// The matching clients that have asked to join, unless they had left when nothing was last in flight.
+    fn contenders(&self, matches: impl Fn(&Client) -> bool) -> u64 {
+        let settled = self.quiescent_times.last().copied().filter(|_| self.strict.is_some()).unwrap_or(0);
+        let may_count = |client: &&Client| {
+            client.join_requested_at.is_some() && client.ended.is_none_or(|(at, _)| at.time >= settled)
+        };
+        self.clients.iter().filter(may_count).filter(|client| matches(client)).count() as u64
+    }
+
+    /// Whether a client that asks to join may exceed the limit of its channel or of its address.
+    pub fn may_be_at_limit(&self, client: &Client, channel_index: usize) -> bool {
+        let per_address = self.strict.as_ref().map_or(0, |strict| strict.config.clients_per_address_max);
+        let per_channel = self.channels[channel_index].limit;
+        // Permitted by docs/errors.md#status-codes: 429 at a client limit.
+        per_channel.is_some_and(|limit| self.contenders(|other| other.channel == client.channel) > limit)
+            || per_address > 0 && self.contenders(|other| other.address == client.address) > per_address
+    }
+
+    /// Whether the node may refuse a request with this status, because it is stopping or at a limit.
     pub fn may_refuse(&self, request_kind: &RequestKind, status: u16) -> bool {
+        // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable. `check_availability` requires a
+        // fault.
         let Some(strict) = &self.strict else { return status == 503 };
         let creations = || {
             let alive = self.channels.iter().filter(|channel| channel.deleted_at.is_none()).count() as u64;
             alive + 1 + self.unknown_creations() >= strict.config.channels_max
         };
+        // Permitted by docs/limits.md#configurable-limits: 503 at `max-clients` and `max-channels`.
+        // Permitted by docs/cluster.md#graceful-shutdown: a stopping node responds with 503.
         match (request_kind, status) {
-            (RequestKind::Join, 429) => strict.config.clients_per_address_max > 0,
-            (RequestKind::Join, 503) => strict.draining || strict.config.clients_max < REACHABLE_LIMIT,
+            (RequestKind::Join, 503) => strict.draining || self.contenders(|_| true) > strict.config.clients_max,
             (RequestKind::Create(..), 503) => strict.draining || creations(),
             _ => false,
         }
@@ -101,6 +110,7 @@ impl Model {
         let now = self.now.time;
         let silent = |ping: Duration| now >= client.last_read_at + nanos(ping);
         let channel = client.channel.map(|channel_index| &self.channels[channel_index]);
+        // Permitted by docs/subscribe.md#close-codes: each of these codes, with its cause.
         match code {
             1001 => strict.draining,
             // A ping timeout is valid only if the last ping was written to the client's socket.
@@ -122,6 +132,8 @@ impl Model {
         let idle = self.now.time.saturating_sub(client.flow.read.max(client.last_read_at));
         let waits = idle >= nanos(strict.config.keepalive_timeout) || client.reading != ReadSpeed::Prompt;
         let unsent = client.flow.unsent;
+        // Permitted by docs/limits.md#slow-subscribers: a backlog above `send-buffer`.
+        // Permitted by docs/limits.md#slow-connections: a backlog that does not move.
         unsent > strict.config.send_buffer_bytes_max || unsent > 0 && waits || strict.exceeded_max_unsent
     }
 
@@ -131,6 +143,8 @@ impl Model {
         let last_quiescent = strict.quiescent_at;
         let is_rate_limited = strict.is_rate_limited();
         let max = strict.config.channels_max;
+        // Permitted by docs/limits.md#configurable-limits: `max-message-rate` pauses a connection, so its messages may still be
+        // waiting.
         if !is_rate_limited {
             let unchecked = self.unchecked_messages.clone();
             self.check_deliveries();
@@ -171,6 +185,8 @@ impl Model {
                 !has_joined && client.ended.is_none_or(|(at, _)| at < last_quiescent)
             };
             let channel = &self.channels[at];
+            // Permitted by docs/patterns.md#push-pull: the distribution is exact for a fixed set of workers, and skips a worker
+            // for its own message.
             if !guarantee(channel.pattern).one
                 || with_sending_workers.contains(&at)
                 || !channel.clients.iter().all(is_steady)
@@ -217,6 +233,8 @@ impl Model {
     pub fn check_countdown(&mut self, channel_index: usize) {
         let (now, channel) = (self.now.time, &self.channels[channel_index]);
         let is_rate_limited = self.strict.as_ref().is_some_and(StrictModel::is_rate_limited);
+        // Permitted by docs/limits.md#configurable-limits: `max-message-rate` pauses a connection, and a message that waits is
+        // no use of its channel.
         if now < channel.earliest_expiry && !is_rate_limited {
             let until = channel.earliest_expiry as f64 / 1e9;
             let timeout = channel.timeout;

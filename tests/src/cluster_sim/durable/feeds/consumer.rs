@@ -72,6 +72,7 @@ impl Consumer {
     fn apply(&mut self, record: &Value) -> Result<(), String> {
         let source = text(&record["source"]["channel"]);
         let user = text(&record["user"]);
+        // Permitted by docs/feeds.md#occupancy-and-presence: a record can repeat, and `vacated` can replace a `leave`.
         match (record["name"].as_str(), &mut self.occupancy) {
             (None, _) => {}
             (Some("wrs.feed.resync"), _) => {

@@ -25,6 +25,8 @@ pub(super) struct Messages {
     pending: Vec<(Connection, String, String)>,
     /// The texts of the confirmed messages, by source and cursor.
     confirmed: BTreeMap<(String, String), String>,
+    /// The texts of the messages that got 503.
+    refused: BTreeSet<String>,
 }
 
 impl Messages {
@@ -53,9 +55,9 @@ impl Messages {
                 Some(reply) if reply.status == 200 => {
                     self.confirm(&source, &text(&reply.body["data"]["cursor"]), &message)
                 }
-                // The publish has raced with its channel's expiry.
-                Some(reply) if reply.status == 404 && source.starts_with("idle:") => {}
-                Some(reply) => ensure!(reply.is_temporary(), "a publish to {source} got {reply:?}"),
+                // Permitted by docs/publish.md#retry-safely: 503 if the message was not published.
+                Some(reply) if reply.status == 503 => _ = self.refused.insert(message),
+                Some(reply) => ensure!(reply.is_unknown(), "a publish to {source} got {reply:?}"),
             }
         }
         Ok(())
@@ -69,24 +71,25 @@ impl Messages {
         self.confirmed.keys().map(|(source, _)| source.clone()).filter(|source| source.starts_with("memory:")).collect()
     }
 
-    /// Stops expecting the messages that a source no longer stores. A history that is reset loses the messages that were waiting
-    /// for a feed (`docs/feeds.md`, "Messages").
-    pub(super) fn keep_only(&mut self, source: &str, stored: &Value) {
-        let is_stored =
-            |cursor: &str| stored.as_array().into_iter().flatten().any(|message| message["cursor"] == cursor);
-        self.confirmed.retain(|(channel, cursor), _| channel != source || is_stored(cursor));
+    /// Stops expecting the messages of a source's earlier logs. `end` is its current cursor.
+    pub(super) fn forget_earlier_logs(&mut self, source: &str, end: &str) {
+        let is_current = |cursor: &str| cursor.split('-').next() == end.split('-').next();
+        // Permitted by docs/feeds.md#messages: a history in memory that is reset loses its waiting messages.
+        self.confirmed.retain(|(channel, cursor), _| channel != source || is_current(cursor));
     }
 
-    /// Invariant: every confirmed message has a copy, and the first copies of each log are contiguous and in order. Copies may
-    /// repeat (`docs/feeds.md`, "Messages"). Returns the number of confirmed messages.
+    /// Invariant: every confirmed message has a copy, no refused one has, and the first copies of each log are contiguous and in
+    /// order. Returns the number of confirmed messages.
     pub(super) fn check(&self, records: &[Value]) -> Result<usize, String> {
         let (mut copies, mut ends) = (BTreeMap::new(), BTreeMap::new());
         for record in records.iter().filter(|record| record["source"]["cursor"].is_string()) {
             ensure!(record["name"].is_null(), "no message was evicted, but the feed has {record}");
+            ensure!(!self.refused.contains(&text(&record["data"])), "{record} was refused with 503");
             let (source, cursor) = (text(&record["source"]["channel"]), text(&record["source"]["cursor"]));
             let end = ends.entry((source.clone(), cursor.split('-').next().map(str::to_owned))).or_insert(0);
             ensure!(offset(&cursor)? <= *end + 1, "the first copy of {record} leaves a gap after offset {end}");
             *end = offset(&cursor)?.max(*end);
+            // Permitted by docs/feeds.md#messages: a copy can be repeated.
             let first = copies.entry((source, cursor)).or_insert(&record["data"]);
             ensure!(**first == record["data"], "{record} was first copied as {first}");
         }

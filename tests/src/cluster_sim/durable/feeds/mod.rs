@@ -176,6 +176,7 @@ impl Run {
         self.run_for(SECOND, true)?;
         self.run_for(DEPARTURE_DELAY, false)?;
         self.converge()?;
+        // Permitted by docs/feeds.md#stay-correct-after-a-failure: further failures can lose changes, which `resync` replaces.
         if is_watched && others == self.disturbances(Some(victim)) {
             self.vacated_by_failure += 1;
             for (name, source) in
@@ -206,6 +207,7 @@ impl Run {
         self.subscribers.add(&mut self.driver.cx, ROOM, None);
         self.run_for(DEPARTURE_DELAY, false)?;
         let record = self.consumer.records().iter().skip(records).find(|record| record["source"]["channel"] == ROOM);
+        // Permitted by docs/feeds.md#occupancy-and-presence: a record can repeat, as it does after a failure.
         let is_undisturbed = was_subscribed && self.subscribers.has(ROOM) && disturbances == self.disturbances(None);
         ensure!(record.is_none() || !is_undisturbed, "a reconnect has caused {record:?}");
         Ok(())
@@ -228,6 +230,7 @@ impl Run {
             self.driver.cx.world.drain(*slot);
             self.heal()?;
         }
+        // Permitted by docs/feeds.md#stay-correct-after-a-failure: a failure or the loss of the majority can lose changes.
         if slots.len() < 3 || !were_subscribed || evictions(self) != before {
             return Ok(());
         }
@@ -325,8 +328,8 @@ impl Run {
     fn check_copies(&mut self) -> Result<usize, String> {
         self.eventually(|run| if run.messages.is_idle() { Ok(()) } else { Err("a publish is stuck".to_owned()) })?;
         for source in self.messages.memory_sources() {
-            let channel = self.request(&format!("GET /channels/{source}/messages?since=all&limit=1000"), "")?;
-            self.messages.keep_only(&source, &channel["data"]);
+            let channel = self.request(&format!("GET /channels/{source}/messages?since=now"), "")?;
+            self.messages.forget_earlier_logs(&source, &text(&channel["cursor"]));
         }
         self.eventually(|run| run.messages.check(run.consumer.records()).map(drop))?;
         self.empty_queue()

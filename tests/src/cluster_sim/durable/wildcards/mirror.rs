@@ -96,12 +96,15 @@ impl Mirror {
         let session = &mut self.session;
         match frame["event"].as_str() {
             Some("hello" | "beat") => {}
+            // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable.
             Some("error") if frame["status"] == 503 => self.close(cx),
             Some("open") => {
                 session.opened_at = Some(cx.now());
                 self.stale = self.values.keys().cloned().collect();
             }
             _ if session.opened_at.is_none() => return Err(format!("{frame} arrives before open")),
+            // Permitted by docs/wildcards.md#order-and-delivery: a gap after a change of the nodes or the storage leader, and
+            // under overload.
             Some("gap") => {
                 session.last_gap_at = Some(cx.now());
                 session.is_synced = false;
@@ -116,6 +119,10 @@ impl Mirror {
                 publishers.check_snapshot(self.namespace, subscribed_at, &self.values)?;
             }
             Some("removed") => {
+                ensure!(
+                    publishers.may_be_removed(&name, cx.now()),
+                    "{name} was neither deleted nor idle for its timeout"
+                );
                 session.removed_logs.extend(session.offsets.keys().filter(|(channel, _)| *channel == name).cloned());
                 self.values.remove(&name);
                 session.removed_at.insert(name, cx.now());
@@ -132,7 +139,8 @@ impl Mirror {
         let session = &mut self.session;
         ensure!(name.starts_with(self.namespace) && frame["match"].is_string(), "{frame} does not match");
         let is_new = session.messages.insert(message.clone());
-        ensure!(is_new || self.has_snapshots, "{message} arrives twice");
+        // Permitted by docs/wildcards.md#snapshots: a snapshot can repeat the last message of a channel.
+        ensure!(is_new || self.has_snapshots && !session.is_synced, "{message} arrives twice");
         if let Some((sequence, number)) = message.split_once('#') {
             let number = number.parse().map_err(|_| format!("no client published {message}"))?;
             let last = session.sequences.insert(sequence.to_owned(), number);
@@ -150,16 +158,20 @@ impl Mirror {
     }
 
     /// Invariant: every message that was published after `open` has arrived, unless a gap or the removal of its channel has
-    /// followed (`docs/wildcards.md`, "Order and delivery").
+    /// followed.
     pub(super) fn check_delivery(&self, publishers: &Publishers) -> Result<(), String> {
         let (session, description) = (&self.session, self.describe());
         let opened_at = session.opened_at.ok_or_else(|| format!("{description} is not open"))?;
+        let refused = publishers.refused().iter().find(|message| session.messages.contains(*message));
+        ensure!(refused.is_none(), "{description} has {refused:?}, which got 503");
         for sent in publishers.confirmed(self.namespace).filter(|sent| sent.at >= opened_at) {
             let (removed_at, deletion) =
                 (session.removed_at.get(&sent.name).copied(), publishers.concurrent_deletion(sent));
             // A subscriber that opens during a deletion may never have known the channel.
             let is_removed = removed_at >= Some(sent.at)
                 || deletion.is_some_and(|start| removed_at.max(Some(opened_at)) >= Some(start));
+            // Permitted by docs/wildcards.md#order-and-delivery: a message is lost before a gap or a removal, or in a race with
+            // its channel's deletion.
             let is_present =
                 session.messages.contains(&sent.message) || session.last_gap_at >= Some(sent.at) || is_removed;
             ensure!(is_present, "{description} has neither {} of {} nor a gap", sent.message, sent.name);

@@ -23,7 +23,7 @@ use super::faults::{self, Fault};
 use crate::cluster_sim::world::World;
 use crate::sim::{MILLI, Random, SECOND};
 use mirror::Mirror;
-use publishers::{AUTH, CHANNELS, Position, Publishers, channel};
+use publishers::{AUTH, BRIEF_TIMEOUT, CHANNELS, Position, Publishers, channel};
 
 const ROUNDS: u64 = 2;
 const TICK: u64 = 20 * MILLI;
@@ -213,7 +213,8 @@ impl Run {
 
     fn converge(&mut self) -> Result<(), String> {
         self.settle()?;
-        // A publish without a receipt can still be stored, so the histories are read again after a mismatch.
+        // Permitted by docs/errors.md#storage-and-operations: an unconfirmed publish can be stored late, so the histories are read
+        // again after a mismatch.
         let deadline = self.driver.cx.now() + TIMEOUT;
         loop {
             let latest = self.latest()?;
@@ -289,7 +290,7 @@ fn options() -> Result<Options, String> {
     let mut namespaces = json!({
         "memory": {"history": history, "timeout": -1, "sendBuffer": 4096},
         "disk": {"history": history, "durable": true, "sendBuffer": 4096},
-        "brief": {"history": history, "timeout": "3s"},
+        "brief": {"history": history, "timeout": BRIEF_TIMEOUT / MILLI},
         "live": {"slow": "skip", "timeout": -1, "sendBuffer": 4096},
         "fresh": {},
     });

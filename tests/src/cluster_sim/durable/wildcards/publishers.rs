@@ -6,11 +6,14 @@ use serde_json::Value;
 
 use crate::cluster_sim::durable::connection::{Connection, Target};
 use crate::cluster_sim::durable::context::Context;
+use crate::sim::SECOND;
 
 pub(super) const AUTH: &str = "auth=0123456789abcdef0123456789abcdef";
 /// The channels of each namespace, of which the first few are deleted now and then.
 pub(super) const CHANNELS: u64 = 6;
 const DELETED_CHANNELS: u64 = 2;
+/// The timeout in the namespace `brief`, whose channels get one message each.
+pub(super) const BRIEF_TIMEOUT: u64 = 3 * SECOND;
 
 pub(super) fn channel(namespace: &str, number: u64) -> String {
     format!("{namespace}:{number}:value")
@@ -61,6 +64,10 @@ pub(super) struct Publishers {
     pending: Vec<(Connection, Sent, Option<Sequence>)>,
     deletions: Vec<Deletion>,
     confirmed: Vec<Sent>,
+    /// The messages that got 503.
+    refused: Vec<String>,
+    /// When each channel's first message was sent.
+    first_sent: BTreeMap<String, u64>,
     /// The message at each cursor, from any receipt or delivery.
     stored: BTreeMap<(String, Position), String>,
     /// The channels and logs that a snapshot did not have.
@@ -74,6 +81,7 @@ impl Publishers {
         let line = format!("POST /channels/{name}/messages?{AUTH}");
         let body = format!("{message:400}");
         let connection = Connection::request(&mut cx.world, target, &line, "", &body);
+        self.first_sent.entry(name.clone()).or_insert(cx.now());
         self.pending.push((connection, Sent { name, message, at: cx.now(), receipt: None }, rest));
     }
 
@@ -123,7 +131,11 @@ impl Publishers {
                         self.continue_sequence(cx, sequence);
                     }
                 }
-                Some(reply) => ensure!(reply.is_temporary() || reply.status == 404, "a publish got {reply:?}"),
+                // Permitted by docs/publish.md#retry-safely: 503 if the message was not published.
+                Some(reply) if reply.status == 503 => self.refused.push(sent.message),
+                // Permitted by docs/errors.md#status-codes: 404 if the channel is deleted meanwhile.
+                Some(reply) if reply.status == 404 && self.unfinished_deletions(&sent).next().is_some() => {}
+                Some(reply) => ensure!(reply.is_unknown(), "a publish to {} got {reply:?}", sent.name),
             }
         }
         Ok(())
@@ -143,13 +155,24 @@ impl Publishers {
     /// The start of the earliest deletion of its channel that was in progress when a message was published. During a
     /// deletion, one shard can still store messages in a channel that another has removed.
     pub(super) fn concurrent_deletion(&self, sent: &Sent) -> Option<u64> {
-        let unfinished =
-            |deletion: &&Deletion| deletion.name == sent.name && deletion.ended_at.is_none_or(|at| at >= sent.at);
+        self.unfinished_deletions(sent).map(|deletion| deletion.connection.opened_at()).find(|at| *at <= sent.at)
+    }
+
+    /// The deletions of its channel that had not ended when a message was published.
+    fn unfinished_deletions(&self, sent: &Sent) -> impl Iterator<Item = &Deletion> {
         self.deletions
             .iter()
-            .filter(unfinished)
-            .map(|deletion| deletion.connection.opened_at())
-            .find(|at| *at <= sent.at)
+            .filter(|deletion| deletion.name == sent.name && deletion.ended_at.is_none_or(|at| at >= sent.at))
+    }
+
+    /// Whether a client has tried to delete a channel, or its timeout can have passed on a clock that runs fast.
+    pub(super) fn may_be_removed(&self, name: &str, now: u64) -> bool {
+        let is_old = self.first_sent.get(name).is_some_and(|at| now - at >= BRIEF_TIMEOUT / 100 * 98);
+        name.starts_with("brief:") && is_old || self.deletions.iter().any(|deletion| deletion.name == name)
+    }
+
+    pub(super) fn refused(&self) -> &[String] {
+        &self.refused
     }
 
     pub(super) fn confirmed(&self, namespace: &str) -> impl Iterator<Item = &Sent> {
@@ -174,6 +197,8 @@ impl Publishers {
             let Some((_, position)) = receipt.as_ref().filter(|(at, _)| *at < subscribed_at) else { continue };
             match values.get(name).filter(|value| value.log == position.log) {
                 Some(value) => ensure!(value >= position, "the snapshot has {value:?} for {name}, not {position:?}"),
+                // Permitted by docs/wildcards.md#snapshots: a snapshot has only stored messages. `check_omissions` checks that
+                // this log is gone.
                 None => _ = self.omitted.insert((name.clone(), position.log.clone())),
             }
         }
