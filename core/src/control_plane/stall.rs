@@ -22,6 +22,10 @@ impl Cluster {
             && stall >= STALL_MIN
         {
             self.stalled = self.stalled.max(stall);
+            // All nodes may have stalled together. If each ended its session, they would lose the histories in memory.
+            if self.leaving.is_none() {
+                self.lease.note_no_leader(now);
+            }
             self.unlinked.postpone(stall);
             self.idle_links.postpone(stall);
             self.proposals.postpone(stall);
