@@ -16,7 +16,7 @@ use super::frame::{self, OFFER, READY, REFUSE};
 use super::hello::{Handshake, Introduction, Role};
 use super::state::{Conn, Link, Phase};
 use super::{CloseMode, FRAME_BYTES_CAP, LinkEvent, NODES_MAX, PeerLinks, Timer};
-use crate::base::id::{ConnId, DialId, NodeSession};
+use crate::base::id::{ConnId, DialId, NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::codec::compact::Reader;
 use crate::effect::{Actions, Effect};
@@ -24,6 +24,8 @@ use crate::telemetry::event::Event;
 
 /// An offer this soon after a link came up is treated as a simultaneous dial, and the existing link is kept.
 const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_millis(500);
+/// A session that has had no link for this long is older than one that links now, however late that handshake is.
+const EARLIER_SESSION_AGE: Duration = Duration::from_secs(60);
 
 impl PeerLinks {
     /// Starts the handshake on a connection that was accepted on the cluster port, or that resulted from `dial`.
@@ -199,11 +201,22 @@ impl PeerLinks {
         }
         entry.phase = Phase::Up(session);
         let dial = entry.dial.take();
+        self.forget_earlier_sessions(now, introduction.node);
         self.mark_dirty(session);
         self.report(Event::LinkUp { node: introduction.node, life: session, address: from, version }, out);
         self.events.push_back(LinkEvent::Up { life: session, introduction: introduction.clone(), from });
         self.complete_dial(now, dial, introduction, from);
         Ok(())
+    }
+
+    /// A node has just linked. The cluster never reports the end of a session that crashed before it became live, so a node that
+    /// keeps crashing would otherwise fill the table of peers.
+    fn forget_earlier_sessions(&mut self, now: Time, node: NodeId) {
+        self.peers.retain(|_, peer| {
+            let is_same_node = peer.introduction.as_ref().is_some_and(|introduction| introduction.node == node);
+            let is_earlier = peer.unlinked_at.is_some_and(|at| now.since(at) >= EARLIER_SESSION_AGE);
+            peer.is_wanted() || !(is_same_node && is_earlier)
+        });
     }
 
     /// Completes a dial that reached a node which is linked, is about to be, or is this node itself.

@@ -644,6 +644,7 @@ impl PeerLinks {
         self.faults += u64::from(why.is_fault());
         let Some(peer) = self.peers.get_mut(&session) else { return };
         let Some(link) = peer.link.take() else { return };
+        peer.unlinked_at = Some(now);
         if let Some(expected) = peer.expected.as_mut().filter(|_| now.since(link.since) >= dials::REDIAL.max) {
             expected.reset_backoff();
         }

@@ -216,6 +216,8 @@ pub(super) struct Peer {
     /// The information that the peer advertises. `None` if it has never been linked.
     pub(super) introduction: Option<Introduction>,
     pub(super) link: Option<Link>,
+    /// When its last link ended.
+    pub(super) unlinked_at: Option<Time>,
     /// The protocol version of its most recent link.
     pub(super) version: Option<u8>,
     /// `None` until either node sends a reliable message.
@@ -226,7 +228,12 @@ pub(super) struct Peer {
 impl Peer {
     /// Returns whether the entry holds no state that is needed, so that it can be removed.
     pub(super) fn is_idle(&self) -> bool {
-        self.link.is_none() && self.reliable.is_none() && self.expected.is_none()
+        !self.is_wanted() && self.reliable.is_none()
+    }
+
+    /// Returns whether the session is linked, or is being dialed.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.link.is_some() || self.expected.is_some()
     }
 
     /// Queues a reliable message. Returns false if it cannot be encoded or is too long.

@@ -63,6 +63,11 @@ impl PeerLinks {
         })
     }
 
+    /// Like [`PeerLinks::views`], without the sessions that are neither linked nor dialed, because they have probably ended.
+    pub(crate) fn current_views(&self) -> impl Iterator<Item = LinkView> + '_ {
+        self.views().filter(|view| self.peers.get(&view.life).is_some_and(|peer| peer.is_wanted()))
+    }
+
     /// Adds the counts since the last call to the shard's metrics.
     pub fn count(&mut self, metrics: &mut Metrics) {
         metrics.increase(Counter::LinkFaults, std::mem::take(&mut self.faults));

@@ -128,7 +128,7 @@ fn view(now: Time, cluster: &Cluster, peer_links: &PeerLinks, not_ready: Option<
         version: member.version,
         applied: cluster.applied_of(node),
     });
-    let links = peer_links.views().filter_map(|link| {
+    let links = peer_links.current_views().filter_map(|link| {
         let up = link.up.as_ref();
         Some(LinkView {
             node: link.node?.to_string(),
