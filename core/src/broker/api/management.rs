@@ -30,6 +30,7 @@ impl Broker {
 
     /// Like [`Broker::describe`], for a client with this account, whose requests take turns with those of others.
     pub(crate) fn describe_for(&mut self, cx: &mut Cx, tag: Tag, account: Option<Account>, channel: ChannelId) {
+        self.record_query(cx, channel);
         let bus = &mut self.shared.bus(cx);
         self.statistics.query_for(bus, &mut self.readers, account, Purpose::Describe(tag), vec![channel]);
     }
@@ -68,6 +69,7 @@ impl Broker {
 
     /// Makes the channel's removal produce a `BrokerEvent::ChannelRemoved` even if it has no clients on this shard.
     pub(crate) fn watch_channel(&mut self, cx: &mut Cx, channel: ChannelId) {
+        self.record_query(cx, channel);
         self.shared.bus(cx).begin_request(channel, Key(0));
     }
 

@@ -51,6 +51,7 @@ impl Broker {
     /// `Notification::PresencePage` follows with up to `limit` users after the given one. The key is from [`Broker::next_key`].
     pub(crate) fn query_presence(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, after: Option<String>, limit: usize) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
+        self.record_query(cx, grant.channel());
         self.presence.query(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);
     }
 

@@ -4,12 +4,21 @@ use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Key;
 use crate::broker::directory::usage;
+use crate::broker::store;
 use crate::context::Cx;
 
 impl Broker {
     /// A request has used a channel without publishing to it or reading its history.
     pub(crate) fn record_use(&mut self, cx: &mut Cx, channel: ChannelId) {
         if !self.ignores_workers(channel) {
+            usage::record(&mut self.shared.bus(cx), channel);
+        }
+    }
+
+    /// A request describes or manages a channel, which is no use of it. But a relay must keep its entry until the engine has responded, or
+    /// the request would get 404 for a channel that exists.
+    pub(super) fn record_query(&mut self, cx: &mut Cx, channel: ChannelId) {
+        if store::outlives_entry(self.catalogue(), channel) {
             usage::record(&mut self.shared.bus(cx), channel);
         }
     }

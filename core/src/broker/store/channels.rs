@@ -60,6 +60,11 @@ pub(in crate::broker) fn decides_existence(namespaces: &Namespaces, name: &Chann
     is_in_shared_namespace(namespaces, name) && !mutant!(OpensWithoutEngine)
 }
 
+/// Whether a channel still exists after its entry in the catalogue has expired.
+pub(in crate::broker) fn outlives_entry(catalogue: &Catalogue, channel: ChannelId) -> bool {
+    Kind::of(catalogue, channel) == Kind::Redis
+}
+
 /// Asks whether a channel exists, and creates it if `creates` is set. `StoreEvent::Opened` follows within a limited time.
 pub(in crate::broker) fn open(
     bus: &mut Bus,
