@@ -14,4 +14,6 @@ pub mod recovery_sim;
 #[expect(missing_docs, reason = "only the tests of this package use it")]
 pub mod shared_sim;
 pub mod sim;
+mod stage;
+pub mod swarm_sim;
 pub mod waiting_sim;

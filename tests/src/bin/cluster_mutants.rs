@@ -1,6 +1,7 @@
 //! Enables each mutant of the core in turn, and reports how many seeds its simulator needs to catch it.
 //!
-//! Usage: `cluster_mutants [maximum seeds] [first seed] [mutant…]`. It must be built with the feature `mutants`.
+//! Usage: `cluster_mutants [maximum seeds] [first seed] [mutant…]`. It must be built with the feature `mutants`. With `WRS_SIM_SWARM=1`,
+//! the simulation of the whole application runs instead of each mutant's own, which shows whether it can replace that one.
 
 // This command-line tool prints its results, and reports errors by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
@@ -59,6 +60,7 @@ fn mutants() -> Vec<Mutant> {
         }),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_WAITING, |seed| wrs_tests::waiting_sim::run(seed).err()),
+        (mutation::OF_SWARM, |seed| wrs_tests::swarm_sim::run(seed).err()),
         (mutation::OF_NAMES, |seed| names::run(seed).err()),
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
         (mutation::OF_EVICTIONS, |seed| evictions::run(seed).err()),
@@ -105,6 +107,11 @@ fn main() {
             continue;
         }
         total += 1;
+        let run: fn(u64) -> Option<String> = if std::env::var_os("WRS_SIM_SWARM").is_some() {
+            |seed| wrs_tests::swarm_sim::run(seed).err()
+        } else {
+            run
+        };
         let run = |seed| std::panic::catch_unwind(|| run(seed)).unwrap_or(Some("the run panicked".to_owned()));
         let mut found = None;
         for seed in first..first + seeds_max {

@@ -7,15 +7,54 @@ use super::plan::{Aim, Forming, Nemesis, Plan};
 use super::state::Event;
 use super::world::World;
 use crate::sim::{MICRO, MILLI, Random};
+use crate::stage::servers::Servers;
 
 pub(crate) const NODES: usize = 3;
 
 /// An outgoing HTTP request of a shard.
 pub(crate) struct Call {
     pub(super) slot: usize,
+    pub(super) pid: u64,
     pub(super) shard: usize,
     pub(super) id: CallId,
     pub(crate) request: UrlRequest,
+}
+
+/// Gives a random plan these settings, and removes its faults. The caller must set `shards`.
+pub(super) fn plan(drawn: Plan, nodes: usize, settings: &[&str]) -> Result<Plan, String> {
+    let variables = settings.iter().filter_map(|setting| setting.split_once('='));
+    let variables = variables.map(|(name, value)| (name.into(), value.into()));
+    let (parsed, options) =
+        Options::parse_os([], variables, &HostFacts::default()).map_err(|error| error.to_string())?;
+    // The simulator's own requests have no token.
+    let rules = Rules::parse("DELETE:/reset").map_err(|error| error.to_string())?;
+    let config = Config {
+        auth: parsed.config.auth.clone().map(|auth| Auth { rules, ..auth }),
+        cluster_secret: Some(Secret::new("a secret of the simulation")),
+        bind: [0, 0, 0, 0].into(),
+        ..parsed.config
+    };
+    Ok(Plan {
+        nodes,
+        slots: nodes,
+        forming: Forming::Seeds,
+        options: Some(options),
+        memory: config.data_dir.is_none(),
+        drift_ppm: vec![0; nodes],
+        nemesis: Nemesis::default(),
+        config,
+        link_window: 16 << 20,
+        ..drawn
+    })
+}
+
+/// Starts the nodes, and waits until they have formed a cluster.
+pub(super) fn form(plan: Plan) -> Result<World, String> {
+    let root = Random::new(plan.seed);
+    let mut world = World::with_plan(plan, &root);
+    world.state.calls = Some(Vec::new());
+    world.form_cluster();
+    world.state.model.violation.clone().map_or(Ok(world), Err)
 }
 
 /// Times are in milliseconds, and a connection is the index of its client.
@@ -24,37 +63,16 @@ pub(crate) struct DrivenCluster(World);
 impl DrivenCluster {
     /// Forms the cluster. `settings` have the form `NAME=value`, and `latency` is that of one direction between nodes.
     pub(crate) fn start(seed: u64, settings: &[&str], latency: u64, protocol: u8) -> Result<Self, String> {
-        let variables = settings.iter().filter_map(|setting| setting.split_once('='));
-        let variables = variables.map(|(name, value)| (name.into(), value.into()));
-        let (parsed, options) =
-            Options::parse_os([], variables, &HostFacts::default()).map_err(|error| error.to_string())?;
-        // The simulator's own requests have no token.
-        let rules = Rules::parse("DELETE:/reset").map_err(|error| error.to_string())?;
-        let config = Config {
-            auth: parsed.config.auth.clone().map(|auth| Auth { rules, ..auth }),
-            cluster_secret: Some(Secret::new("a secret of the simulation")),
-            bind: [0, 0, 0, 0].into(),
-            protocol,
-            ..parsed.config
-        };
-        let (root, mut random) = (Random::new(seed), Random::new(seed).branch(7));
+        let root = Random::new(seed);
+        let random = &mut root.branch(7);
+        let plan = plan(Plan::of(seed, Aim::default(), &mut root.branch(1)), NODES, settings)?;
         let plan = Plan {
-            nodes: NODES,
-            slots: NODES,
             shards: (0..NODES).map(|_| random.between(1, 2) as u16).collect(),
-            forming: Forming::Seeds,
-            options: Some(options),
-            memory: false,
-            drift_ppm: vec![0; NODES],
             delay: (latency * MILLI + 100 * MICRO, 100 * MICRO),
-            nemesis: Nemesis::default(),
-            config,
-            link_window: 16 << 20,
-            ..Plan::of(seed, Aim::default(), &mut root.branch(1))
+            config: Config { protocol, ..plan.config },
+            ..plan
         };
-        let mut cluster = DrivenCluster(World::with_plan(plan, &root));
-        cluster.0.state.calls = Some(Vec::new());
-        cluster.0.form_cluster();
+        let mut cluster = DrivenCluster(form(plan)?);
         cluster.advance(0).map(|()| cluster)
     }
 
@@ -69,10 +87,7 @@ impl DrivenCluster {
 
     /// Returns `None` if the node refuses the connection.
     pub(crate) fn open(&mut self, node: usize) -> Option<usize> {
-        let shard = self.0.state.random.below(self.0.state.plan.shards[node].into()) as usize;
-        let conn = self.0.connect_at(node, shard, true)?;
-        self.0.state.recorded.insert(conn, Vec::new());
-        Some(conn)
+        Servers::connect(&mut self.0, node)
     }
 
     pub(crate) fn has_ended(&self, conn: usize) -> bool {
@@ -101,8 +116,7 @@ impl DrivenCluster {
         self.0.state.calls.replace(Vec::new()).unwrap_or_default()
     }
 
-    pub(crate) fn respond(&mut self, &Call { slot, shard, id, .. }: &Call, outcome: Result<UrlResponse, String>) {
-        let pid = self.0.state.nodes[slot].pid;
+    pub(crate) fn respond(&mut self, &Call { slot, pid, shard, id, .. }: &Call, outcome: Result<UrlResponse, String>) {
         self.0.state.agenda.after(0, Event::UrlResponse { slot, pid, shard, call: id, outcome });
     }
 }

@@ -63,6 +63,7 @@ pub mod replay;
 pub mod retention;
 pub mod scenarios;
 pub mod single_node;
+pub(crate) mod staged;
 pub mod state;
 mod storage_thread;
 pub mod version_race;

@@ -117,13 +117,17 @@ impl World {
         if self.state.plan.memory && self.would_lose_majority() {
             self.record_state_loss();
         }
+        self.send_sigterm(slot);
+        let after = 3 * SECOND + self.state.random.exponential(6 * SECOND);
+        self.state.agenda.after(after, Event::Start { slot });
+    }
+
+    pub(super) fn send_sigterm(&mut self, slot: usize) {
         self.state.nodes[slot].draining = true;
         self.accepts_clients[slot] = false;
         for shard in 0..self.state.nodes[slot].workers.len() {
             self.state.queue_input(slot, shard, HostInput::Drain);
         }
-        let after = 3 * SECOND + self.state.random.exponential(6 * SECOND);
-        self.state.agenda.after(after, Event::Start { slot });
     }
 
     fn pause(&mut self, slot: usize) {
@@ -353,7 +357,7 @@ impl World {
         self.state.schedule_burst_after_kill();
     }
 
-    fn set_disk_health(&mut self, slot: usize, health: DiskHealth) {
+    pub(super) fn set_disk_health(&mut self, slot: usize, health: DiskHealth) {
         let node = &mut self.state.nodes[slot];
         let pid = node.pid;
         let next_delay = node.directory.as_mut().and_then(|directory| directory.set_health(health));

@@ -129,6 +129,8 @@ pub enum Event {
     HealNetwork,
     /// A stalled link resumes.
     ResumeLinks,
+    /// Only the clock advances.
+    Idle,
     /// A node starts or restarts.
     Start {
         /// The node's slot.

@@ -126,7 +126,8 @@ impl State {
     /// Passes a shard's outgoing HTTP request to the run's simulated server, and schedules the response.
     pub(super) fn on_url_request(&mut self, (slot, shard): (usize, usize), call: CallId, request: &UrlRequest) {
         if let Some(calls) = &mut self.calls {
-            return calls.push(super::driven::Call { slot, shard, id: call, request: request.clone() });
+            let pid = self.nodes[slot].pid;
+            return calls.push(super::driven::Call { slot, pid, shard, id: call, request: request.clone() });
         }
         self.update_history_failures();
         let result = match (&self.backend, &mut self.histories, &mut self.endpoint) {

@@ -1,5 +1,6 @@
 //! The node processes of a run, and the event loop that drives them in virtual time.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use wrs_core::action::{Actions, Over};
@@ -41,6 +42,8 @@ pub struct World {
     /// For each slot, whether its node has been a member. With a data directory, it is still one after a restart.
     pub(super) has_joined: Vec<bool>,
     pub(super) join_checks: Vec<Option<usize>>,
+    /// The recorded clients that have new input, or whose connection has ended.
+    pub(super) readable_clients: BTreeSet<usize>,
     /// The state apart from the shards.
     pub state: State,
 }
@@ -95,6 +98,7 @@ impl World {
             accepts_clients: vec![false; plan.slots],
             has_joined: vec![false; plan.slots],
             join_checks: vec![None; plan.slots],
+            readable_clients: BTreeSet::new(),
             client_memory: vec![ClientMemory::new(0); plan.slots],
             state: State {
                 network: Network::new(plan.slots, faults, root.branch(3)),
@@ -245,6 +249,7 @@ impl World {
                 self.heal_network_gradually();
                 self.state.resume_stalled_connections();
             }
+            Event::Idle => {}
             Event::ResumeLinks => self.state.resume_stalled_connections(),
             Event::Start { slot } if self.state.is_up(slot) => {
                 // Retry once a draining node has exited. Otherwise its disk recovered before it noticed the failure, and it keeps
@@ -298,6 +303,9 @@ impl World {
         pipe.scheduled = pipe.scheduled.saturating_sub(1);
         let to = 1 - from;
         if let End::Client(client_index) = connection.ends[to] {
+            if state.recorded.contains_key(&client_index) {
+                self.readable_clients.insert(client_index);
+            }
             let later = match state.model.clients[client_index].reading {
                 ReadSpeed::Never => return,
                 ReadSpeed::Slow => state.random.below(8) > 0,

@@ -12,36 +12,24 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `servers` | The three deployments |
-//! | `stage` | The clock and the connections of the scripts |
 //! | `waiters` | The kinds of client that wait |
 //! | `scripts` | What the users do, and the invariants |
-//! | `crash` | A separate run in which a node crashes while channels expire |
 
-/// Returns the formatted message as an error unless the condition holds.
-macro_rules! ensure {
-    ($condition:expr, $($message:tt)+) => {
-        if !$condition {
-            return Err(format!($($message)+));
-        }
-    };
-}
-
-pub mod crash;
 mod scripts;
-mod servers;
-mod stage;
 mod waiters;
 
 use std::cell::Cell;
 
 use serde_json::{Value, json};
 
+use crate::cluster_sim::staged;
 use crate::kit::init;
+use crate::shared_sim::differential::settings;
+use crate::shared_sim::redis;
 use crate::sim::{MILLI, Random, SECOND};
+use crate::stage::servers::Servers;
+use crate::stage::{Relays, Scheduler, Script, Stage};
 use scripts::Return;
-use servers::{Relays, Servers};
-use stage::{Script, Stage};
 use waiters::Kind;
 
 /// The seeds that are a multiple of this run with the real timeouts. It is not a multiple of the number of deployments.
@@ -98,7 +86,6 @@ impl Setup {
             all.retain(|_, namespace| namespace["pattern"] == "pub-sub");
             for namespace in all.values_mut().filter_map(Value::as_object_mut) {
                 namespace.retain(|key, _| key != "durable" && key != "maxStorage");
-                namespace.insert("shared".to_owned(), true.into());
             }
         }
         namespaces
@@ -162,15 +149,17 @@ pub fn run(seed: u64) -> Result<usize, String> {
     let (is_unedited, deployment) = (seed.is_multiple_of(UNEDITED_INTERVAL), seed % 3);
     let timeout = if is_unedited { 10 * MINUTE } else { 2 * SECOND };
     let setup = Setup { is_relays: deployment == 2, is_unedited, timeout, started: Cell::new(0) };
-    let (namespaces, mut random) = (setup.namespaces(), Random::new(seed).branch(11));
+    let mut settings = settings::variables(&setup.namespaces(), setup.is_relays);
+    settings.extend((!setup.is_relays).then(|| "WRS_DATA_DIR=data".to_owned()));
+    let root = Random::new(seed);
     let (name, servers): (_, Box<dyn Servers>) = match deployment {
-        0 => ("a node", Box::new(servers::nodes(1, &namespaces, seed))),
-        1 => ("a cluster", Box::new(servers::nodes(3, &namespaces, seed))),
-        _ => ("relays", Box::new(Relays::start(&namespaces, &mut random))),
+        0 => ("a node", Box::new(staged::start(1, &settings, seed)?)),
+        1 => ("a cluster", Box::new(staged::start(3, &settings, seed)?)),
+        _ => ("relays", Box::new(Relays::start(2, redis::Kind::Single, 0, settings, root.branch(12)))),
     };
-    let (stage, evictions) =
-        (Stage::new(servers, random, if is_unedited { 250 * MILLI } else { 50 * MILLI }), Cell::new(0));
-    let result = stage.run(users(&stage, &setup, &evictions));
+    let stage = Stage::new(servers, root.branch(11));
+    let evictions = Cell::new(0);
+    let result = Scheduler::new(&stage).run(users(&stage, &setup, &evictions));
     result.map_err(|reason| format!("seed {seed} on {name} at {:.3} s: {reason}", stage.now() as f64 / 1e9))?;
     Ok(evictions.get())
 }

@@ -5,21 +5,15 @@ use std::cell::Cell;
 use serde_json::{Value, json};
 
 use super::Setup;
-use super::stage::{RESPONSE_TIME_MAX, Received, Stage};
-use super::waiters::{Kind, Outcome, Waiter, text};
+use super::waiters::{Kind, Outcome, Waiter};
 use crate::shared_sim::connection::API_TOKEN;
 use crate::sim::{MILLI, SECOND};
+use crate::stage::{RESPONSE_TIME_MAX, Received, Stage, ensure, text};
 
 /// A request takes at most this long to reach a channel that exists.
 const DELAY_MAX: u64 = 400 * MILLI;
 /// An unused channel is deleted at most this long after its timeout.
 const EXPIRY_TIME_MAX: u64 = 1_500 * MILLI;
-
-/// A time that is close to `time`, where a request can meet a step of an expiry.
-pub(super) fn around(stage: &Stage, time: u64) -> u64 {
-    let scale = stage.pick(&[MILLI / 10, MILLI, 5 * MILLI, 30 * MILLI]);
-    time - scale + stage.below(4 * scale)
-}
 
 /// Returns the receipt's cursor.
 async fn publish(stage: &Stage, channel: &str, message: &str) -> Result<Value, String> {
@@ -56,8 +50,9 @@ pub(super) async fn wait(
     setup.started.set(setup.started.get() + usize::from(channel.starts_with("few")));
     let describe = format!("GET /channels/{channel}");
     let before = stage.call(&describe, "").await?;
-    check_silence(&mut waiter, around(stage, started + stage.pick(&setup.timers()))).await?;
+    check_silence(&mut waiter, stage.around(started + stage.pick(&setup.timers()))).await?;
     if kind == Kind::Publisher && setup.is_relays && setup.is_unedited {
+        // Permitted by docs/shared.md#how-long-a-shared-channel-exists: the engine removes a history that has only a silent publisher.
         return Ok(());
     } else if kind == Kind::Publisher {
         let (before, after) = (&before["data"]["cursor"], &stage.call(&describe, "").await?["data"]["cursor"]);
@@ -81,6 +76,7 @@ pub(super) async fn crowd(stage: &Stage, setup: &Setup, waiters: usize, eviction
             };
             statuses.push(stage.request(&line, "").await?.0);
         }
+        // Permitted by docs/channels.md#at-the-limit: a creation gets 503 if no channel can be evicted.
         ensure!(statuses.iter().all(|status| matches!(status, 200 | 503)), "new channels got {statuses:?}");
         evictions.set(evictions.get() + statuses.iter().filter(|status| number > 1 && **status == 200).count());
         stage.sleep_until(stage.now() + 1_100 * MILLI).await;
@@ -129,7 +125,7 @@ pub(super) async fn return_at_expiry(stage: &Stage, setup: &Setup, how: Return, 
     }
     let (post, describe) =
         (format!("POST /channels/{channel}/messages{query}"), format!("GET /channels/{channel}{query}"));
-    let at = around(stage, stage.now() + setup.timeout);
+    let at = stage.around(stage.now() + setup.timeout);
     stage.call(&post, "message-first").await?;
     let cursor = if let Return::Multiplexed = how {
         publish_multiplexed(stage, name, at).await?
@@ -142,6 +138,7 @@ pub(super) async fn return_at_expiry(stage: &Stage, setup: &Setup, how: Return, 
         stage.sleep_until(at).await;
         match stage.request(&post, "message-second").await? {
             (200, mut receipt) => receipt["data"]["cursor"].take(),
+            // Permitted by docs/channels.md#when-channels-expire: an id ends with its channel.
             (404, _) if channel != name => return check_deleted(stage, &describe).await,
             (status, body) => return Err(format!("its publish got {status}: {body}")),
         }
@@ -150,7 +147,7 @@ pub(super) async fn return_at_expiry(stage: &Stage, setup: &Setup, how: Return, 
     stage.sleep_until(at + setup.timeout - DELAY_MAX).await;
     let (status, body) = stage.request(&describe, "").await?;
     ensure!(status == 200 && body["data"]["cursor"] == cursor, "its message {cursor} was confirmed, but later: {body}");
-    // On relays, the timeout deletes no history.
+    // Permitted by docs/shared.md#how-long-a-shared-channel-exists: on relays, the timeout deletes no history.
     if !setup.is_relays {
         stage.sleep_until(confirmed + setup.timeout + EXPIRY_TIME_MAX).await;
         check_deleted(stage, &describe).await?;

@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::stage::{Connection, RESPONSE_TIME_MAX, Received, Stage};
 use crate::kit::jwt;
 use crate::kit::node::START;
 use crate::shared_sim::connection::{API_TOKEN, SECRET};
 use crate::sim::MILLI;
+use crate::stage::{Connection, RESPONSE_TIME_MAX, Received, Stage, ensure, text};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
@@ -44,10 +44,6 @@ pub(super) struct Waiter<'a> {
     cursor: String,
     /// `None` between two requests.
     connection: Option<Connection<'a>>,
-}
-
-pub(super) fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
 }
 
 impl<'a> Waiter<'a> {

@@ -20,5 +20,6 @@ mod recheck_simulation;
 mod recovery_simulation;
 mod retention_simulation;
 mod shared_simulation;
+mod swarm_simulation;
 mod waiting_simulation;
 mod wildcard_simulation;

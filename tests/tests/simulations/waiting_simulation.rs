@@ -18,12 +18,6 @@ fn waiting_changes_nothing() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn a_crash_during_an_expiry_loses_no_confirmed_publish() {
-    replay::run_in_parallel(&replay::seeds(0..2, 0..300), waiting_sim::crash::run);
-}
-
-#[test]
-#[ignore = "long: scripts/test-long"]
 fn the_simulator_notices_each_mutant() {
     for (mutant, _) in OF_WAITING {
         switch_on(Some(*mutant));

@@ -1,0 +1,153 @@
+//! A node or a cluster as the [`Servers`] of a stage.
+
+use wrs_core::access::Reload;
+use wrs_core::config::Config;
+use wrs_core::host::{Machine, perform};
+
+use super::data_directory::DiskHealth;
+use super::driven::{self, Call};
+use super::net::End;
+use super::plan::{Aim, Plan, pick};
+use super::state::{Event, SimHost};
+use super::world::World;
+use crate::sim::{MILLI, Partition, Random};
+use crate::stage::servers::{Endpoint, Failure, Servers};
+
+/// Starts nodes with the default timings, on links and disks that take time. `settings` have the form `NAME=value`.
+pub(crate) fn start(count: usize, settings: &[String], seed: u64) -> Result<World, String> {
+    let root = Random::new(seed);
+    let random = &mut root.branch(8);
+    let aim = Aim { lag_us: pick(random, &[0, 500, 4_000]), ..Aim::default() };
+    let drawn = Plan::of(seed, aim, &mut root.branch(1));
+    let Config { startup_delay_max, list_chunk, snapshot_length, .. } = drawn.config;
+    let plan = driven::plan(drawn, count, &settings.iter().map(String::as_str).collect::<Vec<_>>())?;
+    let plan = Plan {
+        shards: (0..count).map(|_| pick(random, &[1, 1, 2, 2, 3])).collect(),
+        config: Config { startup_delay_max, list_chunk, snapshot_length, ..plan.config },
+        ..plan
+    };
+    wrs_storage::steps::set_small(false);
+    driven::form(plan)
+}
+
+impl World {
+    fn is_client_open(&self, client: usize) -> bool {
+        let ends = &self.state.connections[self.state.model.clients[client].conn_index].ends;
+        matches!(ends[0], End::Client(_))
+    }
+
+    /// The other nodes may not notice a power cut. The clients do, as they would behind a load balancer.
+    fn kill_and_notify_clients(&mut self, slot: usize) {
+        for client in self.state.recorded.keys().copied().collect::<Vec<_>>() {
+            let client = &self.state.model.clients[client];
+            if client.slot == slot {
+                self.state.close_end(client.conn_index, 1, false);
+            }
+        }
+        let is_power_cut = self.state.random.coin();
+        self.stop(slot, is_power_cut, is_power_cut);
+    }
+}
+
+impl Servers for World {
+    fn count(&self) -> usize {
+        self.state.plan.slots
+    }
+
+    fn now(&self) -> u64 {
+        self.state.now()
+    }
+
+    fn run_until_input(&mut self, time: u64) -> Result<Vec<usize>, String> {
+        while self.now() < time && self.readable_clients.is_empty() && !self.has_violation() {
+            if self.state.agenda.next_at().is_none_or(|at| at > time) {
+                self.state.agenda.at(time, Event::Idle);
+            }
+            self.step();
+        }
+        let ready = std::mem::take(&mut self.readable_clients).into_iter().collect();
+        self.state.model.violation.clone().map_or(Ok(ready), Err)
+    }
+
+    fn connect(&mut self, server: usize) -> Option<usize> {
+        let shard = self.state.random.below(self.state.plan.shards[server].into()) as usize;
+        let client = self.connect_at(server, shard, true)?;
+        self.state.recorded.insert(client, Vec::new());
+        Some(client)
+    }
+
+    fn send(&mut self, connection: usize, bytes: Vec<u8>) {
+        if self.is_client_open(connection) {
+            self.state.client_sends(connection, bytes);
+        }
+    }
+
+    fn receive(&mut self, connection: usize) -> Option<Vec<u8>> {
+        let bytes = std::mem::take(self.state.recorded.get_mut(&connection)?);
+        (!bytes.is_empty() || self.is_client_open(connection)).then_some(bytes)
+    }
+
+    fn disconnect(&mut self, connection: usize) {
+        if self.is_client_open(connection) {
+            self.state.disconnect(connection);
+        }
+    }
+
+    fn serve_calls(&mut self, endpoint: &mut Endpoint) {
+        for Call { slot, pid, shard, id, request } in self.state.calls.replace(Vec::new()).unwrap_or_default() {
+            let delay = self.state.random.below(50 * MILLI);
+            let outcome = endpoint(&request);
+            self.state.agenda.after(delay, Event::UrlResponse { slot, pid, shard, call: id, outcome });
+        }
+    }
+
+    fn reload(&mut self, slot: usize, reload: &Reload) {
+        for shard in 0..self.processes[slot].len() {
+            self.processes[slot][shard].reload(self.state.local_time(slot), reload.clone(), &mut self.actions);
+            perform(&mut self.actions, &mut SimHost { slot, shard, state: &mut self.state });
+            self.state.wake(slot, shard);
+        }
+    }
+
+    fn fail(&mut self, slot: usize, failure: Failure, span: u64) {
+        let until = self.now() + span;
+        match failure {
+            _ if self.has_exited(slot) => {}
+            Failure::Kill => self.kill_and_notify_clients(slot),
+            Failure::Stop => self.send_sigterm(slot),
+            Failure::Freeze => self.pause_for(slot, span),
+            Failure::Isolate => {
+                for other in (0..self.count()).filter(|other| *other != slot) {
+                    self.state.network.set_broken(slot, other, true);
+                    self.state.network.set_broken(other, slot, true);
+                }
+            }
+            Failure::Partition => {
+                let to = (slot + 1) % self.count();
+                let kinds = [Partition::Mute(slot), Partition::Deafen(slot), Partition::Link { from: slot, to }];
+                self.state.network.partition(self.state.random.pick(&kinds).unwrap());
+            }
+            Failure::BreakLink => self.drop_link(slot),
+            Failure::HangShard => {
+                let shard = self.state.random.below(self.state.plan.shards[slot].into()) as usize;
+                self.hang_until(slot, shard, until);
+            }
+            Failure::HangStorage => self.state.storage[slot].hang_until(until),
+            Failure::Fill => self.set_disk_health(slot, DiskHealth::Full(0)),
+            Failure::PauseReplication | Failure::Failover => panic!("nodes have no {failure:?}"),
+        }
+    }
+
+    fn has_exited(&self, server: usize) -> bool {
+        !self.state.is_up(server)
+    }
+
+    fn heal(&mut self) {
+        self.state.network.heal();
+        self.state.resume_stalled_connections();
+        for slot in 0..self.count() {
+            self.heal_disk(slot);
+            self.start(slot);
+        }
+    }
+}

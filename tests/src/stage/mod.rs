@@ -1,0 +1,158 @@
+//! The clock, the random numbers and the connections of simulated users. Each user is a script that sees only bytes.
+
+/// Returns the formatted message as an error unless the condition holds.
+macro_rules! ensure {
+    ($condition:expr, $($message:tt)+) => {
+        if !$condition {
+            return Err(format!($($message)+));
+        }
+    };
+}
+pub(crate) use ensure;
+
+mod connection;
+mod relays;
+mod scheduler;
+pub(crate) mod servers;
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::future::poll_fn;
+use std::task::Poll;
+
+use serde_json::Value;
+
+use crate::kit::client::upgrade;
+use crate::shared_sim::connection::API_TOKEN;
+use crate::sim::{MILLI, Random, SECOND};
+pub(crate) use connection::{ABORTED, Connection, Received};
+pub(crate) use relays::Relays;
+pub(crate) use scheduler::{Scheduler, Script};
+use servers::Servers;
+
+/// An error describes the invariant that was violated.
+pub(crate) type Check<T = ()> = Result<T, String>;
+
+/// No response of a healthy server takes longer, apart from its `wait`.
+pub(crate) const RESPONSE_TIME_MAX: u64 = 8 * SECOND;
+
+/// A script continues at a time, or earlier if a connection has input.
+#[derive(Clone, Copy, Default)]
+struct Wait {
+    until: u64,
+    connection: Option<usize>,
+}
+
+pub(crate) struct Stage {
+    servers: RefCell<Box<dyn Servers>>,
+    random: RefCell<Random>,
+    /// That of the script that has just been polled.
+    wait: Cell<Wait>,
+    is_traced: bool,
+}
+
+pub(crate) fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+/// Builds a request. `line` is its method and target, and `headers` are further header lines.
+pub(crate) fn http_request(line: &str, token: &str, headers: &str, body: &str) -> String {
+    let length = body.len();
+    format!(
+        "{line} HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
+    )
+}
+
+impl Stage {
+    pub(crate) fn new(servers: Box<dyn Servers>, random: Random) -> Self {
+        let is_traced = std::env::var_os("WRS_SIM_TRACE").is_some();
+        Stage { servers: RefCell::new(servers), random: RefCell::new(random), wait: Cell::default(), is_traced }
+    }
+
+    pub(crate) fn servers(&self) -> RefMut<'_, Box<dyn Servers>> {
+        self.servers.borrow_mut()
+    }
+
+    pub(crate) fn now(&self) -> u64 {
+        self.servers.borrow().now()
+    }
+
+    pub(crate) fn trace(&self, line: impl FnOnce() -> String) {
+        if self.is_traced {
+            eprintln!("{:.6} stage: {}", self.now() as f64 / 1e9, line());
+        }
+    }
+
+    pub(crate) fn below(&self, bound: u64) -> u64 {
+        self.random.borrow_mut().below(bound)
+    }
+
+    pub(crate) fn pick<T: Copy>(&self, choices: &[T]) -> T {
+        *self.random.borrow_mut().pick(choices).unwrap()
+    }
+
+    pub(crate) fn any_server(&self) -> usize {
+        self.below(self.servers().count() as u64) as usize
+    }
+
+    /// A time that is close to `time`, where a request can meet a step of an expiry.
+    pub(crate) fn around(&self, time: u64) -> u64 {
+        let scale = self.pick(&[MILLI / 10, MILLI, 5 * MILLI, 30 * MILLI]);
+        time - scale + self.below(4 * scale)
+    }
+
+    async fn suspend(&self, wait: Wait) {
+        self.wait.set(wait);
+        let mut has_waited = false;
+        poll_fn(|_| if std::mem::replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending }).await
+    }
+
+    pub(crate) async fn sleep_until(&self, until: u64) {
+        self.suspend(Wait { until, connection: None }).await
+    }
+
+    pub(crate) async fn sleep(&self, span: u64) {
+        self.sleep_until(self.now() + span).await
+    }
+
+    /// Returns `None` if the server refuses the connection.
+    pub(crate) fn connect(&self, server: usize) -> Option<Connection<'_>> {
+        let number = self.servers().connect(server)?;
+        self.trace(|| format!("{number} connects to server {server}"));
+        Some(Connection::new(self, number))
+    }
+
+    fn open(&self, request: String) -> Connection<'_> {
+        let connection = self.connect(self.any_server()).expect("every server listens");
+        connection.write(request);
+        connection
+    }
+
+    /// Sends a request with the API token to any server, all of which must be running. `line` is its method and target.
+    pub(crate) fn send(&self, line: &str, body: &str) -> Connection<'_> {
+        self.open(http_request(line, API_TOKEN, "", body))
+    }
+
+    /// Returns the status and the body of the response.
+    pub(crate) async fn request(&self, line: &str, body: &str) -> Check<(u16, Value)> {
+        match self.send(line, body).next(self.now() + RESPONSE_TIME_MAX).await {
+            Some(Received::Response(status, body)) => Ok((status, body)),
+            other => Err(format!("{line} got {other:?}")),
+        }
+    }
+
+    /// Like [`Stage::request`], for a request that must succeed.
+    pub(crate) async fn call(&self, line: &str, body: &str) -> Check<Value> {
+        match self.request(line, body).await? {
+            (200 | 201, body) => Ok(body),
+            (status, body) => Err(format!("{line} got {status}: {body}")),
+        }
+    }
+
+    pub(crate) async fn websocket(&self, target: &str, token: &str) -> Check<Connection<'_>> {
+        let mut socket = self.open(upgrade(target, &format!("Authorization: Bearer {token}\r\n")));
+        match socket.next(self.now() + RESPONSE_TIME_MAX).await {
+            Some(Received::Response(101, _)) => Ok(socket),
+            other => Err(format!("the handshake for {target} got {other:?}")),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Runs scripts, which are futures, on the simulated clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+use super::{Check, Stage, Wait};
+
+pub(crate) type Script<'a> = Pin<Box<dyn Future<Output = Check> + 'a>>;
+
+/// Dropping it ends the remaining scripts, and closes their connections.
+pub(crate) struct Scheduler<'a> {
+    stage: &'a Stage,
+    /// `None` once a script has ended.
+    scripts: Vec<Option<(Script<'a>, Wait)>>,
+    /// When each script continues at the latest.
+    timers: BTreeSet<(u64, usize)>,
+    /// The script that waits for each connection.
+    readers: BTreeMap<usize, usize>,
+}
+
+impl<'a> Scheduler<'a> {
+    pub(crate) fn new(stage: &'a Stage) -> Self {
+        Scheduler { stage, scripts: Vec::new(), timers: BTreeSet::new(), readers: BTreeMap::new() }
+    }
+
+    /// Adds a script that runs in the background of [`Scheduler::run`].
+    pub(crate) fn spawn(&mut self, script: impl Future<Output = Check> + 'a) {
+        self.timers.insert((0, self.scripts.len()));
+        self.scripts.push(Some((Box::pin(script), Wait::default())));
+    }
+
+    /// Runs until these scripts have ended, or until any script fails.
+    pub(crate) fn run(&mut self, scripts: impl IntoIterator<Item = impl Future<Output = Check> + 'a>) -> Check {
+        let first = self.scripts.len();
+        scripts.into_iter().for_each(|script| self.spawn(script));
+        for awaited in first..self.scripts.len() {
+            while self.scripts[awaited].is_some() {
+                self.step()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn step(&mut self) -> Check {
+        let (time, index) = *self.timers.first().expect("every script has a timer");
+        if time <= self.stage.now() {
+            return self.poll(index);
+        }
+        let ready = self.stage.servers().run_until_input(time)?;
+        for connection in ready {
+            if let Some(index) = self.readers.get(&connection) {
+                self.poll(*index)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn poll(&mut self, index: usize) -> Check {
+        let (mut script, wait) = self.scripts[index].take().expect("only running scripts wait");
+        self.timers.remove(&(wait.until, index));
+        if let Some(connection) = wait.connection {
+            self.readers.remove(&connection);
+        }
+        if let Poll::Ready(result) = script.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return result;
+        }
+        let wait = self.stage.wait.get();
+        self.timers.insert((wait.until, index));
+        self.readers.extend(wait.connection.map(|connection| (connection, index)));
+        self.scripts[index] = Some((script, wait));
+        Ok(())
+    }
+}

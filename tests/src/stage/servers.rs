@@ -1,0 +1,66 @@
+//! The interface to a simulated deployment: a node, a cluster or relays.
+
+use wrs_core::access::Reload;
+use wrs_core::host::{UrlRequest, UrlResponse};
+
+/// What can happen to one server. Some failures exist only for nodes, and some only for relays.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Failure {
+    /// `SIGKILL` or a power cut.
+    Kill,
+    /// `SIGTERM`.
+    Stop,
+    /// `SIGSTOP`.
+    Freeze,
+    /// It loses the other nodes or the engine, but not its clients.
+    Isolate,
+    /// Only some directions between a node and the others fail.
+    Partition,
+    /// One of its connections to other nodes or to the engine is lost.
+    BreakLink,
+    HangShard,
+    /// A node's storage thread stands still.
+    HangStorage,
+    /// A node's data directory, or the engine, refuses writes.
+    Fill,
+    /// The engine's replicas get no further writes.
+    PauseReplication,
+    /// The engine's replicas take over.
+    Failover,
+}
+
+/// Responds to a server's outgoing request.
+pub(crate) type Endpoint<'a> = dyn FnMut(&UrlRequest) -> Result<UrlResponse, String> + 'a;
+
+/// Servers with a common clock. Times are in nanoseconds. Servers and connections are numbered, and a restarted server keeps its number.
+pub(crate) trait Servers {
+    fn count(&self) -> usize;
+
+    fn now(&self) -> u64;
+
+    /// Runs until `time` at the latest, and returns the connections that have received something or have ended.
+    fn run_until_input(&mut self, time: u64) -> Result<Vec<usize>, String>;
+
+    /// Connects to any shard of a server. Returns `None` if the connection is refused.
+    fn connect(&mut self, server: usize) -> Option<usize>;
+
+    fn send(&mut self, connection: usize, bytes: Vec<u8>);
+
+    /// Takes what has arrived. Returns `None` once the connection has ended, and everything was taken.
+    fn receive(&mut self, connection: usize) -> Option<Vec<u8>>;
+
+    fn disconnect(&mut self, connection: usize);
+
+    /// Passes the waiting outgoing requests to their endpoint.
+    fn serve_calls(&mut self, endpoint: &mut Endpoint);
+
+    fn reload(&mut self, server: usize, reload: &Reload);
+
+    /// Freezes and hangs end after `span`, and the other failures with [`Servers::heal`].
+    fn fail(&mut self, server: usize, failure: Failure, span: u64);
+
+    fn has_exited(&self, server: usize) -> bool;
+
+    /// Repairs the network and the stores, and starts the servers that have exited. It restarts no running server.
+    fn heal(&mut self);
+}

@@ -1,0 +1,104 @@
+//! Subscribers who are banned during a fault, and keep trying to return.
+//!
+//! Invariants: a user receives no message that is sent after the confirmed ban, and in the end every server refuses the user. A ban
+//! that a node or a cluster has refused has no effect.
+
+use std::cell::RefCell;
+
+use serde_json::json;
+
+use super::channel::Channel;
+use super::faults::Round;
+use super::plan::Deployment;
+use super::readers::sign;
+use super::subscription::{Subscription, Transport};
+use super::{App, PATIENCE, RECOVERY_MAX, Response};
+use crate::sim::SECOND;
+use crate::stage::{Check, Scheduler, ensure, http_request};
+
+struct Ban {
+    token: String,
+    response: Option<Response>,
+}
+
+#[derive(Default)]
+pub(super) struct Bans(RefCell<Vec<Ban>>);
+
+impl Bans {
+    pub(super) fn race<'a>(&'a self, app: &'a App, scheduler: &mut Scheduler<'a>, channel: &'a Channel, round: Round) {
+        let number = self.0.borrow().len();
+        let user = format!("guest-{number}");
+        self.0.borrow_mut().push(Ban { token: sign(&user, channel), response: None });
+        scheduler.spawn(self.subscribe(app, channel, number, round));
+        scheduler.spawn(async move {
+            app.stage.sleep_until(round.racing_time(app)).await;
+            let body = json!({"user": user, "ban": -1}).to_string();
+            let response = app.manage(app.stage.any_server(), "POST /revocations", &body, RECOVERY_MAX).await;
+            ensure!(matches!(response.status, 200 | 201) || response.has_failed(), "a ban got {response:?}");
+            self.0.borrow_mut()[number].response = Some(response);
+            Ok(())
+        });
+    }
+
+    /// From when a ban applies on all servers.
+    fn enforced_at(&self, app: &App, number: usize) -> Option<u64> {
+        // Permitted by docs/shared.md#shared-revocations: other relays follow later, and notice a silent connection within 2 seconds.
+        let delay = if app.plan.deployment == Deployment::Relays { 2 * SECOND } else { 0 };
+        let bans = self.0.borrow();
+        bans[number]
+            .response
+            .as_ref()
+            .filter(|response| !response.has_failed())
+            .map(|response| response.span.end + delay)
+    }
+
+    async fn subscribe(&self, app: &App, channel: &Channel, number: usize, round: Round) -> Check {
+        let stage = &app.stage;
+        let token = self.0.borrow()[number].token.clone();
+        let until = round.start + round.span + 10 * SECOND;
+        while stage.now() < until {
+            let transport = stage.pick(&[Transport::Multiplexed, Transport::Lines, Transport::Events]);
+            let server = channel.spec.home.unwrap_or_else(|| round.racing_server(app));
+            let mut subscription = Subscription::start(stage, server, transport, channel.address(), &token, None);
+            while let Ok(frame) = subscription.next(until).await {
+                if frame["event"].is_null() {
+                    let message = channel.ledger().see(&frame)?;
+                    let sent = channel.ledger().sent_at(message);
+                    ensure!(
+                        self.enforced_at(app, number).is_none_or(|at| sent <= at),
+                        "guest-{number} is banned, but got {frame}"
+                    );
+                }
+            }
+            drop(subscription);
+            stage.sleep(stage.below(4 * SECOND)).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check(&self, app: &App, server: usize, deadline: u64) -> Check {
+        let count = self.0.borrow().len();
+        for number in 0..count {
+            let is_confirmed = self.enforced_at(app, number).is_some_and(|at| at < app.stage.now());
+            // Permitted by docs/errors.md#status-codes: on relays, a revocation may have happened despite a 503.
+            let is_refused = app.plan.deployment != Deployment::Relays
+                && self.0.borrow()[number].response.as_ref().is_some_and(Response::is_refused);
+            let request = http_request("GET /channels/other:room/messages", &self.0.borrow()[number].token, "", "");
+            let attempt = async || {
+                let response = app.exchange(server, request.clone(), PATIENCE).await;
+                if response.has_failed() {
+                    return Ok(Err(format!("guest-{number} gets {response:?}")));
+                }
+                let is_right = if response.body["code"] == "token-revoked" { !is_refused } else { !is_confirmed };
+                ensure!(
+                    is_right,
+                    "guest-{number} gets {response:?} on server {server} after {:?}",
+                    self.0.borrow()[number].response
+                );
+                Ok(Ok(()))
+            };
+            app.eventually(deadline, attempt).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,192 @@
+//! The faults. Each round causes one, heals it, and waits until the servers report that they have recovered.
+
+use super::plan::{Deployment, HISTORY_SIZE, Usage};
+use super::{App, PATIENCE, RECOVERY_MAX};
+use crate::shared_sim::differential::settings;
+use crate::sim::{MILLI, SECOND};
+use crate::stage::Check;
+use crate::stage::servers::Failure;
+
+/// The survivors of one server's failure serve all channels after this time, which allows for an eviction and two tied elections.
+pub(super) const TAKEOVER_MAX: u64 = 15 * SECOND;
+/// They lie around the times after which a node is evicted, and after which it closes its clients.
+const SPANS: [u64; 6] = [10 * MILLI, SECOND, 3 * SECOND, 6 * SECOND, 11 * SECOND, TAKEOVER_MAX + PATIENCE];
+const LONG_SPAN: u64 = 11 * 60 * SECOND;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Fault {
+    One(Failure),
+    All(Failure),
+    /// One server after another, each once the previous one has recovered. With `Stop`, that is a rolling restart.
+    Each(Failure),
+    /// One server is killed again whenever it has started.
+    CrashLoop,
+    /// Any failures of any servers, without time to recover.
+    Storm,
+    /// The engine fails over to replicas that lack the newest writes.
+    LossyFailover,
+    /// The servers load edited namespaces.
+    Reload,
+    /// The webhooks' endpoint is down.
+    Endpoint,
+}
+
+impl Fault {
+    pub(super) fn all_of(deployment: Deployment) -> Vec<Fault> {
+        use Failure::*;
+        use Fault::*;
+        let common = [All(Kill), All(Stop), All(Freeze), One(Fill), CrashLoop, Storm, Reload, Endpoint];
+        let nodes = [One(HangShard), One(HangStorage)];
+        let several = [One(Kill), One(Freeze), One(Isolate), One(BreakLink), All(Isolate), Each(Isolate), Each(Stop)];
+        match deployment {
+            Deployment::Node => [&common[..], &nodes].concat(),
+            Deployment::Cluster => [&common[..], &nodes, &several, &[One(Partition)]].concat(),
+            Deployment::Relays => [&common[..], &several, &[One(Failover), LossyFailover]].concat(),
+        }
+    }
+
+    /// Whether it affects a node's disk, or a cluster without disks would lose its channels in it.
+    pub(super) fn needs_data_dir(self) -> bool {
+        use Failure::*;
+        matches!(self, Fault::All(Kill | Stop) | Fault::One(Fill | HangStorage) | Fault::Storm)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Round {
+    pub(super) fault: Fault,
+    pub(super) victim: usize,
+    pub(super) start: u64,
+    pub(super) span: u64,
+}
+
+impl Round {
+    pub(super) fn draw(app: &App, fault: Fault) -> Round {
+        let stage = &app.stage;
+        let earliest = stage.now() + SECOND;
+        // Half of the faults meet the expiry of a channel.
+        let expiring = app.channels.iter().filter(|channel| channel.spec.usage == Usage::Expiring);
+        let expiry = expiring.map(|channel| channel.kept_until()).filter(|time| *time > earliest).min();
+        let start = match expiry.filter(|_| stage.below(2) == 0) {
+            Some(expiry) => stage.around(expiry) + stage.below(20 * MILLI),
+            None => earliest + stage.below(2 * SECOND),
+        };
+        let is_long = app.plan.is_long && app.timeline.is_empty() && matches!(fault, Fault::One(_) | Fault::All(_));
+        let span = if is_long { LONG_SPAN } else { stage.pick(&SPANS) };
+        Round { fault, victim: stage.any_server(), start, span: span + stage.below(span.min(SECOND)) }
+    }
+
+    /// A time at which a request meets the start of the fault, its end, or what happens in between.
+    pub(super) fn racing_time(self, app: &App) -> u64 {
+        let stage = &app.stage;
+        match stage.below(4) {
+            0 => self.start + stage.below(self.span + 3 * SECOND),
+            1 => stage.around(self.start + self.span),
+            _ => self.start - stage.below(stage.pick(&[MILLI / 2, 3 * MILLI, 30 * MILLI])),
+        }
+    }
+
+    pub(super) fn racing_server(self, app: &App) -> usize {
+        app.stage.pick(&[self.victim, app.stage.any_server()])
+    }
+
+    /// Whether one server of several is away for long enough that the others must have taken over.
+    pub(super) fn must_survivors_serve(self) -> bool {
+        matches!(self.fault, Fault::One(Failure::Kill | Failure::Freeze | Failure::Isolate)) && self.span > TAKEOVER_MAX
+    }
+
+    pub(super) async fn run(self, app: &App) -> Check {
+        let stage = &app.stage;
+        stage.sleep_until(self.start).await;
+        app.timeline.begin(self, app.plan.deployment);
+        match self.fault {
+            Fault::One(failure) => suffer(app, &[self.victim], failure, self.span).await?,
+            Fault::All(failure) => suffer(app, &app.servers().collect::<Vec<_>>(), failure, self.span).await?,
+            Fault::Each(failure) => {
+                for server in app.servers() {
+                    suffer(app, &[(self.victim + server) % app.plan.servers], failure, self.span).await?;
+                    await_recovery(app).await?;
+                }
+            }
+            Fault::CrashLoop => {
+                for _ in 0..4 {
+                    suffer(app, &[self.victim], Failure::Kill, stage.below(self.span / 4)).await?;
+                    stage.sleep(stage.below(4 * SECOND)).await;
+                }
+            }
+            Fault::Storm => {
+                for _ in 0..6 {
+                    let failure = stage.pick(&[Failure::Kill, Failure::Freeze, Failure::Isolate, Failure::BreakLink]);
+                    fail(app, stage.any_server(), failure, stage.below(self.span));
+                    stage.sleep(stage.below(self.span / 2)).await;
+                    if stage.below(2) == 0 {
+                        heal(app);
+                    }
+                }
+                heal(app);
+            }
+            Fault::LossyFailover => {
+                fail(app, self.victim, Failure::PauseReplication, 0);
+                stage.sleep(self.span).await;
+                suffer(app, &[self.victim], Failure::Failover, 0).await?;
+            }
+            Fault::Reload => {
+                let namespaces = app.plan.namespaces(HISTORY_SIZE - stage.below(HISTORY_SIZE / 2));
+                let reload = settings::reload(&namespaces, app.plan.deployment == Deployment::Relays);
+                for server in app.servers() {
+                    stage.servers().reload(server, &reload);
+                    stage.sleep(self.span / 4).await;
+                }
+            }
+            // The endpoint reads the timeline.
+            Fault::Endpoint => stage.sleep(self.span).await,
+        }
+        await_recovery(app).await?;
+        app.timeline.end(stage.now());
+        Ok(())
+    }
+}
+
+fn fail(app: &App, server: usize, failure: Failure, span: u64) {
+    app.stage.trace(|| format!("fault: {failure:?} of server {server} for {} ms", span / MILLI));
+    app.stage.servers().fail(server, failure, span);
+}
+
+fn heal(app: &App) {
+    app.stage.trace(|| "fault: healed".to_owned());
+    app.stage.servers().heal();
+}
+
+async fn suffer(app: &App, servers: &[usize], failure: Failure, span: u64) -> Check {
+    for server in servers {
+        fail(app, *server, failure, span);
+    }
+    app.stage.sleep(span).await;
+    if failure == Failure::Stop {
+        let have_exited = async || {
+            let running = servers.iter().find(|server| !app.stage.servers().has_exited(**server));
+            Ok(running.map_or(Ok(()), |server| Err(format!("server {server} has not stopped"))))
+        };
+        app.eventually(app.stage.now() + RECOVERY_MAX, have_exited).await?;
+    }
+    heal(app);
+    Ok(())
+}
+
+/// Waits as the manual tells an operator to, before the next node is restarted.
+async fn await_recovery(app: &App) -> Check {
+    let lines: &[_] = match app.plan.deployment {
+        Deployment::Cluster => &["GET /readyz", "GET /cluster/can-stop"],
+        _ => &["GET /readyz"],
+    };
+    let are_ready = async || {
+        for (server, line) in app.servers().flat_map(|server| lines.iter().map(move |line| (server, line))) {
+            let response = app.manage(server, line, "", PATIENCE).await;
+            if response.status != 200 {
+                return Ok(Err(format!("{line} on server {server} gets {response:?}")));
+            }
+        }
+        Ok(Ok(()))
+    };
+    app.eventually(app.stage.now() + RECOVERY_MAX, are_ready).await
+}

@@ -1,0 +1,179 @@
+//! What clients have published to a channel, and what any of them has received.
+//!
+//! Invariants: all clients agree on the message at each cursor. A message is stored once, after those that were confirmed before it was
+//! sent, and before the end of its stream. A refused message never appears.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use serde_json::Value;
+
+use crate::stage::{Check, ensure};
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Cursor {
+    /// It changes when the history is reset, or the channel is created again.
+    pub(super) generation: String,
+    pub(super) offset: u64,
+}
+
+impl Cursor {
+    pub(super) fn parse(value: &Value) -> Option<Cursor> {
+        let (generation, offset) = value.as_str()?.rsplit_once('-')?;
+        Some(Cursor { generation: generation.to_owned(), offset: offset.parse().ok()? })
+    }
+
+    pub(super) fn follows(&self, previous: &Cursor) -> bool {
+        self.generation == previous.generation && self.offset == previous.offset + 1
+    }
+}
+
+impl std::fmt::Display for Cursor {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{}-{}", self.generation, self.offset)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Receipt {
+    pub(super) message: usize,
+    pub(super) cursor: Cursor,
+    /// From the first attempt until the confirmation.
+    pub(super) span: Range<u64>,
+}
+
+/// Who has received a message.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Consumer {
+    Reader(usize),
+    Webhook(usize),
+    Feed,
+    Wildcard,
+    /// Any worker or webhook of a queue.
+    Workers,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// The channel's name, with which its messages start.
+    name: String,
+    /// When each message was first sent.
+    sent: Vec<u64>,
+    receipts: Vec<Receipt>,
+    refused: BTreeSet<usize>,
+    seen: BTreeSet<usize>,
+    stored: BTreeMap<Cursor, usize>,
+    /// The cursor of the stream's end, in each generation that has one.
+    ends: BTreeSet<Cursor>,
+    delivered: BTreeSet<(Consumer, usize)>,
+    /// The highest offset that each consumer has received in each generation.
+    positions: BTreeMap<(Consumer, String), u64>,
+    /// When the ack of each task was confirmed.
+    acks: BTreeMap<Cursor, u64>,
+}
+
+impl Ledger {
+    pub(super) fn new(name: &str) -> Self {
+        Ledger { name: name.to_owned(), ..Ledger::default() }
+    }
+
+    /// Returns the number and the text of a new message.
+    pub(super) fn add_message(&mut self, now: u64) -> (usize, String) {
+        let message = self.sent.len();
+        self.sent.push(now);
+        (message, format!("{}/{message}", self.name))
+    }
+
+    pub(super) fn sent_at(&self, message: usize) -> u64 {
+        self.sent[message]
+    }
+
+    pub(super) fn receipts(&self) -> &[Receipt] {
+        &self.receipts
+    }
+
+    pub(super) fn confirm(&mut self, message: usize, cursor: Cursor, now: u64) -> Check {
+        self.receipts.push(Receipt { message, cursor: cursor.clone(), span: self.sent[message]..now });
+        self.store(message, cursor)
+    }
+
+    pub(super) fn refuse(&mut self, message: usize) {
+        self.refused.insert(message);
+    }
+
+    pub(super) fn record_end(&mut self, cursor: Cursor) {
+        self.ends.insert(cursor);
+    }
+
+    fn store(&mut self, message: usize, cursor: Cursor) -> Check {
+        let other = *self.stored.entry(cursor.clone()).or_insert(message);
+        ensure!(other == message, "the messages {other} and {message} of {} both have the cursor {cursor}", self.name);
+        Ok(())
+    }
+
+    /// Records a message object that any client has received, and returns the message's number.
+    pub(super) fn see(&mut self, object: &Value) -> Check<usize> {
+        let number =
+            object["data"].as_str().and_then(|text| text.strip_prefix(&self.name)?.strip_prefix('/')?.parse().ok());
+        let message = number.ok_or_else(|| format!("nobody has published {object} to {}", self.name))?;
+        self.seen.insert(message);
+        Cursor::parse(&object["cursor"]).map_or(Ok(()), |cursor| self.store(message, cursor))?;
+        Ok(message)
+    }
+
+    /// Like [`Ledger::see`]. Invariant: a message without a cursor arrives at most once.
+    pub(super) fn deliver(&mut self, consumer: Consumer, object: &Value) -> Check {
+        let message = self.see(object)?;
+        let is_new = self.delivered.insert((consumer, message));
+        ensure!(is_new || object["cursor"].is_string(), "{consumer:?} has received {object} twice");
+        Ok(())
+    }
+
+    /// Like [`Ledger::deliver`]. Invariant: a webhook or a feed skips no message, and repeats one only if `may_repeat` is set.
+    pub(super) fn deliver_in_order(&mut self, consumer: Consumer, object: &Value, may_repeat: bool) -> Check {
+        let Cursor { generation, offset } =
+            Cursor::parse(&object["cursor"]).ok_or(format!("{object} has no cursor"))?;
+        let position = self.positions.entry((consumer, generation)).or_insert(offset - 1);
+        let is_in_order = offset == *position + 1 || (may_repeat && offset <= *position);
+        ensure!(is_in_order, "{consumer:?} has received {object} after offset {position}");
+        *position = offset.max(*position);
+        self.deliver(consumer, object)
+    }
+
+    /// Invariant: a task gets no lease that was requested after its confirmed ack.
+    pub(super) fn lease(&mut self, task: &Value, requested: u64) -> Check {
+        let acked = Cursor::parse(&task["cursor"]).and_then(|cursor| self.acks.get(&cursor));
+        ensure!(acked.is_none_or(|acked| requested <= *acked), "{task} was leased after its ack");
+        self.see(task).map(drop)
+    }
+
+    pub(super) fn confirm_ack(&mut self, task: &Value, now: u64) {
+        self.acks.entry(Cursor::parse(&task["cursor"]).unwrap()).or_insert(now);
+    }
+
+    pub(super) fn has_delivered(&self, consumer: Consumer, message: usize) -> bool {
+        self.delivered.contains(&(consumer, message))
+    }
+
+    pub(super) fn check(&self) -> Check {
+        if let Some(message) = self.refused.intersection(&self.seen).next() {
+            return Err(format!("message {message} was refused, but a client has received it"));
+        }
+        let confirmed: BTreeMap<_, _> =
+            self.receipts.iter().map(|receipt| (&receipt.cursor, receipt.span.end)).collect();
+        let mut messages = BTreeSet::new();
+        let mut latest_sent = BTreeMap::new();
+        for (cursor, message) in &self.stored {
+            ensure!(messages.insert((&cursor.generation, message)), "message {message} is stored again at {cursor}");
+            let sent = latest_sent.entry(&cursor.generation).or_insert(0);
+            *sent = self.sent[*message].max(*sent);
+            ensure!(confirmed.get(cursor).is_none_or(|at| at >= sent), "a later message has overtaken {cursor}");
+        }
+        for end in &self.ends {
+            let others = self.stored.keys().chain(self.ends.iter().filter(|other| *other != end));
+            let later = others.filter(|cursor| cursor.generation == end.generation).find(|cursor| *cursor >= end);
+            ensure!(later.is_none(), "the stream has ended at {end}, but continues at {later:?}");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! The simulation of a whole application, in which all features meet all faults.
+//!
+//! A seed picks a deployment, and enables each feature and kind of fault with a probability of one half. The channels are used for longer
+//! than their timeouts before the first fault, and the load continues throughout. The checks know only what clients see, and when the
+//! faults happened. In the end, and without a restart, every channel must work through every server, and then expire.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `plan`, `coverage` | What a seed picks, and which features have met which faults |
+//! | `faults`, `timeline` | The faults, and what the manual permits after each |
+//! | `ledger`, `lifetime` | The checks of a channel's messages, and of its expiry |
+//! | `channel`, `subscription` | Requests and subscriptions, whose results go to those checks |
+//! | `publishers`, `readers`, `workers`, `webhooks`, `feed`, `wildcards`, `bans`, `names` | The users |
+//! | `ending` | The checks after the last fault |
+
+mod bans;
+mod channel;
+pub mod coverage;
+mod ending;
+mod faults;
+mod feed;
+mod ledger;
+mod lifetime;
+mod names;
+mod plan;
+mod publishers;
+mod readers;
+mod subscription;
+mod timeline;
+mod webhooks;
+mod wildcards;
+mod workers;
+
+use std::ops::Range;
+
+use serde_json::Value;
+
+use crate::sim::{MILLI, Random, SECOND};
+use crate::stage::{Check, Received, Scheduler, Stage, ensure, http_request};
+use channel::Channel;
+use coverage::Pair;
+use faults::Round;
+use plan::{Feature, Plan, Usage};
+use timeline::Timeline;
+
+/// After healing, everything must work again within this time.
+const RECOVERY_MAX: u64 = 60 * SECOND;
+/// How long a user waits for a response before trying again.
+const PATIENCE: u64 = 3 * SECOND;
+/// The status of a request that has got no response.
+const NO_RESPONSE: u16 = 0;
+/// The status of a request whose connection was refused.
+const NOT_SENT: u16 = 1;
+
+#[derive(Debug)]
+struct Response {
+    status: u16,
+    body: Value,
+    /// From sending the request until its outcome.
+    span: Range<u64>,
+}
+
+impl Response {
+    fn is_refused(&self) -> bool {
+        matches!(self.status, NOT_SENT | 503)
+    }
+
+    /// Whether the server has failed to decide the request.
+    fn has_failed(&self) -> bool {
+        self.is_refused() || matches!(self.status, NO_RESPONSE | 504)
+    }
+}
+
+/// What the scripts of a run share.
+struct App {
+    stage: Stage,
+    plan: Plan,
+    timeline: Timeline,
+    channels: Vec<Channel>,
+    feed: Option<feed::Feed>,
+    bans: bans::Bans,
+    names: names::Names,
+}
+
+impl App {
+    fn start(seed: u64) -> Check<App> {
+        let root = Random::new(seed);
+        let plan = Plan::draw(seed, &mut root.branch(20));
+        let stage = Stage::new(plan.start_servers(seed, root.branch(21))?, root.branch(22));
+        stage.trace(|| format!("{plan:?}"));
+        let channels = plan.channels.iter().cloned().map(Channel::new).collect();
+        let feed = feed::Feed::of(&plan);
+        let (timeline, bans, names) = Default::default();
+        Ok(App { stage, plan, timeline, channels, feed, bans, names })
+    }
+
+    fn servers(&self) -> Range<usize> {
+        0..self.plan.servers
+    }
+
+    async fn exchange(&self, server: usize, request: String, patience: u64) -> Response {
+        let sent = self.stage.now();
+        let Some(mut connection) = self.stage.connect(server) else {
+            return Response { status: NOT_SENT, body: Value::Null, span: sent..sent };
+        };
+        connection.write(request);
+        let (status, body) = match connection.next(sent + patience).await {
+            Some(Received::Response(status, body)) => (status, body),
+            _ => (NO_RESPONSE, Value::Null),
+        };
+        Response { status, body, span: sent..self.stage.now() }
+    }
+
+    /// Sends a request with the API token. `line` is its method and target.
+    async fn manage(&self, server: usize, line: &str, body: &str, patience: u64) -> Response {
+        self.exchange(server, http_request(line, crate::shared_sim::connection::API_TOKEN, "", body), patience).await
+    }
+
+    /// Repeats an attempt until it returns `Ok(Ok(()))`. The inner error says what is still missing, and the outer one ends the run.
+    async fn eventually(&self, deadline: u64, mut attempt: impl AsyncFnMut() -> Check<Check>) -> Check {
+        while let Err(missing) = attempt().await? {
+            ensure!(self.stage.now() < deadline, "no recovery: {missing}");
+            self.stage.sleep(500 * MILLI).await;
+        }
+        Ok(())
+    }
+
+    fn start_users<'a>(&'a self, scheduler: &mut Scheduler<'a>) {
+        for channel in &self.channels {
+            scheduler.spawn(publishers::publish_regularly(self, channel));
+            scheduler.spawn(channel.audit(self));
+            for (number, transport) in channel.spec.consumers.iter().enumerate() {
+                if channel.spec.has(Feature::Queue) {
+                    scheduler.spawn(workers::work(self, channel, *transport));
+                } else {
+                    scheduler.spawn(readers::follow(self, channel, number, *transport));
+                }
+            }
+        }
+        for namespace in self.plan.namespaces_with(Feature::Wildcard) {
+            scheduler.spawn(wildcards::follow(self, namespace));
+        }
+        if let Some(feed) = &self.feed {
+            scheduler.spawn(feed.follow(self));
+        }
+    }
+
+    /// Starts the requests that race with a fault.
+    fn start_races<'a>(&'a self, scheduler: &mut Scheduler<'a>, round: Round) {
+        for channel in &self.channels {
+            if round.must_survivors_serve() && channel.spec.home.is_none() && self.stage.below(2) == 0 {
+                scheduler.spawn(publishers::publish_on_survivors(self, channel, round));
+            }
+            if channel.spec.usage != Usage::Busy {
+                continue;
+            }
+            for _ in 0..4 {
+                scheduler.spawn(publishers::race(self, channel, round));
+            }
+            if channel.spec.has(Feature::Webhook) {
+                scheduler.spawn(webhooks::race(self, channel, round));
+            }
+            if channel.spec.has(Feature::Ban) {
+                self.bans.race(self, scheduler, channel, round);
+            }
+        }
+        self.names.race(self, scheduler, round);
+    }
+
+    fn play(&self) -> Check<Vec<Pair>> {
+        let mut scheduler = Scheduler::new(&self.stage);
+        scheduler.spawn(webhooks::serve(self));
+        scheduler.run(self.feed.iter().map(|feed| feed.create(self)))?;
+        scheduler.run(self.channels.iter().map(|channel| channel.create(self)))?;
+        self.start_users(&mut scheduler);
+        let pause = async |span| {
+            self.stage.sleep(span).await;
+            Ok(())
+        };
+        scheduler.run([pause(self.plan.longest_timeout())])?;
+        let mut pairs = Vec::new();
+        for fault in &self.plan.faults {
+            pairs.extend(coverage::pairs(self, *fault));
+            let round = Round::draw(self, *fault);
+            self.start_races(&mut scheduler, round);
+            scheduler.run([round.run(self)])?;
+        }
+        // A countdown that a fault has shortened needs time to end.
+        scheduler.run([pause(self.stage.below(self.plan.longest_timeout()))])?;
+        ending::check_service(self, &mut scheduler)?;
+        drop(scheduler);
+        ending::check_expiry(self).map(|()| pairs)
+    }
+
+    fn check_records(&self) -> Check {
+        let mut channels = self.channels.iter().chain(self.feed.as_ref().map(feed::Feed::channel));
+        channels.try_for_each(|channel| channel.check(&self.timeline))
+    }
+}
+
+/// Runs one seed. Returns the features and faults that have met on a channel that was older than its timeout.
+///
+/// # Errors
+/// Describes the first invariant that was violated.
+pub fn run(seed: u64) -> Result<Vec<Pair>, String> {
+    let app = App::start(seed).map_err(|reason| format!("seed {seed}: {reason}"))?;
+    let result = app.play();
+    // A loss in the records is usually the cause of a script's failure.
+    app.check_records().and(result).map_err(|reason| {
+        let (deployment, seconds) = (app.plan.deployment, app.stage.now() as f64 / 1e9);
+        format!("seed {seed} on {deployment:?} at {seconds:.3} s: {reason} (faults: {})", app.timeline)
+    })
+}

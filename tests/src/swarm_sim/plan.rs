@@ -1,0 +1,232 @@
+//! What a seed picks: the deployment, the channels with their features and users, and the faults.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::faults::Fault;
+use super::subscription::Transport;
+use crate::cluster_sim::staged;
+use crate::shared_sim::differential::settings;
+use crate::shared_sim::redis;
+use crate::sim::{MILLI, Random, SECOND};
+use crate::stage::servers::Servers;
+use crate::stage::{Check, Relays};
+
+const NAMESPACES: usize = 6;
+const CHANNELS_PER_NAMESPACE: usize = 3;
+/// One seed in this many has a fault that outlasts the servers' fixed timers of five and ten minutes.
+const LONG_INTERVAL: u64 = 53;
+/// The retention of every history. No run reaches it, so it excuses no loss.
+pub(super) const HISTORY_SIZE: u64 = 100_000;
+pub(super) const HISTORY_TTL: u64 = 30 * 60 * SECOND;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Deployment {
+    Node,
+    Cluster,
+    Relays,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Feature {
+    /// A `pub-sub` channel without a history.
+    Live,
+    Memory,
+    Disk,
+    Shared,
+    Queue,
+    Unnamed,
+    Stream,
+    Feed,
+    Webhook,
+    Presence,
+    Wildcard,
+    Ban,
+}
+
+impl Deployment {
+    /// Each channel has exactly one of these.
+    pub(super) fn stores(self) -> &'static [Feature] {
+        match self {
+            Deployment::Relays => &[Feature::Shared],
+            _ => &[Feature::Live, Feature::Memory, Feature::Disk, Feature::Queue],
+        }
+    }
+}
+
+impl Feature {
+    /// The features that a channel with this store can have.
+    pub(super) fn options(self) -> &'static [Feature] {
+        use Feature::*;
+        match self {
+            Live => &[Unnamed, Feed, Presence, Wildcard, Ban],
+            Queue => &[Unnamed, Webhook],
+            Shared => &[Stream, Feed, Webhook, Presence, Wildcard, Ban],
+            _ => &[Unnamed, Stream, Feed, Webhook, Presence, Wildcard, Ban],
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Usage {
+    /// It gets several messages per timeout.
+    Busy,
+    /// Only its subscribers or workers keep it.
+    Occupied,
+    /// Each of its messages arrives just as it expires.
+    Expiring,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Spec {
+    /// For a channel without a name, this is only a label.
+    pub(super) name: String,
+    pub(super) store: Feature,
+    pub(super) options: Vec<Feature>,
+    pub(super) timeout: u64,
+    pub(super) usage: Usage,
+    /// The transport of each subscriber or worker.
+    pub(super) consumers: Vec<Transport>,
+    /// The only server that its clients use, even while that is down.
+    pub(super) home: Option<usize>,
+}
+
+impl Spec {
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.store == feature || self.options.contains(&feature)
+    }
+
+    pub(super) fn has_history(&self) -> bool {
+        !matches!(self.store, Feature::Live | Feature::Queue)
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        self.name.split(':').next().unwrap()
+    }
+
+    pub(super) fn is_kept_by_consumers(&self) -> bool {
+        // Permitted by docs/channels.md#when-channels-expire: clients keep neither a channel without a name, nor a stream.
+        !self.has(Feature::Unnamed) && !self.has(Feature::Stream)
+    }
+
+    pub(super) fn settings(&self, history_size: u64) -> Value {
+        let mut settings = json!({"pattern": "pub-sub", "timeout": self.timeout / MILLI});
+        if self.has_history() {
+            settings["history"] = json!({"size": history_size, "ttl": HISTORY_TTL / MILLI, "bytes": "16MiB"});
+        } else if self.has(Feature::Queue) {
+            settings["pattern"] = "work-queue".into();
+            settings["queue"] = json!({"lease": "3s", "attempts": -1});
+        }
+        let switches = [
+            (Feature::Disk, "durable"),
+            (Feature::Stream, "closable"),
+            (Feature::Presence, "presence"),
+            (Feature::Wildcard, "wildcards"),
+        ];
+        for (_, field) in switches.into_iter().filter(|(feature, _)| self.has(*feature)) {
+            settings[field] = true.into();
+        }
+        settings
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) deployment: Deployment,
+    pub(super) servers: usize,
+    pub(super) has_data_dir: bool,
+    pub(super) is_long: bool,
+    pub(super) channels: Vec<Spec>,
+    pub(super) faults: Vec<Fault>,
+}
+
+fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+    *random.pick(choices).unwrap()
+}
+
+/// Keeps each choice with a probability of one half, but at least one.
+fn some<T: Copy>(random: &mut Random, choices: &[T]) -> Vec<T> {
+    let kept: Vec<T> = choices.iter().copied().filter(|_| random.coin()).collect();
+    if kept.is_empty() { vec![pick(random, choices)] } else { kept }
+}
+
+impl Plan {
+    pub(super) fn draw(seed: u64, random: &mut Random) -> Plan {
+        let (deployment, servers) = match seed % 4 {
+            0 => (Deployment::Node, 1),
+            1 => (Deployment::Relays, 3),
+            _ => (Deployment::Cluster, pick(random, &[3, 3, 3, 3, 3, 3, 4, 5])),
+        };
+        let stores = some(random, deployment.stores());
+        let kinds = some(random, &Fault::all_of(deployment));
+        let faults: Vec<_> = (0..random.between(1, 4)).map(|_| pick(random, &kinds)).collect();
+        let needs_data_dir = deployment == Deployment::Node
+            || stores.iter().any(|store| matches!(store, Feature::Disk | Feature::Queue))
+            || faults.iter().any(|fault| fault.needs_data_dir());
+        let has_data_dir = deployment != Deployment::Relays && (needs_data_dir || random.coin());
+        let is_long = seed % LONG_INTERVAL == LONG_INTERVAL - 1;
+        let mut plan = Plan { deployment, servers, has_data_dir, is_long, channels: Vec::new(), faults };
+        let enabled = some(random, Feature::Memory.options());
+        let transports = some(random, &Transport::ALL);
+        let timeouts = some(random, &[4 * SECOND, 10 * SECOND, 20 * SECOND]);
+        for namespace in 0..NAMESPACES {
+            let store = pick(random, &stores);
+            let mut options = store.options().to_vec();
+            options.retain(|option| enabled.contains(option) && random.coin());
+            if options.contains(&Feature::Unnamed) {
+                options.retain(|option| matches!(option, Feature::Unnamed | Feature::Stream | Feature::Webhook));
+            }
+            let timeout = pick(random, &timeouts);
+            for number in 0..CHANNELS_PER_NAMESPACE {
+                let name = format!("n{namespace}:{number}");
+                let usage = pick(random, &[Usage::Busy, Usage::Occupied, Usage::Expiring]);
+                let home = (random.below(3) == 0).then(|| random.below(servers as u64) as usize);
+                let spec = Spec { name, store, options: options.clone(), timeout, usage, consumers: Vec::new(), home };
+                plan.channels.push(with_users(spec, &transports, random));
+            }
+        }
+        plan
+    }
+
+    pub(super) fn longest_timeout(&self) -> u64 {
+        self.channels.iter().map(|spec| spec.timeout).max().unwrap()
+    }
+
+    pub(super) fn namespaces_with(&self, feature: Feature) -> BTreeSet<&str> {
+        self.channels.iter().filter(|spec| spec.has(feature)).map(Spec::namespace).collect()
+    }
+
+    pub(super) fn namespaces(&self, history_size: u64) -> Value {
+        self.channels.iter().map(|spec| (spec.namespace(), spec.settings(history_size))).collect()
+    }
+
+    pub(super) fn start_servers(&self, seed: u64, mut random: Random) -> Check<Box<dyn Servers>> {
+        let is_shared = self.deployment == Deployment::Relays;
+        let mut settings = settings::variables(&self.namespaces(HISTORY_SIZE), is_shared);
+        settings.extend(self.has_data_dir.then(|| "WRS_DATA_DIR=data".to_owned()));
+        if !is_shared {
+            return Ok(Box::new(staged::start(self.servers, &settings, seed)?));
+        }
+        let engine = pick(&mut random, &[redis::Kind::Single, redis::Kind::Sentinel, redis::Kind::Cluster]);
+        let latency = pick(&mut random, &[0, 1, 20]);
+        Ok(Box::new(Relays::start(self.servers, engine, latency, settings, random)))
+    }
+}
+
+fn with_users(mut spec: Spec, transports: &[Transport], random: &mut Random) -> Spec {
+    if spec.usage == Usage::Occupied && !spec.is_kept_by_consumers() {
+        spec.usage = Usage::Busy;
+    }
+    let count = match spec.usage {
+        Usage::Busy => random.between(0, 2),
+        Usage::Occupied => random.between(1, 2),
+        Usage::Expiring => 0,
+    };
+    spec.consumers = (0..count).map(|_| pick(random, transports).for_channel(&spec)).collect();
+    // Only this transport has the events of presence.
+    if spec.has(Feature::Presence) && count > 0 {
+        spec.consumers.push(Transport::Multiplexed);
+    }
+    spec
+}

@@ -1,0 +1,226 @@
+//! Subscribers that reconnect and resume, and the lists of users that they keep.
+//!
+//! Invariant: a subscriber gets every cursor once and in order. A gap is possible only if the whole history was lost.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::channel::Channel;
+use super::ledger::{Consumer, Cursor};
+use super::plan::Feature;
+use super::subscription::{PAGE_END, STREAM_END, Subscription, Transport};
+use super::{App, PATIENCE};
+use crate::kit::jwt;
+use crate::kit::node::START;
+use crate::shared_sim::connection::SECRET;
+use crate::sim::{MILLI, SECOND};
+use crate::stage::{ABORTED, Check, ensure, text};
+
+/// A token that lets a user receive one channel.
+pub(super) fn sign(user: &str, channel: &Channel) -> String {
+    jwt::sign(
+        SECRET,
+        &json!({"sub": user, "iat": START, "exp": START + 86_400, "wrs": {"receive": [channel.address()]}}),
+    )
+}
+
+/// A connection that the server has accepted. Dropping it records for how long it has kept its channel.
+pub(super) struct Session<'a> {
+    app: &'a App,
+    channel: &'a Channel,
+    requested: u64,
+    opened: u64,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn open(app: &'a App, channel: &'a Channel, requested: u64) -> Self {
+        Session { app, channel, requested, opened: app.stage.now() }
+    }
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        if self.channel.spec.is_kept_by_consumers() && !std::thread::panicking() {
+            let now = self.app.stage.now();
+            // Permitted by docs/channels.md#expiry-after-a-failure: the clients that an evicted node still has keep no channel.
+            let ended = self.app.timeline.failure_during(&(now..now)).unwrap_or(now - 100 * MILLI);
+            self.channel.lifetime().record_use(self.opened, ended.max(self.requested));
+        }
+    }
+}
+
+/// Checks the code with which a connection has ended that was requested at this time, and waits before the next one.
+pub(super) async fn back_off(app: &App, channel: &Channel, requested: u64, code: u16) -> Check {
+    let span = requested..app.stage.now();
+    match code {
+        PAGE_END => return Ok(()),
+        STREAM_END if channel.spec.has(Feature::Stream) => {}
+        404 | 4408 => channel.lifetime().record_absence(span),
+        // Permitted by docs/subscribe.md#close-codes: a server that fails or stops closes its clients, and refuses new ones.
+        503 | 504 | 1001 | ABORTED | 1012 | 1013 if app.timeline.failure_during(&(span.end..span.end)).is_some() => {}
+        _ => return Err(format!("a connection has ended with {code}: {:?}", channel.spec)),
+    }
+    app.stage.sleep(app.stage.below(2 * SECOND)).await;
+    Ok(())
+}
+
+pub(super) struct Reader<'a> {
+    app: &'a App,
+    channel: &'a Channel,
+    transport: Transport,
+    token: String,
+    position: Option<Cursor>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(app: &'a App, channel: &'a Channel, transport: Transport, token: String) -> Self {
+        Reader { app, channel, transport, token, position: None }
+    }
+
+    /// Passes on the frames of one connection until it ends, and then the frame `{"event":"close"}`.
+    pub(super) async fn connect(&mut self, mut on_frame: impl AsyncFnMut(&Value) -> Check) -> Check {
+        let Reader { app, channel, transport, .. } = *self;
+        let requested = app.stage.now();
+        let since = self.position.as_ref().map_or("all".to_owned(), Cursor::to_string);
+        let since = channel.spec.has_history().then_some(since.as_str());
+        let mut subscription =
+            Subscription::start(&app.stage, channel.server(app), transport, channel.address(), &self.token, since);
+        let mut session = None;
+        let code = loop {
+            let frame =
+                match subscription.next(if session.is_some() { u64::MAX } else { requested + 2 * PATIENCE }).await {
+                    Ok(frame) => frame,
+                    Err(code) => break code,
+                };
+            session.get_or_insert_with(|| Session::open(app, channel, requested));
+            if channel.spec.has_history() {
+                self.advance(&frame, requested)
+                    .map_err(|reason| format!("{transport:?} {reason}: {:?}", channel.spec))?;
+            }
+            on_frame(&frame).await?;
+        };
+        drop((session, subscription));
+        on_frame(&json!({"event": "close"})).await?;
+        if let Some(last) = self.position.as_ref().filter(|_| code == STREAM_END) {
+            channel.ledger().record_end(Cursor { offset: last.offset + 1, ..last.clone() });
+            // It returns only if the stream starts again, after a reset or an expiry.
+            while channel.ledger().receipts().last().is_some_and(|receipt| receipt.cursor.generation == last.generation)
+            {
+                app.stage.sleep(2 * SECOND).await;
+            }
+        }
+        back_off(app, channel, requested, code).await
+    }
+
+    fn advance(&mut self, frame: &Value, requested: u64) -> Check {
+        let cursor = Cursor::parse(&frame["cursor"]);
+        let span = requested..self.app.stage.now();
+        let is_gap = frame["event"] == "gap" || frame["resume"] == "gap";
+        let is_valid = match (frame["event"].as_str(), &cursor, &self.position) {
+            (None, Some(cursor), Some(position)) => cursor.follows(position),
+            (None, Some(cursor), None) => cursor.offset == 1,
+            (_, Some(cursor), Some(position)) if is_gap => {
+                cursor.offset == 0 && cursor.generation != position.generation
+            }
+            // The subprotocol `wrs.cursor` does not say where the history continues.
+            (_, None, _) if is_gap => {
+                self.channel.lifetime().record_loss(span.clone());
+                frame["lost"].is_null()
+            }
+            (Some("open"), _, Some(_)) => cursor == self.position,
+            (Some("open" | "gap"), Some(cursor), None) => cursor.offset == 0,
+            (None | Some("open"), None, _) => false,
+            (Some(_), ..) => return Ok(()),
+        };
+        ensure!(is_valid, "has received {frame} at {:?}", self.position);
+        if let Some(cursor) = &cursor {
+            self.channel.lifetime().record_generation(&cursor.generation, &span);
+        }
+        self.position = cursor;
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct Member {
+    is_connected: bool,
+    was_disconnected: bool,
+    was_reported_absent: bool,
+    /// The users that it takes to be present.
+    list: Option<BTreeSet<String>>,
+}
+
+/// The users who subscribe to a channel.
+#[derive(Default)]
+pub(super) struct Members(RefCell<BTreeMap<String, Member>>);
+
+impl Members {
+    pub(super) fn connected(&self) -> BTreeSet<String> {
+        self.0.borrow().iter().filter(|(_, member)| member.is_connected).map(|(user, _)| user.clone()).collect()
+    }
+
+    pub(super) fn lists(&self) -> Vec<BTreeSet<String>> {
+        self.0.borrow().values().filter_map(|member| member.list.clone()).collect()
+    }
+
+    fn on_frame(&self, user: &str, frame: &Value) {
+        let mut members = self.0.borrow_mut();
+        let member = members.entry(user.to_owned()).or_default();
+        match frame["event"].as_str() {
+            Some("open") => member.is_connected = true,
+            Some("close") => *member = Member { was_disconnected: true, ..Member::default() },
+            Some("presence") => member.list = Some(users_of(&frame["users"])),
+            Some("join") => _ = member.list.get_or_insert_default().insert(text(&frame["user"])),
+            Some("leave") => _ = member.list.get_or_insert_default().remove(&text(&frame["user"])),
+            _ => {}
+        }
+    }
+
+    pub(super) fn record_leave(&self, app: &App, channel: &Channel, user: &Value) {
+        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: the users of a stalled relay leave and join again.
+        let may_leave = channel.spec.has(Feature::Shared) && app.timeline.may_evict_relay(app.stage.now());
+        if let Some(member) = self.0.borrow_mut().get_mut(&text(user)).filter(|_| !may_leave) {
+            member.was_reported_absent = true;
+        }
+    }
+
+    /// Invariant: a user who stays connected never leaves.
+    pub(super) fn check(&self) -> Check {
+        for (user, member) in self.0.borrow().iter() {
+            ensure!(
+                member.was_disconnected || !member.was_reported_absent,
+                "{user} has left, but was always connected"
+            );
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn users_of(rows: &Value) -> BTreeSet<String> {
+    rows.as_array().into_iter().flatten().map(|row| text(&row["user"])).collect()
+}
+
+pub(super) async fn follow(app: &App, channel: &Channel, number: usize, transport: Transport) -> Check {
+    let user = format!("{}.{number}", channel.spec.name);
+    let token = if channel.spec.has(Feature::Unnamed) { channel.token().to_owned() } else { sign(&user, channel) };
+    let mut reader = Reader::new(app, channel, transport, token);
+    let on_frame = async |frame: &Value| {
+        if frame["event"].is_null() {
+            return channel.ledger().deliver(Consumer::Reader(number), frame);
+        }
+        if frame["event"] == "leave" {
+            channel.members.record_leave(app, channel, &frame["user"]);
+        }
+        // Permitted by docs/presence.md#enable-presence: polls do not count.
+        if transport != Transport::Poll {
+            channel.members.on_frame(&user, frame);
+        }
+        Ok(())
+    };
+    while !channel.is_gone() {
+        reader.connect(on_frame).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! When the faults happened, and what the manual permits because of them.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::ops::Range;
+
+use super::faults::{Fault, Round};
+use super::plan::{Deployment, Feature};
+use crate::sim::SECOND;
+use crate::stage::servers::Failure;
+
+/// A node without a leader has closed its clients after this time.
+const OUTAGE_MIN: u64 = 9 * SECOND;
+/// It keeps its histories for this long.
+const OUTAGE_MAX: u64 = 300 * SECOND;
+/// A server can report that it is ready before it has noticed a short fault.
+const NOTICE_MAX: u64 = 10 * SECOND;
+
+struct Episode {
+    round: Round,
+    deployment: Deployment,
+    /// When the servers had recovered.
+    end: u64,
+}
+
+impl Episode {
+    fn overlaps(&self, span: &Range<u64>) -> bool {
+        self.round.start <= span.end && span.start <= self.end.saturating_add(NOTICE_MAX)
+    }
+
+    fn may_reset(&self, store: Feature) -> bool {
+        match (store, self.round.fault) {
+            // Permitted by docs/durability.md#what-survives: a restart of all nodes loses the histories in memory.
+            (Feature::Memory, Fault::All(Failure::Kill | Failure::Stop)) => true,
+            (Feature::Memory, Fault::CrashLoop) => self.deployment == Deployment::Node,
+            // Permitted by docs/durability.md#histories-in-memory: a second node fails before the copy is complete.
+            (Feature::Memory, Fault::Storm) => true,
+            // Permitted by docs/cluster.md#when-the-network-fails: a node without a leader keeps its histories for five minutes.
+            (Feature::Memory, Fault::All(_)) => self.deployment == Deployment::Cluster && self.round.span > OUTAGE_MAX,
+            // Permitted by docs/shared.md#after-a-failure: every failover resets the cursors.
+            (Feature::Shared, Fault::One(Failure::Failover) | Fault::LossyFailover) => true,
+            _ => false,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Timeline(RefCell<Vec<Episode>>);
+
+impl Timeline {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.borrow().is_empty()
+    }
+
+    pub(super) fn begin(&self, round: Round, deployment: Deployment) {
+        self.0.borrow_mut().push(Episode { round, deployment, end: u64::MAX });
+    }
+
+    pub(super) fn end(&self, now: u64) {
+        self.0.borrow_mut().last_mut().unwrap().end = now;
+    }
+
+    fn any(&self, condition: impl Fn(&Episode) -> bool) -> bool {
+        self.0.borrow().iter().any(condition)
+    }
+
+    pub(super) fn is_fault_active(&self) -> bool {
+        self.any(|episode| episode.end == u64::MAX)
+    }
+
+    pub(super) fn is_endpoint_down(&self) -> bool {
+        self.any(|episode| episode.round.fault == Fault::Endpoint && episode.end == u64::MAX)
+    }
+
+    /// The start of the first failure of a server or the engine that can have had an effect in this span.
+    pub(super) fn failure_during(&self, span: &Range<u64>) -> Option<u64> {
+        let is_failure = |episode: &&Episode| !matches!(episode.round.fault, Fault::Reload | Fault::Endpoint);
+        self.0
+            .borrow()
+            .iter()
+            .filter(is_failure)
+            .find(|episode| episode.overlaps(span))
+            .map(|episode| episode.round.start)
+    }
+
+    /// Whether a history in this store may have got new cursors in this span.
+    pub(super) fn may_reset(&self, store: Feature, span: &Range<u64>) -> bool {
+        self.any(|episode| episode.may_reset(store) && episode.overlaps(span))
+    }
+
+    /// Whether the engine may have lost a write that it had confirmed in this span.
+    pub(super) fn may_roll_back(&self, span: &Range<u64>) -> bool {
+        // Permitted by docs/shared.md#after-a-failure: a failover can lose the newest writes.
+        self.any(|Episode { round, .. }| {
+            round.fault == Fault::LossyFailover
+                && round.start <= span.end
+                && span.start <= round.start + round.span + SECOND
+        })
+    }
+
+    /// Whether a relay that still runs may recently have lost its lease.
+    pub(super) fn may_evict_relay(&self, now: u64) -> bool {
+        use Failure::{Freeze, Isolate};
+        self.any(|episode| {
+            let is_stall = matches!(
+                episode.round.fault,
+                Fault::One(Freeze | Isolate) | Fault::All(Freeze | Isolate) | Fault::Each(Isolate) | Fault::Storm
+            );
+            is_stall && episode.overlaps(&(now..now))
+        })
+    }
+
+    /// The times in which no client could use any channel, and after which all countdowns start again.
+    pub(super) fn outages(&self) -> Vec<Range<u64>> {
+        let is_outage = |episode: &&Episode| match episode.round.fault {
+            Fault::All(Failure::Kill) => true,
+            // Permitted by docs/channels.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen.
+            Fault::All(Failure::Freeze | Failure::Isolate) => {
+                episode.deployment == Deployment::Cluster && episode.round.span > OUTAGE_MIN
+            }
+            _ => false,
+        };
+        self.0
+            .borrow()
+            .iter()
+            .filter(is_outage)
+            .map(|Episode { round, .. }| round.start..round.start + round.span)
+            .collect()
+    }
+}
+
+impl fmt::Display for Timeline {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let describe = |Episode { round, .. }: &Episode| {
+            format!("{:?} of {} {}", round.fault, round.victim, seconds(&(round.start..round.start + round.span)))
+        };
+        formatter.write_str(&self.0.borrow().iter().map(describe).collect::<Vec<_>>().join(", "))
+    }
+}
+
+pub(super) fn seconds(span: &Range<u64>) -> String {
+    format!("from {:.3} to {:.3} s", span.start as f64 / 1e9, span.end as f64 / 1e9)
+}

@@ -1,0 +1,106 @@
+//! Adds webhooks, also during faults, and is their endpoint.
+
+use std::cell::RefCell;
+
+use serde_json::{Value, json};
+use wrs_core::host::{UrlRequest, UrlResponse};
+
+use super::channel::Channel;
+use super::faults::Round;
+use super::ledger::{Consumer, Cursor};
+use super::plan::Feature;
+use super::{App, RECOVERY_MAX, Response};
+use crate::shared_sim::connection::API_TOKEN;
+use crate::sim::MILLI;
+use crate::stage::{Check, ensure};
+
+#[derive(Default)]
+struct Webhook {
+    /// The response to its creation.
+    response: Option<Response>,
+    was_called: bool,
+}
+
+/// The webhooks that users have tried to add to a channel.
+#[derive(Default)]
+pub(super) struct Webhooks(RefCell<Vec<Webhook>>);
+
+impl Webhooks {
+    /// Those that must exist as long as their channel does.
+    pub(super) fn confirmed(&self, app: &App) -> Vec<Consumer> {
+        let webhooks = self.0.borrow();
+        let is_confirmed = |response: &Response| response.status == 201 && !app.timeline.may_roll_back(&response.span);
+        (0..webhooks.len())
+            .filter(|number| webhooks[*number].response.as_ref().is_some_and(is_confirmed))
+            .map(Consumer::Webhook)
+            .collect()
+    }
+
+    /// Invariant: a webhook that was refused does not exist.
+    pub(super) fn check(&self) -> Check {
+        for Webhook { response, was_called } in self.0.borrow().iter() {
+            ensure!(
+                !was_called || !response.as_ref().is_some_and(Response::is_refused),
+                "a webhook exists after {response:?}"
+            );
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn add(app: &App, channel: &Channel, server: usize) -> Check {
+    let webhooks = &channel.webhooks.0;
+    let number = webhooks.borrow().len();
+    webhooks.borrow_mut().push(Webhook::default());
+    let mut body = json!({"url": format!("http://backend.example/{}/{number}", channel.spec.name), "verify": false});
+    if channel.spec.has_history() {
+        body["since"] = "all".into();
+    }
+    let request = channel.request("POST", &format!("/hooks?auth={API_TOKEN}"), "", &body.to_string());
+    let response = channel.exchange(app, server, request, RECOVERY_MAX).await?;
+    webhooks.borrow_mut()[number].response = Some(response);
+    Ok(())
+}
+
+pub(super) async fn race(app: &App, channel: &Channel, round: Round) -> Check {
+    app.stage.sleep_until(round.racing_time(app)).await;
+    add(app, channel, round.racing_server(app)).await
+}
+
+pub(super) async fn serve(app: &App) -> Check {
+    if app.plan.namespaces_with(Feature::Webhook).is_empty() {
+        return Ok(());
+    }
+    loop {
+        let mut requests = Vec::new();
+        app.stage.servers().serve_calls(&mut |request| {
+            ensure!(!app.timeline.is_endpoint_down(), "connection refused");
+            requests.push(request.clone());
+            Ok(UrlResponse { status: 204, retry_after: None, body: Vec::new() })
+        });
+        requests.iter().try_for_each(|request| on_request(app, request))?;
+        app.stage.sleep(if requests.is_empty() { 200 * MILLI } else { 20 * MILLI }).await;
+    }
+}
+
+fn on_request(app: &App, request: &UrlRequest) -> Check {
+    let head = String::from_utf8_lossy(&request.bytes[0]);
+    let (name, number) = head.split(' ').nth(1).and_then(|path| path[1..].split_once('/')).unwrap();
+    let number: usize = number.parse().unwrap();
+    let channel = app.channels.iter().find(|channel| channel.spec.name == name).unwrap();
+    let body: Value = serde_json::from_slice(&request.bytes[1..].concat()).unwrap();
+    app.stage.trace(|| format!("webhook {number} of {name} < {body}"));
+    channel.webhooks.0.borrow_mut()[number].was_called = true;
+    let so_far = 0..app.stage.now();
+    match body["type"].as_str() {
+        Some("gap") => ensure!(app.timeline.may_reset(channel.spec.store, &so_far), "a webhook of {name} got {body}"),
+        Some("closed") => channel.ledger().record_end(Cursor::parse(&body["data"]["cursor"]).unwrap()),
+        _ if channel.spec.has(Feature::Queue) => channel.ledger().deliver(Consumer::Workers, &body["data"])?,
+        _ => {
+            // Permitted by docs/webhooks.md#retries: a successful request can be repeated when a node starts, stops or fails.
+            let may_repeat = app.timeline.failure_during(&so_far).is_some();
+            channel.ledger().deliver_in_order(Consumer::Webhook(number), &body["data"], may_repeat)?
+        }
+    }
+    Ok(())
+}
