@@ -742,3 +742,21 @@ proptest! {
         prop_assert!(harness.messages.is_empty());
     }
 }
+
+#[test]
+fn sessions_whose_end_nobody_reports_do_not_accumulate() {
+    let mut harness = pair(1);
+    for restart in 1..=4 {
+        harness.write(2, 1, 0);
+        harness.run_until(restart * 70_000);
+        let new = NodeSession(1_000 + restart);
+        harness.sessions[1] = new;
+        let introduction = Introduction { life: new, ..introduction(2) };
+        harness.at(2, |links, now, out| links.set_introduction(now, introduction, out));
+        harness.expect(1, &[2]);
+        harness.run_until(restart * 70_000 + 5_000);
+        let current: Vec<_> = harness.nodes[0].current_views().map(|view| (view.life, view.up.is_some())).collect();
+        assert_eq!(current, [(new, true)]);
+        assert_eq!(harness.nodes[0].views().count(), 2, "only the previous session keeps its reliable messages");
+    }
+}

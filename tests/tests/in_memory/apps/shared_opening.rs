@@ -311,3 +311,21 @@ fn these_tests_notice_each_mutant() {
         assert!(result.is_err(), "{mutant:?} was not noticed");
     }
 }
+
+#[test]
+fn an_entry_does_not_expire_under_a_request_that_waits_for_the_engine() {
+    let webhook = r#"{"url":"http://backend.example/","verify":false}"#;
+    for (method, route, text, status) in
+        [("GET", "", "", 200), ("GET", "/presence", "", 200), ("POST", "/hooks", webhook, 201)]
+    {
+        let mut relays = start(Kind::Single, &json!({"timeout": "3s", "presence": true}), &["WRS_HOOKS=true"]);
+        publish(&mut relays, 0, "room:1");
+        relays.wait(5 * SECOND / 2);
+        relays.hold_packets(0, true);
+        let request = relays.send(0, method, &format!("/channels/room:1{route}"), API_TOKEN, "", text);
+        relays.wait(SECOND);
+        relays.hold_packets(0, false);
+        relays.wait(2 * SECOND);
+        assert_eq!(relays.response(&request).map(|response| response.status), Some(status), "{method} {route}");
+    }
+}

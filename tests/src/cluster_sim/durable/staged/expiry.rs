@@ -134,3 +134,16 @@ pub(super) fn a_node_keeps_crashing(stage: &mut Stage) -> Result<(), String> {
     }
     channels.iter().try_for_each(|channel| stage.expect_absent(channel))
 }
+
+/// The freeze outlasts both the timeout and the time after which the nodes close their clients.
+pub(super) fn all_nodes_freeze(stage: &mut Stage) -> Result<(), String> {
+    let channels = stage.create(&history(TIMEOUT))?;
+    stage.publish(stage.survivor, &channels)?;
+    (0..NODES).for_each(|slot| stage.world().pause_for(slot, 2 * TIMEOUT));
+    stage.driver.step(2 * TIMEOUT)?;
+    for channel in &channels {
+        let page = stage.request(&format!("GET {channel}/messages"), "")?;
+        ensure!(page["data"][0]["data"] == "message", "{channel} has lost its message: {page}");
+    }
+    Ok(())
+}
