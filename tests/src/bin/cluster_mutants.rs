@@ -18,7 +18,7 @@ struct Mutant {
 fn mutants() -> Vec<Mutant> {
     use wrs_core::unstable::mutation::{self, Mutation};
     use wrs_tests::cluster_sim::{
-        self, closing, durable, evictions, names, presence, pusher_presence, races, rechecks, retention, version_race,
+        self, closing, durable, evictions, presence, pusher_presence, races, rechecks, retention, version_race,
     };
     use wrs_tests::shared_sim::{accounts, application, capacity, histories, limits};
     let mut application_mutants = [
@@ -61,7 +61,7 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
         (mutation::OF_WAITING, |seed| wrs_tests::waiting_sim::run(seed).err()),
         (mutation::OF_SWARM, |seed| wrs_tests::swarm_sim::run(seed).err()),
-        (mutation::OF_NAMES, |seed| names::run(seed).err()),
+        (mutation::OF_NAMES, |seed| wrs_tests::swarm_sim::run(seed).err()),
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
         (mutation::OF_EVICTIONS, |seed| evictions::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),

@@ -23,11 +23,10 @@
 //! | `replay` | Running many seeds from a test |
 //! | `histories`, `webhooks` | Histories, with readers that resume and with webhooks |
 //! | `retention` | Many histories through pauses, restarts, scale-down and memory pressure, over slow links |
-//! | `names` | Channel names and revocations |
 //! | `rechecks`, `backend` | Rights from the backend |
 //! | `pusher_presence`, `presence` | Presence on Pusher's channels, and on channels in the catalogue |
 //! | `durable`, `storage_thread` | Durable histories and work queues, and each node's part of the partition |
-//! | `driven` | A cluster whose clients and endpoints are those of another simulation |
+//! | `driven`, `servers` | A cluster whose clients and endpoints are those of another simulation |
 //! | `version_race` | A race between the join of an older node and the creation of a newer channel |
 //! | `evictions` | Which faults lead to an eviction, and when |
 //! | `races` | Staged races around the start or the eviction of a node |
@@ -49,7 +48,6 @@ pub mod histories;
 pub mod iteration;
 pub mod membership_change;
 pub mod model;
-pub mod names;
 pub mod nemesis;
 pub mod net;
 mod phases;
@@ -62,8 +60,8 @@ pub mod rechecks;
 pub mod replay;
 pub mod retention;
 pub mod scenarios;
+pub(crate) mod servers;
 pub mod single_node;
-pub(crate) mod staged;
 pub mod state;
 mod storage_thread;
 pub mod version_race;

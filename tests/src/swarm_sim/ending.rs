@@ -126,8 +126,8 @@ async fn catch_up(app: &App, channel: &Channel, before: u64) -> Check<Check> {
         // Permitted by docs/webhooks.md#webhooks: a webhook is deleted with its channel.
         consumers.extend(channel.webhooks.confirmed(app));
     }
-    let generation = channel.ledger().receipts().last().map(|receipt| receipt.cursor.generation.clone());
-    for receipt in channel.retained(app, &generation.unwrap_or_default(), before) {
+    let generation = channel.lifetime().generation();
+    for receipt in channel.retained(app, &generation, before) {
         for consumer in &consumers {
             retry_unless!(channel.ledger().has_delivered(*consumer, receipt.message), "{consumer:?} lacks {receipt:?}");
         }

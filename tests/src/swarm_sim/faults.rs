@@ -11,6 +11,8 @@ use crate::stage::servers::Failure;
 pub(super) const TAKEOVER_MAX: u64 = 15 * SECOND;
 /// They lie around the times after which a node is evicted, and after which it closes its clients.
 const SPANS: [u64; 6] = [10 * MILLI, SECOND, 3 * SECOND, 6 * SECOND, 11 * SECOND, TAKEOVER_MAX + PATIENCE];
+/// A node's lease, with the leader's margin.
+const LEASE: u64 = 2 * SECOND;
 const LONG_SPAN: u64 = 11 * 60 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -106,6 +108,9 @@ impl Round {
                 for server in app.servers() {
                     suffer(app, &[(self.victim + server) % app.plan.servers], failure, self.span).await?;
                     await_recovery(app).await?;
+                    if failure != Failure::Stop {
+                        await_evictions(app).await?;
+                    }
                 }
             }
             Fault::CrashLoop => {
@@ -142,6 +147,7 @@ impl Round {
             Fault::Endpoint => stage.sleep(self.span).await,
         }
         await_recovery(app).await?;
+        await_evictions(app).await?;
         app.timeline.end(stage.now());
         Ok(())
     }
@@ -171,6 +177,15 @@ async fn suffer(app: &App, servers: &[usize], failure: Failure, span: u64) -> Ch
     }
     heal(app);
     Ok(())
+}
+
+/// A node whose eviction is decided still looks healthy until its lease ends. A crash in that time would be a second failure.
+async fn await_evictions(app: &App) -> Check {
+    // Permitted by docs/durability.md#histories-in-memory: a history is reset if a second node fails before its copy is complete.
+    if app.plan.deployment == Deployment::Cluster {
+        app.stage.sleep(LEASE).await;
+    }
+    await_recovery(app).await
 }
 
 /// Waits as the manual tells an operator to, before the next node is restarted.

@@ -83,6 +83,11 @@ impl Lifetime {
         self.ids.0.last().map(|id| id.first).filter(|first| self.absences.iter().all(|absence| absence.start < *first))
     }
 
+    /// The prefix of the cursors that has appeared last. It is empty without a history.
+    pub(super) fn generation(&self) -> String {
+        self.generations.0.last().map(|generation| generation.value.clone()).unwrap_or_default()
+    }
+
     pub(super) fn was_deleted(&self) -> bool {
         self.ids.0.len() > 1 || !self.absences.is_empty()
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::faults::Fault;
 use super::subscription::Transport;
-use crate::cluster_sim::staged;
+use crate::cluster_sim::servers::start_nodes;
 use crate::shared_sim::differential::settings;
 use crate::shared_sim::redis;
 use crate::sim::{MILLI, Random, SECOND};
@@ -74,7 +74,7 @@ pub(super) enum Usage {
     Busy,
     /// Only its subscribers or workers keep it.
     Occupied,
-    /// Each of its messages arrives just as it expires.
+    /// Each of its messages arrives just as it expires, or soon after.
     Expiring,
 }
 
@@ -206,7 +206,7 @@ impl Plan {
         let mut settings = settings::variables(&self.namespaces(HISTORY_SIZE), is_shared);
         settings.extend(self.has_data_dir.then(|| "WRS_DATA_DIR=data".to_owned()));
         if !is_shared {
-            return Ok(Box::new(staged::start(self.servers, &settings, seed)?));
+            return Ok(Box::new(start_nodes(self.servers, &settings, seed)?));
         }
         let engine = pick(&mut random, &[redis::Kind::Single, redis::Kind::Sentinel, redis::Kind::Cluster]);
         let latency = pick(&mut random, &[0, 1, 20]);

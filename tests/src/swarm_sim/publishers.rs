@@ -52,6 +52,7 @@ pub(super) async fn publish_regularly(app: &App, channel: &Channel) -> Check {
             Usage::Busy => stage.now() + stage.below(timeout / 2),
             Usage::Occupied => break,
             Usage::Expiring if channel.kept_until() <= stage.now() => stage.now() + timeout / 2,
+            Usage::Expiring if stage.below(4) == 0 => channel.kept_until() + stage.below(5 * SECOND),
             Usage::Expiring => stage.around(channel.kept_until()) - stage.pick(&[0, 0, 50 * MILLI, SECOND]),
         };
         stage.sleep_until(next).await;

@@ -106,8 +106,7 @@ impl<'a> Reader<'a> {
         if let Some(last) = self.position.as_ref().filter(|_| code == STREAM_END) {
             channel.ledger().record_end(Cursor { offset: last.offset + 1, ..last.clone() });
             // It returns only if the stream starts again, after a reset or an expiry.
-            while channel.ledger().receipts().last().is_some_and(|receipt| receipt.cursor.generation == last.generation)
-            {
+            while channel.lifetime().generation() == last.generation {
                 app.stage.sleep(2 * SECOND).await;
             }
         }

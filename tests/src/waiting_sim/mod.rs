@@ -22,7 +22,7 @@ use std::cell::Cell;
 
 use serde_json::{Value, json};
 
-use crate::cluster_sim::staged;
+use crate::cluster_sim::servers::start_nodes;
 use crate::kit::init;
 use crate::shared_sim::differential::settings;
 use crate::shared_sim::redis;
@@ -153,8 +153,8 @@ pub fn run(seed: u64) -> Result<usize, String> {
     settings.extend((!setup.is_relays).then(|| "WRS_DATA_DIR=data".to_owned()));
     let root = Random::new(seed);
     let (name, servers): (_, Box<dyn Servers>) = match deployment {
-        0 => ("a node", Box::new(staged::start(1, &settings, seed)?)),
-        1 => ("a cluster", Box::new(staged::start(3, &settings, seed)?)),
+        0 => ("a node", Box::new(start_nodes(1, &settings, seed)?)),
+        1 => ("a cluster", Box::new(start_nodes(3, &settings, seed)?)),
         _ => ("relays", Box::new(Relays::start(2, redis::Kind::Single, 0, settings, root.branch(12)))),
     };
     let stage = Stage::new(servers, root.branch(11));

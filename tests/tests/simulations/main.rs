@@ -11,7 +11,6 @@ mod durable_simulation;
 mod feed_simulation;
 mod history_simulation;
 mod limits_simulation;
-mod names_simulation;
 mod node_simulation;
 mod presence_simulation;
 mod raft_exhaustive;

@@ -166,7 +166,9 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
 pub(in crate::broker) fn local_tally(bus: &Bus, channel: ChannelId) -> Tally {
     let changed = bus.catalogue.get(channel).map_or(Time::ZERO, |entry| entry.since);
     // The clients that an outage has closed need time to reconnect, and an evicted node has forgotten all uses.
-    let start = if mutant!(ExpiresAfterOutage) { changed } else { changed.max(bus.last_outage()) };
+    let ignores_outage =
+        mutant!(ExpiresAfterOutage) || (mutant!(StartsHistoryBetweenEpochs) && !bus.is_current(bus.epoch()));
+    let start = if ignores_outage { changed } else { changed.max(bus.last_outage()) };
     let active = last_use(bus, channel).unwrap_or(Time::ZERO).max(with_unreported_uses(bus, channel, start));
     Tally { clients: bus.subscriber_count(channel) as u64, active }
 }

@@ -14,7 +14,7 @@ use crate::sim::{MILLI, Partition, Random};
 use crate::stage::servers::{Endpoint, Failure, Servers};
 
 /// Starts nodes with the default timings, on links and disks that take time. `settings` have the form `NAME=value`.
-pub(crate) fn start(count: usize, settings: &[String], seed: u64) -> Result<World, String> {
+pub(crate) fn start_nodes(count: usize, settings: &[String], seed: u64) -> Result<World, String> {
     let root = Random::new(seed);
     let random = &mut root.branch(8);
     let aim = Aim { lag_us: pick(random, &[0, 500, 4_000]), ..Aim::default() };
