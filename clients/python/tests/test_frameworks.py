@@ -217,3 +217,33 @@ with app.app_context():
         asyncio.run(working)
 print(errors)
 """) == ("[(4, 'Campaign'), (6, 'Account')]", [])
+
+
+@pytest.mark.parametrize(("before", "errors"), [("pass", []), ("db.session.add(Campaign())", ["Campaign"])])
+def test_each_task_has_its_own_session_of_flask_sqlalchemy_lite(run, before, errors):
+    assert run("threads", "ab", f"""
+import flask, logging, sqlalchemy.orm as orm
+app, stop, sessions, errors = flask.Flask("shop"), threading.Event(), [], []
+logging.getLogger("wrs_client").addFilter(lambda record: record.levelname != "ERROR" or errors.extend(record.args))
+
+class Campaign(orm.declarative_base()):
+    __tablename__ = "campaign"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+
+# Stands in for the extension, which registers itself and keeps its sessions like this.
+class Lite:
+    session = property(lambda _: flask.g.setdefault("_sqlalchemy_sessions", dict()).setdefault("default", orm.Session()))
+
+db = app.extensions["sqlalchemy"] = Lite()
+
+def handle(task):
+    sessions.append(db.session)
+    if task.data == "b":
+        stop.set()
+
+with app.app_context():
+    {before}
+    names = list(flask.g)
+    Relay(URL, API).work(os.environ["QUEUE"], handle, stop=stop)
+    print(list(flask.g) == names, len(set([*sessions, db.session])), errors)
+""") == (f"True 3 {errors}", [])

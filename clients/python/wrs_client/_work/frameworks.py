@@ -45,9 +45,14 @@ class _FlaskContext:
         self._flask = flask
         self._inherited = dict(vars(flask.g))
         self._context = flask.current_app.app_context()
+        # Flask-SQLAlchemy-Lite keeps its sessions in `g`, and tasks must not share them.
+        self._caller_sessions = list(self._inherited.pop("_sqlalchemy_sessions", {}).values())
+        self._caller_sessions += [session.sync_session for session in self._inherited.pop("_sqlalchemy_async_sessions", {}).values()]
+        # It registers under the same name as Flask-SQLAlchemy, but its `session` is a property that would create one.
+        scoped_session = getattr(flask.current_app.extensions.get("sqlalchemy"), "__dict__", {}).get("session")
         # A test can replace `db.session` with a plain session, which has no registry.
-        sessions = getattr(getattr(flask.current_app.extensions.get("sqlalchemy"), "session", None), "registry", None)
-        self._caller_session = sessions() if sessions and sessions.has() else None
+        if (registry := getattr(scoped_session, "registry", None)) and registry.has():
+            self._caller_sessions.append(registry())
 
     def __enter__(self) -> None:
         # A receiver of `appcontext_pushed` may replace these.
@@ -55,10 +60,10 @@ class _FlaskContext:
         self._context.push()
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
-        if self._caller_session is not None:
+        for session in self._caller_sessions:
             # Another task can change the session during the check, which then runs again at the end of that task.
             with contextlib.suppress(RuntimeError):
-                _report_uncommitted(self._caller_session)
+                _report_uncommitted(session)
         own = vars(self._context.g)
         # If the handler has left a context of its own on top, `pop` would fail the finished task. Both end with the task's context variables.
         if not self._flask.current_app or vars(self._flask.g) is not own:
@@ -78,7 +83,7 @@ def _report_uncommitted(session: Any) -> None:
     for model in models - (reported := session.info.setdefault("wrs_reported_models", set())):
         reported.add(model)
         log.error(
-            "Changes to a row of %s are not committed, because it belongs to the db.session of the code that called work(). "
+            "Changes to a row of %s may not be committed, because it belongs to the db.session of the code that called work(). "
             "Each task has its own db.session, so load the row inside the handler.",
             model.__name__,
         )
