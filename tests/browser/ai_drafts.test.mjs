@@ -117,6 +117,8 @@ describe('the stream of an answer', { concurrency: true }, () => {
     ["a step after a call of a page's tool", [CALL, step, stored(1)], true],
     ['a result, after which a page can ask for the next step', [CALL, output], true],
     ['a step after a result', [CALL, output, step, stored(1)], false],
+    ["a result of a provider's tool", [{ ...CALL, providerExecuted: true }, { ...output, providerExecuted: true }], false],
+    ["a provider's tool that needs approval", [{ ...CALL, providerExecuted: true }, { type: 'tool-approval-request', toolCallId: 'a', approvalId: 'b' }], true],
     ['an error after a call', [CALL, { type: 'error', errorText: 'No.' }], false],
   ]) {
     test(`${isKept ? 'is kept for an offline tab' : 'expires soon'} if it ends with ${ending}`, async (t) => {

@@ -185,7 +185,11 @@ export function endTurn(state, answer, ending) {
 export function waitsForPage({ messages, turn, ending }) {
   const parts = messages.at(-1)?.parts ?? [];
   const lastStep = parts.findLastIndex(({ type }) => type === 'step-start');
-  return !turn && ending?.isComplete !== false && parts.some((part, index) => isToolCall(part) && (index > lastStep || part.state === 'input-available'));
+  return !turn && ending?.isComplete !== false && parts.some((part, index) => {
+    // The model reads the result of a provider's tool within the same step.
+    if (!isToolCall(part) || (part.providerExecuted && !isOpen(part))) return false;
+    return index > lastStep || part.state === 'input-available';
+  });
 }
 
 /** Stops an agent that waits for a page, so that no tab continues it by itself. @param {State} state @returns {State | null} */
