@@ -215,10 +215,11 @@ def test_resending_to_a_server_without_strict_keys_warns_once(server: Scripted, 
 
 
 class Outage:
-    """A network and its clock. `state_of` gets a node's name and the seconds so far."""
+    """A network and its clock. `state_of` gets a node's name and the seconds so far. Each request first waits `slot_seconds`."""
 
-    def __init__(self, state_of: Callable[[str, float], str]) -> None:
+    def __init__(self, state_of: Callable[[str, float], str], slot_seconds: float = 0) -> None:
         self._state_of = state_of
+        self._slot_seconds = slot_seconds
         self._seconds = 0.0
 
     def monotonic(self) -> float:
@@ -230,6 +231,7 @@ class Outage:
         self._seconds += seconds
 
     async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
+        self._seconds += self._slot_seconds
         request = build()
         state = self._state_of(request.url.host, self._seconds)
         if state == "up":
@@ -259,3 +261,11 @@ def test_each_timeout_of_a_large_publish_extends_its_retries_only_once(later_sta
 def test_the_time_for_an_upload_and_a_probe_of_a_silent_node_does_not_prevent_the_retry_on_another() -> None:
     outage = Outage(lambda node, _: "silent" if node == "a" else "up")
     assert outage.publish(["a", "b"], 20).cursor == "a-1"
+
+
+def test_the_wait_for_a_request_slot_counts_towards_retry_for() -> None:
+    outage = Outage(lambda node, _: "silent" if node == "a" else "up", slot_seconds=10)
+    # The publish and its probe wait 10 seconds each, and the timeout counts as 15.
+    with pytest.raises(RelayError):
+        outage.publish(["a", "b"], 34)
+    assert outage.publish(["a", "b"], 36).cursor == "a-1"

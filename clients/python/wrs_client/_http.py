@@ -1,6 +1,7 @@
 """Requests to the nodes of a cluster, and the rules for retrying them."""
 
 import contextlib
+import contextvars
 import copy
 import json
 import logging
@@ -33,6 +34,8 @@ OWN_WARNINGS = (
 log = logging.getLogger("wrs_client")
 T = TypeVar("T")
 _encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
+# The total time that the current thread or asyncio task has waited for request slots.
+_slot_seconds = contextvars.ContextVar("wrs_client.slot_seconds", default=0.0)
 
 
 class Backoff:
@@ -123,7 +126,7 @@ class Http:
             return request
 
         try:
-            response = await logged_only_at_debug(self.io.send(build))
+            response = await self._send_in_slot(build)
             _check(response)
         except Exception as error:
             is_timeout = isinstance(error, httpx.ReadTimeout | httpx.WriteTimeout)
@@ -142,10 +145,20 @@ class Http:
                 log.warning("%s %s: %s", method, path, warning)
         return result
 
+    def _send_in_slot(self, build: Callable[[], httpx.Request]) -> Awaitable[httpx.Response]:
+        """Sends a request when a slot is free, and records the wait."""
+        queued_at = time.monotonic()
+
+        def start() -> httpx.Request:
+            _slot_seconds.set(_slot_seconds.get() + time.monotonic() - queued_at)
+            return build()
+
+        return logged_only_at_debug(self.io.send(start))
+
     async def _responds(self, url: str, timeout: float) -> bool:
         """Tells a slow link from a silent node. A proxy responds with 5xx for the latter."""
         try:
-            response = await logged_only_at_debug(self.io.send(lambda: self._request("GET", url, "/healthz", None, None, min(timeout, CONNECT_SECONDS))))
+            response = await self._send_in_slot(lambda: self._request("GET", url, "/healthz", None, None, min(timeout, CONNECT_SECONDS)))
         except httpx.RequestError:
             return False
         return not response.is_server_error
@@ -162,7 +175,7 @@ class Http:
         backoff = Backoff()
         uncertain = None
         while True:
-            counts_until = time.monotonic() + RESPONSE_SECONDS
+            counts_until = _request_clock() + RESPONSE_SECONDS
             try:
                 return await attempt()
             except RelayError as error:
@@ -170,7 +183,7 @@ class Http:
                     raise
                 uncertain = error if error.is_uncertain else uncertain
                 # A large request waits longer for a silent node, which must not use up the time for trying another.
-                deadline = min(deadline + max(0, time.monotonic() - counts_until), until)
+                deadline = min(deadline + max(0, _request_clock() - counts_until), until)
                 delay = backoff.after(error)
                 if time.monotonic() + delay > deadline:
                     # A later 503 must not hide that an earlier attempt may have taken effect.
@@ -232,6 +245,11 @@ class Frames:
 
     async def close(self) -> None:
         await self._lines.close()
+
+
+def _request_clock() -> float:
+    """A clock that stops while the caller waits for a request slot, so that this wait does not extend its retries."""
+    return time.monotonic() - _slot_seconds.get()
 
 
 def _check(response: httpx.Response) -> None:
