@@ -232,6 +232,7 @@ describe('chatRoute', { concurrency: true }, () => {
   });
 
   test('runs a turn once although the response to every save is lost', async (t) => {
+    const warn = t.mock.method(console, 'warn', () => {});
     function save(...row) {
       app.store.save(...row);
       throw new Error('The response was lost.');
@@ -242,6 +243,7 @@ describe('chatRoute', { concurrency: true }, () => {
     await app.post(prompt('weather Oslo'));
     await app.agree([tab], ANSWERED);
     assert.deepEqual([app.turns.length, errorsOf([tab])], [1, []]);
+    assert.match(warn.mock.calls[0].arguments.join(' '), /has reported an error.*The response was lost/s);
   });
 
   test("does not take another writer's claim for its own after a failed save", async (t) => {

@@ -64,7 +64,10 @@ export class Row {
     try {
       isSaved = await this.#store.save(this.#user, this.#id, state, version);
     } catch (error) {
-      if (await this.#hasSaved(state, version)) return state;
+      if (await this.#hasSaved(state, version)) {
+        warn(`The store has saved the chat ${this.#id} of ${this.#user}, but has reported an error.`, error);
+        return state;
+      }
       const storable = withStorableText(state);
       if (!storable) throw error;
       const saved = await this.#write(storable, version);
