@@ -137,7 +137,8 @@ pub(in crate::broker) fn is_used_by_departure(bus: &Bus, channel: ChannelId) -> 
 }
 
 /// Any node that leaves can take its latest uses with it, so its departure counts as a use of every channel. It counts as at most
-/// one lifetime after the `known` use, or a node that keeps crashing would stop all expiry.
+/// two lifetimes after the `known` use, or a node that keeps crashing would stop all expiry. One would not be enough, because reports
+/// are late, and a node that is cut off confirms publishes while an expiry waits for it.
 fn with_unreported_uses(bus: &Bus, channel: ChannelId, known: Time) -> Time {
     let departure = bus.common.last_departure;
     // The delay would hide the last two mutants on all but very old channels.
@@ -148,7 +149,8 @@ fn with_unreported_uses(bus: &Bus, channel: ChannelId, known: Time) -> Time {
     {
         return known;
     }
-    bus.catalogue.channel(channel).and_then(lifetime).map_or(known, |lifetime| departure.min(known + lifetime))
+    let Some(lifetime) = bus.catalogue.channel(channel).and_then(lifetime) else { return known };
+    departure.min(known + lifetime + lifetime)
 }
 
 /// The last time at which a channel may have been used, as far as this shard knows.

@@ -44,15 +44,20 @@ fn connect(stage: &mut Stage, channels: &[String], rights: &[&str]) -> Result<Ve
     Ok(publishers)
 }
 
+fn publish_on_each(stage: &mut Stage, clients: &mut [Connection]) -> Result<(), String> {
+    for client in clients {
+        client.next_event(stage.world())?;
+        ensure!(client.can_send(stage.world()), "{client:?} was closed");
+        client.send(stage.world(), &["message".to_owned()]);
+    }
+    Ok(())
+}
+
 /// Publishes on each connection for more than two timeouts. Returns the time of the last messages.
 fn keep_publishing(stage: &mut Stage, clients: &mut [Connection]) -> Result<u64, String> {
     for _ in 0..7 {
         stage.driver.step(TIMEOUT / 3)?;
-        for client in &mut *clients {
-            client.next_event(stage.world())?;
-            ensure!(client.can_send(stage.world()), "{client:?} was closed");
-            client.send(stage.world(), &["message".to_owned()]);
-        }
+        publish_on_each(stage, clients)?;
     }
     let used = stage.now();
     stage.driver.step(100 * MILLI)?;
@@ -146,4 +151,18 @@ pub(super) fn all_nodes_freeze(stage: &mut Stage) -> Result<(), String> {
         ensure!(page["data"][0]["data"] == "message", "{channel} has lost its message: {page}");
     }
     Ok(())
+}
+
+/// Their node reports every half timeout, so the other nodes know only of the first message.
+pub(super) fn the_node_of_rare_publishers_crashes(stage: &mut Stage) -> Result<(), String> {
+    let channels = stage.create_unnamed(&history(TIMEOUT))?;
+    let mut clients = connect(stage, &channels, &["send"])?;
+    for pause in [TIMEOUT / 2 + SECOND, TIMEOUT - SECOND / 2, TIMEOUT / 3] {
+        stage.driver.step(pause)?;
+        publish_on_each(stage, &mut clients)?;
+    }
+    let used = stage.now();
+    stage.driver.step(100 * MILLI)?;
+    stage.crash();
+    expect_whole_timeout(stage, &channels, used, TIMEOUT)
 }
