@@ -248,7 +248,7 @@ impl Publishers {
         let sent: Vec<Key> = self.pending.iter().filter(|(_, pending)| is_sent(pending)).map(|(key, _)| key).collect();
         for key in sent {
             self.complete(io, key, |pending| match &pending.stage {
-                Stage::Replies(replies) => replies.response(),
+                Stage::Replies(replies) if !replies.received.is_empty() => replies.response(),
                 _ => Err(unconfirmed("This node is no longer part of its cluster.")),
             });
         }

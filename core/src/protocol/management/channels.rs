@@ -225,7 +225,7 @@ impl Management {
                     self.on_described(io, stream, pending, &Description::default());
                 }
             }
-            Ok(Defined::Exists(id)) => io.broker.describe(&mut io.cx, self.wait(stream, Pending::Get), vec![id]),
+            Ok(Defined::Exists(id)) => io.broker.describe_for(&mut io.cx, self.wait(stream, Pending::Get), None, id),
             Ok(Defined::WebhookChanged) => debug_assert!(false, "no webhook was defined"),
             Err(DefineError::Cluster(Outcome::NoLeader)) => self.refuse_change(io, stream),
             Err(error) => {
