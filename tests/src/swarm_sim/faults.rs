@@ -155,6 +155,7 @@ impl Round {
 
 fn fail(app: &App, server: usize, failure: Failure, span: u64) {
     app.stage.trace(|| format!("fault: {failure:?} of server {server} for {} ms", span / MILLI));
+    app.timeline.record_failure(server, failure);
     app.stage.servers().fail(server, failure, span);
 }
 

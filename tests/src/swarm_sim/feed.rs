@@ -81,8 +81,10 @@ impl Feed {
             None => {
                 // Permitted by docs/feeds.md#messages: a message can be repeated when a node starts, stops or fails.
                 let may_repeat = app.timeline.failure_during(&so_far).is_some();
+                // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed continues where it was.
+                let may_start_late = app.timeline.may_reset(self.channel.spec.store, &so_far);
                 let message = json!({"data": frame["data"], "cursor": frame["source"]["cursor"]});
-                source.ledger().deliver_in_order(Consumer::Feed, &message, may_repeat)?;
+                source.ledger().deliver_in_order(Consumer::Feed, &message, may_repeat, may_start_late)?;
             }
         }
         Ok(())

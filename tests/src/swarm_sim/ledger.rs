@@ -130,10 +130,18 @@ impl Ledger {
     }
 
     /// Like [`Ledger::deliver`]. Invariant: a webhook or a feed skips no message, and repeats one only if `may_repeat` is set.
-    pub(super) fn deliver_in_order(&mut self, consumer: Consumer, object: &Value, may_repeat: bool) -> Check {
+    /// It starts each generation at its first message, unless `may_start_late` is set.
+    pub(super) fn deliver_in_order(
+        &mut self,
+        consumer: Consumer,
+        object: &Value,
+        may_repeat: bool,
+        may_start_late: bool,
+    ) -> Check {
         let Cursor { generation, offset } =
             Cursor::parse(&object["cursor"]).ok_or(format!("{object} has no cursor"))?;
-        let position = self.positions.entry((consumer, generation)).or_insert(offset - 1);
+        let position =
+            self.positions.entry((consumer, generation)).or_insert(if may_start_late { offset - 1 } else { 0 });
         let is_in_order = offset == *position + 1 || (may_repeat && offset <= *position);
         ensure!(is_in_order, "{consumer:?} has received {object} after offset {position}");
         *position = offset.max(*position);

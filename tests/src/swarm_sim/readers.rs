@@ -38,6 +38,13 @@ impl<'a> Session<'a> {
     pub(super) fn open(app: &'a App, channel: &'a Channel, requested: u64) -> Self {
         Session { app, channel, requested, opened: app.stage.now() }
     }
+
+    /// Invariant: a channel never expires under a client that keeps it. An evicted node closes its clients with another code.
+    pub(super) fn end(self, code: u16) -> Check {
+        let spec = &self.channel.spec;
+        ensure!(code != 4408 || !spec.is_kept_by_consumers(), "it has expired under a connected client: {spec:?}");
+        Ok(())
+    }
 }
 
 impl Drop for Session<'_> {
@@ -101,7 +108,8 @@ impl<'a> Reader<'a> {
             }
             on_frame(&frame).await?;
         };
-        drop((session, subscription));
+        drop(subscription);
+        session.map_or(Ok(()), |session| session.end(code))?;
         on_frame(&json!({"event": "close"})).await?;
         if let Some(last) = self.position.as_ref().filter(|_| code == STREAM_END) {
             channel.ledger().record_end(Cursor { offset: last.offset + 1, ..last.clone() });

@@ -1,6 +1,7 @@
 //! When the faults happened, and what the manual permits because of them.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
@@ -21,6 +22,7 @@ struct Episode {
     deployment: Deployment,
     /// When the servers had recovered.
     end: u64,
+    failures: Vec<(usize, Failure)>,
 }
 
 impl Episode {
@@ -32,11 +34,16 @@ impl Episode {
         match (store, self.round.fault) {
             // Permitted by docs/durability.md#what-survives: a restart of all nodes loses the histories in memory.
             (Feature::Memory, Fault::All(Failure::Kill | Failure::Stop)) => true,
-            (Feature::Memory, Fault::CrashLoop) => self.deployment == Deployment::Node,
+            (Feature::Memory, _) if self.deployment == Deployment::Node => {
+                self.failures.iter().any(|(_, failure)| *failure == Failure::Kill)
+            }
             // Permitted by docs/durability.md#histories-in-memory: a second node fails before the copy is complete.
-            (Feature::Memory, Fault::Storm) => true,
+            (Feature::Memory, Fault::Storm) => {
+                let failures = self.failures.iter().filter(|(_, failure)| *failure != Failure::BreakLink);
+                failures.map(|(server, _)| server).collect::<BTreeSet<_>>().len() > 1
+            }
             // Permitted by docs/cluster.md#when-the-network-fails: a node without a leader keeps its histories for five minutes.
-            (Feature::Memory, Fault::All(_)) => self.deployment == Deployment::Cluster && self.round.span > OUTAGE_MAX,
+            (Feature::Memory, Fault::All(_)) => self.round.span > OUTAGE_MAX,
             // Permitted by docs/shared.md#after-a-failure: every failover resets the cursors.
             (Feature::Shared, Fault::One(Failure::Failover) | Fault::LossyFailover) => true,
             _ => false,
@@ -53,7 +60,11 @@ impl Timeline {
     }
 
     pub(super) fn begin(&self, round: Round, deployment: Deployment) {
-        self.0.borrow_mut().push(Episode { round, deployment, end: u64::MAX });
+        self.0.borrow_mut().push(Episode { round, deployment, end: u64::MAX, failures: Vec::new() });
+    }
+
+    pub(super) fn record_failure(&self, server: usize, failure: Failure) {
+        self.0.borrow_mut().last_mut().unwrap().failures.push((server, failure));
     }
 
     pub(super) fn end(&self, now: u64) {

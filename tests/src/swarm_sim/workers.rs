@@ -64,7 +64,9 @@ async fn work_on_socket(app: &App, channel: &Channel) -> Check<u16> {
         match socket.next(if session.is_some() { u64::MAX } else { requested + PATIENCE }).await {
             None => return Ok(ABORTED),
             Some(Received::Response(101, _)) => session = Some(Session::open(app, channel, requested)),
-            Some(Received::Response(code, _) | Received::Close(code)) => return Ok(code),
+            Some(Received::Response(code, _) | Received::Close(code)) => {
+                return session.map_or(Ok(()), |session| session.end(code)).map(|()| code);
+            }
             Some(Received::Message(task)) if task["lease"].is_string() => {
                 channel.ledger().lease(&task, requested)?;
                 channel.ledger().deliver(Consumer::Workers, &task)?;
