@@ -163,9 +163,12 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
         }
         let scratch = Scratch::new();
         let directory = format!("WRS_DATA_DIR={}", scratch.path().display());
-        if released_version >= STORE_FORMAT_SINCE { released_node_joins(&mut cluster, runtime, &[&directory]); } else {
-// The queues now have a store format that this release cannot read.
-older_node_is_refused(&mut cluster, runtime, &[&directory]); }
+        if released_version >= STORE_FORMAT_SINCE {
+            released_node_joins(&mut cluster, runtime, &[&directory]);
+        } else {
+            // The queues now have a store format that this release cannot read.
+            older_node_is_refused(&mut cluster, runtime, &[&directory]);
+        }
     } else if has_histories {
         released_node_joins(&mut cluster, runtime, &[]);
     } else {
