@@ -243,7 +243,8 @@ describe('chatRoute', { concurrency: true }, () => {
     await app.post(prompt('weather Oslo'));
     await app.agree([tab], ANSWERED);
     assert.deepEqual([app.turns.length, errorsOf([tab])], [1, []]);
-    assert.match(warn.mock.calls[0].arguments.join(' '), /has reported an error.*The response was lost/s);
+    // The tests that run beside this one warn too.
+    assert.ok(warn.mock.calls.some((call) => /has reported an error.*The response was lost/s.test(call.arguments.join(' '))));
   });
 
   test("does not take another writer's claim for its own after a failed save", async (t) => {
