@@ -8,10 +8,10 @@ use std::cell::RefCell;
 use serde_json::json;
 
 use super::channel::Channel;
-use super::faults::Round;
-use super::plan::Deployment;
+use super::plan::{Deployment, Transport};
 use super::readers::sign;
-use super::subscription::{Subscription, Transport};
+use super::subscription::Subscription;
+use super::timeline::Round;
 use super::{App, PATIENCE, RECOVERY_MAX, Response};
 use crate::sim::SECOND;
 use crate::stage::{Check, Scheduler, ensure, http_request};

@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use super::ledger::{Cursor, Ledger, Receipt};
 use super::lifetime::Lifetime;
+use super::members::Members;
 use super::plan::{Feature, HISTORY_SIZE, HISTORY_TTL, Spec, Usage};
-use super::readers::Members;
 use super::timeline::Timeline;
-use super::webhooks::{self, Webhooks};
-use super::{App, PATIENCE, Response, publishers};
+use super::webhook_records::Webhooks;
+use super::{App, PATIENCE, Response};
 use crate::shared_sim::connection::API_TOKEN;
 use crate::sim::MILLI;
 use crate::stage::{Check, ensure, http_request, text};
@@ -88,11 +88,6 @@ impl Channel {
             self.unnamed.get_or_init(|| (text(&created["data"]["id"]), text(&created["token"])));
         } else if self.spec.has(Feature::Live) {
             app.stage.call(&format!("PUT /channels/{}", self.spec.name), "{}").await?;
-        }
-        publishers::publish(app, self, self.server(app), 3 * PATIENCE).await?;
-        self.describe(app, self.server(app)).await?;
-        if self.spec.has(Feature::Webhook) {
-            webhooks::add(app, self, self.server(app)).await?;
         }
         Ok(())
     }

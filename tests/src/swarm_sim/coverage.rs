@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::App;
-use super::faults::Fault;
-use super::plan::{Deployment, Feature};
+use super::plan::{Deployment, Fault, Feature};
 
 /// A feature and a fault in one kind of deployment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::channel::Channel;
 use super::ledger::Consumer;
-use super::plan::{Deployment, Feature, HISTORY_TTL};
-use super::readers::users_of;
-use super::subscription::{STREAM_END, Subscription, Transport};
+use super::members::users_of;
+use super::plan::{Deployment, Feature, HISTORY_TTL, Transport};
+use super::subscription::{STREAM_END, Subscription};
 use super::{App, PATIENCE, RECOVERY_MAX, publishers, webhooks, workers};
 use crate::sim::{MILLI, SECOND};
 use crate::stage::servers::Failure;

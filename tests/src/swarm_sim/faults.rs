@@ -1,6 +1,7 @@
 //! The faults. Each round causes one, heals it, and waits until the servers report that they have recovered.
 
-use super::plan::{Deployment, HISTORY_SIZE, Usage};
+use super::plan::{Deployment, Fault, HISTORY_SIZE, Usage};
+use super::timeline::Round;
 use super::{App, PATIENCE, RECOVERY_MAX};
 use crate::shared_sim::differential::settings;
 use crate::sim::{MILLI, SECOND};
@@ -14,53 +15,6 @@ const SPANS: [u64; 6] = [10 * MILLI, SECOND, 3 * SECOND, 6 * SECOND, 11 * SECOND
 /// A node's lease, with the leader's margin.
 const LEASE: u64 = 2 * SECOND;
 const LONG_SPAN: u64 = 11 * 60 * SECOND;
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Fault {
-    One(Failure),
-    All(Failure),
-    /// One server after another, each once the previous one has recovered. With `Stop`, that is a rolling restart.
-    Each(Failure),
-    /// One server is killed again whenever it has started.
-    CrashLoop,
-    /// Any failures of any servers, without time to recover.
-    Storm,
-    /// The engine fails over to replicas that lack the newest writes.
-    LossyFailover,
-    /// The servers load edited namespaces.
-    Reload,
-    /// The webhooks' endpoint is down.
-    Endpoint,
-}
-
-impl Fault {
-    pub(super) fn all_of(deployment: Deployment) -> Vec<Fault> {
-        use Failure::*;
-        use Fault::*;
-        let common = [All(Kill), All(Stop), All(Freeze), One(Fill), CrashLoop, Storm, Reload, Endpoint];
-        let nodes = [One(HangShard), One(HangStorage)];
-        let several = [One(Kill), One(Freeze), One(Isolate), One(BreakLink), All(Isolate), Each(Isolate), Each(Stop)];
-        match deployment {
-            Deployment::Node => [&common[..], &nodes].concat(),
-            Deployment::Cluster => [&common[..], &nodes, &several, &[One(Partition)]].concat(),
-            Deployment::Relays => [&common[..], &several, &[One(Failover), LossyFailover]].concat(),
-        }
-    }
-
-    /// Whether it affects a node's disk, or a cluster without disks would lose its channels in it.
-    pub(super) fn needs_data_dir(self) -> bool {
-        use Failure::*;
-        matches!(self, Fault::All(Kill | Stop) | Fault::One(Fill | HangStorage) | Fault::Storm)
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Round {
-    pub(super) fault: Fault,
-    pub(super) victim: usize,
-    pub(super) start: u64,
-    pub(super) span: u64,
-}
 
 impl Round {
     pub(super) fn draw(app: &App, fault: Fault) -> Round {

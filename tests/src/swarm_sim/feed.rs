@@ -7,9 +7,8 @@ use serde_json::{Value, json};
 
 use super::channel::Channel;
 use super::ledger::{Consumer, Receipt};
-use super::plan::{Deployment, Feature, HISTORY_SIZE, HISTORY_TTL, Plan, Spec, Usage};
+use super::plan::{Deployment, Feature, HISTORY_SIZE, HISTORY_TTL, Plan, Spec, Transport, Usage};
 use super::readers::Reader;
-use super::subscription::Transport;
 use super::{App, PATIENCE};
 use crate::sim::SECOND;
 use crate::stage::{Check, ensure, text};

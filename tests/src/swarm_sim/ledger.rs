@@ -66,6 +66,8 @@ pub(super) struct Ledger {
     /// The cursor of the stream's end, in each generation that has one.
     ends: BTreeSet<Cursor>,
     delivered: BTreeSet<(Consumer, usize)>,
+    /// What each consumer has received since it last connected.
+    delivered_on_connection: BTreeMap<Consumer, BTreeSet<usize>>,
     /// The highest offset that each consumer has received in each generation.
     positions: BTreeMap<(Consumer, String), u64>,
     /// When the ack of each task was confirmed.
@@ -121,12 +123,18 @@ impl Ledger {
         Ok(message)
     }
 
-    /// Like [`Ledger::see`]. Invariant: a message without a cursor arrives at most once.
+    /// Like [`Ledger::see`]. Invariant: a message without a cursor arrives at most once on a connection.
     pub(super) fn deliver(&mut self, consumer: Consumer, object: &Value) -> Check {
         let message = self.see(object)?;
-        let is_new = self.delivered.insert((consumer, message));
+        self.delivered.insert((consumer, message));
+        let is_new = self.delivered_on_connection.entry(consumer).or_default().insert(message);
         ensure!(is_new || object["cursor"].is_string(), "{consumer:?} has received {object} twice");
         Ok(())
+    }
+
+    pub(super) fn record_disconnect(&mut self, consumer: Consumer) {
+        // Permitted by docs/durability.md#live-messages: a client that reconnects to another node can get a message again.
+        self.delivered_on_connection.remove(&consumer);
     }
 
     /// Like [`Ledger::deliver`]. Invariant: a webhook or a feed skips no message, and repeats one only if `may_repeat` is set.

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `plan`, `coverage` | What a seed picks, and which features have met which faults |
 //! | `faults`, `timeline` | The faults, and what the manual permits after each |
-//! | `ledger`, `lifetime` | The checks of a channel's messages, and of its expiry |
+//! | `ledger`, `lifetime`, `members`, `webhook_records` | The checks of a channel's messages, expiry, presence and webhooks |
 //! | `channel`, `subscription` | Requests and subscriptions, whose results go to those checks |
 //! | `publishers`, `readers`, `workers`, `webhooks`, `feed`, `wildcards`, `bans`, `names` | The users |
 //! | `ending` | The checks after the last fault |
@@ -21,12 +21,14 @@ mod faults;
 mod feed;
 mod ledger;
 mod lifetime;
+mod members;
 mod names;
 mod plan;
 mod publishers;
 mod readers;
 mod subscription;
 mod timeline;
+mod webhook_records;
 mod webhooks;
 mod wildcards;
 mod workers;
@@ -39,9 +41,8 @@ use crate::sim::{MILLI, Random, SECOND};
 use crate::stage::{Check, Received, Scheduler, Stage, ensure, http_request};
 use channel::Channel;
 use coverage::Pair;
-use faults::Round;
 use plan::{Feature, Plan, Usage};
-use timeline::Timeline;
+use timeline::{Round, Timeline};
 
 /// After healing, everything must work again within this time.
 const RECOVERY_MAX: u64 = 60 * SECOND;
@@ -125,6 +126,16 @@ impl App {
         Ok(())
     }
 
+    async fn set_up(&self, channel: &Channel) -> Check {
+        channel.create(self).await?;
+        publishers::publish(self, channel, channel.server(self), 3 * PATIENCE).await?;
+        channel.describe(self, channel.server(self)).await?;
+        if channel.spec.has(Feature::Webhook) {
+            webhooks::add(self, channel, channel.server(self)).await?;
+        }
+        Ok(())
+    }
+
     fn start_users<'a>(&'a self, scheduler: &mut Scheduler<'a>) {
         for channel in &self.channels {
             scheduler.spawn(publishers::publish_regularly(self, channel));
@@ -171,7 +182,7 @@ impl App {
         let mut scheduler = Scheduler::new(&self.stage);
         scheduler.spawn(webhooks::serve(self));
         scheduler.run(self.feed.iter().map(|feed| feed.create(self)))?;
-        scheduler.run(self.channels.iter().map(|channel| channel.create(self)))?;
+        scheduler.run(self.channels.iter().map(|channel| self.set_up(channel)))?;
         self.start_users(&mut scheduler);
         let pause = async |span| {
             self.stage.sleep(span).await;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::faults::Round;
 use super::plan::Deployment;
+use super::timeline::Round;
 use super::{App, PATIENCE, RECOVERY_MAX};
 use crate::sim::MILLI;
 use crate::stage::{Check, Scheduler, ensure};

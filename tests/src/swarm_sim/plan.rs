@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::faults::Fault;
-use super::subscription::Transport;
 use crate::cluster_sim::servers::start_nodes;
 use crate::shared_sim::differential::settings;
 use crate::shared_sim::redis;
 use crate::sim::{MILLI, Random, SECOND};
-use crate::stage::servers::Servers;
+use crate::stage::servers::{Failure, Servers};
 use crate::stage::{Check, Relays};
 
 const NAMESPACES: usize = 6;
@@ -76,6 +74,68 @@ pub(super) enum Usage {
     Occupied,
     /// Each of its messages arrives just as it expires, or soon after.
     Expiring,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Fault {
+    One(Failure),
+    All(Failure),
+    /// One server after another, each once the previous one has recovered. With `Stop`, that is a rolling restart.
+    Each(Failure),
+    /// One server is killed again whenever it has started.
+    CrashLoop,
+    /// Any failures of any servers, without time to recover.
+    Storm,
+    /// The engine fails over to replicas that lack the newest writes.
+    LossyFailover,
+    /// The servers load edited namespaces.
+    Reload,
+    /// The webhooks' endpoint is down.
+    Endpoint,
+}
+
+impl Fault {
+    pub(super) fn all_of(deployment: Deployment) -> Vec<Fault> {
+        use Failure::*;
+        use Fault::*;
+        let common = [All(Kill), All(Stop), All(Freeze), One(Fill), CrashLoop, Storm, Reload, Endpoint];
+        let nodes = [One(HangShard), One(HangStorage)];
+        let several = [One(Kill), One(Freeze), One(Isolate), One(BreakLink), All(Isolate), Each(Isolate), Each(Stop)];
+        match deployment {
+            Deployment::Node => [&common[..], &nodes].concat(),
+            Deployment::Cluster => [&common[..], &nodes, &several, &[One(Partition)]].concat(),
+            Deployment::Relays => [&common[..], &several, &[One(Failover), LossyFailover]].concat(),
+        }
+    }
+
+    /// Whether it affects a node's disk, or a cluster without disks would lose its channels in it.
+    pub(super) fn needs_data_dir(self) -> bool {
+        use Failure::*;
+        matches!(self, Fault::All(Kill | Stop) | Fault::One(Fill | HangStorage) | Fault::Storm)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Transport {
+    Multiplexed,
+    /// A WebSocket on one channel.
+    Socket,
+    Events,
+    Lines,
+    Poll,
+}
+
+impl Transport {
+    pub(super) const ALL: [Transport; 5] =
+        [Transport::Multiplexed, Transport::Socket, Transport::Events, Transport::Lines, Transport::Poll];
+
+    /// Replaces a transport that needs a history, if the channel has none.
+    pub(super) fn for_channel(self, spec: &Spec) -> Transport {
+        match self {
+            Transport::Poll | Transport::Socket if spec.has(Feature::Live) => Transport::Lines,
+            other => other,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]

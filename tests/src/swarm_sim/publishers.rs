@@ -1,8 +1,9 @@
 //! The users who publish, and who close streams.
 
 use super::channel::Channel;
-use super::faults::{Round, TAKEOVER_MAX};
+use super::faults::TAKEOVER_MAX;
 use super::plan::{Feature, Usage};
+use super::timeline::Round;
 use super::{App, PATIENCE, RECOVERY_MAX, Response};
 use crate::sim::{MILLI, SECOND};
 use crate::stage::{Check, ensure};

@@ -1,22 +1,19 @@
-//! Subscribers that reconnect and resume, and the lists of users that they keep.
+//! Subscribers that reconnect and resume.
 //!
 //! Invariant: a subscriber gets every cursor once and in order. A gap is possible only if the whole history was lost.
-
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
 use super::channel::Channel;
 use super::ledger::{Consumer, Cursor};
-use super::plan::Feature;
-use super::subscription::{PAGE_END, STREAM_END, Subscription, Transport};
+use super::plan::{Feature, Transport};
+use super::subscription::{PAGE_END, STREAM_END, Subscription};
 use super::{App, PATIENCE};
 use crate::kit::jwt;
 use crate::kit::node::START;
 use crate::shared_sim::connection::SECRET;
 use crate::sim::{MILLI, SECOND};
-use crate::stage::{ABORTED, Check, ensure, text};
+use crate::stage::{ABORTED, Check, ensure};
 
 /// A token that lets a user receive one channel.
 pub(super) fn sign(user: &str, channel: &Channel) -> String {
@@ -150,65 +147,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-#[derive(Default)]
-struct Member {
-    is_connected: bool,
-    was_disconnected: bool,
-    was_reported_absent: bool,
-    /// The users that it takes to be present.
-    list: Option<BTreeSet<String>>,
-}
-
-/// The users who subscribe to a channel.
-#[derive(Default)]
-pub(super) struct Members(RefCell<BTreeMap<String, Member>>);
-
-impl Members {
-    pub(super) fn connected(&self) -> BTreeSet<String> {
-        self.0.borrow().iter().filter(|(_, member)| member.is_connected).map(|(user, _)| user.clone()).collect()
-    }
-
-    pub(super) fn lists(&self) -> Vec<BTreeSet<String>> {
-        self.0.borrow().values().filter_map(|member| member.list.clone()).collect()
-    }
-
-    fn on_frame(&self, user: &str, frame: &Value) {
-        let mut members = self.0.borrow_mut();
-        let member = members.entry(user.to_owned()).or_default();
-        match frame["event"].as_str() {
-            Some("open") => member.is_connected = true,
-            Some("close") => *member = Member { was_disconnected: true, ..Member::default() },
-            Some("presence") => member.list = Some(users_of(&frame["users"])),
-            Some("join") => _ = member.list.get_or_insert_default().insert(text(&frame["user"])),
-            Some("leave") => _ = member.list.get_or_insert_default().remove(&text(&frame["user"])),
-            _ => {}
-        }
-    }
-
-    pub(super) fn record_leave(&self, app: &App, channel: &Channel, user: &Value) {
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: the users of a stalled relay leave and join again.
-        let may_leave = channel.spec.has(Feature::Shared) && app.timeline.may_evict_relay(app.stage.now());
-        if let Some(member) = self.0.borrow_mut().get_mut(&text(user)).filter(|_| !may_leave) {
-            member.was_reported_absent = true;
-        }
-    }
-
-    /// Invariant: a user who stays connected never leaves.
-    pub(super) fn check(&self) -> Check {
-        for (user, member) in self.0.borrow().iter() {
-            ensure!(
-                member.was_disconnected || !member.was_reported_absent,
-                "{user} has left, but was always connected"
-            );
-        }
-        Ok(())
-    }
-}
-
-pub(super) fn users_of(rows: &Value) -> BTreeSet<String> {
-    rows.as_array().into_iter().flatten().map(|row| text(&row["user"])).collect()
-}
-
 pub(super) async fn follow(app: &App, channel: &Channel, number: usize, transport: Transport) -> Check {
     let user = format!("{}.{number}", channel.spec.name);
     let token = if channel.spec.has(Feature::Unnamed) { channel.token().to_owned() } else { sign(&user, channel) };
@@ -218,7 +156,7 @@ pub(super) async fn follow(app: &App, channel: &Channel, number: usize, transpor
             return channel.ledger().deliver(Consumer::Reader(number), frame);
         }
         if frame["event"] == "leave" {
-            channel.members.record_leave(app, channel, &frame["user"]);
+            channel.members.record_leave(app, &channel.spec, &frame["user"]);
         }
         // Permitted by docs/presence.md#enable-presence: polls do not count.
         if transport != Transport::Poll {
@@ -228,6 +166,7 @@ pub(super) async fn follow(app: &App, channel: &Channel, number: usize, transpor
     };
     while !channel.is_gone() {
         reader.connect(on_frame).await?;
+        channel.ledger().record_disconnect(Consumer::Reader(number));
     }
     Ok(())
 }

@@ -5,36 +5,13 @@ use std::collections::VecDeque;
 use serde_json::{Value, json};
 
 use super::ledger::Cursor;
-use super::plan::{Feature, Spec};
+use super::plan::Transport;
 use crate::kit::client::upgrade;
 use crate::stage::{ABORTED, Connection, Received, Stage, http_request};
 
 /// The code with which a poll ends after its page.
 pub(super) const PAGE_END: u16 = 200;
 pub(super) const STREAM_END: u16 = 4410;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Transport {
-    Multiplexed,
-    /// A WebSocket on one channel.
-    Socket,
-    Events,
-    Lines,
-    Poll,
-}
-
-impl Transport {
-    pub(super) const ALL: [Transport; 5] =
-        [Transport::Multiplexed, Transport::Socket, Transport::Events, Transport::Lines, Transport::Poll];
-
-    /// Replaces a transport that needs a history, if the channel has none.
-    pub(super) fn for_channel(self, spec: &Spec) -> Transport {
-        match self {
-            Transport::Poll | Transport::Socket if spec.has(Feature::Live) => Transport::Lines,
-            other => other,
-        }
-    }
-}
 
 pub(super) struct Subscription<'a> {
     transport: Transport,

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
-use super::faults::{Fault, Round};
-use super::plan::{Deployment, Feature};
+use super::plan::{Deployment, Fault, Feature};
 use crate::sim::SECOND;
 use crate::stage::servers::Failure;
 
@@ -16,6 +15,15 @@ const OUTAGE_MIN: u64 = 9 * SECOND;
 const OUTAGE_MAX: u64 = 300 * SECOND;
 /// A server can report that it is ready before it has noticed a short fault.
 const NOTICE_MAX: u64 = 10 * SECOND;
+
+/// One occurrence of a fault.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Round {
+    pub(super) fault: Fault,
+    pub(super) victim: usize,
+    pub(super) start: u64,
+    pub(super) span: u64,
+}
 
 struct Episode {
     round: Round,

@@ -1,64 +1,26 @@
 //! Adds webhooks, also during faults, and is their endpoint.
 
-use std::cell::RefCell;
-
 use serde_json::{Value, json};
 use wrs_core::host::{UrlRequest, UrlResponse};
 
 use super::channel::Channel;
-use super::faults::Round;
 use super::ledger::{Consumer, Cursor};
 use super::plan::Feature;
-use super::{App, RECOVERY_MAX, Response};
+use super::timeline::Round;
+use super::{App, RECOVERY_MAX};
 use crate::shared_sim::connection::API_TOKEN;
 use crate::sim::MILLI;
 use crate::stage::{Check, ensure};
 
-#[derive(Default)]
-struct Webhook {
-    /// The response to its creation.
-    response: Option<Response>,
-    was_called: bool,
-}
-
-/// The webhooks that users have tried to add to a channel.
-#[derive(Default)]
-pub(super) struct Webhooks(RefCell<Vec<Webhook>>);
-
-impl Webhooks {
-    /// Those that must exist as long as their channel does.
-    pub(super) fn confirmed(&self, app: &App) -> Vec<Consumer> {
-        let webhooks = self.0.borrow();
-        let is_confirmed = |response: &Response| response.status == 201 && !app.timeline.may_roll_back(&response.span);
-        (0..webhooks.len())
-            .filter(|number| webhooks[*number].response.as_ref().is_some_and(is_confirmed))
-            .map(Consumer::Webhook)
-            .collect()
-    }
-
-    /// Invariant: a webhook that was refused does not exist.
-    pub(super) fn check(&self) -> Check {
-        for Webhook { response, was_called } in self.0.borrow().iter() {
-            ensure!(
-                !was_called || !response.as_ref().is_some_and(Response::is_refused),
-                "a webhook exists after {response:?}"
-            );
-        }
-        Ok(())
-    }
-}
-
 pub(super) async fn add(app: &App, channel: &Channel, server: usize) -> Check {
-    let webhooks = &channel.webhooks.0;
-    let number = webhooks.borrow().len();
-    webhooks.borrow_mut().push(Webhook::default());
+    let number = channel.webhooks.add();
     let mut body = json!({"url": format!("http://backend.example/{}/{number}", channel.spec.name), "verify": false});
     if channel.spec.has_history() {
         body["since"] = "all".into();
     }
     let request = channel.request("POST", &format!("/hooks?auth={API_TOKEN}"), "", &body.to_string());
     let response = channel.exchange(app, server, request, RECOVERY_MAX).await?;
-    webhooks.borrow_mut()[number].response = Some(response);
+    channel.webhooks.record_response(number, response);
     Ok(())
 }
 
@@ -90,7 +52,7 @@ fn on_request(app: &App, request: &UrlRequest) -> Check {
     let channel = app.channels.iter().find(|channel| channel.spec.name == name).unwrap();
     let body: Value = serde_json::from_slice(&request.bytes[1..].concat()).unwrap();
     app.stage.trace(|| format!("webhook {number} of {name} < {body}"));
-    channel.webhooks.0.borrow_mut()[number].was_called = true;
+    channel.webhooks.record_call(number);
     let so_far = 0..app.stage.now();
     match body["type"].as_str() {
         Some("gap") => ensure!(app.timeline.may_reset(channel.spec.store, &so_far), "a webhook of {name} got {body}"),

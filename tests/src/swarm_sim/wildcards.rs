@@ -9,8 +9,9 @@ use serde_json::Value;
 use super::App;
 use super::channel::Channel;
 use super::ledger::{Consumer, Cursor};
+use super::plan::Transport;
 use super::readers::back_off;
-use super::subscription::{Subscription, Transport};
+use super::subscription::Subscription;
 use crate::sim::MILLI;
 use crate::stage::{Check, ensure, text};
 
@@ -107,6 +108,9 @@ pub(super) async fn follow(app: &App, namespace: &str) -> Check {
                 Err(code) => break code,
             }
         };
+        for channel in &channels {
+            channel.ledger().record_disconnect(Consumer::Wildcard);
+        }
         back_off(app, channels[0], requested, code).await?;
     }
 }

@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::channel::Channel;
 use super::ledger::Consumer;
+use super::plan::Transport;
 use super::readers::{Session, back_off};
-use super::subscription::Transport;
 use super::{App, PATIENCE, Response};
 use crate::kit::client::upgrade;
 use crate::sim::{MILLI, SECOND};
