@@ -32,6 +32,7 @@
 //! | `races` | Staged races around the start or the eviction of a node |
 
 pub mod backend;
+pub(crate) mod beside_relays;
 pub mod boot;
 pub mod bursts;
 pub mod checks;

@@ -15,6 +15,10 @@ use crate::stage::servers::{Endpoint, Failure, Servers};
 
 /// Starts nodes with the default timings, on links and disks that take time. `settings` have the form `NAME=value`.
 pub(crate) fn start_nodes(count: usize, settings: &[String], seed: u64) -> Result<World, String> {
+    driven::form(plan_nodes(count, settings, seed)?)
+}
+
+pub(super) fn plan_nodes(count: usize, settings: &[String], seed: u64) -> Result<Plan, String> {
     let root = Random::new(seed);
     let random = &mut root.branch(8);
     let aim = Aim { lag_us: pick(random, &[0, 500, 4_000]), ..Aim::default() };
@@ -27,7 +31,7 @@ pub(crate) fn start_nodes(count: usize, settings: &[String], seed: u64) -> Resul
         ..plan
     };
     wrs_storage::steps::set_small(false);
-    driven::form(plan)
+    Ok(plan)
 }
 
 impl World {
@@ -64,6 +68,10 @@ impl Servers for World {
                 self.state.agenda.at(time, Event::Idle);
             }
             self.step();
+            // The caller hosts the links to the engine.
+            if self.state.nodes.iter().any(|node| !node.engine_requests.is_empty()) {
+                break;
+            }
         }
         let ready = std::mem::take(&mut self.readable_clients).into_iter().collect();
         self.state.model.violation.clone().map_or(Ok(ready), Err)

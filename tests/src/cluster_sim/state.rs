@@ -317,6 +317,8 @@ pub struct Node {
     pub evictions: u64,
     /// The node session that shard 0 last announced to its siblings.
     pub session: Option<NodeSession>,
+    /// What its shards have sent to the engine's link.
+    pub(super) engine_requests: Vec<wrs_core::shared::Request>,
 }
 
 /// The state of a run apart from the shards.
@@ -754,6 +756,10 @@ impl Host for SimHost<'_> {
 
     fn storage(&mut self, message: Bytes) {
         self.state.send_to_storage(self.slot, &message);
+    }
+
+    fn engine(&mut self, request: wrs_core::shared::Request) {
+        self.state.nodes[self.slot].engine_requests.push(request);
     }
 
     fn fail(&mut self, reason: String) {

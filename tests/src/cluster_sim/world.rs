@@ -83,6 +83,7 @@ impl World {
                 disk_faulty_until: 0,
                 evictions: 0,
                 session: None,
+                engine_requests: Vec::new(),
             })
             .collect();
         World {

@@ -102,13 +102,19 @@ pub struct Uplink {
 
 impl Uplink {
     /// The settings must include `WRS_ENGINE`.
-    pub fn new(settings: &[&str], shards: u16, mut random: Random) -> Self {
+    pub fn new(settings: &[&str], shards: u16, random: Random) -> Self {
+        Self::start_at(0, settings, shards, random)
+    }
+
+    /// Like [`Uplink::new`], for a node whose clock shows `now` milliseconds.
+    pub(crate) fn start_at(now: u64, settings: &[&str], shards: u16, mut random: Random) -> Self {
         // The link needs no other setting, and access rules are expensive to parse.
         let urls = settings.iter().filter_map(|setting| setting.strip_prefix("WRS_ENGINE="));
         let variables = urls.map(|urls| ("WRS_ENGINE".into(), urls.into()));
         let (_, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
-        let link = Link::new(options.engine().unwrap(), shards, [0; 32].map(|_| random.bits() as u8), Time::ZERO);
-        let network = Network { faults: Faults::default(), random, now: 0 };
+        let link =
+            Link::new(options.engine().unwrap(), shards, [0; 32].map(|_| random.bits() as u8), Time::from_millis(now));
+        let network = Network { faults: Faults::default(), random, now };
         Uplink { link, sessions: BTreeMap::new(), network, idle_at: None }
     }
 

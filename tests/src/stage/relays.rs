@@ -8,6 +8,7 @@ use super::servers::{Endpoint, Failure, Servers};
 use crate::kit::node::Conn;
 use crate::shared_sim::redis::{Engine, Kind};
 use crate::shared_sim::relay::{Fleet, Relay};
+use crate::shared_sim::uplink::Faults;
 use crate::sim::{MILLI, Random};
 
 /// The relays' timers and packets are at most this many milliseconds late.
@@ -54,10 +55,40 @@ impl Relays {
         relays
     }
 
+    pub(crate) fn engine(&mut self) -> &mut Engine {
+        &mut self.fleet.engine
+    }
+
+    pub(crate) fn healthy_network(&self) -> Faults {
+        Faults { latency: self.latency, ..Faults::default() }
+    }
+
+    /// Runs until nothing more happens at the present time, and returns the connections with input.
+    pub(crate) fn settle(&mut self) -> Vec<usize> {
+        self.deliver_requests();
+        self.fleet.settle();
+        self.collect_input()
+    }
+
+    /// If all relays are frozen, when the first one continues. Nothing happens until then.
+    pub(crate) fn frozen_until(&self) -> Option<u64> {
+        self.servers.iter().map(|server| server.frozen_until).min().flatten()
+    }
+
+    pub(crate) fn advance(&mut self, millis: u64) {
+        self.fleet.advance(millis);
+        let now = self.now();
+        for server in 0..self.count() {
+            if self.servers[server].frozen_until.take_if(|until| *until <= now).is_some() {
+                self.relay(server).resume();
+            }
+        }
+    }
+
     fn start_process(&mut self) -> Server {
         let settings: Vec<_> = self.settings.iter().map(String::as_str).collect();
         let process = self.fleet.add(&settings, self.random.between(1, 2) as u16, Random::new(self.random.bits()));
-        self.fleet.relays[process].faults().latency = self.latency;
+        *self.fleet.relays[process].faults() = self.healthy_network();
         Server { process, is_listening: true, frozen_until: None }
     }
 
@@ -101,20 +132,10 @@ impl Servers for Relays {
     }
 
     fn run_until_input(&mut self, time: u64) -> Result<Vec<usize>, String> {
-        self.deliver_requests();
-        self.fleet.settle();
-        let ready = self.collect_input();
+        let ready = self.settle();
         if ready.is_empty() {
-            // While all relays are frozen, nothing happens until the first one continues.
-            let first_thaw = self.servers.iter().map(|server| server.frozen_until).min().flatten();
-            let next = time.min(first_thaw.unwrap_or(self.now() + STEP_MAX * MILLI));
-            self.fleet.advance(next.saturating_sub(self.now()).div_ceil(MILLI));
-            let now = self.now();
-            for server in 0..self.count() {
-                if self.servers[server].frozen_until.take_if(|until| *until <= now).is_some() {
-                    self.relay(server).resume();
-                }
-            }
+            let next = time.min(self.frozen_until().unwrap_or(self.now() + STEP_MAX * MILLI));
+            self.advance(next.saturating_sub(self.now()).div_ceil(MILLI));
         }
         Ok(ready)
     }
@@ -196,9 +217,7 @@ impl Servers for Relays {
         engine.is_full = false;
         (0..engine.primaries()).for_each(|primary| engine.resume_replication(primary));
         for server in 0..self.count() {
-            let faults = self.relay(server).faults();
-            faults.is_cut_off = false;
-            faults.is_stalled = false;
+            *self.relay(server).faults() = self.healthy_network();
             if self.has_exited(server) {
                 self.servers[server] = self.start_process();
             }

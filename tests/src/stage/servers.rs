@@ -1,4 +1,4 @@
-//! The interface to a simulated deployment: a node, a cluster or relays.
+//! The interface to a simulated deployment: a node, a cluster, relays, or a cluster and relays.
 
 use wrs_core::access::Reload;
 use wrs_core::host::{UrlRequest, UrlResponse};

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use serde_json::json;
 
 use super::channel::Channel;
-use super::plan::{Deployment, Transport};
+use super::plan::Transport;
 use super::readers::sign;
 use super::subscription::Subscription;
 use super::timeline::Round;
@@ -43,7 +43,7 @@ impl Bans {
     /// From when a ban applies on all servers.
     fn enforced_at(&self, app: &App, number: usize) -> Option<u64> {
         // Permitted by docs/shared.md#shared-revocations: other relays follow later, and notice a silent connection within 2 seconds.
-        let delay = if app.plan.deployment == Deployment::Relays { 2 * SECOND } else { 0 };
+        let delay = if app.plan.deployment.has_engine() { 2 * SECOND } else { 0 };
         let bans = self.0.borrow();
         bans[number]
             .response
@@ -58,7 +58,7 @@ impl Bans {
         let until = round.start + round.span + 10 * SECOND;
         while stage.now() < until {
             let transport = stage.pick(&[Transport::Multiplexed, Transport::Lines, Transport::Events]);
-            let server = channel.spec.home.unwrap_or_else(|| round.racing_server(app));
+            let server = channel.spec.home.unwrap_or_else(|| round.racing_server(app, channel));
             let mut subscription = Subscription::start(stage, server, transport, channel.address(), &token, None);
             while let Ok(frame) = subscription.next(until).await {
                 if frame["event"].is_null() {
@@ -81,7 +81,7 @@ impl Bans {
         for number in 0..count {
             let is_confirmed = self.enforced_at(app, number).is_some_and(|at| at < app.stage.now());
             // Permitted by docs/errors.md#status-codes: on relays, a revocation may have happened despite a 503.
-            let is_refused = app.plan.deployment != Deployment::Relays
+            let is_refused = !app.plan.deployment.has_engine()
                 && self.0.borrow()[number].response.as_ref().is_some_and(Response::is_refused);
             let request = http_request("GET /channels/other:room/messages", &self.0.borrow()[number].token, "", "");
             let attempt = async || {

@@ -1,6 +1,7 @@
 //! A channel as its clients know it. It records the result of each request.
 
 use std::cell::{OnceCell, RefCell, RefMut};
+use std::ops::Range;
 
 use serde_json::Value;
 
@@ -13,7 +14,7 @@ use super::webhook_records::Webhooks;
 use super::{App, PATIENCE, Response};
 use crate::shared_sim::connection::API_TOKEN;
 use crate::sim::MILLI;
-use crate::stage::{Check, ensure, http_request, text};
+use crate::stage::{Check, RESPONSE_TIME_MAX, ensure, http_request, text};
 
 pub(super) struct Channel {
     pub(super) spec: Spec,
@@ -50,9 +51,18 @@ impl Channel {
         self.unnamed.get().map_or(API_TOKEN, |(_, token)| token)
     }
 
+    /// The servers that have it.
+    pub(super) fn servers(&self, app: &App) -> Range<usize> {
+        0..app.plan.servers_with(self.spec.store)
+    }
+
+    pub(super) fn any_server(&self, app: &App) -> usize {
+        app.stage.below(self.servers(app).len() as u64) as usize
+    }
+
     /// The server for the next connection of its regular clients.
     pub(super) fn server(&self, app: &App) -> usize {
-        self.spec.home.unwrap_or_else(|| app.stage.any_server())
+        self.spec.home.unwrap_or_else(|| self.any_server(app))
     }
 
     /// When its timeout ends after the last confirmed use.
@@ -84,7 +94,9 @@ impl Channel {
     pub(super) async fn create(&self, app: &App) -> Check {
         app.stage.sleep(app.stage.below(500 * MILLI)).await;
         if self.spec.has(Feature::Unnamed) {
-            let created = app.stage.call("POST /channels", &self.spec.settings(HISTORY_SIZE).to_string()).await?;
+            let settings = self.spec.settings(HISTORY_SIZE).to_string();
+            let created = app.manage(app.any_node(), "POST /channels", &settings, RESPONSE_TIME_MAX).await.body;
+            ensure!(created["token"].is_string(), "a creation got {created}");
             self.unnamed.get_or_init(|| (text(&created["data"]["id"]), text(&created["token"])));
         } else if self.spec.has(Feature::Live) {
             app.stage.call(&format!("PUT /channels/{}", self.spec.name), "{}").await?;
@@ -142,7 +154,7 @@ impl Channel {
             app.stage
                 .sleep_until(if kept_until > now + 2 * LEAD { kept_until - LEAD } else { now + self.spec.timeout / 2 })
                 .await;
-            self.describe(app, app.stage.any_server()).await?;
+            self.describe(app, self.any_server(app)).await?;
         }
         Ok(())
     }

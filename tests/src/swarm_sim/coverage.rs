@@ -19,7 +19,7 @@ pub(super) fn pairs(app: &App, fault: Fault) -> BTreeSet<Pair> {
 /// Every pair that a seed can produce.
 pub fn possible() -> BTreeSet<Pair> {
     let mut pairs = BTreeSet::new();
-    for deployment in [Deployment::Node, Deployment::Cluster, Deployment::Relays] {
+    for deployment in [Deployment::Node, Deployment::Cluster, Deployment::Relays, Deployment::ClusterAndRelays] {
         for feature in deployment.stores().iter().flat_map(|store| store.options().iter().chain([store])) {
             pairs.extend(Fault::all_of(deployment).into_iter().map(|fault| Pair(deployment, *feature, fault)));
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::channel::Channel;
 use super::ledger::Consumer;
 use super::members::users_of;
-use super::plan::{Deployment, Feature, HISTORY_TTL, Transport};
+use super::plan::{Feature, HISTORY_TTL, Transport};
 use super::subscription::{STREAM_END, Subscription};
 use super::{App, PATIENCE, RECOVERY_MAX, publishers, webhooks, workers};
 use crate::sim::{MILLI, SECOND};
@@ -32,15 +32,15 @@ pub(super) fn check_service<'a>(app: &'a App, scheduler: &mut Scheduler<'a>) -> 
     };
     scheduler.run(app.channels.iter().map(|channel| async move { check(channel).await }))?;
     scheduler.run(app.servers().map(|server| app.bans.check(app, server, deadline)))?;
-    scheduler.run(app.servers().map(|server| app.names.check(app, server, deadline)))
+    scheduler.run((0..app.plan.nodes).map(|server| app.names.check(app, server, deadline)))
 }
 
 async fn check_channel(app: &App, channel: &Channel, deadline: u64) -> Check {
     // These come first, because a publish would create a lost channel again.
-    for server in app.servers() {
+    for server in channel.servers(app) {
         app.eventually(deadline, async || read(app, channel, server).await).await?;
     }
-    for server in app.servers() {
+    for server in channel.servers(app) {
         app.eventually(deadline, async || unless_gone(channel, deliver(app, channel, server).await)).await?;
     }
     let before = app.stage.now();
@@ -72,7 +72,7 @@ async fn read(app: &App, channel: &Channel, server: usize) -> Check<Check> {
 /// Publishes on a server, and receives on the next one.
 async fn deliver(app: &App, channel: &Channel, server: usize) -> Check<Check> {
     let (stage, spec) = (&app.stage, &channel.spec);
-    let next = (server + 1) % app.plan.servers;
+    let next = (server + 1) % channel.servers(app).len();
     if spec.has(Feature::Queue) {
         let (_, published) = publishers::publish(app, channel, server, PATIENCE).await?;
         let leased = workers::lease_and_ack(app, channel, next, 0).await?;
@@ -114,13 +114,13 @@ async fn catch_up(app: &App, channel: &Channel, before: u64) -> Check<Check> {
     {
         return Ok(Err(missing));
     }
-    let described = channel.describe(app, app.stage.any_server()).await?;
+    let described = channel.describe(app, channel.any_server(app)).await?;
     if described.status == 404 {
         return Ok(Ok(()));
     }
     let mut consumers: Vec<_> = (0..spec.consumers.len()).map(Consumer::Reader).collect();
     if spec.has(Feature::Queue) {
-        workers::lease_and_ack(app, channel, app.stage.any_server(), 0).await?;
+        workers::lease_and_ack(app, channel, channel.any_server(app), 0).await?;
         consumers = vec![Consumer::Workers];
     } else if !channel.lifetime().was_deleted() {
         // Permitted by docs/webhooks.md#webhooks: a webhook is deleted with its channel.
@@ -132,7 +132,7 @@ async fn catch_up(app: &App, channel: &Channel, before: u64) -> Check<Check> {
             retry_unless!(channel.ledger().has_delivered(*consumer, receipt.message), "{consumer:?} lacks {receipt:?}");
         }
     }
-    for server in app.servers().filter(|_| spec.has(Feature::Presence)) {
+    for server in channel.servers(app).filter(|_| spec.has(Feature::Presence)) {
         let listed = channel.get(app, server, "/presence").await?;
         retry_unless!(listed.status == 200, "the users on server {server} are {listed:?}");
         let connected = channel.members.connected();
@@ -145,41 +145,48 @@ async fn catch_up(app: &App, channel: &Channel, before: u64) -> Check<Check> {
 
 /// Invariant: once the users have left, every channel expires.
 pub(super) fn check_expiry(app: &App) -> Check {
-    let stage = &app.stage;
-    let mut scheduler = Scheduler::new(stage);
+    let mut scheduler = Scheduler::new(&app.stage);
     scheduler.spawn(webhooks::serve(app));
-    if app.plan.deployment == Deployment::Relays {
+    let (shared, unshared): (Vec<_>, Vec<_>) =
+        app.channels.iter().partition(|channel| channel.spec.has(Feature::Shared));
+    scheduler.run(unshared.iter().map(|channel| await_expiry(app, channel)))?;
+    if !shared.is_empty() {
         scheduler.run([outlast_shared_histories(app)])?;
     }
-    scheduler.run(app.channels.iter().map(|channel| async move {
-        if !channel.spec.has(Feature::Shared) {
-            stage.sleep(channel.spec.timeout).await;
-        }
-        // Permitted by docs/queues.md#create-a-queue: a queue does not expire while tasks wait for a webhook. A task that a failed node
-        // has pushed waits until its lease has expired.
-        let is_pushed = channel.spec.has(Feature::Queue) && channel.spec.has(Feature::Webhook);
-        let deadline = stage.now() + if is_pushed { RECOVERY_MAX } else { EXPIRY_TIME_MAX };
-        for server in app.servers() {
-            let is_absent = async || {
-                let response = app.manage(server, &format!("GET /channels/{}", channel.address()), "", PATIENCE).await;
-                retry_unless!(
-                    response.status == 404,
-                    "it does not expire on server {server}: {response:?}: {:?}",
-                    channel.spec
-                );
-                Ok(Ok(()))
-            };
-            app.eventually(deadline, is_absent).await?;
-        }
-        Ok(())
-    }))
+    scheduler.run(shared.iter().map(|channel| await_expiry(app, channel)))
+}
+
+async fn await_expiry(app: &App, channel: &Channel) -> Check {
+    let stage = &app.stage;
+    if !channel.spec.has(Feature::Shared) {
+        stage.sleep(channel.spec.timeout).await;
+    }
+    // Permitted by docs/queues.md#create-a-queue: a queue does not expire while tasks wait for a webhook. A task that a failed node
+    // has pushed waits until its lease has expired.
+    let is_pushed = channel.spec.has(Feature::Queue) && channel.spec.has(Feature::Webhook);
+    let deadline = stage.now() + if is_pushed { RECOVERY_MAX } else { EXPIRY_TIME_MAX };
+    for server in channel.servers(app) {
+        let is_absent = async || {
+            let response = app.manage(server, &format!("GET /channels/{}", channel.address()), "", PATIENCE).await;
+            retry_unless!(
+                response.status == 404,
+                "it does not expire on server {server}: {response:?}: {:?}",
+                channel.spec
+            );
+            Ok(Ok(()))
+        };
+        app.eventually(deadline, is_absent).await?;
+    }
+    Ok(())
 }
 
 /// Waits until the relays have forgotten their channels, and the engine has removed the histories.
 async fn outlast_shared_histories(app: &App) -> Check {
     let stage = &app.stage;
     // Permitted by docs/webhooks.md#on-relays: a shared channel with a webhook does not expire.
-    for channel in app.channels.iter().filter(|channel| channel.spec.has(Feature::Webhook)) {
+    for channel in
+        app.channels.iter().filter(|channel| channel.spec.has(Feature::Shared) && channel.spec.has(Feature::Webhook))
+    {
         let path = format!("/channels/{}/hooks", channel.address());
         for webhook in stage.call(&format!("GET {path}"), "").await?["data"].as_array().unwrap() {
             stage.call(&format!("DELETE {path}/{}", text(&webhook["id"])), "").await?;

@@ -1,6 +1,7 @@
 //! The faults. Each round causes one, heals it, and waits until the servers report that they have recovered.
 
-use super::plan::{Deployment, Fault, HISTORY_SIZE, Usage};
+use super::channel::Channel;
+use super::plan::{Fault, HISTORY_SIZE, Usage};
 use super::timeline::Round;
 use super::{App, PATIENCE, RECOVERY_MAX};
 use crate::shared_sim::differential::settings;
@@ -29,7 +30,8 @@ impl Round {
         };
         let is_long = app.plan.is_long && app.timeline.is_empty() && matches!(fault, Fault::One(_) | Fault::All(_));
         let span = if is_long { LONG_SPAN } else { stage.pick(&SPANS) };
-        Round { fault, victim: stage.any_server(), start, span: span + stage.below(span.min(SECOND)) }
+        let victim = if fault.needs_node() { app.any_node() } else { stage.any_server() };
+        Round { fault, victim, start, span: span + stage.below(span.min(SECOND)) }
     }
 
     /// A time at which a request meets the start of the fault, its end, or what happens in between.
@@ -42,8 +44,8 @@ impl Round {
         }
     }
 
-    pub(super) fn racing_server(self, app: &App) -> usize {
-        app.stage.pick(&[self.victim, app.stage.any_server()])
+    pub(super) fn racing_server(self, app: &App, channel: &Channel) -> usize {
+        app.stage.pick(&[self.victim % channel.servers(app).len(), channel.any_server(app)])
     }
 
     /// Whether one server of several is away for long enough that the others must have taken over.
@@ -90,9 +92,10 @@ impl Round {
                 suffer(app, &[self.victim], Failure::Failover, 0).await?;
             }
             Fault::Reload => {
-                let namespaces = app.plan.namespaces(HISTORY_SIZE - stage.below(HISTORY_SIZE / 2));
-                let reload = settings::reload(&namespaces, app.plan.deployment == Deployment::Relays);
+                let history_size = HISTORY_SIZE - stage.below(HISTORY_SIZE / 2);
                 for server in app.servers() {
+                    let reload =
+                        settings::reload(&app.plan.namespaces(server, history_size), app.plan.deployment.has_engine());
                     stage.servers().reload(server, &reload);
                     stage.sleep(self.span / 4).await;
                 }
@@ -137,7 +140,7 @@ async fn suffer(app: &App, servers: &[usize], failure: Failure, span: u64) -> Ch
 /// A node whose eviction is decided still looks healthy until its lease ends. A crash in that time would be a second failure.
 async fn await_evictions(app: &App) -> Check {
     // Permitted by docs/durability.md#histories-in-memory: a history is reset if a second node fails before its copy is complete.
-    if app.plan.deployment == Deployment::Cluster {
+    if app.plan.deployment.has_cluster() {
         app.stage.sleep(LEASE).await;
     }
     await_recovery(app).await
@@ -145,12 +148,12 @@ async fn await_evictions(app: &App) -> Check {
 
 /// Waits as the manual tells an operator to, before the next node is restarted.
 async fn await_recovery(app: &App) -> Check {
-    let lines: &[_] = match app.plan.deployment {
-        Deployment::Cluster => &["GET /readyz", "GET /cluster/can-stop"],
-        _ => &["GET /readyz"],
+    let lines = |server| {
+        let is_member = app.plan.deployment.has_cluster() && server < app.plan.nodes;
+        ["GET /readyz"].into_iter().chain(is_member.then_some("GET /cluster/can-stop"))
     };
     let are_ready = async || {
-        for (server, line) in app.servers().flat_map(|server| lines.iter().map(move |line| (server, line))) {
+        for (server, line) in app.servers().flat_map(|server| lines(server).map(move |line| (server, line))) {
             let response = app.manage(server, line, "", PATIENCE).await;
             if response.status != 200 {
                 return Ok(Err(format!("{line} on server {server} gets {response:?}")));

@@ -23,7 +23,7 @@ impl Feed {
     pub(super) fn of(plan: &Plan) -> Option<Feed> {
         plan.namespaces_with(Feature::Feed).first()?;
         let store = match plan.deployment {
-            Deployment::Relays => Feature::Shared,
+            Deployment::Relays | Deployment::ClusterAndRelays => Feature::Shared,
             _ if plan.has_data_dir => Feature::Disk,
             _ => Feature::Memory,
         };

@@ -99,6 +99,10 @@ impl App {
         0..self.plan.servers
     }
 
+    fn any_node(&self) -> usize {
+        self.stage.below(self.plan.nodes as u64) as usize
+    }
+
     async fn exchange(&self, server: usize, request: String, patience: u64) -> Response {
         let sent = self.stage.now();
         let Some(mut connection) = self.stage.connect(server) else {

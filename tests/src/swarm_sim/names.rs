@@ -41,7 +41,7 @@ impl Names {
         stage.sleep_until(time + stage.below(stage.pick(&[MILLI, 30 * MILLI]))).await;
         let name = format!("new:{time}");
         let body = r#"{"pattern":"pub-sub","timeout":-1}"#;
-        let response = app.manage(stage.any_server(), &format!("PUT /channels/{name}"), body, RECOVERY_MAX).await;
+        let response = app.manage(app.any_node(), &format!("PUT /channels/{name}"), body, RECOVERY_MAX).await;
         if response.has_failed() && app.timeline.failure_during(&response.span).is_some() {
             return Ok(());
         }
@@ -52,7 +52,7 @@ impl Names {
             known.creations += usize::from(response.status == 201);
             ensure!(id.is_string() && known.id == *id && known.creations <= 1, "a creation of {name} got {response:?}");
         }
-        self.look_up(app, stage.any_server(), &name).await.map(drop)
+        self.look_up(app, app.any_node(), &name).await.map(drop)
     }
 
     async fn look_up(&self, app: &App, server: usize, name: &str) -> Check<Check> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use crate::cluster_sim::beside_relays::ClusterAndRelays;
 use crate::cluster_sim::servers::start_nodes;
 use crate::shared_sim::differential::settings;
 use crate::shared_sim::redis;
@@ -24,6 +25,8 @@ pub(super) enum Deployment {
     Node,
     Cluster,
     Relays,
+    /// The cluster keeps the queues, and shares the other channels with the relays.
+    ClusterAndRelays,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -44,10 +47,19 @@ pub(super) enum Feature {
 }
 
 impl Deployment {
+    pub(super) fn has_cluster(self) -> bool {
+        matches!(self, Deployment::Cluster | Deployment::ClusterAndRelays)
+    }
+
+    pub(super) fn has_engine(self) -> bool {
+        matches!(self, Deployment::Relays | Deployment::ClusterAndRelays)
+    }
+
     /// Each channel has exactly one of these.
     pub(super) fn stores(self) -> &'static [Feature] {
         match self {
             Deployment::Relays => &[Feature::Shared],
+            Deployment::ClusterAndRelays => &[Feature::Shared, Feature::Queue],
             _ => &[Feature::Live, Feature::Memory, Feature::Disk, Feature::Queue],
         }
     }
@@ -105,7 +117,14 @@ impl Fault {
             Deployment::Node => [&common[..], &nodes].concat(),
             Deployment::Cluster => [&common[..], &nodes, &several, &[One(Partition)]].concat(),
             Deployment::Relays => [&common[..], &several, &[One(Failover), LossyFailover]].concat(),
+            Deployment::ClusterAndRelays => {
+                [&common[..], &nodes, &several, &[One(Partition), One(Failover), LossyFailover]].concat()
+            }
         }
+    }
+
+    pub(super) fn needs_node(self) -> bool {
+        matches!(self, Fault::One(Failure::Partition | Failure::HangShard | Failure::HangStorage))
     }
 
     /// Whether it affects a node's disk, or a cluster without disks would lose its channels in it.
@@ -195,6 +214,8 @@ impl Spec {
 pub(super) struct Plan {
     pub(super) deployment: Deployment,
     pub(super) servers: usize,
+    /// How many of the servers are not relays. They have the first numbers.
+    pub(super) nodes: usize,
     pub(super) has_data_dir: bool,
     pub(super) is_long: bool,
     pub(super) channels: Vec<Spec>,
@@ -213,12 +234,16 @@ fn some<T: Copy>(random: &mut Random, choices: &[T]) -> Vec<T> {
 
 impl Plan {
     pub(super) fn draw(seed: u64, random: &mut Random) -> Plan {
-        let (deployment, servers) = match seed % 4 {
-            0 => (Deployment::Node, 1),
-            1 => (Deployment::Relays, 3),
-            _ => (Deployment::Cluster, pick(random, &[3, 3, 3, 3, 3, 3, 4, 5])),
+        let (deployment, nodes, relays) = match seed % 8 {
+            0 => (Deployment::Node, 1, 0),
+            1 | 5 => (Deployment::Relays, 0, 3),
+            4 => (Deployment::ClusterAndRelays, 3, 2),
+            _ => (Deployment::Cluster, pick(random, &[3, 3, 3, 3, 3, 3, 4, 5]), 0),
         };
-        let stores = some(random, deployment.stores());
+        let stores = match deployment {
+            Deployment::ClusterAndRelays => deployment.stores().to_vec(),
+            _ => some(random, deployment.stores()),
+        };
         let kinds = some(random, &Fault::all_of(deployment));
         let faults: Vec<_> = (0..random.between(1, 4)).map(|_| pick(random, &kinds)).collect();
         let needs_data_dir = deployment == Deployment::Node
@@ -226,7 +251,8 @@ impl Plan {
             || faults.iter().any(|fault| fault.needs_data_dir());
         let has_data_dir = deployment != Deployment::Relays && (needs_data_dir || random.coin());
         let is_long = seed % LONG_INTERVAL == LONG_INTERVAL - 1;
-        let mut plan = Plan { deployment, servers, has_data_dir, is_long, channels: Vec::new(), faults };
+        let mut plan =
+            Plan { deployment, servers: nodes + relays, nodes, has_data_dir, is_long, channels: Vec::new(), faults };
         let enabled = some(random, Feature::Memory.options());
         let transports = some(random, &Transport::ALL);
         let timeouts = some(random, &[4 * SECOND, 10 * SECOND, 20 * SECOND]);
@@ -241,12 +267,17 @@ impl Plan {
             for number in 0..CHANNELS_PER_NAMESPACE {
                 let name = format!("n{namespace}:{number}");
                 let usage = pick(random, &[Usage::Busy, Usage::Occupied, Usage::Expiring]);
-                let home = (random.below(3) == 0).then(|| random.below(servers as u64) as usize);
+                let home = (random.below(3) == 0).then(|| random.below(plan.servers_with(store) as u64) as usize);
                 let spec = Spec { name, store, options: options.clone(), timeout, usage, consumers: Vec::new(), home };
                 plan.channels.push(with_users(spec, &transports, random));
             }
         }
         plan
+    }
+
+    /// How many servers have the channels of this store.
+    pub(super) fn servers_with(&self, store: Feature) -> usize {
+        if store == Feature::Shared { self.servers } else { self.nodes }
     }
 
     pub(super) fn longest_timeout(&self) -> u64 {
@@ -257,20 +288,30 @@ impl Plan {
         self.channels.iter().filter(|spec| spec.has(feature)).map(Spec::namespace).collect()
     }
 
-    pub(super) fn namespaces(&self, history_size: u64) -> Value {
-        self.channels.iter().map(|spec| (spec.namespace(), spec.settings(history_size))).collect()
+    pub(super) fn namespaces(&self, server: usize, history_size: u64) -> Value {
+        let served = self.channels.iter().filter(|spec| server < self.servers_with(spec.store));
+        served.map(|spec| (spec.namespace(), spec.settings(history_size))).collect()
+    }
+
+    fn settings(&self, server: usize) -> Vec<String> {
+        let mut settings = settings::variables(&self.namespaces(server, HISTORY_SIZE), self.deployment.has_engine());
+        if self.has_data_dir && server < self.nodes {
+            settings.push("WRS_DATA_DIR=data".to_owned());
+        }
+        settings
     }
 
     pub(super) fn start_servers(&self, seed: u64, mut random: Random) -> Check<Box<dyn Servers>> {
-        let is_shared = self.deployment == Deployment::Relays;
-        let mut settings = settings::variables(&self.namespaces(HISTORY_SIZE), is_shared);
-        settings.extend(self.has_data_dir.then(|| "WRS_DATA_DIR=data".to_owned()));
-        if !is_shared {
-            return Ok(Box::new(start_nodes(self.servers, &settings, seed)?));
+        if !self.deployment.has_engine() {
+            return Ok(Box::new(start_nodes(self.nodes, &self.settings(0), seed)?));
         }
         let engine = pick(&mut random, &[redis::Kind::Single, redis::Kind::Sentinel, redis::Kind::Cluster]);
         let latency = pick(&mut random, &[0, 1, 20]);
-        Ok(Box::new(Relays::start(self.servers, engine, latency, settings, random)))
+        let relays = Relays::start(self.servers - self.nodes, engine, latency, self.settings(self.nodes), random);
+        if self.deployment == Deployment::Relays {
+            return Ok(Box::new(relays));
+        }
+        Ok(Box::new(ClusterAndRelays::start(self.nodes, self.settings(0), relays, seed)?))
     }
 }
 

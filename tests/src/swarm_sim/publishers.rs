@@ -65,7 +65,7 @@ pub(super) async fn publish_regularly(app: &App, channel: &Channel) -> Check {
 /// Publishes or closes just as a fault happens, and waits for the response until after the fault.
 pub(super) async fn race(app: &App, channel: &Channel, round: Round) -> Check {
     app.stage.sleep_until(round.racing_time(app)).await;
-    let server = channel.spec.home.unwrap_or_else(|| round.racing_server(app));
+    let server = channel.spec.home.unwrap_or_else(|| round.racing_server(app, channel));
     if channel.spec.has(Feature::Stream) && app.stage.below(12) == 0 {
         close(app, channel, server).await.map(drop)
     } else {
@@ -76,7 +76,8 @@ pub(super) async fn race(app: &App, channel: &Channel, round: Round) -> Check {
 /// Invariant: no channel waits for the return of a failed server.
 pub(super) async fn publish_on_survivors(app: &App, channel: &Channel, round: Round) -> Check {
     app.stage.sleep_until(round.start + TAKEOVER_MAX).await;
-    let server = (round.victim + 1 + app.stage.below(app.plan.servers as u64 - 1) as usize) % app.plan.servers;
+    let count = channel.servers(app).len();
+    let server = (round.victim + 1 + app.stage.below(count as u64 - 1) as usize) % count;
     let (_, response) = publish(app, channel, server, PATIENCE / 2).await?;
     ensure!(!response.has_failed(), "a publish on the surviving server {server} got {response:?}: {:?}", channel.spec);
     Ok(())

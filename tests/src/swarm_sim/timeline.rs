@@ -135,7 +135,7 @@ impl Timeline {
             Fault::All(Failure::Kill) => true,
             // Permitted by docs/channels.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen.
             Fault::All(Failure::Freeze | Failure::Isolate) => {
-                episode.deployment == Deployment::Cluster && episode.round.span > OUTAGE_MIN
+                episode.deployment.has_cluster() && episode.round.span > OUTAGE_MIN
             }
             _ => false,
         };

@@ -26,7 +26,7 @@ pub(super) async fn add(app: &App, channel: &Channel, server: usize) -> Check {
 
 pub(super) async fn race(app: &App, channel: &Channel, round: Round) -> Check {
     app.stage.sleep_until(round.racing_time(app)).await;
-    add(app, channel, round.racing_server(app)).await
+    add(app, channel, round.racing_server(app, channel)).await
 }
 
 pub(super) async fn serve(app: &App) -> Check {

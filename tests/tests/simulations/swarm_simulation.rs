@@ -13,7 +13,7 @@ const SEEDS_FOR_COVERAGE: usize = 2_000;
 
 #[test]
 fn no_failure_deletes_or_blocks_a_channel_in_use() {
-    let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..3_000), swarm_sim::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..5, 0..3_000), swarm_sim::run);
     let met: BTreeSet<_> = runs.iter().flatten().copied().collect();
     let possible = coverage::possible();
     println!("{} seeds: {} of {} pairs of a feature and a fault", runs.len(), met.len(), possible.len());
