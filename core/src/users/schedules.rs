@@ -125,8 +125,11 @@ impl Schedules {
         if entries.len() > SCHEDULES_MAX {
             return Err(format!("there are {}, and the limit is {SCHEDULES_MAX}", entries.len()));
         }
-        if config.engine.is_some() && !entries.is_empty() {
-            return Err("cannot be combined with WRS_ENGINE, because every relay would add each run".to_owned());
+        if config.engine.is_some() && config.data_dir.is_none() && !entries.is_empty() {
+            return Err(
+                "cannot be combined with WRS_ENGINE without WRS_DATA_DIR; put them on the server that has the work queues"
+                    .to_owned(),
+            );
         }
         let namespaces = Namespaces::of(config);
         let parse = |(name, node): (String, Node)| {

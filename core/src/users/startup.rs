@@ -44,7 +44,36 @@ pub(crate) fn prepare(
     if !schedules.is_empty() && config.data_dir.is_none() {
         warnings.push("WRS_SCHEDULES cannot run without WRS_DATA_DIR, which work queues need".into());
     }
+    if config.engine.is_some() {
+        warnings.extend(relay_warnings(config, &schedules).map(String::from));
+    }
     Ok(warnings)
+}
+
+/// Names the settings that work within one server, although the engine makes several look like one.
+fn relay_warnings(config: &Config, schedules: &Schedules) -> impl Iterator<Item = &'static str> {
+    // The nodes of a cluster serve these clients together.
+    let is_alone = config.seeds.is_empty();
+    let warnings = [
+        (
+            !schedules.is_empty(),
+            "WRS_SCHEDULES: each separate server with this engine adds every run; give them to only one node or cluster",
+        ),
+        (
+            is_alone && !config.pusher.is_empty(),
+            "WRS_PUSHER_APP: relays do not share Pusher's events, presence or webhooks; send all its clients and backends to \
+             one node or cluster",
+        ),
+        (
+            is_alone && config.gateways.sockjs,
+            "WRS_SOCKJS: relays do not share sessions, so their load balancer needs session affinity",
+        ),
+        (
+            is_alone && config.browser_only,
+            "WRS_BROWSER_ONLY: relays do not share channels without a name, so each exists only where it was created",
+        ),
+    ];
+    warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning))
 }
 
 fn prepare_users(
@@ -223,6 +252,32 @@ mod tests {
             start_guarded(&[("WRS_NAMESPACES", "names.json")], r#"{"a": 1}"#),
             "WRS_NAMESPACES=\"names.json\": a: expected",
         );
+    }
+
+    #[test]
+    fn settings_that_relays_do_not_share_get_a_warning() {
+        let engine = ("WRS_ENGINE", "redis://engine");
+        let namespaces = ("WRS_NAMESPACES", r#"{"a": {"pattern": "pub-sub", "shared": true}}"#);
+        let cluster = [("WRS_SEEDS", "a:1 b:1 c:1"), ("WRS_CLUSTER_SECRET", SECRET)];
+        assert_eq!(start_guarded(&[engine, namespaces], ""), Ok(Vec::new()));
+        for setting in [("WRS_PUSHER_APP", "id:key:secret"), ("WRS_SOCKJS", "true"), ("WRS_BROWSER_ONLY", "true")] {
+            let warnings = start_guarded(&[engine, namespaces, setting], "").unwrap();
+            assert!(matches!(&warnings[..], [warning] if warning.starts_with(setting.0)), "{warnings:?}");
+            assert_eq!(start_guarded(&[setting], ""), Ok(Vec::new()));
+            assert_eq!(start_guarded(&[engine, namespaces, setting, cluster[0], cluster[1]], ""), Ok(Vec::new()));
+        }
+    }
+
+    #[test]
+    fn schedules_beside_an_engine_need_a_data_directory() {
+        let relay = [
+            ("WRS_ENGINE", "redis://engine"),
+            ("WRS_NAMESPACES", r#"{"a": {"pattern": "work-queue"}, "b": {"pattern": "pub-sub", "shared": true}}"#),
+            ("WRS_SCHEDULES", r#"{"n": {"queue": "a:b", "cron": "0 0 * * *"}}"#),
+        ];
+        assert_error(start_guarded(&relay, ""), "cannot be combined with WRS_ENGINE without WRS_DATA_DIR");
+        let warnings = start_guarded(&[&relay[..], &[("WRS_DATA_DIR", "data")]].concat(), "").unwrap();
+        assert!(warnings.iter().any(|warning| warning.contains("adds every run")), "{warnings:?}");
     }
 
     #[test]
