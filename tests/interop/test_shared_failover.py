@@ -2,6 +2,7 @@
 
 import pathlib
 import re
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -51,6 +52,30 @@ def test_sentinels_lead_to_the_new_primary(stack: ExitStack, binary: str, tmp_pa
     relay.publish("room:1", "third")
     assert (client.frame()["data"], cli(new, "LLEN", "wrs:{room:1}").strip()) == ("third", "4")
     Relay(stack, binary, f"{sentinel.url}?sentinel=main").await_status("ada", 401)
+
+
+def start_sentinel(stack: ExitStack, folder: pathlib.Path, primary: Broker) -> Broker:
+    (config := folder / f"{primary.port}.conf").write_text(f"sentinel monitor main 127.0.0.1 {primary.port} 1\n")
+    return Broker(stack, "redis", "--sentinel", config=config)
+
+
+def test_the_check_passes_beside_a_silent_server(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    silent = f"redis://127.0.0.1:{stack.enter_context(socket.create_server(('127.0.0.1', 0))).getsockname()[1]}"
+    primary = Broker(stack, "redis")
+    for url in (f"{start_sentinel(stack, tmp_path, primary).url}?sentinel=main", primary.url):
+        result = check(binary, f"{silent} {url}")
+        assert (result.returncode, primary.port in result.stdout) == (0, True), result.stderr
+
+
+def test_a_relay_leaves_a_primary_without_replicas_for_another_sentinels(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    # As in a partition, the Sentinels do not know each other's primary.
+    old, new = (start_server(stack, tmp_path / name) for name in "ab")
+    stale, current = (start_sentinel(stack, tmp_path, primary) for primary in (old, new))
+    relay = Relay(stack, binary, f"{stale.url} {current.url}?sentinel=main")
+    relay.publish("room:1", "first")
+    cli(old, "CONFIG", "SET", "min-replicas-to-write", "1")
+    relay.publish("room:1", "second")
+    assert "second" in cli(new, "--no-raw", "LRANGE", "wrs:{room:1}", "0", "-1")
 
 
 def test_the_documented_sentinel_failover_keeps_every_confirmed_message(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:

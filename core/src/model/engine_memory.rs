@@ -17,6 +17,10 @@ impl EngineMemory {
         self.max
     }
 
+    pub(crate) fn percent(self) -> u64 {
+        self.used.saturating_mul(100) / self.max
+    }
+
     /// Whether less than half is in use.
     pub(crate) fn is_ample(self) -> bool {
         self.used < self.free()

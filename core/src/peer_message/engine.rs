@@ -65,6 +65,24 @@ pub(crate) enum EngineMessage {
     Connected(bool),
     /// To shard 0, for its metrics.
     Cleanup(CleanupCounts),
+    /// To shard 0, for its metrics.
+    Health(Health, Refusals),
+}
+
+/// The state of the engine's primaries.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Health {
+    /// Whether one is not usable, or has failed a moment ago.
+    pub(crate) is_unavailable: bool,
+    /// The share of its `maxmemory` that the fullest one uses.
+    pub(crate) memory_percent: u64,
+}
+
+/// The calls that the engine has refused since the last report.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Refusals {
+    pub(crate) full: u64,
+    pub(crate) read_only: u64,
 }
 
 /// What the link's cleanup has done since its last report.

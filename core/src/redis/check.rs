@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use wrs_storage::protocol::{Publisher, ShardAddr, Start, Wanted};
 
+use super::connections::dialer::CONNECT_TIME_MAX;
 use super::connections::primary::Primary;
 use super::feeds::oversized_feeds::OversizedFeed;
 use super::link::Link;
@@ -93,7 +94,7 @@ impl Check {
                 _ => continue,
             };
         }
-        let mut has_failed = now >= self.deadline;
+        let mut has_failed = now >= self.deadline + time_for_dead_servers(link);
         for (_, message) in link.take_outbox() {
             let (step, request) = match (message, self.step) {
                 (EngineMessage::Connected(true), Step::Connection) => {
@@ -128,7 +129,7 @@ impl Check {
         if self.step == Step::Notification && self.is_notified {
             return Some(Ok(findings(link, self.message_bytes_max)));
         }
-        has_failed.then(|| Err(self.failure()))
+        has_failed.then(|| Err(self.failure(link)))
     }
 
     fn read(&self) -> Content {
@@ -145,7 +146,7 @@ impl Check {
         Content::Append(Append { history, number, publisher, key: Some(number.into()), frames, account: None })
     }
 
-    fn failure(&self) -> String {
+    fn failure(&self, link: &Link) -> String {
         let what = match self.step {
             Step::Connection => "connect to every primary",
             Step::Revocations => "use the revocations",
@@ -153,9 +154,14 @@ impl Check {
             Step::Creation | Step::Receipt => "publish a message",
             Step::Notification => "receive a message",
         };
-        let timeout = format!("no result within {} s", TIME_MAX.as_secs());
+        let timeout = format!("no result within {} s", (TIME_MAX + time_for_dead_servers(link)).as_secs());
         format!("cannot {what}: {}", self.last_error.as_ref().unwrap_or(&timeout))
     }
+}
+
+/// Each URL but one may be that of a dead server.
+fn time_for_dead_servers(link: &Link) -> Duration {
+    CONNECT_TIME_MAX * u32::try_from(link.topology().configured_servers().saturating_sub(1)).unwrap_or(0)
 }
 
 fn denial(link: &Link) -> Option<String> {

@@ -8,6 +8,7 @@ use super::connections::topology::{SessionId, Topology};
 use super::coordination::revocations::{Revocations, SentRevocation};
 use super::coordination::withholding::{STALL, Withholding};
 use super::feeds::oversized_feeds::{self, OversizedFeed};
+use super::health::HealthReporter;
 use super::histories::reads::{self, Reads, SentRead};
 use super::histories::subscriptions::Subscriptions;
 use super::histories::writes::{SentAppends, Writes};
@@ -54,6 +55,7 @@ pub struct Link {
     revocations: Revocations,
     withholding: Withholding,
     parts: Parts,
+    health: HealthReporter,
     in_flight: BTreeMap<Address, InFlight>,
     next_expiry: Time,
     /// What shard 0 was last told.
@@ -74,6 +76,7 @@ impl Link {
             revocations: Revocations::new(shards),
             withholding: Withholding::default(),
             parts: Parts::default(),
+            health: HealthReporter::default(),
             in_flight: BTreeMap::new(),
             next_expiry: now,
             is_connected: false,
@@ -133,6 +136,7 @@ impl Link {
             for part in self.parts.all() {
                 part.run_timers(cx);
             }
+            self.health.report(cx);
         }
         self.requeue_reads();
         self.release_lease();

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `link`, `part_table` | The entry point, and the parts to which it passes its inputs |
 //! | `shard_request` | What a shard asks of the link |
-//! | `reports` | The link's log events |
+//! | `reports`, `health` | The link's log events, and its metrics |
 //! | `check` | The test of an engine for `wrs check` |
 //! | `fuzzing` | Entry points for the fuzz targets |
 //! | `wire/` | The calls to the engine, the decoding of its replies, and the names of its keys |
@@ -28,6 +28,7 @@ mod coordination;
 mod feeds;
 #[cfg(feature = "mutants")]
 pub(crate) mod fuzzing;
+mod health;
 mod histories;
 mod link;
 mod part_table;

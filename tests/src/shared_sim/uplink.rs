@@ -9,6 +9,9 @@ use wrs_core::time::Time;
 use super::server::{ConnectionId, Pushed, Server};
 use crate::sim::random::Random;
 
+/// After this many milliseconds, a real host gives up an attempt to connect.
+const CONNECT_TIMEOUT: u64 = 10_000;
+
 /// What the network does. The default is to deliver everything at once.
 #[derive(Clone, Copy, Default)]
 pub struct Faults {
@@ -28,6 +31,8 @@ pub struct Faults {
     pub paused_keys: Option<&'static str>,
     /// Connections break, and new ones are refused.
     pub is_cut_off: bool,
+    /// The milliseconds that connecting to a port takes.
+    pub connect_time: Option<fn(u16) -> u64>,
 }
 
 /// One direction of a connection, with each packet's time of arrival.
@@ -95,6 +100,8 @@ impl Network {
 pub struct Uplink {
     pub link: Link,
     sessions: BTreeMap<SessionId, Session>,
+    /// When the attempts that have not connected yet have started.
+    connecting: BTreeMap<SessionId, u64>,
     network: Network,
     /// The time at which the link last had nothing to do.
     idle_at: Option<u64>,
@@ -115,7 +122,7 @@ impl Uplink {
         let link =
             Link::new(options.engine().unwrap(), shards, [0; 32].map(|_| random.bits() as u8), Time::from_millis(now));
         let network = Network { faults: Faults::default(), random, now };
-        Uplink { link, sessions: BTreeMap::new(), network, idle_at: None }
+        Uplink { link, sessions: BTreeMap::new(), connecting: BTreeMap::new(), network, idle_at: None }
     }
 
     pub fn now(&self) -> Time {
@@ -184,7 +191,7 @@ impl Uplink {
     /// Does what a host does, apart from taking the link's messages and log. Returns whether anything has happened.
     pub fn exchange(&mut self, requests: &mut Vec<Request>, server: &mut dyn Server) -> bool {
         let (now, mut is_busy) = (self.now(), false);
-        let Uplink { link, sessions, network, idle_at } = self;
+        let Uplink { link, sessions, connecting, network, idle_at } = self;
         for request in requests.drain(..) {
             link.push(now, request);
         }
@@ -192,6 +199,7 @@ impl Uplink {
         for (_, mut session) in sessions.extract_if(.., |id, _| !link.is_current(id)) {
             session.close(server, network);
         }
+        connecting.retain(|id, _| link.is_current(id));
         for (id, port) in link.sessions().map(|(id, server)| (id, server.port())).collect::<Vec<_>>() {
             if network.faults.is_cut_off || sessions.get(&id).is_some_and(|session| !server.is_open(session.connection))
             {
@@ -201,6 +209,17 @@ impl Uplink {
                 link.on_disconnected(now, &id, "the connection was reset");
                 is_busy = true;
                 continue;
+            }
+            if let Some(connect_time) = network.faults.connect_time
+                && !sessions.contains_key(&id)
+            {
+                let waited = network.now - *connecting.entry(id.clone()).or_insert(network.now);
+                if waited >= CONNECT_TIMEOUT {
+                    link.on_disconnected(now, &id, "no connection within 10 s");
+                }
+                if waited < connect_time(port) {
+                    continue;
+                }
             }
             let session = sessions.entry(id.clone()).or_insert_with(|| {
                 link.on_connected(&id);
@@ -220,7 +239,7 @@ impl Uplink {
                 is_busy |= session.serve(server, network) | session.receive(link, &id, network.now);
             }
         }
-        is_busy |= link.sessions().any(|(id, _)| !sessions.contains_key(&id));
+        is_busy |= link.sessions().any(|(id, _)| !sessions.contains_key(&id) && !connecting.contains_key(&id));
         *idle_at = (!is_busy).then_some(network.now);
         is_busy
     }

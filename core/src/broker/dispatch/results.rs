@@ -78,6 +78,12 @@ impl Broker {
                 bus.metrics().increase(Counter::EngineCleanupRemoved, counts.removed_messages);
                 bus.metrics().increase(Counter::EngineCleanupDeferred, counts.deferred_tasks);
             }
+            EngineMessage::Health(health, refusals) => {
+                bus.metrics().set_gauge(Gauge::EngineUnavailable, health.is_unavailable.into());
+                bus.metrics().set_gauge(Gauge::EngineMemory, health.memory_percent);
+                bus.metrics().increase(Counter::EngineFull, refusals.full);
+                bus.metrics().increase(Counter::EngineReadOnly, refusals.read_only);
+            }
             EngineMessage::Rows(message) => self.on_rows(cx, message),
             EngineMessage::History(message) => {
                 self.store.on_link_message(bus, message);

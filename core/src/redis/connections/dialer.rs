@@ -1,11 +1,16 @@
 //! Tries a list of servers in turn, with growing delays, until one is usable.
 
+use std::time::Duration;
+
 use crate::base::boxed_map::BoxedMap;
 use crate::base::time::Time;
 use crate::bridge::{RECONNECT, redact};
 use crate::redis::reports::Reports;
 use crate::settings::BridgeServer;
 use crate::telemetry::event::Event;
+
+/// A server that takes longer to connect is given up for the next one, because a dead machine refuses no connection.
+pub(in crate::redis) const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(in crate::redis) struct Dialer {
@@ -14,6 +19,8 @@ pub(in crate::redis) struct Dialer {
     index: usize,
     /// How often all servers have failed in a row.
     rounds: u32,
+    /// The attempts that have failed since a server was last usable.
+    failed_attempts: usize,
     /// The number of the attempt that is in progress or has succeeded.
     attempt: Option<u64>,
     /// When that has started, or when the next one starts.
@@ -24,7 +31,7 @@ pub(in crate::redis) struct Dialer {
 
 impl Dialer {
     pub(in crate::redis) fn new(servers: Vec<BridgeServer>, start: Time) -> Self {
-        Dialer { servers, index: 0, rounds: 0, attempt: None, start, failures: BoxedMap::new() }
+        Dialer { servers, index: 0, rounds: 0, failed_attempts: 0, attempt: None, start, failures: BoxedMap::new() }
     }
 
     /// Starts an attempt if one is due.
@@ -34,6 +41,14 @@ impl Dialer {
             self.attempt = Some(*last_attempt);
             self.start = now;
         }
+    }
+
+    /// Returns why an attempt that has not connected yet must end. Once all other servers have failed, only the host's longer timeout
+    /// applies, so that a slow server can be used.
+    pub(in crate::redis) fn connect_timeout(&self, now: Time) -> Option<String> {
+        let is_late = self.attempt.is_some() && now.since(self.start) >= CONNECT_TIME_MAX;
+        let has_alternative = self.failed_attempts + 1 < self.servers.len();
+        (is_late && has_alternative).then(|| format!("no connection within {} s", CONNECT_TIME_MAX.as_secs()))
     }
 
     pub(in crate::redis) fn attempt(&self) -> Option<u64> {
@@ -67,6 +82,7 @@ impl Dialer {
 
     pub(in crate::redis) fn on_usable(&mut self) {
         self.failures.remove(&self.url());
+        self.failed_attempts = 0;
     }
 
     /// Ends the attempt, and logs why.
@@ -80,6 +96,7 @@ impl Dialer {
         if now.since(self.start) >= RECONNECT.max {
             self.rounds = 0;
         }
+        self.failed_attempts += usize::from(!was_connected);
         self.try_next(now);
         // Each server gets a quick attempt before the delay grows.
         self.start = now + RECONNECT.delay(self.rounds) / u32::try_from(self.servers.len().max(1)).unwrap_or(1);

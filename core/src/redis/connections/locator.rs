@@ -55,6 +55,11 @@ impl Locator {
     /// While `is_outage`, each query goes to the next server, because the current one may be cut off and know nothing.
     pub(in crate::redis) fn tick(&mut self, now: Time, is_outage: bool, last_attempt: &mut u64, reports: &mut Reports) {
         match self.state {
+            State::Disconnected => {
+                if let Some(reason) = self.dialer.connect_timeout(now) {
+                    self.fail(now, &reason, reports);
+                }
+            }
             State::Waiting(since) if now.since(since) >= SILENCE_MAX => {
                 self.fail(now, &format!("no reply within {} s", SILENCE_MAX.as_secs()), reports)
             }

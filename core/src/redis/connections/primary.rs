@@ -11,6 +11,7 @@ use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;
 use crate::base::time::Time;
 use crate::model::engine_memory::EngineMemory;
+use crate::peer_message::engine::Refusals;
 use crate::redis::reports::Reports;
 use crate::redis::wire::batches;
 use crate::redis::wire::scripts::{Call, Reply, Scripts};
@@ -21,6 +22,8 @@ use crate::telemetry::event::Event;
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How long after it was sent a probe's result counts as current. The next one is due after half of that.
 const PROBE_AGE_MAX: Duration = PING_INTERVAL.saturating_mul(2);
+/// How long a refusal by a primary that is cut off counts as current. A lease is renewed every second.
+const CUT_OFF_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// What a call in flight is for.
 #[derive(Debug)]
@@ -104,6 +107,8 @@ struct Connections {
     next_probe: Time,
     /// When the last successful probe was sent.
     probed: Option<Time>,
+    /// When a call was last sent that the server refused because it is cut off from its replicas or its cluster.
+    cut_off: Option<Time>,
     topics: Topics,
     failure: Option<String>,
 }
@@ -133,6 +138,7 @@ pub(in crate::redis) struct Primary {
     further_denial: Option<String>,
     /// The hashes of the scripts for which the primary has refused a call with several histories.
     unbatched: BTreeSet<&'static str>,
+    refusals: Refusals,
 }
 
 impl Primary {
@@ -149,6 +155,7 @@ impl Primary {
             denial: None,
             further_denial: None,
             unbatched: BTreeSet::new(),
+            refusals: Refusals::default(),
         }
     }
 
@@ -167,6 +174,16 @@ impl Primary {
     pub(in crate::redis) fn has_fresh_probe(&self, now: Time) -> bool {
         let probed = self.connections.as_ref().and_then(|connections| connections.probed);
         probed.is_some_and(|at| now.since(at) < PROBE_AGE_MAX)
+    }
+
+    /// Whether it is cut off from its replicas or its cluster, which may have replaced it.
+    pub(in crate::redis) fn may_be_deposed(&self, now: Time) -> bool {
+        let cut_off = self.connections.as_ref().and_then(|connections| connections.cut_off);
+        cut_off.is_some_and(|at| now.since(at) < CUT_OFF_AGE_MAX)
+    }
+
+    pub(in crate::redis) fn take_refusals(&mut self) -> Refusals {
+        std::mem::take(&mut self.refusals)
     }
 
     pub(in crate::redis) fn nearly_full_since(&self) -> Option<Time> {
@@ -212,7 +229,7 @@ impl Primary {
     /// Returns why the connections must be closed.
     pub(in crate::redis) fn tick(&mut self, now: Time, last_attempt: &mut u64) -> Option<String> {
         self.dialer.tick(now, last_attempt);
-        let connections = self.connections.as_ref()?;
+        let Some(connections) = &self.connections else { return self.dialer.connect_timeout(now) };
         let called = (!connections.calls.is_empty()).then_some(connections.called.max(connections.traffic));
         let is_silent = called.into_iter().chain(connections.topics.sent()).any(|at| now.since(at) >= SILENCE_MAX);
         let silence = || is_silent.then(|| format!("no reply within {} s", SILENCE_MAX.as_secs()));
@@ -328,6 +345,14 @@ impl Primary {
                 }
             };
             connections.failure = connections.failure.take().or(failure.map(String::from));
+        }
+        for reply in &requests {
+            let is_cut_off = reply.has_code("NOREPLICAS") || reply.has_code("CLUSTERDOWN");
+            if is_cut_off {
+                connections.cut_off = Some(connections.called);
+            }
+            self.refusals.full += u64::from(reply.has_code("OOM"));
+            self.refusals.read_only += u64::from(is_cut_off || reply.has_code("MISCONF"));
         }
         let is_usable = connections.failure.is_none() && connections.replication_id.is_some();
         if self.unavailable_since.take_if(|_| is_usable).is_some() {

@@ -11,6 +11,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::time::Time;
 use crate::bridge::RECONNECT;
 use crate::model::engine_memory::EngineMemory;
+use crate::peer_message::engine::Refusals;
 use crate::redis::reports::Reports;
 use crate::redis::wire::scripts::{Call, IS_CLUSTER, Reply};
 use crate::settings::{BridgeServer, BridgeSettings};
@@ -83,6 +84,10 @@ impl Topology {
         self.moves
     }
 
+    pub(in crate::redis) fn configured_servers(&self) -> usize {
+        self.settings.servers().len()
+    }
+
     pub(in crate::redis) fn is_cluster(&self) -> bool {
         self.locator.as_ref().is_some_and(Locator::is_cluster)
     }
@@ -115,6 +120,16 @@ impl Topology {
         self.primaries.get(address)?.memory()
     }
 
+    /// Takes the refusals of all primaries since the last call.
+    pub(in crate::redis) fn take_refusals(&mut self) -> Refusals {
+        let mut sum = Refusals::default();
+        for Refusals { full, read_only } in self.primaries.values_mut().map(Primary::take_refusals) {
+            sum.full += full;
+            sum.read_only += read_only;
+        }
+        sum
+    }
+
     pub(in crate::redis) fn get(&self, address: &Address) -> Option<&Primary> {
         self.primaries.get(address)
     }
@@ -145,7 +160,7 @@ impl Topology {
 
     /// Starts the attempts that are due. Returns the primaries whose connections must be closed, and why.
     pub(in crate::redis) fn tick(&mut self, now: Time, reports: &mut Reports) -> Vec<(Address, String)> {
-        let is_outage = !self.is_connected();
+        let is_outage = !self.is_connected() || self.owners().any(|primary| primary.may_be_deposed(now));
         if let Some(locator) = &mut self.locator {
             locator.tick(now, is_outage, &mut self.last_attempt, reports);
         }

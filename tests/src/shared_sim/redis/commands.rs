@@ -98,8 +98,12 @@ impl Engine {
         self.check_permission(words)?;
         let (name, arguments) = (upper(&words[0]), &words[1..]);
         match (name.as_str(), arguments) {
-            ("SENTINEL", [_, main]) if caller.port == SENTINEL_PORT && main == b"main" => {
-                Ok(Value::Array(vec![Value::text("engine"), Value::text(self.primaries[0].port)]))
+            ("SENTINEL", [_, main]) if caller.port >= SENTINEL_PORT && main == b"main" => {
+                let primary = match &self.deposed {
+                    Some((_, old)) if self.isolates_deposed && caller.port == SENTINEL_PORT => old,
+                    _ => &self.primaries[0],
+                };
+                Ok(Value::Array(vec![Value::text("engine"), Value::text(primary.port)]))
             }
             ("CLUSTER", [slots]) if slots == b"SLOTS" => self.describe_slots(),
             ("ASKING", []) => Ok(Value::ok()),

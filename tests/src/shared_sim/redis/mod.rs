@@ -31,7 +31,8 @@ use slots::{Migration, Slots};
 use value::{Outcome, Value, text, unknown, upper};
 
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-const SENTINEL_PORT: u16 = 26_379;
+/// Sentinel `n` listens on this port plus `n`.
+pub const SENTINEL_PORT: u16 = 26_379;
 /// Primary `n` listens on this port plus `n`, or 10 higher after an odd number of failovers.
 const FIRST_PORT: u16 = 7_000;
 
@@ -78,6 +79,10 @@ pub struct Engine {
     pub memory_policy: &'static str,
     /// As with `min-replicas-to-write`.
     pub refuses_writes: bool,
+    /// The number of Sentinels in the URLs.
+    pub sentinels: u16,
+    /// Whether a deposed primary has lost its replicas, and only the first Sentinel is on its side of the partition.
+    pub isolates_deposed: bool,
     /// The commands that the user may not run, as an ACL names them: `zadd`, `pubsub|shardnumsub`.
     pub denied: BTreeSet<String>,
     /// The keys that the user may not pass to a script.
@@ -125,6 +130,8 @@ impl Engine {
             counts_memory: false,
             memory_policy: "noeviction",
             refuses_writes: false,
+            sentinels: 1,
+            isolates_deposed: false,
             denied: BTreeSet::new(),
             denied_keys: BTreeSet::new(),
             refuses_mixed_slots: false,
@@ -305,11 +312,12 @@ impl Engine {
 
 impl Server for Engine {
     fn urls(&self) -> String {
-        String::from(match self.kind {
-            Kind::Single => "redis://engine:7000",
-            Kind::Sentinel => "redis://engine?sentinel=main",
-            Kind::Cluster => "redis://engine:7000 redis://engine:7010",
-        })
+        let sentinel = |number| format!("redis://engine:{}?sentinel=main", SENTINEL_PORT + number);
+        match self.kind {
+            Kind::Single => "redis://engine:7000".to_owned(),
+            Kind::Sentinel => (0..self.sentinels).map(sentinel).collect::<Vec<_>>().join(" "),
+            Kind::Cluster => "redis://engine:7000 redis://engine:7010".to_owned(),
+        }
     }
 
     fn set_time(&mut self, unix_millis: u64) {

@@ -81,7 +81,10 @@ impl Engine {
     pub(super) fn on_port<T>(&mut self, port: u16, run: impl FnOnce(&mut Engine) -> T) -> T {
         let Some((index, mut old)) = self.deposed.take_if(|(_, old)| old.port == port) else { return run(self) };
         std::mem::swap(&mut self.primaries[index], &mut old);
+        let refuses_writes = self.refuses_writes;
+        self.refuses_writes |= self.isolates_deposed;
         let result = run(self);
+        self.refuses_writes = refuses_writes;
         std::mem::swap(&mut self.primaries[index], &mut old);
         self.deposed = Some((index, old));
         result

@@ -45,6 +45,7 @@ mod schedules;
 mod shared_accounts;
 mod shared_batches;
 mod shared_cleanup;
+mod shared_engine;
 mod shared_feed_outages;
 mod shared_feeds;
 mod shared_generations;
