@@ -123,6 +123,25 @@ groups:
         annotations:
           summary: "A replica of the durable channels is missing or far behind"
           action: "Do not stop another node. `wrs cluster` shows the replicas."
+      - alert: WrsEngineUnavailable
+        expr: wrs_engine_unavailable == 1
+        for: 1m
+        annotations:
+          summary: "The engine is unavailable on {{ $labels.instance }}"
+          action: "Publishes to shared channels fail. The events engine-disconnected and engine-connect-failed in that node's log name the server and the reason."
+      - alert: WrsEngineFillingUp
+        expr: wrs_engine_memory_percent >= 80
+        for: 1m
+        annotations:
+          summary: "A primary of the engine uses {{ $value }}% of its maxmemory, as seen by {{ $labels.instance }}"
+          action: "Raise maxmemory, add primaries, or lower the history limits of namespaces and feeds. A full primary refuses all publishes."
+      # The wait is longer than the range, so the refusals during one failover do not alert.
+      - alert: WrsEngineRefusesWrites
+        expr: increase(wrs_engine_refusals_total[2m]) > 0
+        for: 3m
+        annotations:
+          summary: "The engine keeps refusing the writes of {{ $labels.instance }} ({{ $labels.reason }})"
+          action: "The event engine-error in that node's log has the engine's reply. Free its memory, start its missing replicas, or repair its snapshots."
       - alert: WrsFeedLags
         expr: min_over_time(wrs_feed_lag_messages[5m]) > 1000
         for: 1m

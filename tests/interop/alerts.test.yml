@@ -252,3 +252,35 @@ tests:
               summary: "Tasks are becoming dead letters"
               action: "The console's Overview names the queue. Pause it, fix the worker, retry the dead letters, and resume it."
       - {eval_time: 43m, alertname: WrsDeadLetters, exp_alerts: []}
+
+  - name: an engine that is stopped, full or read-only alerts, but not one that fails over
+    interval: 1m
+    input_series:
+      - {series: 'wrs_engine_unavailable{instance="stopped"}', values: 0x4 1x10}
+      - {series: 'wrs_engine_unavailable{instance="failover"}', values: 0x9 1 0x4}
+      - {series: 'wrs_engine_memory_percent{instance="full"}', values: 50x4 100x10}
+      - {series: 'wrs_engine_memory_percent{instance="failover"}', values: 70x15}
+      - {series: 'wrs_engine_refusals_total{instance="alone",reason="read_only"}', values: 0x4 60+60x10}
+      - {series: 'wrs_engine_refusals_total{instance="failover",reason="read_only"}', values: 0x8 500x6}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: WrsEngineUnavailable
+        exp_alerts:
+          - exp_labels: {instance: stopped}
+            exp_annotations:
+              summary: "The engine is unavailable on stopped"
+              action: "Publishes to shared channels fail. The events engine-disconnected and engine-connect-failed in that node's log name the server and the reason."
+      - eval_time: 10m
+        alertname: WrsEngineFillingUp
+        exp_alerts:
+          - exp_labels: {instance: full}
+            exp_annotations:
+              summary: "A primary of the engine uses 100% of its maxmemory, as seen by full"
+              action: "Raise maxmemory, add primaries, or lower the history limits of namespaces and feeds. A full primary refuses all publishes."
+      - eval_time: 10m
+        alertname: WrsEngineRefusesWrites
+        exp_alerts:
+          - exp_labels: {instance: alone, reason: read_only}
+            exp_annotations:
+              summary: "The engine keeps refusing the writes of alone (read_only)"
+              action: "The event engine-error in that node's log has the engine's reply. Free its memory, start its missing replicas, or repair its snapshots."
