@@ -223,6 +223,7 @@ impl Client {
 
     fn on_line(&mut self, now: u64, ledger: &mut Ledger, line: &str) -> Result<(), String> {
         match line.split_once(": ") {
+            // Permitted by docs/errors.md#status-codes: a server refuses readers during a failure. They must still recover in time.
             _ if line.starts_with("HTTP/1.1 ") && !matches!(&line[9..12], "200" | "503") => {
                 return Err(format!("{:?} got {line}", self.kind));
             }

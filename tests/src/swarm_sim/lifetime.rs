@@ -95,9 +95,9 @@ impl Lifetime {
     pub(super) fn check(&self, store: Feature, timeline: &Timeline) -> Check {
         let mut kept = self.kept.clone();
         kept.sort_by_key(|kept| kept.start);
-        for outage in timeline.outages() {
+        for (outage, delay_max) in timeline.outages(self.timeout) {
             for kept in kept.iter_mut().filter(|kept| kept.contains(&outage.start)) {
-                kept.end = kept.end.max(outage.end + self.timeout);
+                kept.end = (outage.end + self.timeout).clamp(kept.end, kept.end.saturating_add(delay_max));
             }
         }
         // Permitted by docs/channels.md#when-channels-expire: a channel is deleted after its timeout without a use.

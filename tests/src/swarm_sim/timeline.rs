@@ -11,6 +11,8 @@ use crate::stage::servers::Failure;
 
 /// A node without a leader has closed its clients after this time.
 const OUTAGE_MIN: u64 = 9 * SECOND;
+/// After this time, the leases of a cluster's nodes have expired.
+const LAPSE_MIN: u64 = 2 * SECOND;
 /// It keeps its histories for this long.
 const OUTAGE_MAX: u64 = 300 * SECOND;
 /// A server can report that it is ready before it has noticed a short fault.
@@ -129,22 +131,22 @@ impl Timeline {
         })
     }
 
-    /// The times in which no client could use any channel, and after which all countdowns start again.
-    pub(super) fn outages(&self) -> Vec<Range<u64>> {
-        let is_outage = |episode: &&Episode| match episode.round.fault {
-            Fault::All(Failure::Kill) => true,
-            // Permitted by docs/channels.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen.
-            Fault::All(Failure::Freeze | Failure::Isolate) => {
-                episode.deployment.has_cluster() && episode.round.span > OUTAGE_MIN
-            }
-            _ => false,
+    /// The times in which no client could use any channel, and after which all countdowns start again. Each comes with the longest
+    /// delay that it guarantees for a channel with this timeout.
+    pub(super) fn outages(&self, timeout: u64) -> Vec<(Range<u64>, u64)> {
+        let outage = |Episode { round, deployment, .. }: &Episode| {
+            // Permitted by docs/channels.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen, and a
+            // short pause of a cluster delays an expiry for a limited time.
+            let delay_max = match round.fault {
+                Fault::All(Failure::Kill) => u64::MAX,
+                _ if !deployment.has_cluster() => return None,
+                Fault::All(Failure::Freeze | Failure::Isolate) if round.span > OUTAGE_MIN => u64::MAX,
+                Fault::All(Failure::Freeze) if round.span > LAPSE_MIN => timeout,
+                _ => return None,
+            };
+            Some((round.start..round.start + round.span, delay_max))
         };
-        self.0
-            .borrow()
-            .iter()
-            .filter(is_outage)
-            .map(|Episode { round, .. }| round.start..round.start + round.span)
-            .collect()
+        self.0.borrow().iter().filter_map(outage).collect()
     }
 }
 

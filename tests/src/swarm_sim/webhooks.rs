@@ -55,6 +55,7 @@ fn on_request(app: &App, request: &UrlRequest) -> Check {
     channel.webhooks.record_call(number);
     let so_far = 0..app.stage.now();
     match body["type"].as_str() {
+        // Permitted by docs/webhooks.md#falling-behind: a webhook gets a gap for messages that its history has lost.
         Some("gap") => ensure!(app.timeline.may_reset(channel.spec.store, &so_far), "a webhook of {name} got {body}"),
         Some("closed") => channel.ledger().record_end(Cursor::parse(&body["data"]["cursor"]).unwrap()),
         _ if channel.spec.has(Feature::Queue) => channel.ledger().deliver(Consumer::Workers, &body["data"])?,

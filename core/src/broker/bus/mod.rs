@@ -193,7 +193,7 @@ pub(super) struct Common {
     pub(super) first_engine_request: Option<Box<Content>>,
     /// Whether the node has left its cluster for good.
     pub(super) has_left: bool,
-    /// When another node last left the cluster, or zero.
+    /// When the last node that has left the cluster has closed its clients, or will have. It is zero if none has left.
     pub(super) last_departure: Time,
 }
 

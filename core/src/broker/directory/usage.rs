@@ -136,13 +136,14 @@ pub(in crate::broker) fn is_used_by_departure(bus: &Bus, channel: ChannelId) -> 
     !mutant!(ForgetsUseOnFailedNode) || is_kept_by_readers(bus, channel)
 }
 
-/// Any node that leaves can take its latest uses with it, so its departure counts as a use of every channel. It counts as at most
-/// two lifetimes after the `known` use, or a node that keeps crashing would stop all expiry. One would not be enough, because reports
-/// are late, and a node that is cut off confirms publishes while an expiry waits for it.
+/// Any node that leaves can take its latest uses with it, and a node without a lease learns of none. Such a failure therefore counts
+/// as a use of every channel. It counts as at most two lifetimes after the `known` use, or a node that keeps crashing would stop all
+/// expiry. One would not be enough, because reports are late, and a node that is cut off confirms publishes while an expiry waits for it.
 fn with_unreported_uses(bus: &Bus, channel: ChannelId, known: Time) -> Time {
-    let departure = bus.common.last_departure;
+    let lapse = if mutant!(ExpiresAfterOutage) { Time::ZERO } else { bus.authority().last_lapse(bus.now) };
+    let failure = bus.common.last_departure.min(bus.now).max(lapse);
     // The delay would hide the last two mutants on all but very old channels.
-    if departure <= known
+    if failure <= known
         || mutant!(ForgetsUseOnFailedNode)
         || mutant!(CountsFromCreation) && bus.catalogue.get(channel).is_some_and(|entry| known <= entry.since)
         || mutant!(StartsHistoryBetweenEpochs) && !bus.is_current(bus.epoch())
@@ -150,7 +151,7 @@ fn with_unreported_uses(bus: &Bus, channel: ChannelId, known: Time) -> Time {
         return known;
     }
     let Some(lifetime) = bus.catalogue.channel(channel).and_then(lifetime) else { return known };
-    departure.min(known + lifetime + lifetime)
+    failure.min(known + lifetime + lifetime)
 }
 
 /// The last time at which a channel may have been used, as far as this shard knows.

@@ -1,5 +1,7 @@
 //! Ends an epoch when the live nodes change, and opens the next.
 
+use std::time::Duration;
+
 use crate::base::id::{FIRST_SHARD, NodeSession};
 use crate::broker::Broker;
 use crate::broker::bus::interface::BrokerEvent;
@@ -39,7 +41,9 @@ impl Broker {
             .collect();
         bus.router.outbox.retain(|(to, _)| !ended.contains(to));
         for node in &ended {
-            bus.common.last_departure = bus.now;
+            // A node that is cut off keeps its clients for a while after its eviction.
+            let lingers_for = if bus.members().is_lingering(*node) { bus.config.out_after() } else { Duration::ZERO };
+            bus.common.last_departure = bus.common.last_departure.max(bus.now + lingers_for);
             bus.emit(BrokerEvent::NodeEnded(*node));
             self.rechecks.on_node_ended(bus, *node);
         }

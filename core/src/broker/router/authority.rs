@@ -13,6 +13,8 @@ pub(crate) struct Authority {
     suspended: u64,
     /// When the first lease arrived, or the last one that came after the grace period of the one before.
     recovered_at: Time,
+    /// When a lease last arrived after the one before had expired.
+    lapse_ended_at: Time,
     sealed: u64,
     spent: u64,
 }
@@ -70,7 +72,13 @@ impl Authority {
     /// Takes a lease from the control plane.
     pub(crate) fn renew(&mut self, now: Time, until: Time, grace: Duration) {
         self.recovered_at = self.last_outage(now, grace);
+        self.lapse_ended_at = self.last_lapse(now);
         self.lease = until;
+    }
+
+    /// The last time at which the lease was expired, however briefly. It is zero if there is none.
+    pub(crate) fn last_lapse(&self, now: Time) -> Time {
+        if self.lease > Time::ZERO && now >= self.lease { now } else { self.lapse_ended_at }
     }
 
     /// The last time at which the node had no clients, because its session had no lease yet, or the lease had been expired for

@@ -5,10 +5,12 @@ use serde_json::{Value, json};
 use super::{NODES, Stage};
 use crate::cluster_sim::durable::connection::Connection;
 use crate::cluster_sim::durable::context::text;
-use crate::sim::{MILLI, SECOND};
+use crate::sim::{MILLI, Partition, SECOND};
 
 /// It exceeds the time that the cluster needs to evict a node.
 const TIMEOUT: u64 = 12 * SECOND;
+/// It ends before a node without a lease closes its clients.
+const SHORT_TIMEOUT: u64 = 4 * SECOND;
 
 fn history(timeout: u64) -> Value {
     json!({"pattern": "pub-sub", "history": true, "timeout": timeout / MILLI})
@@ -140,17 +142,42 @@ pub(super) fn a_node_keeps_crashing(stage: &mut Stage) -> Result<(), String> {
     channels.iter().try_for_each(|channel| stage.expect_absent(channel))
 }
 
-/// The freeze outlasts both the timeout and the time after which the nodes close their clients.
-pub(super) fn all_nodes_freeze(stage: &mut Stage) -> Result<(), String> {
-    let channels = stage.create(&history(TIMEOUT))?;
-    stage.publish(stage.survivor, &channels)?;
-    (0..NODES).for_each(|slot| stage.world().pause_for(slot, 2 * TIMEOUT));
-    stage.driver.step(2 * TIMEOUT)?;
-    for channel in &channels {
+fn expect_messages(stage: &mut Stage, channels: &[String]) -> Result<(), String> {
+    for channel in channels {
         let page = stage.request(&format!("GET {channel}/messages"), "")?;
         ensure!(page["data"][0]["data"] == "message", "{channel} has lost its message: {page}");
     }
     Ok(())
+}
+
+fn freeze_all(stage: &mut Stage, timeout: u64, span: u64) -> Result<(), String> {
+    let channels = stage.create(&history(timeout))?;
+    stage.publish(stage.survivor, &channels)?;
+    (0..NODES).for_each(|slot| stage.world().pause_for(slot, span));
+    stage.driver.step(span + timeout / 2)?;
+    expect_messages(stage, &channels)
+}
+
+/// The freeze outlasts both the timeout and the time after which the nodes close their clients.
+pub(super) fn all_nodes_freeze(stage: &mut Stage) -> Result<(), String> {
+    freeze_all(stage, TIMEOUT, 2 * TIMEOUT)
+}
+
+/// The freeze outlasts only the timeout.
+pub(super) fn all_nodes_freeze_briefly(stage: &mut Stage) -> Result<(), String> {
+    freeze_all(stage, SHORT_TIMEOUT, 7 * SECOND)
+}
+
+/// The subscribers stay connected for longer than the timeout after the eviction, and then need time to reconnect.
+pub(super) fn the_node_of_subscribers_is_cut_off(stage: &mut Stage) -> Result<(), String> {
+    let channels = stage.create(&history(SHORT_TIMEOUT))?;
+    let _subscribers = connect(stage, &channels, &["receive"])?;
+    stage.publish(stage.survivor, &channels)?;
+    stage.driver.step(2 * SHORT_TIMEOUT)?;
+    let victim = stage.victim;
+    stage.world().state.network.partition(&Partition::Isolate(victim));
+    stage.driver.step(11 * SECOND)?;
+    expect_messages(stage, &channels)
 }
 
 /// Their node reports every half timeout, so the other nodes know only of the first message.

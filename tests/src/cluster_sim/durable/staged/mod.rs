@@ -29,7 +29,7 @@ const HEALING_TIMEOUT: u64 = 30 * SECOND;
 
 type Scenario = fn(&mut Stage) -> Result<(), String>;
 
-const ALL: [Scenario; 11] = [
+const ALL: [Scenario; 13] = [
     expiry::sources_time_out_between_epochs,
     expiry::each_node_is_evicted,
     expiry::the_node_of_all_clients_crashes,
@@ -41,6 +41,8 @@ const ALL: [Scenario; 11] = [
     outcomes::a_busy_node_stops,
     expiry::all_nodes_freeze,
     expiry::the_node_of_rare_publishers_crashes,
+    expiry::all_nodes_freeze_briefly,
+    expiry::the_node_of_subscribers_is_cut_off,
 ];
 
 /// This many consecutive seeds run every scenario once.
