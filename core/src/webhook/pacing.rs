@@ -4,7 +4,6 @@
 //! 2. Each failure lowers the limit by one and each success raises it by a half, between 1 and `concurrency`.
 //! 3. A failure starts an *outage* if no other request is in flight or has succeeded meanwhile, or if it was a last attempt. The webhook
 //!    then sends one *probe* at a time, with pauses of a sixteenth of the retry delay but at least a second, until a probe succeeds.
-//!    If an earlier probe has failed, the limit then returns to at least half of `concurrency`.
 //! 4. A retry or a last attempt may probe only when the retry delay has passed, which a failure then doubles.
 //! 5. `Retry-After` replaces both waits and pauses the webhook. If other requests fill the lowered limit, that does not grow for ten
 //!    times as long, up to 5 minutes.
@@ -120,10 +119,8 @@ impl Pacing {
             self.half_slots += 1;
         }
         // Any other request was sent before the outage. An endpoint that is being replaced often still finishes those.
-        let ended = self.outage.take_if(|_| attempt.is_probe);
-        // The failures of a real outage say nothing about the endpoint's capacity, and slow tasks would take minutes to undo them.
-        if ended.is_some_and(|outage| outage.delays > 1) {
-            self.half_slots = self.half_slots.max(self.concurrency);
+        if attempt.is_probe {
+            self.outage = None;
         }
     }
 
@@ -216,18 +213,6 @@ mod tests {
         assert_eq!(pacing.free_slots(secs(1), 1), Some(0));
         pacing.on_available(secs(1), probe);
         assert_eq!(pacing.free_slots(secs(1), 0), Some(8));
-    }
-
-    #[test]
-    fn half_of_the_concurrency_returns_only_after_a_probe_has_failed() {
-        for (failures, limit) in [(1, 1), (2, 16)] {
-            let mut pacing = Pacing::new(32);
-            (0..32).for_each(|_| _ = pacing.on_unavailable(secs(0), REGULAR, 1, None));
-            (0..failures).for_each(|second| _ = fail(&mut pacing, secs(second)));
-            let probe = pacing.on_send(secs(5), false);
-            pacing.on_available(secs(5), probe);
-            assert_eq!(pacing.free_slots(secs(5), 0), Some(limit));
-        }
     }
 
     #[test]
