@@ -219,8 +219,8 @@ print(errors)
 """) == ("[(4, 'Campaign'), (6, 'Account')]", [])
 
 
-@pytest.mark.parametrize(("before", "errors"), [("pass", []), ("db.session.add(Campaign())", ["Campaign"])])
-def test_each_task_has_its_own_session_of_flask_sqlalchemy_lite(run, before, errors):
+@pytest.mark.parametrize(("before", "count"), [("pass", 3), ("db.session.add(Campaign())", 1)])
+def test_tasks_share_a_session_of_flask_sqlalchemy_lite_only_if_the_caller_has_used_it(run, before, count):
     assert run("threads", "ab", f"""
 import flask, logging, sqlalchemy.orm as orm
 app, stop, sessions, errors = flask.Flask("shop"), threading.Event(), [], []
@@ -246,4 +246,4 @@ with app.app_context():
     names = list(flask.g)
     Relay(URL, API).work(os.environ["QUEUE"], handle, stop=stop)
     print(list(flask.g) == names, len(set([*sessions, db.session])), errors)
-""") == (f"True 3 {errors}", [])
+""") == (f"True {count} []", [])

@@ -45,14 +45,11 @@ class _FlaskContext:
         self._flask = flask
         self._inherited = dict(vars(flask.g))
         self._context = flask.current_app.app_context()
-        # Flask-SQLAlchemy-Lite keeps its sessions in `g`, and tasks must not share them.
-        self._caller_sessions = list(self._inherited.pop("_sqlalchemy_sessions", {}).values())
-        self._caller_sessions += [session.sync_session for session in self._inherited.pop("_sqlalchemy_async_sessions", {}).values()]
-        # It registers under the same name as Flask-SQLAlchemy, but its `session` is a property that would create one.
+        # Flask-SQLAlchemy-Lite registers under the same name, but its `session` is a property that would create one in the caller's `g`.
         scoped_session = getattr(flask.current_app.extensions.get("sqlalchemy"), "__dict__", {}).get("session")
         # A test can replace `db.session` with a plain session, which has no registry.
-        if (registry := getattr(scoped_session, "registry", None)) and registry.has():
-            self._caller_sessions.append(registry())
+        sessions = getattr(scoped_session, "registry", None)
+        self._caller_session = sessions() if sessions and sessions.has() else None
 
     def __enter__(self) -> None:
         # A receiver of `appcontext_pushed` may replace these.
@@ -60,10 +57,10 @@ class _FlaskContext:
         self._context.push()
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
-        for session in self._caller_sessions:
+        if self._caller_session is not None:
             # Another task can change the session during the check, which then runs again at the end of that task.
             with contextlib.suppress(RuntimeError):
-                _report_uncommitted(session)
+                _report_uncommitted(self._caller_session)
         own = vars(self._context.g)
         # If the handler has left a context of its own on top, `pop` would fail the finished task. Both end with the task's context variables.
         if not self._flask.current_app or vars(self._flask.g) is not own:
