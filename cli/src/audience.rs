@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 use smol::Timer;
-use wrs_core::unstable::pattern::{Pattern, To};
+use wrs_core::unstable::pattern::To;
 
-use crate::channel::Channel;
+use crate::channel::{Channel, pattern_in};
 use crate::limits::{AUDIENCE_POLL_INTERVAL, AUDIENCE_TIMEOUT};
 use crate::node::Node;
 
@@ -32,8 +32,7 @@ pub async fn wait_for_receiver(node: &Node, channel: &Channel, own: u64) -> bool
 
 /// Whether a message on this channel would be received, now or later. `own` is the number of the sender's connections.
 fn has_receiver(shown: &Value, own: u64) -> bool {
-    let pattern = shown.pointer("/data/pattern").and_then(Value::as_str).and_then(Pattern::parse);
-    let comes_back = pattern.is_some_and(|pattern| pattern.rules().messages.to() == To::Sender);
+    let comes_back = pattern_in(shown).is_some_and(|pattern| pattern.rules().messages.to() == To::Sender);
     let is_kept =
         ["/data/history", "/data/queue"].iter().any(|field| shown.pointer(field).is_some_and(Value::is_object));
     comes_back || is_kept || shown.pointer("/data/clients").and_then(Value::as_u64) != Some(own)

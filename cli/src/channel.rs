@@ -255,6 +255,11 @@ fn has_token_format(token: &str, digits: usize) -> bool {
         || is_hex && token.len() == digits && token.contains(char::is_alphabetic)
 }
 
+/// The pattern in the response to `GET /channels/{id}`, if this version knows it.
+pub(crate) fn pattern_in(shown: &Value) -> Option<Pattern> {
+    shown.pointer("/data/pattern").and_then(Value::as_str).and_then(Pattern::parse)
+}
+
 impl Node {
     /// Checks that an argument which was guessed to be a token really is one. If it were a message, it would be lost silently,
     /// because the node ignores an invalid channel token when the API token is present.
@@ -289,7 +294,7 @@ impl Node {
 
     /// Returns the channel's pattern, or `None` if the channel cannot be inspected or its pattern is unknown to this version.
     pub async fn pattern_of(&self, channel: &Channel) -> Option<Pattern> {
-        self.shown(channel).await?.pointer("/data/pattern").and_then(Value::as_str).and_then(Pattern::parse)
+        pattern_in(&self.shown(channel).await?)
     }
 
     /// Whether a channel has a history or is a work queue. Returns false if it cannot be inspected.
@@ -302,14 +307,6 @@ impl Node {
     pub async fn is_work_queue(&self, channel: &Channel) -> Option<bool> {
         let shown = within(LOOKUP_TIMEOUT, "the request", async { Ok(self.shown(channel).await) }).await;
         Some(shown.ok()??.pointer("/data/queue").is_some())
-    }
-
-    /// Whether a channel is known to be closable, durable or a feed. Such a channel can reject a message that the node has received.
-    pub async fn needs_receipts(&self, channel: &Channel) -> bool {
-        let is_set = |shown: &Value, pointer| shown.pointer(pointer) == Some(&Value::Bool(true));
-        self.shown(channel).await.is_some_and(|shown| {
-            is_set(&shown, "/data/closable") || is_set(&shown, "/data/durable") || shown.pointer("/data/feed").is_some()
-        })
     }
 
     /// Runs `work` on a temporary channel, and deletes the channel whether or not `work` succeeds.

@@ -16,6 +16,8 @@ pub const CLUSTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 pub const AUDIENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often `pub` checks for a receiver during [`AUDIENCE_TIMEOUT`].
 pub const AUDIENCE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long `pub` waits for an error after its last message, on a channel with requests.
+pub(crate) const REFUSAL_WAIT: Duration = Duration::from_millis(500);
 /// After standard input has ended, `connect` exits once no message has arrived for this long.
 pub const QUIET_AFTER_INPUT: Duration = Duration::from_millis(500);
 /// How often the idle timer checks whether a message is still being printed.

@@ -4,21 +4,23 @@ use std::pin::pin;
 
 use async_tungstenite::WebSocketSender;
 use futures_util::SinkExt;
+use serde_json::Value;
+use smol::Timer;
 use wrs_core::config::Config;
-use wrs_core::unstable::pattern::Pattern;
+use wrs_core::unstable::pattern::{Pattern, To};
 use wrs_core::unstable::text;
 
 use crate::arguments::Arguments;
 use crate::audience;
-use crate::channel::{Channel, Follows};
+use crate::channel::{Channel, Follows, pattern_in};
 use crate::failure::Failure;
 use crate::grammar::{Flag, Grammar, flag};
-use crate::limits::CONNECT_TIMEOUT;
+use crate::limits::{CONNECT_TIMEOUT, REFUSAL_WAIT};
 use crate::node::within;
 use crate::outgoing::{Shape, Source};
 use crate::post;
-use crate::rpc::Envelope;
-use crate::socket::{End, Part, Received, close, normal_close, receive};
+use crate::rpc::error_text_in;
+use crate::socket::{End, Part, close, normal_close, receive};
 use crate::stderr::remark;
 use crate::stdio::Input;
 use crate::stream::Stream;
@@ -79,12 +81,6 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let joined = match arguments.has("--http") || receipts || !task.is_empty() || key.is_some() {
         true => None,
         false => match node.enter(&channel, Part::Sender).await {
-            // A WebSocket has no receipts, so a message that is refused would go unnoticed.
-            Ok((socket, _)) if node.needs_receipts(&channel).await => {
-                // The node may have closed it already.
-                let _ = close(socket).await;
-                None
-            }
             Ok(socket) => Some(socket),
             Err(Failure::Barred(_)) => None,
             Err(failure) => return Err(failure),
@@ -97,6 +93,23 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     }
     let source = Source::new(arguments, input, Shape { binary, whole });
     let Some((socket, _)) = joined else { return post::send(&node, &channel, source, receipts, task, key).await };
+    let shown = node.shown(&channel).await;
+    let pattern = shown.as_ref().and_then(pattern_in);
+    match &shown {
+        Some(shown) if needs_receipts(shown) => {
+            // The node may have closed it already.
+            let _ = close(socket).await;
+            return post::send(&node, &channel, source, receipts, task, key).await;
+        }
+        Some(_) => {}
+        None => remark(&format!(
+            "warning: cannot read the settings of channel {}, so a refused message may go unnoticed; use --http to get receipts",
+            channel.id
+        )),
+    }
+    // An error message comes from the relay only in patterns with requests. Elsewhere it is just another client's message. If the
+    // pattern is unknown, report the error rather than risk hiding it.
+    let expects_errors = pattern.is_none_or(Pattern::has_requests);
     let (sender, mut receiver) = socket.split();
     let mut error_text = None;
     // Keep reading other clients' messages, or the node would close the connection as too slow.
@@ -110,18 +123,25 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
             }
         });
         let ended = async { Err(Failure::from(reading.as_mut().await)) };
-        smol::future::or(send(source, sender), ended).await?;
+        smol::future::or(send(source, sender, expects_errors), ended).await?;
         within(CONNECT_TIMEOUT, "closing", async { Ok(reading.await) }).await?
     };
     if !end.is_normal() {
         return Err(end.into());
     }
-    let Some(error_text) = error_text else { return Ok(()) };
-    // An error message comes from the relay only in patterns with requests. Elsewhere it is just another client's message. If the
-    // pattern is unknown, report the error rather than risk hiding it.
-    match node.pattern_of(&channel).await.is_none_or(Pattern::has_requests) {
-        true => Err(Failure::refused(error_text)),
-        false => Ok(()),
+    error_text.filter(|_| expects_errors).map_or(Ok(()), |error_text| Err(Failure::refused(error_text)))
+}
+
+/// Whether a channel can refuse a message in a way that a WebSocket publisher cannot recognize. `shown` is its description.
+fn needs_receipts(shown: &Value) -> bool {
+    let has = |field: &str| !matches!(shown.pointer(field), None | Some(Value::Null | Value::Bool(false)));
+    match pattern_in(shown) {
+        // The relay's errors are unambiguous here, and a POST would accept only replies.
+        Some(pattern) if pattern.has_requests() => false,
+        // A job without a worker is returned as an ordinary message, and the closing handshake can overtake it.
+        Some(pattern) if pattern.rules().messages.to() == To::Next => true,
+        // A named channel is subject to its namespace's quotas and bridge.
+        _ => ["/data/name", "/data/closable", "/data/durable", "/data/feed"].into_iter().any(has),
     }
 }
 
@@ -137,14 +157,11 @@ fn idempotency_key(arguments: &Arguments) -> Result<Option<String>, Failure> {
 }
 
 /// Sends all messages, followed by a close frame.
-async fn send(source: Source, mut sender: WebSocketSender<Stream>) -> Result<(), Failure> {
+async fn send(source: Source, mut sender: WebSocketSender<Stream>, expects_errors: bool) -> Result<(), Failure> {
     source.send(&mut sender).await?;
-    SinkExt::send(&mut sender, normal_close()).await.map_err(|error| End::from(error).into())
-}
-
-fn error_text_in(message: &Received) -> Option<String> {
-    match message {
-        Received::Text(text) => Envelope::read(text.as_bytes())?.error_text(),
-        Received::Binary(_) => None,
+    if expects_errors {
+        // The node completes the closing handshake at once, even if another shard is about to refuse a message.
+        Timer::after(REFUSAL_WAIT).await;
     }
+    SinkExt::send(&mut sender, normal_close()).await.map_err(|error| End::from(error).into())
 }

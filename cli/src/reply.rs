@@ -13,8 +13,8 @@ use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::interrupt::Interrupt;
 use crate::limits::REQUESTS_WAITING_MAX;
-use crate::rpc::{Envelope, json_or_text, no_requests};
-use crate::socket::{End, Part, Received, Socket, close, receive};
+use crate::rpc::{Envelope, error_text_in, json_or_text, no_requests};
+use crate::socket::{End, Part, Received, Socket, close_with, receive};
 use crate::stderr::remark;
 use crate::stdio::{Input, Output};
 
@@ -74,7 +74,14 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
         Ok(())
     };
     smol::future::or(responder.serve(&mut source, count), interrupted).await?;
-    close(responder.socket).await
+    // The node may have refused the last replies.
+    let report = |message: Received| {
+        if let Some(error_text) = error_text_in(&message) {
+            remark(&error_text);
+        }
+    };
+    responder.waiting.into_iter().for_each(report);
+    close_with(responder.socket, report).await
 }
 
 impl Responder {

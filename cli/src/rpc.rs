@@ -11,6 +11,8 @@ use serde_json::value::RawValue;
 use wrs_core::unstable::pattern::{Pattern, words};
 use wrs_core::unstable::text;
 
+use crate::socket::Received;
+
 /// A message in a pattern with requests. `data` and `id` are preserved verbatim.
 #[derive(Serialize, Deserialize, Clone, Debug)]
 pub struct Envelope<'a> {
@@ -50,6 +52,14 @@ impl<'a> Envelope<'a> {
     pub fn error_text(&self) -> Option<String> {
         let code = self.code.as_ref().filter(|_| self.kind == "error")?;
         Some(format!("the node returned the error {code}: {}", self.message.as_deref().unwrap_or_default()))
+    }
+}
+
+/// Describes the error, if a received message is an error message.
+pub(crate) fn error_text_in(message: &Received) -> Option<String> {
+    match message {
+        Received::Text(text) => Envelope::read(text.as_bytes())?.error_text(),
+        Received::Binary(_) => None,
     }
 }
 

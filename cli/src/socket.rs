@@ -266,12 +266,17 @@ pub fn normal_close() -> Message {
 ///
 /// # Errors
 /// Fails if the connection ends abnormally, or the node does not respond within [`CONNECT_TIMEOUT`].
-pub async fn close(mut socket: Socket) -> Result<(), Failure> {
+pub async fn close(socket: Socket) -> Result<(), Failure> {
+    close_with(socket, drop).await
+}
+
+/// Like [`close`], and passes the messages that still arrive to `on_message`.
+pub(crate) async fn close_with(mut socket: Socket, mut on_message: impl FnMut(Received)) -> Result<(), Failure> {
     let closing = async {
         socket.send(normal_close()).await.map_err(End::from)?;
         loop {
             match receive(&mut socket).await {
-                Ok(_) => {}
+                Ok(message) => on_message(message),
                 Err(end) if end.is_normal() => return Ok(()),
                 Err(end) => return Err(end.into()),
             }

@@ -13,6 +13,7 @@ mod names;
 #[path = "../../../tests/src/real/process.rs"]
 mod process;
 mod queues;
+mod refusals;
 mod shell;
 mod warnings;
 mod wildcards;
