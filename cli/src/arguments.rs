@@ -38,7 +38,7 @@ pub struct Arguments {
     literal: usize,
     /// Every value of each flag, in order.
     flags: BTreeMap<&'static str, Vec<String>>,
-    prefers_user: bool,
+    has_config_file: bool,
 }
 
 impl Grammar {
@@ -91,7 +91,7 @@ impl Grammar {
         if positionals.len() > *self.positionals.end() {
             return Err(self.usage("too many arguments"));
         }
-        Ok(Read::Arguments(Arguments { positionals: positionals.into_iter(), literal, flags, prefers_user: false }))
+        Ok(Read::Arguments(Arguments { positionals: positionals.into_iter(), literal, flags, has_config_file: false }))
     }
 
     fn flag(&self, name: &str) -> Result<Flag, Failure> {
@@ -118,14 +118,14 @@ fn is_flag(argument: &str) -> bool {
 }
 
 impl Arguments {
-    /// Makes a user's JWT replace the configured API token, which would give the command all rights.
-    pub fn prefer_user(&mut self) {
-        self.prefers_user = true;
+    /// Records that the command was given a configuration file.
+    pub fn note_config_file(&mut self) {
+        self.has_config_file = true;
     }
 
-    /// Whether [`Arguments::prefer_user`] was called.
-    pub fn prefers_user(&self) -> bool {
-        self.prefers_user
+    /// Whether [`Arguments::note_config_file`] was called.
+    pub fn has_config_file(&self) -> bool {
+        self.has_config_file
     }
 
     /// Takes the next positional argument.

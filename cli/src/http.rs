@@ -20,13 +20,19 @@ use crate::stream::Stream;
 /// The size of the read buffer.
 const READ_BYTES: usize = 16 << 10;
 
+/// The advice for a 401 to a request without any token.
+const NO_TOKEN_SENT: &str =
+    "No token was sent. Pass the server's configuration file with --config FILE, or the API token with --auth.";
+
 /// A complete HTTP response.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Response {
     /// The status code.
     pub status: u16,
     /// The body without its framing.
     pub body: Vec<u8>,
+    /// Whether the request had neither the API token nor a channel's token.
+    pub(crate) is_anonymous: bool,
 }
 
 impl Response {
@@ -72,6 +78,11 @@ impl Response {
         let problem: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let detail = ["detail", "message", "title"].iter().find_map(|member| problem.get(*member)?.as_str());
         Failure::refused(match detail {
+            Some(detail) if self.status == 401 && self.is_anonymous => {
+                // The node's advice is about HTTP headers, which the user of a command cannot set.
+                let cause = detail.split_once(" Pass it as ").map_or(detail, |(cause, _)| cause);
+                format!("the node returned 401: {cause} {NO_TOKEN_SENT}")
+            }
             Some(detail) => format!("the node returned {}: {detail}", self.status),
             None => format!("the node returned {}", self.status),
         })
@@ -107,6 +118,8 @@ pub struct Call<'a> {
 pub struct Opened {
     /// The status code.
     pub status: u16,
+    /// See [`Response::is_anonymous`].
+    is_anonymous: bool,
     stream: Stream,
     /// The state of the body's decoder.
     body: Body,
@@ -180,7 +193,9 @@ impl Node {
         }
         stream.flush().await.map_err(unreachable)?;
         let (received, content) = (Vec::new(), Vec::new());
-        let mut opened = Opened { status: 0, stream, body: Body::UntilEnd, received, content, taken: 0, ended: false };
+        let is_anonymous = auth.is_none() && call.channel.is_none_or(|channel| channel.token.is_empty());
+        let mut opened =
+            Opened { status: 0, is_anonymous, stream, body: Body::UntilEnd, received, content, taken: 0, ended: false };
         loop {
             if !opened.read().await.map_err(unreachable)? {
                 return Err(self.unreachable(&"the connection closed before a response arrived"));
@@ -256,7 +271,7 @@ impl Opened {
                 return Err("the response body is too large".to_owned());
             }
         }
-        Ok(Response { status: self.status, body: self.content })
+        Ok(Response { status: self.status, body: self.content, is_anonymous: self.is_anonymous })
     }
 
     /// The next bytes of the body, or `None` after its end.
@@ -302,7 +317,7 @@ mod tests {
 
     #[test]
     fn only_an_unavailable_node_refuses_temporarily() {
-        let later = |status, body: &str| Response { status, body: body.into() }.is_temporary();
+        let later = |status, body: &str| Response { status, body: body.into(), ..Response::default() }.is_temporary();
         assert!(later(503, r#"{"detail":"This node hears no leader of its cluster now."}"#));
         assert!(!later(503, r#"{"detail":"Nobody is there.","code":"no-recipient"}"#));
         assert!(!later(503, "<html>") && !later(504, r#"{"detail":"x"}"#) && !later(200, r#"{"detail":"x"}"#));
@@ -310,10 +325,10 @@ mod tests {
 
     #[test]
     fn a_refusal_includes_the_nodes_message() {
-        let refusal = |body: &str| Response { status: 404, body: body.into() }.success();
+        let refusal = |body: &str| Response { status: 404, body: body.into(), ..Response::default() }.success();
         let detail = r#"{"title":"Not Found","detail":"There is no such channel.","message":"x"}"#;
         assert_eq!(refusal(detail), Err(Failure::refused("the node returned 404: There is no such channel.")));
         assert_eq!(refusal("<html>"), Err(Failure::refused("the node returned 404")));
-        assert!(Response { status: 200, body: b"<html>".to_vec() }.success().is_err());
+        assert!(Response { status: 200, body: b"<html>".to_vec(), ..Response::default() }.success().is_err());
     }
 }

@@ -148,7 +148,7 @@ async fn dispatch(
         Read::Arguments(arguments) => arguments,
     };
     if config_file(options).is_some() {
-        arguments.prefer_user();
+        arguments.note_config_file();
     }
     match command {
         Subcommand::Init => return init::run(arguments).await,

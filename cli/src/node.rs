@@ -28,6 +28,8 @@ pub struct Node {
     tls: Option<TlsConnector>,
     /// The API token, which is a valid HTTP header value.
     auth: Option<String>,
+    /// Whether neither a URL nor a configuration file has selected this node.
+    is_default: bool,
 }
 
 impl fmt::Display for Node {
@@ -70,10 +72,12 @@ impl Node {
             None if given.is_none() => Trust::Anyone,
             None => Trust::Machine,
         };
+        let is_default = given.is_none() && !arguments.has_config_file();
         let base_url = given.unwrap_or(own);
         let tls = if base_url.tls { Some(trust.connector()?) } else { None };
         let of_config = || config.api_token.as_ref().map(|token| String::from_utf8_lossy(token.expose()).into_owned());
-        let is_user = arguments.prefers_user() && channel.token.as_deref().is_some_and(is_jwt);
+        // A user's JWT replaces the file's API token, which would give the command all rights.
+        let is_user = arguments.has_config_file() && channel.token.as_deref().is_some_and(is_jwt);
         let auth = match arguments.text("--auth") {
             Some(token) => Some(in_file(token)),
             None => channel.auth.clone().or_else(|| of_config().filter(|_| !is_foreign && !is_user)),
@@ -81,7 +85,7 @@ impl Node {
         if auth.as_deref().is_some_and(|token| !is_field_value(token)) {
             return Err(Failure::usage("the API token contains invalid characters; check --auth or WRS_AUTH_TOKEN"));
         }
-        Ok(Node { base_url, tls, auth })
+        Ok(Node { base_url, tls, auth, is_default })
     }
 
     /// The host and port, formatted for a URL or a `Host` header.
@@ -101,7 +105,9 @@ impl Node {
 
     /// Opens a connection, within [`CONNECT_TIMEOUT`].
     pub async fn dial(&self) -> Result<Stream, Failure> {
-        let dial = async { self.open().await.map_err(|error| self.unreachable(&error)) };
+        let advice =
+            if self.is_default { "; for a server at another address, pass --config FILE or --url" } else { "" };
+        let dial = async { self.open().await.map_err(|error| self.unreachable(&format_args!("{error}{advice}"))) };
         within(CONNECT_TIMEOUT, &format!("connecting to {self}"), dial).await
     }
 

@@ -184,9 +184,11 @@ impl Node {
                 }
                 permissions => Ok(Ok((socket, permissions != Some(b"send")))),
             },
-            Err(Error::Http(response)) => {
-                Ok(Err(Response { status: response.status().as_u16(), body: response.into_body().unwrap_or_default() }))
-            }
+            Err(Error::Http(response)) => Ok(Err(Response {
+                status: response.status().as_u16(),
+                body: response.into_body().unwrap_or_default(),
+                is_anonymous: channel.token.is_empty() && self.auth().is_none(),
+            })),
             Err(error) => Err(self.unreachable(&error).barred()),
         }
     }
@@ -305,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_refused_handshake_is_reported_with_the_nodes_message_or_a_default() {
-        let failure_for = |body: &[u8]| refusal(&Response { status: 401, body: body.to_vec() });
+        let failure_for = |body: &[u8]| refusal(&Response { status: 401, body: body.to_vec(), ..Response::default() });
         let problem = br#"{"detail":"The token is wrong."}"#;
         assert_eq!(failure_for(problem), Failure::refused("the node returned 401: The token is wrong."));
         assert_eq!(failure_for(b"{\"deta"), Failure::refused("the node returned 401: missing or invalid token"));
@@ -313,7 +315,8 @@ mod tests {
 
     #[test]
     fn a_proxy_that_blocks_websockets_is_distinguished_from_a_node_that_refuses() {
-        let failure_for = |status, body: &[u8]| refusal(&Response { status, body: body.to_vec() });
+        let failure_for =
+            |status, body: &[u8]| refusal(&Response { status, body: body.to_vec(), ..Response::default() });
         for (status, body) in
             [(403, &b"<html>"[..]), (502, b""), (400, br#"{"error":"no"}"#), (426, br#"{"detail":"x"}"#)]
         {

@@ -146,7 +146,8 @@ impl From<Denied> for Problem {
             .coded(ErrorCode::TokenMissing),
             Denied::MissingWithoutNamespaces => Problem::unauthorized(
                 "Pass the channel's token as ?token=TOKEN. PUT /channels/NAME creates a channel and returns its token. \
-                 First use creates none, because this server has no namespaces. Set WRS_NAMESPACES, or run \"wrs init\".",
+                 First use creates none, because this server has no namespaces. Set WRS_NAMESPACES, or run \"wrs init\" \
+                 and start the server with --config.",
             )
             .coded(ErrorCode::TokenMissing),
             Denied::InvalidForName => Problem::unauthorized(UNKNOWN_TOKEN).coded(ErrorCode::TokenInvalid),

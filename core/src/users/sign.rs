@@ -31,7 +31,9 @@ pub(crate) fn sign(
     ttl: Duration,
     claims: &str,
 ) -> Result<String, String> {
-    let secret = settings.secret.as_ref().ok_or("Set WRS_JWT_SECRET to the secret that the node uses.")?;
+    let secret = settings.secret.as_ref().ok_or(
+        "No JWT secret is set. Pass the server's configuration file with --config FILE, or set WRS_JWT_SECRET.",
+    )?;
     let extra: Map<String, Value> =
         serde_json::from_str(claims).map_err(|error| format!("The claims are not a JSON object: {error}."))?;
     let mut claims = json!({"iat": now.as_secs(), "exp": now.saturating_add(ttl).as_secs()});

@@ -686,6 +686,23 @@ fn no_refusal_shows_a_token() {
 }
 
 #[test]
+fn an_error_that_a_missing_configuration_file_causes_names_the_flag() {
+    let node = Node::start(&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "0pen-api")]);
+    for arguments in [&["list"][..], &["sub", "room:1"], &["pub", "room:1", "hello"], &["backup", "-"]] {
+        let why = node.run(arguments).failed(1);
+        assert!(why.contains("401") && why.contains("--config") && !why.contains("Bearer"), "{arguments:?}: {why}");
+    }
+    assert!(!node.run(&["list", "--auth", "wrong"]).failed(1).contains("--config"));
+    // Nothing can listen on port 0.
+    for (arguments, code) in [(&["jwt", "ada"][..], 2), (&["--port", "0", "list"], 1)] {
+        let mut command = wrs(&[]);
+        command.args(arguments);
+        let why = Running::start(command).finish().failed(code);
+        assert!(why.contains("--config"), "{arguments:?}: {why}");
+    }
+}
+
+#[test]
 fn the_reason_for_a_close_is_reported() {
     let node = Node::start(&[("WRS_MAX_MESSAGE_SIZE", "1KiB")]);
     let [id, token] = node.create("pub-sub");
