@@ -17,7 +17,7 @@ use crate::base::spelling::nearest;
 use crate::base::text::{self, shorten};
 
 /// Words that other servers use for a setting, or for a part of its name.
-const SYNONYMS: [(&str, &str); 5] =
+pub(super) const SYNONYMS: [(&str, &str); 5] =
     [("tls", "ssl"), ("host", "bind"), ("api-token", "auth-token"), ("directory", "dir"), ("webhooks", "hooks")];
 
 /// Which settings are taken from the file.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::commands::Subcommand;
 use super::error::ConfigError;
 use super::expansion::Environment;
-use super::file::Scope;
+use super::file::{SYNONYMS, Scope};
 use super::secret_file::ReadFile;
 use super::sources::{Sources, Texts};
 use super::table;
@@ -261,7 +261,8 @@ fn read_flag(arg: &str) -> Result<(&'static Variable, Option<String>), ConfigErr
     // What follows an unknown short flag may be a value, and a value may be a token.
     let shown = short.map_or(flag, |(flag, _)| flag);
     let known = table::rows().flat_map(Variable::all_flags).chain(["--help".to_owned(), "--version".to_owned()]);
-    let meant = nearest(flag, known.filter(|known| known.starts_with("--")));
+    let translated = SYNONYMS.iter().fold(flag.to_owned(), |flag, (other, own)| flag.replace(other, own));
+    let meant = nearest(&translated, known.filter(|known| known.starts_with("--")));
     Err(ConfigError::UnknownFlag { flag: shorten(shown), meant })
 }
 

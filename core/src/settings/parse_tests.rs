@@ -354,6 +354,7 @@ fn conflicting_settings_are_refused() {
 #[test]
 fn an_unknown_flag_or_command_is_refused_with_a_hint() {
     assert_eq!(refusal(&["--prot-api", "1"], &[]), r#"Unknown flag "--prot-api". Did you mean "--port-api"?"#);
+    assert_eq!(refusal(&["--host", "::"], &[]), r#"Unknown flag "--host". Did you mean "--bind"?"#);
     assert_eq!(
         refusal(&["--frobnicate"], &[]),
         r#"Unknown flag "--frobnicate". The command "settings" lists the flags."#
