@@ -11,7 +11,8 @@ use crate::auth::identity::TokenError;
 use crate::base::error_code::ErrorCode;
 use crate::model::storage::StorageError;
 
-const UNKNOWN_TOKEN: &str = "The token is not a JWT, the API token or a current token of this channel.";
+const UNKNOWN_TOKEN: &str = "The token is not a JWT, the API token or a current token of this channel. In a URL, \
+                             pass the API token as ?auth=, not as ?token=.";
 
 impl Problem {
     /// Whether the request should wait for `Broker::await_keys` and then be handled again.
@@ -28,7 +29,8 @@ impl Problem {
     pub(crate) fn guarded_channel(has_other_token: bool) -> Self {
         let detail = match has_other_token {
             true => {
-                "This channel requires the API token (WRS_AUTH_RESOURCES), and the token that was sent is not that token."
+                "This channel requires the API token (WRS_AUTH_RESOURCES), and the token that was sent is not that token. \
+                 In a URL, pass it as ?auth=, not as ?token=."
             }
             false => "This channel requires the API token (WRS_AUTH_RESOURCES).",
         };

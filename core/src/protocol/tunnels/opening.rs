@@ -81,9 +81,10 @@ impl Tunnels {
         if !is_allowed {
             return Err(match identity {
                 Some(_) => Problem::forbidden("The token lacks the rights to receive and send on \"tunnel:NAME\"."),
-                None if principal.has_other_token() => {
-                    Problem::unauthorized("The token is neither the API token nor a JWT.").because(Reason::ApiToken)
-                }
+                None if principal.has_other_token() => Problem::unauthorized(
+                    "The token is neither the API token nor a JWT. In a URL, pass the API token as ?auth=.",
+                )
+                .because(Reason::ApiToken),
                 None => Problem::unauthorized(
                     "A token is required: the API token, or a JWT with rights on \"tunnel:NAME\".",
                 )

@@ -385,6 +385,23 @@ fn a_wrong_api_token_is_not_called_missing() {
 }
 
 #[test]
+fn the_api_token_in_the_wrong_parameter_gets_the_name_of_the_right_one() {
+    let mut app = start(&[]);
+    let batch = json!({"messages": [{"channels": ["room:42"], "data": "x"}]}).to_string();
+    for (method, path, text) in [
+        ("POST", "/channels/room:42/messages?", "x"),
+        ("POST", "/messages?", &batch),
+        ("GET", "/events?channels=room:42&", ""),
+        ("GET", "/channels?", ""),
+    ] {
+        let conn = app.send(method, &format!("{path}token={API_TOKEN}"), "", "", text);
+        app.wait(Duration::from_millis(200));
+        let response = app.node.text(conn);
+        assert!(response.contains("401") && response.contains("?auth="), "{path}: {response}");
+    }
+}
+
+#[test]
 fn a_refusal_names_the_claim_that_the_token_lacks() {
     let allow = json!([
         {"channels": "org:{org}:*", "may": "receive"},
