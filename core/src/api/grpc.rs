@@ -63,9 +63,13 @@ fn unimplemented(detail: &'static str) -> Problem {
     Problem::new(StatusCode::NOT_IMPLEMENTED, detail).coded(ErrorCode::Unimplemented)
 }
 
-fn problem(fault: Fault) -> Problem {
+/// The error for a request that cannot be decoded. `limit` is its maximum size in bytes.
+fn decode_error(fault: Fault, limit: usize) -> Problem {
     match fault.code {
-        CloseCode::TOO_BIG => Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "The request is too large."),
+        CloseCode::TOO_BIG => {
+            let detail = format!("The request is too large. The limit is {limit} bytes, including all fields.");
+            Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
+        }
         CloseCode::UNSUPPORTED => unimplemented("Compressed messages are not supported."),
         _ => malformed("The request body must be exactly one valid gRPC message."),
     }
@@ -204,6 +208,7 @@ impl Call {
 
     fn rewrite(self, head: &RequestHead, body: &[u8], config: &Config) -> Result<Rewrite, Problem> {
         let (variant, limit) = (self.variant, self.frame_bytes_max(config));
+        let problem = |fault| decode_error(fault, limit);
         match self.method {
             Method::Publish => Rewrite::post("messages", variant.decode(body, limit).map_err(problem)?, config),
             Method::Ask => {
@@ -294,6 +299,12 @@ impl Call {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_that_is_too_large_gets_the_limit() {
+        let problem = decode_error(Fault::TOO_BIG, 100);
+        assert!(problem.status == 413 && problem.detail.contains("100 bytes"), "{problem:?}");
+    }
 
     #[test]
     fn a_timeout_has_a_unit() {

@@ -212,7 +212,7 @@ impl Problem {
     }
 
     fn not_published(status: StatusCode, error: PublishError) -> Self {
-        let reason = error.reason();
+        let reason = error.message();
         let (first, rest) = reason.split_at(reason.chars().next().map_or(0, char::len_utf8));
         let problem = Problem::new(status, format!("{}{rest}.", first.to_uppercase())).coded(error.code());
         Problem { is_detail_fixed: true, ..problem }
@@ -312,7 +312,9 @@ impl From<PublishError> for Problem {
                 let problem = Problem::not_published(StatusCode::TOO_MANY_REQUESTS, error);
                 return problem.with("Retry-After", "1");
             }
-            PublishError::TooLargeForBridge | PublishError::TooLargeForNamespace => StatusCode::PAYLOAD_TOO_LARGE,
+            PublishError::TooLargeForBridge(_)
+            | PublishError::TooLargeForNamespace(_)
+            | PublishError::TooLargeForQueue(_) => StatusCode::PAYLOAD_TOO_LARGE,
         };
         Problem::not_published(status, error)
     }

@@ -3,9 +3,23 @@
 //! The publisher's adapter reports the error in its own format, such as a WebSocket text message. The connection stays
 //! open.
 
+use std::borrow::Cow;
+
+use wrs_storage::protocol::Refusal;
+
 use crate::base::error_code::ErrorCode;
 use crate::model::pattern::envelope::Malformed;
 use crate::model::storage::StorageError;
+
+/// The number of bytes that a message has exceeded. It has 32 bits, so that the result of a publish fits into a register.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SizeLimit(u32);
+
+impl SizeLimit {
+    pub(crate) fn new(bytes: u64) -> Self {
+        SizeLimit(u32::try_from(bytes).unwrap_or(u32::MAX))
+    }
+}
 
 /// Why a message was not published.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,9 +38,11 @@ pub(crate) enum PublishError {
     Feed,
     Storage(StorageError),
     /// The channel is bridged, and the external broker would not accept the message.
-    TooLargeForBridge,
+    TooLargeForBridge(SizeLimit),
     /// The message exceeds its namespace's `maxMessageSize`.
-    TooLargeForNamespace,
+    TooLargeForNamespace(SizeLimit),
+    /// The task exceeds its queue's `bytes`.
+    TooLargeForQueue(SizeLimit),
     /// The publisher exceeds its namespace's `maxMessageRate`.
     RateLimited,
     /// The channel was deleted before its store confirmed the message.
@@ -36,7 +52,7 @@ pub(crate) enum PublishError {
 impl From<StorageError> for PublishError {
     fn from(error: StorageError) -> Self {
         match error {
-            StorageError::Refused(wrs_storage::protocol::Refusal::Closed) => PublishError::Closed,
+            StorageError::Refused(Refusal::Closed) => PublishError::Closed,
             error => PublishError::Storage(error),
         }
     }
@@ -53,13 +69,26 @@ impl PublishError {
             PublishError::Closed => ErrorCode::Closed,
             PublishError::Feed => ErrorCode::Feed,
             PublishError::Storage(error) => error.code(),
-            PublishError::TooLargeForBridge | PublishError::TooLargeForNamespace => ErrorCode::TooLarge,
+            PublishError::TooLargeForBridge(_) | PublishError::TooLargeForNamespace(_) => ErrorCode::TooLarge,
+            PublishError::TooLargeForQueue(_) => ErrorCode::TaskTooLarge,
             PublishError::RateLimited => ErrorCode::RateLimit,
             PublishError::ChannelRemoved => ErrorCode::NoChannel,
         }
     }
 
-    /// Returns the human-readable error message.
+    /// Returns the human-readable error message, with the value of a size limit.
+    pub(crate) fn message(self) -> Cow<'static, str> {
+        match self {
+            PublishError::TooLargeForBridge(SizeLimit(bytes))
+            | PublishError::TooLargeForNamespace(SizeLimit(bytes))
+            | PublishError::TooLargeForQueue(SizeLimit(bytes)) => {
+                format!("{}; the limit is {bytes} bytes", self.reason()).into()
+            }
+            _ => self.reason().into(),
+        }
+    }
+
+    /// Returns the fixed part of [`PublishError::message`].
     pub(crate) fn reason(self) -> &'static str {
         match self {
             PublishError::Malformed(malformed) => malformed.reason(),
@@ -75,14 +104,17 @@ impl PublishError {
                 "the message was not published because the channel is a feed; publish to one of its sources"
             }
             PublishError::Storage(error) => error.reason(),
-            PublishError::TooLargeForNamespace => {
+            PublishError::TooLargeForQueue(_) => StorageError::Refused(Refusal::TooLarge).reason(),
+            PublishError::TooLargeForNamespace(_) => {
                 "the message was not published because it exceeds the namespace's \"maxMessageSize\""
             }
             PublishError::RateLimited => {
                 "the message was not published because it exceeds the namespace's \"maxMessageRate\"; retry later"
             }
             PublishError::ChannelRemoved => "the channel was deleted or has expired",
-            PublishError::TooLargeForBridge => "the message was not published because it is too large for the bridge",
+            PublishError::TooLargeForBridge(_) => {
+                "the message was not published because it is too large for the bridge"
+            }
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::broker::bus::quota_state::Quotas;
 use crate::broker::bus::{Bus, Common, Deferred, Timer};
 use crate::broker::router::Sender;
 use crate::model::catalogue::Catalogue;
-use crate::model::refusal::PublishError;
+use crate::model::refusal::{PublishError, SizeLimit};
 use crate::peer_message::{NodeCommand, RateUse};
 use crate::telemetry::metrics::Limit;
 
@@ -76,9 +76,9 @@ pub(in crate::broker) fn check(
 }
 
 pub(in crate::broker) fn check_size(bus: &mut Bus, limit: Option<u64>, size: usize) -> Result<(), PublishError> {
-    if limit.is_some_and(|limit| size as u64 > limit) {
+    if let Some(limit) = limit.filter(|limit| size as u64 > *limit) {
         bus.limit_reached(Limit::NamespaceMessageSize);
-        return Err(PublishError::TooLargeForNamespace);
+        return Err(PublishError::TooLargeForNamespace(SizeLimit::new(limit)));
     }
     Ok(())
 }

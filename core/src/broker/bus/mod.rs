@@ -672,7 +672,7 @@ impl<'a> Bus<'a> {
         };
         self.emit(BrokerEvent::MessageRefused(conn, refusal));
         let (mut text, mut frames) = (BytesMut::with_capacity(REFUSAL_BYTES), BytesMut::with_capacity(REFUSAL_BYTES));
-        envelope::error_message(&mut text, refusal.code().as_str(), refusal.reason());
+        envelope::error_message(&mut text, refusal.code().as_str(), &refusal.message());
         frame::encode(&mut frames, OpCode::Text, &text);
         self.write(conn, None, encoding, frames.freeze());
     }

@@ -36,7 +36,7 @@ use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::model::pattern::envelope::Envelope;
 use crate::model::pattern::{To, envelope};
-use crate::model::refusal::PublishError;
+use crate::model::refusal::{PublishError, SizeLimit};
 use crate::model::storage::StorageError;
 use crate::peer_message::{LinkMessage, Ticket};
 use crate::telemetry::metrics::Counter;
@@ -486,6 +486,11 @@ impl Publishes {
             Ok(end) if end == outcome_unknown() => StorageError::Refused(Refusal::OutcomeUnknown).into(),
             Ok(_) if bus.catalogue.feeds().is_feed(channel) => PublishError::Feed,
             Ok(_) => PublishError::Closed,
+            Err(StorageError::Refused(Refusal::TooLarge))
+                if let Some(limits) = bus.catalogue.channel(channel).and_then(|queue| queue.history) =>
+            {
+                PublishError::TooLargeForQueue(SizeLimit::new(limits.bytes))
+            }
             Err(error) => error.into(),
         };
         // A publisher without a receipt gets one error per message.

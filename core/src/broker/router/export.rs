@@ -16,6 +16,7 @@ use crate::codec::frame;
 use crate::effect::Actions;
 use crate::model::catalogue::{Catalogue, Entry};
 use crate::model::pattern::Pattern;
+use crate::model::refusal::{PublishError, SizeLimit};
 use crate::peer_message::Message;
 use crate::peer_message::bridge::BridgeMessage;
 use crate::users::namespaces::Namespaces;
@@ -54,6 +55,11 @@ impl Exports {
 
     pub(in crate::broker) fn fits(&self, payload: &[u8]) -> bool {
         payload.len() <= self.payload_max
+    }
+
+    /// The error for a payload that does not fit.
+    pub(in crate::broker) fn too_large(&self) -> PublishError {
+        PublishError::TooLargeForBridge(SizeLimit::new(self.payload_max as u64))
     }
 
     pub(in crate::broker) fn is_exported(&self, name: &ChannelName) -> bool {

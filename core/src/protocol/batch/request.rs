@@ -324,11 +324,10 @@ impl Batch {
                 }
             }
             // A known key or a lack of room refuses the whole append.
-            Notification::BatchRefused | Notification::Refused(PublishError::Storage(StorageError::Refused(_)))
-                if !append.followers.is_empty() =>
-            {
-                self.split(io, append)
-            }
+            Notification::BatchRefused
+            | Notification::Refused(
+                PublishError::Storage(StorageError::Refused(_)) | PublishError::TooLargeForQueue(_),
+            ) if !append.followers.is_empty() => self.split(io, append),
             Notification::Refused(refusal) => {
                 append.pairs().for_each(|pair| self.settle(io, pair, Err(refusal.into())))
             }

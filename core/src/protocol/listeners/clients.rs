@@ -210,7 +210,7 @@ impl Listeners {
         io.record_refusal(conn, None, &Problem::from(refusal));
         if client.protocol == Protocol::Lines {
             let mut line = BytesMut::new();
-            envelope::error_message(&mut line, refusal.code().as_str(), refusal.reason());
+            envelope::error_message(&mut line, refusal.code().as_str(), &refusal.message());
             line.put_u8(b'\n');
             io.conns().send(conn, line.freeze());
         }

@@ -238,7 +238,9 @@ fn invalid_requests_are_refused_and_change_nothing() {
     ] {
         assert_eq!(jobs.error(method, target), wanted, "{method} {target}");
     }
-    assert_eq!(jobs.call_as(&jobs.token.clone(), "POST", "/messages", &"x".repeat(101)).0, 413);
+    let (status, problem) = jobs.call_as(&jobs.token.clone(), "POST", "/messages", &"x".repeat(101));
+    assert_eq!((status, &problem["code"]), (413, &json!("task-too-large")));
+    assert!(problem["detail"].as_str().unwrap().contains("the limit is 100 bytes"), "{problem}");
     for query in ["prefetch=0", "prefetch=1001", "confirm=maybe"] {
         let socket = jobs.app.socket(&format!("{}/connect?{query}", jobs.path), &jobs.token);
         assert_eq!(jobs.app.node.response(socket.conn).unwrap().status, 400, "{query}");

@@ -41,6 +41,7 @@ fn a_large_message_is_refused_on_every_transport_and_closes_nothing() {
     }
     let texts = app.texts(&mut raw);
     assert!(texts.len() == 3 && texts[1].contains("maxMessageSize") && texts[2] == "after", "{texts:?}");
+    assert!(texts[1].contains("the limit is 10 bytes"), "{texts:?}");
 
     let mut multiplexed = app.socket("/connect", &ada);
     app.frames(&mut multiplexed);
@@ -50,7 +51,9 @@ fn a_large_message_is_refused_on_every_transport_and_closes_nothing() {
     assert_eq!(app.call(&mut multiplexed, &publish)[0]["code"], "too-large");
 
     for target in [MESSAGES, "/channels/room:a/close"] {
-        assert_eq!(post(&mut app, target, API_TOKEN, &large), 413);
+        let response = app.request("POST", target, API_TOKEN, "", &large);
+        assert_eq!(response.status, 413);
+        assert!(String::from_utf8_lossy(&response.body).contains("the limit is 10 bytes"), "{response:?}");
     }
     assert_eq!(post(&mut app, "/channels/other:a/messages", &ada, &large), 200);
     assert_eq!(times_reached(&mut app, "maxMessageSize"), 5);

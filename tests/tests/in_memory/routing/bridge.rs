@@ -212,6 +212,7 @@ fn a_message_that_the_broker_would_not_take_is_refused_before_anybody_gets_it() 
         let client = world.subscribe(FIRST, channel);
         let response = world.request(FIRST, &format!("POST /channels/{channel}/messages"), "", &oversized);
         assert_eq!((response.status, response.text("code")), (413, Some("too-large".into())));
+        assert!(response.text("detail").unwrap().contains(&format!("the limit is {} bytes", largest.len())));
         client.send(&mut world, &json!({"op": "publish", "channel": channel, "data": oversized}));
         client.send(&mut world, &json!({"op": "publish", "channel": channel, "data": oversized, "id": 1}));
         assert_eq!(client.take(&mut world), ["too-large"; 2]);

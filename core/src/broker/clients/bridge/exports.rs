@@ -25,12 +25,13 @@ pub(in crate::broker) fn refuse_oversized<'m>(
     channel: ChannelId,
     mut messages: impl Iterator<Item = NewMessage<'m>>,
 ) -> bool {
-    let is_refused = bus.router.exports.as_ref().is_some_and(|exports| {
-        messages.any(|message| !exports.fits(message.payload)) && exports.exported(bus.catalogue, channel).is_some()
-    });
+    let Some(exports) = &bus.router.exports else { return false };
+    let is_refused =
+        messages.any(|message| !exports.fits(message.payload)) && exports.exported(bus.catalogue, channel).is_some();
     if is_refused {
+        let error = exports.too_large();
         bus.metrics().increase(Counter::MessagesRefused, 1);
-        bus.notify(tag, Notification::Refused(PublishError::TooLargeForBridge));
+        bus.notify(tag, Notification::Refused(error));
     }
     is_refused
 }
@@ -57,8 +58,9 @@ pub(in crate::broker) fn publish_absent<'m>(
 ) -> Result<(), PublishError> {
     let Some(exports) = bus.router.exports.as_ref().filter(|exports| exports.is_exported(name)) else { return Ok(()) };
     if !messages.clone().all(|(_, payload)| exports.fits(payload)) {
+        let error = exports.too_large();
         bus.metrics().increase(Counter::MessagesRefused, 1);
-        return Err(PublishError::TooLargeForBridge);
+        return Err(error);
     }
     let mut frames = BytesMut::new();
     for (kind, payload) in messages {

@@ -12,7 +12,6 @@ use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Key;
 use crate::broker::consumers::readers::send_gap;
-use crate::model::refusal::PublishError;
 use crate::peer_message::bridge::{BridgeMessage, LinkMetrics};
 use crate::telemetry::metrics::{Counter, Gauge};
 
@@ -36,7 +35,12 @@ pub(in crate::broker) fn on_message(bus: &mut Bus, imports: &mut Imports, messag
             metrics.increase(Counter::BridgeReceived, received);
             metrics.increase(Counter::BridgeDropped, dropped);
         }
-        BridgeMessage::TooLarge(serial) => bus.refuse(bus.client(Key(serial)), PublishError::TooLargeForBridge),
+        BridgeMessage::TooLarge(serial) => {
+            if let Some(exports) = &bus.router.exports {
+                let error = exports.too_large();
+                bus.refuse(bus.client(Key(serial)), error);
+            }
+        }
     }
 }
 
