@@ -2,12 +2,18 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use rustls::{ClientConfig, ServerConfig};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::pki_types::UnixTime;
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use wrs_core::action::Over;
 use wrs_core::config::{Config, TlsPaths};
 use wrs_core::event::Event;
+use wrs_core::unstable::codec::pem;
 use wrs_core::unstable::codec::tls::{self, LinkTls, TlsError};
+use wrs_core::unstable::time::rfc_3339;
 use wrs_core::wire::line::Line;
 
 use crate::process::log::Log;
@@ -20,6 +26,8 @@ pub struct Certificates {
     http2_clients: Option<Arc<ServerConfig>>,
     links: Option<LinkTls>,
     probe: Option<Arc<ClientConfig>>,
+    /// Present if the certificate for clients had expired when it was read. Links between nodes ignore dates.
+    expiry_warning: Option<String>,
 }
 
 impl Certificates {
@@ -28,12 +36,15 @@ impl Certificates {
     /// # Errors
     /// A file is unreadable or invalid. The message names its variable and path, and never includes its contents.
     pub fn read(config: &Config) -> Result<Self, String> {
+        let read_for_clients = |paths: &TlsPaths| {
+            read_key_pair(paths, "WRS_SSL", |chain, key| {
+                Ok((tls::server_config(chain, key)?, expiry_warning(&paths.cert, chain)))
+            })
+        };
+        let (clients, expiry_warning) = config.tls.as_ref().map(read_for_clients).transpose()?.unzip();
         Ok(Certificates {
-            clients: config
-                .tls
-                .as_ref()
-                .map(|paths| read_key_pair(paths, "WRS_SSL", tls::server_config))
-                .transpose()?,
+            clients,
+            expiry_warning: expiry_warning.flatten(),
             http2_clients: None,
             links: config
                 .node_tls
@@ -42,6 +53,11 @@ impl Certificates {
                 .transpose()?,
             probe: config.public_ssl.then(tls::probe_config).transpose().map_err(|error| error.to_string())?,
         })
+    }
+
+    /// A warning about a certificate that is in use although it has expired.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.expiry_warning.clone()
     }
 
     /// Reads the files again and logs the result. Returns `None` if none are configured or one is invalid.
@@ -57,6 +73,9 @@ impl Certificates {
         }
         match Certificates::read(config) {
             Ok(certificates) => {
+                if let Some(why) = certificates.warning() {
+                    log.write(&Event::ConfigDoubtful { why });
+                }
                 let applied = apply(certificates);
                 log.write(&Event::CertificatesRead);
                 Some(applied)
@@ -113,6 +132,21 @@ impl Certificates {
             Over::Api => self.probe.clone(),
         };
         config.map_or_else(|| Ok(Line::plain()), |config| Line::encrypted_client(config, host))
+    }
+}
+
+/// Returns a warning if the first certificate of a PEM chain has expired.
+fn expiry_warning(path: &Path, chain: &[u8]) -> Option<String> {
+    let chain = pem::certificates(chain).ok()?;
+    let own = ParsedCertificate::try_from(chain.first()?).ok()?;
+    // rustls has no getter for the dates, but it checks them before it looks for an issuer.
+    match verify_server_cert_signed_by_trust_anchor(&own, &RootCertStore::empty(), &[], UnixTime::now(), &[]) {
+        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => Some(format!(
+            "WRS_SSL_CERT_PATH={:?}: the certificate expired at {}, so clients will refuse it",
+            path.display().to_string(),
+            rfc_3339(Duration::from_secs(not_after.as_secs()))
+        )),
+        _ => None,
     }
 }
 

@@ -28,6 +28,7 @@ pub(super) fn check(config: &Config) -> Result<Checked, String> {
     let mut warnings = check_rules(config)?;
     check_urls(config)?;
     let certificates = Certificates::read(config)?;
+    warnings.extend(certificates.warning());
     let readme = config.readme_path.as_deref().map(read_readme).transpose()?;
     if readme.as_ref().is_some_and(|text| text.len() > MARKDOWN_BYTES_MAX) {
         let shown = "/readme will show it as plain text";

@@ -29,6 +29,17 @@ impl Certificate {
         self.der = write(&self.directory);
     }
 
+    /// Replaces the certificate with one that expired on 2 January 2020.
+    pub fn expire(&mut self) {
+        let mut params = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(2020, 1, 2);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let cert = params.self_signed(&key).unwrap();
+        std::fs::write(self.directory.join("cert.pem"), cert.pem()).unwrap();
+        std::fs::write(self.directory.join("key.pem"), key.serialize_pem()).unwrap();
+        self.der = cert.der().clone();
+    }
+
     /// The directory that contains the files.
     pub fn directory(&self) -> &Path {
         &self.directory

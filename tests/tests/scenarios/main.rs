@@ -296,6 +296,7 @@ scenarios! {
     tls {
         rest_and_websockets_work_over_tls
         #[cfg(unix)] certificates_are_read_again_on_sighup
+        #[cfg(unix)] an_expired_certificate_gets_a_warning
         #[cfg(unix)] a_bad_certificate_does_not_replace_the_old_one
         plain_http_on_the_tls_port_gets_an_explanation
         garbage_on_the_tls_port_is_harmless

@@ -51,6 +51,23 @@ pub fn certificates_are_read_again_on_sighup(runtime: &Runtime) {
 }
 
 #[cfg(unix)]
+pub fn an_expired_certificate_gets_a_warning(runtime: &Runtime) {
+    const WARNING: &str = "the certificate expired at 2020-01-02T00:00:00";
+    let mut certificate = Certificate::new();
+    let (cert, key) = (certificate.cert_setting(), certificate.key_setting());
+    let check = || wrs_tests::real::exit_of(*runtime, &["--ssl", &cert, &key, "check"]);
+    let (code, _, err) = check();
+    assert!(code == Some(0) && !err.contains("expired"), "{err}");
+    let server = encrypted(runtime, &certificate, &[]);
+    certificate.expire();
+    let (code, _, err) = check();
+    assert!(code == Some(0) && err.contains(WARNING), "{err}");
+    server.signal("HUP");
+    assert!(server.logged("config-doubtful").contains(WARNING));
+    server.logged("certificates-read");
+}
+
+#[cfg(unix)]
 pub fn a_bad_certificate_does_not_replace_the_old_one(runtime: &Runtime) {
     let certificate = Certificate::new();
     let server = encrypted(runtime, &certificate, &[]);
