@@ -55,6 +55,9 @@ const COMPLETION_ENTRIES: u32 = 1024;
 const EPOLL_EVENTS_PER_CALL: usize = 64;
 /// `IORING_ENTER_GETEVENTS`: runs the deferred work and collects its completions.
 const GET_EVENTS: u32 = 1;
+/// `IORING_ENTER_NO_IOWAIT`: counts a wait as idle time. Otherwise it counts as iowait, which looks like a stuck disk. Kernels
+/// before Linux 6.15 refuse the flag.
+const NO_IOWAIT: u32 = 1 << 7;
 
 /// The kind of a request, stored in the lowest byte of its user data.
 const RECEIVE: u8 = 1;
@@ -227,6 +230,7 @@ impl Ring {
         let (results, flags) = match how {
             Enter::Submit => (0, 0),
             Enter::Collect => (0, GET_EVENTS),
+            Enter::Wait if uring.params().is_feature_no_iowait() => (1, GET_EVENTS | NO_IOWAIT),
             Enter::Wait => (1, GET_EVENTS),
         };
         let queued = uring.submission().len() as u32;

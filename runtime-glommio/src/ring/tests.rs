@@ -81,6 +81,34 @@ fn buffer_count_adapts_to_the_load() {
     });
 }
 
+/// The kernel counts iowait only per CPU, so this reads the flags of the system call in which the thread waits.
+#[test]
+#[ignore = "needs io_uring: scripts/test-long"]
+fn a_wait_is_not_counted_as_iowait_if_the_kernel_supports_that() {
+    with_ring(async |ring, _buffers, _| {
+        let path = format!("/proc/self/task/{}/syscall", rustix::thread::gettid().as_raw_nonzero());
+        let observer = thread::spawn(move || {
+            let (start, enter) = (Instant::now(), libc::SYS_io_uring_enter.to_string());
+            while start.elapsed() < CLIENT_TIMEOUT {
+                let call = std::fs::read_to_string(&path).unwrap();
+                if let [number, _, _, "0x1", flags, ..] = call.split(' ').collect::<Vec<_>>().as_slice()
+                    && *number == enter
+                {
+                    return u32::from_str_radix(flags.trim_start_matches("0x"), 16).ok();
+                }
+                thread::sleep(MOMENT);
+            }
+            None
+        });
+        while !observer.is_finished() {
+            wait_for(&ring, &mut Vec::new(), Some(10 * MOMENT));
+        }
+        let is_supported = ring.0.uring.borrow().params().is_feature_no_iowait();
+        let flags = observer.join().unwrap().unwrap();
+        assert_eq!(flags & io_uring::EnterFlags::NO_IOWAIT.bits() != 0, is_supported);
+    });
+}
+
 #[test]
 #[ignore = "needs io_uring: scripts/test-long"]
 fn receive_fills_a_buffer_and_stays_armed() {
