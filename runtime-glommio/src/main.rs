@@ -25,6 +25,7 @@ use std::process::ExitCode;
 
 #[cfg(target_os = "linux")]
 fn main() -> ExitCode {
+    wrs_node::server::set_system_check(probe::check);
     wrs_node::server::start::main_with_options(env!("CARGO_PKG_NAME"), shards::serve)
 }
 

@@ -28,6 +28,17 @@ fn too_little_locked_memory_exits_with_2_and_suggests_the_smol_server() {
 }
 
 #[test]
+fn check_warns_if_the_server_cannot_start_on_this_system() {
+    let output = in_shell("ulimit -l 64 && exec \"$0\" check");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(0), "{stderr}");
+    assert!(
+        stderr.contains("warning: the server cannot start on this system") && stderr.contains("64 KiB"),
+        "{stderr}"
+    );
+}
+
+#[test]
 #[ignore = "needs io_uring: scripts/test-long"]
 fn a_soft_limit_on_locked_memory_is_raised() {
     // The address cannot be bound. Reaching that error shows that the check of locked memory has passed.

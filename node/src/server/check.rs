@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use wrs_core::boot::{check_rules, check_urls};
 use wrs_core::config::Config;
@@ -15,6 +16,22 @@ use crate::net::certificates::Certificates;
 
 /// The size limit for the file in `WRS_README_PATH`.
 const README_BYTES_MAX: usize = 64 << 20;
+
+/// Returns the reason if a binary's runtime cannot run on this system.
+type SystemCheck = fn() -> Result<(), String>;
+
+static SYSTEM_CHECK: OnceLock<SystemCheck> = OnceLock::new();
+
+/// Makes `wrs check` test the system too. A binary calls this once at startup, and later calls have no effect.
+pub fn set_system_check(check: SystemCheck) {
+    let _ = SYSTEM_CHECK.set(check);
+}
+
+/// Returns a warning if the server could not start on this system. It is no error, because settings are often checked on another
+/// system, such as in the build of an image.
+pub(super) fn system_warning() -> Option<String> {
+    SYSTEM_CHECK.get()?().err().map(|why| format!("the server cannot start on this system: {why}"))
+}
 
 /// What a node reads at startup, besides its data directory.
 pub(super) struct Checked {

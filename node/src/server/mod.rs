@@ -7,3 +7,6 @@ pub mod start;
 mod test_directory;
 mod test_server;
 pub mod threads;
+
+#[doc(hidden)]
+pub use check::set_system_check;

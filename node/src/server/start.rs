@@ -23,7 +23,7 @@ use crate::process::failure::Failure;
 use crate::process::limits::{open_files_max, raise_open_files_max};
 use crate::process::log::Log;
 use crate::process::output;
-use crate::server::check::{Checked, check, check_data_directory};
+use crate::server::check::{Checked, check, check_data_directory, system_warning};
 use crate::server::test_server::TestServer;
 use crate::services::disk::Directory;
 use crate::services::engine;
@@ -110,6 +110,7 @@ fn print_check(config: &Config, mut options: Options, warnings: Vec<String>) -> 
     warnings.extend(checked.warnings.iter().map(|warning| explain(&options, warning)));
     let migration = config.data_dir.as_deref().and_then(|path| check_migration(path).unwrap_or_else(Some));
     warnings.extend(migration.map(|warning| explain(&options, &warning)));
+    warnings.extend(system_warning());
     let note = if config_file(&options).is_some() { "" } else { " No configuration file was given with --config." };
     let schedules = preview_schedules(&options, config, std::time::UNIX_EPOCH.elapsed().unwrap_or_default());
     print_line(&format!("{}{schedules}\n\nThe settings are valid.{note}", describe(&options, config)))?;
