@@ -4,11 +4,36 @@
 //! server renders them at `/readme`. The directory is a crate so that `wrs-core` can be packaged without a copy of them.
 //! For the same reason, `root/` has symbolic links to the pages at the root of the repository, which Cargo packs as files.
 
+/// The purpose of a page. The navigation lists the parts in this order, and the search prefers the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Part {
+    /// Pages that a new user reads in order, from the first message to production.
+    Learn,
+    /// Pages that each complete one task.
+    Guides,
+    /// Pages that each have all details of one topic.
+    Reference,
+}
+
+impl Part {
+    /// The heading in the navigation.
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Learn => "Learn",
+            Self::Guides => "Guides",
+            Self::Reference => "Reference",
+        }
+    }
+}
+
 /// A group of pages in the navigation.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Section {
-    /// The heading in the navigation.
+    /// The part that it belongs to. The sections of a part are consecutive.
+    pub part: Part,
+    /// The heading in the navigation. A part's only section has the title of that part.
     pub title: &'static str,
     /// The pages in reading order.
     pub pages: &'static [Page],
@@ -41,10 +66,27 @@ macro_rules! page {
 /// Every page of the manual. The first one is the entry page.
 pub static SECTIONS: &[Section] = &[
     Section {
-        title: "Getting started",
-        pages: &[page!("quickstart"), page!("concepts"), page!("install", starts_server: true), page!("patterns")],
+        part: Part::Learn,
+        title: "Learn",
+        pages: &[
+            page!("quickstart"),
+            page!("install", starts_server: true),
+            page!("concepts"),
+            page!("patterns"),
+            page!("channels"),
+            page!("users", starts_server: true),
+            page!("history"),
+            page!("presence"),
+            page!("queues", starts_server: true),
+            page!("durability", starts_server: true),
+            page!("configuration", starts_server: true),
+            page!("production", starts_server: true),
+            page!("troubleshooting"),
+            page!("faq", starts_server: true),
+        ],
     },
     Section {
+        part: Part::Guides,
         title: "Guides",
         pages: &[
             page!("guide-chat", starts_server: true),
@@ -52,41 +94,37 @@ pub static SECTIONS: &[Section] = &[
             page!("guide-job", starts_server: true),
             page!("guide-notify", starts_server: true),
             page!("guide-live", starts_server: true),
-            page!("recipes", starts_server: true),
-            page!("testing", starts_server: true),
             page!("backend", starts_server: true),
+            page!("django", starts_server: true),
+            page!("testing", starts_server: true),
+            page!("outbox", starts_server: true),
+            page!("recipes", starts_server: true),
             page!("examples", starts_server: true),
-            page!("faq", starts_server: true),
         ],
     },
     Section {
-        title: "Features",
+        part: Part::Reference,
+        title: "Channels and users",
         pages: &[
-            page!("channels"),
-            page!("users", starts_server: true),
-            page!("authorize", starts_server: true),
-            page!("history"),
-            page!("presence"),
             page!("streams", starts_server: true),
             page!("feeds", starts_server: true),
             page!("wildcards", starts_server: true),
             page!("webhooks"),
-            page!("durability", starts_server: true),
+            page!("authorize", starts_server: true),
         ],
     },
     Section {
+        part: Part::Reference,
         title: "Background jobs",
         pages: &[
-            page!("queues", starts_server: true),
             page!("workers", starts_server: true),
             page!("queue-operations", starts_server: true),
             page!("schedules", starts_server: true),
-            page!("django", starts_server: true),
             page!("tracing", starts_server: true),
-            page!("outbox", starts_server: true),
         ],
     },
     Section {
+        part: Part::Reference,
         title: "Clients and protocols",
         pages: &[
             page!("javascript"),
@@ -103,15 +141,21 @@ pub static SECTIONS: &[Section] = &[
         ],
     },
     Section {
-        title: "API reference",
-        pages: &[page!("api"), page!("connect"), page!("publish"), page!("subscribe"), page!("errors")],
+        part: Part::Reference,
+        title: "HTTP and WebSocket API",
+        pages: &[
+            page!("api"),
+            page!("connect"),
+            page!("publish"),
+            page!("subscribe"),
+            page!("errors"),
+        ],
     },
     Section {
+        part: Part::Reference,
         title: "Operations",
         pages: &[
             page!("scaling"),
-            page!("production", starts_server: true),
-            page!("configuration", starts_server: true),
             page!("settings", starts_server: true),
             page!("limits"),
             page!("cluster", starts_server: true),
@@ -120,7 +164,6 @@ pub static SECTIONS: &[Section] = &[
             page!("proxies", starts_server: true),
             page!("recovery"),
             page!("monitoring"),
-            page!("troubleshooting"),
             page!("performance", starts_server: true),
             page!("security", at_root: "SECURITY.md"),
             page!("changelog", at_root: "CHANGELOG.md"),

@@ -4,7 +4,7 @@
 //! page at a time. A single document needs no further routes, works below any proxy path, and can be searched in the browser.
 
 use pulldown_cmark::{CowStr, Event, Tag, TagEnd};
-use wrs_manual::{Page, SECTIONS, former_anchors};
+use wrs_manual::{Page, Part, SECTIONS, Section, former_anchors};
 
 use super::escape;
 use super::guide::{self, Guide};
@@ -17,21 +17,36 @@ const EXAMPLE_WS: &str = "ws://127.0.0.1:8080";
 pub(super) fn render(http: &str, ws: &str) -> Guide {
     let mut manual = Guide { contents: String::new(), text: String::new() };
     let mut following = pages().skip(1);
+    let mut previous_part = None;
     for section in SECTIONS {
-        manual.contents.push_str(&format!("<li class=\"group\"><h3>{}</h3><ol>\n", escape(section.title)));
+        let part = section.part.title();
+        manual.contents.push_str(&format!("<li class=\"group\">{}<ol>\n", headings_of(section, previous_part)));
+        previous_part = Some(section.part);
         for page in section.pages {
             let Guide { contents, text } = render_page(page, http, ws);
             manual.contents.push_str(&format!("<li>{}<ol>{contents}</ol></li>\n", link_to(page)));
             let next = following.next().map(|next| format!("<p class=\"next\">Next: {}</p>", link_to(next)));
             let verbatim = if page.starts_server { " data-verbatim" } else { "" };
             let (name, next) = (page.name, next.unwrap_or_default());
-            manual
-                .text
-                .push_str(&format!("<section class=\"page\" id=\"{name}\"{verbatim}>\n{text}{next}</section>\n"));
+            manual.text.push_str(&format!(
+                "<section class=\"page\" id=\"{name}\" data-part=\"{part}\"{verbatim}>\n{text}{next}</section>\n"
+            ));
         }
         manual.contents.push_str("</ol></li>\n");
     }
     manual
+}
+
+/// Renders the title of a section's part where that part begins, and the section's own title if it has another one.
+fn headings_of(section: &Section, previous_part: Option<Part>) -> String {
+    let mut headings = String::new();
+    if previous_part != Some(section.part) {
+        headings.push_str(&format!("<h3>{}</h3>", section.part.title()));
+    }
+    if section.title != section.part.title() {
+        headings.push_str(&format!("<h4>{}</h4>", escape(section.title)));
+    }
+    headings
 }
 
 fn pages() -> impl Iterator<Item = &'static Page> {

@@ -25,6 +25,9 @@ without a value are booleans, and also accept `true`/`false`, `yes`/`no`, `on`/`
 
 const INDEX_INTRODUCTION: &str = "# Manual
 
+Read *Learn* in order, from your first message to production. Each of the *Guides* completes one task, and the *Reference* has the details of
+each topic.
+
 Every server shows these pages, with a search, at `/readme`. For the internals, see [Architecture](../ARCHITECTURE.md).
 ";
 
@@ -35,8 +38,15 @@ fn root() -> PathBuf {
 /// Generates the expected contents of `docs/README.md`.
 fn index_page() -> String {
     let mut index = INDEX_INTRODUCTION.to_owned();
+    let mut previous_part = None;
     for section in SECTIONS {
-        writeln!(index, "\n## {}\n", section.title).unwrap();
+        if previous_part.replace(section.part) != Some(section.part) {
+            writeln!(index, "\n## {}", section.part.title()).unwrap();
+        }
+        if section.title != section.part.title() {
+            writeln!(index, "\n### {}", section.title).unwrap();
+        }
+        index.push('\n');
         let links = section.pages.iter().map(|page| {
             let title = page.markdown.lines().next().unwrap().trim_start_matches("# ");
             let at_root = format!("{}.md", page.name.to_uppercase());

@@ -60,6 +60,13 @@ fn the_changelog_and_the_security_policy_link_to_and_from_the_other_pages() {
 }
 
 #[test]
+fn the_navigation_has_each_part_once() {
+    let html = served(web::Page::Readme);
+    let parts = html.split("<li class=\"group\"><h3>").skip(1).map(|rest| rest.split('<').next().unwrap());
+    assert_eq!(parts.collect::<Vec<_>>(), ["Learn", "Guides", "Reference"]);
+}
+
+#[test]
 fn the_manual_is_small_enough_to_be_compressed() {
     let size = served(web::Page::Readme).len();
     assert!(size <= 1 << 20, "{size} bytes exceed GZIP_BYTES_MAX");
