@@ -78,7 +78,7 @@ def run(tmp_path):
 @pytest.mark.parametrize("pattern", ["pub-sub", "push-pull", "work-queue", "req-repl", "fan-in-out", "echo"])
 def test_a_pattern_runs_on_a_server_without_a_configuration(binary, start, run, tmp_path, pattern):
     text = (DOCS / "patterns.md").read_text(encoding="utf-8").split("## Try a pattern")[1]
-    assert examples("patterns.md", "sh", "Try a pattern") == ["wrs --data-dir data\n"]
+    assert examples("patterns.md", "sh", "Try a pattern") == ["wrs --data-dir patterns-data\n"]
     server = start(**({"WRS_DATA_DIR": str(tmp_path / "data")} if pattern == "work-queue" else {}))
     eventually(lambda: requests.get(f"{server.http}/readyz", timeout=SOON).ok, lambda: "the server is not ready")
     (tmp_path / "wrs").symlink_to(os.path.abspath(binary))
