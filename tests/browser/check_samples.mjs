@@ -42,7 +42,7 @@ const SAMPLES = Object.entries({
   'connect()': { source: ['docs/javascript.md', 'Many channels: connect()'], resumes: true },
   'join()': { source: ['docs/javascript.md', 'One channel: join()'], resumes: true },
   'the plain WebSocket': { source: ['docs/subscribe.md', 'WebSocket'] },
-  'the WebSocket with cursors': { source: ['docs/history.md', 'Resume a WebSocket'], resumes: true },
+  'the WebSocket with cursors': { source: ['docs/subscribe.md', 'Resume a WebSocket'], resumes: true },
   'the EventSource': { source: ['docs/subscribe.md', 'Server-Sent Events (SSE)'], resumes: true },
   'htmx\'s list': { source: HTMX, reconnects: true },
   'htmx\'s stream': { source: HTMX, blocks: [1], channel: 'stream:ada:42', resumes: true },

@@ -178,7 +178,7 @@ describe('examples', () => {
   });
 
   test('the reconnect example resumes without a gap or a duplicate', { skip: withoutChromium }, async (t) => {
-    const [{ text }] = snippets('docs/history.md', 'Resume a WebSocket');
+    const [{ text }] = snippets('docs/subscribe.md', 'Resume a WebSocket');
     const { id, token } = await node.create('pub-sub', { history: true });
     const publish = (body) => fetch(`${node.origin}/channels/${id}/messages?token=${token}`, { method: 'POST', body });
     const browser = await startBrowser();
@@ -210,7 +210,7 @@ describe('examples', () => {
     let answered = 0;
     const sections = [
       ['publish', 'Publish a message', kept], ['subscribe', 'JSON stream', kept],
-      ['subscribe', 'Long polling', kept], ['publish', 'Request and reply', asked], ['users', 'Scoped tokens', kept],
+      ['subscribe', 'Long polling', kept], ['publish', 'Request and reply', asked], ['tokens', 'Scoped tokens', kept],
       ['channels', 'Create a channel', kept],
     ];
     for (const [page, heading, { id, token }] of sections) {

@@ -92,7 +92,7 @@ def test_a_worker_runs_a_task_in_a_process_and_stops(project: Project, stack: Ex
 
 
 def test_a_result_is_kept_and_found(project: Project, stack: ExitStack, capsys: pytest.CaptureFixture[str]) -> None:
-    worker, producer = examples("workers.md", "python", "Return a result")
+    worker, producer = examples("results.md", "python", "Return a result")
     setup = f"from wrs_client import Relay\nrelay = Relay('http://127.0.0.1:{project.port}', {project.token!r})\n"
     Process(stack, [sys.executable, "-c", setup + worker], {"PYTHONPATH": str(ROOT / "clients/python")})
     exec(producer, {"relay": project.relay})  # noqa: S102
@@ -103,9 +103,9 @@ def test_a_result_is_kept_and_found(project: Project, stack: ExitStack, capsys: 
 
 
 def test_a_debounced_task_is_replaced(project: Project) -> None:
-    project.shell(*examples("faq.md", "sh", "How do I debounce a task?"))
+    project.shell(*examples("groups.md", "sh", "Replace a waiting task"))
     [first] = project.tasks("jobs:reindex", "delayed", "ready")
-    project.python("queues.md", "Replace a waiting task")
+    project.python("groups.md", "Replace a waiting task")
     [second] = project.tasks("jobs:reindex", "delayed", "ready", "blocked")
     assert second["cursor"] != first["cursor"]
 

@@ -63,7 +63,7 @@ error_codes! {
         TokenExpired = "token-expired", [401],
             "The token has expired. Get a new one.";
         TokenRevoked = "token-revoked", [401],
-            "The token was issued before a [revocation](users.md#revoke-tokens). Get a new one.";
+            "The token was issued before a [revocation](users.md#revoke-tokens-or-ban-a-user). Get a new one.";
         MayNotReceive = "may-not-receive", [403],
             "Neither the token, a rule nor your backend grants the [right](users.md#rights) to receive.";
         MayNotSend = "may-not-send", [403],
@@ -72,7 +72,7 @@ error_codes! {
             "The request acts as another user without the API token, or a connection's new token belongs to another \
              user.";
         KeysUnavailable = "keys-unavailable", [503],
-            "The token's [key](users.md#keys) is not loaded yet, so retry. Or the node cannot load `jwt-keys`, and \
+            "The token's [key](providers.md#keys) is not loaded yet, so retry. Or the node cannot load `jwt-keys`, and \
              its log has the reason.";
         AuthorizeUnavailable = "authorize-unavailable", [503],
             "[Your backend](authorize.md) could not be asked.";
@@ -88,7 +88,7 @@ error_codes! {
         NoChannel = "no-channel", [404],
             "The named channel does not exist, and this request does not create it.";
         SettingsDiffer = "settings-differ", [409],
-            "The channel exists with other settings, or the setting [cannot change](channels.md#change-a-channel).";
+            "The channel exists with other settings, or the setting [cannot change](manage.md#change-a-channel).";
         NeedsHistory = "needs-history", [409],
             "The channel, feed or wildcard snapshot needs a [history](history.md).";
         NeedsPresence = "needs-presence", [409],
@@ -107,10 +107,10 @@ error_codes! {
         TooManySubscriptions = "too-many-subscriptions", [429],
             "The connection has reached a [limit](connect.md#limits).";
         PresenceFull = "presence-full", [429],
-            "The channel has too many [members](presence.md#limits).";
+            "The channel has too many [members](presence-protocol.md#limits).";
         TooManyChannels = "too-many-channels", [429, 503],
             "The user has reached `maxChannelsPerUser` (429), or the namespace or server [is \
-             full](channels.md#at-the-limit) (503).";
+             full](expiry.md#at-the-limit) (503).";
         TooManyFeeds = "too-many-feeds", [503],
             "There are already 16 feeds.";
     }
@@ -118,7 +118,7 @@ error_codes! {
         Malformed = "malformed", [400],
             "An operation, request, reply, batch, user, event name, group, state or filter is invalid.";
         Closed = "closed", [409, 410],
-            "The stream has [ended](history.md#close-a-stream). A poll from the end gets 410.";
+            "The stream has [ended](closing.md). A poll from the end gets 410.";
         NotClosable = "not-closable", [409],
             "The channel lacks `closable`.";
         Feed = "feed", [409],
@@ -165,8 +165,8 @@ error_codes! {
         NeedsDataDir = "needs-data-dir", [409],
             "A [durable channel](durability.md#durable-channels) or a queue needs `data-dir` on every node.";
         StorageFull = "storage-full", [503],
-            "[`max-storage`](durability.md#capacity), the namespace's `maxStorage`, [the \
-             disk](durability.md#a-nearly-full-disk) or the engine is full. Reads, leases, acks and deletes continue.";
+            "[`max-storage`](disks.md#capacity), the namespace's `maxStorage`, [the \
+             disk](disks.md#a-nearly-full-disk) or the engine is full. Reads, leases, acks and deletes continue.";
         StorageUnavailable = "storage-unavailable", [503],
             "The storage had no leader for 5 seconds, or is opening or damaged. Or the engine has been unreachable \
              for a second or refuses the call, or too many requests wait for it. No message was stored.";

@@ -119,7 +119,7 @@ fn a_log_that_once_had_a_newer_entry_rejects_older_nodes() {
         sim.run_for(millis(50));
         assert_eq!(sim.outcome_of(0, ticket), Some(Outcome::Created));
         sim.reset(0);
-        // Permitted by docs/channels.md#delete-channels: a reset deletes all channels.
+        // Permitted by docs/manage.md#delete-channels: a reset deletes all channels.
         sim.created.clear();
         for _ in 0..30 {
             sim.create(0);

@@ -86,7 +86,7 @@ mod tests {
         Audiences::new(Some(setting)).check(&claims)
     }
 
-    /// The table in `docs/users.md`.
+    /// The table in `docs/providers.md`.
     #[test]
     fn a_token_must_match_one_value() {
         for (setting, accepted, refused) in [

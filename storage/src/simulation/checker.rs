@@ -184,7 +184,7 @@ impl Checker {
         self.pages += 1;
         self.on_log(generation, read.channel, page.end.log);
         assert!(read.newest.is_none_or(|newest| newest <= page.end), "{page:?} lacks {:?}", read.newest);
-        // Permitted by docs/history.md#retention: the oldest messages beyond a history's limits are removed.
+        // Permitted by docs/history.md#how-long-messages-are-kept: the oldest messages beyond a history's limits are removed.
         let kept_from = if read.channel == RESIZED {
             assert!(page.first > read.removed, "the removed message {} has returned", page.first);
             self.removed = self.removed.max(page.first - 1);

@@ -94,7 +94,7 @@ impl Checker {
     fn on_lease(&mut self, now: u64, lease: Lease) {
         self.leases += 1;
         self.held.insert(lease, self.earliest_start + LEASE_MS);
-        // Permitted by docs/queues.md#groups: a late ack of an expired lease finishes the task, and so ends its newer lease too.
+        // Permitted by docs/groups.md#groups: a late ack of an expired lease finishes the task, and so ends its newer lease too.
         let is_valid = |(held, until): &(&Lease, &u64)| **until > now && !self.acked.contains(&held.task);
         let valid = self.held.iter().filter(is_valid).count() as u32;
         assert!(self.limits.concurrency.is_none_or(|limit| valid <= limit.get()), "{valid} leases are valid");
@@ -127,7 +127,7 @@ impl Checker {
     fn has_ended(&self, cursor: Cursor) -> bool {
         let task = &self.tasks[&cursor];
         let next = || self.tasks.range(cursor..).skip(1).find(|(_, next)| next.group == task.group);
-        // Permitted by docs/queues.md#replace-a-waiting-task: the next task deletes one that has never been leased.
+        // Permitted by docs/groups.md#replace-a-waiting-task: the next task deletes one that has never been leased.
         let is_replaceable = task.identity.is_some() && !task.was_leased;
         self.acked.contains(&cursor) || is_replaceable && next().is_some_and(|(_, next)| next.identity == task.identity)
     }

@@ -520,7 +520,7 @@ impl World {
             Output::Undecodable(reason) => panic!("node {id}: {reason}"),
             Output::Fatal(message) => {
                 self.note(&format!("node {id}: fatal: {message}"));
-                // Permitted by docs/durability.md#disk-failures: a failed sync terminates the process.
+                // Permitted by docs/disks.md#disk-failures: a failed sync terminates the process.
                 assert!(self.node(id).disk.take_sync_failure(), "node {id} ends without a failed sync: {message}");
                 self.crash(id, Trip::PowerLoss);
             }
@@ -529,7 +529,7 @@ impl World {
 
     fn on_status(&mut self, id: u64, status: Status) {
         let (node, health, leadership) = (self.node(id), status.health, status.leadership);
-        // Permitted by docs/durability.md#replicas: a replica whose file is corrupt or missing is `damaged`.
+        // Permitted by docs/disks.md#replicas: a replica whose file is corrupt or missing is `damaged`.
         assert!(health != Health::Damaged || node.may_be_damaged, "node {id} is damaged");
         let previous = std::mem::replace(&mut node.process.as_mut().unwrap().status, status);
         if (previous.health, previous.leadership) != (health, leadership) {

@@ -22,7 +22,7 @@ function* checkPublishes(record) {
     const copies = ledger.messages(channel).filter((message) => message.data === data);
     const cursors = new Set(copies.map(({ cursor }) => cursor));
     if (result?.cursor) cursors.add(result.cursor);
-    // Permitted by docs/durability.md#what-survives: a lost history has lost the first copy and its key, so a retry is stored again.
+    // Permitted by docs/durability.md#what-survives-a-restart: a lost history has lost the first copy and its key, so a retry is stored again.
     const epochs = new Set([...cursors].map((cursor) => splitCursor(cursor).epoch));
     // Permitted by docs/publish.md#retry-safely: without numbered keys, a channel remembers only its last 10,000.
     const mayRepeat = isExhausted && !features.has('records') && channel === record.names.log;
@@ -220,7 +220,7 @@ function* checkJobs(record) {
     // Permitted by docs/root/CHANGELOG.md#050-6f57215: the writers of 12afee6 take a failed or reset stream for Stop.
     if (!features.has('reruns') && (ledger.hasLostData || endOf(record, channel)?.end === 'failed')) continue;
     if (!runs.some(({ hasReturned }) => hasReturned)) yield violation('job-runs', `${id} has left the queue, but no block has returned.`, runs);
-    // Permitted by docs/history.md#close-a-stream: a history that is lost is open again.
+    // Permitted by docs/closing.md: a history that is lost is open again.
     if (!ledger.hasLostData && !ledger.latest(channel).isClosed) yield violation('job-ends-stream', `${id} has left the queue, but its stream is open.`, runs);
   }
 }

@@ -263,7 +263,7 @@ impl Run {
             let is_valid = match write.reply.0 {
                 200 if write.closes => receipt == end && (write.body.is_empty() || is_last),
                 200 => position.is_some_and(|position| messages[position].0 == receipt),
-                // Permitted by docs/history.md#close-it: messages after the end are refused.
+                // Permitted by docs/closing.md#close-it: messages after the end are refused.
                 409 => is_refused(write) && !write.body.is_empty() && position.is_none(),
                 // Permitted by docs/publish.md#retry-safely: 503 if the message was not published. After 504 or no response, it
                 // may be stored.

@@ -366,7 +366,7 @@ impl Model {
     /// Whether a channel certainly exists.
     pub fn certainly_exists(&self, channel_index: usize) -> bool {
         let channel = &self.channels[channel_index];
-        // Permitted by docs/channels.md#when-channels-expire: a channel with a timeout can expire during a check.
+        // Permitted by docs/expiry.md#when-channels-expire: a channel with a timeout can expire during a check.
         let may_expire = match &self.strict {
             None => channel.can_expire(),
             Some(strict) => {
@@ -449,11 +449,11 @@ impl Model {
         self.messages[message].accepted_at = Some(now);
         let channel = self.messages[message].channel;
         let timeout = self.shortest_span(self.channels[channel].timeout.unwrap_or(0));
-        // Permitted by docs/channels.md#expiry-after-a-failure: the clients of an evicted node keep no channel alive.
+        // Permitted by docs/expiry.md#expiry-after-a-failure: the clients of an evicted node keep no channel alive.
         let is_use = !self.is_on_departed_node(&self.clients[client_index]);
         let channel = &mut self.channels[channel];
         channel.last_active_at = channel.last_active_at.max(now.time);
-        // Permitted by docs/channels.md#when-channels-expire: a message without a receipt can be too late for an expiry that
+        // Permitted by docs/expiry.md#when-channels-expire: a message without a receipt can be too late for an expiry that
         // has begun.
         if is_use && now.time < channel.earliest_expiry {
             channel.earliest_expiry = channel.earliest_expiry.max(now.time + timeout);

@@ -81,7 +81,7 @@ impl World {
 
     /// Records that more voters have lost their state than the cluster tolerates, so any channel may be lost or reappear.
     fn record_state_loss(&mut self) {
-        // Permitted by docs/durability.md#channel-operations: a change is kept only while a majority runs.
+        // Permitted by docs/manage.md#channel-operations-in-a-cluster: a change is kept only while a majority runs.
         self.state.model.is_state_lost = true;
         for channel in &mut self.state.model.channels {
             channel.is_uncertain = true;

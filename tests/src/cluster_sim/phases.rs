@@ -385,7 +385,7 @@ impl World {
     /// Checks the invariants of the healed cluster.
     pub fn check_healed_cluster(&mut self) {
         // A node correctly withdraws if a sync takes more than a third of an election timeout, so healed disks must be faster.
-        // Permitted by docs/durability.md#disk-failures: a cluster continues without a node whose disk is unresponsive.
+        // Permitted by docs/disks.md#disk-failures: a cluster continues without a node whose disk is unresponsive.
         let sync_max = self.state.plan.config.election_timeout_min.as_nanos() as u64 / 3;
         for directory in self.state.nodes.iter_mut().filter_map(|node| node.directory.as_mut()) {
             directory.sync_max = sync_max;
@@ -478,7 +478,7 @@ impl World {
                     .model
                     .record_violation(format!("node {slot} has {unknown_count} channels that no client created"));
             }
-            // Permitted by docs/channels.md#when-channels-expire: a channel can expire between two lists.
+            // Permitted by docs/expiry.md#when-channels-expire: a channel can expire between two lists.
             let may_expire = |id: &String| self.state.model.channels.iter().any(|c| c.id == *id && c.can_expire());
             let permanent: Vec<String> = ids.iter().filter(|id| !may_expire(id)).cloned().collect();
             match &first {
@@ -522,11 +522,11 @@ impl World {
 
     /// Invariant: no node lists a channel that should have expired long ago.
     fn check_expirations(&mut self) {
-        // Permitted by docs/channels.md#when-channels-expire: a channel can briefly outlive its timeout.
+        // Permitted by docs/expiry.md#when-channels-expire: a channel can briefly outlive its timeout.
         let grace = 5 * SECOND + 2 * self.state.plan.config.election_timeout_max.as_nanos() as u64;
         let started = self.state.nodes.iter().map(|node| node.started_at).max().unwrap_or(0);
         let now = self.state.now();
-        // Permitted by docs/channels.md#expiry-after-a-failure: countdowns start again when a node leaves or returns.
+        // Permitted by docs/expiry.md#expiry-after-a-failure: countdowns start again when a node leaves or returns.
         let since = self.state.last_fault_at.max(started).max(self.state.model.membership_changed_at);
         let is_overdue = |channel: &super::model::Channel| {
             let idle =

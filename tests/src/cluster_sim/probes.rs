@@ -20,7 +20,7 @@ pub fn run_all(world: &mut World) {
         if world.has_violation() {
             return;
         }
-        // Permitted by docs/channels.md#when-channels-expire: the others can expire during a probe. `record_expiry` checks when
+        // Permitted by docs/expiry.md#when-channels-expire: the others can expire during a probe. `record_expiry` checks when
         // they do.
         if world.state.model.certainly_exists(channel_index) {
             check_no_recipient(world, channel_index);
@@ -92,7 +92,7 @@ pub(super) fn await_admission(world: &mut World, client_index: usize) -> bool {
         Some(429) => false,
         // Permitted by docs/limits.md#configurable-limits: 503 at `max-clients`.
         Some(503) if world.state.model.strict.is_some() => false,
-        // Permitted by docs/channels.md#when-channels-expire: the channel has just expired.
+        // Permitted by docs/expiry.md#when-channels-expire: the channel has just expired.
         Some(404)
             if client
                 .channel

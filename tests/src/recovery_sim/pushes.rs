@@ -126,7 +126,7 @@ impl Pushes {
             let number = self.published;
             let mut publish = json!({"op": "publish", "id": number, "channel": QUEUE, "data": number.to_string()});
             if self.variant == Variant::Groups {
-                // Permitted by docs/queues.md#groups: a failing task blocks its group, so those that always fail get their own.
+                // Permitted by docs/groups.md#groups: a failing task blocks its group, so those that always fail get their own.
                 let group = if self.left.contains(&number) { number % GROUPS } else { GROUPS + number };
                 publish["group"] = group.to_string().into();
             }

@@ -100,7 +100,7 @@ impl Lifetime {
                 kept.end = kept.end.max(outage.end + self.timeout);
             }
         }
-        // Permitted by docs/channels.md#when-channels-expire: a channel is deleted after its timeout without a use.
+        // Permitted by docs/expiry.md#when-channels-expire: a channel is deleted after its timeout without a use.
         let may_expire = |span: &Range<u64>| {
             kept.iter().fold(span.start, |time, kept| if kept.contains(&time) { kept.end } else { time }) <= span.end
         };

@@ -166,7 +166,7 @@ impl Spec {
     }
 
     pub(super) fn is_kept_by_consumers(&self) -> bool {
-        // Permitted by docs/channels.md#when-channels-expire: clients keep neither a channel without a name, nor a stream.
+        // Permitted by docs/expiry.md#when-channels-expire: clients keep neither a channel without a name, nor a stream.
         !self.has(Feature::Unnamed) && !self.has(Feature::Stream)
     }
 

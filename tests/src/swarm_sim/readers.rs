@@ -48,7 +48,7 @@ impl Drop for Session<'_> {
     fn drop(&mut self) {
         if self.channel.spec.is_kept_by_consumers() && !std::thread::panicking() {
             let now = self.app.stage.now();
-            // Permitted by docs/channels.md#expiry-after-a-failure: the clients that an evicted node still has keep no channel.
+            // Permitted by docs/expiry.md#expiry-after-a-failure: the clients that an evicted node still has keep no channel.
             let ended = self.app.timeline.failure_during(&(now..now)).unwrap_or(now - 100 * MILLI);
             self.channel.lifetime().record_use(self.opened, ended.max(self.requested));
         }
@@ -158,7 +158,7 @@ pub(super) async fn follow(app: &App, channel: &Channel, number: usize, transpor
         if frame["event"] == "leave" {
             channel.members.record_leave(app, &channel.spec, &frame["user"]);
         }
-        // Permitted by docs/presence.md#enable-presence: polls do not count.
+        // Permitted by docs/presence.md#show-who-is-online: polls do not count.
         if transport != Transport::Poll {
             channel.members.on_frame(&user, frame);
         }

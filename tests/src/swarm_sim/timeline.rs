@@ -40,7 +40,7 @@ impl Episode {
 
     fn may_reset(&self, store: Feature) -> bool {
         match (store, self.round.fault) {
-            // Permitted by docs/durability.md#what-survives: a restart of all nodes loses the histories in memory.
+            // Permitted by docs/durability.md#what-survives-a-restart: a restart of all nodes loses the histories in memory.
             (Feature::Memory, Fault::All(Failure::Kill | Failure::Stop)) => true,
             (Feature::Memory, _) if self.deployment == Deployment::Node => {
                 self.failures.iter().any(|(_, failure)| *failure == Failure::Kill)
@@ -133,7 +133,7 @@ impl Timeline {
     pub(super) fn outages(&self) -> Vec<Range<u64>> {
         let is_outage = |episode: &&Episode| match episode.round.fault {
             Fault::All(Failure::Kill) => true,
-            // Permitted by docs/channels.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen.
+            // Permitted by docs/expiry.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen.
             Fault::All(Failure::Freeze | Failure::Isolate) => {
                 episode.deployment == Deployment::Cluster && episode.round.span > OUTAGE_MIN
             }

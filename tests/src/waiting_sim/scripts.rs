@@ -76,7 +76,7 @@ pub(super) async fn crowd(stage: &Stage, setup: &Setup, waiters: usize, eviction
             };
             statuses.push(stage.request(&line, "").await?.0);
         }
-        // Permitted by docs/channels.md#at-the-limit: a creation gets 503 if no channel can be evicted.
+        // Permitted by docs/expiry.md#at-the-limit: a creation gets 503 if no channel can be evicted.
         ensure!(statuses.iter().all(|status| matches!(status, 200 | 503)), "new channels got {statuses:?}");
         evictions.set(evictions.get() + statuses.iter().filter(|status| number > 1 && **status == 200).count());
         stage.sleep_until(stage.now() + 1_100 * MILLI).await;
@@ -138,7 +138,7 @@ pub(super) async fn return_at_expiry(stage: &Stage, setup: &Setup, how: Return, 
         stage.sleep_until(at).await;
         match stage.request(&post, "message-second").await? {
             (200, mut receipt) => receipt["data"]["cursor"].take(),
-            // Permitted by docs/channels.md#when-channels-expire: an id ends with its channel.
+            // Permitted by docs/expiry.md#when-channels-expire: an id ends with its channel.
             (404, _) if channel != name => return check_deleted(stage, &describe).await,
             (status, body) => return Err(format!("its publish got {status}: {body}")),
         }

@@ -45,7 +45,7 @@ impl Sim {
                 self.created.insert(id);
                 let cluster = self.nodes[&n].cluster.cluster();
                 for (other, peer) in &self.nodes {
-                    // Permitted by docs/durability.md#channel-operations: only the live nodes must have a confirmed change.
+                    // Permitted by docs/manage.md#channel-operations-in-a-cluster: only the live nodes must have a confirmed change.
                     let holds = self.has_lease(*other) && peer.cluster.cluster() == cluster;
                     assert!(!holds || peer.catalogue.get(id).is_some(), "confirmed before node {other} applied it");
                 }

@@ -70,7 +70,7 @@ impl Client for Post {
         self.tries_left -= 1;
         match reply.status {
             200 => return self.on_receipt(cx, &text(&reply.body["data"]["cursor"])).map(|()| true),
-            // Permitted by docs/history.md#close-it: messages after the end are refused.
+            // Permitted by docs/closing.md#close-it: messages after the end are refused.
             409 if self.kind == Kind::Closable && reply.body["code"] == "closed" => self.tries_left = 0,
             _ => ensure!(reply.is_temporary(), "{} got {reply:?}", self.line),
         }

@@ -36,7 +36,7 @@ impl Position {
     }
 
     fn on_gap(&mut self, gap: &Value) -> Result<(), String> {
-        // Permitted by docs/history.md#retention: messages beyond `size` are removed.
+        // Permitted by docs/history.md#how-long-messages-are-kept: messages beyond `size` are removed.
         let lost = gap["lost"].as_u64().filter(|lost| *lost > 0 && self.kind == Kind::Short);
         self.offset = Some(self.offset() + lost.ok_or_else(|| format!("a reader at {self:?} got {gap}"))?);
         Ok(())
@@ -44,7 +44,7 @@ impl Position {
 
     /// Checks that the reader has everything up to `offset`.
     fn expect(&mut self, offset: u64) -> Result<(), String> {
-        // Permitted by docs/history.md#evicted-messages: `since=all` starts with the oldest message that is still stored.
+        // Permitted by docs/subscribe.md#evicted-messages: `since=all` starts with the oldest message that is still stored.
         let expected = *self.offset.get_or_insert(if self.kind == Kind::Short { offset } else { 0 });
         ensure!(expected == offset, "a reader of {:?} continues after {offset} instead of {expected}", self.kind);
         Ok(())

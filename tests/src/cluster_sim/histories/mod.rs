@@ -399,7 +399,7 @@ impl State {
         match histories.read(client_index, bytes) {
             Ok(false) => {}
             Ok(true) => self.end_history_client(client_index),
-            // Permitted by docs/durability.md#channel-operations: a channel is kept only while a majority runs.
+            // Permitted by docs/manage.md#channel-operations-in-a-cluster: a channel is kept only while a majority runs.
             Err(reason) if self.model.is_state_lost && is_channel_gone(&reason) => histories.is_channel_lost = true,
             Err(reason) => self.model.record_violation(format!("client {client_index}: {reason}")),
         }

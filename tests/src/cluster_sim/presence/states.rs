@@ -61,7 +61,7 @@ impl ClientStates {
         };
         let entry = (user.to_owned(), event["state"].clone());
         let highest = self.highest.insert((channel.to_owned(), member.to_owned()), version);
-        // Permitted by docs/presence.md#update-rate: only the newest value is sent, so numbers can be skipped.
+        // Permitted by docs/presence-protocol.md#update-rate: only the newest value is sent, so numbers can be skipped.
         users.contains_key(user)
             && highest <= Some(version)
             && known.insert(member.to_owned(), entry.clone()) != Some(entry)
@@ -216,7 +216,7 @@ impl World {
             self.run_for(10 * MILLI);
         }
         self.expect_states("a flood")?;
-        // Updates are sent at most every 100 ms (`docs/presence.md`, "Update rate"). That allows six in half a second, and one
+        // Updates are sent at most every 100 ms (`docs/presence-protocol.md#update-rate`). That allows six in half a second, and one
         // more if they were delayed in transit.
         let after = self.state.presence().states_received();
         match before.iter().filter_map(|(client_index, count)| Some(after.get(client_index)? - count)).max() {

@@ -155,7 +155,7 @@ impl View {
         let is_listed = self.users.is_some_and(|users| users >> user & 1 == 1);
         match event["event"].as_str().unwrap() {
             "presence" => {
-                // Permitted by docs/presence.md#follow-changes: the list is sent again after falling far behind, as on a slow network.
+                // Permitted by docs/presence-protocol.md#follow-changes: the list is sent again after falling far behind, as on a slow network.
                 ensure!(self.users.is_none() || stage.is_storm, "the list is sent again");
                 let users = event["users"].as_array().unwrap().iter();
                 self.next_list = users.fold(self.next_list, |list, member| list | 1 << parse_user(&member["user"]));

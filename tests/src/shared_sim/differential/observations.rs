@@ -57,7 +57,7 @@ fn topic(value: &Value) -> String {
         // Permitted by docs/feeds.md#occupancy-and-presence: records are ordered only within a source, and not relative to its messages.
         _ if is_feed_record(value) => feed_topic(value),
         "ok" | "error" => format!("operation {}", value["id"]),
-        // Permitted by docs/presence.md#follow-changes: presence events are not ordered relative to messages.
+        // Permitted by docs/presence-protocol.md#follow-changes: presence events are not ordered relative to messages.
         "join" | "leave" => format!("presence of {}", text(&value["user"])),
         "state" => format!("state {} of {}", value["state"], text(&value["user"])),
         "presence" | "synced" | "expiring" => text(&value["event"]).to_owned(),
@@ -135,7 +135,7 @@ impl Observations {
         let ends = self.values().filter(|(_, value)| matches!(value["code"].as_u64(), Some(4000..)));
         let ends: Vec<(Sequence, bool)> =
             ends.map(|(sequence, value)| (sequence.clone(), value["code"] == 4410)).collect();
-        // Permitted by docs/presence.md#follow-changes: presence events are not ordered relative to messages, so the end can overtake them.
+        // Permitted by docs/presence-protocol.md#follow-changes: presence events are not ordered relative to messages, so the end can overtake them.
         self.0.retain(|sequence, _| {
             let can_race = |is_closed_stream: bool| {
                 let state_prefix = if is_closed_stream { "state " } else { "state null " };

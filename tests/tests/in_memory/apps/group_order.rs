@@ -228,7 +228,7 @@ impl Editor {
                 responses.iter().map(|response| response["status"].as_u64().unwrap_or(200)).collect()
             }
         };
-        // Permitted by docs/queues.md#groups: a task that a full queue refuses also fails the later ones of its group.
+        // Permitted by docs/groups.md#groups: a task that a full queue refuses also fails the later ones of its group.
         assert!(statuses.iter().all(|status| [200, 424, 503].contains(status)), "{statuses:?}");
         let mut statuses = statuses.into_iter();
         self.unconfirmed.retain(|_| statuses.next().unwrap() != 200);
@@ -291,7 +291,7 @@ fn edit_documents(seed: u64) -> Result<usize, String> {
     }
     let is_right = |(document, saved): (&String, &Vec<u64>)| {
         runs.get(document).is_some_and(|runs| match replaces {
-            // Permitted by docs/queues.md#replace-a-waiting-task: a newer task deletes a waiting one.
+            // Permitted by docs/groups.md#replace-a-waiting-task: a newer task deletes a waiting one.
             true => runs.is_sorted_by(|earlier, later| earlier < later) && runs.last() == saved.last(),
             false => runs == saved,
         })

@@ -27,7 +27,7 @@ fn expect_whole_timeout(stage: &mut Stage, channels: &[String], used: u64, timeo
         let left = (used + timeout).saturating_sub(stage.now()) / MILLI;
         ensure!(body["data"]["countdown"].as_u64() >= Some(left), "{left} ms must be left of {body}");
     }
-    // Permitted by docs/channels.md#expiry-after-a-failure: the countdown starts again.
+    // Permitted by docs/expiry.md#expiry-after-a-failure: the countdown starts again.
     stage.driver.step(timeout + 2 * SECOND)?;
     channels.iter().try_for_each(|channel| stage.expect_absent(channel))
 }
