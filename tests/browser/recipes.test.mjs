@@ -1,8 +1,8 @@
-// Runs docs/recipes.md on top of the chat guide's project, with FastAPI and in Chromium. Only ports are replaced.
+// Runs docs/recipes.md and examples/recipes on top of the chat guide's project, with FastAPI and in Chromium. Only ports are replaced.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
-import { appendFileSync, mkdirSync, readFileSync } from 'node:fs';
+import { appendFileSync, cpSync, mkdirSync, readFileSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { compileScript, parse } from 'vue/compiler-sfc';
@@ -56,9 +56,10 @@ describe('the recipes', { skip: withoutChromium }, () => {
     append('web/src/App.tsx', sample('guide-chat', 'web/src/App.tsx').replace('<Chat />', element).replaceAll('Chat', 'Room'));
     append('main.py', sample('guide-chat', 'main.py'));
     append('client.js', sample('views', 'client.js'));
-    for (const text of blocks('recipes', /^(?!toml|vue)/)) append(FILE.exec(text)[2], text);
-    append('main.py', STATIC_FILES);
-    append('Messages.js', compileScript(parse(blocks('recipes', /vue/)[0]).descriptor, { id: 'messages', inlineTemplate: true }).content);
+    cpSync(`${ROOT}examples/recipes`, project.folder, { recursive: true });
+    append('posts.py', STATIC_FILES);
+    const component = readFileSync(join(project.folder, 'Messages.vue'), 'utf8');
+    append('Messages.js', compileScript(parse(component).descriptor, { id: 'messages', inlineTemplate: true }).content);
     for (const [name, code] of Object.entries(PAGES)) {
       append(`public/${name}.js`, await project.bundle(code));
       append(`public/${name}.html`, `<div id="root"></div><script type="module" src="${name}.js"></script>`);
@@ -96,7 +97,7 @@ describe('the recipes', { skip: withoutChromium }, () => {
     const port = String(await freePort());
     origin = `http://127.0.0.1:${port}`;
     const env = { ...process.env, RELAY_URL: server.url, WRS_AUTH_TOKEN: server.apiToken, WRS_JWT_SECRET: server.jwtSecret };
-    const words = ['fastapi uvicorn', '-m', 'uvicorn', 'main:app', '--port', port, '--log-level', 'warning'];
+    const words = ['fastapi uvicorn', '-m', 'uvicorn', 'posts:app', '--port', port, '--log-level', 'warning'];
     backend = spawn(`${ROOT}examples/run-python`, words, { cwd: project.folder, env, stdio: ['ignore', 'ignore', 'inherit'] });
     await soon(() => fetch(`${origin}/api/token`).then(({ status }) => status, String), 200);
     for (let number = 1; number <= 45; number += 1) await say('bob', String(number));

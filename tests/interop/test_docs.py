@@ -111,7 +111,8 @@ def prepare(folder, language, port, token):
         if not (HERE / "node_modules" / "ws").is_dir():
             subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=HERE, check=True)
         (folder / "node_modules").symlink_to(HERE / "node_modules")
-    [example] = examples("clients.md", language)
+    # The longer clients are files.
+    [example] = examples("clients.md", language) or [(DOCS.parent / "examples/clients" / file).read_text(encoding="utf-8")]
     example = example.replace("127.0.0.1:8080", f"127.0.0.1:{port}").replace("TOKEN", token)
     (folder / file).write_text(example, encoding="utf-8")
     if build:

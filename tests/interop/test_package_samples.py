@@ -63,8 +63,11 @@ class Reader:
         eventually(lambda: self.call("GET", self.relay, "/readyz"), lambda: self.server.lines)
 
     def samples(self, page, heading, language):
+        return [self.with_ports(text) for text in examples(page, language, heading)]
+
+    def with_ports(self, text):
         ports = {"8080": str(self.relay), "8000": str(self.backend)}
-        return [re.sub("8080|8000", lambda found: ports[found[0]], text) for text in examples(page, language, heading)]
+        return re.sub("8080|8000", lambda found: ports[found[0]], text)
 
     def sample(self, page, heading, language):
         [text] = self.samples(page, heading, language)
@@ -175,7 +178,10 @@ def test_a_feed_collects_the_rooms(stack, binary, project):
 @pytest.mark.parametrize("language", ["python", "js"])
 def test_the_multi_tenant_backend(stack, binary, project, language):
     reader = Reader(stack, binary, project, has_tenants=True)
-    program = reader.samples("backend.md", TENANTS, language)[0]
+    if language == "python":
+        program = reader.samples("backend.md", TENANTS, language)[0]
+    else:
+        program = reader.with_ports((HERE.parents[1] / "examples/backend/tenants.mjs").read_text())
     backend = reader.start_backend(language, program)
     archived = reader.archived if language == "python" else lambda: [line.strip() for line in backend.lines if line.startswith("room:")]
     online = lambda: [reader.call("GET", reader.backend, f"/online/{org}").json() for org in ("acme", "globex")]
@@ -207,7 +213,7 @@ def test_the_multi_tenant_backend(stack, binary, project, language):
 
 
 def test_validated_messages(stack, binary, project):
-    assert [len(examples("backend.md", language)) for language in ("python", "js")] == [5, 2], "every sample is run"
+    assert [len(examples("backend.md", language)) for language in ("python", "js")] == [5, 1], "every sample is run"
     reader = Reader(stack, binary, project, has_tenants=True)
     program, route = reader.samples("backend.md", TENANTS, "python")
     program = program.replace("rooms_of(asked.user)", 'rooms_of(asked.user), may=["receive"]')
