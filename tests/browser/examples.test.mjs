@@ -93,15 +93,17 @@ describe('examples', () => {
   before(async () => { node = await startNode(); });
   after(async () => { await node?.stop(); });
 
-  test('the README connects two clients on a server without a configuration, as printed', { skip: withoutChromium }, async (t) => {
-    const blocks = snippets('README.md', 'Connect two clients');
-    const { data, token } = JSON.parse(await run(inLanguage('sh', blocks).replace('http://127.0.0.1:8080', node.origin)));
-    const script = inLanguage('js', blocks).replace('ID', data.id).replace('TOKEN', token);
-    const expectInFirst = await expectInBrowser(t, node.origin, script, ['hello']);
-    // Another text tells the second tab's message from the first one's.
-    await expectInBrowser(t, node.origin, script.replace('hello', 'hello again'), ['hello again']);
-    await expectInFirst(['hello again']);
-  });
+  for (const file of ['README.md', 'docs/quickstart.md']) {
+    test(`${file} connects two clients on a server without a configuration, as printed`, { skip: withoutChromium }, async (t) => {
+      const blocks = snippets(file, 'Connect two clients');
+      const { data, token } = JSON.parse(await run(inLanguage('sh', blocks).replace('http://127.0.0.1:8080', node.origin)));
+      const script = inLanguage('js', blocks).replace('ID', data.id).replace('TOKEN', token);
+      const expectInFirst = await expectInBrowser(t, node.origin, script, ['hello']);
+      // Another text tells the second tab's message from the first one's.
+      await expectInBrowser(t, node.origin, script.replace('hello', 'hello again'), ['hello again']);
+      await expectInFirst(['hello again']);
+    });
+  }
 
   test('the README leads to a chat, and to a job that shows its progress and stops, as printed', { skip: withoutChromium }, async (t) => {
     const blocks = snippets('README.md', 'Add users and jobs');
