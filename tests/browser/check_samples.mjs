@@ -32,7 +32,7 @@ const PROGRESS = { encode: (progress) => JSON.stringify({ progress }), pattern: 
 // which of the server's pages to run it. Other samples get a page on another origin. After a restart, a sample `resumes` without a loss,
 // only `reconnects`, or stays closed.
 const README = ['README.md', 'Add users and jobs'];
-const QUICKSTART = ['docs/quickstart.md', 'Subscribe'];
+const QUICKSTART = ['docs/quickstart.md', 'Connect from a browser'];
 const HTMX = ['docs/subscribe.md', 'htmx'];
 const SAMPLES = Object.entries({
   'the README\'s chat': { source: README, consoleOf: README, channel: 'room:lobby', resumes: true },

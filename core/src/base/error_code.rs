@@ -133,7 +133,7 @@ error_codes! {
         PipelineFailed = "pipeline-failed", [424],
             "The message was not published, because its [pipeline](connect.md#publish-without-waiting) has ended.";
         RateLimit = "rate-limit", [429],
-            "The user has exceeded [`maxMessageRate`](limits.md#quotas), or has too many [requests](limits.md#shares-of-the-engine) waiting.";
+            "The user has exceeded [`maxMessageRate`](limits.md#quotas-and-rate-limits), or has too many [requests](limits.md#shares-of-the-engine) waiting.";
         NoRecipient = "no-recipient", [503],
             "No client is available to receive the message.";
         NoReply = "no-reply", [504],

@@ -1,16 +1,25 @@
 // Full-text search of the manual. It ranks sections with BM25 (Robertson and Zaragoza, "The Probabilistic Relevance Framework"), so a rare
-// word counts more than a common one, and a section need not have every word of a question. A section's heading, its page's title and its
-// text are scored separately, and the sum is weighted by the part of the manual.
+// word counts more than a common one, and a section need not have every word of a question. A section's text, its heading, its page's title
+// and the texts of the links to it are scored separately, and the sum is weighted by the part of the manual.
 
-const PART_WEIGHTS = { Learn: 1.3, Guides: 1.05, Reference: 1 };
-const HEADING_WEIGHT = 1.4;
-const TITLE_WEIGHT = 0.5;
+const PART_WEIGHTS = { Learn: 1.25, Guides: 1, Reference: 1 };
+const HEADING_WEIGHT = 2.2;
+const TITLE_WEIGHT = 0.6;
+const LINK_WEIGHT = 1;
+// For a word in a code sample.
+const CODE_WEIGHT = 0.25;
 // For the paragraph, list item or table row that has most of the query.
 const PASSAGE_WEIGHT = 0.6;
 // For two neighboring words of the query in a row.
-const PAIR_WEIGHT = 0.3;
+const PAIR_WEIGHT = 0.4;
 // For a word that only starts with a word of the query.
 const PREFIX_WEIGHT = 0.3;
+// For another form of a word, such as "tested" for "test".
+const STEM_WEIGHT = 0.85;
+// For one of the `WEAK_WORDS`.
+const WEAK_WEIGHT = 0.3;
+// A word that the manual hardly uses is often only the reader's way to say something else, so it must not outweigh the others.
+const RARITY_MAX = 3.5;
 // BM25's k1 and b: how soon repetitions stop counting, and how much less they count in a long section.
 const SATURATION = 1.2;
 const LENGTH_PENALTY = 0.6;
@@ -21,6 +30,9 @@ const RESULTS_PER_PAGE_MAX = 2;
 const STOP_WORDS = new Set(`a about am an and any anything are as at be been being but by can could did do does doesn don for from had has have how i if
   in into is isn it its me my need of on or our s should so some someone something t that the their them there these they this to ve want was way we
   were what when where which while why will with would you your`.split(/\s+/));
+// They are common in questions on any topic, but can be a part of a heading.
+const WEAK_WORDS = new Set(`able add allow difference enable find get give go happen just know let make many mean much one possible put run see set
+  support up use using work works`.split(/\s+/));
 // Their last letter is not that of a plural.
 const SINGULARS = new Set(['https', 'cors', 'nats', 'news']);
 
@@ -35,6 +47,11 @@ const SINGULARS = new Set(['https', 'cors', 'nats', 'news']);
  * @property {string} stem The same for "expire", "expires" and "expired".
  */
 /**
+ * @typedef {object} SearchPassage A paragraph, a list item, a table row or a code sample.
+ * @property {SearchWord[]} words
+ * @property {number} weight
+ */
+/**
  * @typedef {object} SearchSection
  * @property {string} id
  * @property {keyof typeof PART_WEIGHTS} part
@@ -42,12 +59,13 @@ const SINGULARS = new Set(['https', 'cors', 'nats', 'news']);
  * @property {string} heading Empty for a page's introduction.
  * @property {SearchWord[]} titleWords
  * @property {SearchWord[]} headingWords Those of the title for an introduction.
- * @property {SearchWord[][]} passages
+ * @property {SearchWord[]} linkWords Those of all links that lead to it.
+ * @property {SearchPassage[]} passages
  */
 /**
  * @typedef {object} SearchTerm A word of the query.
  * @property {SearchWord} word
- * @property {number} rarity Its inverse document frequency.
+ * @property {number} rarity Its inverse document frequency, which is its weight.
  */
 
 /** @param {string} word */
@@ -71,15 +89,16 @@ function wordsOf(text) {
 }
 
 /**
- * Returns the texts of a list's items, of a table's rows, or of any other element as a whole.
- * @param {Element} element
+ * @param {Element} element A block of a page.
+ * @returns {SearchPassage[]}
  */
 function passagesOf(element) {
-  const parts = [...element.querySelectorAll('tr, li, :scope > pre')];
   // Nothing separates the texts of a table's cells, or an example from its button.
-  return (parts.length > 0 ? parts : [element]).map((part) => (
-    part.matches('tr') ? [...part.children].map((cell) => cell.textContent).join(' ') : part.textContent
-  ));
+  const parts = [...element.querySelectorAll('tr, li, :scope > pre')];
+  return (parts.length > 0 ? parts : [element]).map((part) => {
+    const text = part.matches('tr') ? [...part.children].map((cell) => cell.textContent).join(' ') : part.textContent;
+    return { words: wordsOf(text), weight: part.matches('pre') ? CODE_WEIGHT : 1 };
+  });
 }
 
 /**
@@ -90,18 +109,27 @@ function passagesOf(element) {
 function sectionsOf({ page, link }) {
   const titleWords = wordsOf(link.textContent);
   const ofPage = { part: page.dataset.part, title: link.textContent, titleWords };
-  const sections = [{ ...ofPage, id: page.id, heading: '', headingWords: titleWords, passages: [titleWords] }];
+  const sections = [{ ...ofPage, id: page.id, heading: '', headingWords: titleWords, linkWords: [], passages: [{ words: titleWords, weight: 1 }] }];
   // The changelog mentions everything, and must be read from the newest release, so only its title counts.
   if (page.id === 'changelog') return sections;
   for (const element of page.querySelectorAll(':scope > :not(h1, .next)')) {
     if (element.matches('h2, h3')) {
       // A heading ends with the link to itself.
       const heading = element.textContent.replace(/#$/, '');
-      sections.push({ ...ofPage, id: element.id, heading, headingWords: wordsOf(heading), passages: [] });
+      sections.push({ ...ofPage, id: element.id, heading, headingWords: wordsOf(heading), linkWords: [], passages: [] });
     }
-    sections.at(-1).passages.push(...passagesOf(element).map(wordsOf));
+    sections.at(-1).passages.push(...passagesOf(element));
   }
   return sections;
+}
+
+/** @param {SearchEntry[]} entries */
+function buildIndex(entries) {
+  const sections = new Map(entries.flatMap(sectionsOf).map((section) => [section.id, section]));
+  for (const link of document.querySelectorAll('.page > :not(.next) a[href^="#"]:not(.anchor)')) {
+    sections.get(link.hash.slice(1))?.linkWords.push(...wordsOf(link.textContent));
+  }
+  return [...sections.values()];
 }
 
 /**
@@ -110,13 +138,14 @@ function sectionsOf({ page, link }) {
  * @param {SearchWord} word
  */
 function matchWord(wanted, word) {
-  if (word.stem === wanted.stem) return 1;
+  if (word.stem === wanted.stem) return word.text === wanted.text ? 1 : STEM_WEIGHT;
   return word.text.startsWith(wanted.text) ? PREFIX_WEIGHT : 0;
 }
 
 const sumOf = (items, value) => items.reduce((sum, item, index) => sum + value(item, index), 0);
 const maxOf = (items, value) => items.reduce((max, item) => Math.max(max, value(item)), 0);
-const lengthOf = (section) => sumOf(section.passages, (words) => words.length);
+const lengthOf = (section) => sumOf(section.passages, ({ words }) => words.length);
+const countOf = (term, words) => sumOf(words, (word) => matchWord(term.word, word));
 
 /**
  * Adds up the rarities of the terms that `words` has, each of them once.
@@ -147,7 +176,7 @@ function scorePairs(terms, words) {
  */
 function scoreHeading(terms, words) {
   const covered = sumOf(words, (word) => maxOf(terms, (term) => matchWord(term.word, word)));
-  return covered && scorePresence(terms, words) * (1 + covered / words.length) / 2;
+  return covered && scorePresence(terms, words) * (1 + 2 * covered / words.length) / 3;
 }
 
 /**
@@ -156,16 +185,24 @@ function scoreHeading(terms, words) {
  * @param {number} averageLength The words of an average section.
  */
 function scoreSection(terms, section, averageLength) {
-  const { part, titleWords, headingWords, passages } = section;
+  const { part, titleWords, headingWords, linkWords, passages } = section;
   const halfWay = SATURATION * (1 - LENGTH_PENALTY + LENGTH_PENALTY * lengthOf(section) / averageLength);
-  const text = sumOf(terms, (term) => {
-    const count = sumOf(passages, (words) => sumOf(words, (word) => matchWord(term.word, word)));
-    return term.rarity * count * (SATURATION + 1) / (count + halfWay);
-  });
-  if (text === 0) return 0;
-  const passage = maxOf(passages, (words) => PASSAGE_WEIGHT * scorePresence(terms, words) + PAIR_WEIGHT * scorePairs(terms, words));
+  let [text, links, found] = [0, 0, 0];
+  for (const term of terms) {
+    const inText = sumOf(passages, ({ words, weight }) => weight * countOf(term, words));
+    const inLinks = countOf(term, linkWords);
+    text += term.rarity * inText * (SATURATION + 1) / (inText + halfWay);
+    links += term.rarity * inLinks / (inLinks + SATURATION);
+    found += term.rarity * Math.min(1, inText + inLinks + countOf(term, titleWords));
+  }
+  if (found === 0) return 0;
+  const passage = maxOf(passages, ({ words, weight }) => (
+    weight * (PASSAGE_WEIGHT * scorePresence(terms, words) + PAIR_WEIGHT * scorePairs(terms, words))
+  ));
   const headings = HEADING_WEIGHT * scoreHeading(terms, headingWords) + TITLE_WEIGHT * scoreHeading(terms, titleWords);
-  return PART_WEIGHTS[part] * (text + passage + headings);
+  // A section with all of the query ranks above one that has only some of its words, even many times.
+  const share = found / sumOf(terms, (term) => term.rarity);
+  return PART_WEIGHTS[part] * Math.sqrt(share) * (text + LINK_WEIGHT * links + passage + headings);
 }
 
 /**
@@ -175,8 +212,9 @@ function scoreSection(terms, section, averageLength) {
  */
 function rankSections(query, sections) {
   const terms = query.map((wanted) => {
-    const found = sections.filter(({ passages }) => passages.some((words) => words.some(({ stem }) => stem === wanted.stem))).length;
-    return { word: wanted, rarity: Math.log(1 + (sections.length - found + 0.5) / (found + 0.5)) };
+    const found = sections.filter(({ passages }) => passages.some(({ words }) => words.some(({ stem }) => stem === wanted.stem))).length;
+    const rarity = Math.min(RARITY_MAX, Math.log(1 + (sections.length - found + 0.5) / (found + 0.5)));
+    return { word: wanted, rarity: WEAK_WORDS.has(wanted.text) ? WEAK_WEIGHT * rarity : rarity };
   });
   const averageLength = sumOf(sections, lengthOf) / sections.length;
   const scored = sections.map((section) => ({ section, score: scoreSection(terms, section, averageLength) }));
@@ -201,7 +239,7 @@ function enableSearch(entries) {
   let sections;
   input.hidden = false;
   input.addEventListener('input', () => {
-    sections ??= entries.flatMap(sectionsOf);
+    sections ??= buildIndex(entries);
     const query = wordsOf(input.value);
     results.hidden = query.length === 0;
     outline.hidden = !results.hidden;
