@@ -84,7 +84,7 @@ error_codes! {
     }
     "Channels and subscriptions" {
         BadName = "bad-name", [400],
-            "The [name](channels.md#names) or pattern is invalid, or a pattern is used where a name is needed.";
+            "The [name](channels.md#channel-names) or pattern is invalid, or a pattern is used where a name is needed.";
         NoChannel = "no-channel", [404],
             "The named channel does not exist, and this request does not create it.";
         SettingsDiffer = "settings-differ", [409],

@@ -33,8 +33,10 @@ const STOP_WORDS = new Set(`a about am an and any anything are as at be been bei
 // They are common in questions on any topic, but can be a part of a heading.
 const WEAK_WORDS = new Set(`able add allow difference enable find get give go happen just know let make many mean much one possible put run see set
   support up use using work works`.split(/\s+/));
-// Their last letter is not that of a plural.
-const SINGULARS = new Set(['https', 'cors', 'nats', 'news']);
+// The stems that no rule gives: words that only look like plurals, and irregular verbs.
+const IRREGULAR_STEMS = new Map(Object.entries({
+  https: 'https', cors: 'cors', nats: 'nats', news: 'news', sent: 'send', kept: 'keep', lost: 'los', left: 'leav', built: 'build', written: 'writ',
+}));
 
 /**
  * @typedef {object} SearchEntry
@@ -70,12 +72,11 @@ const SINGULARS = new Set(['https', 'cors', 'nats', 'news']);
 
 /** @param {string} word */
 function stemOf(word) {
-  if (SINGULARS.has(word)) return word;
-  return word
+  return IRREGULAR_STEMS.get(word) ?? word
     .replace(/(?<=..)ie[sd]$/, 'y')
     .replace(/(?<=..[^isu])s$/, '')
     .replace(/(?<=[aeiouy].*)(?<=.{3})(ing|(?<!e)ed)$|(?<=.{5})(ation|ion|ment|ly)$/, '')
-    .replace(/(?<=.{5})ate?$|(?<=.{3})e$/, '')
+    .replace(/(?<=.{5})(ate?|y)$|(?<=.{3})e$/, '')
     .replace(/(?<=..)([^aeiousz\d])\1$/, '$1');
 }
 

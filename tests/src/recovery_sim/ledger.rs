@@ -131,7 +131,7 @@ impl Ledger {
                 Consumer::RawWebhook => continue,
                 // Permitted by docs/history.md#detect-missed-messages: a gap replaces evicted messages.
                 _ if self.with_gaps.contains(&index) => continue,
-                // Permitted by docs/history.md#read-from-a-position: a subscriber that starts at `now` gets no earlier messages.
+                // Permitted by docs/history.md#read-earlier-messages: a subscriber that starts at `now` gets no earlier messages.
                 _ => received.first().copied().unwrap_or(0),
             };
             // Permitted by docs/queues.md#guarantees: only a publish that has succeeded must be delivered.
