@@ -2,9 +2,9 @@
 // word counts more than a common one, and a section need not have every word of a question. A section's text, its heading, its page's title
 // and the texts of the links to it are scored separately, and the sum is weighted by the part of the manual.
 
-const PART_WEIGHTS = { Learn: 1.25, Guides: 1, Reference: 1 };
-const HEADING_WEIGHT = 2.2;
-const TITLE_WEIGHT = 0.6;
+const PART_WEIGHTS = { Learn: 1.5, Guides: 1, Reference: 1 };
+const HEADING_WEIGHT = 2.6;
+const TITLE_WEIGHT = 1;
 const LINK_WEIGHT = 1;
 // For a word in a code sample.
 const CODE_WEIGHT = 0.25;
@@ -17,12 +17,12 @@ const PREFIX_WEIGHT = 0.3;
 // For another form of a word, such as "tested" for "test".
 const STEM_WEIGHT = 0.85;
 // For one of the `WEAK_WORDS`.
-const WEAK_WEIGHT = 0.3;
+const WEAK_WEIGHT = 0.4;
 // A word that the manual hardly uses is often only the reader's way to say something else, so it must not outweigh the others.
-const RARITY_MAX = 3.5;
+const RARITY_MAX = 3;
 // BM25's k1 and b: how soon repetitions stop counting, and how much less they count in a long section.
 const SATURATION = 1.2;
-const LENGTH_PENALTY = 0.6;
+const LENGTH_PENALTY = 0.75;
 const RESULTS_MAX = 20;
 const RESULTS_PER_PAGE_MAX = 2;
 
