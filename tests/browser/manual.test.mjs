@@ -46,11 +46,11 @@ describe('the manual', { skip: withoutChromium }, () => {
   test('ranks the right page first in a search', async () => {
     const { page, leave } = await visit(browser, node.origin, '/readme');
     const expected = {
-      reconnect: 'history', expire: 'channels', persist: 'durability', SSE: 'subscribe', webhook: 'webhooks', publish: 'publish', subscribe: 'subscribe',
-      llm: 'guide-stream', progress: 'guide-job', test: 'testing', testing: 'testing', CORS: 'users', cors: 'users', rails: 'faq', php: 'guide-live', vue: 'views',
-      svelte: 'views', useChat: 'guide-stream', logout: 'guide-live', cron: 'schedules', pause: 'queue-operations', django: 'django',
-      security: 'security', changelog: 'changelog', upgrade: 'cluster',
-      'private channel': 'faq', 'private channels': 'faq', 'dead letter': 'queue-operations', docker: 'deployment', kuber: 'deployment', bullmq: 'queues',
+      reconnect: 'history', expire: 'expiry', persist: 'durability', 'server-sent events': 'subscribe', webhook: 'webhooks', publish: 'publish',
+      llm: 'guide-stream', progress: 'guide-job', test: 'testing', testing: 'testing', CORS: 'configuration', cors: 'configuration', rails: 'backend',
+      php: 'guide-live', vue: 'views', svelte: 'views', useChat: 'guide-stream', logout: 'guide-live', cron: 'schedules', pause: 'queue-operations',
+      django: 'django', security: 'security', changelog: 'changelog', upgrade: 'production', 'private channel': 'users', 'private channels': 'users',
+      'dead letter': 'queue-operations', docker: 'install', kuber: 'deployment', bullmq: 'guide-migrate', keycloak: 'providers',
     };
     for (const [word, name] of Object.entries(expected)) {
       await page.fill('#search', word);
@@ -58,14 +58,36 @@ describe('the manual', { skip: withoutChromium }, () => {
       await eventually(() => shown(page), [name]);
     }
     // A word that is not in the page's title leads to its section.
-    assert.match(await page.locator(':target').textContent(), /BullMQ/);
-    // The stem of "CORS" is the start of "correct", which is in a heading of the page on feeds.
+    assert.match(await page.locator(':target').textContent(), /Keycloak/);
+    // "CORS" without its last letter is the start of "correct", which is in a heading of the page on feeds.
     await page.fill('#search', 'cors');
     assert.equal(await page.locator('#results a[href^="#feeds"]').count(), 0);
     await page.fill('#search', 'xyzzy (');
     assert.equal(await page.textContent('#results'), 'No results');
     await page.fill('#search', '');
     assert.ok(await page.isVisible('#outline'));
+    await leave();
+  });
+
+  test('finds the section that answers a question, and names its part', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme');
+    assert.deepEqual(await page.locator('#outline h3').allTextContents(), ['Learn', 'Guides', 'Reference']);
+    const expected = {
+      // This is not the plural of "http".
+      https: 'configuration/https',
+      'How do I change the port?': 'configuration/change-the-port',
+      'Do messages survive a restart?': 'durability/what-survives-a-restart',
+      // No page has the last word.
+      'How do I see who is online, xyzzy?': 'presence/show-who-is-online',
+      // The reference has a section with the same heading.
+      'run a worker': 'queues/run-a-worker',
+    };
+    for (const [question, id] of Object.entries(expected)) {
+      await page.fill('#search', question);
+      const first = page.locator('#results a').first();
+      assert.equal(await first.getAttribute('href'), `#${id}`, question);
+      assert.match(await first.locator('small').textContent(), /^Learn/);
+    }
     await leave();
   });
 

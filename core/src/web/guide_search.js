@@ -2,8 +2,10 @@
 // word counts more than a common one, and a section need not have every word of a question. A section's text, its heading, its page's title
 // and the texts of the links to it are scored separately, and the sum is weighted by the part of the manual.
 
-const PART_WEIGHTS = { Learn: 1.5, Guides: 1, Reference: 1 };
+const PART_WEIGHTS = { Learn: 1.3, Guides: 1, Reference: 1 };
 const HEADING_WEIGHT = 2.6;
+// The share of a heading's score that depends on how much of the heading the query covers.
+const COVERAGE_WEIGHT = 0.6;
 const TITLE_WEIGHT = 1;
 const LINK_WEIGHT = 1;
 // For a word in a code sample.
@@ -31,7 +33,7 @@ const STOP_WORDS = new Set(`a about am an and any anything are as at be been bei
   in into is isn it its me my need of on or our s should so some someone something t that the their them there these they this to ve want was way we
   were what when where which while why will with would you your`.split(/\s+/));
 // They are common in questions on any topic, but can be a part of a heading.
-const WEAK_WORDS = new Set(`able add allow difference enable find get give go happen just know let make many mean much one possible put run see set
+const WEAK_WORDS = new Set(`able allow difference enable find get give go happen just know let make many mean much one possible put run see set
   support up use using work works`.split(/\s+/));
 // The stems that no rule gives: words that only look like plurals, and irregular verbs.
 const IRREGULAR_STEMS = new Map(Object.entries({
@@ -177,7 +179,7 @@ function scorePairs(terms, words) {
  */
 function scoreHeading(terms, words) {
   const covered = sumOf(words, (word) => maxOf(terms, (term) => matchWord(term.word, word)));
-  return covered && scorePresence(terms, words) * (1 + 2 * covered / words.length) / 3;
+  return covered && scorePresence(terms, words) * (1 - COVERAGE_WEIGHT + COVERAGE_WEIGHT * covered / words.length);
 }
 
 /**
@@ -200,7 +202,9 @@ function scoreSection(terms, section, averageLength) {
   const passage = maxOf(passages, ({ words, weight }) => (
     weight * (PASSAGE_WEIGHT * scorePresence(terms, words) + PAIR_WEIGHT * scorePairs(terms, words))
   ));
-  const headings = HEADING_WEIGHT * scoreHeading(terms, headingWords) + TITLE_WEIGHT * scoreHeading(terms, titleWords);
+  // The title supplies the topic that a heading leaves out, as "Clustering" does for "Remove a node".
+  const otherTerms = terms.filter((term) => countOf(term, headingWords) === 0);
+  const headings = HEADING_WEIGHT * scoreHeading(terms, headingWords) + TITLE_WEIGHT * scorePresence(otherTerms, titleWords);
   // A section with all of the query ranks above one that has only some of its words, even many times.
   const share = found / sumOf(terms, (term) => term.rarity);
   return PART_WEIGHTS[part] * Math.sqrt(share) * (text + LINK_WEIGHT * links + passage + headings);
