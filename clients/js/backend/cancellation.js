@@ -2,10 +2,17 @@
 import { warn } from './http.js';
 
 /** @import { TimerGroup } from './clock.js' */
+/** @import { Http } from './http.js' */
 /** @typedef {'time-limit' | 'stop-timeout'} Limit */
 
 const STUCK_SECONDS = 10;
 const TIME_LIMIT_ERROR = 'TimeoutError';
+
+/** The key is a task's `cancelled`, which a copy of the task has too. @type {WeakMap<AbortSignal, Http>} */
+const leasingClients = new WeakMap();
+
+/** The client that has leased a task, unless it is from a webhook. @param {AbortSignal} cancelled */
+export const leasingClient = (cancelled) => leasingClients.get(cancelled);
 
 /** Whether the time limit has aborted a task's `cancelled`. @param {AbortSignal} cancelled */
 export const hasTimedOut = (cancelled) => cancelled.reason?.name === TIME_LIMIT_ERROR;
@@ -15,6 +22,7 @@ export const timeLimitText = (seconds) => `The handler exceeded its time limit o
 
 /** The cancellation of one attempt. */
 export class Cancellation {
+  #http;
   #cursor;
   #timers;
   #onStuck;
@@ -26,8 +34,9 @@ export class Cancellation {
   /** @type {(() => void)[]} */
   #timerCancellers = [];
 
-  /** @param {string} cursor @param {TimerGroup} timers @param {(error: Error) => void} onStuck */
-  constructor(cursor, timers, onStuck) {
+  /** @param {Http} http @param {string} cursor @param {TimerGroup} timers @param {(error: Error) => void} onStuck */
+  constructor(http, cursor, timers, onStuck) {
+    this.#http = http;
     this.#cursor = cursor;
     this.#timers = timers;
     this.#onStuck = onStuck;
@@ -36,7 +45,9 @@ export class Cancellation {
   /** The value of `task.cancelled`. */
   get signal() {
     this.#isWatched = true;
-    return (this.#controller ??= new AbortController()).signal;
+    const { signal } = this.#controller ??= new AbortController();
+    leasingClients.set(signal, this.#http);
+    return signal;
   }
 
   /** Whether the handler may have returned because it was cancelled, without finishing its work. */

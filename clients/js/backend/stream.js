@@ -1,7 +1,7 @@
 // Runs the block of a stream, and decides how the stream ends and what the caller sees.
 //
 // A worker acknowledges a task when this returns. So it returns only if the block has returned, or a user has stopped the stream.
-import { hasTimedOut } from './cancellation.js';
+import { hasTimedOut, leasingClient } from './cancellation.js';
 import { relayError } from './delivery.js';
 import { RelayError, channelPath, warn } from './http.js';
 import { toJson } from './payload.js';
@@ -11,11 +11,13 @@ import { isNack, isRelease } from './worker.js';
 
 /** @import { Http } from './http.js' */
 /** @import { StreamOptions, StreamWriter, Task } from './types.js' */
+/** @typedef {'retried' | 'failed' | 'cancelled'} Fate */
 
 // A chain of causes can be a cycle.
 const CAUSES_MAX = 8;
 // If the first message fails in one of these ways, so would an end: no response, no right to send, or no such channel.
 const HOPELESS_STATUSES = [0, 401, 403, 404];
+const FORBIDDEN_STATUSES = [401, 403];
 
 const snapshot = (/** @type {unknown} */ value) => JSON.parse(toJson(value ?? null));
 
@@ -102,11 +104,27 @@ function isCausedByStop(error, depth = 0) {
 
 /**
  * What becomes of the work after its block has thrown `error`, or was cancelled.
- * @param {Http} http @param {Task | undefined} task @param {boolean | undefined} lastAttempt @param {unknown} error
- * @returns {Promise<'retried' | 'failed' | 'cancelled'>}
+ * This asks the server that has leased the task, and uses `http` only if the worker's token may not read the queue.
+ * @param {Http} http @param {Task | undefined} task @param {boolean | undefined} lastAttempt @param {unknown} error @returns {Promise<Fate>}
  */
 async function fateOf(http, task, lastAttempt, error) {
   if (!task) return lastAttempt === false ? 'retried' : 'failed';
+  const leasing = leasingClient(task.cancelled);
+  if (leasing && leasing !== http) {
+    try {
+      const fate = await fateOfTask(leasing, task, lastAttempt, error);
+      // With `ownTasks`, a task that the token may not read looks like a cancelled one.
+      if (fate === 'cancelled' && task.queue) await leasing.send('GET', channelPath(task.queue));
+      return fate;
+    } catch (failure) {
+      if (!FORBIDDEN_STATUSES.includes(relayError(failure).status)) throw failure;
+    }
+  }
+  return fateOfTask(http, task, lastAttempt, error);
+}
+
+/** @param {Http} http @param {Task} task @param {boolean | undefined} lastAttempt @param {unknown} error @returns {Promise<Fate>} */
+async function fateOfTask(http, task, lastAttempt, error) {
   if (task.cancelled.aborted) {
     if (!hasTimedOut(task.cancelled)) return fateOfLostTask(http, task);
     // The worker fails this attempt whatever the block has thrown, unless someone has cancelled the task meanwhile.

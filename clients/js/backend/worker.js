@@ -163,7 +163,7 @@ export class Worker {
 
   /** Keeps the lease of a task that has just arrived, and runs it in its turn. @param {Leased} message @param {number} seconds @returns {Promise<Outcome | null>} */
   async #attempt(message, seconds) {
-    const cancellation = new Cancellation(message.cursor, this.#timers, (error) => this.#slots.markStuck(message, error));
+    const cancellation = new Cancellation(this.#terms.http, message.cursor, this.#timers, (error) => this.#slots.markStuck(message, error));
     const lease = new Lease(this.#terms, message, seconds, () => cancellation.loseLease());
     try {
       if (isSuspect(message)) await quarantine.enter();

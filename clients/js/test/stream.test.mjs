@@ -153,6 +153,44 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
     assert.ok(closed);
   });
 
+  test('a writer on another server asks the one that has leased the task', async (t) => {
+    const other = await startServer();
+    t.after(() => other.stop());
+    const [jobs, failing, cancelled] = [unique('jobs'), unique('stream'), unique('stream')];
+    await other.relay.request('PUT', `/channels/${jobs}`, { queue: { attempts: 2, backoff: '10ms' } });
+    await Promise.all([failing, cancelled].map((channel) => other.relay.publish(jobs, channel)));
+    const handle = (task) => relay.stream(task.data, async (out) => {
+      if (task.data === failing) throw new Nack();
+      await other.relay.cancel(jobs, task.cursor);
+      await interrupted(out);
+    }, { task: { ...task } });
+    await working(other.relay, jobs, handle, { lease: 3 }, () => until(() => Promise.all([failing, cancelled].map(isClosed)), [true, true]));
+    assert.deepEqual(await messages(failing), [{ attempt: 1 }, { attempt: 2 }, { attempt: 2, end: 'failed', error: null }]);
+    assert.deepEqual(await messages(cancelled), [{ attempt: 1 }]);
+  });
+
+  test('the writer asks with its own token if the worker may not read the queue', async () => {
+    const [jobs, channel] = [unique('jobs'), unique('stream')];
+    await relay.request('PUT', `/channels/${jobs}`, { queue: { attempts: 1 } });
+    await relay.publish(jobs, channel);
+    const handle = (task) => relay.stream(channel, () => { throw new Nack(); }, { task });
+    await working(new Relay(server.url, server.token('worker', { receive: [jobs] })), jobs, handle, {}, () => until(() => unfinished(jobs), 0));
+    assert.deepEqual(await messages(channel), [{ attempt: 1 }, { attempt: 1, end: 'failed', error: null }]);
+  });
+
+  test('a lost task that the worker may not read is not taken for a cancelled one', async () => {
+    const [jobs, channel] = [unique('jobs'), unique('stream')];
+    await relay.request('PUT', `/channels/${jobs}`, { queue: { ownTasks: true } });
+    await relay.publish(jobs, channel);
+    const stop = new AbortController();
+    const handle = (task) => relay.stream(channel, (out) => {
+      stop.abort();
+      return interrupted(out);
+    }, { task });
+    await new Relay(server.url, server.token('worker', { receive: [jobs] })).work(jobs, handle, { stop: stop.signal, stopTimeout: 0 });
+    assert.equal(await isClosed(channel), false);
+  });
+
   test('a dead letter fails the stream at once', async () => {
     const { stored } = await runTask(() => { throw new Nack('', { dead: true }); });
     assert.deepEqual(stored, [{ attempt: 1 }, { attempt: 1, end: 'failed', error: null }]);

@@ -17,6 +17,7 @@ stream = { pattern = "pub-sub", durable = true, closable = true, maxMessageSize 
 full = { pattern = "pub-sub", durable = true, closable = true, maxStorage = "16KiB" }
 jobs = { pattern = "work-queue", queue = { backoff = "10ms", attempts = 2 } }
 kept = { pattern = "work-queue", queue = { keep = "1h" } }
+own = { pattern = "work-queue", queue = { ownTasks = true } }
 once = { pattern = "work-queue", queue = { attempts = 1 } }
 slow = { pattern = "work-queue", queue = { lease = "10m" } }
 tiny = { pattern = "work-queue", queue = { size = 1 } }

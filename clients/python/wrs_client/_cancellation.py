@@ -2,17 +2,20 @@
 
 from typing import Any
 
+from ._endpoint import Endpoint
 from ._observed_event import ObservedEvent
 
 
 class Cancellation(ObservedEvent):
     """Remembers whether the handler has used it. A handler that has not used it cannot have returned early because of it.
 
-    It can be pickled. The copy keeps the current state, and does not follow the original.
+    It can be pickled. The copy keeps the current state, and does not follow the original. It lacks `leased_from`, which has a token.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, leased_from: Endpoint | None = None) -> None:
         super().__init__()
+        self.leased_from = leased_from
+        """The client that has leased the task. A stream's writer may use another one, whose server does not have the queue."""
         self.was_used = False
         self.is_time_limit = False
         """Whether the cause is the time limit. The worker assigns this before it sets the event."""

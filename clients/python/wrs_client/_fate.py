@@ -3,11 +3,14 @@
 from typing import Literal
 
 from ._cancellation import Cancellation
+from ._connections import Connections
 from ._errors import Nack, RelayError, Release
 from ._events import Task
 from ._http import Http, channel_path
 
 Fate = Literal["retried", "failed", "cancelled"]
+
+FORBIDDEN_STATUSES = (401, 403)
 
 
 def has_timed_out(task: Task) -> bool:
@@ -15,7 +18,28 @@ def has_timed_out(task: Task) -> bool:
 
 
 async def fate_of_task(http: Http, task: Task, exception: BaseException | None, last_attempt: bool | None = None) -> Fate:
-    """The handler has raised `exception`, or has lost its task. `last_attempt` replaces the queue's `attempts`."""
+    """The handler has raised `exception`, or has lost its task. `last_attempt` replaces the queue's `attempts`.
+
+    This asks the server that has leased the task, and uses `http` only if the worker's token may not read the queue.
+    """
+    endpoint = task.cancelled.leased_from if isinstance(task.cancelled, Cancellation) else None
+    if endpoint and not endpoint.is_like(http.endpoint):
+        # The worker's own client may be in another process, or use another kind of I/O.
+        async with http.io.separate(Connections(endpoint.urls)) as io:
+            leasing = Http(io, list(endpoint.urls), endpoint.token, http.retry_for)
+            try:
+                fate = await _ask(leasing, task, exception, last_attempt)
+                if fate == "cancelled" and task.queue:
+                    # With `ownTasks`, a task that the token may not read looks like a cancelled one.
+                    await leasing.send("GET", channel_path(task.queue))
+                return fate
+            except RelayError as error:
+                if error.status not in FORBIDDEN_STATUSES:
+                    raise
+    return await _ask(http, task, exception, last_attempt)
+
+
+async def _ask(http: Http, task: Task, exception: BaseException | None, last_attempt: bool | None) -> Fate:
     if task.cancelled.is_set():
         fate = await _fate_of_lost_task(http, task)
         # After its time limit, the worker still has the task, and fails the attempt whatever the handler raises.

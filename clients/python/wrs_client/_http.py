@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 import httpx
 
+from ._endpoint import Endpoint
 from ._errors import RelayError
 from ._io import Io, Lines
 from ._keys import PublisherPool
@@ -87,10 +88,16 @@ class Http:
         self.timeout_max = math.inf
         self.publishers = PublisherPool()
         self._urls = urls
+        self._token = token
         self._current = 0
         self._upload_rate = UploadRate()
         self._own_warnings: tuple[str, ...] = OWN_WARNINGS
         self._headers = {"User-Agent": "wrs-client-python", **({"Authorization": f"Bearer {token.strip()}"} if token else {})}
+
+    @property
+    def endpoint(self) -> Endpoint:
+        index = self._current
+        return Endpoint((*self._urls[index:], *self._urls[:index]), self._token)
 
     def with_io(self, io: Io) -> "Http":
         """A client for the same nodes and token that uses other connections."""

@@ -5,9 +5,12 @@ event loop. `_io_blocking` implements them with blocking calls, so there a corou
 """
 
 from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 import httpx
+
+from ._connections import Connections
 
 # The requests in flight, each of which needs a connection. Further ones wait.
 REQUESTS_MAX = 16
@@ -45,6 +48,9 @@ class Io(Protocol):
     async def open(self, request: httpx.Request) -> Lines: ...
 
     async def sleep(self, seconds: float) -> None: ...
+
+    def separate(self, connections: Connections) -> AbstractAsyncContextManager["Io"]:
+        """I/O of the same kind for other nodes. Its connections are closed at the end of the block."""
 
     def flag(self) -> Flag:
         """A flag that any thread can set."""

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from typing import Any
 
 import httpx
@@ -125,6 +125,14 @@ class AsyncIo:
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+    @contextlib.asynccontextmanager
+    async def separate(self, connections: Connections) -> AsyncIterator["AsyncIo"]:
+        io = AsyncIo(connections)
+        try:
+            yield io
+        finally:
+            await io.close()
 
     def flag(self) -> _Flag:
         return _Flag()

@@ -6,7 +6,7 @@ import queue
 import socket
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, TypeVar
 
 import httpx
@@ -151,6 +151,11 @@ class BlockingIo:
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251
+
+    @contextlib.asynccontextmanager
+    async def separate(self, connections: Connections) -> AsyncIterator["BlockingIo"]:
+        with contextlib.closing(BlockingIo(connections)) as io:
+            yield io
 
     def flag(self) -> _Flag:
         return _Flag()

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Literal
 
 from .._cancellation import Cancellation
+from .._endpoint import Endpoint
 from .._errors import RelayError
 from .._events import parse_task
 from .._http import RESPONSE_SECONDS, Backoff, log
@@ -22,9 +23,16 @@ class Attempt:
     """Only the worker's thread uses it. `on_end` is called in any thread."""
 
     def __init__(
-        self, message: dict[str, Any], options: Options, handlers: Handlers, received_at: float, seconds: float, on_end: Callable[["Attempt", Outcome], None]
+        self,
+        message: dict[str, Any],
+        leased_from: Endpoint,
+        options: Options,
+        handlers: Handlers,
+        received_at: float,
+        seconds: float,
+        on_end: Callable[["Attempt", Outcome], None],
     ) -> None:
-        cancellation = Cancellation()
+        cancellation = Cancellation(leased_from)
         self.call = Call(parse_task(message, queue=options.queue, worker=options.worker, cancelled=cancellation), cancellation, functools.partial(on_end, self))
         self.lease: str = message["lease"]
         self.cursor = self.call.task.cursor

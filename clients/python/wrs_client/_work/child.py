@@ -13,11 +13,19 @@ import threading
 from typing import Any, NamedTuple
 
 from .._cancellation import Cancellation
+from .._endpoint import Endpoint
 from .._events import Task
 from .._signals import signals
 from .failure import stack_text
 from .forced_exit import flush_output
 from .threads import call_handler
+
+
+class Run(NamedTuple):
+    """Starts a task."""
+
+    fields: dict[str, Any]
+    leased_from: Endpoint | None
 
 
 class Cancel(NamedTuple):
@@ -58,13 +66,13 @@ def _receive(connection: Any, tasks: "queue.SimpleQueue[tuple[Task, Cancellation
                 cancellation.is_time_limit = message.is_time_limit
                 cancellation.set()
             else:
-                cancellation = Cancellation()
-                tasks.put((Task(**message, cancelled=cancellation), cancellation))
+                cancellation = Cancellation(message.leased_from)
+                tasks.put((Task(**message.fields, cancelled=cancellation), cancellation))
     tasks.put(None)
 
 
-def task_message(task: Task) -> dict[str, Any]:
-    return {name: getattr(task, name) for name in _TASK_FIELDS}
+def task_message(task: Task, cancellation: Cancellation) -> Run:
+    return Run({name: getattr(task, name) for name in _TASK_FIELDS}, cancellation.leased_from)
 
 
 _TASK_FIELDS = [field.name for field in dataclasses.fields(Task) if field.name != "cancelled"]

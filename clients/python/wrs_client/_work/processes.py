@@ -76,7 +76,7 @@ class _Child:
     def run(self, call: Call) -> Outcome:
         kill_at = math.inf
         try:
-            self._connection.send(child.task_message(call.task))
+            self._connection.send(child.task_message(call.task, call.cancellation))
             while not self._has_message():
                 if kill_at == math.inf and call.cancellation.peek():
                     kill_at = time.monotonic() + GRACE_SECONDS

@@ -3,6 +3,7 @@
 import time
 from typing import Any, NamedTuple
 
+from .._endpoint import Endpoint
 from .._errors import RelayError
 from .._http import Encoded, Http, channel_path, duration, log, present, to_json
 from .._io_blocking import run
@@ -46,6 +47,10 @@ class Requests:
         self._http = http.ignoring(EXPECTED_WARNINGS)
         self._queue = queue
         self._worker = worker
+
+    @property
+    def endpoint(self) -> Endpoint:
+        return self._http.endpoint
 
     def read_lease(self) -> float:
         """The queue's `lease` in seconds."""

@@ -199,7 +199,8 @@ class Worker:
 
     def on_leased(self, leased: Leased, seconds: float) -> None:
         on_end = functools.partial(self._inbox.post, self._on_handler_end)
-        attempts = [Attempt(message, self._options, self._handlers, leased.received_at, seconds, on_end) for message in leased.messages]
+        endpoint = self._requests.endpoint
+        attempts = [Attempt(message, endpoint, self._options, self._handlers, leased.received_at, seconds, on_end) for message in leased.messages]
         self._held.update(attempts)
         if self._must_stop() or (attempts and not self._capacity()):
             for attempt in attempts:
