@@ -36,7 +36,7 @@ stop_relays() {
 
 # start_service PORT_VARIABLE PATTERN PROGRAM ARGUMENT…: runs the program in the background, and waits until its log matches.
 start_service() {
-    local log=$logs/$3.log deadline=$((SECONDS + ready_within))
+    local log=$logs/${3##*/}.log deadline=$((SECONDS + ready_within))
     "${@:3}" >"$log" 2>&1 &
     services=($! ${services[*]:-})
     until grep -qs "$2" "$log"; do
