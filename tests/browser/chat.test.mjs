@@ -23,7 +23,7 @@ const MESSAGES_BEFORE_KILL = 10;
 const PUBLISH_INTERVAL_MS = 500;
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const read = (path) => readFileSync(join(root, path), 'utf8');
-const chatGuide = () => read('docs/examples.md').split(/^## /m).find((part) => part.startsWith('A team chat\n'));
+const chatGuide = () => read('examples/README.md').split(/^## /m).find((part) => part.startsWith('A team chat\n'));
 const blocks = (markdown) => [...markdown.matchAll(/^```(\w+)\n([^]*?)^```/gm)].map(([, language, text]) => ({ language, text }));
 
 async function startChat(t, browser, heading, env = {}) {

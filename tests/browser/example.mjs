@@ -12,10 +12,10 @@ import { PATIENCE_MS } from './users.mjs';
 
 const root = fileURLToPath(new URL('../../', import.meta.url));
 
-// `heading` names a section of docs/examples.md, and `block` counts its shell commands from 0. Returns a function that waits for a pattern
+// `heading` names a section of examples/README.md, and `block` counts its shell commands from 0. Returns a function that waits for a pattern
 // in the output. The example ends with the test.
 export function startExample(t, heading, env, block = 0) {
-  const section = readFileSync(`${root}docs/examples.md`, 'utf8').split(/^## /m).find((part) => part.startsWith(`${heading}\n`));
+  const section = readFileSync(`${root}examples/README.md`, 'utf8').split(/^## /m).find((part) => part.startsWith(`${heading}\n`));
   const [, command] = [...section.matchAll(/^```sh\n([^]*?)^```/gm)][block];
   const inherited = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('WRS_')));
   const child = spawn('bash', ['--norc', '-euc', command], { cwd: root, env: { ...inherited, WRS_BIN: resolve(BINARY), ...env }, detached: true });

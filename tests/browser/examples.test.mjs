@@ -151,7 +151,7 @@ describe('examples', () => {
   });
 
   test('the news ticker goes on when its node is killed', { skip: withoutChromium }, async () => {
-    const [{ text }] = snippets('docs/examples.md', 'A news ticker that survives a node failure');
+    const [{ text }] = snippets('examples/README.md', 'A news ticker that survives a node failure');
     const ticker = shell(text, { TICKER_PORT: String(await freePortsAt(TICKER_OFFSETS)) });
     const browser = await startBrowser();
     try {

@@ -103,7 +103,7 @@ error_codes! {
             "The connection sets a state without a subscription.";
         SharedChannel = "shared-channel", [409],
             "A [shared channel](shared.md) has no settings or tokens of its own. Or the feed [cannot be \
-             shared](feeds.md#on-redis), or there are [too many webhooks](webhooks.md#on-relays).";
+             shared](shared.md#feeds-on-relays), or there are [too many webhooks](shared.md#webhooks-on-relays).";
         TooManySubscriptions = "too-many-subscriptions", [429],
             "The connection has reached a [limit](connect.md#limits).";
         PresenceFull = "presence-full", [429],
@@ -133,7 +133,7 @@ error_codes! {
         PipelineFailed = "pipeline-failed", [424],
             "The message was not published, because its [pipeline](connect.md#publish-without-waiting) has ended.";
         RateLimit = "rate-limit", [429],
-            "The user has exceeded [`maxMessageRate`](limits.md#quotas-and-rate-limits), or has too many [requests](limits.md#shares-of-the-engine) waiting.";
+            "The user has exceeded [`maxMessageRate`](limits.md#quotas-and-rate-limits), or has too many [requests](shared.md#shares-of-the-engine) waiting.";
         NoRecipient = "no-recipient", [503],
             "No client is available to receive the message.";
         NoReply = "no-reply", [504],

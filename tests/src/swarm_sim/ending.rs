@@ -178,7 +178,7 @@ pub(super) fn check_expiry(app: &App) -> Check {
 /// Waits until the relays have forgotten their channels, and the engine has removed the histories.
 async fn outlast_shared_histories(app: &App) -> Check {
     let stage = &app.stage;
-    // Permitted by docs/webhooks.md#on-relays: a shared channel with a webhook does not expire.
+    // Permitted by docs/shared.md#webhooks-on-relays: a shared channel with a webhook does not expire.
     for channel in app.channels.iter().filter(|channel| channel.spec.has(Feature::Webhook)) {
         let path = format!("/channels/{}/hooks", channel.address());
         for webhook in stage.call(&format!("GET {path}"), "").await?["data"].as_array().unwrap() {

@@ -61,7 +61,7 @@ fn on_request(app: &App, request: &UrlRequest) -> Check {
         _ => {
             // Permitted by docs/webhooks.md#retries: a successful request can be repeated when a node starts, stops or fails.
             let may_repeat = app.timeline.failure_during(&so_far).is_some();
-            // Permitted by docs/webhooks.md#on-relays: the messages that survive a failover keep their old cursors.
+            // Permitted by docs/shared.md#webhooks-on-relays: the messages that survive a failover keep their old cursors.
             let may_start_late = app.timeline.may_reset(Feature::Shared, &so_far);
             channel.ledger().deliver_in_order(Consumer::Webhook(number), &body["data"], may_repeat, may_start_late)?
         }

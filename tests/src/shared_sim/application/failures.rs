@@ -119,7 +119,7 @@ impl World {
 
     /// The new relay can become an owner.
     fn replace_relay(&mut self) -> Check {
-        // Permitted by docs/webhooks.md#on-relays: deliveries pause when a relay starts.
+        // Permitted by docs/shared.md#webhooks-on-relays: deliveries pause when a relay starts.
         self.stage.due.deliveries = self.stage.now() + TAKEOVER + LAG;
         self.start_relay();
         self.work_until(LAG, "the new relay is ready", |world| world.starting.is_empty())
@@ -217,7 +217,7 @@ impl World {
             let lag = self.stage.random.between(STEP, 2_000);
             self.work(lag)?;
         }
-        // Permitted by docs/presence.md#on-relays: lists can lack the users that Redis has just lost.
+        // Permitted by docs/shared.md#presence-on-relays: lists can lack the users that Redis has just lost.
         self.stage.due = Due::all(self.stage.now() + EVICTION);
         let primary = self.reset(failure, has_lag);
         self.set_replication(false);

@@ -96,7 +96,7 @@ impl Mirror {
         match object["event"].as_str() {
             Some("hello") => {}
             Some("open") => self.restart(stage, true),
-            // Permitted by docs/wildcards.md#on-relays: a gap after a lost connection, a failover or a moved slot.
+            // Permitted by docs/shared.md#wildcards-on-relays: a gap after a lost connection, a failover or a moved slot.
             Some("gap") if stage.may_refuse(relay) => {
                 stage.count("gaps of wildcards");
                 self.restart(stage, true);

@@ -98,7 +98,7 @@ impl ExpectedPresence {
             visit.is_known = opened.is_some_and(|at| visit.is_known || stage.is_overdue(at, stage.due.arrivals));
             let bits = |applies: bool| if applies { 1 << visit.user | 1 << ANYBODY } else { 0 };
             present[visit.room] |= bits(visit.is_known || opened.is_some() && now > stage.due.arrivals);
-            // Permitted by docs/presence.md#on-relays: a list can briefly lack a new connection on another relay.
+            // Permitted by docs/shared.md#presence-on-relays: a list can briefly lack a new connection on another relay.
             seen[visit.room] |=
                 bits(visit.is_known || opened.is_some_and(|at| now >= at.max(stage.due.arrivals) + VISIT_MIN));
             if visit.ends.is_some() {
@@ -164,7 +164,7 @@ impl ExpectedPresence {
         let may_be_late = stage.now() <= stage.due.arrivals.max(stage.due.departures) + LAG || stage.is_isolated(relay);
         let earliest = if may_be_late { stage.failed_at.min(stage.now()) } else { stage.now() }.saturating_sub(LAG);
         let record = self.records[room][user];
-        // Permitted by docs/presence.md#on-relays: a relay that has just returned can lack the new connections on others.
+        // Permitted by docs/shared.md#presence-on-relays: a relay that has just returned can lack the new connections on others.
         let is_unaware =
             may_be_late && stage.last_isolated == Some(relay) && record.missing + LINGER + LAG >= stage.failed_at;
         let is_true = if arrives {

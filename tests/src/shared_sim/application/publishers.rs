@@ -87,7 +87,7 @@ impl Publishers {
                 ended.push(*relay);
             }
             for message in pending.values().filter(|_| !stage.is_isolated(*relay)) {
-                // Permitted by docs/limits.md#shares-of-the-engine: a publish can wait behind others of its channel, which wait for their
+                // Permitted by docs/shared.md#shares-of-the-engine: a publish can wait behind others of its channel, which wait for their
                 // slot.
                 let due = if self.is_slot_moving { message.sent + 2 * REDIRECTS_MAX + LAG } else { stage.due.arrivals };
                 ensure!(
