@@ -52,7 +52,7 @@ describe('the recipes', { skip: withoutChromium }, () => {
 
   async function writeProject() {
     const sample = (page, name) => blocks(page, /./).find((text) => FILE.exec(text)?.[2] === name);
-    const [, element] = /replace `<Chat \/>` with `(.+?)`/.exec(readFileSync(`${ROOT}docs/recipes.md`, 'utf8'));
+    const [, element] = /replace `<Chat \/>` with\s`(.+?)`/.exec(readFileSync(`${ROOT}docs/recipes.md`, 'utf8'));
     append('web/src/App.tsx', sample('guide-chat', 'web/src/App.tsx').replace('<Chat />', element).replaceAll('Chat', 'Room'));
     append('main.py', sample('guide-chat', 'main.py'));
     append('client.js', sample('views', 'client.js'));
