@@ -151,13 +151,7 @@ pub static SECTIONS: &[Section] = &[
     Section {
         part: Part::Reference,
         title: "HTTP and WebSocket API",
-        pages: &[
-            page!("api"),
-            page!("connect"),
-            page!("publish"),
-            page!("subscribe"),
-            page!("errors"),
-        ],
+        pages: &[page!("api"), page!("connect"), page!("publish"), page!("subscribe"), page!("errors")],
     },
     Section {
         part: Part::Reference,
