@@ -125,7 +125,7 @@ pub static SECTIONS: &[Section] = &[
         pages: &[
             page!("workers", starts_server: true),
             page!("groups"),
-            page!("results"),
+            page!("task-results"),
             page!("queue-operations", starts_server: true),
             page!("schedules", starts_server: true),
             page!("tracing", starts_server: true),

@@ -92,7 +92,7 @@ def test_a_worker_runs_a_task_in_a_process_and_stops(project: Project, stack: Ex
 
 
 def test_a_result_is_kept_and_found(project: Project, stack: ExitStack, capsys: pytest.CaptureFixture[str]) -> None:
-    worker, producer = examples("results.md", "python", "Return a result")
+    worker, producer = examples("task-results.md", "python", "Return a result")
     setup = f"from wrs_client import Relay\nrelay = Relay('http://127.0.0.1:{project.port}', {project.token!r})\n"
     Process(stack, [sys.executable, "-c", setup + worker], {"PYTHONPATH": str(ROOT / "clients/python")})
     exec(producer, {"relay": project.relay})  # noqa: S102

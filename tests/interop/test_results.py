@@ -124,6 +124,6 @@ def test_the_samples_of_the_manual_return_a_result(stack: ExitStack, binary: str
     monkeypatch.setenv("WRS_BIN", binary)
     server = stack.enter_context(Server())
     head = f"from wrs_client import Relay\nrelay = Relay({server.url!r}, {server.api_token!r})\n"
-    samples = examples("results.md", "python", "Return a result")
+    samples = examples("task-results.md", "python", "Return a result")
     _, producer = (Process(stack, [sys.executable, "-c", head + sample], {"PYTHONPATH": str(ROOT / "clients/python")}) for sample in samples)
     producer.logged("{'words': 3}\n")

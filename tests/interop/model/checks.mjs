@@ -220,7 +220,7 @@ function* checkJobs(record) {
     // Permitted by docs/root/CHANGELOG.md#050-6f57215: the writers of 12afee6 take a failed or reset stream for Stop.
     if (!features.has('reruns') && (ledger.hasLostData || endOf(record, channel)?.end === 'failed')) continue;
     if (!runs.some(({ hasReturned }) => hasReturned)) yield violation('job-runs', `${id} has left the queue, but no block has returned.`, runs);
-    // Permitted by docs/closing.md: a history that is lost is open again.
+    // Permitted by docs/closing.md#close-a-stream: a history that is lost is open again.
     if (!ledger.hasLostData && !ledger.latest(channel).isClosed) yield violation('job-ends-stream', `${id} has left the queue, but its stream is open.`, runs);
   }
 }
