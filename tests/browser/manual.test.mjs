@@ -34,7 +34,7 @@ describe('the manual', { skip: withoutChromium }, () => {
   });
 
   test('opens the anchors of earlier versions', async () => {
-    const moved = { hooks: 'webhooks', 'several-nodes': 'cluster', sizing: 'limits', 'reconnect/resume-a-websocket': 'history' };
+    const moved = { hooks: 'webhooks', 'several-nodes': 'cluster', sizing: 'limits', 'reconnect/resume-a-websocket': 'subscribe', faq: 'troubleshooting' };
     for (const [anchor, name] of Object.entries(moved)) {
       const { page, leave } = await visit(browser, node.origin, `/readme#${anchor}`);
       assert.deepEqual(await shown(page), [name]);
