@@ -32,7 +32,7 @@ const PROGRESS = { encode: (progress) => JSON.stringify({ progress }), pattern: 
 // which of the server's pages to run it. Other samples get a page on another origin. After a restart, a sample `resumes` without a loss,
 // only `reconnects`, or stays closed.
 const README = ['README.md', 'Add users and jobs'];
-const QUICKSTART = ['docs/quickstart.md', 'Subscribe'];
+const QUICKSTART = ['docs/quickstart.md', 'Connect from a browser'];
 const HTMX = ['docs/subscribe.md', 'htmx'];
 const SAMPLES = Object.entries({
   'the README\'s chat': { source: README, consoleOf: README, channel: 'room:lobby', resumes: true },
@@ -42,7 +42,7 @@ const SAMPLES = Object.entries({
   'connect()': { source: ['docs/javascript.md', 'Many channels: connect()'], resumes: true },
   'join()': { source: ['docs/javascript.md', 'One channel: join()'], resumes: true },
   'the plain WebSocket': { source: ['docs/subscribe.md', 'WebSocket'] },
-  'the WebSocket with cursors': { source: ['docs/history.md', 'Resume a WebSocket'], resumes: true },
+  'the WebSocket with cursors': { source: ['docs/subscribe.md', 'Resume a WebSocket'], resumes: true },
   'the EventSource': { source: ['docs/subscribe.md', 'Server-Sent Events (SSE)'], resumes: true },
   'htmx\'s list': { source: HTMX, reconnects: true },
   'htmx\'s stream': { source: HTMX, blocks: [1], channel: 'stream:ada:42', resumes: true },

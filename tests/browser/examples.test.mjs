@@ -93,15 +93,17 @@ describe('examples', () => {
   before(async () => { node = await startNode(); });
   after(async () => { await node?.stop(); });
 
-  test('the README connects two clients on a server without a configuration, as printed', { skip: withoutChromium }, async (t) => {
-    const blocks = snippets('README.md', 'Connect two clients');
-    const { data, token } = JSON.parse(await run(inLanguage('sh', blocks).replace('http://127.0.0.1:8080', node.origin)));
-    const script = inLanguage('js', blocks).replace('ID', data.id).replace('TOKEN', token);
-    const expectInFirst = await expectInBrowser(t, node.origin, script, ['hello']);
-    // Another text tells the second tab's message from the first one's.
-    await expectInBrowser(t, node.origin, script.replace('hello', 'hello again'), ['hello again']);
-    await expectInFirst(['hello again']);
-  });
+  for (const file of ['README.md', 'docs/quickstart.md']) {
+    test(`${file} connects two clients on a server without a configuration, as printed`, { skip: withoutChromium }, async (t) => {
+      const blocks = snippets(file, 'Connect two clients');
+      const { data, token } = JSON.parse(await run(inLanguage('sh', blocks).replace('http://127.0.0.1:8080', node.origin)));
+      const script = inLanguage('js', blocks).replace('ID', data.id).replace('TOKEN', token);
+      const expectInFirst = await expectInBrowser(t, node.origin, script, ['hello']);
+      // Another text tells the second tab's message from the first one's.
+      await expectInBrowser(t, node.origin, script.replace('hello', 'hello again'), ['hello again']);
+      await expectInFirst(['hello again']);
+    });
+  }
 
   test('the README leads to a chat, and to a job that shows its progress and stops, as printed', { skip: withoutChromium }, async (t) => {
     const blocks = snippets('README.md', 'Add users and jobs');
@@ -126,7 +128,7 @@ describe('examples', () => {
   });
 
   test('the quick start leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
-    const blocks = ['Start the server', 'Publish as a user', 'Subscribe'].flatMap((heading) => snippets('docs/quickstart.md', heading));
+    const blocks = ['Start the server', 'Publish as a user', 'Subscribe', 'Connect from a browser'].flatMap((heading) => snippets('docs/quickstart.md', heading));
     const port = String(await freePort());
     const terminal = shell(inLanguage('sh', blocks), { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
     t.after(() => terminal.stop());
@@ -149,7 +151,7 @@ describe('examples', () => {
   });
 
   test('the news ticker goes on when its node is killed', { skip: withoutChromium }, async () => {
-    const [{ text }] = snippets('docs/examples.md', 'A news ticker that survives a node failure');
+    const [{ text }] = snippets('examples/README.md', 'A news ticker that survives a node failure');
     const ticker = shell(text, { TICKER_PORT: String(await freePortsAt(TICKER_OFFSETS)) });
     const browser = await startBrowser();
     try {
@@ -178,7 +180,7 @@ describe('examples', () => {
   });
 
   test('the reconnect example resumes without a gap or a duplicate', { skip: withoutChromium }, async (t) => {
-    const [{ text }] = snippets('docs/history.md', 'Resume a WebSocket');
+    const [{ text }] = snippets('docs/subscribe.md', 'Resume a WebSocket');
     const { id, token } = await node.create('pub-sub', { history: true });
     const publish = (body) => fetch(`${node.origin}/channels/${id}/messages?token=${token}`, { method: 'POST', body });
     const browser = await startBrowser();
@@ -210,7 +212,7 @@ describe('examples', () => {
     let answered = 0;
     const sections = [
       ['publish', 'Publish a message', kept], ['subscribe', 'JSON stream', kept],
-      ['subscribe', 'Long polling', kept], ['publish', 'Request and reply', asked], ['users', 'Scoped tokens', kept],
+      ['subscribe', 'Long polling', kept], ['publish', 'Request and reply', asked], ['tokens', 'Scoped tokens', kept],
       ['channels', 'Create a channel', kept],
     ];
     for (const [page, heading, { id, token }] of sections) {

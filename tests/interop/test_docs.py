@@ -78,7 +78,7 @@ def run(tmp_path):
 @pytest.mark.parametrize("pattern", ["pub-sub", "push-pull", "work-queue", "req-repl", "fan-in-out", "echo"])
 def test_a_pattern_runs_on_a_server_without_a_configuration(binary, start, run, tmp_path, pattern):
     text = (DOCS / "patterns.md").read_text(encoding="utf-8").split("## Try a pattern")[1]
-    assert examples("patterns.md", "sh", "Try a pattern") == ["wrs --data-dir data\n"]
+    assert examples("patterns.md", "sh", "Try a pattern") == ["wrs --data-dir patterns-data\n"]
     server = start(**({"WRS_DATA_DIR": str(tmp_path / "data")} if pattern == "work-queue" else {}))
     eventually(lambda: requests.get(f"{server.http}/readyz", timeout=SOON).ok, lambda: "the server is not ready")
     (tmp_path / "wrs").symlink_to(os.path.abspath(binary))
@@ -111,7 +111,8 @@ def prepare(folder, language, port, token):
         if not (HERE / "node_modules" / "ws").is_dir():
             subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=HERE, check=True)
         (folder / "node_modules").symlink_to(HERE / "node_modules")
-    [example] = examples("clients.md", language)
+    # The longer clients are files.
+    [example] = examples("clients.md", language) or [(DOCS.parent / "examples/clients" / file).read_text(encoding="utf-8")]
     example = example.replace("127.0.0.1:8080", f"127.0.0.1:{port}").replace("TOKEN", token)
     (folder / file).write_text(example, encoding="utf-8")
     if build:

@@ -100,7 +100,7 @@ impl Lifetime {
                 kept.end = (outage.end + self.timeout).clamp(kept.end, kept.end.saturating_add(delay_max));
             }
         }
-        // Permitted by docs/channels.md#when-channels-expire: a channel is deleted after its timeout without a use.
+        // Permitted by docs/expiry.md#when-channels-expire: a channel is deleted after its timeout without a use.
         let may_expire = |span: &Range<u64>| {
             kept.iter().fold(span.start, |time, kept| if kept.contains(&time) { kept.end } else { time }) <= span.end
         };

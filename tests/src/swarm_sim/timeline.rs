@@ -42,7 +42,7 @@ impl Episode {
 
     fn may_reset(&self, store: Feature) -> bool {
         match (store, self.round.fault) {
-            // Permitted by docs/durability.md#what-survives: a restart of all nodes loses the histories in memory.
+            // Permitted by docs/durability.md#what-survives-a-restart: a restart of all nodes loses the histories in memory.
             (Feature::Memory, Fault::All(Failure::Kill | Failure::Stop)) => true,
             (Feature::Memory, _) if self.deployment == Deployment::Node => {
                 self.failures.iter().any(|(_, failure)| *failure == Failure::Kill)
