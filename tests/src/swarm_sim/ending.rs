@@ -183,7 +183,7 @@ async fn await_expiry(app: &App, channel: &Channel) -> Check {
 /// Waits until the relays have forgotten their channels, and the engine has removed the histories.
 async fn outlast_shared_histories(app: &App) -> Check {
     let stage = &app.stage;
-    // Permitted by docs/webhooks.md#on-relays: a shared channel with a webhook does not expire.
+    // Permitted by docs/shared.md#webhooks-on-relays: a shared channel with a webhook does not expire.
     for channel in
         app.channels.iter().filter(|channel| channel.spec.has(Feature::Shared) && channel.spec.has(Feature::Webhook))
     {

@@ -135,7 +135,7 @@ impl Timeline {
     /// delay that it guarantees for a channel with this timeout.
     pub(super) fn outages(&self, timeout: u64) -> Vec<(Range<u64>, u64)> {
         let outage = |Episode { round, deployment, .. }: &Episode| {
-            // Permitted by docs/channels.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen, and a
+            // Permitted by docs/expiry.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen, and a
             // short pause of a cluster delays an expiry for a limited time.
             let delay_max = match round.fault {
                 Fault::All(Failure::Kill) => u64::MAX,
