@@ -131,6 +131,11 @@ faults! {
         RefusesSentPublishes, "an evicted node responds with 503 to publishes and requests that other nodes may have";
     }
 
+    /// Faults of a node that returns after its eviction, with their descriptions.
+    OF_REJOINING {
+        WritesBeforeAdmission, "a new node session writes to durable channels before the other nodes know it";
+    }
+
     /// Faults of closing a stream, with their descriptions.
     OF_CLOSING {
         AppendsAfterEnd, "a primary appends messages after the end";

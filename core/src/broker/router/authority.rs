@@ -9,6 +9,7 @@ use crate::base::time::Time;
 pub(crate) struct Authority {
     lease: Time,
     opened: u64,
+    has_opened: bool,
     /// The epoch that was open when the lease was lost, or 0. It continues if the lease comes back.
     suspended: u64,
     /// When the first lease arrived, or the last one that came after the grace period of the one before.
@@ -22,7 +23,7 @@ pub(crate) struct Authority {
 impl Authority {
     /// For a node that is alone from the start, and therefore needs no lease.
     pub(crate) fn unlimited(epoch: u64) -> Self {
-        Authority { lease: Time::MAX, opened: epoch, ..Authority::default() }
+        Authority { lease: Time::MAX, opened: epoch, has_opened: true, ..Authority::default() }
     }
 
     /// When the node's lease expires.
@@ -34,6 +35,11 @@ impl Authority {
     #[inline]
     pub(crate) fn opened(&self) -> u64 {
         self.opened
+    }
+
+    /// Whether any epoch has opened in this node session. Only then do all other nodes know the session.
+    pub(crate) fn has_opened(&self) -> bool {
+        self.has_opened
     }
 
     /// The latest epoch for whose handover this shard has reported its state, or 0.
@@ -132,6 +138,7 @@ impl Authority {
     }
 
     pub(crate) fn open(&mut self, epoch: u64) {
+        self.has_opened = true;
         self.opened = epoch;
         self.suspended = 0;
     }

@@ -235,7 +235,10 @@ impl Disk {
     }
 
     fn follow_leader(&mut self, bus: &mut Bus) {
-        let leader = self.overview().leadership(bus.members());
+        // The leader's node drops its responses to a session that it does not know yet. A write is repeated only for a new leader, so
+        // one lost response would block all later writes of this shard.
+        let is_known = bus.authority().has_opened() || mutant!(WritesBeforeAdmission);
+        let leader = if is_known { self.overview().leadership(bus.members()) } else { None };
         if leader != self.session.leader() {
             self.following.interrupt();
             self.session.set_leader(bus, leader);
