@@ -55,7 +55,7 @@ def test_sentinels_lead_to_the_new_primary(stack: ExitStack, binary: str, tmp_pa
 
 
 def start_sentinel(stack: ExitStack, folder: pathlib.Path, primary: Broker) -> Broker:
-    (config := folder / f"{primary.port}.conf").write_text(f"sentinel monitor main 127.0.0.1 {primary.port} 1\n")
+    (config := folder / f"{len(list(folder.iterdir()))}.conf").write_text(f"sentinel monitor main 127.0.0.1 {primary.port} 1\n")
     return Broker(stack, "redis", "--sentinel", config=config)
 
 
@@ -67,11 +67,11 @@ def test_the_check_passes_beside_a_silent_server(stack: ExitStack, binary: str, 
         assert (result.returncode, primary.port in result.stdout) == (0, True), result.stderr
 
 
-def test_a_relay_leaves_a_primary_without_replicas_for_another_sentinels(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
-    # As in a partition, the Sentinels do not know each other's primary.
+def test_a_relay_leaves_a_primary_without_replicas_that_most_sentinels_have_replaced(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    # As in a partition, the first Sentinel knows neither the others nor their primary.
     old, new = (start_server(stack, tmp_path / name) for name in "ab")
-    stale, current = (start_sentinel(stack, tmp_path, primary) for primary in (old, new))
-    relay = Relay(stack, binary, f"{stale.url} {current.url}?sentinel=main")
+    sentinels = [start_sentinel(stack, tmp_path, primary).url for primary in (old, new, new)]
+    relay = Relay(stack, binary, " ".join(sentinels) + "?sentinel=main")
     relay.publish("room:1", "first")
     cli(old, "CONFIG", "SET", "min-replicas-to-write", "1")
     relay.publish("room:1", "second")

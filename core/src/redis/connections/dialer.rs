@@ -59,6 +59,10 @@ impl Dialer {
         self.servers.get(self.index)
     }
 
+    pub(in crate::redis) fn server_count(&self) -> usize {
+        self.servers.len()
+    }
+
     pub(in crate::redis) fn host(&self) -> &str {
         self.server().map_or("", BridgeServer::host)
     }

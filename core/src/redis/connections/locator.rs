@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::dialer::Dialer;
 use super::slots::{Address, SlotMap};
+use crate::base::boxed_map::BoxedMap;
 use crate::base::time::Time;
 use crate::redis::reports::Reports;
 use crate::redis::wire::scripts::{Call, Reply};
@@ -31,12 +32,14 @@ pub(in crate::redis) struct Locator {
     state: State,
     /// A cluster's node that is replaced by a plain server must not be taken for the only primary.
     is_cluster: bool,
+    /// By its URL, the primary that each Sentinel has last named since the relay chose its primary.
+    named: BoxedMap<String, SlotMap>,
 }
 
 impl Locator {
     pub(in crate::redis) fn new(settings: &BridgeSettings, start: Time) -> Self {
         let (sentinel, dialer) = (settings.sentinel().map(String::from), Dialer::new(settings.locators(), start));
-        Locator { sentinel, dialer, state: State::Disconnected, is_cluster: false }
+        Locator { sentinel, dialer, state: State::Disconnected, is_cluster: false, named: BoxedMap::new() }
     }
 
     pub(in crate::redis) fn dialer(&self) -> &Dialer {
@@ -45,6 +48,10 @@ impl Locator {
 
     pub(in crate::redis) fn is_cluster(&self) -> bool {
         self.is_cluster
+    }
+
+    pub(in crate::redis) fn has_sentinels(&self) -> bool {
+        self.sentinel.is_some()
     }
 
     /// The primaries of a cluster are asked too, because the configured nodes may have left it.
@@ -94,7 +101,14 @@ impl Locator {
         })
     }
 
-    pub(in crate::redis) fn on_reply(&mut self, now: Time, reply: &Reply, reports: &mut Reports) -> Option<SlotMap> {
+    /// Returns the primaries to use. `connected` has the current ones, unless any is unavailable.
+    pub(in crate::redis) fn on_reply(
+        &mut self,
+        now: Time,
+        reply: &Reply,
+        connected: Option<&SlotMap>,
+        reports: &mut Reports,
+    ) -> Option<SlotMap> {
         let is_plain = !self.is_cluster && (reply.has_code("ERR") || reply.has_code("NOPERM"));
         let found = match (&self.sentinel, reply) {
             (None, _) if is_plain => Ok(SlotMap::single(Address::Configured)),
@@ -106,8 +120,33 @@ impl Locator {
         };
         let map = found.map_err(|reason| self.fail(now, &reason, reports)).ok()?;
         self.dialer.on_usable();
+        if self.has_sentinels() && !self.believes_sentinel(&map, connected) {
+            self.state = State::Disconnected;
+            self.dialer.try_next(now + QUERY_INTERVAL);
+            return None;
+        }
         self.state = State::Idle(now + QUERY_INTERVAL);
         self.is_cluster = self.sentinel.is_none() && !is_plain;
         Some(map)
+    }
+
+    /// A Sentinel on the wrong side of a partition names a deposed primary. A connected primary is therefore left only if a Sentinel
+    /// that has named it now names another, or if most Sentinels do.
+    fn believes_sentinel(&mut self, named: &SlotMap, connected: Option<&SlotMap>) -> bool {
+        let url = self.dialer.url();
+        let previous = self.named.insert(url.clone(), named.clone());
+        let Some(current) = connected else {
+            self.named.retain(|other, _| *other == url);
+            return true;
+        };
+        if named == current {
+            return true;
+        }
+        let votes = self.named.values().filter(|other| *other == named).count();
+        let is_believed = previous.as_ref() == Some(current) || 2 * votes > self.dialer.server_count();
+        if is_believed {
+            self.named.retain(|other, _| *other == url);
+        }
+        is_believed
     }
 }

@@ -107,7 +107,7 @@ struct Connections {
     next_probe: Time,
     /// When the last successful probe was sent.
     probed: Option<Time>,
-    /// When a call was last sent that the server refused because it is cut off from its replicas or its cluster.
+    /// When a call was last sent that the server refused because it is cut off from its replicas.
     cut_off: Option<Time>,
     topics: Topics,
     failure: Option<String>,
@@ -176,7 +176,7 @@ impl Primary {
         probed.is_some_and(|at| now.since(at) < PROBE_AGE_MAX)
     }
 
-    /// Whether it is cut off from its replicas or its cluster, which may have replaced it.
+    /// Whether it is cut off from its replicas, one of which may have replaced it.
     pub(in crate::redis) fn may_be_deposed(&self, now: Time) -> bool {
         let cut_off = self.connections.as_ref().and_then(|connections| connections.cut_off);
         cut_off.is_some_and(|at| now.since(at) < CUT_OFF_AGE_MAX)
@@ -347,12 +347,13 @@ impl Primary {
             connections.failure = connections.failure.take().or(failure.map(String::from));
         }
         for reply in &requests {
-            let is_cut_off = reply.has_code("NOREPLICAS") || reply.has_code("CLUSTERDOWN");
+            let is_cut_off = reply.has_code("NOREPLICAS");
             if is_cut_off {
                 connections.cut_off = Some(connections.called);
             }
             self.refusals.full += u64::from(reply.has_code("OOM"));
-            self.refusals.read_only += u64::from(is_cut_off || reply.has_code("MISCONF"));
+            self.refusals.read_only +=
+                u64::from(is_cut_off || reply.has_code("MISCONF") || reply.has_code("CLUSTERDOWN"));
         }
         let is_usable = connections.failure.is_none() && connections.replication_id.is_some();
         if self.unavailable_since.take_if(|_| is_usable).is_some() {

@@ -67,7 +67,7 @@ impl Redirect {
     }
 }
 
-#[derive(PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(in crate::redis) struct SlotMap {
     /// The last slot and the primary of each range, by its first slot.
     ranges: BoxedMap<u16, (u16, Address)>,

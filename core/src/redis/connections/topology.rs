@@ -160,7 +160,9 @@ impl Topology {
 
     /// Starts the attempts that are due. Returns the primaries whose connections must be closed, and why.
     pub(in crate::redis) fn tick(&mut self, now: Time, reports: &mut Reports) -> Vec<(Address, String)> {
-        let is_outage = !self.is_connected() || self.owners().any(|primary| primary.may_be_deposed(now));
+        let has_sentinels = self.locator.as_ref().is_some_and(Locator::has_sentinels);
+        let is_outage =
+            !self.is_connected() || (has_sentinels && self.owners().any(|primary| primary.may_be_deposed(now)));
         if let Some(locator) = &mut self.locator {
             locator.tick(now, is_outage, &mut self.last_attempt, reports);
         }
@@ -212,7 +214,9 @@ impl Topology {
 
     /// Returns whether the slots have changed.
     pub(in crate::redis) fn on_located(&mut self, now: Time, reply: &Reply, reports: &mut Reports) -> bool {
-        let Some(slots) = self.locator.as_mut().and_then(|locator| locator.on_reply(now, reply, reports)) else {
+        let connected = self.is_connected().then_some(&self.slots);
+        let Some(slots) = self.locator.as_mut().and_then(|locator| locator.on_reply(now, reply, connected, reports))
+        else {
             return false;
         };
         let owners: BTreeSet<Address> = slots.owners().cloned().collect();

@@ -60,7 +60,7 @@ fn a_relay_leaves_a_deposed_primary_that_its_sentinel_still_names() {
     relays.engine().isolates_deposed = true;
     relays.engine().split(0);
     assert!(!can_publish(&mut relays));
-    relays.wait_until(3 * SECOND, can_publish);
+    relays.wait_until(5 * SECOND, can_publish);
     for _ in 0..20 {
         relays.wait(SECOND);
         assert!(can_publish(&mut relays));
@@ -68,11 +68,15 @@ fn a_relay_leaves_a_deposed_primary_that_its_sentinel_still_names() {
 }
 
 #[test]
-fn a_primary_without_replicas_stays_connected_while_all_sentinels_name_it() {
+fn one_stale_sentinel_does_not_lead_away_from_a_primary_without_replicas() {
     let mut relays = start(Kind::Sentinel);
+    relays.engine().isolates_deposed = true;
+    relays.engine().split(0);
+    relays.wait_until(5 * SECOND, can_publish);
+    relays.node(0).log.clear();
     relays.engine().refuses_writes = true;
     relays.wait(20 * SECOND);
-    assert!(!relays.node(0).log.contains(&"engine-disconnected"));
+    assert!(!relays.node(0).log.contains(&"engine-connected"));
     assert_eq!(metric(&mut relays, UNAVAILABLE), 0);
 }
 
