@@ -18,6 +18,8 @@ const CAUSES_MAX = 8;
 // If the first message fails in one of these ways, so would an end: no response, no right to send, or no such channel.
 const HOPELESS_STATUSES = [0, 401, 403, 404];
 const FORBIDDEN_STATUSES = [401, 403];
+const NO_QUEUE_WARNING = "The worker's token may not read its queue, and the stream's server does not have it. Write the stream through the worker's server, "
+  + 'as in "Relays beside a cluster" in the manual.';
 
 const snapshot = (/** @type {unknown} */ value) => JSON.parse(toJson(value ?? null));
 
@@ -119,6 +121,10 @@ async function fateOf(http, task, lastAttempt, error) {
     } catch (failure) {
       if (!FORBIDDEN_STATUSES.includes(relayError(failure).status)) throw failure;
     }
+    return fateOfTask(http, task, lastAttempt, error).catch((failure) => {
+      if (failure?.status === 404) warn(NO_QUEUE_WARNING);
+      throw failure;
+    });
   }
   return fateOfTask(http, task, lastAttempt, error);
 }

@@ -6,11 +6,15 @@ from ._cancellation import Cancellation
 from ._connections import Connections
 from ._errors import Nack, RelayError, Release
 from ._events import Task
-from ._http import Http, channel_path
+from ._http import Http, channel_path, log
 
 Fate = Literal["retried", "failed", "cancelled"]
 
 FORBIDDEN_STATUSES = (401, 403)
+NO_QUEUE_WARNING = (
+    "The worker's token may not read its queue, and the stream's server does not have it. Write the stream through the worker's server, "
+    'as in "Relays beside a cluster" in the manual.'
+)
 
 
 def has_timed_out(task: Task) -> bool:
@@ -36,6 +40,12 @@ async def fate_of_task(http: Http, task: Task, exception: BaseException | None, 
             except RelayError as error:
                 if error.status not in FORBIDDEN_STATUSES:
                     raise
+        try:
+            return await _ask(http, task, exception, last_attempt)
+        except RelayError as error:
+            if error.status == 404:
+                log.warning(NO_QUEUE_WARNING)
+            raise
     return await _ask(http, task, exception, last_attempt)
 
 

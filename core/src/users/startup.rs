@@ -9,6 +9,7 @@ use super::schedules::Schedules;
 use super::warnings::namespace_warnings;
 use super::{audience, secret};
 use crate::base::text;
+use crate::model::pattern::Pattern;
 use crate::settings::{BridgeSettings, Config, JwtSettings, KeySource, Rules};
 use crate::webhook::Url;
 
@@ -129,7 +130,11 @@ fn prepare_users(
             warnings.push("WRS_ENGINE is set, but no namespace has \"shared\"".into());
         }
         if config.engine.is_some() && namespaces.first_shared().is_some() {
-            for (name, _) in namespaces.iter().filter(|(_, namespace)| !namespace.settings.shared) {
+            for (name, namespace) in namespaces.iter().filter(|(_, namespace)| !namespace.settings.shared) {
+                // Work queues cannot be shared, and belong on the cluster beside the relays.
+                if namespace.settings.pattern == Some(Pattern::WorkQueue) && !config.seeds.is_empty() {
+                    continue;
+                }
                 warnings.push(format!(
                     "the namespace \"{name}\" is not \"shared\", so other relays do not see its channels"
                 ));
@@ -260,6 +265,11 @@ mod tests {
         let namespaces = ("WRS_NAMESPACES", r#"{"a": {"pattern": "pub-sub", "shared": true}}"#);
         let cluster = [("WRS_SEEDS", "a:1 b:1 c:1"), ("WRS_CLUSTER_SECRET", SECRET)];
         assert_eq!(start_guarded(&[engine, namespaces], ""), Ok(Vec::new()));
+        let with_queues =
+            ("WRS_NAMESPACES", r#"{"a": {"pattern": "pub-sub", "shared": true}, "b": {"pattern": "work-queue"}}"#);
+        let node = [engine, with_queues, ("WRS_DATA_DIR", "data")];
+        assert_eq!(start_guarded(&node, "").unwrap().len(), 1);
+        assert_eq!(start_guarded(&[&node[..], &cluster].concat(), ""), Ok(Vec::new()));
         for setting in [("WRS_PUSHER_APP", "id:key:secret"), ("WRS_SOCKJS", "true"), ("WRS_BROWSER_ONLY", "true")] {
             let warnings = start_guarded(&[engine, namespaces, setting], "").unwrap();
             assert!(matches!(&warnings[..], [warning] if warning.starts_with(setting.0)), "{warnings:?}");
