@@ -19,7 +19,7 @@ use crate::limits::{CONNECT_TIMEOUT, REFUSAL_WAIT};
 use crate::node::within;
 use crate::outgoing::{Shape, Source};
 use crate::post;
-use crate::rpc::error_text_in;
+use crate::rpc::{error_text_in, is_quota_error};
 use crate::socket::{End, Part, close, normal_close, receive};
 use crate::stderr::remark;
 use crate::stdio::Input;
@@ -110,14 +110,24 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     // An error message comes from the relay only in patterns with requests. Elsewhere it is just another client's message. If the
     // pattern is unknown, report the error rather than risk hiding it.
     let expects_errors = pattern.is_none_or(Pattern::has_requests);
+    let has_quotas = shown.as_ref().and_then(|shown| shown.pointer("/data/name")).is_some_and(Value::is_string);
     let (sender, mut receiver) = socket.split();
     let mut error_text = None;
+    let mut refused = 0_u64;
     // Keep reading other clients' messages, or the node would close the connection as too slow.
     let end = {
         let mut reading = pin!(async {
             loop {
                 match receive(&mut receiver).await {
-                    Ok(message) => error_text = error_text.take().or_else(|| error_text_in(&message)),
+                    Ok(message) if expects_errors => error_text = error_text.take().or_else(|| error_text_in(&message)),
+                    // A long pipe continues after a burst, so the first refusal is reported at once.
+                    Ok(message) if has_quotas && is_quota_error(&message) => {
+                        if let (0, Some(text)) = (refused, error_text_in(&message)) {
+                            remark(&text);
+                        }
+                        refused += 1;
+                    }
+                    Ok(_) => {}
                     Err(end) => return end,
                 }
             }
@@ -129,7 +139,10 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     if !end.is_normal() {
         return Err(end.into());
     }
-    error_text.filter(|_| expects_errors).map_or(Ok(()), |error_text| Err(Failure::refused(error_text)))
+    if refused > 0 {
+        return Err(Failure::refused(format!("the node has refused {refused} of the messages")));
+    }
+    error_text.map_or(Ok(()), |error_text| Err(Failure::refused(error_text)))
 }
 
 /// Whether a channel can refuse a message in a way that a WebSocket publisher cannot recognize. `shown` is its description.
@@ -140,8 +153,7 @@ fn needs_receipts(shown: &Value) -> bool {
         Some(pattern) if pattern.has_requests() => false,
         // A job without a worker is returned as an ordinary message, and the closing handshake can overtake it.
         Some(pattern) if pattern.rules().messages.to() == To::Next => true,
-        // A named channel is subject to its namespace's quotas and bridge.
-        _ => ["/data/name", "/data/closable", "/data/durable", "/data/feed"].into_iter().any(has),
+        _ => ["/data/closable", "/data/durable", "/data/feed"].into_iter().any(has),
     }
 }
 

@@ -63,6 +63,14 @@ pub(crate) fn error_text_in(message: &Received) -> Option<String> {
     }
 }
 
+/// Whether a received message is the error for one that has exceeded a namespace's quota, or the limit of its bridge.
+pub(crate) fn is_quota_error(message: &Received) -> bool {
+    let Received::Text(text) = message else { return false };
+    Envelope::read(text.as_bytes()).is_some_and(|envelope| {
+        envelope.kind == "error" && matches!(envelope.code.as_deref(), Some("too-large" | "rate-limit"))
+    })
+}
+
 /// An encoded request, and the id that its replies carry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {

@@ -55,9 +55,10 @@ fn pub_without_a_receiver_succeeds_only_on_pub_sub() {
 #[test]
 fn pub_fails_if_a_quota_refuses_a_message() {
     let node = with_namespaces(r#"{"room":{"pattern":"pub-sub","history":true,"maxMessageSize":10}}"#);
-    let why = node.run(&["pub", "--auth", API_TOKEN, "room:1", "fits", "is much too large"]).failed(1);
-    assert!(why.contains("413") && why.contains("maxMessageSize"), "{why}");
-    assert_eq!(node.run(&["history", "--auth", API_TOKEN, "room:1"]).done(), "fits\n");
+    let published = node.run(&["pub", "--auth", API_TOKEN, "room:1", "fits", "is much too large", "follows"]);
+    assert_eq!(published.code, Some(1), "{published:?}");
+    assert!(published.err.contains("maxMessageSize") && published.err.contains("refused 1 of"), "{published:?}");
+    assert_eq!(node.run(&["history", "--auth", API_TOKEN, "room:1"]).done(), "fits\nfollows\n");
 }
 
 #[test]
