@@ -12,8 +12,8 @@ use crate::stage::servers::{Endpoint, Failure, Servers};
 
 /// The nodes have formed their cluster after this time.
 const FORMING_TIME: u64 = 6 * SECOND;
-/// The timers and packets of the engine's links are at most this late.
-const STEP_MAX: u64 = 50 * MILLI;
+/// The timers and packets of the engine's links are at most this late. Longer steps keep a webhook from catching up in time.
+const STEP_MAX: u64 = 20 * MILLI;
 /// It is added to the numbers of the relays' connections.
 const FIRST_RELAY_CONNECTION: usize = usize::MAX / 2;
 
@@ -69,15 +69,16 @@ impl ClusterAndRelays {
         let engine = self.relays.engine();
         let Some(uplink) = &mut self.uplinks[slot] else { return false };
         uplink.set_time(state.local_time(slot).as_nanos() / MILLI);
+        let is_up = state.is_up(slot);
         let node = &mut state.nodes[slot];
-        if node.paused_until.is_some() && node.engine_requests.is_empty() {
+        if is_up && node.paused_until.is_some() && node.engine_requests.is_empty() {
             return uplink.serve(engine);
         }
-        if !node.workers.is_empty() && node.engine_requests.is_empty() && uplink.is_idle(engine) {
+        if is_up && node.engine_requests.is_empty() && uplink.is_idle(engine) {
             return false;
         }
         let is_busy = uplink.exchange(&mut node.engine_requests, engine);
-        if !state.is_up(slot) {
+        if !is_up {
             uplink.break_all(engine);
             self.uplinks[slot] = None;
             return true;

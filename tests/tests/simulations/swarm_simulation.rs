@@ -18,5 +18,6 @@ fn no_failure_deletes_or_blocks_a_channel_in_use() {
     let possible = coverage::possible();
     println!("{} seeds: {} of {} pairs of a feature and a fault", runs.len(), met.len(), possible.len());
     let missing: Vec<_> = possible.difference(&met).collect();
-    assert!(runs.len() < SEEDS_FOR_COVERAGE || missing.is_empty(), "these never met on an old channel: {missing:?}");
+    println!("These never met on an old channel: {missing:?}");
+    assert!(runs.len() < SEEDS_FOR_COVERAGE || missing.is_empty(), "{} pairs never met", missing.len());
 }
