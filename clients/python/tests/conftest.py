@@ -41,13 +41,25 @@ def stack():
 
 
 @pytest.fixture(scope="module")
-def wrs(binary, tmp_path_factory):
-    config = tmp_path_factory.mktemp("config") / "wrs.toml"
-    config.write_text(CONFIG)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("WRS_BIN", binary)
-        with Server(config) as server:
-            yield server
+def start_server(binary, tmp_path_factory):
+    """Runs a server with the text of a configuration file."""
+
+    @contextlib.contextmanager
+    def start(text):
+        config = tmp_path_factory.mktemp("config") / "wrs.toml"
+        config.write_text(text)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("WRS_BIN", binary)
+            with Server(config) as server:
+                yield server
+
+    return start
+
+
+@pytest.fixture(scope="module")
+def wrs(start_server):
+    with start_server(CONFIG) as server:
+        yield server
 
 
 @pytest.fixture(autouse=True)

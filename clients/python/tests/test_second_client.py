@@ -20,7 +20,6 @@ from support import (
     working,
 )
 from wrs_client import AsyncRelay, Relay, RelayError
-from wrs_client.testing import Server
 
 CONFIG = """
 [namespaces.stream]
@@ -31,14 +30,10 @@ closable = true
 
 
 @pytest.fixture(scope="module")
-def other(binary, tmp_path_factory):
+def other(start_server):
     """A server with streams and without queues."""
-    config = tmp_path_factory.mktemp("config") / "wrs.toml"
-    config.write_text(CONFIG)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("WRS_BIN", binary)
-        with Server(config) as server:
-            yield server
+    with start_server(CONFIG) as server:
+        yield server
 
 
 def ends(server, channel):
