@@ -76,7 +76,7 @@ impl Feed {
             Some("wrs.feed.leave") => _ = occupancy.remove(&(name, text(&frame["user"]))),
             Some("wrs.feed.vacated") => occupancy.retain(|(channel, _)| *channel != name),
             Some("wrs.feed.closed") => ensure!(source.spec.has(Feature::Stream), "{frame} is not from a stream"),
-            // Permitted by docs/feeds.md#messages: a feed gets a gap for a source whose history was reset.
+            // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed gets a gap for a source.
             Some(_) => ensure!(app.timeline.may_reset(source.spec.store, &so_far), "the feed has {frame}"),
             None => {
                 // Permitted by docs/feeds.md#messages: a message can be repeated when a node starts, stops or fails.

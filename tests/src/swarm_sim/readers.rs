@@ -48,7 +48,7 @@ impl Drop for Session<'_> {
     fn drop(&mut self) {
         if self.channel.spec.is_kept_by_consumers() && !std::thread::panicking() {
             let now = self.app.stage.now();
-            // Permitted by docs/expiry.md#expiry-after-a-failure: the clients that an evicted node still has keep no channel.
+            // Permitted by docs/expiry.md#expiry-after-a-failure: after a failure, a countdown can start before the client has noticed it.
             let ended = self.app.timeline.failure_during(&(now..now)).unwrap_or(now - 100 * MILLI);
             self.channel.lifetime().record_use(self.opened, ended.max(self.requested));
         }
