@@ -108,13 +108,13 @@ mod base;
 // The host boundary. Only these modules may import `compat`.
 pub mod boot;
 mod compat;
-mod front_page;
 pub mod host;
+mod reexports;
 #[doc(hidden)]
 pub mod unstable;
 
 pub use compat::paths::*;
-pub use front_page::{access, action, config, event, id, shared, time, wire};
+pub use reexports::{access, action, config, event, id, shared, time, wire};
 
 // The internal modules.
 mod api;

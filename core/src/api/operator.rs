@@ -9,7 +9,7 @@ use crate::base::id::ClientId;
 use crate::base::text::is_same_name;
 use crate::codec::http::Query;
 use crate::codec::members;
-pub(crate) use crate::peer_message::operator::{ConnectionCommand, RowFilter};
+pub(crate) use crate::peer_message::operator::{ConnectionOrder, RowFilter};
 use crate::telemetry::event::Level;
 
 const LIMIT_DEFAULT: usize = 100;
@@ -87,16 +87,16 @@ impl ListParameters {
     }
 }
 
-impl ConnectionCommand {
+impl ConnectionOrder {
     pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
         let after = optional(query, "after", "a client id", ClientId::parse)?.map(client_number);
         let sort = |text: &str| ["client", "unsent"].into_iter().find(|known| is_same_name(known, text));
         match (optional(query, "sort", "client or unsent", sort)?, after) {
-            (Some("unsent"), None) => Ok(ConnectionCommand::Unsent),
+            (Some("unsent"), None) => Ok(ConnectionOrder::Unsent),
             (Some("unsent"), Some(_)) => {
                 Err(Problem::bad_request("The parameter \"after\" cannot be combined with sort=unsent."))
             }
-            _ => Ok(ConnectionCommand::Id { after }),
+            _ => Ok(ConnectionOrder::Id { after }),
         }
     }
 }

@@ -6,7 +6,7 @@
 //! # Renamed items
 //!
 //! A renamed type, constant or function keeps its released name as a re-export, `New as Old`. `paths.rs` and `codecs.rs` have them,
-//! apart from `Life` and `GATE` in `front_page.rs`, and `UrlAnswer` in `host.rs`.
+//! apart from `Life` and `GATE` in `reexports.rs`, and `UrlAnswer` in `host.rs`.
 //!
 //! # Released names that remain
 //!

@@ -12,7 +12,7 @@ use super::directory::Usage;
 use super::ephemeral::{EphemeralBroadcast, EphemeralUnicast, RoomView, Rooms};
 use super::feeds::{FeedMessage, Report, Watch};
 use super::field::Tagged;
-use super::operator::{ConnectionCommand, Failure, Operation, OperatorMessage, Part, RowFilter};
+use super::operator::{ConnectionOrder, Failure, Operation, OperatorMessage, Part, RowFilter};
 use super::presence::{MembersRequest, MembersResponse, Position, PresenceBroadcast, PresenceUnicast};
 use super::storage::{StorageMessage, StorageNotice};
 use super::wildcards::{Matched, Origin, Value, WildcardMessage};
@@ -245,15 +245,12 @@ fn storage_unicasts() -> Vec<(&'static str, StorageMessage)> {
 
 fn operator_unicasts() -> Vec<(&'static str, Unicast)> {
     let filter = RowFilter { user: Some("ada".to_owned()), channel: None, address: Some([192, 0, 2, 1].into()) };
-    let (client, command) = (1 << 70, ConnectionCommand::Id { after: Some(1 << 70) });
+    let (client, order) = (1 << 70, ConnectionOrder::Id { after: Some(1 << 70) });
     let part = Part { rows: vec![((0, 1), serde_json::value::to_raw_value("row").unwrap())], cutoff: Some((0, 2)) };
     let failure = Failure { status: 401, code: Some("token-expired".to_owned()), detail: "Expired.".to_owned() };
     let request = |operation| OperatorMessage::Request(3, operation);
     let samples = [
-        (
-            "unicast Operator Connections",
-            request(Operation::Connections { filter: filter.clone(), order: command, limit: 10 }),
-        ),
+        ("unicast Operator Connections", request(Operation::Connections { filter: filter.clone(), order, limit: 10 })),
         (
             "unicast Operator Refusals",
             request(Operation::Refusals { filter, reason: Some("origin".into()), limit: 10 }),

@@ -24,7 +24,7 @@ pub(crate) enum OperatorMessage {
 pub(crate) enum Operation {
     Connections {
         filter: RowFilter,
-        order: ConnectionCommand,
+        order: ConnectionOrder,
         limit: usize,
     },
     Refusals {
@@ -76,7 +76,7 @@ pub(crate) struct RowFilter {
 
 /// The order of `GET /connections`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum ConnectionCommand {
+pub(crate) enum ConnectionOrder {
     /// By client id, starting after this client.
     Id { after: Option<u128> },
     /// The largest backlog first.

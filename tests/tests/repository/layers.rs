@@ -107,7 +107,7 @@ fn no_layer_of_the_broker_imports_a_higher_one() {
 }
 
 /// The modules that convert between released types and the internal ones.
-const BOUNDARY: [&str; 7] = ["boot.rs", "compat", "front_page.rs", "host.rs", "input.rs", "lib.rs", "unstable.rs"];
+const BOUNDARY: [&str; 7] = ["boot.rs", "compat", "reexports.rs", "host.rs", "input.rs", "lib.rs", "unstable.rs"];
 
 /// The first segment of each path that starts with `crate::`.
 fn crate_modules(code: &str) -> impl Iterator<Item = &str> {
@@ -121,7 +121,7 @@ fn only_the_host_boundary_imports_compat() {
     // The crate root also re-exports the released paths, so internal code may use only the modules that it declares.
     let declared =
         core.get("./lib.rs").unwrap().lines().filter_map(|line| line.split_once("mod ")?.1.strip_suffix(';'));
-    let allowed: Vec<&str> = declared.filter(|name| !["compat", "front_page", "unstable"].contains(name)).collect();
+    let allowed: Vec<&str> = declared.filter(|name| !["compat", "reexports", "unstable"].contains(name)).collect();
     assert!(allowed.contains(&"broker") && crate_modules("use crate::compat::X;").eq(["compat"]));
     let mut found = Vec::new();
     for (path, text) in &core {

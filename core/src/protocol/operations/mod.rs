@@ -20,7 +20,7 @@ use super::clients::Directory;
 use super::io::{Io, Timer};
 use super::request::{HttpRequest, require_api_token, verify_api_token};
 use crate::api::operator::{
-    self, ConnectionCommand, ListParameters, OperatorCall, ROWS_MAX, RowFilter, client_number, parse_level,
+    self, ConnectionOrder, ListParameters, OperatorCall, ROWS_MAX, RowFilter, client_number, parse_level,
 };
 use crate::api::problem::Problem;
 use crate::api::{self, RETRY_AFTER, presence_state};
@@ -154,8 +154,8 @@ fn new_query(io: &mut Io, request: &HttpRequest, call: OperatorCall) -> Result<N
     match call {
         OperatorCall::Connections => {
             let ListParameters { filter, node, limit } = list_parameters(io, request)?;
-            let order = ConnectionCommand::read(request.query())?;
-            let paging = if order == ConnectionCommand::Unsent { Paging::Unstable } else { Paging::ById };
+            let order = ConnectionOrder::read(request.query())?;
+            let paging = if order == ConnectionOrder::Unsent { Paging::Unstable } else { Paging::ById };
             Ok(ask_nodes(io, node, u16::MAX, Operation::Connections { filter, order, limit }, Rows::new(limit), paging))
         }
         OperatorCall::Refusals => {

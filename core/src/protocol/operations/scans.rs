@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::rows::Rows;
 use super::{client_not_found, own_node};
 use crate::api::RETRY_AFTER;
-use crate::api::operator::{ConnectionCommand, RowFilter, client_number};
+use crate::api::operator::{ConnectionOrder, RowFilter, client_number};
 use crate::api::problem::Problem;
 use crate::base::allowance::next_iteration;
 use crate::base::time::Time;
@@ -52,7 +52,7 @@ struct Row<'a> {
 #[derive(Debug)]
 pub(super) struct Listing {
     pub(super) filter: RowFilter,
-    pub(super) order: ConnectionCommand,
+    pub(super) order: ConnectionOrder,
     pub(super) rows: Rows,
 }
 
@@ -63,9 +63,9 @@ impl Listing {
         let Some(details) = clients.details(io, client) else { return 0 };
         let ClientDetails { transport, address, ref user, connected, expires, unsent, skipped } = details;
         let rank = match self.order {
-            ConnectionCommand::Id { after } if after.is_some_and(|after| number <= after) => return 0,
-            ConnectionCommand::Id { .. } => (0, number),
-            ConnectionCommand::Unsent => (u64::MAX - unsent as u64, number),
+            ConnectionOrder::Id { after } if after.is_some_and(|after| number <= after) => return 0,
+            ConnectionOrder::Id { .. } => (0, number),
+            ConnectionOrder::Unsent => (u64::MAX - unsent as u64, number),
         };
         let (address, user) = (address.to_canonical(), user.as_deref());
         if !self.rows.wants(rank)
