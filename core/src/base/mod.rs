@@ -25,3 +25,4 @@ pub mod text;
 pub(crate) mod throttle;
 pub mod time;
 pub mod timers;
+pub(crate) mod versions;

@@ -85,14 +85,16 @@ released! {
         pub use crate::compat::deed::{Deed, State};
         pub mod codec {
             pub use crate::compat::log_entry::*;
-            pub use crate::control_plane::{SCOPED_TOKENS_SINCE as PASSES_SINCE, UnsupportedChange as Unspoken};
+            pub use crate::base::versions::SCOPED_TOKENS_SINCE as PASSES_SINCE;
+            pub use crate::control_plane::UnsupportedChange as Unspoken;
         }
         pub use crate::model::operator::{Done, JoinRefusal, Refused};
         pub mod wire {
             pub use crate::control_plane::wire::*;
             pub use crate::model::operator::JoinRefusal;
         }
-        pub use crate::control_plane::{SCOPED_TOKENS_SINCE as PASSES_SINCE, UnsupportedChange as Unspoken};
+        pub use crate::base::versions::SCOPED_TOKENS_SINCE as PASSES_SINCE;
+        pub use crate::control_plane::UnsupportedChange as Unspoken;
     };
     links = broker::router::flow_control {
         pub use crate::broker::router::flow_control::Windows as Links;

@@ -12,12 +12,11 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::model::catalogue::{Command, CreationLimits, Removal};
-pub(crate) use crate::model::channel::{APPS_SINCE, STORAGE_SINCE, UPDATES_SINCE};
-use crate::model::channel::{
-    CONTROLS_SINCE, FEATURE_UPDATES_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, GROUP_FILTERS_SINCE, RECORDS_SINCE,
-    TASKS_SINCE,
+use crate::base::versions::{
+    APPS_SINCE, CONTROLS_SINCE, FEATURE_UPDATES_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, GROUP_FILTERS_SINCE,
+    LEASE_KEY_SINCE, RECORDS_SINCE, SCOPED_TOKENS_SINCE, STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE, WEBHOOKS_SINCE,
 };
+use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
 use crate::model::storage::StorageCommand;
@@ -50,11 +49,6 @@ const CREATE_WITH_STORAGE: u8 = 22;
 const UPDATE: u8 = 23;
 const CREATE_WHOLE: u8 = 24;
 const HOOK_WITH_OPTIONS: u8 = 0x60;
-
-/// The version that introduced scoped tokens.
-pub const SCOPED_TOKENS_SINCE: u8 = 2;
-/// The version that introduced the key for the leases of work queues.
-pub(crate) const LEASE_KEY_SINCE: u8 = 7;
 
 /// The error for a change that some member cannot read. It can be proposed once all members support the newer version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,7 +83,7 @@ impl Logged {
             Command::Delete { .. } | Command::Reset | Command::Node(_) => 1,
             Command::Hook { change, .. } if change.sets_push_options() => TASKS_SINCE,
             Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
-            Command::Hook { .. } => hooks::SINCE,
+            Command::Hook { .. } => WEBHOOKS_SINCE,
             Command::Admit { .. } | Command::Revoke { .. } => SCOPED_TOKENS_SINCE,
             Command::RevokeUser { .. } | Command::LiftRevocation { .. } => APPS_SINCE,
             Command::Storage(StorageCommand::LeaseKeyOffered) => LEASE_KEY_SINCE,

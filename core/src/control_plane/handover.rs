@@ -2,7 +2,7 @@
 //!
 //! The leader logs that the node is stopping. That starts an epoch in which the node is live but is neither primary nor
 //! replica of any channel, so its copies move to other nodes while it still has them. It leaves once every node has
-//! reported that its histories are replicated in the current epoch. Nodes older than [`SINCE`] cannot read the log
+//! reported that its histories are replicated in the current epoch. Nodes older than [`HANDOVER_SINCE`] cannot read the log
 //! entry, so a mixed cluster only waits for the reports.
 
 use std::time::Duration;
@@ -13,14 +13,11 @@ use wrs_raft::Input;
 use super::{Cluster, Directive};
 use crate::base::id::NodeSession;
 use crate::base::time::Time;
+use crate::base::versions::{HANDOVER_SINCE, HISTORIES_SINCE};
 use crate::model::catalogue::Command;
 use crate::model::members::NodeChange;
 use crate::record::fields::Reader;
 
-/// The protocol version that introduced the handover and the replication reports.
-pub(crate) const SINCE: u8 = 4;
-/// The protocol version that introduced histories.
-pub(crate) const HISTORIES_SINCE: u8 = 2;
 /// The control message that asks the leader for a handover: the format of `wire`, with a kind that it does not use.
 pub(super) const REQUEST: &[u8] = &[1, 22];
 /// The kind of the log entry, among those of `codec`.
@@ -47,7 +44,7 @@ impl Handover {
 /// Encodes the log entry. Like all entries that the leader proposes itself, it has no origin in its header.
 fn encode(session: NodeSession) -> Bytes {
     let mut out = BytesMut::with_capacity(26);
-    out.put_u8(SINCE);
+    out.put_u8(HANDOVER_SINCE);
     out.put_bytes(0, 16);
     out.put_u8(ENTRY_KIND);
     out.put_u64_le(session.0);
@@ -56,7 +53,7 @@ fn encode(session: NodeSession) -> Bytes {
 
 /// The node that a log entry marks as stopping; `None` for other entries.
 pub(super) fn decode(entry: &Bytes) -> Option<NodeSession> {
-    entry.first().filter(|version| **version == SINCE)?;
+    entry.first().filter(|version| **version == HANDOVER_SINCE)?;
     let mut reader = Reader::new(entry.slice(1..));
     let header = (reader.u128()?, reader.u8()?);
     let session = reader.life().filter(|_| header == (0, ENTRY_KIND))?;
@@ -97,12 +94,12 @@ impl Cluster {
             return false;
         }
         let is_replicated = self.handover.replicated == Some(self.members.epoch()) || mutant!(LeavesDuringHandover);
-        self.can_be_marked(session) || !is_replicated && self.config.protocol >= SINCE
+        self.can_be_marked(session) || !is_replicated && self.config.protocol >= HANDOVER_SINCE
     }
 
     fn can_be_marked(&self, session: NodeSession) -> bool {
         let is_owner = self.members.node_of(session).is_some() && !self.members.stopping().contains(&session);
-        is_owner && self.version() >= SINCE && !mutant!(SkipsHandover)
+        is_owner && self.version() >= HANDOVER_SINCE && !mutant!(SkipsHandover)
     }
 
     /// Asks the leader to mark this node as stopping, until it has.
@@ -143,16 +140,16 @@ impl Cluster {
     pub(super) fn mark_as_stopping(&mut self, session: NodeSession) {
         if self.is_ready_leader()
             && self.can_be_marked(session)
-            && self.newest_to_append(SINCE).0 >= SINCE
+            && self.newest_to_append(HANDOVER_SINCE).0 >= HANDOVER_SINCE
             && self.step(Input::Propose { ticket: wrs_raft::Ticket(0), payload: encode(session) })
         {
-            self.note_appended(SINCE);
+            self.note_appended(HANDOVER_SINCE);
         }
     }
 
     /// Applies the log entry at `index`. It may be a duplicate, or its session may have ended since.
     pub(super) fn apply_stopping(&mut self, index: u64, session: NodeSession) {
-        if self.require_version(SINCE) && self.members.node_of(session).is_some() {
+        if self.require_version(HANDOVER_SINCE) && self.members.node_of(session).is_some() {
             let change = NodeChange::Closed(session);
             self.dispatched = index;
             self.apply_node_change(&change);

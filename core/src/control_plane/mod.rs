@@ -112,12 +112,10 @@ use snapshot::Snapshots;
 use status::NotReadyLog;
 use transfer::Transfers;
 
-pub(crate) use codec::{APPS_SINCE, LEASE_KEY_SINCE, STORAGE_SINCE};
-pub use codec::{SCOPED_TOKENS_SINCE, UnsupportedChange, VERSION, VERSION_MIN};
+pub use codec::{UnsupportedChange, VERSION, VERSION_MIN};
 pub(crate) use directive::Directive;
 pub(crate) use directive::State;
 pub use directive::{NotReady, Part, StartError};
-pub(crate) use handover::{HISTORIES_SINCE, SINCE as HANDOVER_SINCE};
 pub use membership::VOTERS_MAX;
 pub use wire::{ControlMessage, Greeting, JoinRequest, Refusal};
 

@@ -32,17 +32,17 @@ use std::collections::BTreeSet;
 use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::{Input, SnapshotMeta};
 
-use super::HANDOVER_SINCE;
-use super::codec::{
-    APPS_SINCE, SCOPED_TOKENS_SINCE, STORAGE_SINCE, UPDATES_SINCE, VERSION, put_revocation, put_scoped_token,
-    read_revocation, read_scoped_token,
-};
+use super::codec::{VERSION, put_revocation, put_scoped_token, read_revocation, read_scoped_token};
 use super::{Cluster, Directive, State, storage_codec};
 use crate::auth::tokens::ScopedToken;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
+use crate::base::versions::{
+    APPS_SINCE, HANDOVER_SINCE, PRESENCE_STATE_SINCE, SCOPED_TOKENS_SINCE, SHARED_SINCE, STORAGE_SINCE, UPDATES_SINCE,
+    WEBHOOKS_SINCE,
+};
 use crate::model::catalogue::{Catalogue, Command};
-use crate::model::channel::{Channel, PRESENCE_STATE_SINCE, SHARED_SINCE};
+use crate::model::channel::Channel;
 use crate::model::members::Members;
 use crate::record::channel_codec::{
     base_version, put_attributes, put_channel, put_feed, put_revision, put_storage_settings, read_attributes,
@@ -305,7 +305,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
                 scoped_tokens.remove(&id);
                 last = None;
             }
-            HOOK if log_version >= hooks::SINCE => {
+            HOOK if log_version >= WEBHOOKS_SINCE => {
                 let of = hooks_by_channel.entry(last?).or_default();
                 of.insert(HookId(reader.u64()?), hooks::read_hook(&mut reader)?);
             }

@@ -52,8 +52,6 @@ pub(super) const PART: u8 = 23;
 /// A [`LinkMessage`](crate::peer_message::LinkMessage) without a sequence number. It overtakes reliable messages, and is lost if the
 /// connection breaks.
 pub(super) const URGENT: u8 = 24;
-/// The version that introduced [`PART`], [`URGENT`] and the window.
-pub(super) const PRIORITY_SINCE: u8 = 7;
 
 /// Bytes of a frame's checksum.
 const CHECKSUM_BYTES: usize = 4;

@@ -7,12 +7,13 @@ use bytes::{Bytes, BytesMut};
 
 use super::dials::{Attempt, ExpectedPeer};
 use super::fault::LinkFault;
-use super::frame::{self, ACK, Batch, Decoder, INTRODUCTION, PING, PONG, PRIORITY_SINCE, START, URGENT};
+use super::frame::{self, ACK, Batch, Decoder, INTRODUCTION, PING, PONG, START, URGENT};
 use super::hello::{Handshake, Introduction, PeerHello, VERSION};
 use super::reliable::{Inbox, Outbox};
 use super::window::Window;
 use crate::base::id::{ConnId, DialId};
 use crate::base::time::Time;
+use crate::base::versions::PRIORITY_SINCE;
 use crate::effect::{Actions, Effect};
 use crate::peer_message::LinkMessage;
 use crate::settings::Config;

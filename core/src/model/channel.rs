@@ -12,37 +12,11 @@ use super::pattern::Pattern;
 use crate::auth::admission::TokenHash;
 use crate::base::name::NAME_BYTES_MAX;
 use crate::base::random::Random;
+use crate::base::versions::{
+    APPS_SINCE, CONTROLS_SINCE, HISTORIES_SINCE, PRESENCE_STATE_SINCE, SHARED_SINCE, STORAGE_SINCE, TASKS_SINCE,
+    UPDATES_SINCE,
+};
 
-/// The cluster protocol version that introduced histories.
-const HISTORY_SINCE: u8 = 2;
-/// The version that introduced channel names, `presence`, `slow`, `sendBuffer` and revocations.
-pub(crate) const APPS_SINCE: u8 = 5;
-/// The version that introduced closable and durable channels.
-pub(crate) const STORAGE_SINCE: u8 = 6;
-/// The version that introduced changes of settings, quotas and feeds.
-pub(crate) const UPDATES_SINCE: u8 = 7;
-/// The version that introduced the management of tasks, groups and push delivery.
-pub(crate) const TASKS_SINCE: u8 = 7;
-/// The version that can list, cancel and retry the tasks of one group.
-pub(crate) const GROUP_FILTERS_SINCE: u8 = 8;
-/// The version that introduced `presenceState`.
-pub(crate) const PRESENCE_STATE_SINCE: u8 = 7;
-/// The version that introduced shared channels.
-pub(crate) const SHARED_SINCE: u8 = 7;
-/// The version that introduced changes of `presence`, `presenceState` and `closable`.
-pub(crate) const FEATURE_UPDATES_SINCE: u8 = 8;
-/// The protocol version that stores a batch with a key for each message, and a feed's records together with their messages.
-pub(crate) const APPEND_OPTIONS_SINCE: u8 = 8;
-/// The version that introduced the records of publishers.
-pub(crate) const RECORDS_SINCE: u8 = 9;
-/// The version that introduced pauses, limits on leases, replacements, schedules and totals.
-pub(crate) const CONTROLS_SINCE: u8 = 10;
-/// The version that introduced storage format 5, with lost leases, schedules by their names, and the records of tasks.
-pub(crate) const FORMAT_5_SINCE: u8 = 11;
-/// The version that introduced storage format 6, which changes how records are evicted, and tracks the failures of a queue.
-pub(crate) const FORMAT_6_SINCE: u8 = 12;
-/// The version that introduced a cap on the bytes of a page.
-pub(crate) const PAGE_CAPS_SINCE: u8 = 12;
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// The longest `keep` of a work queue, in milliseconds.
@@ -266,7 +240,7 @@ impl Channel {
     /// Add each new setting here: any value but its default needs the version that introduced it.
     pub(crate) fn since(&self) -> u8 {
         let needs = [
-            (self.history.is_some(), HISTORY_SINCE),
+            (self.history.is_some(), HISTORIES_SINCE),
             (
                 self.name.is_some() || self.presence || self.slow != Slow::Close || self.send_buffer.is_some(),
                 APPS_SINCE,
@@ -283,7 +257,7 @@ impl Channel {
 
     /// Whether it has no name, and no settings but a client limit, a timeout and a history in memory.
     pub(crate) fn is_basic(&self) -> bool {
-        self.since() <= HISTORY_SINCE
+        self.since() <= HISTORIES_SINCE
     }
 
     /// Whether both are revisions of one channel. An id alone does not show that, because ids are reused.

@@ -6,9 +6,6 @@ use super::name::ChannelName;
 use crate::auth::pattern_map::PatternMap;
 use crate::base::id::{NodeSession, ShardId};
 
-/// The cluster protocol version that introduced wildcards.
-pub(crate) const WILDCARDS_SINCE: u8 = 7;
-
 /// The shards and nodes that have subscribers of one pattern.
 #[derive(Clone)]
 pub(crate) struct Interest {

@@ -7,11 +7,6 @@ use super::field::{QUEUE_OVERHEAD, Tagged, struct_fields};
 use crate::base::id::{ChannelId, ClientId, ShardId};
 use crate::base::time::Time;
 
-/// The first protocol version with [`Unicast::Usage`](super::Unicast::Usage).
-pub(crate) const USAGE_SINCE: u8 = 6;
-/// The first protocol version with [`Unicast::Fence`](super::Unicast::Fence).
-pub(crate) const FENCES_SINCE: u8 = 12;
-
 /// Where a channel has subscribers, as seen from one shard.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Route {

@@ -7,9 +7,6 @@ use crate::auth::identity::Identity;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 
-/// The first protocol version with [`Unicast::Recheck`](super::Unicast::Recheck).
-pub(crate) const RECHECKS_SINCE: u8 = 7;
-
 /// One channel of a question.
 #[derive(Clone, Debug)]
 pub(crate) struct Query {

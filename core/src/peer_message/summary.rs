@@ -2,9 +2,6 @@
 
 use super::field::struct_fields;
 
-/// The first protocol version with [`Unicast::Summary`](super::Unicast::Summary).
-pub(crate) const SUMMARY_SINCE: u8 = 7;
-
 /// A node's release, and digests of the settings that must be the same on all nodes. A digest is 0 if the feature is not used.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct NodeSummary {

@@ -6,9 +6,6 @@ use super::fields::{Reader, put_blob, put_option};
 use crate::base::cursor::{Cursor, LogId};
 use crate::webhook::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookChange, HookId, Key, Url};
 
-/// The protocol version that introduced webhooks.
-pub(crate) const SINCE: u8 = 2;
-
 const CREATE: u8 = 0;
 const REPLACE: u8 = 1;
 const DELETE: u8 = 2;

@@ -4,12 +4,12 @@ use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
 use crate::auth::tokens::Permissions;
 use crate::base::id::ConnId;
+use crate::base::versions::PRESENCE_STATE_SINCE;
 use crate::broker::Broker;
 use crate::broker::access::rights::{Hold, Holder};
 use crate::broker::bus::interface::Key;
 use crate::broker::router::Sender;
 use crate::context::Cx;
-use crate::model::channel::PRESENCE_STATE_SINCE;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::presence_state::{MemberId, StateError, StateValue};
 

@@ -6,6 +6,7 @@ use crate::auth::grant::Grant;
 use crate::auth::tokens::Only;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
+use crate::base::versions::{APPEND_OPTIONS_SINCE, FORMAT_6_SINCE, RECORDS_SINCE};
 use crate::broker::access::quotas::{self, Headroom};
 use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::clients::publishes;
@@ -16,7 +17,6 @@ use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::codec::payload::Payload;
 use crate::context::Cx;
-use crate::model::channel::{APPEND_OPTIONS_SINCE, FORMAT_6_SINCE, RECORDS_SINCE};
 use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
 

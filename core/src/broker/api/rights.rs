@@ -8,12 +8,12 @@ use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
 use crate::auth::tokens::Permissions;
 use crate::base::id::{ChannelId, ConnId};
+use crate::base::versions::RECHECKS_SINCE;
 use crate::broker::Broker;
 use crate::broker::access::rights::{Hold, Holder};
 use crate::broker::bus::interface::{Key, Tag};
 use crate::context::Cx;
 use crate::model::name::{ChannelName, ChannelRef};
-use crate::peer_message::rights::RECHECKS_SINCE;
 use crate::users::authorization::{self, Decision};
 use crate::users::{Access, Principal};
 

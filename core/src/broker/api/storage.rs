@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use crate::base::id::ChannelId;
+use crate::base::versions::{CONTROLS_SINCE, FORMAT_5_SINCE, GROUP_FILTERS_SINCE, TASKS_SINCE};
 use crate::broker::Broker;
 use crate::broker::bus::calls::Caller;
 use crate::broker::bus::interface::{ShardAddr, Tag};
 use crate::broker::consumers::webhooks::log::DeliveryEvent;
 use crate::context::Cx;
-use crate::model::channel::{CONTROLS_SINCE, FORMAT_5_SINCE, GROUP_FILTERS_SINCE, TASKS_SINCE};
 use crate::model::storage::{Overview, StorageRequest};
 use crate::peer_message::{HookState, LinkMessage, Ticket};
 use crate::users::schedules::Schedules;

@@ -18,11 +18,12 @@ use super::fence_requests::{KnownUse, merge};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
 use crate::base::time::{Time, earlier};
+use crate::base::versions::FENCES_SINCE;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::fences::{Cause, Fenced};
 use crate::broker::bus::{Bus, Deferred, Timer};
 use crate::model::catalogue::{Command, Outcome, Removal};
-use crate::peer_message::directory::{FENCES_SINCE, LocalUse};
+use crate::peer_message::directory::LocalUse;
 use crate::peer_message::{Tally, Ticket, Unicast};
 use crate::telemetry::event::Event;
 

@@ -5,8 +5,9 @@
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{FIRST_SHARD, NodeSession};
+use crate::base::versions::SUMMARY_SINCE;
 use crate::broker::bus::Bus;
-use crate::peer_message::summary::{NodeSummary, SUMMARY_SINCE};
+use crate::peer_message::summary::NodeSummary;
 use crate::peer_message::{Message, Unicast};
 use crate::settings::VERSION;
 use crate::telemetry::event::Event;

@@ -7,10 +7,11 @@ use std::time::Duration;
 use crate::base::allowance::next_iteration;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::{Time, earlier};
+use crate::base::versions::USAGE_SINCE;
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::router::registrations::Registrations;
 use crate::broker::router::table::{ChannelEntry, InterestState};
-use crate::peer_message::directory::{DirectoryMessage, USAGE_SINCE, Usage};
+use crate::peer_message::directory::{DirectoryMessage, Usage};
 use crate::peer_message::{LinkMessage, Message, PeerId, Unicast};
 
 /// How long a report waits for others. The manual allows 250 ms until it has arrived.

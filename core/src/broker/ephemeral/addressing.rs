@@ -1,6 +1,7 @@
 //! Finds the shards that messages about ephemeral channels go to.
 
 use crate::base::id::{ChannelId, ConnId, NodeSession, ShardId};
+use crate::base::versions::EPHEMERAL_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::router::owner::owner_shard;
@@ -8,12 +9,9 @@ use crate::model::members::Members;
 use crate::peer_message::directory::{Relay, Relayed};
 use crate::peer_message::ephemeral::EphemeralBroadcast;
 
-/// The first protocol version with these messages.
-pub(super) const SINCE: u8 = 3;
-
 /// Every live node that supports ephemeral channels, and its number of shards.
 pub(crate) fn nodes(members: &Members) -> impl Iterator<Item = (NodeSession, u16)> {
-    let members = members.iter().filter(|(_, member)| member.version >= SINCE);
+    let members = members.iter().filter(|(_, member)| member.version >= EPHEMERAL_SINCE);
     members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))))
 }
 

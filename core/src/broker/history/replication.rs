@@ -12,7 +12,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
-use crate::control_plane::{HANDOVER_SINCE, HISTORIES_SINCE};
+use crate::base::versions::{HANDOVER_SINCE, HISTORIES_SINCE};
 use crate::model::members::Members;
 
 /// Older nodes do not report. Their transfers count as finished when this node has seen none for this long.

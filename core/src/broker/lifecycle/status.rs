@@ -2,9 +2,9 @@
 
 use crate::base::id::NodeId;
 use crate::base::time::Time;
+use crate::base::versions::APPS_SINCE;
 use crate::broker::Broker;
 use crate::context::Cx;
-use crate::control_plane::APPS_SINCE;
 use crate::telemetry::metrics::Gauge;
 
 impl Broker {

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
+use crate::base::versions::APPS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::directory::{known_route, shards_in};
 use crate::broker::store;
-use crate::control_plane::APPS_SINCE;
 use crate::model::presence::Attendee;
 use crate::model::presence_state::State;
 use crate::model::row_set::{RowSet, StoredRow, after_key};

@@ -8,6 +8,7 @@ use wrs_storage::protocol::{GroupRun, StrictKeys};
 use super::{Router, Sender};
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
+use crate::base::versions::{APPEND_OPTIONS_SINCE, RECORDS_SINCE};
 use crate::broker::history::Batch;
 use crate::broker::history::request::{StoreRequest, TaskOptions};
 use crate::broker::history::stream_end::outcome_unknown;
@@ -17,7 +18,6 @@ use crate::codec::encoding::{Encoding, Place};
 use crate::codec::trace::TraceContext;
 use crate::codec::{frame, meta};
 use crate::effect::{Actions, Effect};
-use crate::model::channel::{APPEND_OPTIONS_SINCE, RECORDS_SINCE};
 use crate::peer_message::{LinkMessage, NodeCommand, Put};
 use crate::telemetry::metrics::Counter;
 

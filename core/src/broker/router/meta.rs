@@ -56,10 +56,10 @@ mod tests {
     use super::*;
     use crate::base::cursor::{Cursor, LogId, Since};
     use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, NodeId, NodeSession};
+    use crate::base::versions::APPS_SINCE;
     use crate::broker::history::{HistoryLog, Origin};
     use crate::broker::router::membership::Membership;
     use crate::codec::frame::OpCode;
-    use crate::control_plane::APPS_SINCE;
     use crate::model::members::{Member, NodeChange};
     use crate::peer_message::{
         AssignedBatch, AssignedMessage, LinkMessage, Live, PeerId, Put, ReplicatedBatch, Ticket, Wanted,

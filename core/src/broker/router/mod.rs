@@ -35,6 +35,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::base::id::{ChannelId, ClientId, ConnId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::Time;
+use crate::base::versions::APPS_SINCE;
 use crate::broker::history::Outgoing;
 use crate::broker::history::request::StoreRequest;
 use crate::broker::router::assignments::Assignments;
@@ -48,7 +49,6 @@ use crate::codec::frame;
 use crate::codec::message::Kind;
 use crate::codec::meta::strip;
 use crate::codec::payload::{Gathered, Payload};
-use crate::control_plane::APPS_SINCE;
 use crate::effect::{Actions, Effect};
 use crate::model::pattern::To;
 use crate::model::pattern::envelope::{self, Envelope};

@@ -6,14 +6,14 @@
 use super::{HistoryStore, Kind, finish_append, open, refusal_by_feed};
 use crate::auth::account::Account;
 use crate::base::id::ChannelId;
+use crate::base::versions::{LEASE_KEY_SINCE, RECORDS_SINCE, UPDATES_SINCE};
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::event::StoreEvent;
 use crate::broker::history::request::{Read, StoreRequest, TaskOptions};
-use crate::control_plane::codec::LEASE_KEY_SINCE;
 use crate::model::catalogue::Catalogue;
-use crate::model::channel::{Channel, RECORDS_SINCE, UPDATES_SINCE};
+use crate::model::channel::Channel;
 use crate::model::leases::Leases;
 use crate::peer_message::engine::OpenCaller;
 use crate::peer_message::{LinkMessage, Question, Ticket, Unicast};

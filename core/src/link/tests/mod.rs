@@ -11,6 +11,7 @@ use proptest::prelude::*;
 
 use super::frame::PING;
 use super::*;
+use crate::base::versions::PRIORITY_SINCE;
 use crate::settings::PROTOCOL;
 use crate::telemetry::event::LogEvent;
 use harness::{Harness, address, introduction, links, session};
@@ -523,7 +524,7 @@ fn output_to_a_peer_that_does_not_read_is_bounded() {
 
 #[test]
 fn best_effort_and_urgent_messages_overtake_large_ones_unless_the_peer_is_older() {
-    for (newest, overtakes) in [(PROTOCOL, true), (frame::PRIORITY_SINCE - 1, false)] {
+    for (newest, overtakes) in [(PROTOCOL, true), (PRIORITY_SINCE - 1, false)] {
         let mut older = links(2, "secret");
         older.versions.newest = newest;
         let mut harness = Harness::with(vec![links(1, "secret"), older], 1);

@@ -9,7 +9,7 @@ use crate::api::Response;
 use crate::api::inspection::ChannelFilter;
 use crate::api::problem::Problem;
 use crate::base::id::ChannelId;
-use crate::model::channel::UPDATES_SINCE;
+use crate::base::versions::UPDATES_SINCE;
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::protocol::io::Io;
 use crate::transport::http1::StreamId;

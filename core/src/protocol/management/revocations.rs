@@ -12,7 +12,7 @@ use crate::api::revocations::{RevocationCall, RevocationList, RevocationRow, Rev
 use crate::api::{RETRY_AFTER, Response};
 use crate::base::error_code::ErrorCode;
 use crate::base::time::Time;
-use crate::control_plane::APPS_SINCE;
+use crate::base::versions::APPS_SINCE;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::revocations::{FOREVER, REVOCATIONS_MAX, Revocation};
 use crate::protocol::io::Io;

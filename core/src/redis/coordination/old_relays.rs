@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
-use crate::model::channel::RECORDS_SINCE;
+use crate::base::versions::RECORDS_SINCE;
 use crate::redis::state::context::Context;
 use crate::telemetry::event::Event;
 

@@ -27,6 +27,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::base::name::{ChannelName, SEPARATOR};
 use crate::base::time::{Time, earlier};
+use crate::base::versions::WILDCARDS_SINCE;
 use crate::broker::bus::interface::{
     AdapterId, Batch, Key, MatchedContent, MatchedItem, Notification, Publication, ShardAddr, Tag, WildcardEvent,
     WildcardRefusal,
@@ -38,7 +39,7 @@ use crate::broker::history::page::StoredBatch;
 use crate::broker::history::stream_end::take_end_of_batch;
 use crate::broker::store::HistoryStore;
 use crate::client_memory::Charge;
-use crate::model::wildcard_table::{WILDCARDS_SINCE, WildcardTable};
+use crate::model::wildcard_table::WildcardTable;
 use crate::peer_message::wildcards::{Matched, Origin, WildcardCommand, WildcardMessage};
 use crate::peer_message::{NodeCommand, PeerId};
 use backlog::Backlog;

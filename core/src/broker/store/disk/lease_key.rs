@@ -6,11 +6,12 @@
 
 use wrs_storage::protocol::{LeaseKey, Operation, Request};
 
+use crate::base::versions::{
+    APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, LEASE_KEY_SINCE, RECORDS_SINCE,
+};
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::{ControlRequests, Proposer};
-use crate::control_plane::LEASE_KEY_SINCE;
 use crate::model::catalogue::Command;
-use crate::model::channel::{APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, RECORDS_SINCE};
 use crate::model::storage::StorageCommand;
 
 /// The requests for the formats that only work queues and changed histories need, each with its protocol version. The newest is first.

@@ -8,6 +8,7 @@ use wrs_storage::protocol::{
 
 use crate::auth::account::digest;
 use crate::base::id::ChannelId;
+use crate::base::versions::{FORMAT_5_SINCE, UPDATES_SINCE};
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
 use crate::broker::history::request::TaskOptions;
@@ -16,7 +17,7 @@ use crate::codec::frame;
 use crate::codec::source::Source;
 use crate::codec::trace::TraceContext;
 use crate::model::catalogue::Catalogue;
-use crate::model::channel::{FORMAT_5_SINCE, QueueSettings, UPDATES_SINCE};
+use crate::model::channel::QueueSettings;
 
 /// The largest closing message that a namespace accepts beyond its `maxStorage`.
 const EXEMPT_CLOSE_BYTES_MAX: usize = 1024;

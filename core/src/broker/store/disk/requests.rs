@@ -9,6 +9,9 @@ use wrs_storage::protocol::{
 
 use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations, records};
 use crate::base::id::ChannelId;
+use crate::base::versions::{
+    APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, RECORDS_SINCE, TASKS_SINCE,
+};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Tag;
 use crate::broker::history::event::StoreEvent;
@@ -17,9 +20,6 @@ use crate::broker::history::stream_end::refusal;
 use crate::broker::history::{Batch, NumberedBatch};
 use crate::broker::store::{convert, finish_append};
 use crate::codec::batch_keys::BatchKeys;
-use crate::model::channel::{
-    APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, RECORDS_SINCE, TASKS_SINCE,
-};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::peer_message::Ticket;
 

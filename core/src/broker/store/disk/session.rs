@@ -18,6 +18,7 @@ use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::NodeSession;
 use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
+use crate::base::versions::BATCHES_SINCE;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 
 /// How long a request waits for a leader. An election takes less.
@@ -34,8 +35,6 @@ const BATCH_WRITES_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// How often a shard that uses queues tells the leader the time of day.
 const CLOCK_REPORT_INTERVAL_MS: u64 = 1_000;
-/// The protocol version that introduced [`Input::Writes`].
-const BATCHES_SINCE: u8 = 9;
 
 #[derive(Debug)]
 struct PendingWrite<W> {

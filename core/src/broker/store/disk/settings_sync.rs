@@ -10,8 +10,8 @@ use wrs_storage::protocol::{ChannelKey, Leadership, Operation};
 
 use super::operations;
 use crate::base::id::ChannelId;
+use crate::base::versions::FORMAT_5_SINCE;
 use crate::broker::bus::Bus;
-use crate::model::channel::FORMAT_5_SINCE;
 
 /// The most writes without a result, and the most channels that one step examines.
 const STEP: usize = 1_024;

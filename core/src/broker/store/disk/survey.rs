@@ -8,9 +8,9 @@ use wrs_storage::protocol::{ChannelKey, QueueCounts, QueueStats, Request, Respon
 use super::CHECK_INTERVAL;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
+use crate::base::versions::TASKS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{BrokerEvent, QueueEvent};
-use crate::model::channel::TASKS_SINCE;
 use crate::telemetry::metrics::QueueMetrics;
 
 /// The most durable channels that one step examines.

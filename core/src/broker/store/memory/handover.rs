@@ -6,12 +6,12 @@ use super::Memory;
 use super::consumers::has_consumers;
 use crate::base::cursor::LogId;
 use crate::base::id::ChannelId;
+use crate::base::versions::RECORDS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::history::event::StoreEvent;
 use crate::broker::history::{HistoryLog, Keys, Move, PrimaryState, Stage};
 use crate::codec::frame;
-use crate::model::channel::RECORDS_SINCE;
 use crate::peer_message::records::RecordsPart;
 use crate::peer_message::{LinkMessage, Piece, Unicast};
 

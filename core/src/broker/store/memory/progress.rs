@@ -6,10 +6,10 @@ use super::Memory;
 use crate::base::allowance::next_iteration;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::base::time::Time;
+use crate::base::versions::HANDOVER_SINCE;
 use crate::broker::bus::interface::{ControlRequest, ShardAddr};
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::{ReportedLogs, ShardReplication};
-use crate::control_plane::HANDOVER_SINCE;
 use crate::peer_message::HistoryNotice;
 
 /// Histories that one shard moves at a time, as a multiple of the channels in one chunk of a list. All their messages pass

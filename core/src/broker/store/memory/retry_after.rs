@@ -8,9 +8,9 @@ use std::time::Duration;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
+use crate::base::versions::STORAGE_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
-use crate::control_plane::STORAGE_SINCE;
 use crate::peer_message::{Unicast, WebhookWait};
 use crate::webhook::{HookId, RETRY_AFTER_MAX};
 
