@@ -350,9 +350,7 @@ impl Conf {
         if change.leaves_joint() {
             self.leave_joint()
         } else if let Some(auto_leave) = change.enters_joint() {
-            if mutant!(JumpsWithoutJoint) {
-                return Changer::new(self, index).apply(&change.changes);
-            }
+            // If several voters changed in one step, the old and the new majority might not overlap.
             self.enter_joint(auto_leave, &change.changes, index)
         } else {
             self.simple(&change.changes, index)

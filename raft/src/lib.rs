@@ -177,8 +177,6 @@
 //!
 //! `tests/README.md` lists the regression tests for bugs that other Raft libraries have shipped.
 #![forbid(unsafe_code)]
-// A mutant's condition is kept separate from the condition that it breaks, even where the two could be simplified.
-#![allow(clippy::nonminimal_bool)]
 
 #[macro_use]
 pub mod mutant;

@@ -280,13 +280,12 @@ impl Log {
             self.conf_changes.pop_back();
         }
         self.last = from - 1;
-        if !mutant!(CutKeepsStable) {
-            self.stable = self.stable.min(self.last);
-        }
-        if !mutant!(CutKeepsWritten) {
-            self.written = self.written.min(self.last);
-        }
-        for write in self.writes.iter_mut().filter(|_| !mutant!(CutKeepsMarks)) {
+
+        // The entries that replace the removed ones need a write of their own. No earlier write makes them durable,
+        // whether it has completed or is still in progress.
+        self.stable = self.stable.min(self.last);
+        self.written = self.written.min(self.last);
+        for write in &mut self.writes {
             write.upto = write.upto.min(self.last);
         }
     }
@@ -305,29 +304,24 @@ impl Log {
         prev: EntryId,
         entries: Entries,
     ) -> Result<Option<(Index, Option<Index>)>, Fatal> {
-        if !(self.matches(prev) || mutant!(SkipsPrevTerm) && prev.index <= self.last && prev.index > self.base.index) {
+        // Two logs that have the same term at an index are identical up to it (paper, section 5.3).
+        if !self.matches(prev) {
             return Ok(None);
         }
         if entries.is_empty() {
             return Ok(Some((prev.index, None)));
         }
+
         let matched = prev.index + entries.len() as u64;
         // Entries that start after the last one cannot be duplicates.
         let known = if prev.index == self.last {
             0
         } else {
-            entries
-                .iter()
-                .take_while(|entry| {
-                    self.matches(EntryId { term: entry.term, index: entry.index })
-                        || mutant!(KeepsConflicts) && entry.index <= self.last
-                })
-                .count()
+            entries.iter().take_while(|entry| self.matches(EntryId { term: entry.term, index: entry.index })).count()
         };
         let fresh = if known == 0 { entries } else { entries.narrowed(known, entries.len()) };
-        if mutant!(TruncatesOnMatch) && matched < self.last && matched >= self.committed {
-            self.truncate(matched + 1);
-        }
+
+        // Only a conflict truncates the log. A delayed append must not remove later entries that were acknowledged.
         let Some(first) = fresh.first().map(|entry| entry.index) else { return Ok(Some((matched, None))) };
         if first <= self.committed {
             return Err(Fatal::Diverged { index: first });
@@ -357,9 +351,7 @@ impl Log {
     /// Advances a leader's commit index. Only an entry of its own term is committed by counting replicas (paper, figure
     /// 8).
     pub(crate) fn maybe_commit(&mut self, at: EntryId) -> bool {
-        let commits = at.term != 0
-            && at.index > self.committed
-            && (self.matches(at) || mutant!(CommitsOldTerms) && at.index <= self.last);
+        let commits = at.term != 0 && at.index > self.committed && self.matches(at);
         if commits {
             self.committed = at.index;
         }
@@ -470,7 +462,7 @@ impl Log {
     // Applying.
 
     fn appliable(&self, before_persisted: bool) -> Index {
-        if before_persisted || mutant!(AppliesUnwritten) { self.committed } else { self.committed.min(self.stable) }
+        if before_persisted { self.committed } else { self.committed.min(self.stable) }
     }
 
     /// Whether committed entries are ready to be emitted for applying.
@@ -653,15 +645,12 @@ impl Log {
 
     /// Discards the entries up to `upto`, as far as they are applied and stable. Returns false if nothing changed.
     pub(crate) fn compact(&mut self, upto: Index) -> bool {
-        let upto = if mutant!(CompactsUnapplied) {
-            (upto + 2).min(self.last)
-        } else {
-            upto.min(self.applied).min(self.stable)
-        };
+        let upto = upto.min(self.applied).min(self.stable);
         if upto <= self.base.index {
             return false;
         }
         let Some(term) = self.term(upto) else { return false };
+
         while let Some(run) = self.runs.front_mut() {
             let first = run.first_index();
             if first > upto {
@@ -676,6 +665,7 @@ impl Log {
             }
             self.runs.pop_front();
         }
+
         while self.terms.get(1).is_some_and(|run| run.index <= upto + 1) {
             self.terms.pop_front();
         }

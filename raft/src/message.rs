@@ -204,13 +204,14 @@ impl Body {
     /// crash lost those, the granted votes could count for a second candidacy in the same term.
     #[inline]
     pub(crate) fn needs_durable_state(&self) -> bool {
-        match self {
-            Body::Vote { .. } => !mutant!(AsksBeforeDurable),
-            Body::VoteReply { .. } => !mutant!(VotesBeforeDurable),
-            Body::Appended { .. } => !mutant!(AcksBeforeDurable),
-            Body::Rejected { .. } | Body::PreVoteReply { .. } => true,
-            _ => false,
-        }
+        matches!(
+            self,
+            Body::Vote { .. }
+                | Body::VoteReply { .. }
+                | Body::PreVoteReply { .. }
+                | Body::Appended { .. }
+                | Body::Rejected { .. }
+        )
     }
 
     /// Whether this message carries no term.

@@ -192,7 +192,7 @@ impl Progress {
         if index <= self.matched {
             return false;
         }
-        self.matched = if mutant!(BelievesNext) { index.max(self.next.saturating_sub(1)) } else { index };
+        self.matched = index;
         self.next = self.next.max(index + 1);
         self.paused = false;
         self.widen();
@@ -210,23 +210,18 @@ impl Progress {
             self.sent_commit = self.sent_commit.min(self.matched);
             return true;
         }
+
         if self.next != rejected.saturating_add(1) {
             return false;
         }
-        self.next = if mutant!(NeverStepsBack) {
-            rejected + 1
-        } else {
-            rejected.min(hint.saturating_add(1)).max(self.matched + 1)
-        };
+        self.next = rejected.min(hint.saturating_add(1)).max(self.matched + 1);
         self.sent_commit = self.sent_commit.min(self.next - 1);
         self.paused = false;
         true
     }
 
     pub(crate) fn free_inflights(&mut self, index: Index) {
-        if !mutant!(WindowNeverFrees) {
-            self.inflights.free_to(index);
-        }
+        self.inflights.free_to(index);
     }
 
     /// Whether appends to the peer are paused.

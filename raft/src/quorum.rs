@@ -29,12 +29,14 @@ pub fn committed(voters: &[NodeId], acked: impl Fn(NodeId) -> Option<Index>) -> 
     if count == 0 {
         return Index::MAX;
     }
+
     // Fast path for the common group size: the median of three.
     if let [a, b, c] = voters {
         let index = |node: &NodeId| acked(*node).unwrap_or(0);
         let (a, b, c) = (index(a), index(b), index(c));
         return a.max(b).min(a.min(b).max(c));
     }
+
     let mut stack = [0; STACK_VOTERS];
     let mut heap = Vec::new();
     let indexes = match stack.get_mut(..count) {
@@ -48,18 +50,18 @@ pub fn committed(voters: &[NodeId], acked: impl Fn(NodeId) -> Option<Index>) -> 
         *slot = acked(*voter).unwrap_or(0);
     }
     indexes.sort_unstable();
+
     // In ascending order, pick the highest element that a majority has reached.
-    indexes
-        .get(if mutant!(CommitsWithMinority) { count - count.div_ceil(2) } else { count - (count / 2 + 1) })
-        .copied()
-        .unwrap_or(0)
+    let quorum = count / 2 + 1;
+    indexes.get(count - quorum).copied().unwrap_or(0)
 }
 
 /// Tallies the votes of one majority. `vote` returns a voter's response, or `None` if it has not responded.
 ///
 /// An empty set of voters wins.
 pub fn vote(voters: &[NodeId], vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
-    let (mut yes, mut missing) = (0, 0);
+    let mut yes = 0;
+    let mut missing = 0;
     for voter in voters {
         match vote(*voter) {
             Some(true) => yes += 1,
@@ -67,7 +69,8 @@ pub fn vote(voters: &[NodeId], vote: impl Fn(NodeId) -> Option<bool>) -> VoteRes
             None => missing += 1,
         }
     }
-    let quorum = if mutant!(ElectedByHalf) { voters.len().div_ceil(2) } else { voters.len() / 2 + 1 };
+
+    let quorum = voters.len() / 2 + 1;
     if voters.is_empty() || yes >= quorum {
         VoteResult::Won
     } else if yes + missing >= quorum {
@@ -80,9 +83,6 @@ pub fn vote(voters: &[NodeId], vote: impl Fn(NodeId) -> Option<bool>) -> VoteRes
 /// [`committed`] under both majorities of a joint configuration.
 #[inline]
 pub fn joint_committed(incoming: &[NodeId], outgoing: &[NodeId], acked: impl Fn(NodeId) -> Option<Index>) -> Index {
-    if mutant!(JointCommitsByIncoming) {
-        return committed(incoming, &acked);
-    }
     let index = committed(incoming, &acked);
     if outgoing.is_empty() { index } else { index.min(committed(outgoing, &acked)) }
 }
@@ -90,7 +90,6 @@ pub fn joint_committed(incoming: &[NodeId], outgoing: &[NodeId], acked: impl Fn(
 /// [`vote`] under both majorities of a joint configuration: lost if either is lost, won if both are won.
 pub fn joint_vote(incoming: &[NodeId], outgoing: &[NodeId], response: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     match (vote(incoming, &response), vote(outgoing, &response)) {
-        (VoteResult::Won, _) if mutant!(JointVoteByIncoming) => VoteResult::Won,
         (VoteResult::Won, VoteResult::Won) => VoteResult::Won,
         (VoteResult::Lost, _) | (_, VoteResult::Lost) => VoteResult::Lost,
         (VoteResult::Pending, _) | (_, VoteResult::Pending) => VoteResult::Pending,

@@ -133,9 +133,6 @@ impl Outgoing {
 
     /// Handles an acknowledgement of all bytes before `offset`. The offset decreases if the receiver has restarted.
     pub fn wanted(&mut self, offset: u64) {
-        if mutant!(SenderNeverGoesBack) && offset < self.have {
-            return;
-        }
         if offset <= self.id.bytes && (offset != self.have || self.id.bytes == 0) {
             self.have = offset;
             self.sent = None;
@@ -148,8 +145,7 @@ impl Outgoing {
     /// Whether the receiver has everything.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        let have = if mutant!(SenderDoneEarly) { self.have.saturating_add(self.chunk_bytes) } else { self.have };
-        have >= self.id.bytes && (self.id.bytes > 0 || self.have == u64::MAX)
+        self.have >= self.id.bytes && (self.id.bytes > 0 || self.have == u64::MAX)
     }
 }
 
@@ -188,12 +184,12 @@ impl Incoming {
     /// length but the wrong checksum is discarded, because a crash may have left holes in it.
     #[must_use]
     pub fn resume(id: SnapshotId, prefix: &[u8]) -> Incoming {
-        let (have, checksum) = (prefix.len() as u64, crc32c(CRC_START, prefix));
-        let torn = have == id.bytes && checksum != id.checksum && !mutant!(ResumeTrustsLength);
+        let have = prefix.len() as u64;
+        let checksum = crc32c(CRC_START, prefix);
+        let torn = have == id.bytes && checksum != id.checksum;
         if have > id.bytes || torn {
             return Incoming::new(id);
         }
-        let have = if mutant!(ResumesTooFar) { (have + 1).min(id.bytes) } else { have };
         Incoming { id, have, checksum }
     }
 
@@ -211,15 +207,17 @@ impl Incoming {
 
     /// Handles a chunk of this snapshot.
     pub fn receive(&mut self, offset: u64, checksum: u32, bytes: Bytes) -> Received {
-        if crc32c(CRC_START, &bytes) != checksum && !mutant!(ChunksUnchecked) {
+        if crc32c(CRC_START, &bytes) != checksum {
             return Received::Damaged;
         }
         let end = offset.saturating_add(bytes.len() as u64);
-        if (offset != self.have && !mutant!(TakesAnyOffset)) || end > self.id.bytes || bytes.is_empty() {
+        if offset != self.have || end > self.id.bytes || bytes.is_empty() {
             return Received::Nothing;
         }
+
+        // Intact chunks do not prove an intact snapshot, because the prefix from before a restart may be damaged.
         let whole = crc32c(self.checksum, &bytes);
-        if end == self.id.bytes && whole != self.id.checksum && !mutant!(WholeUnchecked) {
+        if end == self.id.bytes && whole != self.id.checksum {
             *self = Incoming::new(self.id);
             return Received::Damaged;
         }
@@ -231,6 +229,6 @@ impl Incoming {
     /// Whether the whole snapshot has arrived and matches its checksum.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.have == self.id.bytes && (self.checksum == self.id.checksum || mutant!(WholeUnchecked))
+        self.have == self.id.bytes && self.checksum == self.id.checksum
     }
 }

@@ -42,7 +42,7 @@ impl Raft {
     fn tick_leader(&mut self) {
         if self.now.since(self.election_since) >= self.config.election_timeout {
             self.election_since = self.now;
-            if self.config.check_quorum && !mutant!(NeverChecksQuorum) {
+            if self.config.check_quorum {
                 self.check_quorum();
             }
             // Abort a leadership transfer that has not completed within an election timeout.
@@ -54,7 +54,8 @@ impl Raft {
         }
     }
 
-    /// Steps down if no quorum has responded within an election timeout (dissertation, section 6.2).
+    /// Steps down if no quorum has responded within an election timeout (dissertation, section 6.2). Otherwise a leader
+    /// that can send but not receive would keep its followers from electing another.
     fn check_quorum(&mut self) {
         let id = self.config.id;
         let active = |node| {
@@ -86,18 +87,14 @@ impl Raft {
     /// Returns whether this node may become leader: it is a voter with the expected incarnation, and is not persisting
     /// a snapshot.
     pub(super) fn promotable(&self) -> bool {
-        let voter =
-            self.progress.get(self.config.id).is_some_and(|progress| !progress.learner || mutant!(LearnersCampaign));
+        let voter = self.progress.get(self.config.id).is_some_and(|progress| !progress.learner);
         voter && self.log.pending_snapshot().is_none() && !self.has_wrong_incarnation()
     }
 
     /// Starts a campaign if this node is allowed to. It is not while a committed membership change is unapplied,
     /// because former voters could elect it under the old configuration.
     pub(super) fn try_campaign(&mut self, campaign: Campaign) -> Result<(), Ignored> {
-        if self.role == Role::Leader
-            || !self.promotable()
-            || (self.log.has_unapplied_conf() && !mutant!(CampaignsWithUnappliedChange))
-        {
+        if self.role == Role::Leader || !self.promotable() || self.log.has_unapplied_conf() {
             return Err(Ignored::NotNow);
         }
         self.campaign(campaign);
@@ -183,11 +180,12 @@ impl Raft {
         if !transfer && self.has_promised() {
             return Err(Ignored::LeaderAlive);
         }
-        // Learners vote too, because the candidate may know of their promotion before they do.
-        let free = (self.vote.is_none() || mutant!(VotesTwice)) && self.leader.is_none() && self.may_vote();
-        let granted = (self.vote == Some(from) || free)
-            && !(mutant!(LearnersRefuseVotes) && self.conf.is_learner(self.config.id))
-            && (self.log.is_up_to_date(last) || mutant!(VotesForShorterLogs));
+
+        // A node votes for only one candidate per term, so that a term has at most one leader. Learners vote too,
+        // because the candidate may know of their promotion before they do.
+        let free = self.vote.is_none() && self.leader.is_none() && self.may_vote();
+        // A candidate whose log is behind this one may lack committed entries.
+        let granted = (self.vote == Some(from) || free) && self.log.is_up_to_date(last);
         if granted {
             self.election_since = self.now;
             self.vote = Some(from);
@@ -227,7 +225,7 @@ impl Raft {
     /// lagging member may still use a configuration in which the two form a quorum. A new member must therefore receive
     /// the log before it is promoted to voter.
     pub(super) fn may_vote(&self) -> bool {
-        (self.log.last_index() > 0 || mutant!(VotesKnowingNothing)) && !self.has_wrong_incarnation()
+        self.log.last_index() > 0 && !self.has_wrong_incarnation()
     }
 
     /// Returns whether the configuration records a different incarnation for this node's id. The node has then lost its
@@ -236,7 +234,7 @@ impl Raft {
     fn has_wrong_incarnation(&self) -> bool {
         let Config { id, incarnation, .. } = self.config;
         let named = |stay: Stay| stay.incarnation != Incarnation(0) && stay.incarnation != incarnation;
-        incarnation != Incarnation(0) && self.conf.stay(id).is_some_and(named) && !mutant!(HearsOtherIncarnations)
+        incarnation != Incarnation(0) && self.conf.stay(id).is_some_and(named)
     }
 
     /// If this node is not a voter, sends its commit index to a denied candidate, capped at the candidate's last index.
@@ -244,10 +242,12 @@ impl Raft {
     /// committed.
     pub(super) fn send_committed(&mut self, to: NodeId, last_index: Index) {
         let index = self.log.committed().min(last_index);
-        if self.conf.is_voter(self.config.id) || self.conf.members().is_empty() || mutant!(RemovalLocksGroup) {
+        if self.conf.is_voter(self.config.id) || self.conf.members().is_empty() {
             return;
         }
-        if let Some(term) = self.log.term(index).filter(|_| index > 0) {
+        if index > 0
+            && let Some(term) = self.log.term(index)
+        {
             self.send(to, 0, Body::Committed { index, term });
         }
     }
@@ -272,20 +272,23 @@ impl Raft {
     // Roles.
 
     fn reset(&mut self, term: Term) {
-        if self.term != term || mutant!(ForgetsVoteInTerm) {
+        // The vote is kept within a term, so that a node that steps down cannot vote a second time.
+        if self.term != term {
             self.term = term;
             self.vote = None;
             self.session_seen = 0;
         }
         self.leader = None;
+
         self.election_since = self.now;
         self.heartbeat_since = self.now;
         let spread = u64::try_from(self.config.election_spread().as_nanos()).unwrap_or(u64::MAX);
         self.election_after = self.config.election_timeout + Duration::from_nanos(self.random.below(spread));
+
         self.transferring_to = None;
-        if !mutant!(KeepsWordsOfPreVote) {
-            self.votes.clear();
-        }
+        // The responses to a pre-vote or to an earlier election must not count in the next one.
+        self.votes.clear();
+
         let last = self.log.last_index();
         for (node, progress) in self.progress.iter_mut() {
             progress.reset(last + 1);
@@ -309,7 +312,7 @@ impl Raft {
 
     fn become_candidate(&mut self) {
         self.reads.leader_changed(None, &mut self.events);
-        self.reset(self.term + u64::from(!mutant!(CampaignsInSameTerm)));
+        self.reset(self.term + 1);
         self.vote = Some(self.config.id);
         self.role = Role::Candidate;
     }
@@ -330,13 +333,12 @@ impl Raft {
             own.become_replicate();
             own.recent_active = true;
         }
+
         // The log may contain an unapplied membership change, so allow no new one until the whole log is applied.
-        self.pending_conf_index = if mutant!(ChangesBeforeOwnTerm) { 0 } else { self.log.last_index() };
+        self.pending_conf_index = self.log.last_index();
         self.reads.on_elected();
         // Append a no-op entry in the new term, so that entries from earlier terms can be committed.
-        if !mutant!(NoEntryOfOwnTerm) {
-            self.append_own(core::iter::once((EntryKind::Normal, bytes::Bytes::new())));
-        }
+        self.append_own(core::iter::once((EntryKind::Normal, bytes::Bytes::new())));
     }
 
     /// Records a message from the current term's leader, and resets the election timer.

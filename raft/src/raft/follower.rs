@@ -36,7 +36,7 @@ impl Raft {
         let recorded = Some(stay).filter(|stay| stay.incarnation != Incarnation(0));
         let known = recorded.or_else(|| self.seen_incarnations.iter().find(|seen| seen.node == from).copied());
         match known {
-            Some(known) if known.incarnation == incarnation || mutant!(HearsOtherIncarnations) => Ok(()),
+            Some(known) if known.incarnation == incarnation => Ok(()),
             Some(_) => match &message.body {
                 Body::Vote { .. } | Body::PreVote { .. } if session <= stay.since => Err(Ignored::OtherIncarnation),
                 Body::PreVoteReply { granted: true } => Err(Ignored::OtherIncarnation),
@@ -79,6 +79,7 @@ impl Raft {
             self.send(from, session, Body::Appended { index: self.log.committed() });
             return Ok(());
         }
+
         let result = self.log.maybe_append(prev, entries);
         let Some(appended) = self.or_stop(result) else { return Ok(()) };
         let Some((matched, truncated)) = appended else {
@@ -90,8 +91,9 @@ impl Raft {
         if let Some(truncated) = truncated {
             self.proposals.truncate_from(truncated, self.config.proposals_max, &mut self.events);
         }
+
         // Commit only what this message has verified. Later entries may be from another leader.
-        let result = self.log.commit_to(if mutant!(CommitsUnverified) { commit } else { commit.min(matched) });
+        let result = self.log.commit_to(commit.min(matched));
         if self.or_stop(result).is_some() {
             self.send(from, session, Body::Appended { index: matched });
         }
@@ -125,17 +127,19 @@ impl Raft {
         if !sound || meta.conf.check().is_err() {
             return Err(Ignored::Malformed);
         }
+
         // Two different committed entries at one index mean that the logs have diverged.
         let known = if meta.index <= self.log.committed() { self.log.term(meta.index) } else { None };
         if known.is_some_and(|term| term != meta.term) {
             self.stop(Fatal::Diverged { index: meta.index });
             return Ok(());
         }
-        if self.log.last_index() == 0 && meta.index < session && !mutant!(JoinsWithOldSnapshots) {
+        if self.log.last_index() == 0 && meta.index < session {
             // A rejoining member must not replay the configurations of its earlier membership, because it may have been
             // a quorum in one of them. It needs a snapshot from its current membership.
             return Err(Ignored::OtherSession);
         }
+
         let index = if self.restore(meta) { self.log.last_index() } else { self.log.committed() };
         self.send(from, session, Body::Appended { index });
         Ok(())
@@ -147,27 +151,27 @@ impl Raft {
     /// node may follow in the log, and a rejected snapshot would be resent forever. Until that change, the node neither
     /// campaigns nor counts towards a quorum.
     fn restore(&mut self, meta: &SnapshotMeta) -> bool {
-        if meta.index <= self.log.committed() && !mutant!(TakesStaleSnapshots) {
+        // A delayed or duplicate snapshot must not roll back committed entries.
+        if meta.index <= self.log.committed() {
             return false;
         }
         let id = EntryId { term: meta.term, index: meta.index };
-        if (self.log.matches(id) && !mutant!(TakesStaleSnapshots))
-            || (mutant!(SnapshotKeepsTail) && self.log.last_index() >= id.index)
-        {
+        if self.log.matches(id) {
             // The log already contains the entry, so only the commit index advances.
             let result = self.log.commit_to(meta.index);
             return self.or_stop(result).is_none();
         }
+
+        // The log ends before the snapshot or conflicts with it, so none of its entries can be kept.
         self.proposals.drop_all(DropReason::Unknown, &mut self.events);
         self.snapshot = meta.clone();
         self.snapshot_wanted = false;
         self.log.restore(Box::new(meta.clone()));
+
         // Use the snapshot's configuration. Any later changes were discarded with the log.
         self.activated = id.index;
         self.confs.clear();
-        if !mutant!(RestoreKeepsConf) {
-            self.switch_conf(meta.conf.clone(), id.index);
-        }
+        self.switch_conf(meta.conf.clone(), id.index);
         true
     }
 

@@ -11,19 +11,17 @@ use crate::{Index, NodeId, quorum};
 impl Raft {
     /// Appends entries to the leader's log. The leader counts towards their quorum only once they are durable.
     pub(super) fn append_own(&mut self, items: impl Iterator<Item = (EntryKind, bytes::Bytes)>) {
-        let (term, first) = (self.term, self.log.last_index() + 1);
+        let term = self.term;
+        let first = self.log.last_index() + 1;
         let entry = |((kind, payload), index)| Entry { term, index, kind, payload };
         let entries: Entries = items.zip(first..).map(entry).collect();
         self.log.append(entries);
-        let index = self.log.last_index();
-        if mutant!(LeaderCountsUnwritten) {
-            self.progress.get_mut(self.config.id).map(|own| own.maybe_update(index));
-        }
+
         if self.config.in_memory {
             // There is no write to wait for, so the next flush counts them.
             self.self_ack_pending = true;
         } else {
-            self.send(self.config.id, 0, Body::Appended { index });
+            self.send(self.config.id, 0, Body::Appended { index: self.log.last_index() });
         }
     }
 
@@ -79,12 +77,13 @@ impl Raft {
         if !progress.recent_active || self.snapshot.index == 0 {
             return false;
         }
-        if self.snapshot.index < progress.session && progress.matched == 0 && !mutant!(JoinsWithOldSnapshots) {
+        if self.snapshot.index < progress.session && progress.matched == 0 {
             // The peer rejects snapshots from before its current membership (see `on_snapshot`). Each heartbeat
             // response triggers a retry.
             self.want_snapshot();
             return false;
         }
+
         progress.become_snapshot(self.snapshot.index);
         let session = progress.session;
         let meta = Box::new(self.snapshot.clone());
@@ -105,11 +104,7 @@ impl Raft {
             }
             let Some(progress) = self.progress.get_mut(node) else { continue };
             // Cap the commit index at the peer's match index. Its later entries may be from another leader.
-            let commit = if mutant!(HeartbeatCommitsUnmatched) {
-                self.log.committed()
-            } else {
-                progress.matched.min(self.log.committed())
-            };
+            let commit = progress.matched.min(self.log.committed());
             progress.sent_commit = commit;
             let session = progress.session;
             self.send(node, session, Body::Heartbeat { commit, round });
@@ -125,12 +120,13 @@ impl Raft {
         self.log.maybe_commit(EntryId { term: self.term, index })
     }
 
+    /// Returns the peer's progress, if the response belongs to the peer's current membership. A peer that was removed
+    /// and added again may no longer have the entries that it acknowledged before.
     #[inline]
-    /// Returns the peer's progress, if the response belongs to the peer's current membership.
     fn progress_of(&mut self, from: NodeId, session: Index) -> Result<&mut Progress, Ignored> {
         let own = from == self.config.id;
         let progress = self.progress.get_mut(from).ok_or(Ignored::UnknownPeer)?;
-        if !own && progress.session != session && !mutant!(IgnoresSessions) {
+        if !own && progress.session != session {
             return Err(Ignored::OtherSession);
         }
         Ok(progress)
@@ -160,7 +156,8 @@ impl Raft {
 
     #[inline]
     pub(super) fn on_appended(&mut self, from: NodeId, session: Index, index: Index) -> Result<(), Ignored> {
-        let (first, last) = (self.log.first_index(), self.log.last_index());
+        let first = self.log.first_index();
+        let last = self.log.last_index();
         let own = from == self.config.id;
         let commit = self.log.committed();
         let progress = self.progress_of(from, session)?;
@@ -168,6 +165,7 @@ impl Raft {
         if index > last {
             return Err(Ignored::Malformed);
         }
+
         // A response that does not advance the match index still ends probing.
         let ends_probe = progress.matched == index && progress.state == ProgressState::Probe;
         if !progress.maybe_update(index) && !ends_probe {
@@ -176,13 +174,14 @@ impl Raft {
         match progress.state {
             ProgressState::Probe => progress.become_replicate(),
             // Whichever snapshot the peer installed, it can now catch up from the log.
-            ProgressState::Snapshot if progress.matched + 1 >= first && !mutant!(SnapshotNeverEnds) => {
+            ProgressState::Snapshot if progress.matched + 1 >= first => {
                 progress.become_probe();
                 progress.become_replicate();
             }
             ProgressState::Snapshot => {}
             ProgressState::Replicate => progress.free_inflights(index),
         }
+
         let behind = !own && progress.can_bump_commit(commit);
         if index > commit && self.maybe_commit() {
             self.release_pending_reads();
@@ -190,6 +189,7 @@ impl Raft {
         } else if behind {
             self.send_append(from, true);
         }
+
         if own {
             return Ok(());
         }
@@ -204,15 +204,21 @@ impl Raft {
     }
 
     pub(super) fn on_heartbeat_response(&mut self, from: NodeId, session: Index, round: u64) -> Result<(), Ignored> {
-        let (now, last) = (self.now, self.log.last_index());
+        let last = self.log.last_index();
         let sent_at = self.reads.sent_at(round);
         let progress = self.progress_of(from, session)?;
         progress.recent_active = true;
-        progress.paused = progress.paused && mutant!(ProbeStaysPaused);
-        if let (true, Some(at)) = (round > progress.acked_round, sent_at) {
+        // The append that paused the peer may have been lost, in which case no append response would resume it.
+        progress.paused = false;
+
+        if round > progress.acked_round
+            && let Some(sent_at) = sent_at
+        {
             progress.acked_round = round;
-            progress.acked_at = if mutant!(LeaseFromReceipt) { now } else { at };
+            // A lease counts from when the heartbeat was sent, because the peer's promise may have started that early.
+            progress.acked_at = sent_at;
         }
+
         // If all in-flight appends were lost, the response to this one frees the window, even if it is empty.
         if progress.matched < last || progress.state == ProgressState::Probe {
             self.send_append(from, true);
@@ -222,14 +228,14 @@ impl Raft {
     }
 
     pub(super) fn snapshot_sent(&mut self, to: NodeId, delivered: bool) -> Result<(), Ignored> {
-        let leads = self.role == Role::Leader;
-        let progress = self.progress.get_mut(to).filter(|_| leads).ok_or(Ignored::NotNow)?;
+        if self.role != Role::Leader {
+            return Err(Ignored::NotNow);
+        }
+        let progress = self.progress.get_mut(to).ok_or(Ignored::NotNow)?;
         if progress.state != ProgressState::Snapshot {
             return Err(Ignored::NotNow);
         }
-        if mutant!(SnapshotNeverEnds) {
-            return Ok(());
-        }
+
         if !delivered {
             progress.pending_snapshot = 0;
         }

@@ -57,8 +57,7 @@ impl Raft {
     /// Subtracts the payload bytes of applied entries from the leader's uncommitted bytes.
     #[inline]
     pub(super) fn release_uncommitted_bytes(&mut self, bytes: u64) {
-        self.uncommitted_bytes =
-            self.uncommitted_bytes.saturating_sub(if mutant!(UncommittedNeverFalls) { 0 } else { bytes });
+        self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(bytes);
     }
 
     /// Requests a snapshot if the log is too large, and leaves a joint configuration that has `auto_leave` set.
@@ -70,7 +69,7 @@ impl Raft {
         if self.log.bytes() > self.config.log_bytes_max {
             self.want_snapshot();
         }
-        let due = self.conf.auto_leave && !mutant!(NeverLeavesJoint) && self.log.applied() >= self.pending_conf_index;
+        let due = self.conf.auto_leave && self.log.applied() >= self.pending_conf_index;
         if due && self.role == Role::Leader {
             // This is rejected during a transfer. The next leader then retries, or this one does after its next entry.
             let _ = self.append_conf(None, &ConfChange::leave_joint());
@@ -144,12 +143,13 @@ impl Raft {
             return;
         }
         if !votes {
-            // The leader was removed or demoted.
-            if self.config.step_down_on_removal && !mutant!(RemovedLeaderStays) {
+            // The leader was removed or demoted. Its heartbeats would keep the voters from electing a successor.
+            if self.config.step_down_on_removal {
                 self.become_follower(self.term, None);
             }
             return;
         }
+
         if self.maybe_commit() {
             self.release_pending_reads();
             self.broadcast_append();
@@ -164,9 +164,7 @@ impl Raft {
             }
         }
         // A quorum of the new configuration may already have acknowledged the pending reads.
-        if !mutant!(ReadsMissShrinking) {
-            self.confirm_reads();
-        }
+        self.confirm_reads();
         if self.transferring_to.is_some_and(|to| !self.conf.is_voter(to)) {
             self.transferring_to = None;
         }

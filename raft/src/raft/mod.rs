@@ -120,6 +120,7 @@ impl Raft {
         if snapshot.index == 0 && !snapshot.conf.members().is_empty() {
             return Err(BootError::ConfWithoutSnapshot);
         }
+
         let base = EntryId { term: snapshot.term, index: snapshot.index };
         let entries: Entries = entries.into_iter().filter(|entry| entry.index > base.index).collect();
         check_chain(base, &entries).map_err(|index| BootError::Entries { index })?;
@@ -132,6 +133,7 @@ impl Raft {
         if commit > last {
             return Err(BootError::Commit { commit, last });
         }
+
         let log = Log::recovered(base, entries, commit, applied, config.applying_bytes_max);
         let mut raft = Raft {
             random: Random::new(config.seed),
@@ -173,13 +175,14 @@ impl Raft {
             snapshot,
             config,
         };
+
         raft.conf = raft.snapshot.conf.clone();
         raft.progress.switch(&raft.conf, last);
         raft.confs.push_back((base.index, raft.conf.clone()));
         raft.recover_conf(applied)?;
-        if !mutant!(RestartForgetsChanges) {
-            raft.log.confs_applied(applied);
-        }
+        // The replayed changes are in force. If they counted as unapplied, they would keep this node from campaigning.
+        raft.log.confs_applied(applied);
+
         // A response to a read from before a restart must not match a new read.
         raft.reads.set_next_number(raft.random.below(FIRST_READ_NUMBER_MAX));
         raft.events.clear();
@@ -219,11 +222,8 @@ impl Raft {
             Input::ProposeConf { ticket, change } => self.propose_conf(ticket, change),
             Input::Read { token } => self.read(token),
             Input::Persisted { record } => self.persisted(record),
-            Input::PersistFailed { record } => {
-                let _ = record;
-                if mutant!(FailedWriteCounts) {
-                    return self.persisted(record);
-                }
+            Input::PersistFailed { .. } => {
+                // The state of the disk is unknown, so no vote or acknowledgement can rely on it any more.
                 self.stop(Fatal::WriteFailed);
                 Ok(())
             }
@@ -255,15 +255,17 @@ impl Raft {
             if self.fatal.is_some() {
                 break;
             }
+
             self.flush_messages(out);
             if self.must_write() {
                 self.flush_record(out);
             } else if self.log.committed() != self.emitted_hard.commit && !self.config.in_memory {
                 self.flush_commit(out);
             }
-            if !self.events.is_empty() && !mutant!(CommitsBeforeAccepting) {
-                // Report a proposal as accepted before it is applied and reported as committed. Both can happen in one
-                // flush.
+
+            // Report a proposal as accepted before it is applied and reported as committed. Both can happen in one
+            // flush.
+            if !self.events.is_empty() {
                 out.append(&mut self.events);
             }
             let applied = self.flush_applies(out);
@@ -335,7 +337,10 @@ impl Raft {
         let (snapshot, entries) = self.log.take_unwritten();
         let id = self.allocate_record_id();
         self.log.start_write(id, snapshot.as_ref().map_or(0, |meta| meta.index));
-        let hard = (changed && (entries.is_empty() || !mutant!(TermAfterEntries))).then_some(hard);
+
+        // The hard state shares the record of the entries, so that a crash cannot leave them without their term or
+        // without the commit index that they arrived with.
+        let hard = changed.then_some(hard);
         out.push(Action::Persist(Record { id, sync: true, hard, snapshot, entries, checkpoint: false }));
     }
 
@@ -427,6 +432,7 @@ impl Raft {
             self.stop(Fatal::Driver { reported: record.0 });
             return Ok(());
         }
+
         while let Some((id, _)) = self.held.front() {
             if *id > record {
                 break;
@@ -435,7 +441,9 @@ impl Raft {
                 self.release(message);
             }
         }
-        if let (false, Some(index)) = (mutant!(SnapshotAppliedEarly), self.log.complete_write(record)) {
+
+        // A received snapshot counts as applied only once it is durable.
+        if let Some(index) = self.log.complete_write(record) {
             self.log.snapshot_applied(index);
             self.after_applied();
         }
@@ -447,11 +455,7 @@ impl Raft {
     }
 
     fn hard_state(&self) -> HardState {
-        HardState {
-            term: self.term,
-            vote: self.vote,
-            commit: if mutant!(VolatileCommit) { 0 } else { self.log.committed() },
-        }
+        HardState { term: self.term, vote: self.vote, commit: self.log.committed() }
     }
 
     // Incoming messages.
@@ -515,9 +519,6 @@ impl Raft {
                 self.become_follower(message.term, Some(message.from));
             }
             // A higher term in a response counts too. That is how a leader learns that it is deposed.
-            Body::Appended { .. } | Body::HeartbeatEcho { .. } if mutant!(DeafToLaterTermsInAnswers) => {
-                return Err(Ignored::StaleTerm);
-            }
             _ => self.become_follower(message.term, None),
         }
         Ok(())
@@ -528,11 +529,11 @@ impl Raft {
     /// gets no response would wait forever.
     fn on_stale_term(&mut self, message: &Message) -> Result<(), Ignored> {
         match message.body {
-            Body::Heartbeat { .. } | Body::Append { .. } if !mutant!(SilentToOldTerms) => {
+            Body::Heartbeat { .. } | Body::Append { .. } => {
                 self.send(message.from, message.session, Body::Appended { index: 0 });
             }
             Body::Vote { .. } => self.send(message.from, 0, Body::VoteReply { granted: false }),
-            Body::PreVote { last_index, .. } if !mutant!(PreVoteRefusalsHideTerm) => {
+            Body::PreVote { last_index, .. } => {
                 self.send(message.from, 0, Body::PreVoteReply { granted: false });
                 self.send_committed(message.from, last_index);
             }
@@ -545,7 +546,7 @@ impl Raft {
     /// messages without a term.
     #[inline(always)]
     fn dispatch(&mut self, message: Message) -> Result<(), Ignored> {
-        let (from, term, session) = (message.from, message.term, message.session);
+        let Message { from, term, session, .. } = message;
         match (message.body, self.role) {
             (Body::Vote { last_index, last_term, transfer, committed }, _) => {
                 self.on_vote(from, term, EntryId { term: last_term, index: last_index }, committed, transfer)
@@ -582,10 +583,7 @@ impl Raft {
             (Body::HeartbeatEcho { round }, Role::Leader) => self.on_heartbeat_response(from, session, round),
             (Body::Appended { .. } | Body::Rejected { .. } | Body::HeartbeatEcho { .. }, _) => Err(Ignored::NotNow),
 
-            (Body::PreVoteReply { granted }, Role::Candidate) if mutant!(CountsStaleWords) => {
-                self.on_vote_response(from, granted);
-                Ok(())
-            }
+            // A node may grant its pre-vote to several candidates, so a late one must not count as a vote.
             (Body::VoteReply { granted }, Role::Candidate) | (Body::PreVoteReply { granted }, Role::PreCandidate) => {
                 self.on_vote_response(from, granted);
                 Ok(())
@@ -730,7 +728,6 @@ impl Raft {
             return None;
         }
         let (_, conf) = self.confs.iter().rev().find(|(from, _)| *from <= index)?;
-        let conf = if mutant!(SnapshotHasNewestConf) { &self.conf } else { conf };
         Some(Box::new(SnapshotMeta { index, term: self.log.term(index)?, conf: conf.clone() }))
     }
 

@@ -49,7 +49,7 @@ impl Proposals {
             self.truncated.retain(|proposal| !settle_truncated(proposal, log, index, out));
         }
         while let Some(Proposal { ticket, term, first, last }) = self.open.front().copied() {
-            if last > index + u64::from(mutant!(SettlesEarly)) {
+            if last > index {
                 break;
             }
             self.open.pop_front();
@@ -77,13 +77,11 @@ impl Proposals {
 /// do.
 fn settle_truncated(proposal: &Proposal, log: &Log, index: Index, out: &mut Vec<Action>) -> bool {
     let Proposal { ticket, term, first, last } = *proposal;
-    if mutant!(CutMeansFailed) {
-        out.push(Action::Dropped { ticket, reason: DropReason::Overwritten });
-        return true;
-    }
     if first > index {
+        // A later leader may still restore the proposal.
         return false;
     }
+
     let reached = last.min(index);
     let dropped = |reason| Action::Dropped { ticket, reason };
     out.push(match (log.term(first), log.term(reached)) {
@@ -246,7 +244,8 @@ impl Raft {
     fn validate_conf(&self, change: &ConfChange) -> Option<ConfRefusal> {
         if self.config.skip_conf_validation {
             None
-        } else if self.pending_conf_index > self.log.applied() && !mutant!(TwoChangesAtOnce) {
+        } else if self.pending_conf_index > self.log.applied() {
+            // Only one change may be in progress, because majorities that are two changes apart need not overlap.
             Some(ConfRefusal::Pending { until: self.pending_conf_index })
         } else if self.conf.is_joint() && !change.changes.is_empty() {
             Some(ConfRefusal::MustLeaveJoint)

@@ -123,10 +123,7 @@ impl Raft {
         match (self.role, self.leader) {
             _ if self.reads.len() >= self.config.reads_max => {}
             (Role::Leader, _) => return self.leader_read(Origin::Local(token)),
-            (Role::Follower, Some(_)) if mutant!(FollowersReadAlone) => {
-                self.events.push(Action::ReadReady { token, index: self.log.committed() });
-                return Ok(());
-            }
+            // A follower's commit index may be stale, so it asks the leader for the index to read at.
             (Role::Follower, Some(leader)) => {
                 let number = self.reads.next_number;
                 self.reads.next_number += 1;
@@ -173,7 +170,7 @@ impl Raft {
 
     fn leader_read(&mut self, origin: Origin) -> Result<(), Ignored> {
         // A new leader knows the full commit index only after it has committed an entry in its own term.
-        if self.log.term(self.log.committed()) != Some(self.term) && !mutant!(ReadsBeforeOwnTerm) {
+        if self.log.term(self.log.committed()) != Some(self.term) {
             self.reads.deferred.push(origin);
             return Ok(());
         }
@@ -181,11 +178,9 @@ impl Raft {
             self.complete_read(origin, self.log.committed());
             return Ok(());
         }
-        let waiting = PendingRead {
-            origin,
-            index: self.log.committed(),
-            round: self.reads.round + u64::from(!mutant!(OldEchoesConfirmReads)),
-        };
+
+        // Only the next round can show that this node was still the leader when the read arrived.
+        let waiting = PendingRead { origin, index: self.log.committed(), round: self.reads.round + 1 };
         self.reads.waiting.push_back(waiting);
         self.reads.needs_round = true;
         Ok(())
@@ -211,22 +206,25 @@ impl Raft {
     #[must_use]
     pub fn lease_until(&self) -> Option<Time> {
         let ReadMode::Lease { drift_ppm_max } = self.config.reads else { return None };
+        // The target of a transfer is elected without waiting for the lease to expire.
         let given_up = self.reads.lease_revoked || self.transferring_to.is_some();
-        if self.role != Role::Leader || (given_up && !mutant!(LeaseSurvivesTransfer)) {
+        if self.role != Role::Leader || given_up {
             return None;
         }
         if self.is_alone() {
             return Some(Time::MAX);
         }
+
         let own = self.config.id;
         let sent = |node| {
             let at = if node == own { self.now } else { self.progress.get(node)?.acked_at };
             Some(at.as_nanos())
         };
         let since = Time::from_nanos(quorum::joint_committed(&self.conf.voters, &self.conf.outgoing, sent));
+
+        // The lease must end before the followers' promises do, even if this clock is slow and theirs are fast.
         let parts = 1_000_000u32.saturating_sub(drift_ppm_max.saturating_mul(2));
         let length = self.config.election_timeout.mul_f64(f64::from(parts) / 1e6);
-        let length = if mutant!(LeaseTooLong) { length * 3 } else { length };
         (since > Time::ZERO).then(|| since + length)
     }
 
