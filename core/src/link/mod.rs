@@ -422,7 +422,7 @@ impl PeerLinks {
             Phase::Up(session) => {
                 let Some(peer) = self.peers.get_mut(&session) else { return };
                 let Some(link) = &mut peer.link else { return };
-                if stalled || mutant!(WaitsForSilentNode) {
+                if stalled {
                     link.received_at = now;
                 }
                 if now.since(link.received_at) >= self.config.election_timeout_min {

@@ -155,9 +155,8 @@ impl Outbox {
         // Messages that the peer has received can be freed now, whichever connection carried them.
         self.sent = self.segments.len();
         self.acknowledged(delivered)?;
-        if mutant!(DropsMailOnReconnect) {
-            self.segments.clear();
-        }
+
+        // The remaining messages may have been lost with the previous connection, so they are sent again.
         self.sent = 0;
         self.sent_in_parts = 0;
         let first = self.segments.front().map(|segment| segment.first);
@@ -233,7 +232,7 @@ impl Inbox {
     pub(super) fn take(&mut self, now: Time, body: Bytes, version: u8) -> Result<Option<LinkMessage>, LinkFault> {
         let number = self.next.ok_or(LinkFault::OutOfTurn)?;
         self.unacked_bytes = self.unacked_bytes.saturating_add(body.len());
-        let message = if number > self.delivered || mutant!(TakesMailTwice) {
+        let message = if number > self.delivered {
             let message = LinkMessage::decode(body, now, version).ok_or(LinkFault::Malformed)?;
             self.delivered = number;
             Some(message)

@@ -404,9 +404,7 @@ impl Catalogue {
 
     /// Returns the number of the change that created a channel, unless it is confirmed.
     pub(crate) fn unconfirmed(&self, id: ChannelId) -> Option<u64> {
-        self.get(id)
-            .map(|entry| entry.created)
-            .filter(|created| *created > self.confirmed && !mutant!(UsesUnconfirmedName))
+        self.get(id).map(|entry| entry.created).filter(|created| *created > self.confirmed)
     }
 
     /// Every live node has applied the changes up to this number.

@@ -49,9 +49,9 @@ impl Generations {
             // A cursor beyond the end means that the data was rolled back without a new generation.
             return (cursor.offset <= self.end.offset).then_some(cursor.offset);
         }
-        let end = self.earlier.iter().find(|end| end.log == cursor.log && !mutant!(ForgetsGenerations))?;
-        let limit = if mutant!(TranslatesBeyondGeneration) { self.end.offset } else { end.offset };
-        Some(if mutant!(TranslatesToEndOfGeneration) { limit } else { cursor.offset.min(limit) })
+        let end = self.earlier.iter().find(|end| end.log == cursor.log)?;
+        // The messages after the end of that generation were lost, and new messages reuse their offsets.
+        Some(cursor.offset.min(end.offset))
     }
 
     /// `first` is the offset of the oldest stored message. A cursor of an unknown generation continues there.
@@ -60,7 +60,7 @@ impl Generations {
         let offset = translated.unwrap_or(0).max(first.saturating_sub(1));
         // A consumer that has started in a later generation keeps its log id, also for older messages.
         let mut candidates = self.ends().skip_while(|end| translated.is_some() && end.log != cursor.log);
-        let end = candidates.find(|end| end.offset > offset && !mutant!(RenamesOldMessages)).unwrap_or(self.end);
+        let end = candidates.find(|end| end.offset > offset).unwrap_or(self.end);
         let is_same_log = translated.is_some() && end.log == cursor.log;
         Continuation {
             before: Cursor { log: end.log, offset },

@@ -72,17 +72,20 @@ impl Leases {
             has_old_nodes,
             mut lowest_version,
         } = reading;
+
         stopped.sort_unstable();
         let listed = nodes.len();
-        if !counts_absence && !mutant!(ForgetsNodesAfterReset) {
+        if !counts_absence {
             nodes.extend(self.nodes.iter().filter(|node| stopped.binary_search(node).is_err()));
         }
         nodes.sort_unstable();
         nodes.dedup();
+
         without_webhooks.extend(self.without_webhooks.iter());
         without_webhooks.retain(|node| nodes.binary_search(node).is_ok());
         without_webhooks.sort_unstable();
         without_webhooks.dedup();
+
         if nodes.len() > listed {
             lowest_version = lowest_version.min(self.lowest_version);
         }
@@ -147,8 +150,8 @@ impl Leases {
 
     /// Whether every recheck that has been confirmed on any node is in effect on this one.
     pub(crate) fn has_all_rechecks(&self, now: Time) -> bool {
-        let is_held = self.is_held(now) || mutant!(DeliversWithoutLease);
-        is_held && (self.is_rechecked || mutant!(DeliversBeforeRecheck))
+        // A node without a lease may have been evicted. An evicted node misses rechecks, so it must then recheck its subscriptions.
+        self.is_held(now) && self.is_rechecked
     }
 
     /// Whether a starting node still waits for its first lease. It does not wait for an engine that refuses writes.

@@ -144,7 +144,7 @@ impl PresenceSet {
         self.text_bytes -= member.text_bytes();
         let (count, _) = self.users.get_mut(&member.user)?;
         *count -= 1;
-        if *count > 0 && !mutant!(CountsClients) {
+        if *count > 0 {
             return None;
         }
         self.users.remove(&member.user);

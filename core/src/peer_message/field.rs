@@ -19,15 +19,6 @@ pub const LIST_MAX: usize = 256;
 /// The most entries that are accepted in such a list, because 0.4.0 sends this many.
 pub(super) const RECEIVED_LIST_MAX: usize = 16_384;
 
-fn are_limits_swapped() -> bool {
-    [mutant!(RefusesLongLists), mutant!(DropsLongLists)].contains(&true)
-}
-
-/// [`LIST_MAX`], except under a mutant.
-pub(crate) fn sent_list_max() -> usize {
-    if are_limits_swapped() { RECEIVED_LIST_MAX } else { LIST_MAX }
-}
-
 /// What a message with a payload counts towards a flow control window in addition to it, in bytes.
 pub(super) const QUEUE_OVERHEAD: usize = 128;
 
@@ -72,7 +63,7 @@ pub(crate) struct Size {
 impl Size {
     /// Whether every node can read the message.
     pub(crate) fn fits(&self) -> bool {
-        self.longest_list <= Some(sent_list_max())
+        self.longest_list <= Some(LIST_MAX)
     }
 }
 
@@ -338,7 +329,7 @@ impl<T: Field> Field for Vec<T> {
     }
 
     fn read(reader: &mut Reader) -> Option<Self> {
-        let count = reader.count(1, if are_limits_swapped() { LIST_MAX } else { RECEIVED_LIST_MAX })?;
+        let count = reader.count(1, RECEIVED_LIST_MAX)?;
         (0..count).map(|_| T::read(reader)).collect()
     }
 }

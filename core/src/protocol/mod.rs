@@ -434,13 +434,11 @@ impl Adapters {
     }
 
     pub(crate) fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
-        if event == NodeEvent::Unavailable && mutant!(KeepsClientsWhenOut) {
-            return;
-        }
         let mut ids = (0..).map(AdapterId);
         while let Some(adapter) = ids.next().and_then(|id| self.get(id)) {
             adapter.on_node(io, event);
         }
+
         match event {
             NodeEvent::Draining => {
                 for conn in io.transport.all() {

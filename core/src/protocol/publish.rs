@@ -243,7 +243,7 @@ impl Publishers {
     fn give_up_sent(&mut self, io: &mut Io) {
         let is_sent = |pending: &Pending| match pending.stage {
             Stage::DelayedBatch(..) | Stage::DelayedRequest(..) => false,
-            Stage::Receipt | Stage::Replies(_) => !mutant!(RefusesSentPublishes) || pending.is_durable(io),
+            Stage::Receipt | Stage::Replies(_) => true,
         };
         let sent: Vec<Key> = self.pending.iter().filter(|(_, pending)| is_sent(pending)).map(|(key, _)| key).collect();
         for key in sent {
@@ -318,10 +318,13 @@ impl Adapter for Publishers {
     }
 
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
-        if event == NodeEvent::Evicted && !mutant!(RefusesSentWrites) {
+        if event == NodeEvent::Evicted {
             self.give_up_sent(io);
         }
-        while let Some(key) = self.pending.first().map(|(key, _)| key).filter(|_| event == NodeEvent::LastCall) {
+        if event != NodeEvent::LastCall {
+            return;
+        }
+        while let Some((key, _)) = self.pending.first() {
             self.complete(io, key, |pending| match &pending.stage {
                 Stage::DelayedBatch(..) | Stage::DelayedRequest(..) => {
                     Err(Problem::unavailable("The node is shutting down. Nothing was published; retry.", RETRY_AFTER)

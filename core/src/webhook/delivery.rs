@@ -137,7 +137,8 @@ impl Delivery {
 
     /// Returns how many messages to read after the webhook's cursor.
     pub(crate) fn lookahead(&self, hook: &Hook) -> u64 {
-        match self.mark.next.filter(|_| !mutant!(PlansAnew)) {
+        match self.mark.next {
+            // A retry repeats the planned request, so it must not include newer messages.
             Some(DeliveryRange { end, what: Contents::Messages }) => end.offset.saturating_sub(self.mark.at.offset),
             _ => hook.batch.map_or(1, |batch| batch.size.min(self.size_limit)),
         }
@@ -177,6 +178,7 @@ impl Delivery {
             Stage::Waiting(until) if until > now => return Step::Rest(Some(until)),
             Stage::Idle | Stage::Gathering(..) | Stage::Waiting(_) => {}
         }
+
         let planned = self.mark.next.filter(|range| match range.what {
             Contents::Messages => ahead.resume == Resume::Exact && ahead.end == range.end,
             Contents::Gap(_) => true,
@@ -188,7 +190,7 @@ impl Delivery {
             }
             Ok(range) => self.mark.next = Some(range),
             // The messages that failed have expired, and the format has no request for their gap. A later failure starts a new series.
-            Err(None) if self.is_failing() && !mutant!(KeepsFailuresWhileIdle) => {
+            Err(None) if self.is_failing() => {
                 self.mark = ConsumerOffset { next: None, failing_since: 0, ..self.mark };
                 self.failures = 0;
             }
@@ -199,6 +201,7 @@ impl Delivery {
             }
             Err(_) => self.mark.next = None,
         }
+
         self.stage = Stage::Replicating;
         self.is_replicated = false;
         Step::Mark

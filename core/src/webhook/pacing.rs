@@ -82,7 +82,7 @@ impl Pacing {
     pub(crate) fn defer(&mut self, now: Time, is_retry: bool, is_last: bool) -> Option<Duration> {
         let until = self.outage.map(|outage| outage.delay_until).filter(|until| now < *until)?;
         if is_retry {
-            return Some(until.since(now)).filter(|_| !mutant!(ProbesWithEveryRetry));
+            return Some(until.since(now));
         }
         if is_last {
             // With `attempts = 1` no task may probe, so a pause saves giving back the whole queue.
@@ -93,17 +93,13 @@ impl Pacing {
 
     /// A request starts. Pass the returned value with its result.
     pub(crate) fn on_send(&mut self, now: Time, is_last: bool) -> Attempt {
-        if now.since(self.resume_at) >= SILENCE_MAX && !mutant!(JoinsDistantOutages) {
+        if now.since(self.resume_at) >= SILENCE_MAX {
             self.outage = None;
         }
         if let Some(outage) = &mut self.outage {
             outage.is_probing = true;
         }
-        Attempt {
-            is_probe: self.outage.is_some(),
-            is_last: is_last && !mutant!(IgnoresLastAttempts),
-            earlier_successes: self.successes,
-        }
+        Attempt { is_probe: self.outage.is_some(), is_last, earlier_successes: self.successes }
     }
 
     /// The webhook continues after a failed deletion. The response that asked for it may have been to a probe.
@@ -132,30 +128,30 @@ impl Pacing {
         in_flight: u32,
         retry_after: Option<Duration>,
     ) -> bool {
-        if !mutant!(KeepsConcurrencyWhenRefused) {
-            self.half_slots = self.half_slots.saturating_sub(2).max(2);
-        }
-        let retry_after = retry_after.filter(|wait| !wait.is_zero() && !mutant!(IgnoresRetryAfter));
+        self.half_slots = self.half_slots.saturating_sub(2).max(2);
+
+        let retry_after = retry_after.filter(|wait| !wait.is_zero());
         if let Some(wait) = retry_after {
             self.resume_at = self.resume_at.max(now + wait);
             // If the other requests do not fill the limit, their number is not the cause.
             let is_full = in_flight >= self.limit();
             self.hold_until = if is_full { now + wait.saturating_mul(HOLD_FACTOR).min(RETRY.max) } else { now };
         }
+
         // A request that has succeeded meanwhile counts like one in flight, because the store needs time to lease its successor.
         let was_alone = in_flight == 0 && attempt.earlier_successes == self.successes;
         let starts_outage = self.outage.is_none() && (was_alone || attempt.is_last);
         if !starts_outage && !attempt.is_probe {
             return false;
         }
+
         let outage = self.outage.get_or_insert(Outage { since: now, delays: 0, delay_until: now, is_probing: false });
         outage.is_probing = false;
         let after = |default: Duration| now + retry_after.unwrap_or(default).max(RETRY.min);
         if now >= outage.delay_until {
             outage.delay_until = after(RETRY.next(&mut outage.delays));
         }
-        let probes = if mutant!(WaitsOutFailingTasks) { 1 } else { PROBES_PER_DELAY };
-        self.resume_at = self.resume_at.max(after(RETRY.delay(outage.delays.saturating_sub(1)) / probes));
+        self.resume_at = self.resume_at.max(after(RETRY.delay(outage.delays.saturating_sub(1)) / PROBES_PER_DELAY));
         now.since(outage.since) >= OUTAGE_MAX
     }
 }

@@ -44,7 +44,7 @@ use crate::model::pattern::envelope;
 use crate::model::refusal::PublishError;
 use crate::model::revocations::EngineRevocations;
 use crate::peer_message::directory::DirectoryMessage;
-use crate::peer_message::field::{Tagged, sent_list_max};
+use crate::peer_message::field::{LIST_MAX, Tagged};
 use crate::peer_message::{AssignedBatch, Broadcast, LinkMessage, Message, NodeCommand, PeerId, Ticket, Unicast};
 use crate::redis::{Content, Request};
 use crate::settings::Config;
@@ -381,7 +381,7 @@ impl<'a> Bus<'a> {
 
     /// The length at which the lists of peer messages are split.
     pub(super) fn list_max(&self) -> usize {
-        self.step_size().min(sent_list_max())
+        self.step_size().min(LIST_MAX)
     }
 
     /// Advances a pass over the subscription table by one step, and returns the slots of that step.

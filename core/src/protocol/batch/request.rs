@@ -123,7 +123,7 @@ impl Batch {
             unstarted: 0..pairs,
             resumed: VecDeque::new(),
             absent: BoxedMap::new(),
-            order: (has_groups && !mutant!(OvertakesRefusedTasks)).then(Box::default),
+            order: has_groups.then(Box::default),
             open: pairs,
             is_delayed,
             backend_responses: None,

@@ -29,7 +29,7 @@ pub(super) struct Withdrawal {
 
 impl Withdrawal {
     fn is_in_effect(&self, io: &Io) -> bool {
-        !self.evicted.iter().any(|node| io.broker.members().is_lingering(*node)) || mutant!(IgnoresCutOffNode)
+        !self.evicted.iter().any(|node| io.broker.members().is_lingering(*node))
     }
 
     /// The response if it cannot wait any longer.

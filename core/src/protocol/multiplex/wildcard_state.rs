@@ -42,7 +42,7 @@ impl Wildcard {
     /// Returns whether it is sent a message or an event now. Otherwise that counts as lost.
     pub(super) fn accept(&mut self) -> bool {
         if let Flow::Dropping { has_lost } = &mut self.flow {
-            *has_lost = !mutant!(DropsWithoutGap);
+            *has_lost = true;
         }
         self.flow == Flow::Live
     }
