@@ -30,8 +30,7 @@ impl Budget {
     pub(crate) fn new(bytes_max: usize, shards: u16) -> Self {
         let shards = usize::from(shards.max(1));
         let unit = (bytes_max / shards / UNITS_PER_SHARD).max(1);
-        let limit = if mutant!(SplitsMemoryEvenly) { bytes_max / shards } else { bytes_max };
-        Budget { bytes_max, shards, unit, reported: unit, usage: Vec::new(), limit, is_headroom_low: false }
+        Budget { bytes_max, shards, unit, reported: unit, usage: Vec::new(), limit: bytes_max, is_headroom_low: false }
     }
 
     /// Returns the initial limit per shard or, on shard 0, the current one.
@@ -62,10 +61,11 @@ impl Budget {
             Some(free) if free >= self.bytes_max / 4 => self.bytes_max,
             Some(free) => self.limit.max(largest + free),
         };
-        (limit != self.limit && !mutant!(SplitsMemoryEvenly)).then(|| {
-            self.limit = limit;
-            limit
-        })
+        if limit == self.limit {
+            return None;
+        }
+        self.limit = limit;
+        Some(limit)
     }
 
     /// Returns the highest limit at which all shards fit. Shards below it are unaffected, and the others share the

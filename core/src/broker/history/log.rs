@@ -176,7 +176,7 @@ impl HistoryLog {
     pub(crate) fn next_collection(&self) -> Option<Time> {
         let key = self.keys.next_expiry();
         let senders = (!self.senders.is_empty()).then(|| self.active + SENDER_AGE_MAX);
-        earlier(key, senders).map(|at| at + COLLECTION_DELAY).filter(|_| !mutant!(KeysNeverExpire))
+        earlier(key, senders).map(|at| at + COLLECTION_DELAY)
     }
 
     /// Retains the sender counters, because a batch may be retried from `since` on.
@@ -206,15 +206,13 @@ impl HistoryLog {
         }
         let by_keys = || match keys.strict() {
             Some(strict) => self.keys.verdict(&strict, origin.key, now),
-            None => {
-                let mut digests = keys.digests().take(if mutant!(ChecksFirstKeyOnly) { 1 } else { usize::MAX });
-                if digests.any(|digest| self.keys.find(digest).is_some()) { Verdict::PartlyKnown } else { Verdict::New }
-            }
+            // A retry may be batched differently, so a known key can be at any position.
+            None if keys.digests().any(|digest| self.keys.find(digest).is_some()) => Verdict::PartlyKnown,
+            None => Verdict::New,
         };
         match self.senders.find(origin.place, origin.number) {
             None => by_keys(),
             Some(Some(last)) => Verdict::Stored(last),
-            Some(None) if mutant!(ConfirmsRefusedBatch) => Verdict::Stored(self.last),
             // The shard sends a batch again that was not appended. Later ones were, so it is too late to append this one.
             Some(None) => match by_keys() {
                 Verdict::New => Verdict::Unknown,
@@ -237,13 +235,15 @@ impl HistoryLog {
         if count == 0 {
             return None;
         }
+
         let first = self.last + 1;
         self.last += count;
         // Copy the frames, which are often a small slice of a large buffer.
         let frames = Bytes::copy_from_slice(frames);
         let batch = Run { first, last: self.last, from, time, born, allocated: BATCH_OVERHEAD + frames.len(), frames };
         self.push(batch);
-        for (key, offset) in keys.digests().zip(first..=if mutant!(StoresFirstKeyOnly) { first } else { self.last }) {
+
+        for (key, offset) in keys.digests().zip(first..=self.last) {
             self.keys.record(key, offset, born);
         }
         if let Some(numbered) = keys.strict().and_then(|strict| strict.numbered) {
@@ -324,12 +324,13 @@ impl HistoryLog {
             None => (limits.size, limits.bytes),
         };
         // Readers do not see uncommitted messages, so these do not displace the latest committed one.
-        let latest = if committed < self.last && !mutant!(DropsValueBeingReplaced) { committed } else { u64::MAX };
-        let latest = if mutant!(TrimsUnreleased) { u64::MAX } else { latest };
+        let latest = if committed < self.last { committed } else { u64::MAX };
         let is_over = |log: &Self| {
-            ((log.last + 1 - log.first() > size || log.payload > bytes) && log.first() < latest)
+            let is_too_large = log.last + 1 - log.first() > size || log.payload > bytes;
+            (is_too_large && log.first() < latest)
                 || log.batches.front().is_some_and(|batch| now.since(batch.born) >= ttl)
         };
+
         while budget > 0 && is_over(self) && self.pop(committed) {
             budget -= 1;
         }
@@ -365,11 +366,11 @@ impl HistoryLog {
 
     /// Drops the oldest message. Returns `false` if there is none or it is not committed. The end of a stream is never dropped.
     fn pop(&mut self, committed: u64) -> bool {
-        let is_committed = |first: u64| first <= committed || mutant!(TrimsUnreleased);
-        let Some(batch) = self.batches.front_mut().filter(|batch| is_committed(batch.first)) else { return false };
-        if is_end(&batch.frames) && !mutant!(RemovesEnd) {
+        let Some(batch) = self.batches.front_mut().filter(|batch| batch.first <= committed) else { return false };
+        if is_end(&batch.frames) {
             return false;
         }
+
         self.payload = self.payload.saturating_sub(batch.drop_first());
         if batch.first > batch.last {
             self.allocated = self.allocated.saturating_sub(batch.allocated);
@@ -402,8 +403,8 @@ impl HistoryLog {
         self.page_within(PageLimit::decode(wanted.limit).bytes(), ticket, wanted, committed, now)
     }
 
-    fn page_within(&self, bytes_max: usize, ticket: Ticket, wanted: &Wanted, committed: u64, now: Time) -> Page {
-        let end = if mutant!(ShowsUnreleased) { self.last } else { committed };
+    /// `end` is the last committed offset. Readers do not see later messages, because a failover can still lose them.
+    fn page_within(&self, bytes_max: usize, ticket: Ticket, wanted: &Wanted, end: u64, now: Time) -> Page {
         let before_first = (self.first() - 1).min(end);
         let (resume, start) = match wanted.since {
             Since::Cursor(cursor) if cursor.edition == self.edition && cursor.offset <= end => {
@@ -420,6 +421,7 @@ impl HistoryLog {
                 (Resume::New, self.batches.get(young).map_or(end, |batch| batch.first - 1).min(end))
             }
         };
+
         let upto = wanted.before.map_or(end, |before| match before.edition == self.edition {
             true => before.offset.saturating_sub(1).clamp(start, end),
             false => start,

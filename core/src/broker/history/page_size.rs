@@ -42,11 +42,16 @@ impl PageSize {
     /// A page has arrived, and the reader needs another one.
     pub(in crate::broker) fn on_page(&mut self, now: Time, page: &Page) {
         self.received = now;
+        let share = std::mem::take(&mut self.share);
+        let Some(previous) = self.end.replace(page.end.offset) else { return };
         // A share of a page does not show whether whole ones are large enough.
-        let is_whole = std::mem::take(&mut self.share) == PageShare::WHOLE;
-        let Some(previous) = self.end.replace(page.end.offset).filter(|_| is_whole) else { return };
-        let (added, read) = (page.end.offset.saturating_sub(previous), frame::count(&page.frames) as u64);
-        if added > read / 2 && !mutant!(CatchesUpInFixedPages) {
+        if share != PageShare::WHOLE {
+            return;
+        }
+
+        let added = page.end.offset.saturating_sub(previous);
+        let read = frame::count(&page.frames) as u64;
+        if added > read / 2 {
             self.doublings = PAGE_SCALE_MAX.ilog2().min(self.doublings + 1);
         } else if added < read / 8 {
             self.doublings = self.doublings.saturating_sub(1);

@@ -96,7 +96,7 @@ impl ShardReplication {
 
     pub(crate) fn is_report_due(&self) -> bool {
         let is_done = self.unstarted.is_empty() && self.moving.is_empty();
-        self.unreported.is_some() && (is_done || mutant!(ReportsReplicatedEarly))
+        self.unreported.is_some() && is_done
     }
 
     /// Returns the epoch to report, at most once.
@@ -125,7 +125,7 @@ impl ClusterReplication {
 
     /// Returns whether all histories have been replicated at least once since this node became live.
     pub(crate) fn was_complete(&self) -> bool {
-        self.complete > 0 || [mutant!(ReadyBeforeReplication), mutant!(ReadyEarly)].contains(&true)
+        self.complete > 0
     }
 
     pub(crate) fn is_complete(&self, epoch: u64) -> bool {

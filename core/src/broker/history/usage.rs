@@ -97,14 +97,14 @@ impl Usage {
     pub(super) fn victim(&self, limit: usize) -> Option<Victim> {
         if self.bytes() <= limit {
             None
-        } else if mutant!(KeysEvictMessages) {
-            self.by_messages.largest().map(Victim::Messages)
         } else if self.sum.records > limit / 8 {
             self.by_records.largest().map(Victim::Record)
         } else if self.sum.keys > limit / 4 {
             self.by_keys.largest().map(Victim::Key)
+        } else if self.sum.messages > limit / 2 {
+            self.by_messages.largest().map(Victim::Messages)
         } else {
-            self.by_messages.largest().filter(|_| self.sum.messages > limit / 2).map(Victim::Messages)
+            None
         }
     }
 }

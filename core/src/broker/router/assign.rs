@@ -65,9 +65,6 @@ impl Router {
     /// Resends all pending assignment requests in order. Call this when a new epoch opens.
     pub(crate) fn ask_again(&mut self, out: &mut Actions) {
         self.asks.hold(false);
-        if mutant!(AsksNothingAgain) {
-            return;
-        }
         for number in self.asks.open() {
             self.request_assignment(number, out);
         }
@@ -106,8 +103,7 @@ impl Router {
     /// Handles the owner's response to an assignment request. A failed owner's response can arrive while the queue is
     /// being handed over to the next owner. It is then ignored, and the request is repeated.
     pub(crate) fn taken(&mut self, number: u64, epoch: u64, turns: &Turns, out: &mut Actions) {
-        let is_leaving = mutant!(SpendsNoTurns) && self.asks.is_held();
-        if epoch < self.authority.spent() || is_leaving {
+        if epoch < self.authority.spent() {
             return;
         }
         for batch in self.asks.take(number) {
@@ -142,9 +138,8 @@ impl Router {
     /// Sends replies to their origins, after any earlier messages from the same publisher.
     pub(super) fn reply(&mut self, sender: Sender, frames: Bytes, out: &mut Actions) {
         let Sender { client: from, conn, channel, .. } = sender;
-        let overtakes = mutant!(RepliesOvertake);
         let mut origins = std::mem::take(&mut self.origins);
-        if self.asks.has_of(from) && !overtakes {
+        if self.asks.has_of(from) {
             let count = origins.len();
             self.asks.add(Run { channel, from, awaited: Awaited::Earlier(origins), frames }, count);
             return self.pause_if_full(conn, out);

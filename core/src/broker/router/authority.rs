@@ -62,13 +62,13 @@ impl Authority {
     /// Whether an epoch has opened and the lease is valid.
     #[inline]
     pub(crate) fn is_serving(&self, now: Time) -> bool {
-        self.opened > 0 && (now < self.lease || mutant!(ServesWithoutLease))
+        self.opened > 0 && now < self.lease
     }
 
-    /// Whether owners may decide, given the current epoch.
+    /// Whether owners may decide, given the current epoch. Until that has opened, their state is being handed over.
     #[inline]
     pub(crate) fn may_decide(&self, now: Time, epoch: u64) -> bool {
-        (self.opened == epoch || mutant!(DecidesInSealedEpoch)) && self.is_serving(now)
+        self.opened == epoch && self.is_serving(now)
     }
 
     pub(crate) fn set_lease(&mut self, until: Time) {
@@ -90,8 +90,7 @@ impl Authority {
     /// The last time at which the node had no clients, because its session had no lease yet, or the lease had been expired for
     /// `grace`. It is zero if there is none.
     pub(crate) fn last_outage(&self, now: Time, grace: Duration) -> Time {
-        let is_out =
-            if self.lease == Time::ZERO { !mutant!(CountsFromCreation) } else { now.since(self.lease) >= grace };
+        let is_out = self.lease == Time::ZERO || now.since(self.lease) >= grace;
         if is_out { now } else { self.recovered_at }
     }
 

@@ -131,9 +131,6 @@ impl Windows {
 
     /// Records that `bytes` from `peer` were processed. Returns the credit to grant once it exceeds a quarter window.
     pub fn dealt(&mut self, peer: PeerId, bytes: usize) -> Option<Credit> {
-        if mutant!(ForgetsCredit) && matches!(peer, PeerId::Node(_)) {
-            return None;
-        }
         let quarter = self.size / 4;
         let owed = &mut self.window(peer)?.owed;
         *owed += bytes;

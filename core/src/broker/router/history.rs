@@ -185,9 +185,6 @@ impl Router {
 
     /// Resends all unconfirmed batches in order. Call this when a new epoch opens.
     pub(crate) fn resend(&mut self, out: &mut Actions) {
-        if mutant!(KeepsWhatIsNotConfirmed) {
-            return;
-        }
         for (channel, number) in self.outgoing.open() {
             self.send_to_primary(channel, number, None, out);
         }

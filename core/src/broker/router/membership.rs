@@ -118,11 +118,6 @@ impl Membership {
     /// longer exists.
     #[inline]
     pub(crate) fn next_hop(&self, message: &LinkMessage) -> Option<PeerId> {
-        if mutant!(DropsLeave)
-            && matches!(message, LinkMessage::Leave { client, .. } if client.life == self.node_session)
-        {
-            return None;
-        }
         let hop = match message.address()? {
             Address::Home(channel) => self.owner(channel),
             Address::Shard(node_session, shard) => self.toward(node_session, shard),

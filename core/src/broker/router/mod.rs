@@ -547,9 +547,6 @@ impl Router {
         source: Option<ConnId>,
         out: &mut Actions,
     ) -> Option<PeerId> {
-        if mutant!(ForgetsTellAbroad) {
-            return None;
-        }
         let nodes = self.table.find(channel).and_then(|slot| self.table.at(slot)?.nodes.as_deref_mut());
         // Moved out instead of cloned, as in `send_out`.
         let interested = nodes.map(|nodes| std::mem::take(&mut nodes.interested)).unwrap_or_default();
