@@ -57,7 +57,7 @@ fn entry<'a>(catalogue: &'a Catalogue, name: &ChannelName) -> Option<&'a Channel
 
 /// Whether a name without an entry may have a channel, so that [`open`] must be asked.
 pub(in crate::broker) fn decides_existence(namespaces: &Namespaces, name: &ChannelName) -> bool {
-    is_in_shared_namespace(namespaces, name) && !mutant!(OpensWithoutEngine)
+    is_in_shared_namespace(namespaces, name)
 }
 
 /// Whether a channel still exists after its entry in the catalogue has expired.

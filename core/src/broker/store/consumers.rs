@@ -37,7 +37,7 @@ impl Consumed {
         if !exists {
             self.deleted.push_front(consumer);
             self.deleted.truncate(HOOKS_PER_CHANNEL_MAX);
-        } else if self.deleted.contains(&consumer) && !mutant!(RestartsReplacedWebhook) {
+        } else if self.deleted.contains(&consumer) {
             bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Revoked(self.since)));
             bus.report_store(StoreEvent::MayDeliver(channel));
         }
@@ -86,7 +86,7 @@ impl HistoryStore {
         bus.router.may_decide(bus.now)
             && match Kind::of(bus.catalogue, channel) {
                 Kind::Memory | Kind::Disk => true,
-                Kind::Redis => bus.leases().may_work(bus.now) || mutant!(CallsWithoutRelayLease),
+                Kind::Redis => bus.leases().may_work(bus.now),
             }
     }
 

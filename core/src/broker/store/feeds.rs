@@ -164,7 +164,7 @@ impl HistoryStore {
 
     /// A history that this shard has started to serve may have messages that wait.
     pub(super) fn check_backlogs(&mut self, source: ChannelId) {
-        for backlog in self.backlogs.values_mut().filter(|_| !mutant!(ForgetsWaitingSources)) {
+        for backlog in self.backlogs.values_mut() {
             backlog.check(&self.memory, source);
         }
     }

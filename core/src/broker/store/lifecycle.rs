@@ -50,10 +50,8 @@ impl HistoryStore {
         self.redis.unfollow(bus, id, Ticket(u64::MAX));
         bus.router.outgoing.remove(id);
         // No confirmation will follow, and a paused connection may be in use for other channels.
-        if !mutant!(KeepsPausedAfterDeletion) {
-            let resumed = bus.router.outgoing.resumed(id);
-            bus.unthrottle(resumed);
-        }
+        let resumed = bus.router.outgoing.resumed(id);
+        bus.unthrottle(resumed);
     }
 
     // The cluster.

@@ -107,7 +107,7 @@ pub(in crate::broker) fn is_permanent(channel: &Channel) -> bool {
 pub(in crate::broker) fn is_kept_by_webhooks(catalogue: &Catalogue, channel: ChannelId) -> bool {
     match Kind::of(catalogue, channel) {
         Kind::Memory | Kind::Disk => false,
-        Kind::Redis => catalogue.hooks().of(channel).next().is_some() && !mutant!(ExpiresChannelWithWebhooks),
+        Kind::Redis => catalogue.hooks().of(channel).next().is_some(),
     }
 }
 

@@ -237,7 +237,7 @@ impl Disk {
     fn follow_leader(&mut self, bus: &mut Bus) {
         // The leader's node drops its responses to a session that it does not know yet. A write is repeated only for a new leader, so
         // one lost response would block all later writes of this shard.
-        let is_known = bus.authority().has_opened() || mutant!(WritesBeforeAdmission);
+        let is_known = bus.authority().has_opened();
         let leader = if is_known { self.overview().leadership(bus.members()) } else { None };
         if leader != self.session.leader() {
             self.following.interrupt();

@@ -133,23 +133,15 @@ impl<W, Q: Boxable> Session<W, Q> {
         }
         self.reported_clock = 0;
         self.report_clock(bus);
-        if mutant!(RenumbersRepeatedWrites) {
-            let first = self.confirmed() + 1;
-            for number in first..=self.last_write {
-                if let Some(write) = self.writes.remove(&number) {
-                    self.last_write += 1;
-                    self.writes.insert(self.last_write, write);
-                }
-            }
-        }
+
+        // The new leader gets all pending writes again. They keep their numbers, so that none is applied twice.
         for (_, write) in self.writes.iter_mut() {
             write.since = bus.now;
         }
-        if !mutant!(SkipsRepeatingWrites) {
-            self.last_flushed = 0;
-        }
+        self.last_flushed = 0;
         self.send_unsent(bus);
         self.flush(bus);
+
         let needs_key = self
             .writes
             .iter()
@@ -159,7 +151,9 @@ impl<W, Q: Boxable> Session<W, Q> {
         if needs_key || self.queries.values().any(|query| query.request.is_take()) {
             self.offer_lease_key(bus);
         }
-        for query in self.queries.values_mut().filter(|_| !mutant!(SkipsRepeatingQueries)) {
+
+        // The previous leader may never respond to the pending queries.
+        for query in self.queries.values_mut() {
             query.since = bus.now;
             send(bus, leader, query.request.clone());
         }

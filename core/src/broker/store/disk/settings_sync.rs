@@ -62,6 +62,7 @@ impl SettingsSync {
             self.outdated = BTreeSet::new();
             self.restart();
         }
+
         let room = bus.scaled(STEP).saturating_sub(self.writes);
         let mut channels: Vec<ChannelId> = std::iter::from_fn(|| self.outdated.pop_first()).take(room).collect();
         if channels.len() < room
@@ -71,9 +72,7 @@ impl SettingsSync {
             channels.extend(next.take(room - channels.len()));
             self.pass = if channels.len() == room { channels.last().map(|last| Bound::Excluded(*last)) } else { None };
         }
-        if mutant!(SkipsSettingsSync) {
-            channels.clear();
-        }
+
         let mut writes = Vec::new();
         for id in channels {
             let Some(&key) = bus.catalogue.storage_keys().get(&id) else { continue };

@@ -69,21 +69,20 @@ impl Tombstones {
             self.discarded.retain(|key| all.contains(key));
             self.awaited.retain(|key, _| all.contains(key));
         }
+
         if may_start && self.batch.is_empty() && self.purged.is_empty() {
             let is_due = |key: &u64| self.awaited.get(key).is_none_or(|awaited| awaited.next_check <= now);
             self.batch = all.iter().copied().filter(is_due).take(bus.scaled(BATCH_MAX)).collect();
             self.expiry = catalogue.last_expiry();
-            if mutant!(PurgesWithoutDeleting) {
-                self.purged.extend(std::mem::take(&mut self.batch));
-            }
             for key in &self.batch {
-                if has_message_feeds(catalogue) && !self.discarded.contains(key) && !mutant!(PurgesAwaitedSource) {
+                if has_message_feeds(catalogue) && !self.discarded.contains(key) {
                     self.unchecked.push(*key);
                 } else {
                     steps.push(Step::Delete(*key));
                 }
             }
         }
+
         if catalogue.is_change_confirmed(self.expiry) {
             steps.extend(self.unchecked.drain(..).map(Step::Check));
         }

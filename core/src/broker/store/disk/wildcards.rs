@@ -58,7 +58,7 @@ impl Disk {
 
     /// The leader has changed, or this shard was too slow. A pending request is repeated by the session.
     pub(super) fn interrupt_following_all(&mut self, bus: &mut Bus) {
-        if self.follows_all == FollowsAll::Yes && !mutant!(IgnoresNewStorageLeader) {
+        if self.follows_all == FollowsAll::Yes {
             self.follows_all = FollowsAll::No;
             bus.report_store(StoreEvent::Watch(WatchEvent::Interrupted(self.watched.clone())));
             self.follow_all(bus);

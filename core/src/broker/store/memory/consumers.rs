@@ -73,7 +73,7 @@ impl Memory {
             self.retry_afters.set(bus, replica, channel, hook, RetryAfter { version, until, status });
         }
         self.offsets.extend(offset.consumer_offset.map(|consumer_offset| ((channel, hook), consumer_offset)));
-        match replica.zip(offset.consumer_offset).filter(|_| !mutant!(CallsUnmarked)) {
+        match replica.zip(offset.consumer_offset) {
             Some((to, consumer_offset)) => bus.send(LinkMessage::Mark {
                 to,
                 home: bus.addr(),
@@ -142,7 +142,7 @@ impl Memory {
             .map(|((_, hook), consumer_offset)| WebhookOffset { hook: *hook, mark: *consumer_offset });
         let exists =
             |entry: &WebhookOffset| hooks.get(channel, entry.hook).is_some() || feeds.has(FeedKey(entry.hook.0));
-        has_consumers(bus, channel).then(|| offsets.filter(exists).filter(|_| !mutant!(ForgetsMarks)).collect())
+        has_consumers(bus, channel).then(|| offsets.filter(exists).collect())
     }
 
     /// The position up to which a feed has the messages of this shard's log.
@@ -201,13 +201,15 @@ impl Memory {
     pub(super) fn start_feeds(&mut self, bus: &mut Bus, channel: ChannelId, end: Cursor) {
         let catalogue = bus.catalogue;
         for (_, feed) in catalogue.feeds_of(channel).filter(|(_, feed)| feed.events.message) {
-            let (hook, consumer_offset) =
-                (consumer(feed.key), ConsumerOffset { turn: 0, at: end, next: None, failing_since: 0 });
+            let hook = consumer(feed.key);
             if self.offsets.contains_key(&(channel, hook)) {
                 continue;
             }
+
+            let consumer_offset = ConsumerOffset { turn: 0, at: end, next: None, failing_since: 0 };
             self.offsets.insert((channel, hook), consumer_offset);
-            if let Some(to) = self.replica(bus, channel).filter(|_| !mutant!(KeepsPositionFromReplica)) {
+            // After a failover, the feed continues from the replica's position.
+            if let Some(to) = self.replica(bus, channel) {
                 bus.send(LinkMessage::Mark {
                     to,
                     home: bus.addr(),

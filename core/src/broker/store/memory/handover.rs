@@ -1,7 +1,5 @@
 //! Moves a log to its new primary and replica at the start of an epoch, and drops all other copies.
 
-use std::collections::BTreeSet;
-
 use super::Memory;
 use super::consumers::has_consumers;
 use crate::base::cursor::LogId;
@@ -29,21 +27,20 @@ impl Memory {
     /// Starts a history from the logs that were reported for it, if this shard is its primary and has not started it yet.
     /// Returns whether it has done so.
     pub(super) fn start(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
-        if self.histories.keepers.contains_key(&channel)
-            || self.histories.idle_log(channel).is_some()
-            || bus.retention(channel).is_none()
-            || !bus.catalogue.is(channel, |channel| channel.has_primary())
+        let is_started = self.histories.keepers.contains_key(&channel) || self.histories.idle_log(channel).is_some();
+        if is_started || bus.retention(channel).is_none() || !bus.catalogue.is(channel, |channel| channel.has_primary())
         {
             return false;
         }
         // Between epochs, the logs of the other shards are unknown.
-        if !bus.is_current(bus.epoch()) && !mutant!(StartsHistoryBetweenEpochs) {
+        if !bus.is_current(bus.epoch()) {
             return false;
         }
         let here = bus.addr();
         let Some((_, replica)) = bus.membership().placement(channel).filter(|(primary, _)| *primary == here) else {
             return false;
         };
+
         let logs = self.shard.log_ends(channel);
         let count = logs.len();
         let source = logs.keys().next().copied();
@@ -53,11 +50,13 @@ impl Memory {
             Some(to) if !has_log => bus.send(LinkMessage::Fetch { to, home: here, channel, epoch: bus.epoch() }),
             Some(_) => self.replicate(bus, channel),
             None => {
-                let id = if mutant!(BeginsUnderTheOldName) { 0 } else { bus.env.random.bits() };
-                self.insert_log(bus, channel, HistoryLog::new(LogId::of_bits(id)));
+                // The history may have been lost. With a new id, its old cursors cannot match the new log.
+                let log_id = LogId::of_bits(bus.env.random.bits());
+                self.insert_log(bus, channel, HistoryLog::new(log_id));
                 self.replicate(bus, channel);
             }
         }
+
         if count > 0 && self.committed(channel).is_none() {
             self.shard.wait_for(channel, count);
         }
@@ -66,24 +65,22 @@ impl Memory {
 
     /// The primary has a log, and any log contains all committed messages. The replica gets the same one.
     fn replicate(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let end = self.log(channel).map(HistoryLog::end);
-        let (Some(end), Some(primary)) = (end, self.histories.keepers.get_mut(&channel)) else { return };
+        let Some(end) = self.log(channel).map(HistoryLog::end) else { return };
+        let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
         if primary.heir_has(end) {
             return self.drop_other_logs(bus, channel);
         }
+        // The whole log counts as committed once it is served, so the replica must confirm it first.
         primary.stage = Stage::Giving;
         if let Some(replica) = primary.heir {
             self.send_log(bus, replica, channel);
-        }
-        if mutant!(ServesBeforeTheHeirHasAll) {
-            self.serve(bus, channel);
         }
     }
 
     /// An old log on another shard could later be mistaken for the newest.
     pub(super) fn drop_other_logs(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
-        let others = if mutant!(LeavesOldCopies) { BTreeSet::new() } else { primary.others(bus.addr()) };
+        let others = primary.others(bus.addr());
         for to in &others {
             bus.send(LinkMessage::Drop { to: *to, home: bus.addr(), channel, epoch: bus.epoch() });
         }
@@ -158,16 +155,17 @@ impl Memory {
             if bus.router.windows.is_full(hop) {
                 return;
             }
-            let (piece, epoch) = (Box::new(log.piece(sent)), bus.epoch());
-            if sent.is_none() && !mutant!(TransfersNoRecords) {
+
+            let piece = Box::new(log.piece(sent));
+            let epoch = bus.epoch();
+            if sent.is_none() {
                 send_records(bus, to, channel, log.keys());
+                if let Some(offsets) = self.offsets_to_send(bus, channel) {
+                    bus.send(LinkMessage::Marks { to, channel, epoch, marks: offsets });
+                    self.retry_afters.send_all(bus, to, channel);
+                }
             }
-            if sent.is_none()
-                && let Some(offsets) = self.offsets_to_send(bus, channel)
-            {
-                bus.send(LinkMessage::Marks { to, channel, epoch, marks: offsets });
-                self.retry_afters.send_all(bus, to, channel);
-            }
+
             if piece.is_last {
                 self.histories.moving.pop_front();
             } else if let Some(front) = self.histories.moving.front_mut() {

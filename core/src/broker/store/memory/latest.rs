@@ -17,7 +17,9 @@ impl Memory {
         (from, ticket): (ShardAddr, u64),
         channels: Vec<ChannelId>,
     ) {
-        let (mut values, mut again, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut values = Vec::new();
+        let mut again = Vec::new();
+        let mut bytes = 0;
         let is_ready = bus.router.may_decide(bus.now) && bus.router.has_room_toward(from);
         for channel in channels {
             // 0.4.0 asks about more channels than it can read values for.
@@ -25,6 +27,7 @@ impl Memory {
                 again.push(channel);
                 continue;
             }
+
             // A history that has no log anywhere is not started.
             if !self.histories.keepers.contains_key(&channel) && !self.shard.log_ends(channel).is_empty() {
                 self.start(bus, channel);
@@ -32,17 +35,15 @@ impl Memory {
             match self.committed(channel) {
                 Some(committed) => {
                     self.trim(bus, channel);
-                    let page = self.log(channel).map(|log| {
-                        let committed = if mutant!(SnapshotsUncommitted) { log.last } else { committed };
-                        log.capped_page(Ticket(ticket), &latest::WANTED, committed, bus.now)
-                    });
+                    let page = self
+                        .log(channel)
+                        .map(|log| log.capped_page(Ticket(ticket), &latest::WANTED, committed, bus.now));
                     let value = page.and_then(|page| latest::of_page(channel, page));
                     bytes += value.as_ref().map_or(0, |value| value.frame.len());
                     values.extend(value);
                 }
-                None if self.histories.keepers.contains_key(&channel) && !mutant!(SkipsMovingHistories) => {
-                    again.push(channel)
-                }
+                // The history is still moving to this primary, so its latest message is not known yet.
+                None if self.histories.keepers.contains_key(&channel) => again.push(channel),
                 None => {}
             }
         }

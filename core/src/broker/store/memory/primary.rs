@@ -8,7 +8,6 @@ use super::consumers::has_consumers;
 use super::limits::{arm_log_expiry, trim_log};
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
-use crate::base::mutation;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
@@ -73,53 +72,52 @@ impl Memory {
         if let Some(queue) = self.request_queue(bus, channel) {
             return queue.push(LinkMessage::Put { channel, epoch, put });
         }
+
         let origin = origin_of(&put);
         let (keys, messages) = BatchKeys::split(&put.frames);
-        let found =
-            self.log(channel).map(|log| (log.check(&origin, keys, bus.now), log.end(), log.closed_at().is_some()));
-        let (Some((verdict, before, is_closed)), Some(primary)) = (found, self.histories.keepers.get_mut(&channel))
-        else {
-            return;
-        };
+        let Some(log) = self.log(channel) else { return };
+        let verdict = log.check(&origin, keys, bus.now);
+        let before = log.end();
+        let is_closed = log.closed_at().is_some();
+        let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
+
         let reply = |end| LinkMessage::Kept { to: origin.place, channel, number: origin.number, end };
         let numbered = |last| Numbered { last, place: origin.place, number: origin.number };
         match verdict {
-            // A batch that is sent again gets its original offsets.
-            Verdict::Stored(last) if last <= primary.released || mutant!(ConfirmsRepeatsEarly) => {
+            // A batch that is sent again gets its original offsets. Its confirmation still waits until it is committed.
+            Verdict::Stored(last) if last <= primary.released => {
                 return confirm(bus, &self.histories, channel, numbered(last));
             }
             Verdict::Stored(last) => return primary.repeats.push(numbered(last)),
             Verdict::PartlyKnown => return bus.send(reply(refusal())),
             Verdict::Unknown => return bus.send(reply(outcome_unknown())),
-            Verdict::New if !is_closed || mutant!(AppendsAfterEnd) => {}
+            Verdict::New if !is_closed => {}
             // The end can still be lost in a failover, and the stream is then open.
-            Verdict::New if primary.released < before.offset && !mutant!(RefusesBeforeEndIsCommitted) => {
+            Verdict::New if primary.released < before.offset => {
                 return primary.waiting.push(LinkMessage::Put { channel, epoch, put });
             }
             Verdict::New => return bus.send(reply(confirmation_after_end(messages, before))),
         }
+
         if !bus.catalogue.feeds().is_empty() {
             self.start_feeds(bus, channel, before);
         }
-        let (born, time) = (bus.now, bus.millis());
+        let born = bus.now;
+        let time = bus.millis();
         let append = |log: &mut HistoryLog| {
             Some((log.append_batch(&origin, put.from, &put.frames, born, time)?.last, log.first()))
         };
-        let appended = self.histories.change(channel, append).flatten();
-        let (Some((last, first)), Some(primary)) = (appended, self.histories.keepers.get_mut(&channel)) else {
-            return;
-        };
+        let Some((last, first)) = self.histories.change(channel, append).flatten() else { return };
+
+        // The batch is delivered and confirmed only when the replica has it, so that a failover cannot lose it afterwards.
+        let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
         primary.open.push_back(numbered(last));
-        let replica = primary.heir;
-        if replica.is_none() || mutant!(ReleasesBeforeTheHeirHasIt) {
-            primary.copied = last;
-        }
-        if mutant!(ConfirmsEarly) {
-            confirm(bus, &self.histories, channel, numbered(last));
-        }
-        if let Some(to) = replica {
-            let run = Box::new(ReplicatedBatch { home: bus.addr(), before, first, time, born, put: *put });
-            bus.send(LinkMessage::Copy { to, channel, epoch: bus.epoch(), run });
+        match primary.heir {
+            None => primary.copied = last,
+            Some(to) => {
+                let run = Box::new(ReplicatedBatch { home: bus.addr(), before, first, time, born, put: *put });
+                bus.send(LinkMessage::Copy { to, channel, epoch: bus.epoch(), run });
+            }
         }
         self.commit(bus, channel);
         self.arm_expiry(bus, channel, Time::ZERO);
@@ -136,7 +134,7 @@ impl Memory {
         let ReplicatedBatch { home: reply_to, before, first, time, born, put } = batch;
         // Without a log the channel is deleted here, and will be at the primary.
         let Some(end) = self.log(channel).map(HistoryLog::end) else { return };
-        debug_assert!(end == *before || mutation::is_any_on(), "a log has a hole: {end}, then {before}");
+        debug_assert!(end == *before, "a log has a hole: {end}, then {before}");
         if end != *before {
             return;
         }
@@ -183,10 +181,9 @@ impl Memory {
             if !bus.catalogue.feeds().is_empty() {
                 self.offer_to_feeds(bus, channel, before);
             }
-            if !mutant!(ConfirmsEarly) {
-                confirm(bus, &self.histories, channel, batch);
-            }
+            confirm(bus, &self.histories, channel, batch);
         }
+
         if let Some(primary) = self.histories.keepers.get_mut(&channel) {
             let is_settled = !primary.waiting.is_empty() && primary.is_open() && primary.open.is_empty();
             let after_end = if is_settled { std::mem::take(&mut primary.waiting) } else { Vec::new() };
@@ -200,6 +197,7 @@ impl Memory {
                 }
             }
         }
+
         self.trim(bus, channel);
         if !bus.catalogue.hooks().is_empty() {
             self.report_to_webhooks(bus, channel);

@@ -112,25 +112,29 @@ fn decode_offsets(bus: &mut Bus, channel: ChannelId, fields: Fields) -> BoxedMap
 impl Redis {
     /// Whether this shard runs a channel's consumers. Each delivery also needs the lease.
     pub(in crate::broker::store) fn may_deliver(&self, bus: &Bus, channel: ChannelId) -> bool {
-        let (leases, name) = (bus.leases(), bus.catalogue.name_of(channel));
+        let leases = bus.leases();
+        let name = bus.catalogue.name_of(channel);
         self.consumers.role.may_deliver
             && bus.membership().is_directory(channel)
-            && (name.is_some_and(|name| leases.webhook_owner(name.as_str()) == leases.own())
-                || mutant!(EveryRelayDelivers))
+            && name.is_some_and(|name| leases.webhook_owner(name.as_str()) == leases.own())
     }
 
     /// The lease was renewed. If this shard may have gained or lost channels, it returns whether another node may have run all
     /// of them meanwhile.
     pub(in crate::broker::store) fn review_role(&mut self, bus: &Bus) -> Option<bool> {
-        let (consumers, leases) = (&mut self.consumers, bus.leases());
+        let consumers = &mut self.consumers;
+        let leases = bus.leases();
         let term = leases.term();
         let is_new_term = term != consumers.role.term;
         if is_new_term {
             consumers.joined = bus.now;
         }
-        let has_waited = bus.now >= consumers.joined + JOIN_WAIT || mutant!(TakesOverWebhooksAtOnce);
-        let is_settled = has_waited || leases.nodes().len() == 1 || consumers.role.may_deliver && !is_new_term;
+
+        let has_waited = bus.now >= consumers.joined + JOIN_WAIT;
+        let is_delivering = consumers.role.may_deliver && !is_new_term;
+        let is_settled = has_waited || leases.nodes().len() == 1 || is_delivering;
         let may_deliver = leases.own().is_some() && is_settled && !bus.common.lacks_definitions;
+
         let role = DeliveryRole { term, nodes: leases.nodes().to_vec(), may_deliver };
         let has_changed = role != consumers.role;
         consumers.role = role;
@@ -212,7 +216,6 @@ impl Redis {
         let is_owned = self.may_deliver(bus, channel) && bus.catalogue.hooks().of(channel).next().is_some();
         if let Some(stored) = fields.get(&Field::Ancestry)
             && is_owned
-            && !mutant!(IgnoresStoredAncestry)
             && self.ancestry.restore(channel, stored).is_none()
         {
             let reason = "the stored generations of a channel's webhooks are malformed, and are ignored".to_owned();
@@ -223,7 +226,6 @@ impl Redis {
     pub(super) fn on_positions(&mut self, bus: &mut Bus, message: PositionMessage) {
         let (channel, event) = match message {
             PositionMessage::Claimed(Claim { channel, ticket }, fields) => {
-                let fields = if mutant!(ForgetsSharedPosition) { Fields::new() } else { fields };
                 self.restore_ancestry(bus, channel, &fields);
                 (channel, ConsumerEvent::Offsets(Ticket(ticket), decode_offsets(bus, channel, fields)))
             }
@@ -231,7 +233,8 @@ impl Redis {
                 (channel, ConsumerEvent::OffsetStored(consumer, Ticket(ticket)))
             }
             PositionMessage::Lost(Claim { channel, ticket }) => {
-                self.consumers.has_lost_claim |= !mutant!(NeverClaimsAgain);
+                // If this node is still the owner, it claims the positions again when its lease is next renewed.
+                self.consumers.has_lost_claim = true;
                 (channel, ConsumerEvent::Revoked(Ticket(ticket)))
             }
             PositionMessage::Fields(ticket, fields) => {

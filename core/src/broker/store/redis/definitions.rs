@@ -150,11 +150,11 @@ impl AppliedDefinitions {
 
     /// Compares the names again that a change of the catalogue may have made differ.
     pub(in crate::broker) fn on_applied(&mut self, bus: &mut Bus, Applied { command, removed, .. }: &Applied) {
-        let Some(wanted) = self.wanted.as_ref().filter(|_| !mutant!(KeepsFeedDeletedLocally)) else { return };
+        let Some(wanted) = &self.wanted else { return };
         let name = match (command, removed) {
             (_, Removed::Channel(channel)) => channel.name.as_ref().filter(|name| wanted.contains_key(*name)),
-            (Command::Create { channel, .. } | Command::Update { channel, .. }, _) => {
-                channel.name.as_ref().filter(|_| channel.is_shared_feed())
+            (Command::Create { channel, .. } | Command::Update { channel, .. }, _) if channel.is_shared_feed() => {
+                channel.name.as_ref()
             }
             (Command::Hook { channel, .. }, _) => bus
                 .catalogue
@@ -165,6 +165,7 @@ impl AppliedDefinitions {
         };
         let all = matches!(removed, Removed::All(_)).then(|| wanted.iter().map(|(name, _)| name));
         let names = name.into_iter().chain(all.into_iter().flatten()).filter(|name| !self.proposed.contains(*name));
+
         let at = if bus.members().iter().count() > 1 { bus.now + REVIEW_DELAY } else { bus.now };
         let before = self.delayed.len();
         for name in names {

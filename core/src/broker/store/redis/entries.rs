@@ -34,7 +34,7 @@ pub(in crate::broker) struct EntryUpdates {
 /// Returns the next revision of an entry that differs from its namespace.
 fn updated(namespaces: &Namespaces, old: &Channel) -> Option<Channel> {
     let settings = &namespaces.get(old.name.as_ref()?.namespace())?.settings;
-    if !old.shared || !settings.shared || old.feed.is_some() || mutant!(KeepsSettingsAfterReload) {
+    if !old.shared || !settings.shared || old.feed.is_some() {
         return None;
     }
     let new = PartialSettings::default().update(old, Some(settings)).ok()?;

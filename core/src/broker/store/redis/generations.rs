@@ -102,7 +102,7 @@ impl Ancestry {
             if generations.translate(cursor).is_some() {
                 return Some(cursor);
             }
-            let parents = self.parents.get(&channel).filter(|_| !mutant!(ForgetsLostGeneration))?;
+            let parents = self.parents.get(&channel)?;
             let (_, parent) = parents.iter().find(|(log, _)| *log == cursor.log)?;
             cursor = Cursor { log: parent.log, offset: parent.offset.min(cursor.offset) };
         }

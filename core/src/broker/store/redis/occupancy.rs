@@ -105,9 +105,10 @@ impl StoredOccupancy {
     ) -> OccupancyPage {
         let mut groups: Vec<_> = page.rows.chunk_by(|one, other| one.key() == other.key()).collect();
         // The next page starts with the last key again, because it may have further rows.
-        if page.last.is_some() && groups.len() > 1 && !mutant!(ListsUserFromPartOfRows) {
+        if page.last.is_some() && groups.len() > 1 {
             groups.pop();
         }
+
         let mut rows: Vec<(Row, Occupant)> = Vec::new();
         for group in groups {
             let Some((row, occupant)) = group.iter().filter_map(decode).max_by_key(|(_, occupant)| occupant.issued)
@@ -120,8 +121,9 @@ impl StoredOccupancy {
             }
             rows.extend(row.user.is_some().then_some((row, occupant)));
         }
+
         // Without a row, the next page would be the same.
-        let more = rows.len() > limit || page.last.is_some() && !rows.is_empty();
+        let more = rows.len() > limit || (page.last.is_some() && !rows.is_empty());
         rows.truncate(limit);
         OccupancyPage { rows, more }
     }

@@ -74,10 +74,9 @@ impl Watches {
         }
     }
 
+    /// A wildcard that opened before Redis has confirmed the topic of its namespace would miss messages.
     pub(in crate::broker::store) fn is_watching(&self, namespace: &str) -> bool {
-        self.watched
-            .get(namespace)
-            .is_none_or(|watch| matches!(watch, Watch::Started(_)) || mutant!(OpensBeforeWatching))
+        self.watched.get(namespace).is_none_or(|watch| matches!(watch, Watch::Started(_)))
     }
 
     pub(in crate::broker::store) fn list_names(
@@ -119,11 +118,12 @@ impl Watches {
     }
 
     pub(super) fn on_message(&mut self, bus: &mut Bus, message: WatchMessage) {
-        if let Some(namespace) =
-            message.namespace().filter(|namespace| bus.is_withheld(namespace) && !mutant!(WatchesWithoutLease))
+        if let Some(namespace) = message.namespace()
+            && bus.is_withheld(namespace)
         {
             return self.withhold(bus, namespace);
         }
+
         let event = match message {
             WatchMessage::Started(namespace, id) => {
                 let Some(watch) = self.watched.get_mut(&namespace).filter(|watch| **watch == Watch::Requested(id))
@@ -139,9 +139,7 @@ impl Watches {
                     return;
                 }
                 self.start(bus, namespace.clone());
-                WatchEvent::Interrupted(
-                    (!mutant!(HidesInterruptedWatch)).then(|| namespace.to_string()).into_iter().collect(),
-                )
+                WatchEvent::Interrupted(BTreeSet::from([namespace.to_string()]))
             }
             WatchMessage::Appended { name, before, batch } => {
                 WatchEvent::Appended(HistoryRef::Name(name), convert::batch(before, batch))
