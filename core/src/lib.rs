@@ -102,9 +102,6 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_fields, reason = "the list applies only to the broker and the adapters")]
 
-#[macro_use]
-mod base;
-
 // The host boundary. Only these modules may import `compat`.
 pub mod boot;
 mod compat;
@@ -120,6 +117,7 @@ pub use reexports::{access, action, config, event, id, shared, time, wire};
 mod api;
 mod auth;
 mod backup;
+mod base;
 pub mod bridge;
 #[warn(clippy::disallowed_fields)]
 mod broker;

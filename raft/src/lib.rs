@@ -178,7 +178,6 @@
 //! `tests/README.md` lists the regression tests for bugs that other Raft libraries have shipped.
 #![forbid(unsafe_code)]
 
-#[macro_use]
 pub mod mutant;
 
 mod boot;

@@ -1,20 +1,7 @@
-//! Mutants: one-line bugs that can be switched on to check that the tests detect them. They require the `mutants`
-//! feature, which no server enables. Without it, each switch is the constant `false`. A few mutants are bugs of a
-//! driver or an application, and are implemented in the simulator.
-
-#[cfg(feature = "mutants")]
-macro_rules! mutant {
-    ($name:ident) => {
-        $crate::mutant::is_on($crate::mutant::Mutant::$name)
-    };
-}
-
-#[cfg(not(feature = "mutants"))]
-macro_rules! mutant {
-    ($name:ident) => {
-        false
-    };
-}
+//! The names of the mutants: deliberate bugs that the tests must detect. They need the `mutants` feature.
+//!
+//! The bugs themselves exist only in a copy of the source, which the repository's `scripts/mutants` writes. Elsewhere,
+//! switching one on has no effect. A few are bugs of a driver or an application, and are implemented in the simulator.
 
 #[cfg(feature = "mutants")]
 pub use switch::*;

@@ -6,9 +6,7 @@
 //! `protocol` messages with its shards.
 #![forbid(unsafe_code)]
 
-// First, because the other modules use its macro.
 #[doc(hidden)]
-#[macro_use]
 pub mod mutants;
 
 #[doc(hidden)]

@@ -1,18 +1,6 @@
-//! One-line faults that tests switch on, to show that they notice them. In a server, each switch is the constant `false`.
-
-#[cfg(any(test, feature = "mutants"))]
-macro_rules! mutant {
-    ($name:ident) => {
-        $crate::mutants::is_on($crate::mutants::Mutant::$name)
-    };
-}
-
-#[cfg(not(any(test, feature = "mutants")))]
-macro_rules! mutant {
-    ($name:ident) => {
-        false
-    };
-}
+//! The names of the mutants: deliberate faults that the tests must detect.
+//!
+//! The faults themselves are in `tests/mutants`, and exist only in the copy of the source that `scripts/mutants` writes.
 
 #[cfg(any(test, feature = "mutants"))]
 pub use switch::{Mutant, is_on, set};

@@ -1,8 +1,5 @@
 //! Identifiers, time and data structures that every other part uses.
 
-#[macro_use]
-pub mod mutation;
-
 pub(crate) mod allowance;
 pub(crate) mod backoff;
 pub(crate) mod boxed_map;
@@ -15,6 +12,7 @@ pub(crate) mod error_code;
 pub(crate) mod hint;
 pub mod id;
 pub(crate) mod lookup_map;
+pub mod mutation;
 pub(crate) mod name;
 pub mod random;
 pub(crate) mod scheduler;

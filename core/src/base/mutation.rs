@@ -1,44 +1,16 @@
-//! One-line faults that can be enabled to check that the simulators detect them. To add one, add a row here and test
-//! `mutant!(Name)` where it has its effect.
+//! The names of the core's mutants: deliberate faults that the simulators must detect. They need the feature `mutants`.
 //!
-//! They exist only with the feature `mutants`, which servers do not enable. Without it, `mutant!` is `false`.
-
-#[cfg(feature = "mutants")]
-macro_rules! mutant {
-    ($name:ident) => {
-        $crate::base::mutation::is_on($crate::base::mutation::Mutation::$name)
-    };
-}
-
-#[cfg(not(feature = "mutants"))]
-macro_rules! mutant {
-    ($name:ident) => {
-        false
-    };
-}
+//! The faults themselves are in `tests/mutants`, and exist only in the copy of the source that `scripts/mutants` writes.
 
 #[cfg(feature = "mutants")]
 std::thread_local! {
     static ON: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
 }
 
-/// Enables one fault on this thread, or disables all.
+/// Enables one fault on this thread, or disables all. This has an effect only in the copy.
 #[cfg(feature = "mutants")]
 pub fn switch_on(fault: Option<Mutation>) {
     ON.set(fault);
-}
-
-#[cfg(feature = "mutants")]
-pub(crate) fn is_on(fault: Mutation) -> bool {
-    ON.get() == Some(fault)
-}
-
-/// Whether a fault is enabled on this thread. An assertion yields to it, so that the simulator's own check must find the fault.
-pub(crate) fn is_any_on() -> bool {
-    #[cfg(feature = "mutants")]
-    return ON.get().is_some();
-    #[cfg(not(feature = "mutants"))]
-    false
 }
 
 /// Defines `Mutation`, and one list of faults with their descriptions for each simulator.
