@@ -250,9 +250,6 @@ impl Readers {
     /// Repeats all queries, because primaries may have changed. `is_granted` says whether a pending subscription still waits for
     /// its page; otherwise it asks the new owner for admission first.
     pub(in crate::broker) fn resume(&mut self, bus: &mut Bus, is_granted: impl Fn(Key) -> bool) {
-        if mutant!(LeavesReadersWhereTheyAre) {
-            return;
-        }
         self.resuming = Some(Resuming { last_old: bus.last_ticket(), slot: 0 });
         self.continue_resuming(bus, is_granted);
     }

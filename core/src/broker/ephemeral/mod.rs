@@ -368,13 +368,17 @@ impl EphemeralChannels {
         if !bus.router.table.get(channel).is_some_and(|entry| entry.receivers.contains_key(&key.0)) {
             return;
         }
-        let (slot, has_presence, is_internal) = (ephemeral.slot, ephemeral.has_presence, ephemeral.is_internal());
-        if has_presence && !mutant!(LeavesInSilence) {
+
+        let slot = ephemeral.slot;
+        let has_presence = ephemeral.has_presence;
+        let is_internal = ephemeral.is_internal();
+        if has_presence {
             self.apply_membership(bus, channel);
             self.send_to_owner(bus, channel, || EphemeralUnicast::Went(channel, client));
             bus.broadcast(None, channel, client, EphemeralBroadcast::Left);
         }
         bus.flush();
+
         let is_last = bus.subscriber_count(channel) == 1;
         if is_last {
             // A pending subscription takes its place, and holds the shard's interest until it is released.
@@ -384,6 +388,7 @@ impl EphemeralChannels {
         if has_presence {
             self.on_member_left(bus, channel, client);
         }
+
         if is_last && is_internal {
             self.release(bus, channel);
         } else if is_last {

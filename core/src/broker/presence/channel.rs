@@ -152,7 +152,7 @@ impl PresenceChannel {
         for (serial, attendee) in response.members {
             self.users.join(ClientId { life: from.0, shard: from.1, serial }, attendee);
         }
-        for (serial, state) in states.into_iter().filter(|_| !mutant!(SyncsWithoutStates)) {
+        for (serial, state) in states {
             self.on_state(ClientId { life: from.0, shard: from.1, serial }, state);
         }
     }
@@ -202,9 +202,7 @@ impl PresenceChannel {
 
     /// Ends a subscription of this shard. Returns whether it was a member, in which case [`Self::on_left`] must follow.
     pub(super) fn unsubscribe(&mut self, bus: &mut Bus, key: Key) -> bool {
-        if !mutant!(LeavesInSilence) {
-            self.announce(bus, key, PresenceBroadcast::Left, None);
-        }
+        self.announce(bus, key, PresenceBroadcast::Left, None);
         self.watchers.remove(key);
         if let Some(states) = &mut self.states {
             states.own.remove(key);
@@ -306,7 +304,7 @@ impl PresenceChannel {
 
     /// Tells all shards the newest state of a member of this one.
     pub(super) fn publish_state(&mut self, bus: &mut Bus, key: Key) {
-        let next_at = if mutant!(SkipsStateInterval) { bus.now } else { bus.now + interval(self.connection_count()) };
+        let next_at = bus.now + interval(self.connection_count());
         if let Some((state, source)) = self.states.as_mut().and_then(|states| states.own.publish(key, next_at)) {
             self.announce(bus, key, PresenceBroadcast::State(state.clone()), source);
             self.on_state(bus.client(key), state);

@@ -86,7 +86,7 @@ impl MemberList {
         shards: impl Iterator<Item = ShardAddr>,
         here: ShardAddr,
     ) -> Vec<ShardAddr> {
-        let others: Vec<_> = shards.filter(|shard| *shard != here && !mutant!(CallsNoRoll)).collect();
+        let others: Vec<_> = shards.filter(|shard| *shard != here).collect();
         self.sync = SyncState::Waiting(others.iter().copied().collect());
         others
     }
@@ -156,7 +156,7 @@ impl MemberList {
         if let SyncState::Waiting(missing) = &mut self.sync {
             missing.retain(|(node, _)| !has_ended(*node));
         }
-        let dead = self.present().filter(|(client, _)| has_ended(client.life) && !mutant!(RemembersTheDead));
+        let dead = self.present().filter(|(client, _)| has_ended(client.life));
         dead.map(|(client, member)| (client, Arc::clone(member))).collect()
     }
 }

@@ -66,8 +66,8 @@ impl OwnStates {
     /// Pages of members carry this and not the newest value, which may be reverted before it is published.
     pub(super) fn published(&self, key: Key) -> Option<State> {
         let state = self.by_key.get(&key)?;
-        let value = if mutant!(ListsUnpublishedState) { &state.newest } else { &state.published.value };
-        Some(State { id: state.published.id, value: Some(value.clone()?) })
+        let value = state.published.value.clone()?;
+        Some(State { id: state.published.id, value: Some(value) })
     }
 
     /// Like [`OwnStates::published`], but also for a state that was cleared.
@@ -87,7 +87,7 @@ impl OwnStates {
             self.by_key
                 .insert(key, OwnState { published, newest: None, next_at: Time::ZERO, is_scheduled: false, source });
         }
-        let state = self.by_key.get_mut(&key).filter(|state| !(state.is_scheduled && mutant!(DropsMergedState)))?;
+        let state = self.by_key.get_mut(&key)?;
         self.charge.resize(self.charge.bytes() + charged_bytes(&value) - charged_bytes(&state.newest));
         state.newest = value;
         state.source = source;

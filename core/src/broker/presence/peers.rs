@@ -145,7 +145,6 @@ impl Peers {
     /// Whether the watchers must get nothing for now, because one of them may have lost its right in a recheck that this node has missed.
     pub(super) fn is_withheld(&self, bus: &Bus) -> bool {
         matches!(self, Peers::Engine(set) if bus.is_withheld(set.name().namespace()))
-            && !mutant!(ShowsPresenceWithoutLease)
     }
 
     /// Tells the peers of a change. The connection `source` is paused while they cannot keep up. The link merges changes instead.

@@ -45,13 +45,14 @@ impl States {
 
     /// The watchers have received a member's join.
     pub(super) fn on_arrived(&mut self, client: ClientId) {
-        self.pending.extend(self.early.remove_entry(&client).filter(|_| !mutant!(DropsEarlyState)));
+        self.pending.extend(self.early.remove_entry(&client));
     }
 
     /// A member's connection has closed.
     pub(super) fn on_left(&mut self, client: ClientId) {
         self.early.remove(&client);
-        match self.get(client).map(|shown| shown.state.id).filter(|_| !mutant!(StateLingers)) {
+        match self.get(client).map(|shown| shown.state.id) {
+            // The state is cleared now, although the member may linger in the list.
             Some(id) => self.pending.insert(client, State { id, value: None }),
             None => self.pending.remove(&client),
         };
@@ -62,7 +63,7 @@ impl States {
         self.pending.remove(&client);
         let StateChange { member, state } = &*self.take(client)?;
         let cleared = StateChange { member: Arc::clone(member), state: State { id: state.id, value: None } };
-        Some(PresenceChange::State(Arc::new(cleared))).filter(|_| !mutant!(KeepsStatesOfDeadNode))
+        Some(PresenceChange::State(Arc::new(cleared)))
     }
 
     /// The members that the watchers know are removed later, in batches.

@@ -93,10 +93,8 @@ impl Users {
 
     /// Like [`Users::join`] for a row of the engine, which is written again with each state, and returns when its node does.
     pub(super) fn join_again(&mut self, client: ClientId, attendee: Attendee) {
-        if !mutant!(IgnoresReturningMember) {
-            self.lingering.remove(&client);
-            self.list.cancel_departure(client);
-        }
+        self.lingering.remove(&client);
+        self.list.cancel_departure(client);
         let is_shown = self.shown().member_of(client) == Some(&attendee.member)
             && self.issued.get(&client) == Some(&attendee.issued);
         if !is_shown || self.is_arriving(client) {
@@ -110,7 +108,7 @@ impl Users {
         if !self.shown().has_client(client) || self.list.has_departed(client) || self.lingering.contains(&client) {
             return false;
         }
-        if self.lingering.len() >= MEMBERS_MAX || mutant!(LeavesAtOnce) {
+        if self.lingering.len() >= MEMBERS_MAX {
             self.list.depart(client);
             return false;
         }
@@ -118,7 +116,7 @@ impl Users {
     }
 
     pub(super) fn stop_lingering(&mut self, client: ClientId) {
-        if self.lingering.remove(&client) && !mutant!(LingersForever) {
+        if self.lingering.remove(&client) {
             self.list.depart(client);
         }
     }
@@ -192,9 +190,6 @@ impl Users {
 
     /// Shows the info from the user's newest token.
     fn show_newest(&mut self, user: &str, batch: &mut AppliedBatch) {
-        if mutant!(ShowsOldestInfo) {
-            return;
-        }
         let newest = self.ranking.range(..=(user.to_owned(), u64::MAX, LAST_CLIENT)).next_back();
         let newest = newest.filter(|(of, ..)| of == user).and_then(|(.., client)| self.shown().member_of(*client));
         if let Some(newest) = newest.filter(|newest| self.shown().user(user) != Some(*newest)).cloned() {

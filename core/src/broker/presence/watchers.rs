@@ -82,14 +82,11 @@ impl Reader {
 
     /// Returns `None` once the reader is up to date.
     fn next_part(&mut self, users: &PresenceSet, log: &ChangeLog, states: Option<&States>) -> Option<PresencePart> {
-        if std::mem::take(&mut self.is_paused)
-            && let Some(end) = states.map(States::end).filter(|end| *end > self.next_state)
-        {
-            match mutant!(SkipsStatesAfterPause) {
-                true => self.next_state = end,
-                false => *self = Reader::new(self.tag),
-            }
+        // A watcher that has missed states during its pause starts again with the list.
+        if std::mem::take(&mut self.is_paused) && states.is_some_and(|states| states.end() > self.next_state) {
+            *self = Reader::new(self.tag);
         }
+
         if self.listed_at.is_some() {
             if let Some(changes) = log.since(self.next) {
                 let missed: Vec<_> =

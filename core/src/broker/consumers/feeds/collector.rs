@@ -94,7 +94,7 @@ impl Collector {
     pub(super) fn resign(self, collectors: &[ShardAddr], handover: &mut Handover, retired: &mut Retired) {
         let is_covered =
             self.successor.is_none() && self.collectors.first().is_some_and(|first| collectors.contains(first));
-        if is_covered && self.inherited.0.is_empty() || mutant!(ResignsWithoutHandover) {
+        if is_covered && self.inherited.0.is_empty() {
             return self.retire(retired);
         }
         handover.add_rows(self.rows);
@@ -134,8 +134,8 @@ impl Collector {
     /// An epoch has opened in which this shard is one of the two.
     pub(super) fn take_role(&mut self, bus: &mut Bus, primary: ShardAddr, standby: Option<ShardAddr>) {
         let before = std::mem::replace(&mut self.collectors, [primary].into_iter().chain(standby).collect());
-        let is_new = self.successor == Some(primary) || !before.is_empty() && !before.contains(&primary);
-        self.successor = (is_new && !mutant!(KeepsChangesFromSuccessor)).then_some(primary);
+        let is_new = self.successor == Some(primary) || (!before.is_empty() && !before.contains(&primary));
+        self.successor = is_new.then_some(primary);
         self.start_round(bus, primary == bus.addr());
     }
 
@@ -145,11 +145,12 @@ impl Collector {
         self.incomplete =
             nodes.flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard)))).collect();
         self.unsettled = self.incomplete.clone();
+
         self.watch = Watch { epoch: bus.epoch(), round: bus.next_ticket().0, is_primary };
         self.is_active = true;
         self.asks_at = bus.now;
         self.sweep = None;
-        self.needs_resync = !(mutant!(SkipsResync) && self.was_complete);
+        self.needs_resync = true;
         self.older.1 = bus.now;
         if is_primary {
             self.older.0.append(&mut self.changes);
@@ -181,12 +182,14 @@ impl Collector {
                 self.compare(bus, row, before, state.is_none());
             }
         }
+
         if report.is_settled {
             self.unsettled.remove(&from);
         }
         if report.is_complete && self.incomplete.remove(&from) && self.incomplete.is_empty() {
             self.was_complete = true;
-            self.sweep = if mutant!(KeepsEvictedSubscribers) { None } else { Some((bus.now + LINGER, None)) };
+            // Rows that nobody has listed again, such as those of an evicted node, must be removed.
+            self.sweep = Some((bus.now + LINGER, None));
         }
     }
 

@@ -13,6 +13,6 @@ pub(in crate::broker) fn waiting_feeds(bus: &Bus, channel: ChannelId, active: Ti
         bus.catalogue.feeds_of(channel).filter(|(_, feed)| feed.events.message).map(|(_, feed)| feed.key).collect();
     let timeout =
         Duration::from_millis(bus.catalogue.channel(channel).and_then(|channel| channel.timeout_ms).unwrap_or(0));
-    let is_overdue = bus.now.since(active) >= timeout + EXPIRY_DELAY_MAX || mutant!(ExpiresAwaitedSource);
+    let is_overdue = bus.now.since(active) >= timeout + EXPIRY_DELAY_MAX;
     if is_overdue || bus.retention(channel).is_none() { Vec::new() } else { feeds }
 }

@@ -95,10 +95,12 @@ impl Lane {
     /// The shard that would hold the replica of the feed's history stands by, because it is the primary if that fails.
     fn take_role(&mut self, bus: &mut Bus, parts: &mut Parts) {
         let Some((primary, standby)) = bus.membership().placement(self.id) else { return };
-        let (is_primary, is_standby) = (primary == bus.addr(), standby == Some(bus.addr()));
+        let is_primary = primary == bus.addr();
+        let is_standby = standby == Some(bus.addr());
         self.has_role = true;
         parts.store.set_feed_owner(bus, self.feed.key, is_primary && self.feed.events.message);
-        let is_collector = is_primary || is_standby && !mutant!(HasNoStandby);
+
+        let is_collector = is_primary || is_standby;
         if is_collector && self.registry().is_some_and(Registry::has_collectors) {
             self.collector.get_or_insert_with(|| Collector::new(bus, &self.feed)).take_role(bus, primary, standby);
         } else if let Some(collector) = self.collector.take() {

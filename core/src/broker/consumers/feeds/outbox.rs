@@ -306,7 +306,7 @@ impl Outbox {
                 self.replace_larger_than(self.replaceable_size().unwrap_or(0).saturating_sub(1));
                 return true;
             }
-            Err(_) if mutant!(DropsRefusedRecords) => {}
+            // Refused records stay in the outbox, and are sent again.
             Err(_) if records > 1 => {
                 self.batch_max = records / 2;
                 return true;
@@ -317,6 +317,7 @@ impl Outbox {
                 return true;
             }
         }
+
         for record in self.records.drain(..records) {
             self.frames.advance(record.bytes);
             self.changes -= usize::from(record.origin == Origin::Change);

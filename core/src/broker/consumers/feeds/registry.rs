@@ -149,7 +149,7 @@ fn limit_changes(bus: &mut Bus, feed: FeedKey, watchers: &mut Vec<Watcher>, chan
     let count_max = pending_bytes_max(bus) / 2 / usize::from(bus.shards()) / CHANGE_BYTES;
     if changed.len() > REPORTS_MIN * bus.scaled(count_max.max(CHANGES_MIN) / REPORTS_MIN) {
         changed.clear();
-        for Watcher { addr, watch, .. } in watchers.extract_if(.., |_| !mutant!(HidesOverflow)) {
+        for Watcher { addr, watch, .. } in watchers.drain(..) {
             bus.unicast(None, addr, FeedMessage::Overflow(feed, watch.round));
         }
     }

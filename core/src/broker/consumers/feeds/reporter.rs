@@ -79,7 +79,7 @@ impl Reporter {
 
     /// Returns when the subscription gives up its row, if it has one.
     pub(super) fn remove(&mut self, now: Time, key: Key) -> Option<Time> {
-        let until = if mutant!(VacatesAtOnce) { now } else { now + LINGER };
+        let until = now + LINGER;
         self.lingering.push_back((until, self.subscribers.remove(&key)?, key));
         Some(until)
     }
@@ -121,11 +121,11 @@ impl Reporter {
         };
         let receivers = bus.router.table.get(channel).into_iter().flat_map(|entry| entry.receivers.iter());
         for key in receivers.map(|(serial, _)| Key(*serial)).filter(|key| !bus.client(*key).is_once()) {
-            let (row, occupant) =
-                row_of(source, presence.own_member(channel, key).filter(|_| self.feed.events.presence));
+            let member = if self.feed.events.presence { presence.own_member(channel, key) } else { None };
+            let (row, occupant) = row_of(source, member);
             if !self.subscribers.contains_key(&key) {
                 self.rows.insert(&row, (HERE, key.0), occupant);
-                if !self.registry.has_collectors() && !mutant!(OmitsEarlierSubscribers) {
+                if !self.registry.has_collectors() {
                     self.changed.insert(row.clone());
                 }
                 self.subscribers.insert(key, row);

@@ -306,21 +306,25 @@ impl Webhooks {
 
     /// Does what comes next for a webhook. Without the `page` after its offset, it asks for that.
     fn advance(&mut self, bus: &mut Bus, store: &mut HistoryStore, webhook: WebhookId, page: Option<Box<Page>>) {
-        let ((channel, id), now) = (webhook, bus.now);
+        let (channel, id) = webhook;
+        let now = bus.now;
         let Some(delivery) = self.deliveries.get_mut(&webhook).filter(|delivery| !delivery.is_calling()) else {
             return;
         };
         let Some(hook) = bus.catalogue.hooks().get(channel, id) else { return };
-        if !store.has_lease(bus, channel) && !mutant!(CallsWithoutLease) {
+        if !store.has_lease(bus, channel) {
             // Another node may be the owner by now.
             return bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), Some(now + RECHECK_AFTER));
         }
-        let (ConsumerOffset { at, next: planned, .. }, limit) = (delivery.mark, delivery.lookahead(hook));
+
+        let ConsumerOffset { at, next: planned, .. } = delivery.mark;
+        let limit = delivery.lookahead(hook);
         if let Some(page) = &page {
             let done = if at.edition == page.end.edition { at } else { page.before };
             let lag = if hook.is_disabled { 0 } else { page.end.offset.saturating_sub(done.offset) };
             set_lag(bus, &mut self.lag, delivery, lag);
         }
+
         let next = match page {
             Some(page) if hook.is_disabled || delivery.next_try().is_some_and(|time| now < time) => Next::Deliver(page),
             Some(page) => self.read_ahead.on_page(now, webhook, delivery, limit, page),
@@ -334,6 +338,7 @@ impl Webhooks {
             }
         };
         isolate_end(&mut page);
+
         let ahead =
             Ahead { resume: page.resume, before: page.before, end: after(page.before, &page.frames), more: page.more };
         let until = match delivery.next_step(now, hook, &ahead) {

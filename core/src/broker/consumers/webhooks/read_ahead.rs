@@ -80,13 +80,14 @@ impl ReadAhead {
         page: Box<Page>,
     ) -> Next {
         let was_reading = self.webhooks.get_mut(&webhook).is_some_and(|behind| std::mem::take(&mut behind.is_reading));
-        let has_gap = matches!(page.resume, Resume::Gap(_)) && !mutant!(ResumesAtOldestMessage);
+        let has_gap = matches!(page.resume, Resume::Gap(_));
         if !was_reading && !has_gap {
             if !page.more {
                 self.remove(webhook);
             }
             return Next::Deliver(page);
         }
+
         self.release(webhook);
         // Failing endpoints get half of the memory, so that they cannot starve the others.
         let has_room = self.bytes < BYTES_MAX / if delivery.is_failing() { 2 } else { 1 };
@@ -96,6 +97,7 @@ impl ReadAhead {
             behind.is_reading = true;
             return Next::Read(behind.scale * PAGE_MESSAGES);
         }
+
         let first = first_messages(&page, limit as usize, PAGE_BYTES);
         if has_room {
             let bytes = page.frames.len() + page.runs.len() * size_of::<PageRun>();

@@ -131,7 +131,7 @@ impl Wildcards {
     /// Reports an event to one subscriber, after everything that waits for it. Call [`Wildcards::schedule`] afterwards.
     pub(super) fn report(&mut self, bus: &mut Bus, key: Key, event: WildcardEvent) {
         let Some(restarts) = self.subscribers.get(&key).map(|subscriber| subscriber.restarts) else { return };
-        if self.backlog.is_empty() || mutant!(OvertakesWildcardBacklog) {
+        if self.backlog.is_empty() {
             self.emit_event(bus, key, event);
         } else {
             self.backlog.push(bus, Entry::Event(key, restarts, event));

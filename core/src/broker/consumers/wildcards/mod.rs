@@ -187,9 +187,9 @@ impl Wildcards {
         if !store.is_watching(subscriber.pattern.namespace()) || !self.patterns.is_known(&subscriber.pattern) {
             return;
         }
+
         let (event, delay) = match std::mem::replace(&mut subscriber.status, Status::Connected) {
             Status::Pending => (WildcardEvent::Open, 0),
-            _ if mutant!(HidesWildcardGap) => (WildcardEvent::AwaitsRoom, 0),
             _ if bus.members().live_count() == 1 => (WildcardEvent::Gap, 0),
             _ => (WildcardEvent::Gap, bus.env.random.below(SNAPSHOT_SPREAD_MS)),
         };
@@ -264,7 +264,7 @@ impl Wildcards {
 
     /// A channel's history is gone. It has an id if the channel has left the catalogue with it.
     pub(in crate::broker) fn on_removed(&mut self, bus: &mut Bus, channel: Option<ChannelId>, name: &ChannelName) {
-        if !self.subscribers.is_empty() && !mutant!(HidesRemoval) {
+        if !self.subscribers.is_empty() {
             self.deliver(bus, &MatchedItem { name: name.clone(), content: MatchedContent::Removed(channel) });
         }
     }
@@ -294,7 +294,8 @@ impl Wildcards {
             // It could arrive after a later message from the next primary.
             Origin::Committed { epoch, .. } if epoch != bus.epoch() => {}
             Origin::Committed { channel, before, from, .. } => {
-                if bus.catalogue.name_of(channel) == Some(&name) || mutant!(DeliversAfterRemoval) {
+                // A batch must not arrive after the removal of its channel has been reported.
+                if bus.catalogue.name_of(channel) == Some(&name) {
                     self.deliver_committed(bus, &name, StoredBatch { before, time, from, frames });
                 }
             }

@@ -98,13 +98,13 @@ impl Patterns {
                 group.is_sent = true;
             }
         }
+
         let ticket = bus.next_ticket().0;
         let nodes = bus.members().lives().collect::<Vec<_>>();
         for node in &nodes {
             bus.unicast(None, (*node, FIRST_SHARD), WildcardMessage::Announce(bus.epoch(), ticket, changes.clone()));
         }
-        let missing = if mutant!(OpensBeforeNodesKnow) { 1 } else { nodes.len() };
-        self.round = Some(Round { ticket, missing, added });
+        self.round = Some(Round { ticket, missing: nodes.len(), added });
     }
 
     /// A node has confirmed a round. Returns the subscribers whose patterns are now known everywhere.

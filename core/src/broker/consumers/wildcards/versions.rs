@@ -40,9 +40,10 @@ impl Versions {
                 bus.unicast(None, to, WildcardMessage::Announced(ticket));
             }
             if !self.in_flight.is_empty() {
-                let (epoch, table) = (bus.epoch(), bus.router.wildcards.clone());
+                let epoch = bus.epoch();
+                let table = bus.router.wildcards.clone();
                 bus.send_to_siblings(|| NodeCommand::Wildcards(WildcardCommand::Table(epoch, table.clone())));
-                self.missing = if mutant!(OpensBeforeSiblingsKnow) { 0 } else { bus.shards() - 1 };
+                self.missing = bus.shards() - 1;
             }
         }
     }

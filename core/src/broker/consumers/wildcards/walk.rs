@@ -21,12 +21,11 @@ pub(super) struct Walk {
 
 impl Walk {
     pub(super) fn restart(&mut self) {
-        *self = match self.is_done {
-            true => Walk::default(),
-            false => {
-                let stop = self.after.clone().filter(|_| !mutant!(ResumesSnapshotAfterGap));
-                Walk { after: self.after.take(), examined: self.examined, stop, ..Walk::default() }
-            }
+        *self = if self.is_done {
+            Walk::default()
+        } else {
+            let stop = self.after.clone();
+            Walk { after: self.after.take(), examined: self.examined, stop, ..Walk::default() }
         };
     }
 
