@@ -45,18 +45,21 @@ impl RecheckRequests {
     /// `Notification::Rechecked` follows. The caller's key must be unique on the shard.
     pub(in crate::broker) fn recheck(&mut self, bus: &mut Bus, relays: &mut RelayRequests, caller: Tag, scope: &Scope) {
         bus.metrics().increase(Counter::Rechecks, 1);
-        let (key, user) = (caller.key, scope.user.as_deref().map(str::to_owned));
-        let nodes: BTreeSet<NodeSession> =
-            bus.members().lives().filter(|node| *node == bus.node_session() || !mutant!(RechecksOnlyHere)).collect();
+        let key = caller.key;
+        let user = scope.user.as_deref().map(str::to_owned);
+
+        let nodes: BTreeSet<NodeSession> = bus.members().lives().collect();
         for node in &nodes {
             bus.unicast(None, (*node, FIRST_SHARD), Unicast::Recheck(key.0, user.clone(), scope.channel.clone()));
         }
+
         let awaits_relays = bus.config.engine.is_some();
         if awaits_relays {
             let request = RelayRequest::Recheck { user, channel: scope.channel.as_ref().map(ToString::to_string) };
             let others = Recipients::AllExcept(nodes.iter().copied().collect());
             relays.ask(bus, Asker::Adapter(Tag { adapter: RECHECK, key }), others, request);
         }
+
         let evicted = bus.members().lingering().collect();
         self.pending.insert(key, Pending { caller, nodes, evicted, awaits_relays, counts: RecheckCounts::default() });
     }
@@ -121,7 +124,7 @@ impl RecheckRequests {
     fn confirm(&mut self, bus: &mut Bus, key: Key) {
         let is_finished = |pending: &&Pending| pending.nodes.is_empty() && !pending.awaits_relays;
         let Some(pending) = self.pending.get(&key).filter(is_finished) else { return };
-        if pending.evicted.iter().any(|node| bus.members().is_lingering(*node)) && !mutant!(IgnoresCutOffNode) {
+        if pending.evicted.iter().any(|node| bus.members().is_lingering(*node)) {
             let at = self.timer.unwrap_or(bus.now + CHECK_INTERVAL);
             return bus.set_timer(&mut self.timer, Timer::Rechecks, Some(at));
         }

@@ -10,9 +10,7 @@ use crate::context::Cx;
 impl Broker {
     /// A request has used a channel without publishing to it or reading its history.
     pub(crate) fn record_use(&mut self, cx: &mut Cx, channel: ChannelId) {
-        if !self.ignores_workers(channel) {
-            usage::record(&mut self.shared.bus(cx), channel);
-        }
+        usage::record(&mut self.shared.bus(cx), channel);
     }
 
     /// A request describes or manages a channel, which is no use of it. But a relay must keep its entry until the engine has responded, or
@@ -25,23 +23,15 @@ impl Broker {
 
     /// A request waits for a task, which keeps a named queue in use until [`Broker::end_wait`].
     pub(crate) fn begin_wait(&mut self, cx: &mut Cx, channel: ChannelId, key: Key) {
-        if !self.ignores_workers(channel) {
-            let bus = &mut self.shared.bus(cx);
-            bus.begin_request(channel, key);
-            self.publisher_reports.on_wait(bus, channel);
-        }
+        let bus = &mut self.shared.bus(cx);
+        bus.begin_request(channel, key);
+        self.publisher_reports.on_wait(bus, channel);
     }
 
     pub(crate) fn end_wait(&mut self, cx: &mut Cx, channel: ChannelId, key: Key) {
-        if !self.ignores_workers(channel) {
-            let bus = &mut self.shared.bus(cx);
-            usage::record_read(bus, channel);
-            bus.end_request(channel, key);
-        }
-    }
-
-    fn ignores_workers(&self, channel: ChannelId) -> bool {
-        mutant!(IgnoresWorkersWithoutTimeout) && self.catalogue().is(channel, |channel| channel.timeout_ms.is_none())
+        let bus = &mut self.shared.bus(cx);
+        usage::record_read(bus, channel);
+        bus.end_request(channel, key);
     }
 
     /// Whether a channel may be about to be deleted as unused. A request to its name must then wait in [`Broker::open`].

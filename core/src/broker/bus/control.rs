@@ -230,7 +230,7 @@ impl ControlRequests {
         }
         for (shard, ticket) in self.shared.remove(name).unwrap_or_default() {
             bus.send_to_shard(shard, NodeCommand::Settled(ticket, outcome));
-            if outcome == Outcome::Created && !mutant!(SharesCreation) {
+            if outcome == Outcome::Created {
                 outcome = Outcome::Taken;
             }
         }

@@ -92,7 +92,8 @@ impl Quotas {
         if self.accounts.is_empty() {
             return;
         }
-        if may_be_queued && !mutant!(ForgetsDepartedPublisher) {
+        if may_be_queued {
+            // The queued batch must still count towards the client's quotas.
             self.departed.extend(self.accounts.contains_key(&serial).then_some(serial));
         } else {
             self.accounts.remove(&serial);

@@ -124,8 +124,8 @@ fn has_timed_out(bus: &mut Bus, channel: ChannelId) -> bool {
 }
 
 /// When a channel is checked again whose expiry has failed.
-pub(in crate::broker) fn retry_time(now: Time) -> Option<Time> {
-    (!mutant!(ExpiresOnceOnly)).then(|| now + RETRY_AFTER)
+pub(in crate::broker) fn retry_time(now: Time) -> Time {
+    now + RETRY_AFTER
 }
 
 /// Makes sure that a channel is checked by this time.

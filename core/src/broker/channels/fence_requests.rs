@@ -79,11 +79,12 @@ impl FenceRequests {
         let mut uses = Vec::with_capacity(channels.len());
         for &channel in channels {
             // Nothing would lift the fence of a channel that is deleted already.
-            if bus.catalogue.get(channel).is_some() && !mutant!(DeletesWithoutFence) {
+            if bus.catalogue.get(channel).is_some() {
                 bus.common.fences.set(channel, from.0);
             }
             uses.push(KnownUse { has_waiters: usage::has_waiters(bus, channel), last: usage::last_use(bus, channel) });
         }
+
         let own = bus.next_ticket();
         let missing = pass_on(bus, || Unicast::Fence(own.0, channels.to_vec()));
         match (Request { from, ticket, uses, missing }) {

@@ -75,8 +75,7 @@ fn send_to_all(bus: &mut Bus, message: &Unicast) -> Vec<NodeSession> {
         return Vec::new();
     }
     let own = bus.node_session();
-    let members =
-        bus.members().iter().filter(|(_, member)| member.version >= FENCES_SINCE && !mutant!(SweepsByOwnNode));
+    let members = bus.members().iter().filter(|(_, member)| member.version >= FENCES_SINCE);
     let nodes: Vec<_> =
         members.filter_map(|(_, member)| member.life).filter(|node| *node != own).chain([own]).collect();
     for node in &nodes {
@@ -131,7 +130,8 @@ impl Fencing {
             // The deletion has removed the fences.
             Outcome::Deleted => _ = self.attempts.remove(&channel),
             Outcome::Absent => self.lift(channel),
-            _ if (is_irrevocable || outcome == Outcome::Unknown) && !mutant!(ExpiresOnceOnly) => {
+            // The channel is closed or may still be deleted, so its fences must stay.
+            _ if is_irrevocable || outcome == Outcome::Unknown => {
                 self.repeats.push_back((bus.now + REPEAT_AFTER, channel));
                 return None;
             }

@@ -65,16 +65,16 @@ pub(in crate::broker) struct Statistics {
 
 /// The peers that know something about these channels.
 fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap<PeerId, Vec<usize>> {
-    let nodes = match purpose {
-        Purpose::Expire(_) if mutant!(ExpiresByOwnClockAlone) => return BTreeMap::new(),
-        _ if channels.is_empty() => return BTreeMap::new(),
-        _ if !bus.is_first_shard() => return [(PeerId::Shard(FIRST_SHARD), (0..channels.len()).collect())].into(),
-        Purpose::Peer { peer: PeerId::Node(_), .. } => false,
-        Purpose::Expire(_) | Purpose::Inspect(_) => true,
-        Purpose::Describe(_) | Purpose::Receipt(..) | Purpose::Peer { .. } => !mutant!(CountsOnlyHere),
-    };
+    if channels.is_empty() {
+        return BTreeMap::new();
+    }
+    if !bus.is_first_shard() {
+        return [(PeerId::Shard(FIRST_SHARD), (0..channels.len()).collect())].into();
+    }
+
+    let is_from_node = matches!(purpose, Purpose::Peer { peer: PeerId::Node(_), .. });
     // Other nodes do not respond to a node that has left.
-    let nodes = nodes && !bus.common.has_left;
+    let asks_nodes = !is_from_node && !bus.common.has_left;
     let mut peers: BTreeMap<PeerId, Vec<usize>> = BTreeMap::new();
     for (index, channel) in channels.iter().enumerate() {
         let mut ask = |peer| peers.entry(peer).or_default().push(index);
@@ -85,7 +85,7 @@ fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap
         for shard in shards.chain((directory != FIRST_SHARD).then_some(directory)) {
             ask(PeerId::Shard(shard));
         }
-        if nodes && let Some(known) = entry.and_then(|entry| entry.nodes.as_ref()) {
+        if asks_nodes && let Some(known) = entry.and_then(|entry| entry.nodes.as_ref()) {
             for node in known.interested.iter().filter(|node| is_live(bus, **node)) {
                 ask(PeerId::Node(*node));
             }

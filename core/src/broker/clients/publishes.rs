@@ -319,7 +319,7 @@ impl Publishes {
     /// Records the use of a channel, and asks its directory for the count.
     #[inline]
     fn request_count(&mut self, bus: &mut Bus, channel: ChannelId, receipt: Key) -> Count {
-        if bus.common.fences.contains(channel) && !mutant!(ConfirmsBehindFence) {
+        if bus.common.fences.contains(channel) {
             usage::record(bus, channel);
             self.held.insert((channel, receipt));
             return Count::Held;

@@ -206,7 +206,7 @@ impl Subscriptions {
 
     /// Rejects the pending subscriptions whose grant rests on an answer that a recheck has withdrawn.
     pub(in crate::broker) fn reject_rechecked(&mut self, bus: &mut Bus, scope: &Scope) {
-        for (&key, pending) in self.pending.iter_mut().filter(|_| !mutant!(KeepsPendingSubscriptions)) {
+        for (&key, pending) in &mut self.pending {
             let grant = &pending.request.grant;
             if grant.backend_rights().is_some()
                 && grant.identity().is_some_and(|identity| scope.has_user(identity.user()))
@@ -279,10 +279,11 @@ impl Subscriptions {
         let CountRequest { client, channel, from, pull, is_subscriber, epoch } = request;
         debug_assert!(self.count.is_some(), "only shard 0 counts clients");
         let counted = self.count.as_mut().map_or(Ok(()), |count| count.enter(from));
-        if client.life != bus.node_session() && !mutant!(HearsEarlierLives) {
+        if client.life != bus.node_session() {
             // Its shard rejects it when it handles the node's eviction.
             return;
         }
+
         let verdict = match (counted, bus.catalogue.get(channel)) {
             (Err(verdict), _) => verdict,
             (Ok(()), None) if bus.is_ephemeral(channel) || channel == ChannelId::NONE => Verdict::Seated,
@@ -304,7 +305,7 @@ impl Subscriptions {
     /// At the owner: decides on a subscription.
     pub(in crate::broker) fn decide(bus: &mut Bus, client: ClientId, channel: ChannelId, pull: bool, epoch: u64) {
         // Clients of a node that has left may still be connected, and count towards the limit.
-        let is_uncertain = bus.members().lingering().next().is_some() && !mutant!(IgnoresLingering);
+        let is_uncertain = bus.members().lingering().next().is_some();
         let (verdict, stamp) = match (bus.catalogue.get(channel), bus.router.owners.get_mut(&channel)) {
             (Some(entry), Some(_)) if entry.channel.client_limit.is_some() && is_uncertain => {
                 (Verdict::Undecided, None)
@@ -341,8 +342,7 @@ impl Subscriptions {
         readers: &mut Readers,
         assigned: &AssignedBatch,
     ) -> bool {
-        if self.pending.is_empty() || assigned.epoch.is_none_or(|epoch| bus.is_stale(epoch)) || mutant!(TurnsSeatNobody)
-        {
+        if self.pending.is_empty() || assigned.epoch.is_none_or(|epoch| bus.is_stale(epoch)) {
             return false;
         }
         let mut any = false;
@@ -450,22 +450,25 @@ impl Subscriptions {
 
     /// A new epoch is open: requests that an owner has to decide are repeated.
     pub(in crate::broker) fn request_again(&mut self, bus: &mut Bus, readers: &mut Readers) {
-        let (epoch, mut absent) = (bus.epoch(), Vec::new());
+        let epoch = bus.epoch();
+        let mut absent = Vec::new();
         for (key, pending) in &mut self.pending {
-            if !pending.is_subscriber()
-                || !pending.asked.is_some_and(|asked| asked < epoch || mutant!(AsksForSeatsTwice))
-            {
+            // A request from this epoch is still valid, and the owner must not get it twice.
+            let is_outdated = pending.asked.is_some_and(|asked| asked < epoch);
+            if !pending.is_subscriber() || !is_outdated {
                 continue;
             }
             pending.asked = Some(epoch);
-            let (client, channel, pull) = (pending.client, pending.request.grant.channel(), pending.request.pull);
+            let channel = pending.request.grant.channel();
+            let pull = pending.request.pull;
             if is_decided_by_owner(bus, channel, pull) {
                 pending.is_granted = false;
-                bus.send(LinkMessage::Seat { client, channel, pull, epoch });
+                bus.send(LinkMessage::Seat { client: pending.client, channel, pull, epoch });
             } else if bus.catalogue.get(channel).is_none() {
                 absent.push(*key);
             }
         }
+
         for key in absent {
             self.settle(bus, readers, key, Verdict::Absent.into());
         }

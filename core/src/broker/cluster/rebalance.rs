@@ -53,9 +53,7 @@ fn assign(bus: &mut Bus, channel: ChannelId) {
     let owner = bus.router.owners.entry(channel).or_default();
     let timer = std::mem::take(owner).timer;
     owner.timer = timer;
-    if mutant!(NeverExpires) {
-        expiry::set_timer(bus, channel, None);
-    } else if timer.is_none() {
+    if timer.is_none() {
         expiry::start(bus, channel);
     }
 }

@@ -35,7 +35,7 @@ impl Status {
     }
 
     pub(in crate::broker) fn are_all_serving(&self, shards: u16) -> bool {
-        self.serving.len() >= usize::from(shards.max(1)) || mutant!(ReadyEarly)
+        self.serving.len() >= usize::from(shards.max(1))
     }
 
     pub(in crate::broker) fn disk_trouble(&self) -> Option<DiskTrouble> {
@@ -68,7 +68,7 @@ impl Status {
     /// Whether a peer is a sibling that is still in a node session that has ended here.
     pub(in crate::broker) fn is_behind(&self, peer: PeerId) -> bool {
         let PeerId::Shard(shard) = peer else { return false };
-        self.siblings.get(&shard).copied().unwrap_or_default() < self.evictions && !mutant!(HearsEarlierLives)
+        self.siblings.get(&shard).copied().unwrap_or_default() < self.evictions
     }
 }
 

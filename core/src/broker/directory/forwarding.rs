@@ -58,9 +58,6 @@ impl Recipients {
 }
 
 fn forwarder(bus: &Bus, name: &ChannelName) -> ShardId {
-    if mutant!(ForwardsFromPublisher) {
-        return bus.shard();
-    }
     let hash = name.as_str().bytes().fold(0, |hash: u64, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
     ShardId((mix(hash) % u64::from(bus.shards())) as u16)
 }

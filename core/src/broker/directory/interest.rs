@@ -110,8 +110,10 @@ pub(in crate::broker) fn on_interest(bus: &mut Bus, peer: PeerId, channel: Chann
         }
         PeerId::Node(node) => {
             add_node(bus, node, channel);
-            let nodes = bus.entry_or_insert(channel).map(ChannelEntry::nodes);
-            if let Some(nodes) = nodes.filter(|nodes| nodes.siblings_left > 0 && !mutant!(NotesInterestEarly)) {
+            // The node gets its acknowledgement only when all shards here know of its interest.
+            if let Some(nodes) = bus.entry_or_insert(channel).map(ChannelEntry::nodes)
+                && nodes.siblings_left > 0
+            {
                 return nodes.to_note.push(node);
             }
         }
@@ -139,7 +141,7 @@ fn announce_to_nodes(bus: &mut Bus, shard: ShardId, channel: ChannelId) {
             false
         }
     };
-    if is_known || mutant!(SeatsUnannounced) {
+    if is_known {
         bus.send_to_shard(shard, LinkMessage::InterestNoted { channel });
     }
 }

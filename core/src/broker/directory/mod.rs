@@ -58,7 +58,8 @@ pub(super) fn publish_change(bus: &mut Bus, channel: ChannelId, change: Change) 
     if !change.is_addition() {
         return;
     }
-    let must_wait = (is_waiting || !copies.is_empty()) && !mutant!(ConfirmsBeforeRoutes);
+
+    let must_wait = is_waiting || !copies.is_empty();
     if must_wait && let Some(entry) = bus.entry(channel) {
         entry.update_registrations(|registrations| registrations.wait(waiter, copies.len()));
     } else {

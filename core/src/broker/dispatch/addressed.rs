@@ -31,7 +31,6 @@ impl Broker {
     ) -> Handled {
         match Unicast::from_bytes(payload) {
             Some(body) => self.route_unicast(cx, peer, to, from, body),
-            None if mutant!(DropsLongLists) => Handled::Done,
             None => self.drop_undecodable(cx, Undecodable::new(from.0, "unicast", payload, Unicast::is_known(payload))),
         }
     }
@@ -72,7 +71,8 @@ impl Broker {
                 return router.windows.is_full(next).then_some(next).into();
             }
             Some(_) => {}
-            None if to.0 != router.membership.node_session() && !mutant!(AnswersForTheDead) => {}
+            // It is for a node session that has ended.
+            None if to.0 != router.membership.node_session() => {}
             None => return self.on_unicast(cx, peer, from, body),
         }
         Handled::Done

@@ -24,12 +24,11 @@ impl Broker {
     pub(super) fn on_defined(&mut self, cx: &mut Cx, ticket: Ticket, result: Result<(Outcome, u64), DefinitionError>) {
         let bus = &mut self.shared.bus(cx);
         match (self.control.take_edit(ticket), result) {
-            (Some((tag, name)), Ok((outcome, revision))) if !mutant!(RespondsBeforeDefined) => {
+            (Some((tag, name)), Ok((outcome, revision))) => {
                 let request = RelayRequest::Definition { channel: name.to_string(), revision };
                 let asker = Asker::Edit(tag, outcome, (outcome == Outcome::Deleted).then_some(name));
                 self.relays.ask(bus, asker, Recipients::AllExcept(Vec::new()), request);
             }
-            (Some((tag, _)), Ok((outcome, _))) => bus.notify(tag, Notification::Changed(outcome)),
             (Some((tag, _)), Err(error)) => bus.notify(tag, Notification::NotDefined(error)),
             (None, _) => {
                 let outcome = result.map_or(Outcome::Unknown, |(outcome, _)| outcome);

@@ -32,11 +32,12 @@ impl Broker {
     /// Drops, postpones, relays or handles a message.
     fn route(&mut self, cx: &mut Cx, peer: PeerId, link_message: LinkMessage) -> Handled {
         let router = &mut self.shared.router;
-        let (epoch, next) = (router.membership.members().epoch(), router.membership.next_hop(&link_message));
+        let epoch = router.membership.members().epoch();
+        let next = router.membership.next_hop(&link_message);
         let must_wait = match (link_message.asked_in(), &link_message) {
             // Its sender repeats it in the new epoch.
             (Some(asked), _) if asked < epoch => return Handled::Done,
-            (Some(asked), _) => asked > epoch || next.is_none() && !router.may_decide(cx.now),
+            (Some(asked), _) => asked > epoch || (next.is_none() && !router.may_decide(cx.now)),
             // It must not overtake the subscription that it ends.
             (None, LinkMessage::Leave { .. }) => {
                 next.is_none() && (router.authority.opened() != epoch || !self.postponed.is_empty())
@@ -54,17 +55,22 @@ impl Broker {
             self.postponed.push_back((peer, link_message));
             return Handled::Postponed;
         }
+
         if matches!(link_message, LinkMessage::Piece { .. }) {
             self.store.record_transfer(cx.now);
         }
-        let is_for_ended_node = || matches!(link_message.address(), Some(Address::Shard(node, _)) if node != router.membership.node_session());
+
+        let is_for_ended_node = || match link_message.address() {
+            Some(Address::Shard(node, _)) => node != router.membership.node_session(),
+            _ => false,
+        };
         match next {
             Some(next) if router.membership.is_first_shard() => {
                 router.forward(next, link_message, None, cx.out);
                 router.windows.is_full(next).then_some(next).into()
             }
             Some(_) => Handled::Done,
-            None if is_for_ended_node() && !mutant!(AnswersForTheDead) => {
+            None if is_for_ended_node() => {
                 if let LinkMessage::Deliver { from, to: (node_session, shard), parcel: assigned, .. } = link_message {
                     for AssignedMessage { serial, .. } in assigned.handed {
                         let to = ClientId { life: node_session, shard, serial };

@@ -49,7 +49,7 @@ impl Broker {
                     has_connections |= self.users.on_revoked(bus, user);
                 }
                 // Closing many connections takes several iterations, and the link holds back its deliveries until then.
-                if has_connections && !mutant!(AcknowledgesBanEarly) {
+                if has_connections {
                     self.acknowledgements.begin_engine_revocation();
                     bus.emit(BrokerEvent::RevocationReported);
                 } else {

@@ -45,7 +45,6 @@ impl Broker {
                 }
             }
             StoreEvent::Live(channel, batch) => self.readers.on_live(bus, channel, batch),
-            StoreEvent::Interrupted(_) if mutant!(SkipsGroupRestart) => {}
             StoreEvent::Interrupted(channel) => self.readers.restart_group(bus, channel),
             StoreEvent::Opened(caller, result, history) => self.on_opened(cx, caller, result, history),
             StoreEvent::Sizes(ticket, sizes) => self.statistics.on_sizes(ticket, sizes),

@@ -14,7 +14,7 @@ impl Broker {
     pub(in crate::broker) fn on_expire(&mut self, cx: &mut Cx, owner: ShardId, channel: ChannelId) {
         let bus = &mut self.shared.bus(cx);
         if !self.fencing.add(channel, Cause::Timeout(owner)) {
-            bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, expiry::retry_time(bus.now)));
+            bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, Some(expiry::retry_time(bus.now))));
         }
         self.fencing.advance(bus);
     }
@@ -31,7 +31,7 @@ impl Broker {
             };
             let next_check = match tally {
                 Some(tally) => expiry::deadline(bus, channel, tally.active),
-                None => expiry::retry_time(bus.now),
+                None => Some(expiry::retry_time(bus.now)),
             };
             if next_check.is_some_and(|deadline| deadline <= asked) {
                 self.fencing.delete(bus, &mut self.control, channel, false);
@@ -48,7 +48,7 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         match self.fencing.on_settled(bus, channel, outcome) {
             Some((Cause::Timeout(owner), is_deleted)) => {
-                let next_check = expiry::retry_time(bus.now).filter(|_| !is_deleted);
+                let next_check = if is_deleted { None } else { Some(expiry::retry_time(bus.now)) };
                 bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, next_check));
             }
             Some((Cause::Inspection(id), is_deleted)) => {

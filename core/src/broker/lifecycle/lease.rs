@@ -14,7 +14,7 @@ impl Broker {
         self.shared.router.authority.renew(cx.now, until, cx.config.out_after());
         // The lease comes back after an outage in which the node was not evicted.
         let epoch = self.members().epoch();
-        if cx.now < until && !mutant!(StaysClosed) && self.shared.router.authority.resume(epoch) {
+        if cx.now < until && self.shared.router.authority.resume(epoch) {
             self.resume_histories(cx);
         }
         if self.shared.router.may_decide(cx.now) {
@@ -60,7 +60,9 @@ impl Broker {
     pub(in crate::broker) fn reset(&mut self, cx: &mut Cx, evictions: u64) {
         let bus = &mut self.shared.bus(cx);
         for (peer, message) in std::mem::take(&mut self.postponed) {
-            if let Some(bytes) = message.data().filter(|_| peer != PeerId::Shard(bus.shard())) {
+            if let Some(bytes) = message.data()
+                && peer != PeerId::Shard(bus.shard())
+            {
                 let credit = bus.router.windows.dealt(peer, bytes);
                 bus.give_credit(credit);
             }
@@ -80,6 +82,7 @@ impl Broker {
         if bus.config.engine.is_some() {
             bus.send_to_engine(Content::Rows(RowsRequest::CloseAll));
         }
+
         self.epochs.reset();
         self.status.clear_serving();
         bus.common.known_nodes.clear();
@@ -95,9 +98,9 @@ impl Broker {
         self.statistics.forget_nodes(bus, &mut self.readers, true);
         // What this shard sends from now on belongs to the next node session.
         bus.send_to_siblings(|| NodeCommand::Out(evictions));
-        if !mutant!(KeepsAnswersWhenEvicted) {
-            self.rights.clear(bus, &self.namespaces);
-        }
+
+        // The node may have missed rechecks while it was cut off.
+        self.rights.clear(bus, &self.namespaces);
         self.fencing.reset();
         self.fence_requests = Default::default();
         let unfenced = bus.common.fences.lift_ended(|_| true);

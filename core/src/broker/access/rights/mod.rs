@@ -193,9 +193,7 @@ impl BackendRights {
     }
 
     fn forget(&mut self, bus: &mut Bus, scope: &Scope) {
-        if !mutant!(KeepsCopiedAnswers) {
-            self.cache.forget(scope);
-        }
+        self.cache.forget(scope);
         self.questions.forget(bus, scope);
     }
 
@@ -210,9 +208,7 @@ impl BackendRights {
         let Some(number) = self.reports.begin(bus, requester) else { return };
         self.cache.forget(&scope);
         bus.send_to_all_shards(|| NodeCommand::Rights(Box::new(RightsMessage::Recheck(number, scope.clone()))));
-        if !mutant!(KeepsAnswersInFlight) {
-            self.requests.discard_in_flight(bus, namespaces, &scope);
-        }
+        self.requests.discard_in_flight(bus, namespaces, &scope);
         self.requests.start_queued(bus);
         self.schedule(bus);
     }

@@ -118,7 +118,8 @@ impl Runs {
                 run.questions += 1;
                 run.counts.checked += matching.len() as u64;
             }
-            let is_done = run.remaining.is_none() && (run.questions == 0 || mutant!(ConfirmsRecheckEarly));
+
+            let is_done = run.remaining.is_none() && run.questions == 0;
             if is_done {
                 send(bus, FIRST_SHARD, RightsMessage::Rechecked(*number, run.counts));
             }

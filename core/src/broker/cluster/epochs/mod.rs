@@ -168,9 +168,11 @@ impl Epochs {
 
     /// Moves on to the second barrier if the first is passed. Returns whether the old epoch can be sealed.
     pub(in crate::broker) fn pass_barriers(&mut self, bus: &mut Bus) -> bool {
-        let (own, shards) = (position(bus), bus.shards());
-        let mut is_passed = |step| self.barriers.of(step).is_passed(own, shards) || mutant!(SealsAtOnce);
-        let (decided, sent) = (is_passed(Step::Decide), is_passed(Step::Send));
+        let own = position(bus);
+        let shards = bus.shards();
+        // Until both barriers are passed, other shards may still decide or send in the old epoch.
+        let decided = self.barriers.of(Step::Decide).is_passed(own, shards);
+        let sent = self.barriers.of(Step::Send).is_passed(own, shards);
         if decided && bus.authority().spent() < own.epoch {
             bus.router.authority.spend(own.epoch);
             announce(bus, Step::Send);
@@ -189,13 +191,15 @@ impl Epochs {
         if self.sealed.len() < usize::from(bus.shards()) {
             return;
         }
+
         self.newcomers.retain(|node| bus.members().node_of(*node).is_some());
         let membership = &bus.router.membership;
         for node in membership.members().lives().filter(|node| *node != membership.node_session()) {
-            if bus.common.known_nodes.insert(node) && !mutant!(HidesInterestFromNewcomers) {
+            if bus.common.known_nodes.insert(node) {
                 self.newcomers.insert(node);
             }
         }
+
         self.reporting = Some(Reporting::new(std::mem::take(&mut self.sealed).into_values().map(|(_, ledger)| ledger)));
         self.continue_reporting(bus);
     }
@@ -270,10 +274,7 @@ impl Epochs {
     fn open_if_complete(&mut self, bus: &mut Bus) {
         let epoch = bus.epoch();
         self.reports.retain(|of, _| *of >= epoch);
-        let is_complete = |reports: &Reports| {
-            mutant!(OpensEarly) && reports.complete.len() > 1
-                || bus.members().lives().all(|node| reports.complete.contains(&node))
-        };
+        let is_complete = |reports: &Reports| bus.members().lives().all(|node| reports.complete.contains(&node));
         if self.unsynced == 0
             && self.reports.get(&epoch).is_some_and(is_complete)
             && let Some(Reports { by_shard: mut parts, .. }) = self.reports.remove(&epoch)

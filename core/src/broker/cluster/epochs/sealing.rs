@@ -28,7 +28,7 @@ impl Sealing {
     fn add_subscriptions(&mut self, bus: &Bus) -> bool {
         let table = &bus.router.table;
         let mut left = bus.step_size();
-        while self.slot < table.slot_count() && !mutant!(ForgetsSeats) {
+        while self.slot < table.slot_count() {
             if let Some(entry) = table.in_slot(self.slot) {
                 for (serial, subscriber) in entry.receivers.iter_after(self.last_subscriber) {
                     if left == 0 {
@@ -37,15 +37,15 @@ impl Sealing {
                     left -= 1;
                     self.last_subscriber = Some(*serial);
                     if subscriber.seated {
-                        let stamp = if mutant!(ForgetsStamps) { None } else { subscriber.stamp };
                         self.ledger.seats.push(SubscriptionRequest {
                             client: bus.client(Key(*serial)),
                             channel: entry.id,
-                            stamp,
+                            stamp: subscriber.stamp,
                         });
                     }
                 }
             }
+
             if left == 0 {
                 return false;
             }
