@@ -18,8 +18,7 @@ pub(super) struct LogTime {
 
 impl LogTime {
     pub(super) fn new(now: u64, machine: &Machine) -> Self {
-        let base = if mutant!(StampsOwnClock) { now } else { machine.time() };
-        let mut log_time = LogTime { started: now, base, due: None };
+        let mut log_time = LogTime { started: now, base: machine.time(), due: None };
         log_time.observe(machine);
         log_time
     }

@@ -65,8 +65,7 @@ pub(super) struct Reads {
 
 impl Reads {
     pub(super) fn push(&mut self, shard: ShardAddr, read: Read) {
-        let round =
-            if matches!(read.query, Query::Unfollow) || mutant!(ReadsWithoutIndex) { 0 } else { self.started + 1 };
+        let round = if matches!(read.query, Query::Unfollow) { 0 } else { self.started + 1 };
         self.needed = self.needed.max(round);
         let queue = self.queues.entry(shard).or_default();
         queue.push_back((round, read));

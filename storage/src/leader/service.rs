@@ -243,6 +243,7 @@ impl Leader {
         for write in self.proposals.new_writes().take_while(|_| machine.generation() > 1) {
             machine.renew_cursors(map, write)?;
         }
+
         for channel in self.takes.take_woken(time) {
             let backlog = machine.backlog(map, channel, time)?;
             self.takes.dispatch(channel, backlog, &mut self.outbox, &mut self.proposals);
@@ -253,8 +254,9 @@ impl Leader {
                 self.serve(machine, map, time, shard, read)?;
             }
         }
+
         self.clock_offset.poll(time, &mut self.proposals);
-        if self.proposals.has_settings() && !mutant!(RaisesLimitsAtOnce) {
+        if self.proposals.has_settings() {
             self.raises.review(time, machine, map, &mut self.proposals)?;
         }
         if self.time_entry_deadline().is_some_and(|deadline| deadline <= now) {

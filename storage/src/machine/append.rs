@@ -135,11 +135,12 @@ impl Header {
         parts: Parts,
         record: Option<&PublisherRecord>,
     ) -> Result<Verdict> {
-        for &digest in parts.keys.iter().take(if mutant!(ChecksFirstKeyOnly) { 1 } else { parts.keys.len() }) {
+        for &digest in parts.keys {
             if self.keys.find(update, digest)?.is_some() {
                 return Ok(Verdict::PartlyKnown);
             }
         }
+
         let by_key = match key {
             Some(digest) if parts.strict.is_none_or(StrictKeys::needs_key_lookup) => self.keys.find(update, digest)?,
             _ => None,
@@ -163,6 +164,7 @@ impl Header {
             Verdict::PartlyKnown => return Ok(Err(Refusal::KeyUsed)),
             Verdict::Unknown => return Ok(Err(Refusal::OutcomeUnknown)),
         }
+
         let key = if numbered.is_some() { None } else { append.key };
         let mut content = if self.content == Content::Empty { Content::new(append.settings) } else { self.content };
         let is_bare_close = append.closes && append.messages.len() == 1;
@@ -189,6 +191,7 @@ impl Header {
         if let Some(refusal) = refusal {
             return Ok(Err(refusal));
         }
+
         let first = self.last() + 1;
         match &mut content {
             Content::History(history) if !append.messages.is_empty() => {
@@ -205,6 +208,7 @@ impl Header {
             _ => {}
         }
         self.content = content;
+
         if let (Some(numbered), Some(mut record)) = (numbered, record) {
             record.insert(numbered, self.last());
             update.publishers.insert(update.map, update.channel, update.now.time, numbered, record)?;
@@ -212,8 +216,7 @@ impl Header {
         if let Some(digest) = key {
             self.keys.insert(update, digest, self.last())?;
         }
-        for (&digest, offset) in keys.iter().zip(first..=if mutant!(StoresFirstKeyOnly) { first } else { self.last() })
-        {
+        for (&digest, offset) in keys.iter().zip(first..=self.last()) {
             self.keys.insert(update, digest, offset)?;
         }
         Ok(Ok(Written::Appended(update.cursor(self.last()))))

@@ -109,7 +109,7 @@ impl HeaderCache {
             self.indexes.insert(moved.key, index);
         }
         self.bytes -= evicted.bytes();
-        if mutant!(EvictsUnwritten) { Ok(()) } else { evicted.write(map) }
+        evicted.write(map)
     }
 
     /// Writes the changed headers, and evicts the channels that are idle at the log time `time`.

@@ -21,13 +21,12 @@ pub(super) const CLOSED_MS: u64 = 300_000;
 impl Header {
     pub(super) fn write(&mut self, update: &mut Update, operation: Operation, origin: Origin) -> Result<Outcome> {
         if let Content::Deleted { .. } = self.content {
-            if matches!(operation, Operation::Delete | Operation::CloseIfEmpty) {
-                return Ok(Ok(Written::Done));
-            } else if !mutant!(AcceptsAfterDelete) {
-                return Ok(Err(Refusal::Deleted));
-            }
-            self.content = Content::Empty;
+            return match operation {
+                Operation::Delete | Operation::CloseIfEmpty => Ok(Ok(Written::Done)),
+                _ => Ok(Err(Refusal::Deleted)),
+            };
         }
+
         // Any other channel responds like a queue that has never had a task.
         let mut empty = Queue::default();
         let queue = if let Content::Queue(queue) = &mut self.content { queue } else { &mut empty };
@@ -59,7 +58,9 @@ impl Header {
                 if revision >= self.revision() {
                     let is_new_revision = revision > self.revision();
                     self.extension.get_or_insert_default().revision = revision;
-                    if let (Content::History(history), true) = (&mut self.content, update.has_format_5) {
+                    if update.has_format_5
+                        && let Content::History(history) = &mut self.content
+                    {
                         record_removed(history, update)?;
                     }
                     self.content.configure(settings, is_new_revision);
@@ -91,9 +92,8 @@ impl Header {
                 queue.nack(update, lease, nack, error_room(update, Some(quota))?)
             }
             Operation::Pause(settings) => {
-                if !mutant!(ForgetsEarlyPause) {
-                    self.content.initialize(settings);
-                }
+                // A queue can be paused before its first task.
+                self.content.initialize(settings);
                 if let Content::Queue(queue) = &mut self.content {
                     queue.controls.throttle.set_paused(true);
                 }
@@ -179,14 +179,15 @@ fn record_removed(history: &mut History, update: &Update) -> Result<()> {
 
 /// Deletes some rows of a deleted channel, and returns whether more remain.
 fn purge(update: &mut Update) -> Result<bool> {
-    let may_have_records = !update.task_records.is_empty() && !mutant!(KeepsRecordsOfDeletedQueues);
-    if may_have_records
+    if !update.task_records.is_empty()
         && update.task_records.expire(update.map, update.channel, u64::MAX, &mut update.budget)?.is_some()
     {
         return Ok(true);
     }
+
     let rows = Key::new(Space::Data).with(update.channel.0).all();
-    let (mut budget, mut rest) = (update.budget, None);
+    let mut budget = update.budget;
+    let mut rest = None;
     update.map.scan(&rows.start, &rows.end, Direction::Forward, &mut |key, value| {
         if budget == 0 {
             rest = Some(key.to_vec());

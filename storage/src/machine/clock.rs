@@ -38,7 +38,6 @@ pub(super) fn after(time: u64, millis: u64) -> u64 {
 
 /// Returns [`Cursor::log`]. It is part of the storage format, because clients keep their cursors.
 pub(super) fn log_id(channel: ChannelKey, generation: u64) -> u64 {
-    let generation = if mutant!(KeepsLogIds) { 1 } else { generation };
     // SplitMix64, so that an id does not resemble those of other channels and generations.
     let mut bits = channel.0.wrapping_add(generation.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

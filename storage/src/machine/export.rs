@@ -74,7 +74,7 @@ impl Export {
             && !Space::KeyPages.contains(key)
             && !Space::ScheduleImport.contains(key)
             && !Space::WallClock.contains(key)
-            && (!Export::OMITTED.contains(&key) || mutant!(ExportsTaskRecords))
+            && !Export::OMITTED.contains(&key)
             && expiry(key, value).is_none_or(|expires| self.time < expires)
     }
 
@@ -125,8 +125,8 @@ impl Export {
         let Some(Renumbering { first_logged, first_exported }) = self.renumberings.get(&channel).copied() else {
             return Err(StoreError::Damaged(format!("channel {:016x} has keys without a log", channel.0)));
         };
-        for (sequence, logged) in block.filter(|(sequence, _)| *sequence >= first_logged || mutant!(ExportsEvictedKeys))
-        {
+        // The oldest block may still contain keys that were evicted.
+        for (sequence, logged) in block.filter(|(sequence, _)| *sequence >= first_logged) {
             let exported = first_exported + sequence.saturating_sub(first_logged);
             for (key, value) in idempotency::separate_rows(channel, exported, logged)? {
                 converted.push((Blob(key.to_vec().into()), Blob(value.into())));

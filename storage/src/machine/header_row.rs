@@ -36,7 +36,7 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
     // An optional field can be omitted only if nothing follows it.
     let start = (Header { extension: None, ..*header }, header.extension, extra);
     let key_log = Some(key_log).filter(|key_log| key_log.len() > 0);
-    if header.removed() > 0 && !mutant!(ForgetsRemovedMessages) {
+    if header.removed() > 0 {
         rows::encode(key, &(start, key_log, None::<QueueControls>, Some(header.removed())), &[])
     } else if header.queue_tracking() != QueueTracking::default() {
         let end = (Some(header.queue_controls()), None::<u64>, Some(header.queue_tracking()));
@@ -44,7 +44,7 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
             failures if failures == FailureStreak::default() => rows::encode(key, &(start, key_log, end), &[]),
             failures => rows::encode(key, &(start, key_log, end, Some(failures)), &[]),
         }
-    } else if header.queue_controls() != QueueControls::default() && !mutant!(ForgetsControls) {
+    } else if header.queue_controls() != QueueControls::default() {
         rows::encode(key, &(start, key_log, Some(header.queue_controls())), &[])
     } else if key_log.is_some() {
         rows::encode(key, &(start, key_log), &[])

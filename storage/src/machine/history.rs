@@ -53,21 +53,21 @@ pub(super) fn scan_messages(
     if offsets.is_empty() {
         return Ok(());
     }
+
     let range = message_key(channel, offsets.start)..message_key(channel, offsets.end);
     let mut next = || if direction == Direction::Forward { offsets.next() } else { offsets.next_back() };
     let mut wants_more = true;
     rows::scan(map, &range, direction, |key, row, frame| {
         let [offset] = keys::suffix(key);
-        if next() != Some(offset) && !mutant!(IgnoresMissingRows) {
+        if next() != Some(offset) {
             return Err(rows::damaged(key, "is next to a missing message"));
         }
         wants_more = visit(offset, row, frame);
         Ok(wants_more)
     })?;
+
     match next() {
-        Some(offset) if wants_more && !mutant!(IgnoresMissingRows) => {
-            Err(rows::damaged(&message_key(channel, offset), "is missing"))
-        }
+        Some(offset) if wants_more => Err(rows::damaged(&message_key(channel, offset), "is missing")),
         _ => Ok(()),
     }
 }

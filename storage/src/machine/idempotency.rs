@@ -71,18 +71,19 @@ impl KeyWindow {
     /// the older ones.
     pub(super) fn find(&mut self, update: &mut Update, digest: u128) -> Result<Option<u64>> {
         let now = update.now.time;
-        let is_current = |expires: u64| now < expires && !mutant!(IgnoresKeys);
         if let Some((sequence, logged)) = update.key_log.find(update.map, update.channel, digest)? {
-            if is_current(logged.expires) {
+            if now < logged.expires {
                 return Ok(Some(logged.offset));
             }
             remove_logged(update, sequence + 1)?;
         }
-        if self.is_empty() || update.has_format_3 && mutant!(IgnoresOlderKeys) {
+
+        // The keys from before format 3 have their own rows, and stay valid after the switch.
+        if self.is_empty() {
             return Ok(None);
         }
         let Some(row) = rows::get::<KeyRow>(update.map, &digest_key(update.channel, digest))? else { return Ok(None) };
-        if is_current(row.expires) {
+        if now < row.expires {
             return Ok(Some(row.offset));
         }
         while self.first <= row.sequence {

@@ -119,7 +119,8 @@ impl KeyLog {
             for (sequence, stored) in (number * PAGE_KEYS..).zip(page) {
                 if *stored == wanted && sequence >= self.first {
                     let logged = self.get(map, channel, sequence)?;
-                    if logged.digest == digest.to_le_bytes() || mutant!(TrustsFingerprints) {
+                    // Different keys can have the same fingerprint.
+                    if logged.digest == digest.to_le_bytes() {
                         return Ok(Some((sequence, logged)));
                     }
                 }
@@ -134,9 +135,10 @@ impl KeyLog {
 
     fn load_pages(&mut self, map: &dyn Map, channel: ChannelKey) -> Result<()> {
         let numbers = self.page_numbers();
-        if numbers.is_empty() || !self.pages.is_empty() || mutant!(NeverLoadsFingerprints) {
+        if numbers.is_empty() || !self.pages.is_empty() {
             return Ok(());
         }
+
         let count = (numbers.end - numbers.start) as usize;
         let range = row_key(Space::KeyPages, channel, numbers.start)..row_key(Space::KeyPages, channel, numbers.end);
         let mut pages = Vec::with_capacity(count);

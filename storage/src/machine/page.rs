@@ -63,9 +63,7 @@ impl Reader<'_> {
 
     /// Returns the offset of the oldest retained message, or the next offset if there is none.
     pub(super) fn first(&self) -> Result<u64> {
-        if mutant!(ShowsTrimmed) {
-            return Ok(self.history.trimmed + 1);
-        }
+        // Rows are deleted in steps, so the oldest ones may already be outside the limits.
         let offsets = self.history.first_by_size()..self.history.removable_end();
         self.search(offsets, |row| self.history.retains(row, self.now.time))
     }

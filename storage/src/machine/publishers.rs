@@ -52,7 +52,7 @@ impl Cached {
     }
 
     fn write(&mut self, map: &mut dyn Map, publisher: u128) -> Result<()> {
-        if std::mem::take(&mut self.is_changed) && !mutant!(SkipsPublisherFlush) {
+        if std::mem::take(&mut self.is_changed) {
             rows::put(map, &publisher_key(publisher), &self.row, &[])?;
         }
         Ok(())
@@ -104,13 +104,15 @@ impl Publishers {
         if row.channel == channel {
             return Ok(row.latest.record.clone());
         }
+
         // Keys above all earlier ones are new, and their floor discards whatever the record holds.
         let lowest = keys.sequences.iter().copied().fold(keys.floor, u64::min);
-        if lowest > row.highest || mutant!(NeverReadsRecords) {
+        if lowest > row.highest {
             return Ok(PublisherRecord::default());
         }
         let stored = rows::get::<RecordRow>(map, &record_key(keys.publisher, channel))?;
-        let current = stored.filter(|stored| now < stored.expires || mutant!(ReadsExpiredRecords));
+        // An expired row remains until the store drops it.
+        let current = stored.filter(|stored| now < stored.expires);
         Ok(current.unwrap_or_default().record)
     }
 

@@ -27,7 +27,7 @@ fn checksum(key: &[u8], content: &[u8]) -> [u8; 4] {
 /// Returns the value without its checksum, if that is correct.
 fn verify<'a>(key: &[u8], value: &'a [u8]) -> Option<&'a [u8]> {
     let (content, stored) = value.split_last_chunk()?;
-    (*stored == checksum(key, content) || mutant!(IgnoresChecksums)).then_some(content)
+    (*stored == checksum(key, content)).then_some(content)
 }
 
 /// Returns whether a row has the correct checksum.

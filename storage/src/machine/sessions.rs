@@ -73,13 +73,13 @@ impl Sessions {
         session.newest = session.newest.max(write.confirmed);
         let unconfirmed = usize::try_from(session.newest - write.confirmed).unwrap_or(usize::MAX);
         session.results.drain(..session.results.len().saturating_sub(unconfirmed));
+
         match session.newest.checked_sub(write.number) {
-            Some(_) if mutant!(ReappliesRepeats) => Admission::New,
             Some(age) => {
                 let result = usize::try_from(age).ok().and_then(|age| session.results.iter().nth_back(age));
                 result.map_or(Admission::Ignored, |result| Admission::Repeat(*result))
             }
-            None if write.number - 1 == session.newest || mutant!(AcceptsGaps) => Admission::New,
+            None if write.number - 1 == session.newest => Admission::New,
             None => Admission::Ignored,
         }
     }
@@ -100,7 +100,7 @@ impl Sessions {
 
     pub(super) fn flush(&mut self, map: &mut dyn Map) -> Result<()> {
         for (shard, session) in &mut self.by_shard {
-            if std::mem::take(&mut session.is_changed) && !mutant!(SkipsSessionFlush) {
+            if std::mem::take(&mut session.is_changed) {
                 rows::put(map, &key(*shard), session, &[])?;
             }
         }

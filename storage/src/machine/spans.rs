@@ -55,7 +55,7 @@ impl Spans {
         let Some(span) = self.0.front_mut().filter(|span| span_end(span.last) == span_end(offset)) else { return };
         if offset == span_end(offset) {
             self.0.pop_front();
-        } else if !mutant!(RefundsSpansTwice) {
+        } else {
             span.charge = span.charge.saturating_sub(charge);
         }
     }

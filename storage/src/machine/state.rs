@@ -162,7 +162,7 @@ impl Machine {
                 effects.push(Effect::Leased { id, tasks });
             }
             Command::SetClockOffset(offset) => {
-                self.format = if mutant!(LeavesFormat6) { FORMAT_5 } else { self.format.max(FORMAT_5) };
+                self.format = self.format.max(FORMAT_5);
                 self.wall_clock.set_offset(map, offset)?;
             }
             Command::SetLeaseKey(key) => {
@@ -270,8 +270,9 @@ impl Machine {
         operation: Operation,
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome> {
-        let stored = if mutant!(ChargesRecords) { self.live_bytes() } else { self.totals.bytes };
-        let (shard, room) = (writer.shard, writer.bytes_max.saturating_sub(stored));
+        let shard = writer.shard;
+        // The records of finished tasks do not count, because they are evicted when an append needs their room.
+        let room = writer.bytes_max.saturating_sub(self.totals.bytes);
         self.update(map, channel, effects, |header, update, effects| {
             header.write(update, operation, Origin { shard, room, bytes_max: writer.bytes_max, effects })
         })
@@ -298,7 +299,7 @@ impl Machine {
     /// Keeps the cursors of the stored tasks, and of the messages that wait for a feed, valid in later generations. Call it only
     /// on the files that a new group starts from, and only while they have nothing but committed entries.
     pub(crate) fn preserve_cursors(&mut self, map: &mut dyn Map) -> Result<()> {
-        for channel in self.stored_channels(map)?.into_iter().filter(|_| !mutant!(ForgetsEarlierLogs)) {
+        for channel in self.stored_channels(map)? {
             for candidate in inventory::awaited_sources(map, channel)?.into_iter().chain([channel]) {
                 let last = match self.headers.get(map, candidate)?.content {
                     Content::Queue(queue) if queue.size > 0 || queue.tracking.oldest_record.is_some() => queue.last,
@@ -334,7 +335,7 @@ impl Machine {
                 has_format_3: self.format >= FORMAT_3,
                 has_format_4: self.format >= FORMAT_4,
                 has_format_5: self.format >= FORMAT_5,
-                has_format_6: self.format >= FORMAT_6 || mutant!(UsesFormat6Early),
+                has_format_6: self.format >= FORMAT_6,
                 publishers: &mut self.publishers,
                 task_records: &mut self.task_records,
                 usage: StoreUsage { bytes: self.totals.bytes, bytes_max: self.bytes_max },
@@ -348,6 +349,7 @@ impl Machine {
             let result = change(header, &mut update, effects)?;
             header.charged = update.charged;
             header.timer = update.timer;
+
             let is_changed = *header != old;
             if is_changed {
                 self.timers.replace(map, channel, old.timer, header.timer)?;
@@ -355,6 +357,7 @@ impl Machine {
                 groups::replace(map, &old, header)?;
                 queue::index_unreported(map, channel, &old, header)?;
             }
+
             let wakes_workers = match (&header.content, &old.content) {
                 (Content::Queue(queue), Content::Queue(old)) => queue.wakes_workers(old),
                 _ => header.counts().ready > 0,

@@ -78,7 +78,7 @@ pub(super) struct StoreUsage {
 
 impl StoreUsage {
     fn room(self) -> u64 {
-        if mutant!(RecordsIgnoreRoom) { u64::MAX } else { self.bytes_max.saturating_sub(self.bytes) }
+        self.bytes_max.saturating_sub(self.bytes)
     }
 }
 
@@ -120,7 +120,7 @@ impl TaskRecords {
 
     pub(super) fn flush(&self, map: &mut dyn Map) -> Result<()> {
         // A store in an earlier format must not get the row.
-        if self.summary == Summary::default() || mutant!(ForgetsRecordTotals) {
+        if self.summary == Summary::default() {
             return Ok(());
         }
         rows::put(map, &Key::new(Space::TaskRecordSummary), &self.summary, &[])
@@ -144,13 +144,16 @@ impl TaskRecords {
     ) -> Result<()> {
         let charge = RECORD_CHARGE + value.len() as u64;
         if !self.admit(map, charge, usage, has_format_6)? {
-            self.summary.totals.skipped += u64::from(!mutant!(HidesSkippedRecords));
+            self.summary.totals.skipped += 1;
             return Ok(());
         }
+
         self.summary.last_sequence += 1;
         self.summary.totals.count += 1;
         self.summary.totals.bytes += charge;
-        let (sequence, record) = (self.summary.last_sequence, IndexRow { channel, offset, charge, time });
+
+        let sequence = self.summary.last_sequence;
+        let record = IndexRow { channel, offset, charge, time };
         rows::put(map, &store_index().with(sequence), &record, &[])?;
         let listed = QueueIndexRow { record, group_hash: has_format_6.then_some(group_hash) };
         rows::put(map, &queue_index(channel).with(sequence), &listed, &[])?;
@@ -159,15 +162,12 @@ impl TaskRecords {
 
     /// Evicts older records for a new one, and returns whether that fits.
     fn admit(&mut self, map: &mut dyn Map, charge: u64, usage: StoreUsage, has_format_6: bool) -> Result<bool> {
-        let budget = if mutant!(RecordsIgnoreBudget) { u64::MAX } else { task_record_budget(usage.bytes_max) };
-        let (limit, stored) = (budget.min(usage.room()), self.summary.totals.bytes);
+        let budget = task_record_budget(usage.bytes_max);
+        let limit = budget.min(usage.room());
+        let stored = self.summary.totals.bytes;
         // After the limit was lowered, new records still replace old ones while the total shrinks. Format 5 allows that only while
         // the old ones fit beside the channels, and its logs must replay with the same result.
-        let allowed = if has_format_6 && !mutant!(SkipsRecordsAfterShrink) {
-            limit.max(stored)
-        } else {
-            budget.max(stored).min(usage.room())
-        };
+        let allowed = if has_format_6 { limit.max(stored) } else { budget.max(stored).min(usage.room()) };
         if charge > budget.min(allowed) {
             return Ok(false);
         }
@@ -182,24 +182,23 @@ impl TaskRecords {
             // The records may be what fills the disk, and a retry succeeds once their space has returned.
             return self.evict(map, REFUSAL_BYTES.max(charge));
         }
-        if mutant!(RecordsNeverYield) { Ok(()) } else { self.make_room(map, charge, usage.room()) }
+        self.make_room(map, charge, usage.room())
     }
 
     fn make_room(&mut self, map: &mut dyn Map, charge: u64, limit: u64) -> Result<()> {
         match (self.summary.totals.bytes + charge).saturating_sub(limit) {
             0 => Ok(()),
             excess if excess <= charge => self.evict(map, excess.max((limit / BATCHES_PER_LIMIT).min(BATCH_BYTES_MAX))),
-            excess if mutant!(LowerLimitEvictsAll) => self.evict(map, excess),
-            // The records were over the limit before this write.
+            // The records were over the limit before this write. They shrink in steps, so that no write takes long.
             excess => self.evict(map, excess.min(2 * charge)),
         }
     }
 
     /// Deletes the oldest records of the store, until they amount to `bytes`.
     fn evict(&mut self, map: &mut dyn Map, bytes: u64) -> Result<()> {
-        let (mut oldest, mut freed) = (Vec::new(), 0);
-        let direction = if mutant!(EvictsNewestRecords) { Direction::Backward } else { Direction::Forward };
-        rows::scan(map, &store_index().all(), direction, |key, row: IndexRow, _| {
+        let mut oldest = Vec::new();
+        let mut freed = 0;
+        rows::scan(map, &store_index().all(), Direction::Forward, |key, row: IndexRow, _| {
             let [sequence] = keys::suffix(key);
             oldest.push((sequence, row));
             freed += row.charge;

@@ -60,12 +60,11 @@ impl Throttle {
 
     /// Returns how many leases may start at `time`, while `leased` tasks have one.
     pub(super) fn allowance(&self, leased: u64, time: u64) -> u64 {
-        if self.is_paused && !mutant!(IgnoresPause) {
+        if self.is_paused {
             return 0;
         }
-        let by_concurrency = self.limits.concurrency.map_or(u64::MAX, |limit| {
-            (u64::from(limit.get()) + u64::from(mutant!(ExceedsConcurrency))).saturating_sub(leased)
-        });
+        let by_concurrency =
+            self.limits.concurrency.map_or(u64::MAX, |limit| u64::from(limit.get()).saturating_sub(leased));
         let by_rate = self.limits.rate.map_or(u64::MAX, |rate| {
             let room = (BURST_MS * count(rate)).checked_sub(self.level(rate, time));
             room.map_or(0, |room| room / period(rate) + 1)

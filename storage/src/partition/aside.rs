@@ -33,14 +33,13 @@ fn next_directory(names: &[String]) -> String {
 pub(super) fn move_files(cx: &mut Context<'_>) -> Result<(), StoreError> {
     finish_interrupted_move(cx)?;
     move_superseded_store(cx)?;
+
     let names = cx.directory.list()?;
     let root = store::root_file(&names);
     let [manifest, legacy] = ROOTS;
     let (_, suffix) = if root == Some(LEGACY_FILE) { legacy } else { manifest };
     let pending = next_directory(&names) + suffix;
-    if mutant!(OverwritesOtherGroup) {
-        return Ok(());
-    } else if let Some(root) = root {
+    if let Some(root) = root {
         cx.directory.rename(root, &pending)?;
     } else if !SegmentId::list(cx.directory)?.is_empty() || !store::data_files(&names).is_empty() {
         cx.directory.create(&pending)?;

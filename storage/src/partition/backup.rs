@@ -61,22 +61,19 @@ impl Backup {
 
     pub(super) fn on_read_index(&mut self, read: ReadToken, index: u64) {
         if matches!(self.stage, Stage::Confirming { token, .. } if token == read) {
-            self.stage = Stage::Confirmed(if mutant!(BacksUpLastCheckpoint) { 0 } else { index });
+            self.stage = Stage::Confirmed(index);
         }
     }
 
     /// Requests the read index if that is due, and ends an idle backup.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, raft: &mut Raft) {
-        match &mut self.stage {
-            _ if cx.now >= self.active_at + IDLE_MS => self.fail(cx, BackupError::Idle),
-            Stage::Confirming { .. } if mutant!(BacksUpWithoutLeader) => {
-                self.stage = Stage::Confirmed(raft.log().committed())
-            }
-            Stage::Confirming { token, request_at } if cx.now >= *request_at => {
-                *request_at = cx.now + READ_INTERVAL_MS;
-                let _ = raft.step(cx.raft_time(), Input::Read { token: *token });
-            }
-            _ => {}
+        if cx.now >= self.active_at + IDLE_MS {
+            self.fail(cx, BackupError::Idle);
+        } else if let Stage::Confirming { token, request_at } = &mut self.stage
+            && cx.now >= *request_at
+        {
+            *request_at = cx.now + READ_INTERVAL_MS;
+            let _ = raft.step(cx.raft_time(), Input::Read { token: *token });
         }
     }
 
@@ -97,7 +94,7 @@ impl Backup {
     pub(super) fn yield_space(&mut self, cx: &mut Context<'_>) {
         let Stage::Reading { rows, .. } = &self.stage else { return };
         let is_short = cx.free_bytes < cx.sizes.low_disk + HEADROOM_CHECKPOINTS * cx.sizes.changes;
-        if is_short && rows.retained_bytes() >= cx.sizes.table && !mutant!(BackupNeverYields) {
+        if is_short && rows.retained_bytes() >= cx.sizes.table {
             self.fail(cx, BackupError::DiskLow);
         }
     }

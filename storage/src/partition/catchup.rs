@@ -208,14 +208,18 @@ impl Catchup {
 
 /// Reads the committed entries of the segment that continues after `index`. An unreadable segment only costs a copy of the store.
 fn read_segment(cx: &Context<'_>, log: &Log<'_>, index: u64) -> Option<Box<Boot>> {
-    let (id, next) = log.wal.segment_after(index).filter(|_| !mutant!(NeverReadsLogFromDisk))?;
-    let position = &log.checkpoint.position;
-    let (last, term) = next.map_or((position.index, position.term), |next| (next.base, next.term));
+    let (id, next) = log.wal.segment_after(index)?;
+    // The next segment supersedes the entries after its base. In the newest segment, those up to the checkpoint are committed.
+    let (last_index, last_term) = match next {
+        Some(next) => (next.base, next.term),
+        None => (log.checkpoint.position.index, log.checkpoint.position.term),
+    };
+
     let (mut boot, _) = id.read(cx.directory, log.checkpoint, 0).ok()?;
-    boot.entries.retain(|entry| entry.index <= last);
+    boot.entries.retain(|entry| entry.index <= last_index);
     // A segment that was cut short may end in entries that a later leader replaced.
-    let is_complete = boot.entries.last().is_some_and(|entry| (entry.index, entry.term) == (last, term));
-    (is_complete && index < last).then(|| Box::new(boot))
+    let is_complete = boot.entries.last().is_some_and(|entry| entry.index == last_index && entry.term == last_term);
+    (is_complete && index < last_index).then(|| Box::new(boot))
 }
 
 /// At least one entry.

@@ -132,9 +132,8 @@ impl Directory {
     }
 
     pub(super) fn sync(&self) -> Result<(), StoreError> {
-        if !mutant!(OpensDirectoryInSync) {
-            self.disk.open_directory().map_err(|error| classify("the directory", &error))?;
-        }
+        // A failure to open the directory loses nothing, so it must not count as a failed sync.
+        self.disk.open_directory().map_err(|error| classify("the directory", &error))?;
         self.syncs
             .run("the directory", || self.disk.sync_directory())
             .map_err(|error| StoreError::Io(error.to_string()))

@@ -72,12 +72,13 @@ pub(super) fn read_log(cx: &mut Context<'_>, checkpoint: &Checkpoint) -> Result<
             let newest = newest.ok_or_else(|| StoreError::Damaged("the log is missing".to_owned()))?;
             // A killed process may have left records in the page cache.
             cx.directory.open(&newest.name())?.sync().map_err(|error| classify(&newest.name(), &error))?;
-            let durable = if mutant!(TrustsShortLog) { 0 } else { record };
-            let (boot, is_torn) = newest.read(cx.directory, checkpoint, durable)?;
+
+            let (boot, is_torn) = newest.read(cx.directory, checkpoint, record)?;
             if is_torn {
                 let last = boot.entries.last().map_or(boot.snapshot.index, |entry| entry.index);
                 cx.warn(format!("the log is truncated after entry {last}, because its last write is incomplete"));
             }
+
             let entries = match entries_after(&boot, snapshot.index) {
                 Some((term, entries)) if term == snapshot.term => entries.to_vec(),
                 _ => return Err(StoreError::Damaged(format!("{} does not continue the store", newest.name()))),
@@ -90,15 +91,18 @@ pub(super) fn read_log(cx: &mut Context<'_>, checkpoint: &Checkpoint) -> Result<
 
 /// The readable entries after the checkpoint, and the index up to which they are known to be committed.
 fn salvage_log(cx: &Context<'_>, checkpoint: &Checkpoint) -> Result<(Vec<Entry>, u64), StoreError> {
-    let has_log = matches!(checkpoint.log, LogState::Started { .. }) && !mutant!(RecoveryIgnoresLog);
+    let segments = SegmentId::list(cx.directory)?;
+    if matches!(checkpoint.log, LogState::Pending { .. }) {
+        return Ok((Vec::new(), 0));
+    }
+
     // A segment supersedes the end of the one before it, so the newest one that continues the store is used.
-    for segment in SegmentId::list(cx.directory)?.into_iter().rev().filter(|_| has_log) {
+    for segment in segments.into_iter().rev() {
         let Some(boot) = segment.salvage(cx.directory, checkpoint)? else { continue };
-        match entries_after(&boot, checkpoint.position.index) {
-            Some((term, entries)) if term == checkpoint.position.term => {
-                return Ok((entries.to_vec(), boot.hard.commit));
-            }
-            _ => {}
+        if let Some((term, entries)) = entries_after(&boot, checkpoint.position.index)
+            && term == checkpoint.position.term
+        {
+            return Ok((entries.to_vec(), boot.hard.commit));
         }
     }
     Ok((Vec::new(), 0))

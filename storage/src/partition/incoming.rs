@@ -22,7 +22,7 @@ impl IncomingCopy {
     }
 
     pub(super) fn expects(&self, chunk: &Chunk) -> bool {
-        chunk.transfer == self.transfer && (chunk.sequence == self.next_sequence || mutant!(AcceptsChunkAfterGap))
+        chunk.transfer == self.transfer && chunk.sequence == self.next_sequence
     }
 
     pub(super) fn write(&mut self, cx: &Context<'_>, chunk: &Chunk) -> Result<(), StoreError> {

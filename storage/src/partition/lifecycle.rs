@@ -105,7 +105,7 @@ impl Lifecycle {
     /// Leaves a time in which the thread was blocked out of all waits.
     pub(super) fn postpone(&mut self, stall_ms: u64) {
         self.readiness.postpone(stall_ms);
-        if let Some(replica) = self.replica().filter(|_| !mutant!(CountsStalls)) {
+        if let Some(replica) = self.replica() {
             replica.postpone(stall_ms);
         }
     }
@@ -306,9 +306,11 @@ impl Lifecycle {
         self.files_group = None;
         let Some((mut store, mut checkpoint)) = files::open_store(cx, Check::InBackground)? else {
             self.vacate(cx, Files::None);
-            return self.check_missing_files(cx);
+            return Self::check_missing_files(cx);
         };
-        let (own, node) = (checkpoint.founding, cx.view.node);
+
+        let own = checkpoint.founding;
+        let node = cx.view.node;
         self.files_group = Some(own);
         match cx.view.founding {
             Some(founding) if founding == own && checkpoint.node == node => {}
@@ -326,7 +328,7 @@ impl Lifecycle {
                 return files::remove(cx.directory);
             }
             // The founding was not recorded before a restart, or the control log is from an older backup.
-            None if checkpoint.node == node || mutant!(AdoptsForeignFiles) => {
+            None if checkpoint.node == node => {
                 (cx.output)(Output::Founded(own));
                 self.vacate(cx, Files::Proposed);
                 return Ok(());
@@ -341,16 +343,14 @@ impl Lifecycle {
         Ok(())
     }
 
-    fn check_missing_files(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
-        match cx.view.founding.filter(|founding| founding.node == cx.view.node) {
-            Some(founding) if mutant!(FoundsAgain) => {
-                self.state = State::Opening;
-                files::create(cx, founding)
-            }
+    /// A founder does not create its files again, because an empty store would hide the loss of the data.
+    fn check_missing_files(cx: &Context<'_>) -> Result<(), StoreError> {
+        let is_founder = cx.view.founding.is_some_and(|founding| founding.node == cx.view.node);
+        if is_founder && cx.view.members.len() == 1 {
             // Nobody else can have the data, so this will not repair itself.
-            Some(_) if cx.view.members.len() == 1 => Err(StoreError::Damaged("the files are missing".to_owned())),
-            _ => Ok(()),
+            return Err(StoreError::Damaged("the files are missing".to_owned()));
         }
+        Ok(())
     }
 
     /// Does what is due apart from the replica's own work.

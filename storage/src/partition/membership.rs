@@ -65,9 +65,7 @@ impl Membership {
     /// The most stored bytes for which enough followers have room to form a majority with the leader.
     pub(super) fn majority_capacity(&self, cx: &Context<'_>, raft: &Raft) -> u64 {
         let voters = &raft.conf().voters;
-        let Some(last_needed) = (voters.len() / 2).checked_sub(1).filter(|_| !mutant!(IgnoresFollowerSpace)) else {
-            return u64::MAX;
-        };
+        let Some(last_needed) = (voters.len() / 2).checked_sub(1) else { return u64::MAX };
         // A new leader has no reports yet.
         let is_unheard = |node: u64| cx.session_of(node).is_some() && !self.reports.contains_key(&node);
         let followers = voters.iter().map(|node| node.0).filter(|node| *node != cx.view.node);
@@ -164,10 +162,11 @@ impl Membership {
     /// Why a member must be removed at once, if it must.
     fn reason_to_remove(&self, cx: &Context<'_>, member: &GroupMember) -> Option<&'static str> {
         let incarnation = self.report(cx, member.node).and_then(|report| report.holding.incarnation());
-        let needs_no_replacement = !member.is_voter || cx.member(member.node).is_none() || mutant!(RemovesBeforeAdding);
+        // A voter that is still in the cluster stays until it is replaced, so that the data keeps its redundancy.
+        let needs_no_replacement = !member.is_voter || cx.member(member.node).is_none();
         if is_leaving(cx, member.node) && needs_no_replacement {
             Some("it leaves the cluster")
-        } else if incarnation.is_some_and(|found| found != member.incarnation) && !mutant!(KeepsLostReplica) {
+        } else if incarnation.is_some_and(|found| found != member.incarnation) {
             Some("its files are lost or damaged")
         } else {
             (!member.is_voter && self.is_absent(cx, member)).then_some("it does not respond")
@@ -239,6 +238,6 @@ impl Membership {
             let is_better = is_serving && fitness > own_fitness && self.is_complete(cx, raft, node.0);
             is_better.then_some((fitness, raft.progress().get(*node)?.matched, *node))
         });
-        candidates.max().map(|(_, _, node)| node).filter(|_| !mutant!(NeverHandsOver))
+        candidates.max().map(|(_, _, node)| node)
     }
 }

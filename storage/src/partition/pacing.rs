@@ -41,10 +41,9 @@ pub(super) fn percent(part: u64, whole: u64) -> u64 {
 
 impl Backlog {
     pub(super) fn pace(&self) -> Pace {
-        let checkpoint_progress = self.checkpoint_progress.filter(|_| !mutant!(NeverPaces));
         let checkpoint_limit =
-            checkpoint_progress.map(|progress| FREE_PERCENT + progress.min(100) * (100 - FREE_PERCENT) / 100);
-        if checkpoint_progress.is_some() && self.fill >= STOP_PERCENT {
+            self.checkpoint_progress.map(|progress| FREE_PERCENT + progress.min(100) * (100 - FREE_PERCENT) / 100);
+        if self.checkpoint_progress.is_some() && self.fill >= STOP_PERCENT {
             Pace::NoWrites
         } else if checkpoint_limit.into_iter().chain(self.merge_progress).any(|limit| self.fill >= limit) {
             Pace::NoAppends

@@ -54,8 +54,8 @@ impl Readiness {
         if self.is_ready {
             return;
         }
+
         let is_complete = match (replica, &self.leader_position) {
-            _ if mutant!(ReadyWithoutReplica) => true,
             (Some(replica), _) if replica.leadership().is_some() => true,
             (Some(replica), Some(position)) => replica.votes_at(position),
             (None, Some(position)) => is_complete_without_this_node(cx, position),
@@ -69,6 +69,7 @@ impl Readiness {
             }
             cx.warn("this node is ready without a working replica; do not stop another node".to_owned());
         }
+
         self.is_ready = true;
         (cx.output)(Output::Ready { node: cx.view.node });
     }

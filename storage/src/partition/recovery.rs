@@ -76,7 +76,7 @@ impl Recovery {
         let leading = responses.iter().find(|(_, found)| **found == Some(Inventory::Leading)).map(|(node, _)| *node);
         // A node that runs alone loses nothing, and a restored backup needs new cursors.
         let is_alone = cx.peers().next().is_none();
-        if let Some(node) = leading.or(replica.and_then(Replica::leader)).filter(|_| !is_alone) {
+        if !is_alone && let Some(node) = leading.or(replica.and_then(Replica::leader)) {
             return Some(format!("it is working, with node {node:016x} as its leader"));
         }
         // It may be the leader.
@@ -88,6 +88,7 @@ impl Recovery {
         if own == Inventory::Unknown {
             return Some("this node cannot open its files; see its log".to_owned());
         }
+
         let open = |node| match responses.get(&node) {
             Some(Some(Inventory::Data { open, .. })) => *open,
             _ => None,
@@ -101,6 +102,7 @@ impl Recovery {
         if has_majority {
             return Some("it is working, and a majority of its replicas is electing a leader".to_owned());
         }
+
         if self.discards_data {
             return None;
         }
@@ -116,7 +118,9 @@ impl Recovery {
         if let Some((_, node)) = with_data.max().filter(|(last, _)| Some(*last) > own_last) {
             return Some(format!("node {node:016x} has newer data; recover there"));
         }
-        let has_data = own_last.is_some() || mutant!(RecoversWithoutData);
+
+        // A node without data would start an empty store, so it must not recover while another member may have the data.
+        let has_data = own_last.is_some();
         let mut others = cx.view.members.iter().filter(|member| member.node != cx.view.node);
         let (node, why) = others.find_map(|member| {
             let why = match responses.get(&member.node).copied().flatten() {

@@ -108,11 +108,7 @@ fn checkpoint_record(raft: &Raft) -> Result<Record, StoreError> {
 
 /// What the machine derives its log ids from. It includes random bits, because two recoveries of one backup have the same generation.
 fn machine_generation(founding: Founding) -> u64 {
-    if founding.generation <= 1 || mutant!(RecoveryKeepsCursors) {
-        1
-    } else {
-        founding.generation << 32 | founding.group >> 32
-    }
+    if founding.generation <= 1 { 1 } else { (founding.generation << 32) | (founding.group >> 32) }
 }
 
 /// The inverse of [`machine_generation`].
@@ -488,6 +484,7 @@ impl Replica {
         let mut actions = std::mem::take(&mut self.actions);
         self.raft.flush(&mut actions);
         self.follow_role();
+
         let mut has_confirmed_read = false;
         for action in actions.drain(..) {
             if let (Action::ReadReady { token, index }, Some(backup)) = (&action, &mut self.backup) {
@@ -495,13 +492,7 @@ impl Replica {
             }
             match (action, &mut self.service) {
                 (Action::Send(message), _) => cx.send_raft(&super::probe::without_payload(&self.raft, message)),
-                (Action::Persist(record), _) => {
-                    self.wal.append(&record);
-                    if mutant!(AnswersBeforeSync) {
-                        self.step_raft(cx, Input::Persisted { record: record.id });
-                        has_confirmed_read = true;
-                    }
-                }
+                (Action::Persist(record), _) => self.wal.append(&record),
                 (Action::Apply(entries), _) => self.unapplied.push(entries),
                 (Action::Configured { .. }, _) => self.checkpoint_at = Some(0),
                 (Action::ReadReady { token, index }, Some(service)) => {
@@ -552,12 +543,12 @@ impl Replica {
 
     fn start_service(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
         let (None, Some((term, supervisor))) = (&self.service, &self.supervisor) else { return Ok(()) };
-        let waits_for_voters = !self.is_in_use
-            && supervisor.membership().lacks_voters(cx, &self.raft)
-            && !mutant!(ServesBeforeReplicasVote);
+        // A new group serves no client until its other replicas vote, so that the first write survives the founder's loss.
+        let waits_for_voters = !self.is_in_use && supervisor.membership().lacks_voters(cx, &self.raft);
         if waits_for_voters || self.applied < self.raft.log().last_index() {
             return Ok(());
         }
+
         let founding = self.checkpoint.founding;
         if self.machine.generation() < machine_generation(founding) {
             let payload = machine::generation_entry(machine_generation(founding));
@@ -575,6 +566,7 @@ impl Replica {
             cx.warn("too many requests are queued, so the leadership ends".to_owned());
             return self.resign(cx);
         }
+
         self.store.poll_check()?;
         self.scrub.poll(cx, &self.store)?;
         self.store.merge(cx)?;
@@ -582,18 +574,18 @@ impl Replica {
             backup.yield_space(cx);
         }
         self.backup.take_if(|backup| backup.has_ended());
-        if self.next_checkpoint.is_none()
-            && self.machine.live_bytes().saturating_add(cx.sizes.changes) <= self.settled_bytes
-        {
+
+        let has_shrunk = self.machine.live_bytes().saturating_add(cx.sizes.changes) <= self.settled_bytes;
+        if self.next_checkpoint.is_none() && has_shrunk {
             self.checkpoint_at = self.checkpoint_at.map(|at| at.min(cx.now + DELETION_CHECKPOINT_MS));
         }
         let is_due = self.wal.is_segment_full(cx)
             || self.store.changed_bytes() >= cx.sizes.changes
-            || self.store.edits() >= cx.sizes.edits && !mutant!(IgnoresEdits)
+            || self.store.edits() >= cx.sizes.edits
             || self.checkpoint_at.is_some_and(|at| at <= cx.now);
         if let Some(pending) = &mut self.next_checkpoint {
             pending.poll_at = cx.now + POLL_MS;
-            if self.store.is_writing() && !mutant!(DropsLogBeforeCheckpoint) {
+            if self.store.is_writing() {
                 return Ok(());
             }
             self.finish_checkpoint(cx)?;
@@ -602,6 +594,7 @@ impl Replica {
         } else {
             return Ok(());
         }
+
         // The checkpoint's own sync may have committed entries that call for new ones.
         self.advance(cx)?;
         self.start_service(cx)
@@ -637,11 +630,11 @@ impl Replica {
         };
         let log = LogState::Started { record: self.wal.durable().0 };
         let checkpoint = Checkpoint { position: Position::new(&meta, self.is_in_use), log, ..self.checkpoint };
-        if !mutant!(CheckpointsWithoutFlush) {
-            self.machine.flush(&mut self.store.rows())?;
-        }
+        self.machine.flush(&mut self.store.rows())?;
         self.store.start_commit(&checkpoint, self.machine.time());
-        let (stored_bytes, live_bytes) = (self.machine.totals().bytes, self.machine.live_bytes());
+
+        let stored_bytes = self.machine.totals().bytes;
+        let live_bytes = self.machine.live_bytes();
         let has_work = self.machine.next_due().is_some_and(|due| due <= self.machine.time());
         let is_purging = has_work && live_bytes < self.settled_bytes;
         self.next_checkpoint =
@@ -661,9 +654,9 @@ impl Replica {
         if !is_purging {
             self.settled_bytes = live_bytes;
         }
-        if !mutant!(DropsLogBeforeCheckpoint) {
-            self.store.finish_commit(self.settled_bytes)?;
-        }
+        // The checkpoint must be durable before the log that it replaces is dropped.
+        self.store.finish_commit(self.settled_bytes)?;
+
         // A new segment needs a log without unwritten entries.
         self.sync_all_entries(cx)?;
         let previous = std::mem::replace(&mut self.checkpoint, checkpoint).position;
@@ -675,9 +668,7 @@ impl Replica {
         if self.wal.is_segment_full(cx) {
             self.wal.rotate(cx, &checkpoint_record(&self.raft)?)?;
         }
-        if mutant!(DropsLogBeforeCheckpoint) {
-            self.store.finish_commit(self.settled_bytes)?;
-        }
+
         if has_changed && let Some((_, supervisor)) = &mut self.supervisor {
             supervisor.on_members_changed(self.checkpoint.position.index);
         }

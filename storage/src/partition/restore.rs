@@ -125,8 +125,8 @@ fn describe(store: &mut Store, founding: Founding) -> Result<Restored, StoreErro
 }
 
 fn next_founding(cx: &mut Context<'_>, generation: u64, node: u64) -> Founding {
-    let generation = if mutant!(RestoreKeepsCursors) { generation } else { generation + 1 };
-    Founding { generation, group: cx.random.draw(), node, incarnation: cx.random.draw() }
+    // A new generation has new cursors, because the source may have continued after the backup.
+    Founding { generation: generation + 1, group: cx.random.draw(), node, incarnation: cx.random.draw() }
 }
 
 fn copy(from: &Directory, to: &Directory, name: &str) -> Result<(), StoreError> {

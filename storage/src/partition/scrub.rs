@@ -35,11 +35,10 @@ impl Scrub {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, store: &Store) -> Result<(), StoreError> {
         if self.running.is_none() && cx.now >= self.due_at && store.is_checked() {
             let cancellation = Cancellation::default();
-            let verify = store.verification(cancellation.clone());
-            let is_skipped = if self.has_passed { mutant!(NeverScrubs) } else { mutant!(SkipsIntegrityCheck) };
-            let work = Background::start(cx.directory, move || if is_skipped { Ok(()) } else { verify() });
+            let work = Background::start(cx.directory, store.verification(cancellation.clone()));
             self.running = Some(Running { work, cancellation });
         }
+
         let Some(running) = self.running.take_if(|running| running.work.is_done()) else { return Ok(()) };
         self.due_at = next_due(cx, store);
         match running.work.wait() {

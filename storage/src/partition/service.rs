@@ -122,10 +122,11 @@ impl Service {
             self.leader.on_proposed();
             throttle.on_proposed(cx.now, bytes);
         }
+
         if let Some(round) = self.leader.read_request() {
             // Rounds are numbered per leadership, and a term can have several.
             let token = ReadToken(cx.random.draw());
-            self.read = Some(PendingRead { token, round, index: mutant!(ReadsWithoutMajority).then_some(0) });
+            self.read = Some(PendingRead { token, round, index: None });
             let _ = raft.step(cx.raft_time(), Input::Read { token });
         }
     }

@@ -147,13 +147,14 @@ impl Supervisor {
         let mut checkpoint = checkpoint.clone();
         let mut is_unsettled = self.membership.lacks_voters(cx, raft);
         // Starting nodes become ready by this index and these voters. The checkpoint itself may be a minute old.
-        if raft.conf() == &raft.snapshot().conf && !mutant!(ReadyAtOldCheckpoint) {
+        if raft.conf() == &raft.snapshot().conf {
             checkpoint.index = checkpoint.index.max(self.membership.recent_index());
         }
         for member in checkpoint.members.iter_mut().filter(|member| self.membership.has_old_members(cx, member.node)) {
             member.is_voter = false;
             is_unsettled = true;
         }
+
         let probe = PeerMessage::Probe { term: raft.term(), checkpoint: Some(checkpoint) };
         for (node, session) in cx.peers() {
             cx.send(session, &probe);

@@ -25,7 +25,7 @@ impl Throttle {
     }
 
     fn is_active(&self, now: u64) -> bool {
-        self.is_engaged && now < self.acknowledged_at + PATIENCE_MS && !mutant!(NeverSlowsProducers)
+        self.is_engaged && now < self.acknowledged_at + PATIENCE_MS
     }
 
     pub(super) fn admits(&self, now: u64) -> bool {

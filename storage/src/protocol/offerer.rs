@@ -25,11 +25,11 @@ impl Offerer {
 
     /// Returns the offer to make, if any, while `due` is the latest past run. An offer without a result is returned again.
     pub fn next(&self, due: u64, now: u64, next_run: impl Fn(u64) -> Option<u64>) -> Option<RunOffer> {
-        let step_max = if mutant!(ResetsAfterAnyStep) { 0 } else { CLOCK_STEP_MAX_MS };
-        let resets = self.covered.filter(|covered| covered.saturating_sub(now) > step_max);
+        let resets = self.covered.filter(|covered| covered.saturating_sub(now) > CLOCK_STEP_MAX_MS);
         if resets.is_none() && self.covered.is_some_and(|covered| due <= covered) {
             return None;
         }
+
         let due = match self.overdue {
             // The later runs before the edit belong to neither definition. A run after the edit supersedes the overdue one.
             Some((overdue, true)) if overdue.is_latest && due <= self.since => overdue.due,
@@ -52,7 +52,7 @@ impl Offerer {
 
     /// Returns whether the overdue run is missed, because this definition does not have it.
     pub fn on_overdue(&mut self, overdue: Overdue, next_run: impl Fn(u64) -> Option<u64>) -> bool {
-        let is_kept = next_run(overdue.due.saturating_sub(1)) == Some(overdue.due) || mutant!(KeepsEveryOverdueRun);
+        let is_kept = next_run(overdue.due.saturating_sub(1)) == Some(overdue.due);
         self.overdue = Some((overdue, is_kept));
         !is_kept
     }

@@ -73,7 +73,7 @@ impl StrictKeys {
         evicted_age_ms: Option<u64>,
     ) -> Verdict {
         let by_record = match (&self.numbered, record) {
-            (Some(keys), Some(record)) if !mutant!(IgnoresRecords) => record.look_up(&keys.sequences),
+            (Some(keys), Some(record)) => record.look_up(&keys.sequences),
             _ => Verdict::New,
         };
         if by_record != Verdict::New {
@@ -82,7 +82,9 @@ impl StrictKeys {
         if let Some(offset) = by_key {
             return Verdict::Stored(offset);
         }
-        let complete_ms = evicted_age_ms.filter(|_| !mutant!(ForgetsEvictions)).unwrap_or(KEY_AGE_MS).min(KEY_AGE_MS);
+
+        // A missing key proves that the append is new only if no key from the time of its first attempt can be gone.
+        let complete_ms = evicted_age_ms.unwrap_or(KEY_AGE_MS).min(KEY_AGE_MS);
         match self.first_attempt_age_ms() {
             Some(age) if age >= complete_ms => Verdict::Unknown,
             _ => Verdict::New,
@@ -132,7 +134,7 @@ impl PublisherRecord {
         match self.runs.get(self.position(sequence)) {
             Some(run) if run.sequence <= sequence => Verdict::Stored(run.offset + (sequence - run.sequence)),
             // This is a delayed copy of a message that its publisher has settled.
-            _ if sequence < self.floor && !mutant!(IgnoresFloor) => Verdict::Unknown,
+            _ if sequence < self.floor => Verdict::Unknown,
             _ => Verdict::New,
         }
     }

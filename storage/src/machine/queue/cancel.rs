@@ -22,10 +22,8 @@ impl Queue {
 
     pub(in crate::machine) fn cancel(&mut self, update: &mut Update, task: Cursor) -> Result<Outcome> {
         let Some(state) = self.find_state(update, task)? else { return Ok(Err(Refusal::NoTask)) };
-        if !(mutant!(CancelSkipsLeased) && matches!(state.position, Position::Leased { .. })) {
-            self.leave_sweep(update, state.position)?;
-            self.delete(update, task.offset, state, End::Cancelled)?;
-        }
+        self.leave_sweep(update, state.position)?;
+        self.delete(update, task.offset, state, End::Cancelled)?;
         Ok(Ok(Written::Count(1)))
     }
 
@@ -68,9 +66,10 @@ impl Queue {
         let mut after = progress.map(|progress| progress.after);
         let mut count = 0;
         let is_judged_by_lease = matches!(list, TaskList::Leased | TaskList::Dead);
+
         for row in self.reader(update).index(selection, after, limit + 1)? {
             let ListPosition([first, second, third]) = row.position;
-            if list == TaskList::Ready && (first, second) > (time, sequence) && !mutant!(CancelsLaterTasks) {
+            if list == TaskList::Ready && (first, second) > (time, sequence) {
                 break;
             }
             if update.budget == 0
@@ -79,11 +78,13 @@ impl Queue {
                 self.extra.numbers_leases |= is_judged_by_lease;
                 return Ok(Ok(Written::Cancelled(count, Cancellation { time, sequence, after })));
             }
+
             after = Some(row.position);
             if !self.reader(update).is_selected(selection, &row)? {
                 update.spend(1);
                 continue;
             }
+
             let (body, frame) = read_body(update.map, update.channel, row.offset)?;
             let state = self.reader(update).listed_state(list, &row, &body, &frame)?;
             let entered = match list {
@@ -91,7 +92,8 @@ impl Queue {
                 TaskList::Blocked => third,
                 _ => second,
             };
-            if entered <= sequence || mutant!(CancelsLaterTasks) {
+            // A task that has entered the list since the first step stays.
+            if entered <= sequence {
                 self.sweep_task(update, sweep, row.offset, state)?;
                 count += 1;
             }

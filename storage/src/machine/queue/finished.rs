@@ -44,15 +44,14 @@ impl Queue {
         let (body, frame) = read_body(update.map, update.channel, offset)?;
         let TaskInfo { attempts, leases, time, group, error, frame, failure, execution, .. } =
             self.reader(update).info(offset, state, body, frame)?;
+
         let is_running = matches!(state.position, Position::Leased { deadline } if update.now < deadline);
-        let attempt = if is_running && (!is_late || mutant!(CreditsLateAckToNewWorker)) {
-            execution
-        } else {
-            Execution::default()
-        };
+        // After a late ack, the running lease is a later attempt, and not the one that has finished the task.
+        let attempt = if is_running && !is_late { execution } else { Execution::default() };
         // The clocks of nodes differ, but a task must not seem to end before it has started.
         let finished_at = update.wall_time().map(|now| now.max(attempt.started_at.unwrap_or(time)));
         let execution = Execution { finished_at, result, ..attempt };
+
         let group_hash = hash_of(group.as_deref().map(GroupId::of));
         let row = RecordRow { ending, attempts, leases, time, group, error, failure, execution };
         let value = rows::encode(&record_key(update.channel, offset), &row, &frame.0)?;
@@ -77,14 +76,15 @@ impl Queue {
 
     pub(super) fn expire_records(&mut self, update: &mut Update) -> Result<()> {
         if self.next_expiry().is_some_and(|time| time <= update.now.time) {
-            let is_kept = self.keeps_records() && !mutant!(ExpiresRecordsEarly);
-            let before = if is_kept { update.now.time.saturating_sub(self.tracking.keep_ms.into()) } else { u64::MAX };
+            let before = if self.keeps_records() {
+                update.now.time.saturating_sub(self.tracking.keep_ms.into())
+            } else {
+                u64::MAX
+            };
             self.tracking.oldest_record =
                 update.task_records.expire(update.map, update.channel, before, &mut update.budget)?;
         }
-        if !mutant!(ForgetsRecordTimer) {
-            self.wake_for_records(update);
-        }
+        self.wake_for_records(update);
         Ok(())
     }
 }

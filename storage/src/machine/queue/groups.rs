@@ -89,7 +89,7 @@ impl Waiting {
     fn push(&mut self, task: Upcoming) {
         self.is_complete &= self.upcoming.len() < upcoming_max();
         if self.is_complete {
-            self.upcoming.insert(if mutant!(UnblocksNewest) { 0 } else { self.upcoming.len() }, task);
+            self.upcoming.push(task);
         }
     }
 
@@ -150,21 +150,23 @@ impl Queue {
         let Some(group) = group else { return Ok(self.waiting_position(update, due)) };
         let new = || GroupRow { active: 0, waiting: Waiting { is_complete: true, ..Waiting::default() } };
         let mut row = rows::get(update.map, &group.key(update, Table::Active))?.unwrap_or_else(new);
-        let is_blocked = row.active >= self.extra.options.group_limit.max(1) + u32::from(mutant!(ExceedsGroupLimit));
+        let is_blocked = row.active >= self.extra.options.group_limit.max(1);
         // The row of a long group stays as it is.
         let is_changed =
             !is_blocked || row.waiting.is_complete || row.waiting.replaceable.is_some() || identity.is_some();
+
         let position = if is_blocked {
             self.sequence += 1;
-            let sequence = if mutant!(UnblocksNewest) { !self.sequence } else { self.sequence };
-            row.waiting.push(Upcoming { offset, known: Some(sequence).zip(sizes).filter(|_| due <= update.now.time) });
+            let sequence = self.sequence;
+            let known = if due <= update.now.time { Some(sequence).zip(sizes) } else { None };
+            row.waiting.push(Upcoming { offset, known });
             Position::Blocked { group, sequence, due }
         } else {
             row.active += 1;
             self.waiting_position(update, due)
         };
+
         if is_changed {
-            let identity = identity.or(mutant!(ReplacesOrdinaryTasks).then_some(0));
             row.waiting.replaceable = identity.map(|identity| Replaceable { offset, identity });
             row.put(update, group)?;
         }

@@ -74,9 +74,9 @@ impl Queue {
     /// Returns whether a change from `old` concerns the workers that wait.
     pub(in crate::machine) fn wakes_workers(&self, old: &Queue) -> bool {
         let was_held_back = old.controls.throttle.is_in_use() && self.counts.ready > 0;
-        let has_ended_lease = self.counts.leased < old.counts.leased && !mutant!(SleepsAfterLeaseEnds);
-        let has_new_throttle = self.controls.throttle != old.controls.throttle && !mutant!(SleepsAfterResume);
-        self.counts.ready > old.counts.ready || was_held_back && (has_ended_lease || has_new_throttle)
+        let has_ended_lease = self.counts.leased < old.counts.leased;
+        let has_new_throttle = self.controls.throttle != old.controls.throttle;
+        self.counts.ready > old.counts.ready || (was_held_back && (has_ended_lease || has_new_throttle))
     }
 
     /// The leader wakes the workers that wait for the rate. But it records the passing of log time only while a timer is set, so
@@ -101,6 +101,7 @@ impl Queue {
             update.budget = limit.min(step_rows() as u32) as usize;
             self.promote_delayed(update)?;
         }
+
         let limit = self.allowance(update.now.time).min(limit.into());
         let count = self.counts.ready.min(limit).min(step_rows() as u64) as usize;
         let index = update.key(Table::Ready).all();
@@ -108,6 +109,7 @@ impl Queue {
         if ready.len() < count {
             return Err(rows::damaged(&index.start, "lacks ready tasks"));
         }
+
         let leased = self.leased_position(update, lease_ms);
         let offsets: Vec<u64> = ready.iter().map(|(_, row)| row.offset).collect();
         let bodies = read_bodies(update.map, update.channel, &offsets)?;
@@ -126,6 +128,7 @@ impl Queue {
                 TaskState::new(body.size, frame_bytes, Position::Ready { time, sequence })
                     .in_group(body.group().map(GroupId::of))
             });
+
             let mut state = TaskState {
                 leases: earlier.leases + 1,
                 plain_leases: update.serials.map(|_| earlier.plain_leases.unwrap_or(earlier.leases)),
@@ -140,18 +143,19 @@ impl Queue {
             let start = LeaseStart { time: update.wall_time().map(|now| now.max(body.time)), worker };
             self.relink_with_start(update, offset, state, leased, update.has_format_5.then_some(start))?;
             self.note_progress(update);
+
             let task = update.cursor(offset);
             let serial =
                 update.serials.map_or(state.leases, |serials| serials.serial(update.channel, task, state.leases));
             let lease = Lease { task, serial };
             // Only format 5 shows that every node can decode the field.
             let was_lease_lost = update.has_format_5 && earlier.was_lease_lost();
-            let (attempt, time) = (state.attempts, body.time);
+            let attempt = state.attempts;
+            let time = body.time;
             tasks.push(Task { lease, attempt, time, frame, group: body.into_group(), was_lease_lost });
         }
-        let retries =
-            if mutant!(ExemptsRetriesFromRate) { tasks.iter().filter(|task| task.attempt > 1).count() } else { 0 };
-        self.controls.throttle.on_leased((tasks.len() - retries) as u64, update.now.time);
+
+        self.controls.throttle.on_leased(tasks.len() as u64, update.now.time);
         self.keep_time_for_rate(update);
         Ok(tasks)
     }
@@ -179,7 +183,8 @@ impl Queue {
         let Some(number) = state.number_of(update.serials, update.channel, lease) else {
             return Ok(Lookup::Refused(Refusal::Foreign));
         };
-        let is_newest = number == state.leases || mutant!(IgnoresLeaseSerial);
+
+        let is_newest = number == state.leases;
         Ok(match state.position {
             Position::Leased { deadline } if is_newest && update.now < deadline => Lookup::Valid(state),
             _ => Lookup::Ended(state),
@@ -195,7 +200,7 @@ impl Queue {
         let found = self.look_up(update, lease)?;
         let is_late = matches!(found, Lookup::Ended(_));
         match found {
-            Lookup::Ended(_) if mutant!(IgnoresLateAck) => {}
+            // A late ack counts too, because the work has been done.
             Lookup::Valid(state) | Lookup::Ended(state) => {
                 self.leave_sweep(update, state.position)?;
                 self.delete(update, lease.task.offset, state, End::Acked { result, is_late })?;
@@ -203,7 +208,8 @@ impl Queue {
                 self.tracking.failures = FailureStreak::default();
                 self.controls.totals.succeeded += u64::from(update.has_format_4);
             }
-            Lookup::Deleted => self.controls.totals.succeeded += u64::from(mutant!(CountsRepeatedAcks)),
+            // A repeated ack succeeds, but is not counted again.
+            Lookup::Deleted => {}
             Lookup::Refused(refusal) => return Ok(Err(refusal)),
         }
         Ok(Ok(Written::Done))
@@ -257,9 +263,10 @@ impl Queue {
             Ok(state) => state,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let (offset, leased) = (lease.task.offset, self.leased_position(update, lease_ms));
+        let offset = lease.task.offset;
+        let leased = self.leased_position(update, lease_ms);
         let start = LeaseStart::read(update.map, update.channel, offset, state.position)?;
-        self.relink_with_start(update, offset, state, leased, start.filter(|_| !mutant!(ExtensionForgetsWorker)))?;
+        self.relink_with_start(update, offset, state, leased, start)?;
         Ok(Ok(Written::Done))
     }
 

@@ -104,7 +104,7 @@ impl TaskReader<'_> {
 
     /// Returns whether a row of [`TaskReader::index`] belongs to the selected group, without reading the task's body.
     pub(super) fn is_selected(&self, selection: Selection, row: &Listed) -> Result<bool> {
-        if selection.group.is_none() || mutant!(IgnoresGroupFilter) {
+        if selection.group.is_none() {
             return Ok(true);
         }
         let state = rows::get::<TaskState>(self.map, &state_key(self.channel, row.offset))?;

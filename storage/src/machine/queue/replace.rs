@@ -24,28 +24,34 @@ impl Queue {
     ) -> Result<Option<Replaced>> {
         let (Some(group), Some(identity)) = (group, identity) else { return Ok(None) };
         let Some(task) = group.replaceable(update)? else { return Ok(None) };
-        // An older version may have restored a backup, and added tasks without updating the group's row. It has then dropped the totals.
+
+        // An older version may have restored a backup, and added tasks without updating the group's row. That version also
+        // drops the totals, so the row is trusted only if its task is among the newest ones, which the totals have counted.
         let is_outdated = task.offset + self.controls.totals.added <= self.last;
-        if is_outdated || task.identity != identity && !mutant!(ReplacesOtherIdentities) {
+        if is_outdated || task.identity != identity {
             return Ok(None);
         }
-        let state = rows::get::<TaskState>(update.map, &state_key(update.channel, task.offset))?;
-        let state = state.filter(|state| state.leases == 0 || mutant!(ReplacesLeasedTasks));
-        Ok(state.map(|state| Replaced { group, task, state }))
+
+        match rows::get::<TaskState>(update.map, &state_key(update.channel, task.offset))? {
+            Some(state) if state.leases == 0 => Ok(Some(Replaced { group, task, state })),
+            // The task is gone, or a worker has already received it.
+            _ => Ok(None),
+        }
     }
 
-    /// Deletes a task, and returns the position of the one with `offset` that takes its place. That has the earlier of the two due
-    /// times, so continuous replacements cannot postpone it.
+    /// Deletes `old`, and returns the position of the new task, which has `offset` and is due at `due`.
+    ///
+    /// The new task gets the earlier of the two due times, so continuous replacements cannot postpone it.
     pub(super) fn replace(&mut self, update: &mut Update, old: Replaced, offset: u64, due: u64) -> Result<Position> {
         self.remove_rows(update, old.task.offset, old.state, End::Replaced)?;
         old.group.on_replaced(update, old.task.offset, Replaceable { offset, ..old.task })?;
+
         Ok(match old.state.position {
             Position::Blocked { group, sequence, due: old_due } => {
                 Position::Blocked { group, sequence, due: due.min(old_due) }
             }
-            Position::Delayed { time, .. } if due < time || mutant!(PostponesReplacedTasks) => {
-                self.waiting_position(update, due)
-            }
+            Position::Delayed { time: old_due, .. } if due < old_due => self.waiting_position(update, due),
+            // The old task is ready, or is due no later than the new one.
             position => position,
         })
     }

@@ -53,9 +53,7 @@ impl Body {
 
     /// Whether a task at this place in the ready index has never been leased and has no group. It then has no state.
     pub(super) fn is_untouched_at(&self, time: u64, sequence: u64) -> bool {
-        self.long.as_ref().is_some_and(|long| {
-            long.group.is_none() && (long.first_position == (time, sequence) || mutant!(ForgetsAttempts))
-        })
+        self.long.as_ref().is_some_and(|long| long.group.is_none() && long.first_position == (time, sequence))
     }
 
     pub(super) fn group(&self) -> Option<&str> {
@@ -399,7 +397,8 @@ impl Queue {
             self.unmark(update, offset)?;
         }
         update.map.remove(&key)?;
-        if offset.is_multiple_of(TASKS_PER_HEAD_SCAN) && !mutant!(NeverScansIndexHeads) {
+
+        if offset.is_multiple_of(TASKS_PER_HEAD_SCAN) {
             let index = update.key(position.table()).all();
             let mut visited = 0;
             update.map.scan(&index.start, &index.end, Direction::Forward, &mut |_, _| {
@@ -412,16 +411,15 @@ impl Queue {
 
     /// Moves a task to another position, and stores its state.
     pub(super) fn relink(&mut self, update: &mut Update, offset: u64, state: TaskState, to: Position) -> Result<()> {
-        if let (Position::Dead { .. }, true) = (to, update.has_format_5) {
+        if update.has_format_5 && matches!(to, Position::Dead { .. }) {
             let start = LeaseStart::read(update.map, update.channel, offset, state.position)?;
             self.relink_with_start(update, offset, state, to, start)?;
         } else {
             self.unlink(update, offset, state.position)?;
             self.link_with_state(update, offset, TaskState { position: to, ..state })?;
         }
-        let stays_active = to.is_active() && !(mutant!(UnblocksOnFailure) && matches!(to, Position::Delayed { .. }));
         match state.extra.group {
-            Some(group) if state.position.is_active() && !stays_active => self.leave_group(update, group),
+            Some(group) if state.position.is_active() && !to.is_active() => self.leave_group(update, group),
             _ => Ok(()),
         }
     }
@@ -468,9 +466,7 @@ impl Queue {
             self.extra.numbers_leases = false;
         }
         match state.extra.group {
-            Some(group) if state.position.is_active() || mutant!(UnblocksOnAnyDelete) => {
-                self.leave_group(update, group)
-            }
+            Some(group) if state.position.is_active() => self.leave_group(update, group),
             Some(group) if matches!(state.position, Position::Blocked { .. }) => {
                 group.on_blocked_deleted(update, offset)
             }

@@ -93,10 +93,8 @@ impl Queue {
     pub(in crate::machine) fn run_now(&mut self, update: &mut Update, task: Cursor) -> Result<Outcome> {
         let Some(state) = self.find_state(update, task)? else { return Ok(Err(Refusal::NoTask)) };
         let position = match state.position {
-            Position::Blocked { group, sequence, .. } if !mutant!(RunsBlockedTasks) => {
-                Position::Blocked { group, sequence, due: update.now.time }
-            }
-            Position::Delayed { .. } | Position::Blocked { .. } => self.waiting_position(update, update.now.time),
+            Position::Blocked { group, sequence, .. } => Position::Blocked { group, sequence, due: update.now.time },
+            Position::Delayed { .. } => self.waiting_position(update, update.now.time),
             Position::Ready { .. } => return Ok(Ok(Written::Done)),
             // A retry of all dead letters is about to reach it.
             Position::Dead { epoch, .. } if epoch != self.dead_epoch => return Ok(Ok(Written::Done)),

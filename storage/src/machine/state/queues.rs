@@ -67,11 +67,12 @@ impl Machine {
         let Content::Queue(queue) = &header.content else {
             return Ok(Backlog { ready: 0, allowance: u64::MAX, held_until: None, frame_max: 0, is_due: false });
         };
-        let (ready, time) = (queue.counts.ready, time.max(self.now.time));
+        let ready = queue.counts.ready;
+        let time = time.max(self.now.time);
         Ok(Backlog {
             ready,
-            allowance: if mutant!(ProposesBeyondAllowance) { u64::MAX } else { queue.allowance(time) },
-            held_until: queue.controls.throttle.next_lease(time).filter(|_| ready > 0 && !mutant!(SleepsAfterRate)),
+            allowance: queue.allowance(time),
+            held_until: if ready > 0 { queue.controls.throttle.next_lease(time) } else { None },
             frame_max: queue.frame_max,
             is_due: header.timer.is_some_and(|timer| timer <= self.now.at(time)),
         })

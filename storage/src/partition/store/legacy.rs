@@ -50,7 +50,7 @@ impl Opened {
         let written = Mutex::new(Written { size, file_size: size, pages: BTreeMap::new() });
         let backend = Overlay { file: file.clone(), written, cancellation: cancellation.clone() };
         let mut builder = Database::builder();
-        builder.set_cache_size(cache).set_check_integrity_on_open(verifies && !mutant!(SkipsLegacyCheck));
+        builder.set_cache_size(cache).set_check_integrity_on_open(verifies);
         let database = builder.create_with_backend(backend).map_err(store_error)?;
         let rows = database.begin_read().map_err(store_error)?.open_table(ROWS).map_err(store_error)?;
         Ok(Opened(Some((rows, database))))

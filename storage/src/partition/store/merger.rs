@@ -135,9 +135,6 @@ impl Merger {
         survey.retain(|garbage| garbage.percent >= percent);
         // While the disk has room, a little garbage waits for the next merge. Rewrites leave many small tables, so the sum counts.
         let bytes_min = if spare_bytes(cx, version) == 0 { 0 } else { cx.sizes.table / 16 };
-        if mutant!(KeepsSmallTables) {
-            survey.retain(|garbage| garbage.table_bytes >= bytes_min);
-        }
         if survey.iter().map(|garbage| garbage.table_bytes).sum::<u64>() < bytes_min {
             survey.clear();
         }
@@ -173,6 +170,7 @@ impl Merger {
         while let Some(merge) = self.new_merge(shared, version) {
             self.jobs.push_front(Job::Merge(merge));
         }
+
         for _ in 0..self.jobs.len() {
             let job = self.jobs.front()?.clone();
             self.jobs.rotate_left(1);
@@ -183,7 +181,7 @@ impl Merger {
                         .map(Run::bytes)
                         .sum::<u64>()
                         .min(version.new_table_bytes(&shared.sizes));
-                    (has_room(cx, bytes) && !mutant!(NeverMerges)).then_some(Task::Merge(merge))
+                    has_room(cx, bytes).then_some(Task::Merge(merge))
                 }
                 Job::Migration(output) => self.reservation.bytes().is_some().then_some(Task::Migrate(output)),
                 Job::Reclamation => self.next_reclamation(cx, version),
@@ -230,22 +228,21 @@ impl Merger {
     }
 
     fn next_reclamation(&mut self, cx: &Context<'_>, version: &Version) -> Option<Task> {
-        if mutant!(NeverReclaims) {
-            return None;
-        }
         let fits = |garbage: &Garbage| has_room(cx, garbage.table_bytes * (100 - garbage.percent) / 100);
         if let Some(index) = self.rewrites.iter().rposition(fits) {
             return Some(Task::Rewrite(self.rewrites.remove(index).table));
         }
+
         let store_bytes = version.table_bytes();
         // A survey is worth it once a quarter of the tolerated garbage may be new.
         let bytes_min =
             if spare_bytes(cx, version) == 0 { 0 } else { store_bytes * garbage_percent(cx, version) / 400 };
         let is_old = version.time > self.surveyed_time
             && cx.now >= self.surveyed_at + SURVEY_INTERVAL_MS + store_bytes / SURVEY_BYTES_PER_MS;
-        if store_bytes == 0 || self.unsurveyed_bytes <= bytes_min && !is_old {
+        if store_bytes == 0 || (self.unsurveyed_bytes <= bytes_min && !is_old) {
             return None;
         }
+
         self.unsurveyed_bytes = 0;
         self.surveyed_at = cx.now;
         self.surveyed_time = version.time;

@@ -49,12 +49,17 @@ impl MigrationRoom {
 
     pub(crate) fn with_sizes(disk: Box<dyn Disk>, sizes: &Sizes) -> Result<Option<MigrationRoom>, StoreError> {
         let directory = Directory::new(disk);
-        let is_pending = directory.list()?.iter().any(|name| name == LEGACY_FILE) && !mutant!(MigratesWithoutRoom);
-        let Some(free) = directory.free_bytes().filter(|_| is_pending) else { return Ok(None) };
+        let is_pending = directory.list()?.iter().any(|name| name == LEGACY_FILE);
+        let Some(free) = directory.free_bytes() else { return Ok(None) };
+        if !is_pending {
+            return Ok(None);
+        }
+
         catch_panic(|| {
             let legacy = Legacy::open(directory.open(LEGACY_FILE)?, FIRST_ROW, sizes.cache / 2, false)?;
             let version = &Version { legacy: Some(legacy), ..Version::default() };
-            let (recent, skipped) = &Default::default();
+            let recent = &Default::default();
+            let skipped = &Default::default();
             let rows = Rows { recent, committing: &Changes::default(), version, cache: &Cache::new(0), skipped };
             let copy = copy_bytes(Machine::open(&rows)?.totals().bytes);
             // The start adds a segment to the log, and checkpoints for the entries that it replays.
@@ -87,7 +92,7 @@ impl Reservation {
     /// Reserves the space for the rest of the migration, if the disk has it.
     pub(super) fn update(&mut self, cx: &mut Context<'_>, version: &Version, stored_bytes: u64) {
         // Appends may use half of their reserve, because the space of the old file will refill it.
-        let margin = if mutant!(MigrationAddsToReserve) { cx.sizes.low_disk } else { cx.sizes.low_disk / 2 };
+        let margin = cx.sizes.low_disk / 2;
         if self.file.strong_count() > 0 {
             self.file_seen_at = cx.now;
         }
@@ -95,7 +100,9 @@ impl Reservation {
             self.bytes = (self.bytes.is_some() && cx.now < self.file_seen_at + RELEASE_MS).then_some(margin);
             return;
         };
-        let (copied, working) = (version.table_bytes(), working_bytes(cx.sizes, version));
+
+        let copied = version.table_bytes();
+        let working = working_bytes(cx.sizes, version);
         let needed = stored_bytes.saturating_sub(copied).min(legacy.file().bytes()) + working;
         let reserved = copy_bytes(stored_bytes).saturating_sub(copied) + margin.max(working);
         self.bytes = (cx.free_bytes >= needed).then_some(reserved);

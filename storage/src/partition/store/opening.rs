@@ -60,6 +60,7 @@ pub(super) fn open(cx: &Context<'_>, check: Check) -> Result<Opened, StoreError>
             cx.view.members.len() > 1 || is_first(file.allocated().map_err(|error| classify(name, &error))?);
         Legacy::open(file, start, cx.sizes.cache / 2, has_verified_legacy)
     };
+
     let open_tables = OpenTables::new(cx.directory, cx.sizes.open_tables);
     let (store, root, version) = if names::root_file(&cx.directory.list()?) == Some(LEGACY_FILE) {
         let legacy = open_legacy(LEGACY_FILE, FIRST_ROW)?;
@@ -70,8 +71,9 @@ pub(super) fn open(cx: &Context<'_>, check: Check) -> Result<Opened, StoreError>
         let legacy = manifest.legacy_start.as_ref().map(|start| open_legacy(ADOPTED_LEGACY_FILE, start)).transpose()?;
         (manifest.store, Root::Manifest, manifest.open(&open_tables, legacy)?)
     };
+
     let has_verified_tables = is_first(version.table_bytes());
-    if has_verified_tables && !mutant!(SkipsIntegrityCheck) {
+    if has_verified_tables {
         version.tables().try_for_each(|table| table.verify(&Cancellation::default()))?;
     }
     let shared = Shared::new(cx, open_tables, store, root, version);

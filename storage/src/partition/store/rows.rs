@@ -84,10 +84,11 @@ impl Map for Rows<'_> {
             let changes = Cursor::of_changes(&recent).chain(Cursor::of_changes(self.committing));
             let mut layers = Layers::new(changes.chain(self.version.cursors(self.cache)), start, end, direction);
             loop {
-                let (gap_from, mut skipped) = (KeyBytes::from_slice(layers.position()), 0);
+                let gap_from = KeyBytes::from_slice(layers.position());
+                let mut skipped = 0;
                 let mut note_gap = |skipped: usize, gap_to: &[u8]| {
                     self.skipped.set(self.skipped.get() + skipped as u64);
-                    if skipped >= SKIPPED_SPANS_MAX && !mutant!(KeepsRemovedSpans) {
+                    if skipped >= SKIPPED_SPANS_MAX {
                         let (from, to) = (gap_from.clone(), KeyBytes::from_slice(gap_to));
                         gaps.push(if is_forward { from..to } else { to..from });
                     }
@@ -108,6 +109,7 @@ impl Map for Rows<'_> {
                 }
             }
         }
+
         // This fails only within another scan.
         if let Ok(mut recent) = self.recent.try_borrow_mut() {
             for gap in gaps {
@@ -142,12 +144,15 @@ impl Snapshot {
 
     /// Reads rows in the order of their keys, until they have `bytes_min`. Also returns whether no row is left.
     pub(in crate::partition) fn next_rows(&mut self, bytes_min: u64) -> Result<(Vec<(Blob, Blob)>, bool), StoreError> {
-        let (cache, start) = (Cache::new(SNAPSHOT_CACHE_BYTES), self.position.clone());
+        let cache = Cache::new(SNAPSHOT_CACHE_BYTES);
+        let start = self.position.clone();
         let mut layers = Layers::new(self.version.cursors(&cache), &start, END, Direction::Forward);
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while bytes < bytes_min {
             let Some(span) = layers.next()? else { return Ok((rows, true)) };
-            if self.omitted.contains(&span.key) && !mutant!(BackupReadsRecords) {
+            if self.omitted.contains(&span.key) {
                 layers.skip_to(self.omitted.end);
             } else if let Some(value) = span.value {
                 verify_row("the store", span.key, value)?;

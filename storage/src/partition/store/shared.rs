@@ -87,9 +87,8 @@ impl Shared {
         if *root == Root::Legacy {
             self.write_manifest(NEXT_MANIFEST_FILE, &self.latest())?;
             self.directory.rename(NEXT_MANIFEST_FILE, MANIFEST_FILE)?;
-            if !mutant!(RenamesLegacyFileFirst) {
-                self.directory.sync()?;
-            }
+            // The manifest must be durable first, or a power loss could leave the store without a root.
+            self.directory.sync()?;
             self.directory.rename(LEGACY_FILE, ADOPTED_LEGACY_FILE)?;
             self.directory.sync()?;
             *root = Root::Manifest;
@@ -103,7 +102,7 @@ impl Shared {
             .and_then(|()| file.sync())
             .map_err(|error| classify(name, &error))?;
         // The names of the new tables must be durable before the manifest that lists them.
-        if mutant!(ListsUnsyncedTables) { Ok(()) } else { self.directory.sync() }
+        self.directory.sync()
     }
 
     /// Applies `edit` to the latest version, which may be newer than the one that the caller has read, and makes that durable.
@@ -117,14 +116,14 @@ impl Shared {
         version.runs.retain(|run| !run.tables.is_empty());
         let kept: BTreeSet<&str> = version.files().map(|file| file.name()).collect();
         let dropped: Vec<_> = previous.files().filter(|file| !kept.contains(file.name())).cloned().collect();
-        if mutant!(DeletesTablesEarly) {
-            dropped.iter().try_for_each(|file| self.directory.remove(file.name()))?;
-        }
+
         if *root == Root::Manifest {
             self.write_manifest(NEXT_MANIFEST_FILE, &version).inspect_err(|_| self.discard(tables))?;
             self.directory.rename(NEXT_MANIFEST_FILE, MANIFEST_FILE)?;
             self.directory.sync()?;
         }
+
+        // A file may be deleted only once the manifest without it is durable.
         for file in &dropped {
             file.retire();
         }
@@ -143,11 +142,6 @@ impl Shared {
     /// Atomically makes a new store the directory's own.
     pub(super) fn install(&self) -> Result<(), StoreError> {
         let incoming = names::incoming_file(self.store);
-        if mutant!(InstallsBeforeSync) {
-            self.directory.rename(&incoming, MANIFEST_FILE)?;
-            self.directory.sync()?;
-            return self.write_manifest(MANIFEST_FILE, &self.latest());
-        }
         self.write_manifest(&incoming, &self.latest())?;
         self.directory.rename(&incoming, MANIFEST_FILE)?;
         self.directory.sync()?;

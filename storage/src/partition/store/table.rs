@@ -106,7 +106,7 @@ impl Reader {
         let mut bytes = vec![0; usize::try_from(handle.length).map_err(|_| malformed())?];
         let file = self.open_tables.get(self.name)?;
         file.read(handle.offset, &mut bytes).map_err(|error| classify(&self.name.to_string(), &error))?;
-        if crc32fast::hash(&bytes) != handle.checksum && !mutant!(IgnoresChecksums) {
+        if crc32fast::hash(&bytes) != handle.checksum {
             return Err(StoreError::Damaged(format!(
                 "{}: the block at {} has a wrong checksum",
                 self.name, handle.offset

@@ -177,9 +177,10 @@ pub(super) fn merge(shared: &Shared, version: &Version, merge: &Merge, progress:
     let is_oldest = version.legacy.is_none() && version.runs.last().is_some_and(|run| merge.includes(run));
     let cursors = merge.inputs_in(version).map(|run| Cursor::Run(run.cursor(&cache)));
     let mut layers = Layers::new(cursors, &[], END, Direction::Forward);
-    let mut output = Output::new(shared, progress, !is_oldest && !mutant!(MergeDropsRemovals), version.time);
+    let mut output = Output::new(shared, progress, !is_oldest, version.time);
     let is_complete = output.fill(&mut layers, version.new_table_bytes(&shared.sizes))?;
     let table = output.finish()?;
+
     let position = if is_complete { END } else { layers.position() };
     shared.commit(table.as_slice(), |version| {
         let mut below = 0;
@@ -187,7 +188,8 @@ pub(super) fn merge(shared: &Shared, version: &Version, merge: &Merge, progress:
             run.cut(position);
             below = index + 1;
         }
-        append(version, merge.output, if mutant!(MergesToTop) { 0 } else { below }, table.clone());
+        // The output takes the place of its inputs, so that newer runs still hide its rows.
+        append(version, merge.output, below, table.clone());
     })
 }
 
@@ -236,22 +238,25 @@ impl<'a> Mask<'a> {
 
 /// Replaces a table with one that lacks what newer runs hide and what has expired.
 pub(super) fn rewrite(shared: &Shared, version: &Version, number: u64) -> Result<(), StoreError> {
-    let is_it = |table: &Arc<Table>| table.info().name.number == number;
+    let is_old_table = |table: &Arc<Table>| table.info().name.number == number;
     let mut runs = version.runs.iter().enumerate();
-    let found = runs.find_map(|(index, run)| Some((index, run, run.tables.iter().find(|table| is_it(table))?)));
+    let found = runs.find_map(|(index, run)| Some((index, run, run.tables.iter().find(|table| is_old_table(table))?)));
     // A merge may have consumed it since the survey.
     let Some((index, run, old)) = found else { return Ok(()) };
-    let (cache, progress) = (Cache::new(CACHE_BYTES), Progress::default());
+
+    let cache = Cache::new(CACHE_BYTES);
+    let progress = Progress::default();
     let is_oldest = version.legacy.is_none() && index + 1 == version.runs.len();
-    let mut output = Output::new(shared, &progress, !is_oldest && !mutant!(RewriteDropsRemovals), version.time);
+    let mut output = Output::new(shared, &progress, !is_oldest, version.time);
     let mut layers =
         Layers::new([Cursor::Run(run.cursor(&cache))].into_iter(), old.key(), old.end(), Direction::Forward);
     let mut mask = Mask::new(version.runs.get(..index).unwrap_or_default(), &cache, old.key(), old.end());
     mask.copy_visible(&mut layers, u64::MAX, &mut output, |_| Ok(()))?;
     let table = output.finish()?;
+
     shared.commit(table.as_slice(), |version| {
         for run in &mut version.runs {
-            if let Some(index) = run.tables.iter().position(is_it) {
+            if let Some(index) = run.tables.iter().position(is_old_table) {
                 run.tables.splice(index..=index, table.clone());
             }
         }
@@ -261,7 +266,8 @@ pub(super) fn rewrite(shared: &Shared, version: &Version, number: u64) -> Result
 /// Moves the next table's worth of rows from the file of an earlier version to the oldest run, which has the id `output`.
 pub(super) fn migrate(shared: &Shared, version: &Version, output_id: u64) -> Result<(), StoreError> {
     let Some(legacy) = &version.legacy else { return Ok(()) };
-    let (cache, progress) = (Cache::new(CACHE_BYTES), Progress::default());
+    let cache = Cache::new(CACHE_BYTES);
+    let progress = Progress::default();
     let mut output = Output::new(shared, &progress, false, version.time);
     let cursors = [Cursor::Legacy(Box::new(legacy.cursor()))].into_iter();
     let mut layers = Layers::new(cursors, legacy.start(), END, Direction::Forward);
@@ -270,11 +276,11 @@ pub(super) fn migrate(shared: &Shared, version: &Version, output_id: u64) -> Res
     let mut mask = Mask::new(&version.runs, &cache, legacy.start(), END);
     let is_complete = mask.copy_visible(&mut layers, version.new_table_bytes(&shared.sizes), &mut output, verify)?;
     let table = output.finish()?;
+
     shared.commit(table.as_slice(), |version| {
-        let index = if mutant!(MigratesToTop) { 0 } else { version.runs.len() };
-        append(version, output_id, index, table.clone());
+        append(version, output_id, version.runs.len(), table.clone());
         match &mut version.legacy {
-            Some(legacy) if !is_complete && !mutant!(EndsMigrationEarly) => legacy.cut(layers.position()),
+            Some(legacy) if !is_complete => legacy.cut(layers.position()),
             _ => version.legacy = None,
         }
     })

@@ -132,8 +132,7 @@ impl<'a> TableWriter<'a> {
     }
 
     fn sync(&mut self) -> Result<(), StoreError> {
-        let result = self.file.write(self.written, &self.buffer);
-        let result = result.and_then(|()| if mutant!(SkipsTableSync) { Ok(()) } else { self.file.sync() });
+        let result = self.file.write(self.written, &self.buffer).and_then(|()| self.file.sync());
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         result.map_err(|error| classify(&self.name.to_string(), &error))

@@ -36,7 +36,7 @@ impl ScheduleImport {
 
     /// Does the first step, unless that has happened. Returns whether the import is done.
     pub(in crate::machine) fn start(&mut self, map: &mut dyn Map) -> Result<bool> {
-        if *self == ScheduleImport::Unneeded && !mutant!(SkipsScheduleImport) {
+        if *self == ScheduleImport::Unneeded {
             *self = ScheduleImport::Running(ChannelKey(0));
             self.step(map)?;
         }

@@ -44,12 +44,12 @@ impl ScheduleRow {
 
     fn with_offer(stored: Option<Self>, offer: Offer, now: u64) -> Self {
         let Offer { definition, since, resets, .. } = offer;
-        let since = if mutant!(CatchesUpNewSchedules) { 0 } else { since };
         let mut row = match stored {
-            Some(row) if row.definition == definition && !mutant!(RestartsSchedules) => row,
+            Some(row) if row.definition == definition => row,
             _ => ScheduleRow { last: stored.and_then(|row| row.last), definition, since },
         };
-        if resets == Some(row.after()) && !mutant!(KeepsFutureRuns) {
+        // The stored time is far ahead of the clock, and would suppress all runs until then.
+        if resets == Some(row.after()) {
             row.last = row.last.map(|last| last.min(now));
             row.since = now;
         }
@@ -62,7 +62,7 @@ impl ScheduleRow {
     }
 
     pub(in crate::machine) fn on_added(&mut self, due: u64) {
-        self.last = Some(due).filter(|_| !mutant!(ForgetsLastRun));
+        self.last = Some(due);
     }
 
     pub(in crate::machine) fn put(&self, update: &mut Update, group: &str) -> Result<()> {

@@ -60,8 +60,10 @@ impl NamedRow {
 
     /// Returns the first run that was due but not added before an offer's definition replaced this one.
     fn overdue(&self, offer: &RunOffer) -> Option<Overdue> {
-        let is_edit = self.times.definition != offer.run.definition && !mutant!(IgnoresOverdueRuns);
-        let [due, following] = self.upcoming.filter(|_| is_edit)?;
+        if self.times.definition == offer.run.definition {
+            return None;
+        }
+        let [due, following] = self.upcoming?;
         let edited = offer.run.since;
         (self.times.after() < due && due <= edited).then_some(Overdue { due, is_latest: edited < following })
     }
@@ -84,28 +86,27 @@ impl NamedRow {
         now: u64,
         add_task: impl FnOnce(&mut Update) -> Result<std::result::Result<AddedRun, Refusal>>,
     ) -> Result<Outcome> {
-        let stored = if mutant!(KeepsSchedulesInQueues) {
-            rows::get(update.map, &super::key(update.channel, group))?.map(|row| NamedRow::merge(None, row))
-        } else {
-            rows::get::<NamedRow>(update.map, &key(GroupId::of(group)))?
-        };
+        let stored = rows::get::<NamedRow>(update.map, &key(GroupId::of(group)))?;
         let catch_up = match (stored.and_then(|row| row.overdue(offer)), offer.settlement) {
             (None, _) => None,
             (Some(overdue), Some(Settlement { due, is_kept })) if due == overdue.due => is_kept.then_some(due),
             (Some(overdue), _) => return Ok(Ok(Written::Overdue(overdue))),
         };
+
         let is_edit = stored.is_none_or(|row| row.times.definition != offer.run.definition);
         let mut row = NamedRow {
             times: ScheduleRow::with_offer(stored.map(|row| row.times), offer.run, now),
-            upcoming: stored.filter(|_| !is_edit).and_then(|row| row.upcoming),
+            upcoming: if is_edit { None } else { stored.and_then(|row| row.upcoming) },
             task: stored.and_then(|row| row.task),
         };
-        let (due, after) = (offer.run.due, catch_up.map_or(row.times.after(), |due| due - 1));
+        let due = offer.run.due;
+        let after = catch_up.map_or(row.times.after(), |due| due - 1);
         // A node whose clock is behind offers times that are already covered.
         let [next, _] = offer.upcoming;
         if next > after {
             row.upcoming = Some(offer.upcoming);
         }
+
         let mut outcome = Ok(Offered { after, has_replaced: false });
         if due > after {
             match add_task(update)? {
