@@ -40,14 +40,20 @@ enum Source {
     Raft,
 }
 
+/// A message that the replica has not acknowledged yet.
+struct InFlight {
+    /// The sequence number of a chunk, or the index of an append's last entry.
+    id: u64,
+    bytes: u64,
+}
+
 pub(super) struct Catchup {
     node: NodeId,
     session: u64,
     source: Source,
     /// The replica needs no entry up to this index.
     index: u64,
-    /// The sequence number or last index of each unacknowledged message, and its size.
-    in_flight: VecDeque<(u64, u64)>,
+    in_flight: VecDeque<InFlight>,
     acknowledged_bytes: u64,
     progressed_at: u64,
 }
@@ -61,8 +67,9 @@ impl Catchup {
         rows: Snapshot,
         position: Position,
     ) -> Catchup {
-        let (index, transfer, rows) = (position.index, cx.random.draw(), Some(Box::new(rows)));
-        let source = Source::Store { transfer, incarnation, rows, position, next_sequence: 0 };
+        let index = position.index;
+        let transfer = cx.random.draw();
+        let source = Source::Store { transfer, incarnation, rows: Some(Box::new(rows)), position, next_sequence: 0 };
         Catchup::new(cx, (node, session), source, index)
     }
 
@@ -114,8 +121,8 @@ impl Catchup {
     }
 
     fn acknowledge(&mut self, now: u64, up_to: u64) {
-        while let Some((_, bytes)) = self.in_flight.pop_front_if(|(id, _)| *id <= up_to) {
-            self.acknowledged_bytes += bytes;
+        while let Some(message) = self.in_flight.pop_front_if(|message| message.id <= up_to) {
+            self.acknowledged_bytes += message.bytes;
             self.progressed_at = now;
         }
     }
@@ -126,6 +133,7 @@ impl Catchup {
         if cx.session_of(self.node.0) != Some(self.session) {
             return Ok(false);
         }
+
         if progress.state == ProgressState::Replicate {
             self.source = Source::Raft;
             self.in_flight.clear();
@@ -141,10 +149,13 @@ impl Catchup {
         if matches!(self.source, Source::Log { .. }) {
             self.acknowledge(cx.now, progress.matched);
         }
-        if cx.now >= self.progressed_at + if matches!(self.source, Source::Copied) { OPENING_MS } else { STALL_MS } {
+
+        let timeout_ms = if matches!(self.source, Source::Copied) { OPENING_MS } else { STALL_MS };
+        if cx.now >= self.progressed_at + timeout_ms {
             cx.warn(format!("the transfer to node {:016x} has stalled", self.node.0));
             return Ok(false);
         }
+
         while self.in_flight.len() < WINDOW {
             let sent = match self.source {
                 Source::Store { .. } => self.send_chunk(cx)?,
@@ -154,10 +165,12 @@ impl Catchup {
             let Some(sent) = sent else { break };
             self.in_flight.push_back(sent);
         }
+
+        // A transfer with nothing in flight has found nothing to send, so it cannot continue.
         Ok(!self.is_sending() || !self.in_flight.is_empty())
     }
 
-    fn send_chunk(&mut self, cx: &mut Context<'_>) -> Result<Option<(u64, u64)>, StoreError> {
+    fn send_chunk(&mut self, cx: &mut Context<'_>) -> Result<Option<InFlight>, StoreError> {
         let Source::Store { transfer, incarnation, rows: remaining, position, next_sequence } = &mut self.source else {
             return Ok(None);
         };
@@ -167,17 +180,20 @@ impl Catchup {
         if is_last {
             *remaining = None;
         }
-        let (sequence, position) = (*next_sequence, remaining.is_none().then(|| position.clone()));
+
+        let sequence = *next_sequence;
         *next_sequence += 1;
+        let position = is_last.then(|| position.clone());
         let chunk = Chunk { transfer: *transfer, sequence, incarnation: *incarnation, rows, position };
         cx.send(self.session, &PeerMessage::Chunk(chunk));
-        Ok(Some((sequence, bytes)))
+        Ok(Some(InFlight { id: sequence, bytes }))
     }
 
-    /// `stay` is the index of the entry that added the replica.
-    fn send_entries(&mut self, cx: &mut Context<'_>, log: &Log<'_>, stay: u64) -> Option<(u64, u64)> {
+    /// `raft_session` is the index of the entry that added the replica.
+    fn send_entries(&mut self, cx: &mut Context<'_>, log: &Log<'_>, raft_session: u64) -> Option<InFlight> {
         let Source::Log { sent, segment } = &mut self.source else { return None };
-        let (prev_index, memory) = (self.index.max(*sent), log.raft.log());
+        let prev_index = self.index.max(*sent);
+        let memory = log.raft.log();
         let (prev_term, entries) = match memory.term(prev_index) {
             // The acknowledgement of one message from memory hands the replica back to Raft.
             Some(_) if !self.in_flight.is_empty() => return None,
@@ -191,18 +207,20 @@ impl Catchup {
                 (term, first_entries(entries, cx.sizes.message))
             }
         };
+
         *sent = prev_index + entries.len() as u64;
-        let (bytes, config) = (entries.payload_bytes(), log.raft.config());
+        let bytes = entries.payload_bytes();
+        let config = log.raft.config();
         cx.send_raft(&Message {
             cluster: config.cluster,
             from: config.id,
             incarnation: config.incarnation,
             to: self.node,
             term: log.raft.term(),
-            session: stay,
+            session: raft_session,
             body: Body::Append { prev_index, prev_term, commit: memory.committed(), entries },
         });
-        Some((*sent, bytes))
+        Some(InFlight { id: *sent, bytes })
     }
 }
 
@@ -222,7 +240,7 @@ fn read_segment(cx: &Context<'_>, log: &Log<'_>, index: u64) -> Option<Box<Boot>
     (is_complete && index < last_index).then(|| Box::new(boot))
 }
 
-/// At least one entry.
+/// Returns the first entries until they reach `bytes_max`, so at least one.
 fn first_entries(entries: &[Entry], bytes_max: u64) -> Entries {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {
