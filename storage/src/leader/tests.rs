@@ -396,6 +396,7 @@ fn a_queue_that_exceeds_its_limit_ends_the_leadership() {
 }
 
 #[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_catch_mutants() {
     assert!(fails_with(Mutant::ReadsWithoutIndex, reads_wait_for_a_round_that_started_after_them));
     assert!(fails_with(Mutant::StampsOwnClock, time_without_a_leader_does_not_count));
@@ -481,6 +482,11 @@ fn raise_in_format_5(low: Settings) {
 #[ignore = "long: scripts/test-long"]
 fn in_format_5_a_raised_limit_delays_no_write() {
     LOW_LIMITS.into_iter().for_each(raise_in_format_5);
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_test_of_raised_limits_catches_its_mutant() {
     assert!(fails_with(Mutant::ForgetsRemovedMessages, || raise_in_format_5(LOW_LIMITS[0])));
 }
 

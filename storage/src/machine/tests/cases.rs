@@ -201,6 +201,11 @@ fn lease_new_and_retried_tasks() {
 #[test]
 fn a_lease_reads_new_tasks_in_one_scan() {
     lease_new_and_retried_tasks();
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_test_of_retried_leases_catches_its_mutant() {
     assert!(fails_with(Mutant::ForgetsAttempts, lease_new_and_retried_tasks));
 }
 
@@ -551,6 +556,7 @@ fn a_missing_message_is_damage() {
 }
 
 #[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_damage_tests_catch_mutants() {
     assert!(fails_with(Mutant::IgnoresChecksums, a_flipped_bit_in_any_row_is_damage));
     assert!(fails_with(Mutant::IgnoresMissingRows, a_missing_message_is_damage));

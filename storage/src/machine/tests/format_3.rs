@@ -107,6 +107,12 @@ fn compare_keys_with_model() {
 #[ignore = "long: scripts/test-long"]
 fn keys_match_their_model_across_formats_restarts_and_backups() {
     compare_keys_with_model();
+    crate::steps::set_key_limit(None);
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_model_of_keys_catches_mutants() {
     let mutants = [
         Mutant::IgnoresKeys,
         Mutant::IgnoresOlderKeys,
@@ -222,6 +228,11 @@ fn trim_at_random() {
 #[test]
 fn trimming_refunds_exactly_whether_or_not_the_spans_are_known() {
     trim_at_random();
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_test_of_trimming_catches_its_mutant() {
     assert!(fails_with(Mutant::RefundsSpansTwice, trim_at_random));
 }
 

@@ -114,6 +114,11 @@ fn compare_with_model() {
 #[ignore = "long: scripts/test-long"]
 fn records_match_their_model_whatever_is_cached_or_dropped() {
     compare_with_model();
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_model_of_publishers_catches_mutants() {
     for mutant in [Mutant::NeverReadsRecords, Mutant::ReadsExpiredRecords, Mutant::SkipsPublisherFlush] {
         assert!(fails_with(mutant, compare_with_model), "{mutant:?}");
     }

@@ -445,7 +445,7 @@ fn a_cancel_that_is_repeated_after_a_recovery_spares_a_newer_task() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_model_catches_mutants() {
     let excluded =
         [Mutant::IgnoresChecksums, Mutant::IgnoresMissingRows, Mutant::ReadsWithoutIndex, Mutant::StampsOwnClock];

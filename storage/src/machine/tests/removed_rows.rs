@@ -100,6 +100,11 @@ fn work_through_a_queue() {
 #[ignore = "long: scripts/test-long"]
 fn a_queue_does_not_scan_its_finished_tasks() {
     work_through_a_queue();
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_test_of_queue_scans_catches_its_mutant() {
     assert!(fails_with(Mutant::NeverScansIndexHeads, work_through_a_queue));
 }
 
@@ -137,6 +142,11 @@ fn fire_timers() {
 #[ignore = "long: scripts/test-long"]
 fn finding_the_next_timer_does_not_scan_those_that_have_fired() {
     fire_timers();
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_test_of_timer_scans_catches_its_mutant() {
     assert!(fails_with(Mutant::KeepsRemovedSpans, fire_timers));
 }
 

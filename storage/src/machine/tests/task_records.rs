@@ -274,7 +274,7 @@ fn records_never_displace_work_and_every_loss_is_counted() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn every_mutant_of_records_is_caught() {
     use Mutant::*;
     for mutant in [

@@ -71,6 +71,8 @@ fn a_task_without_a_group_touches_one_row_fewer_than_in_format_1() {
     assert_eq!(cost(store()) + 100, cost(Store::new()), "its first lease looks for no state");
 }
 
+const CANCELLED_LISTS: [TaskList; 4] = [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked];
+
 /// Cancels a list of three steps, while ten tasks enter it after each step.
 fn cancel_all(list: TaskList) {
     let enter = |store: &mut Store, count: usize| {
@@ -104,8 +106,15 @@ fn cancel_all(list: TaskList) {
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn cancelling_all_takes_bounded_steps_and_spares_the_tasks_that_enter_meanwhile() {
-    for list in [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked] {
+    for list in CANCELLED_LISTS {
         cancel_all(list);
+    }
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_test_of_cancelling_all_catches_its_mutant() {
+    for list in CANCELLED_LISTS {
         assert!(fails_with(Mutant::CancelsLaterTasks, || cancel_all(list)), "{list:?}");
     }
 }
