@@ -2,7 +2,7 @@
 
 use super::dead::Sweep;
 use super::listing::{Selection, TaskReader};
-use super::rows::{End, Position, TaskState, read_body};
+use super::rows::{End, TaskState, read_body};
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::sessions::Outcome;
