@@ -47,7 +47,7 @@ impl Contact {
     pub(super) fn may_evict(&self, now: Time, node: Option<NodeId>) -> bool {
         let is_extended =
             node.and_then(|node| self.nodes.get(&node)).is_some_and(|last_contact| now < last_contact.extended_until);
-        !(self.is_lost || is_extended) || mutant!(EvictsAfterOwnStall)
+        !self.is_lost && !is_extended
     }
 
     /// Records that the leader hears from a majority again, and postpones evictions to `until`.

@@ -214,24 +214,25 @@ impl Cluster {
         if let Some(session) = handover::decode(payload) {
             return self.apply_stopping(index, session);
         }
+
         let number = self.base + index;
         let logged = codec::decode(payload);
         if !self.require_version(logged.as_ref().map_or(u8::MAX, codec::Logged::since)) {
             return;
         }
         let Some(logged) = logged else { return };
+
         let mut own = None;
         if let Some((session, seq)) = logged.from {
             // Ignore it if its proposer is no longer live, or if it was applied before.
-            if self.members.node_of(session).is_none()
-                || !(self.proposals.is_new(session, seq) || mutant!(AppliesRepeats))
-            {
+            if self.members.node_of(session).is_none() || !self.proposals.is_new(session, seq) {
                 return;
             }
             if session == self.me.life {
                 own = self.proposals.applied(self.now, seq, index);
             }
         }
+
         self.dispatched = index;
         match &logged.command {
             Command::Node(change) => self.apply_node_change(change),

@@ -93,13 +93,16 @@ impl Cluster {
         if !self.may_have_histories() || self.members.node_of(session).is_none() || !has_successor {
             return false;
         }
-        let is_replicated = self.handover.replicated == Some(self.members.epoch()) || mutant!(LeavesDuringHandover);
-        self.can_be_marked(session) || !is_replicated && self.config.protocol >= HANDOVER_SINCE
+
+        // Marking the node only starts the copying. It must stay until the copies of the new epoch are complete.
+        let is_replicated = self.handover.replicated == Some(self.members.epoch());
+        self.can_be_marked(session) || (!is_replicated && self.config.protocol >= HANDOVER_SINCE)
     }
 
+    /// Whether the session has yet to be marked as stopping, and every member can read that log entry.
     fn can_be_marked(&self, session: NodeSession) -> bool {
         let is_owner = self.members.node_of(session).is_some() && !self.members.stopping().contains(&session);
-        is_owner && self.version() >= HANDOVER_SINCE && !mutant!(SkipsHandover)
+        is_owner && self.version() >= HANDOVER_SINCE
     }
 
     /// Asks the leader to mark this node as stopping, until it has.

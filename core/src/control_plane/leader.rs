@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::wire::ControlMessage;
 use super::{Cluster, TICK_INTERVAL};
 use crate::base::id::{NodeId, NodeSession};
+use crate::base::time::Time;
 use crate::model::members::NodeChange;
 
 /// How long a live node may be unreachable before this node reports it to the leader.
@@ -90,7 +91,6 @@ impl Cluster {
     /// nodes would keep waiting for shards that no longer exist, or ignore new ones.
     fn are_shards_known(&self) -> bool {
         self.members.get(self.me.node).is_none_or(|member| member.shards == self.me.shards)
-            || mutant!(ServesWithOldShards)
     }
 
     /// Whether this node has a link to every other live node. If it became live without them, those nodes would report
@@ -131,12 +131,14 @@ impl Cluster {
         if !self.is_ready_leader() {
             return;
         }
+
         let own = self.group.as_ref().and_then(|group| group.raft.lease_until());
-        let own = own.map(|until| crate::base::time::Time::from_nanos(until.as_nanos()));
+        let own = own.map(|until| Time::from_nanos(until.as_nanos()));
         let commit = self.group.as_ref().map_or(0, |group| group.raft.log().committed());
         // A node with a failing disk gets no lease if the nodes with healthy disks form a majority.
         let disk_fails = self.leadership.as_mut().is_some_and(|leadership| leadership.take_disk_report(session));
         let deny_lease = disk_fails && self.has_healthy_majority(|_| true);
+
         let Some(leadership) = &mut self.leadership else { return };
         if self.members.node_of(session) == Some(node) {
             let is_unchanged = leadership.applied(session) == Some(applied);
@@ -152,7 +154,8 @@ impl Cluster {
             }
             return;
         }
-        if self.members.lingering().any(|ended| ended == session) && !mutant!(TakesOldLifeForNew) {
+
+        if self.members.is_lingering(session) {
             // The node does not know yet that its session has ended, so it still has its clients.
             return;
         }
@@ -254,7 +257,10 @@ impl Cluster {
         }
         self.retry_queued_changes();
         self.check_contact();
-        let (now, timeouts, own) = (self.now, self.timeouts, self.me.life);
+
+        let now = self.now;
+        let timeouts = self.timeouts;
+        let own = self.me.life;
         let Some(leadership) = &mut self.leadership else { return };
         if let Some(session) = leadership.pick_partitioned(
             now,
@@ -265,19 +271,19 @@ impl Cluster {
         ) {
             leadership.stop_renewing(session, &timeouts);
         }
+
         let is_evictable = |session: &NodeSession| {
             leadership.is_revoked(*session) || leadership.contact.may_evict(now, self.members.node_of(*session))
         };
         let sessions = self.members.lives().filter(|session| *session != own).filter(is_evictable);
-        let is_reachable = |session| match self.links.get(session) {
-            None if mutant!(EvictsDuringLease) => false,
-            None => !self.unlinked.is_before(session, now - timeouts.reconnect) || mutant!(WaitsForKilledNode),
-            Some(_) => true,
-        };
+        // A node without a link gets only the time to reconnect, so a killed node is evicted sooner than a silent one.
+        let is_reachable =
+            |session| self.links.get(session).is_some() || !self.unlinked.is_before(session, now - timeouts.reconnect);
         let sessions: Vec<_> = sessions.map(|session| (session, is_reachable(session))).collect();
         for session in leadership.take_expired(now, sessions.into_iter(), &timeouts) {
             self.propose_node(NodeChange::Gone { life: session, closed: false });
         }
+
         self.next_tick = self.next_tick.min(now + TICK_INTERVAL);
         self.tick_membership();
     }

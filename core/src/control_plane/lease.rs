@@ -155,8 +155,7 @@ impl Lease {
     /// evicted, so it keeps its session and its histories until the log says so.
     pub(super) fn session_deadline(&self, timeouts: &Timeouts) -> Option<Time> {
         (self.was_held && self.until < Time::MAX).then(|| {
-            let outage =
-                if mutant!(EndsSessionInOutage) { Duration::ZERO } else { self.leaderless_at.since(self.until) };
+            let outage = self.leaderless_at.since(self.until);
             self.until + outage.min(OUTAGE_MAX) + timeouts.self_eviction
         })
     }
@@ -401,6 +400,12 @@ impl Leadership {
         now < requested_at + timeouts.silence_max && !self.is_revoked(session) && self.has_healthy_disk(session)
     }
 
+    /// Whether this leader is so new that a node's first request may just be late. After a transfer of leadership, the
+    /// leases from the previous leader may also still be valid.
+    fn awaits_first_requests(&self, now: Time, timeouts: &Timeouts) -> bool {
+        now < self.since + GRACE || (self.was_transferred && now < self.since + timeouts.lease_with_margin())
+    }
+
     /// Returns the sessions whose leases have expired and whose end must be proposed now. Each is returned once.
     /// `sessions` pairs each session with whether it has a link or may still reconnect.
     pub(super) fn take_expired(
@@ -409,20 +414,19 @@ impl Leadership {
         sessions: impl Iterator<Item = (NodeSession, bool)>,
         timeouts: &Timeouts,
     ) -> Vec<NodeSession> {
-        let since = self.since;
-        let was_transferred = self.was_transferred;
         let mut overdue = Vec::new();
         for (session, is_reachable) in sessions {
-            if is_reachable && self.expects_request(now, session, timeouts) && !mutant!(EvictsAtLeaseEnd) {
+            // Its lease may have expired, but the node still has time to reconnect and ask for another.
+            if is_reachable && self.expects_request(now, session, timeouts) {
                 continue;
             }
-            let unheard = !self.sessions.contains_key(&session);
-            // A lease from an earlier leader has expired, but the node's first request may just be late.
-            if unheard && (now < since + GRACE || (was_transferred && now < since + Timeouts::margin(timeouts.lease))) {
+            if !self.sessions.contains_key(&session) && self.awaits_first_requests(now, timeouts) {
                 continue;
             }
+
+            // Even a node without a link may serve until its lease expires.
             let record = self.record(session, timeouts);
-            if (now >= record.until || !is_reachable && mutant!(EvictsDuringLease)) && !record.is_ending {
+            if now >= record.until && !record.is_ending {
                 record.is_ending = true;
                 record.is_revoked = true;
                 overdue.push(session);

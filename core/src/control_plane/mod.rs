@@ -639,9 +639,7 @@ impl Cluster {
         } else if self.lease.take_loss(self.now, &self.timeouts) {
             self.output.push_back(Directive::Log(Event::NodeLeaseLost));
             // A shard checks its lease before each input, so an idle one needs an input.
-            if !mutant!(KeepsIdleClientsInOutage) {
-                self.output.push_back(Directive::Lease(self.lease.published()));
-            }
+            self.output.push_back(Directive::Lease(self.lease.published()));
         }
     }
 

@@ -166,9 +166,8 @@ impl Proposals {
     /// Responds to the changes up to index `number`, which every live node has applied.
     pub(super) fn confirm(&mut self, number: u64) {
         self.confirmed = self.confirmed.max(number);
-        while let Some(Applied { proposer, outcome: Some(outcome), .. }) = self.applied.pop_front_if(|applied| {
-            (applied.number <= number || mutant!(AnswersBeforeEverywhere)) && applied.outcome.is_some()
-        }) {
+        let is_done = |applied: &mut Applied| applied.number <= number && applied.outcome.is_some();
+        while let Some(Applied { proposer, outcome: Some(outcome), .. }) = self.applied.pop_front_if(is_done) {
             self.responses.push((proposer.0, proposer.1, outcome));
         }
     }

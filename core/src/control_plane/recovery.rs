@@ -88,7 +88,8 @@ impl Cluster {
     /// Returns the reachable voters, including this node, and the number that are permanently gone. Returns `None` if
     /// the status of any voter is unknown.
     fn voters(&self) -> Option<(Vec<NodeId>, usize)> {
-        let (mut reachable, mut gone) = (vec![self.me.node], 0);
+        let mut reachable = vec![self.me.node];
+        let mut gone = 0;
         for voter in self.group.as_ref()?.raft.conf().all_voters().map(|node| NodeId(node.0)) {
             if voter == self.me.node {
                 continue;
@@ -102,11 +103,11 @@ impl Cluster {
                 gone += 1;
                 continue;
             };
-            let address = &member.address;
+
             // An older response may have come from the voter itself, under an earlier node id.
-            let since = self.recovery.since.filter(|_| !mutant!(TrustsOldMeetings)).unwrap_or(Time::ZERO);
+            let since = self.recovery.since.unwrap_or(Time::ZERO);
             let fresh = |at: Time| at >= since && self.now.since(at) < STATUS_TTL;
-            let found = self.discovery.found(address).filter(|found| fresh(found.at))?;
+            let found = self.discovery.found(&member.address).filter(|found| fresh(found.at))?;
             if found.who.as_ref().ok()?.node == voter {
                 // The voter is still at its address, so a link to it will follow.
                 return None;

@@ -144,14 +144,14 @@ impl Builder {
 
     /// Writes all revocations at once, after the last slice. Their number is limited.
     pub(super) fn add_revocations(&mut self, catalogue: &Catalogue) {
-        for (user, revocation) in catalogue.revocations().range(None).filter(|_| !mutant!(SnapshotLacksRevocations)) {
+        for (user, revocation) in catalogue.revocations().range(None) {
             self.out.put_u8(REVOCATION);
             put_revocation(&mut self.out, user, revocation);
         }
     }
 
     pub(super) fn add_storage(&mut self, catalogue: &Catalogue) {
-        if catalogue.storage().is_in_use() && !mutant!(SnapshotLacksStorage) {
+        if catalogue.storage().is_in_use() {
             self.out.put_u8(STORAGE);
             storage_codec::put_state(&mut self.out, catalogue.storage());
         }
@@ -188,7 +188,8 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
                 since => out.put_slice(&[NEWER_CHANNEL, since]),
             }
             put_channel(out, id, channel);
-            if !channel.is_basic() && !mutant!(SnapshotLacksNames) {
+
+            if !channel.is_basic() {
                 out.put_u8(ATTRIBUTES);
                 put_attributes(out, channel);
                 if channel.has_storage_settings() {
@@ -206,7 +207,7 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
             if channel.shared {
                 out.put_u8(SHARED);
             }
-            if let Some(feed) = channel.feed.as_ref().filter(|_| !mutant!(SnapshotLacksFeeds)) {
+            if let Some(feed) = &channel.feed {
                 out.put_u8(FEED);
                 put_feed(out, feed);
             }

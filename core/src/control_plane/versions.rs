@@ -60,7 +60,7 @@ impl Cluster {
     /// Returns the newest version that appended changes may require, and the refusal for changes above it. `wanted` is
     /// the highest version that the proposed changes require.
     pub(super) fn newest_to_append(&mut self, wanted: u8) -> (u8, Refusal) {
-        if wanted <= VERSION_MIN || mutant!(AppendsUnreadable) {
+        if wanted <= VERSION_MIN {
             return (wanted, Refusal::TooNew);
         }
         if !self.is_ready_leader() {
