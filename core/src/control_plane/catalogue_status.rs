@@ -40,7 +40,7 @@ impl Cluster {
     }
 
     pub(super) fn report_confirmed(&mut self) {
-        let confirmed = self.base + self.proposals.confirmed().min(self.dispatched);
+        let confirmed = self.indexes.dispatched_number(self.proposals.confirmed());
         if self.catalogue.confirmed < self.catalogue.last_change.min(confirmed) {
             self.catalogue.confirmed = confirmed;
             self.output.push_back(Directive::Confirmed(confirmed));

@@ -215,7 +215,6 @@ impl Cluster {
             return self.apply_stopping(index, session);
         }
 
-        let number = self.base + index;
         let logged = codec::decode(payload);
         if !self.require_version(logged.as_ref().map_or(u8::MAX, codec::Logged::since)) {
             return;
@@ -233,7 +232,7 @@ impl Cluster {
             }
         }
 
-        self.dispatched = index;
+        let number = self.indexes.dispatch(index);
         match &logged.command {
             Command::Node(change) => self.apply_node_change(change),
             Command::Create { channel, .. } => self.catalogue.note_channel(number, channel),
@@ -245,8 +244,7 @@ impl Cluster {
 
     /// Returns the log index up to which every shard of this node has applied all changes.
     pub(super) fn local_applied(&self) -> u64 {
-        let all = self.group.as_ref().map_or(0, |group| group.raft.log().applied());
-        if self.applied >= self.dispatched { all } else { self.applied }
+        self.indexes.applied(self.group.as_ref().map_or(0, |group| group.raft.log().applied()))
     }
 
     /// Updates the known leader from Raft, and starts or ends this node's own leadership.

@@ -154,13 +154,9 @@ impl Cluster {
     pub(super) fn apply_stopping(&mut self, index: u64, session: NodeSession) {
         if self.require_version(HANDOVER_SINCE) && self.members.node_of(session).is_some() {
             let change = NodeChange::Closed(session);
-            self.dispatched = index;
+            let number = self.indexes.dispatch(index);
             self.apply_node_change(&change);
-            self.output.push_back(Directive::Apply {
-                number: self.base + index,
-                command: Command::Node(change),
-                own: None,
-            });
+            self.output.push_back(Directive::Apply { number, command: Command::Node(change), own: None });
         }
     }
 }

@@ -637,7 +637,7 @@ impl Sim {
 
     fn apply(&mut self, n: usize, number: u64, command: Command, own: Option<(ShardId, Ticket)>) {
         let cluster = self.nodes[&n].cluster.cluster().unwrap();
-        let index = number - self.nodes[&n].cluster.base;
+        let index = self.nodes[&n].cluster.indexes.index_of(number);
         let known = self.log.entry((cluster, index)).or_insert_with(|| command.clone());
         assert_eq!(*known, command, "different changes at one log index");
         if let Command::Node(NodeChange::Gone { life: session, .. }) = &command {

@@ -267,10 +267,7 @@ impl Cluster {
         self.me.cluster = None;
         let had_group = self.group.take().is_some();
         self.end_log();
-        self.base += self.dispatched;
-        self.dispatched = 0;
-        self.applied = 0;
-        self.applied_reported = 0;
+        let number = self.indexes.restart();
         self.proposals.session_abandoned();
         let responses = self.proposals.take_responses();
         self.proposals = Proposals::default();
@@ -290,11 +287,7 @@ impl Cluster {
         // Clear the catalogue after ending the session, so that clients are closed because of that and not because
         // their channels were deleted.
         if had_group {
-            self.output.push_back(Directive::Restore(Box::new(State {
-                number: self.base,
-                left: true,
-                ..State::default()
-            })));
+            self.output.push_back(Directive::Restore(Box::new(State { number, left: true, ..State::default() })));
         }
     }
 

@@ -69,10 +69,11 @@ impl Cluster {
     pub(super) fn send_heartbeat(&mut self) {
         let Some(leader) = self.leader.filter(|leader| *leader != self.me.node) else { return };
         let applied = self.local_applied();
-        let has_changed = self.dispatched > self.applied_reported && applied > self.applied_reported;
-        if self.is_closing_clients() || self.now < self.next_heartbeat && !has_changed {
+        let is_due = self.now >= self.next_heartbeat || self.indexes.has_progress_to_report(applied);
+        if self.is_closing_clients() || !is_due {
             return;
         }
+
         let Some(session) = self.links.session_of(leader) else { return };
         let round = self.lease.request(self.now, session);
         let may_serve = self.are_shards_known() && self.leaving.is_none() && !self.handover.is_wanted();
@@ -81,7 +82,8 @@ impl Cluster {
             self.post(session, &ControlMessage::Complaint(self.me.life));
         }
         self.post(session, &ControlMessage::Alive { round, applied, linked });
-        self.applied_reported = applied;
+        self.indexes.note_reported(applied);
+
         let half = self.timeouts.heartbeat / 2;
         let nanos = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX);
         self.next_heartbeat = self.now + half + Duration::from_nanos(self.random.below(nanos));

@@ -35,6 +35,7 @@ mod disk;
 mod disk_health;
 mod group;
 mod handover;
+mod indexes;
 mod joining;
 mod leader;
 mod lease;
@@ -102,6 +103,7 @@ use disk::Disk;
 use disk_health::DiskHealth;
 use group::Group;
 use handover::Handover;
+use indexes::LogIndexes;
 use joining::{Joining, Removing};
 use lease::{Leadership, Lease, Timeouts};
 use links::{Discovery, Links, Since};
@@ -171,6 +173,7 @@ pub struct Cluster {
     me: Introduction,
     group: Option<Group>,
     members: Members,
+    indexes: LogIndexes,
     proposals: Proposals,
     lease: Lease,
     snapshots: Snapshots,
@@ -211,15 +214,6 @@ pub struct Cluster {
     next_join_attempt: Time,
     /// Ended sessions whose clients may still be connected, and the node of each.
     ended: BoxedMap<NodeSession, NodeId>,
-    /// The offset from log indexes to change numbers. It keeps the numbers increasing when the node joins another
-    /// cluster.
-    base: u64,
-    /// The log index of the last change passed to the shard.
-    dispatched: u64,
-    /// The log index of the last change that all shards have applied.
-    applied: u64,
-    /// The applied index that was last reported to the leader.
-    applied_reported: u64,
     next_heartbeat: Time,
     /// The number of this node's sessions that have ended.
     sessions_ended: u64,
@@ -273,6 +267,7 @@ impl Cluster {
             me,
             group: None,
             members: Members::new(),
+            indexes: LogIndexes::default(),
             proposals: Proposals::default(),
             lease: Lease::default(),
             snapshots: Snapshots::default(),
@@ -302,10 +297,6 @@ impl Cluster {
             stalled: Duration::ZERO,
             next_join_attempt: now,
             ended: BoxedMap::new(),
-            base: 0,
-            dispatched: 0,
-            applied: 0,
-            applied_reported: 0,
             next_heartbeat: now,
             sessions_ended: 0,
             sessions_closed: 0,
@@ -380,13 +371,13 @@ impl Cluster {
             | Outcome::NoLeader
             | Outcome::Unknown => {}
         }
-        self.proposals.outcome(number.saturating_sub(self.base), outcome);
+        self.proposals.outcome(self.indexes.index_of(number), outcome);
     }
 
     /// Records that every shard of this node has applied all changes up to `number`.
     pub fn applied(&mut self, now: Time, number: u64) {
         self.advance(now);
-        self.applied = self.applied.max(number.saturating_sub(self.base));
+        self.indexes.note_applied(number);
     }
 
     /// Handles a new link to another session, whichever side initiated it.
@@ -668,7 +659,7 @@ impl Cluster {
             if let Some(leadership) = &mut self.leadership {
                 leadership.remove_session(self.links.node_of(session), session);
                 if self.members.is_lingering(session) {
-                    leadership.last_eviction = self.dispatched;
+                    leadership.last_eviction = self.indexes.dispatched();
                 }
             }
             if session == self.me.life {

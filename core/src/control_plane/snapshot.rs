@@ -473,8 +473,7 @@ impl Cluster {
         self.proposals.restored(seen, self.me.life);
         self.members = members;
         self.channels = state.channels.len() as u64;
-        self.dispatched = index;
-        state.number = self.base + index;
+        state.number = self.indexes.dispatch(index);
         for (_, channel) in &state.channels {
             self.catalogue.note_channel(state.number, channel);
         }
