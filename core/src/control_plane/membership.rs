@@ -8,7 +8,7 @@ use std::time::Duration;
 use wrs_raft::{ChangeKind, ConfChange, Input, ProgressState};
 
 use super::convert::raft_id;
-use super::links::Since;
+use super::since::Since;
 use super::versions::Appended;
 use super::wire::{ControlMessage, JoinRequest, NODES_MAX};
 use super::{Cluster, VERSION_MIN};

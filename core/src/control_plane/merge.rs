@@ -11,7 +11,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use super::links::Since;
+use super::since::Since;
 use super::wire::{ControlMessage, Greeting};
 use super::{Cluster, Directive};
 use crate::base::id::{NodeId, NodeSession};
