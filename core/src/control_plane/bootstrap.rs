@@ -155,7 +155,7 @@ impl Cluster {
         }
         self.resolve_seeds();
         for address in self.seeds() {
-            let is_linked = |node| node == self.me.node || self.links.session_of(node).is_some();
+            let is_linked = |node| node == self.me.node || self.links.reaches(node);
             let is_member = self.members.iter().any(|(_, member)| member.address == address);
             if !is_member && !self.seed_at(&address).is_some_and(|who| is_linked(who.node)) {
                 self.dial(&address, SEED_DIAL_INTERVAL);
@@ -168,7 +168,7 @@ impl Cluster {
     pub(super) fn seeds_in_cluster(&self) -> Vec<NodeAddress> {
         let mut seeds = self.seed_nodes();
         seeds.retain(|(_, who)| {
-            let announced = self.links.get(who.life).and_then(|linked| linked.introduction.cluster);
+            let announced = self.links.get(who.life).and_then(Link::cluster);
             announced.is_some() || who.cluster.is_some()
         });
         seeds.into_iter().map(|(address, _)| address).collect()
@@ -177,7 +177,7 @@ impl Cluster {
     /// Returns the address of the node that holds this node's promise, if there is no link to it.
     pub(super) fn unlinked_promise_holder(&self) -> Option<&NodeAddress> {
         let (holder, address) = self.bootstrap.promise.as_ref()?;
-        address.as_ref().filter(|_| self.links.session_of(*holder).is_none())
+        address.as_ref().filter(|_| !self.links.reaches(*holder))
     }
 
     /// Starts joining the cluster of a seed. Returns false if no seed is known to be in a cluster.
@@ -211,7 +211,7 @@ impl Cluster {
         let seeds: Vec<Introduction> = self.seed_nodes().into_iter().map(|(_, who)| who).collect();
         let mut candidates: BTreeSet<NodeId> = seeds
             .iter()
-            .filter(|who| self.links.get(who.life).is_some_and(|linked| linked.introduction.cluster.is_none()))
+            .filter(|who| self.links.get(who.life).is_some_and(|link| link.cluster().is_none()))
             .map(|who| who.node)
             .collect();
         if !seeds.iter().any(|who| who.node == self.me.node) {
@@ -263,8 +263,7 @@ impl Cluster {
             return;
         }
         self.bootstrap.promise = None;
-        let sessions: Vec<NodeSession> = self.links.iter().map(|(session, _)| session).collect();
-        for session in sessions {
+        for session in self.links.sessions() {
             self.post(session, &ControlMessage::Release);
         }
     }
@@ -313,7 +312,7 @@ impl Cluster {
                 if self.bootstrap.promise_round.is_some() { ControlMessage::Ask } else { ControlMessage::Release };
             return self.post(session, &message);
         }
-        let is_foreign = self.links.get(session).is_some_and(|linked| linked.introduction.cluster != self.me.cluster);
+        let is_foreign = self.links.get(session).is_some_and(|link| link.cluster() != self.me.cluster);
         if is_foreign {
             let nodes = u32::try_from(self.members.iter().count()).unwrap_or(u32::MAX);
             let cluster = self.me.cluster.unwrap_or(0);
@@ -322,8 +321,7 @@ impl Cluster {
     }
 
     fn greet_all(&mut self) {
-        let sessions: Vec<NodeSession> = self.links.iter().map(|(session, _)| session).collect();
-        for session in sessions {
+        for session in self.links.sessions() {
             self.greet(session);
         }
     }
@@ -388,18 +386,10 @@ impl Cluster {
             self.dial(&address, PROBE_INTERVAL / 2);
         }
         if self.bootstrap.apart.as_ref().is_some_and(|(cluster, address, at)| {
-            self.now.since(*at) >= OTHER_CLUSTER_TTL || self.has_merged(address, *cluster)
+            self.now.since(*at) >= OTHER_CLUSTER_TTL || self.links.has_merged(address, *cluster, self.me.cluster)
         }) {
             self.bootstrap.apart = None;
         }
-    }
-
-    /// Whether the node at `address` has moved from cluster `from` to this one, and no linked node remains in `from`.
-    fn has_merged(&self, address: &NodeAddress, from: u64) -> bool {
-        let is_of = |linked: &Link, cluster| linked.introduction.cluster == cluster;
-        let came = |linked: &Link| is_of(linked, self.me.cluster) && linked.address() == *address;
-        self.links.iter().any(|(_, linked)| came(linked))
-            && !self.links.iter().any(|(_, linked)| is_of(linked, Some(from)))
     }
 
     /// Completes a [`Directive::Probe`] with the body of `GET /cluster` at `WRS_DOMAIN`, or `None` if there was no valid

@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Cluster, DIAL_INTERVAL, Directive, links};
+use super::{Cluster, DIAL_INTERVAL, Directive};
 use crate::base::id::NodeSession;
 use crate::settings::NodeAddress;
-
-/// How long an unneeded link to a non-member stays open. This is longer than a join takes.
-const IDLE_LINK_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Cluster {
     /// Queues a `Directive::Expect` if the set of nodes to link with has changed.
@@ -17,10 +14,10 @@ impl Cluster {
             if let Some(session) = member.life {
                 wanted.push((session, member.address.clone()));
             }
-            if let Some((session, linked)) =
-                self.links.session_of(node).and_then(|session| Some((session, self.links.get(session)?)))
+            if let Some(session) = self.links.session_of(node)
+                && let Some(link) = self.links.get(session)
             {
-                wanted.push((session, linked.address()));
+                wanted.push((session, link.address()));
             } else if let Some(Ok(who)) = self.discovery.found(&member.address).map(|found| &found.who)
                 && who.node == node
             {
@@ -29,31 +26,20 @@ impl Cluster {
         }
         wanted.extend(self.seeds_to_link());
         wanted.extend(self.joining_through());
-        wanted.sort_by_key(|(session, _)| *session);
-        wanted.dedup_by_key(|(session, _)| *session);
-        if wanted != self.expected {
-            self.expected.clone_from(&wanted);
-            self.output.push_back(Directive::Expect(wanted));
+        if let Some(expected) = self.links.update_expected(wanted) {
+            self.output.push_back(Directive::Expect(expected));
         }
     }
 
     /// Closes the links to nodes that have been neither members nor expected for a while. Such links only serve to
     /// identify a node, and either side can dial again.
     pub(super) fn close_idle_links(&mut self) {
-        let is_unneeded = |session: &NodeSession, linked: &links::Link| {
-            let expected = self.expected.binary_search_by_key(session, |(wanted, _)| *wanted).is_ok();
-            !expected && self.members.get(linked.introduction.node).is_none()
-        };
-        let settled = self.group.is_some() && self.joining.is_none();
-        let idle: Vec<NodeSession> = self
-            .links
-            .iter()
-            .filter(|(session, linked)| settled && is_unneeded(session, linked))
-            .map(|(session, _)| session)
-            .collect();
-        self.idle_links.update(self.now, idle);
-        let over: Vec<NodeSession> = self.idle_links.before(self.now - IDLE_LINK_TIMEOUT).collect();
-        self.output.extend(over.into_iter().map(Directive::HangUp));
+        if self.group.is_none() || self.joining.is_some() {
+            // The members of this node's future cluster are not known yet.
+            return self.links.keep_all();
+        }
+        let idle = self.links.check_idle(self.now, &self.members);
+        self.output.extend(idle.into_iter().map(Directive::HangUp));
     }
 
     /// Dials the members that have no link, because they may be running under a new session.
@@ -61,7 +47,7 @@ impl Cluster {
         let mut lost: Vec<NodeAddress> = self
             .members
             .iter()
-            .filter(|(node, _)| *node != self.me.node && self.links.session_of(*node).is_none())
+            .filter(|(node, _)| *node != self.me.node && !self.links.reaches(*node))
             .map(|(_, member)| member.address.clone())
             .collect();
         if self.leader.is_none() && self.group.is_some() {

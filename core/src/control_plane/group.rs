@@ -266,7 +266,7 @@ impl Cluster {
         }
         if leader != self.leader {
             let before = std::mem::replace(&mut self.leader, leader);
-            let is_gone = |node: NodeId| node != self.me.node && self.links.session_of(node).is_none();
+            let is_gone = |node: NodeId| node != self.me.node && !self.links.reaches(node);
             // During a leadership transfer, the old leader is still reachable and the new one follows immediately, so
             // the short gap is not logged.
             if leader.is_some() || role == Role::PreCandidate || stepped_down || before.is_some_and(is_gone) {
@@ -289,7 +289,7 @@ impl Cluster {
 
     /// Whether changes can be sent now.
     pub(super) fn can_send(&self) -> bool {
-        self.leader.is_some_and(|leader| leader == self.me.node || self.links.session_of(leader).is_some())
+        self.leader.is_some_and(|leader| leader == self.me.node || self.links.reaches(leader))
     }
 
     /// Sends this node's changes to the leader.

@@ -139,7 +139,7 @@ impl Cluster {
             Some(Ok(who)) if who.node == self.me.node || (who.cluster.is_some() && who.cluster == self.me.cluster) => {
                 self.finish_join(Ok(Done::Joined));
             }
-            Some(Ok(who)) if self.links.get(who.life).is_some() => self.send_join_request(who.life),
+            Some(Ok(who)) if self.links.is_up(who.life) => self.send_join_request(who.life),
             Some(Ok(_)) => self.dial(&address, REQUEST_INTERVAL),
             // Retrying would not help, because the two nodes are incompatible.
             Some(Err(why)) if why.is_disagreement() => {
@@ -443,10 +443,10 @@ impl Cluster {
     /// Whether any remaining node must be notified that this one is leaving. Other leaving nodes count only with a data
     /// directory, because the leader must first log that they are offline.
     pub(super) fn has_remaining_peer(&self) -> bool {
-        let lost = |session: NodeSession| self.unlinked.before(self.now - GONE_AFTER).any(|other| other == session);
+        let lost = |session| self.links.is_missing_for(self.now, session, GONE_AFTER);
         self.members.iter().filter(|(node, _)| *node != self.me.node).any(|(node, member)| {
             let leaves = !self.has_data_dir() && self.leavers.contains_key(&node);
-            let linked = self.links.session_of(node).is_some();
+            let linked = self.links.reaches(node);
             !leaves && (linked || member.life.is_some_and(|session| !lost(session)))
         })
     }

@@ -3,16 +3,12 @@
 
 use std::time::Duration;
 
+use super::links::Link;
 use super::wire::ControlMessage;
 use super::{Cluster, TICK_INTERVAL};
 use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::members::NodeChange;
-
-/// How long a live node may be unreachable before this node reports it to the leader.
-const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
-/// The interval between reports of unreachable nodes.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
     pub(super) fn handle_message(&mut self, session: NodeSession, message: ControlMessage) {
@@ -77,7 +73,8 @@ impl Cluster {
         let Some(session) = self.links.session_of(leader) else { return };
         let round = self.lease.request(self.now, session);
         let may_serve = self.are_shards_known() && self.leaving.is_none() && !self.handover.is_wanted();
-        let linked = may_serve && self.is_linked_with_all();
+        // If this node became live without a link to every live node, those nodes would report it as unreachable.
+        let linked = may_serve && self.links.reaches_all_live(&self.members, self.me.node);
         if self.disk_health.failure().is_some() {
             self.post(session, &ControlMessage::Complaint(self.me.life));
         }
@@ -95,28 +92,17 @@ impl Cluster {
         self.members.get(self.me.node).is_none_or(|member| member.shards == self.me.shards)
     }
 
-    /// Whether this node has a link to every other live node. If it became live without them, those nodes would report
-    /// it as unreachable.
-    fn is_linked_with_all(&self) -> bool {
-        self.members
-            .iter()
-            .filter(|(node, member)| *node != self.me.node && member.life.is_some())
-            .all(|(_, member)| member.life.is_some_and(|session| self.links.get(session).is_some()))
-    }
-
     /// Reports to the leader the live nodes that this node cannot reach.
     pub(super) fn report_unreachable(&mut self) {
-        let due = self.now >= self.next_unreachable_report && self.is_live();
-        let Some(leader) = self.leader.filter(|_| due) else { return };
-        self.next_unreachable_report = self.now + REPORT_INTERVAL;
-        let lost: Vec<NodeSession> = self.unlinked.before(self.now - UNREACHABLE_AFTER).collect();
-        for about in lost {
-            match &mut self.leadership {
-                // The leader needs no reports. It evicts a node that stops asking for leases.
-                Some(_) => {}
-                None => {
-                    self.post_to(leader, &ControlMessage::Complaint(about));
-                }
+        let Some(leader) = self.leader else { return };
+        if !self.is_live() {
+            return;
+        }
+        let unreachable = self.links.take_unreachable(self.now);
+        // The leader needs no reports. It evicts a node that stops asking for leases.
+        if self.leadership.is_none() {
+            for about in unreachable {
+                self.post_to(leader, &ControlMessage::Complaint(about));
             }
         }
     }
@@ -189,7 +175,7 @@ impl Cluster {
         self.proposals.confirm(everywhere);
         let sessions: Vec<NodeSession> = self.members.lives().filter(|session| *session != self.me.life).collect();
         for session in sessions {
-            if self.links.get(session).is_some() {
+            if self.links.is_up(session) {
                 self.post(session, &ControlMessage::Everywhere(everywhere));
             }
         }
@@ -267,9 +253,9 @@ impl Cluster {
         if let Some(session) = leadership.pick_partitioned(
             now,
             own,
-            |session| self.links.get(session).is_some(),
+            |session| self.links.is_up(session),
             // A node that has just reconnected to the leader is more likely to be the one with the network problem.
-            |session| (self.links.get(session).map(|link| link.since), self.members.node_of(session)),
+            |session| (self.links.get(session).map(Link::since), self.members.node_of(session)),
         ) {
             leadership.stop_renewing(session, &timeouts);
         }
@@ -280,7 +266,7 @@ impl Cluster {
         let sessions = self.members.lives().filter(|session| *session != own).filter(is_evictable);
         // A node without a link gets only the time to reconnect, so a killed node is evicted sooner than a silent one.
         let is_reachable =
-            |session| self.links.get(session).is_some() || !self.unlinked.is_before(session, now - timeouts.reconnect);
+            |session| self.links.is_up(session) || !self.links.is_missing_for(now, session, timeouts.reconnect);
         let sessions: Vec<_> = sessions.map(|session| (session, is_reachable(session))).collect();
         for session in leadership.take_expired(now, sessions.into_iter(), &timeouts) {
             self.propose_node(NodeChange::Gone { life: session, closed: false });

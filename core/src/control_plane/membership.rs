@@ -82,9 +82,8 @@ impl Cluster {
     pub(super) fn handle_join(&mut self, via: NodeSession, asker: NodeSession, mut request: Box<JoinRequest>) {
         let Some(linked) = self.links.get(via) else { return };
         let refusal = if via == asker {
-            let loopback = linked.from.ip().to_canonical().is_loopback();
             request.address = request.address.or_else(|| Some(linked.address()));
-            self.refuse_join(&request, loopback)
+            self.refuse_join(&request, linked.is_loopback())
         } else {
             None
         };
@@ -130,7 +129,7 @@ impl Cluster {
 
     /// Forwards the response to a join request to the requester.
     pub(super) fn forward_response(&mut self, asker: NodeSession, message: &ControlMessage) {
-        if self.links.get(asker).is_some() {
+        if self.links.is_up(asker) {
             self.post(asker, message);
         }
     }
@@ -221,7 +220,7 @@ impl Cluster {
         for (via, asker, node) in accepted {
             let members = self.members.iter().map(|(node, member)| (node, member.clone())).collect();
             let message = ControlMessage::Joined { asker, node, cluster, members };
-            if self.links.get(via).is_some() {
+            if self.links.is_up(via) {
                 self.post(via, &message);
             } else {
                 self.forward_response(asker, &message);
@@ -345,7 +344,7 @@ impl Cluster {
         let own = raft_id(self.me.node);
         let is_healthy =
             |node: NodeId| self.links.session_of(node).is_some_and(|session| leadership.has_healthy_disk(session));
-        let out = |node: NodeId| self.is_departing(node) || self.links.session_of(node).is_none();
+        let out = |node: NodeId| self.is_departing(node) || !self.links.reaches(node);
         let best = group
             .raft
             .conf()

@@ -11,6 +11,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use super::links::Link;
 use super::since::Since;
 use super::wire::{ControlMessage, Greeting};
 use super::{Cluster, Directive};
@@ -133,7 +134,7 @@ impl Cluster {
 
     /// Tells a node that it is no longer a member, if its cluster dissolved while it was unreachable.
     pub(super) fn notify_if_dissolved(&mut self, session: NodeSession) {
-        let theirs = self.links.get(session).and_then(|linked| linked.introduction.cluster);
+        let theirs = self.links.get(session).and_then(Link::cluster);
         if theirs.is_some_and(|theirs| self.dissolved.contains(&theirs)) {
             self.post(session, &ControlMessage::Farewell { member: false });
         }

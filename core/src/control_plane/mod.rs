@@ -113,7 +113,6 @@ use links::Links;
 use merge::Merge;
 use proposals::Proposals;
 use recovery::Recovery;
-use since::Since;
 use snapshot::Snapshots;
 use status::NotReadyLog;
 use transfer::Transfers;
@@ -188,12 +187,7 @@ pub struct Cluster {
     /// The current leader, as far as this node knows.
     leader: Option<NodeId>,
     links: Links,
-    /// Links to sessions that are neither members nor expected.
-    idle_links: Since<NodeSession>,
     discovery: Discovery,
-    expected: Vec<(NodeSession, NodeAddress)>,
-    /// Live nodes that this node has no link to.
-    unlinked: Since<NodeSession>,
     output: VecDeque<Directive>,
     catalogue: CatalogueStatus,
     bootstrap: Bootstrap,
@@ -228,7 +222,6 @@ pub struct Cluster {
     is_dirty: bool,
     /// Whether the set of nodes to link with may have changed.
     expected_is_stale: bool,
-    next_unreachable_report: Time,
     next_member_update: Time,
     /// The logging state while this node is not ready.
     not_ready_log: Option<NotReadyLog>,
@@ -280,11 +273,8 @@ impl Cluster {
             disk_health: DiskHealth::default(),
             leadership: None,
             leader: None,
-            links: Links::default(),
-            idle_links: Since::default(),
+            links: Links::new(now),
             discovery: Discovery::default(),
-            expected: Vec::new(),
-            unlinked: Since::default(),
             output: VecDeque::new(),
             catalogue: CatalogueStatus::default(),
             bootstrap: Bootstrap::default(),
@@ -307,7 +297,6 @@ impl Cluster {
             next_tick: now,
             is_dirty: true,
             expected_is_stale: true,
-            next_unreachable_report: now,
             next_member_update: now,
             not_ready_log: None,
             needs_resend: false,
@@ -390,7 +379,7 @@ impl Cluster {
         if !self.can_send() && self.members.node_of(session).is_some() {
             // This node may have been the one that was cut off, so its other links get their full time to follow.
             // After a long outage, the dials that were started during it may have to time out first.
-            self.unlinked.restart(if self.lease.is_lost() { now + self.config.dial_timeout } else { now });
+            self.links.restart_missing(if self.lease.is_lost() { now + self.config.dial_timeout } else { now });
         }
         self.links.up(now, session, introduction.clone(), from);
         self.cancel_departure(introduction.node, session);
@@ -405,8 +394,7 @@ impl Cluster {
     /// Handles an updated introduction from a linked node.
     pub fn link_told(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
         self.advance(now);
-        if let Some(linked) = self.links.get_mut(session) {
-            linked.introduction = introduction.clone();
+        if self.links.update_introduction(session, introduction) {
             self.greet(session);
             self.notify_if_dissolved(session);
         }
@@ -522,7 +510,7 @@ impl Cluster {
         }
         let group = self.group.as_ref().filter(|_| !self.is_alone());
         let raft = group.and_then(|group| group.raft.deadline()).map(|at| Time::from_nanos(at.as_nanos()));
-        let busy = self.joining.is_some() || !self.removing.is_empty() || self.links.iter().next().is_some();
+        let busy = self.joining.is_some() || !self.removing.is_empty() || !self.links.is_empty();
         let waits = self.is_dirty || busy || !self.is_alone();
         let tick =
             if waits { Some(self.next_tick) } else { self.bootstrap.next_probe().map(|at| at.max(self.next_tick)) };
@@ -591,10 +579,7 @@ impl Cluster {
 
     /// Runs the periodic checks that need no precise timer.
     fn tick(&mut self) {
-        let others = self.members.iter().filter(|(node, _)| *node != self.me.node);
-        let missing: Vec<NodeSession> =
-            others.filter_map(|(_, member)| member.life).filter(|session| self.links.get(*session).is_none()).collect();
-        self.unlinked.update(self.now, missing);
+        self.links.check_missing(self.now, &self.members, self.me.node);
         self.proposals.resend_unsent();
         if std::mem::take(&mut self.needs_resend) {
             self.proposals.resend();

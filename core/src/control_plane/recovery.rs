@@ -77,7 +77,7 @@ impl Cluster {
     /// Whether a voter has moved to another cluster, is no longer a member, or has lost its address to another node.
     /// Returns true for this node itself.
     pub(super) fn has_left_cluster(&self, voter: NodeId) -> bool {
-        if voter == self.me.node || self.links.session_of(voter).is_some() {
+        if voter == self.me.node || self.links.reaches(voter) {
             return voter == self.me.node || !self.links.is_in(voter, self.me.cluster);
         }
         let Some(member) = self.members.get(voter) else { return true };
@@ -94,7 +94,7 @@ impl Cluster {
             if voter == self.me.node {
                 continue;
             }
-            if self.links.session_of(voter).is_some() {
+            if self.links.reaches(voter) {
                 reachable.push(voter);
                 continue;
             }
@@ -211,8 +211,7 @@ impl Cluster {
             .push_back(super::Directive::Log(Event::ClusterRecovered { cluster: Plain(format!("{cluster:016x}")) }));
         self.introduce();
         self.step(wrs_raft::Input::Campaign);
-        let sessions: Vec<NodeSession> = self.links.iter().map(|(session, _)| session).collect();
-        for session in sessions {
+        for session in self.links.sessions() {
             self.notify_if_recovered(session, old);
         }
         self.tick_soon();

@@ -26,8 +26,7 @@ impl Cluster {
             if self.leaving.is_none() {
                 self.lease.note_no_leader(now);
             }
-            self.unlinked.postpone(stall);
-            self.idle_links.postpone(stall);
+            self.links.postpone(stall);
             self.proposals.postpone(stall);
             self.postpone_requests(stall);
             self.postpone_merge(stall);
