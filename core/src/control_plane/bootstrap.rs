@@ -118,7 +118,7 @@ impl Cluster {
     }
 
     pub(super) fn tick_bootstrap(&mut self) {
-        if self.leaving.is_some() {
+        if self.departures.is_leaving() {
             return;
         }
         self.probe_for_clusters();
@@ -329,7 +329,7 @@ impl Cluster {
     /// Handles the greeting from a node of another cluster. This node may not be in a cluster yet.
     pub(super) fn handle_greeting(&mut self, session: NodeSession, greeting: &Greeting) {
         let Some(address) = self.links.get(session).map(|linked| linked.address()) else { return };
-        if self.joining.is_some() || self.leaving.is_some() || Some(greeting.cluster) == self.me.cluster {
+        if self.joining.is_some() || self.departures.is_leaving() || Some(greeting.cluster) == self.me.cluster {
             return;
         }
         let Some(own) = self.me.cluster else {

@@ -108,7 +108,7 @@ impl Cluster {
     /// Asks the leader to mark this node as stopping, until it has.
     pub(super) fn tick_handover(&mut self) {
         let session = self.me.life;
-        if !self.handover.is_wanted || self.leaving.is_some() || !self.may_have_histories() {
+        if !self.handover.is_wanted || self.departures.is_leaving() || !self.may_have_histories() {
             return;
         }
         match self.leader {

@@ -68,16 +68,16 @@ impl Cluster {
     pub fn join(&mut self, now: Time, ticket: Ticket, address: NodeAddress, force: bool) {
         self.advance(now);
         let others = self.members.iter().any(|(node, _)| node != self.me.node);
-        let refused = if self.joining.as_ref().is_some_and(|joining| joining.ticket.is_some()) || self.leaving.is_some()
-        {
-            Some(Refused::Busy)
-        } else if !force && self.data_count() > 0 {
-            Some(Refused::WouldLoseChannels)
-        } else if !force && others {
-            Some(Refused::WouldLeaveCluster)
-        } else {
-            None
-        };
+        let refused =
+            if self.joining.as_ref().is_some_and(|joining| joining.ticket.is_some()) || self.departures.is_leaving() {
+                Some(Refused::Busy)
+            } else if !force && self.data_count() > 0 {
+                Some(Refused::WouldLoseChannels)
+            } else if !force && others {
+                Some(Refused::WouldLeaveCluster)
+            } else {
+                None
+            };
         // If this node is in that cluster already, there is nothing to lose.
         let address = NodeAddress { port: address.port.or(Some(self.config.node_port)), ..address };
         let there = self.members.iter().any(|(_, member)| member.address == address);
@@ -297,7 +297,7 @@ impl Cluster {
     /// - it has never received a log entry, or
     /// - it knows of no channel, applied or pending, and other nodes now occupy the addresses of all voters.
     pub(super) fn reset_if_orphaned(&mut self) {
-        let waits = self.joining.is_none() && self.leaving.is_none() && !self.is_alone();
+        let waits = self.joining.is_none() && !self.departures.is_leaving() && !self.is_alone();
         let sees = |node| node != self.me.node && self.links.is_in(node, self.me.cluster);
         let Some(group) = self.group.as_ref().filter(|_| waits && !self.members.iter().any(|(node, _)| sees(node)))
         else {
@@ -404,10 +404,9 @@ impl Cluster {
     /// completion. If it does not arrive in time, stop anyway.
     pub fn drain(&mut self, now: Time) {
         self.advance(now);
-        if self.leaving.is_some() {
+        if !self.departures.start(now) {
             return;
         }
-        self.leaving = Some(now);
         self.joining = None;
         if self.group.is_none() || self.members.iter().all(|(node, _)| node == self.me.node) {
             self.finish_leaving();
@@ -416,20 +415,22 @@ impl Cluster {
     }
 
     pub(super) fn finish_leaving(&mut self) {
-        if !std::mem::replace(&mut self.has_left, true) {
+        if self.departures.finish() {
             self.output.push_back(Directive::Left);
         }
     }
 
     pub(super) fn tick_leave(&mut self) {
-        let Some(next) = self.leaving.filter(|_| !self.has_left) else { return };
+        if !self.departures.is_announcing() {
+            return;
+        }
         if !self.has_remaining_peer() {
             return self.finish_leaving();
         }
-        if self.now < next {
+        if !self.departures.take_announcement(self.now) {
             return;
         }
-        self.leaving = Some(next.max(self.now) + REQUEST_INTERVAL / 2);
+
         let others: Vec<NodeId> =
             self.members.iter().map(|(node, _)| node).filter(|node| *node != self.me.node).collect();
         for node in others {
@@ -445,14 +446,14 @@ impl Cluster {
     pub(super) fn has_remaining_peer(&self) -> bool {
         let lost = |session| self.links.is_missing_for(self.now, session, GONE_AFTER);
         self.members.iter().filter(|(node, _)| *node != self.me.node).any(|(node, member)| {
-            let leaves = !self.has_data_dir() && self.leavers.contains_key(&node);
+            let leaves = !self.has_data_dir() && self.departures.has_announced(node);
             let linked = self.links.reaches(node);
             !leaves && (linked || member.life.is_some_and(|session| !lost(session)))
         })
     }
 
     pub(super) fn handle_farewell(&mut self, member: bool) {
-        if self.leaving.is_some() {
+        if self.departures.is_leaving() {
             self.finish_leaving();
         } else if !member && self.group.is_some() {
             let merge = self.merge.take();

@@ -72,7 +72,7 @@ impl Cluster {
 
         let Some(session) = self.links.session_of(leader) else { return };
         let round = self.lease.request(self.now, session);
-        let may_serve = self.are_shards_known() && self.leaving.is_none() && !self.handover.is_wanted();
+        let may_serve = self.are_shards_known() && !self.departures.is_leaving() && !self.handover.is_wanted();
         // If this node became live without a link to every live node, those nodes would report it as unreachable.
         let linked = may_serve && self.links.reaches_all_live(&self.members, self.me.node);
         if self.disk_health.failure().is_some() {
@@ -197,7 +197,7 @@ impl Cluster {
             None => (false, None),
         };
         let Some(leadership) = &mut self.leadership else { return };
-        if self.leaving.is_some() || !leadership.claim_own_session(session) {
+        if self.departures.is_leaving() || !leadership.claim_own_session(session) {
             return;
         }
         if !joined {
@@ -221,7 +221,7 @@ impl Cluster {
     /// Tells the leader if this node's address, incarnation, shards or version have changed.
     pub(super) fn update_own_member(&mut self) {
         let has_changed = self.members.get(self.me.node).is_some_and(|member| !self.matches_own_entry(member));
-        if !has_changed || self.joining.is_some() || self.leaving.is_some() {
+        if !has_changed || self.joining.is_some() || self.departures.is_leaving() {
             return;
         }
         let (node, incarnation) = (self.me.node, self.me.incarnation);

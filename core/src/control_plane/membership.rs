@@ -234,25 +234,24 @@ impl Cluster {
     /// never transferred from one leaving node to another.
     pub(super) fn handle_leaving(&mut self, node: NodeId, session: NodeSession, returns: bool) {
         if self.members.get(node).is_some() || self.leadership.is_some() {
-            self.leavers.insert(node, (session, returns));
+            self.departures.note_announcement(node, session, returns);
             self.tick_soon();
         }
     }
 
     /// Stops treating a node as leaving if it has returned under a new session.
     pub(super) fn cancel_departure(&mut self, node: NodeId, session: NodeSession) {
-        if self.leavers.get(&node).is_some_and(|(left, _)| *left != session) {
-            self.leavers.remove(&node);
-            if let Some(leadership) = &mut self.leadership {
-                leadership.membership.proposed.remove(&node);
-            }
+        if self.departures.cancel_if_returned(node, session)
+            && let Some(leadership) = &mut self.leadership
+        {
+            leadership.membership.proposed.remove(&node);
         }
     }
 
     /// Whether a node is leaving or being removed.
     pub(super) fn is_departing(&self, node: NodeId) -> bool {
         let removed = self.leadership.as_ref().is_some_and(|leadership| leadership.membership.removing.contains(&node));
-        removed || self.leavers.contains_key(&node)
+        removed || self.departures.has_announced(node)
     }
 
     /// As leader: handles a request to remove a node.
@@ -274,7 +273,7 @@ impl Cluster {
             .removing
             .iter()
             .map(|node| (*node, (false, false)))
-            .chain(self.leavers.iter().map(|(node, (_, returns))| (*node, (*returns, true))))
+            .chain(self.departures.announced().map(|(node, returns)| (node, (returns, true))))
             .collect();
         for (node, (returns, closed)) in departing {
             if node == self.me.node {
@@ -326,7 +325,7 @@ impl Cluster {
 
     fn send_farewell(&mut self, node: NodeId, member: bool) {
         self.post_to(node, &ControlMessage::Farewell { member });
-        self.leavers.remove(&node);
+        self.departures.forget(node);
         if let Some(leadership) = &mut self.leadership {
             leadership.membership.removing.remove(&node);
             leadership.membership.proposed.remove(&node);

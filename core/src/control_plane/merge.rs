@@ -75,7 +75,7 @@ impl Cluster {
         let has_data = self.data_count() > 0;
         let Some(merge) = &mut self.merge else { return };
         let over = self.now.since(merge.since) >= MERGE_TIMEOUT || has_data;
-        if over || self.group.is_none() || self.joining.is_some() || self.leaving.is_some() {
+        if over || self.group.is_none() || self.joining.is_some() || self.departures.is_leaving() {
             return self.cancel_merge();
         }
         let own = self.me.node;

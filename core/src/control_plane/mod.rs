@@ -29,6 +29,7 @@ mod catalogue_status;
 pub(crate) mod codec;
 mod contact;
 mod convert;
+mod departures;
 mod dialing;
 mod directive;
 mod discovery;
@@ -101,6 +102,7 @@ use crate::telemetry::undecodable::Undecodable;
 use bootstrap::Bootstrap;
 use catalogue_status::CatalogueStatus;
 use codec::Logged;
+use departures::Departures;
 use discovery::Discovery;
 use disk::Disk;
 use disk_health::DiskHealth;
@@ -200,11 +202,7 @@ pub struct Cluster {
     last_member_contact: Option<Time>,
     /// Clusters that dissolved because this node was the last to leave them.
     dissolved: VecDeque<u64>,
-    /// When this node next announces that it is leaving. `None` if it is not leaving.
-    leaving: Option<Time>,
-    /// Nodes that have announced that they are leaving, each with its session and whether it will return.
-    leavers: BoxedMap<NodeId, (NodeSession, bool)>,
-    has_left: bool,
+    departures: Departures,
     handover: Handover,
     /// The longest stall of this node that has not been reported yet.
     stalled: Duration,
@@ -284,9 +282,7 @@ impl Cluster {
             merge: None,
             last_member_contact: None,
             dissolved: VecDeque::new(),
-            leaving: None,
-            leavers: BoxedMap::new(),
-            has_left: false,
+            departures: Departures::default(),
             handover: Handover::default(),
             stalled: Duration::ZERO,
             next_join_attempt: now,
@@ -339,7 +335,7 @@ impl Cluster {
     /// Returns the sequence number for a new proposal, or rejects the proposal if this node cannot accept any now.
     fn next_proposal_seq(&mut self, now: Time, asker: (ShardId, Ticket)) -> Option<u64> {
         self.advance(now);
-        let stays = !self.has_requested_join() && self.leaving.is_none() && self.disk_health.failure().is_none();
+        let stays = !self.has_requested_join() && !self.departures.is_leaving() && self.disk_health.failure().is_none();
         let can_propose = self.leader.is_some() && self.lease.holds(now) && self.failed.is_none() && stays;
         let seq = can_propose.then(|| self.proposals.next_seq()).flatten();
         if seq.is_none() {
@@ -572,7 +568,9 @@ impl Cluster {
                 None => {}
             }
         }
-        if let Some(until) = self.lease.take_update(self.is_live() && self.leaving.is_none() && self.failed.is_none()) {
+        if let Some(until) =
+            self.lease.take_update(self.is_live() && !self.departures.is_leaving() && self.failed.is_none())
+        {
             self.output.push_back(Directive::Lease(until));
         }
     }
@@ -610,7 +608,7 @@ impl Cluster {
     /// Has the clients closed after a long time without a lease, and ends the session if no lease can be expected.
     fn check_session(&mut self) {
         // The shards of a leaving node have no lease whose expiry they could watch.
-        if !self.can_send() && self.leaving.is_none() {
+        if !self.can_send() && !self.departures.is_leaving() {
             self.lease.note_no_leader(self.now);
         }
         if self.session_deadline().is_some_and(|at| self.now >= at) {
@@ -656,8 +654,9 @@ impl Cluster {
                 self.start_session();
             }
         }
+        // The leader keeps an announcement until it has sent its farewell.
         if self.leadership.is_none() {
-            self.leavers.retain(|node, _| self.members.get(*node).is_some());
+            self.departures.retain_members(&self.members);
         }
         if let (NodeChange::Live { node, life: session }, Some(leadership)) = (change, &mut self.leadership) {
             leadership.add_session(now, *node, *session, applied, &timeouts);
@@ -670,13 +669,13 @@ impl Cluster {
         self.output.push_back(Directive::Out);
         self.sessions_ended += 1;
         // A node that leaves or joins another cluster ends its session on purpose, so that is not logged.
-        let wanted = self.leaving.is_some() || self.has_requested_join() || self.merge.is_some();
+        let wanted = self.departures.is_leaving() || self.has_requested_join() || self.merge.is_some();
         if self.lease.was_held() && !wanted {
             self.output.push_back(Directive::Log(Event::LifeEnded { life: self.me.life }));
         }
         // Reset the lease first. A leaving node starts no new session, and would otherwise end this one repeatedly.
         self.lease.reset();
-        if self.leaving.is_some() {
+        if self.departures.is_leaving() {
             return;
         }
         self.me.life = NodeSession(draw(&mut self.random));

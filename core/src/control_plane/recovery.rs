@@ -45,7 +45,7 @@ impl Cluster {
         let Some(group) = &self.group else { return };
         let own = raft_id(self.me.node);
         let lost = self.leader.is_none() && group.raft.role() != Role::Leader && group.raft.conf().is_voter(own);
-        if !lost || self.has_data_dir() || self.leaving.is_some() || self.joining.is_some() {
+        if !lost || self.has_data_dir() || self.departures.is_leaving() || self.joining.is_some() {
             self.recovery.since = None;
             return;
         }
@@ -231,7 +231,7 @@ impl Cluster {
         let is_led = self.leader.is_some() && self.now < self.lease.published() + self.timeouts.lease * 2;
         let orphaned = !is_led && self.me.cluster == Some(cluster) && into != cluster;
         let Some(address) = self.links.get(session).map(|linked| linked.address()) else { return };
-        if orphaned && self.joining.is_none() && self.leaving.is_none() && self.now >= self.next_join_attempt {
+        if orphaned && self.joining.is_none() && !self.departures.is_leaving() && self.now >= self.next_join_attempt {
             self.start_join(address, None, true);
         }
     }

@@ -23,7 +23,7 @@ impl Cluster {
         {
             self.stalled = self.stalled.max(stall);
             // All nodes may have stalled together. If each ended its session, they would lose the histories in memory.
-            if self.leaving.is_none() {
+            if !self.departures.is_leaving() {
                 self.lease.note_no_leader(now);
             }
             self.links.postpone(stall);

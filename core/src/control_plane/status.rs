@@ -60,7 +60,7 @@ impl Cluster {
             |group: &super::Group| !group.raft.conf().is_voter(own) && group.raft.conf().voters.len() < VOTERS_MAX;
         match &self.group {
             _ if self.failed.is_some() => Some(NotReady::Failed),
-            _ if self.leaving.is_some() => Some(NotReady::Leaving),
+            _ if self.departures.is_leaving() => Some(NotReady::Leaving),
             None => Some(NotReady::Forming),
             Some(_) if !self.is_led() => Some(NotReady::NoLeader),
             Some(_) if !self.is_live() => Some(NotReady::CatchingUp),
@@ -95,7 +95,9 @@ impl Cluster {
     pub(super) fn log_readiness(&mut self) {
         let waits = self.not_ready().filter(|why| !matches!(why, NotReady::Leaving | NotReady::Failed));
         let Some(why) = waits else {
-            if self.not_ready_log.take().is_some_and(|waiting| waiting.logged.is_some()) && self.leaving.is_none() {
+            if self.not_ready_log.take().is_some_and(|waiting| waiting.logged.is_some())
+                && !self.departures.is_leaving()
+            {
                 self.output.push_back(Directive::Log(Event::Ready));
             }
             return;
