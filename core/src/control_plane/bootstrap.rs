@@ -316,7 +316,10 @@ impl Cluster {
         if is_foreign {
             let nodes = u32::try_from(self.members.iter().count()).unwrap_or(u32::MAX);
             let cluster = self.me.cluster.unwrap_or(0);
-            self.post(session, &ControlMessage::Greeting(Greeting { cluster, nodes, channels: self.data_count() }));
+            self.post(
+                session,
+                &ControlMessage::Greeting(Greeting { cluster, nodes, channels: self.catalogue.data_count() }),
+            );
         }
     }
 
@@ -337,18 +340,16 @@ impl Cluster {
             return self.start_join(address, None, false);
         };
         self.notify_if_recovered(session, greeting.cluster);
-        let small = self.data_count() == 0 && self.members.iter().all(|(node, _)| node == self.me.node);
+        let small = self.catalogue.data_count() == 0 && self.members.iter().all(|(node, _)| node == self.me.node);
         let theirs_small = greeting.channels == 0 && greeting.nodes <= 1;
+        let both_have_data = self.catalogue.data_count() > 0 && greeting.channels > 0;
         if small && (!theirs_small || own > greeting.cluster) {
             if self.now >= self.next_join_attempt {
                 self.start_join(address, None, false);
             }
         } else if !small && self.shares_domain_with(greeting.cluster) && self.should_merge_into(greeting) {
             self.start_merge(address);
-        } else if !small
-            && !theirs_small
-            && (self.data_count() > 0 && greeting.channels > 0 || !self.config.seeds.is_empty())
-        {
+        } else if !small && !theirs_small && (both_have_data || !self.config.seeds.is_empty()) {
             let apart = Some((greeting.cluster, address.clone(), self.now));
             let known = std::mem::replace(&mut self.bootstrap.apart, apart);
             if known.is_none_or(|(id, ..)| id != greeting.cluster) {
@@ -369,7 +370,7 @@ impl Cluster {
             && self.now >= at
             && self.joining.is_none()
         {
-            let seeks = self.data_count() == 0 || self.members.iter().count() <= 1;
+            let seeks = self.catalogue.data_count() == 0 || self.members.iter().count() <= 1;
             let every = if seeks { PROBE_INTERVAL } else { SLOW_PROBE_INTERVAL };
             let delay = self.bootstrap.startup_delay.take().filter(|delay| !delay.is_zero());
             // Add jitter. If all nodes probed in lockstep, a round-robin load balancer would route each one to the same

@@ -1,14 +1,19 @@
-//! What the control plane knows about the catalogue. It reports when every live node has applied a named channel's creation,
-//! or a channel's expiry.
+//! What the control plane knows about the catalogue: how much data it holds, and which changes need a confirmation.
+//!
+//! The shards are told when every live node has applied a named channel's creation, or a channel's expiry.
 
-use super::{Cluster, Directive};
+use crate::base::id::ChannelId;
+use crate::model::catalogue::Outcome;
 use crate::model::channel::Channel;
 
+/// A summary of the catalogue, which the shard owns.
 #[derive(Debug, Default)]
 pub(super) struct CatalogueStatus {
+    /// The number of channels.
+    channels: u64,
     /// The number of the last change that may need confirmation.
     last_change: u64,
-    /// The number in the last [`Directive::Confirmed`].
+    /// The last number that was confirmed to the shards.
     confirmed: u64,
     has_revocations: bool,
     /// Whether a durable channel exists or has existed.
@@ -18,6 +23,55 @@ pub(super) struct CatalogueStatus {
 impl CatalogueStatus {
     pub(super) fn has_storage(&self) -> bool {
         self.has_storage
+    }
+
+    pub(super) fn has_channels(&self) -> bool {
+        self.channels > 0
+    }
+
+    /// What this node would lose by joining another cluster: its channels, and its revocations counted as one.
+    pub(super) fn data_count(&self) -> u64 {
+        self.channels + u64::from(self.has_revocations)
+    }
+
+    pub(super) fn set_has_revocations(&mut self, has_revocations: bool) {
+        self.has_revocations = has_revocations;
+    }
+
+    pub(super) fn set_has_storage(&mut self, has_storage: bool) {
+        self.has_storage = has_storage;
+    }
+
+    /// Counts the channels that a change has created or deleted.
+    pub(super) fn note_outcome(&mut self, outcome: Outcome) {
+        match outcome {
+            Outcome::Created => self.channels += 1,
+            Outcome::Deleted => self.channels = self.channels.saturating_sub(1),
+            Outcome::Emptied => self.channels = 0,
+            Outcome::Taken
+            | Outcome::Full
+            | Outcome::TooOften
+            | Outcome::TooNew
+            | Outcome::Absent
+            | Outcome::Hooked
+            | Outcome::Noted
+            | Outcome::NoLeader
+            | Outcome::Unknown => {}
+        }
+    }
+
+    /// The snapshot with this number replaces all channels.
+    pub(super) fn note_snapshot(&mut self, number: u64, channels: &[(ChannelId, Channel)]) {
+        self.channels = channels.len() as u64;
+        for (_, channel) in channels {
+            self.note_channel(number, channel);
+        }
+    }
+
+    /// The node has left its cluster, and discards that cluster's channels and revocations.
+    pub(super) fn discard_data(&mut self) {
+        self.channels = 0;
+        self.has_revocations = false;
     }
 
     /// The change or snapshot with this number contains a channel.
@@ -31,32 +85,14 @@ impl CatalogueStatus {
     pub(super) fn note_expiry(&mut self, number: u64) {
         self.last_change = number;
     }
-}
 
-impl Cluster {
-    /// Like [`Cluster::next_directive`], but only if a change of the catalogue is next in the queue.
-    pub(crate) fn next_catalogue_change(&mut self) -> Option<Directive> {
-        self.output.front().is_some_and(Directive::is_catalogue_change).then(|| self.next_directive())?
-    }
-
-    pub(super) fn report_confirmed(&mut self) {
-        let confirmed = self.indexes.dispatched_number(self.proposals.confirmed());
-        if self.catalogue.confirmed < self.catalogue.last_change.min(confirmed) {
-            self.catalogue.confirmed = confirmed;
-            self.output.push_back(Directive::Confirmed(confirmed));
+    /// Returns whether to tell the shards that every live node has applied the changes up to `number`. They are told only
+    /// if that is progress for a change that needs a confirmation.
+    pub(super) fn take_confirmation(&mut self, number: u64) -> bool {
+        let is_needed = self.confirmed < self.last_change.min(number);
+        if is_needed {
+            self.confirmed = number;
         }
-    }
-
-    pub(crate) fn set_has_revocations(&mut self, has_revocations: bool) {
-        self.catalogue.has_revocations = has_revocations;
-    }
-
-    pub(crate) fn set_has_storage(&mut self, has_storage: bool) {
-        self.catalogue.has_storage = has_storage;
-    }
-
-    /// What this node would lose by joining another cluster: its channels, and its revocations counted as one.
-    pub(super) fn data_count(&self) -> u64 {
-        self.channels + u64::from(self.catalogue.has_revocations)
+        is_needed
     }
 }

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use super::{Cluster, DIAL_INTERVAL, Directive};
+use super::{Cluster, Directive};
 use crate::base::id::NodeSession;
 use crate::settings::NodeAddress;
+
+/// The interval between attempts to identify the node at a member's address.
+const DIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
     /// Queues a `Directive::Expect` if the set of nodes to link with has changed.

@@ -13,8 +13,9 @@ use std::time::Duration;
 use wrs_raft::quorum::{self, VoteResult};
 
 use super::convert::raft_id;
+use super::schedule::TICK_INTERVAL;
 use super::wire::Refusal;
-use super::{Cluster, Directive, TICK_INTERVAL};
+use super::{Cluster, Directive};
 use crate::base::id::NodeId;
 use crate::base::time::Time;
 use crate::model::members::NodeChange;

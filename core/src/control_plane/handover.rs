@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     fn may_have_histories(&self) -> bool {
-        self.handover.replicated.is_some() && self.channels > 0 && self.log_version >= HISTORIES_SINCE
+        self.handover.replicated.is_some() && self.catalogue.has_channels() && self.log_version >= HISTORIES_SINCE
     }
 
     /// Whether the other nodes still depend on the copies that this session holds.

@@ -71,7 +71,7 @@ impl Cluster {
         let refused =
             if self.joining.as_ref().is_some_and(|joining| joining.ticket.is_some()) || self.departures.is_leaving() {
                 Some(Refused::Busy)
-            } else if !force && self.data_count() > 0 {
+            } else if !force && self.catalogue.data_count() > 0 {
                 Some(Refused::WouldLoseChannels)
             } else if !force && others {
                 Some(Refused::WouldLeaveCluster)
@@ -156,7 +156,7 @@ impl Cluster {
     }
 
     fn send_join_request(&mut self, through: NodeSession) {
-        let has_data = self.data_count() > 0;
+        let has_data = self.catalogue.data_count() > 0;
         let Some(joining) = &mut self.joining else { return };
         if self.now < joining.next_request {
             return;
@@ -222,7 +222,7 @@ impl Cluster {
         }
         let Some(joining) = &self.joining else { return };
         let incarnation = joining.incarnation;
-        if !joining.force && self.data_count() > 0 {
+        if !joining.force && self.catalogue.data_count() > 0 {
             // A channel was created during the join. The other cluster removes this node again when it never connects.
             return self.finish_join(Err(Refused::WouldLoseChannels));
         }
@@ -280,8 +280,7 @@ impl Cluster {
         self.transfers = Transfers::default();
         self.bootstrap.reset();
         if had_group {
-            self.channels = 0;
-            self.set_has_revocations(false);
+            self.catalogue.discard_data();
         }
         self.start_session();
         // Clear the catalogue after ending the session, so that clients are closed because of that and not because
@@ -314,8 +313,8 @@ impl Cluster {
                 && codec::decode(payload).is_none_or(|logged| logged.is_catalogue_change())
         };
         let changes = |entry: &wrs_raft::Entry| entry.kind == EntryKind::Normal && !entry.payload.is_empty();
-        let empty =
-            self.data_count() == 0 && !in_flight.iter().any(|entry| changes(entry) && of_channels(&entry.payload));
+        let empty = self.catalogue.data_count() == 0
+            && !in_flight.iter().any(|entry| changes(entry) && of_channels(&entry.payload));
         let moved = || group.raft.conf().all_voters().all(|node| self.has_left_cluster(NodeId(node.0)));
         if log.last_index() == 0 || empty && moved() {
             self.last_member_contact = None;

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use super::Cluster;
 use super::links::Link;
 use super::wire::ControlMessage;
-use super::{Cluster, TICK_INTERVAL};
 use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::Time;
 use crate::model::members::NodeChange;
@@ -66,7 +66,7 @@ impl Cluster {
         let Some(leader) = self.leader.filter(|leader| *leader != self.me.node) else { return };
         let applied = self.local_applied();
         let is_due = self.now >= self.next_heartbeat || self.indexes.has_progress_to_report(applied);
-        if self.is_closing_clients() || !is_due {
+        if self.ended_sessions.is_closing_clients() || !is_due {
             return;
         }
 
@@ -184,7 +184,7 @@ impl Cluster {
     /// Proposes the leader itself as a member and as live, unless it already is.
     fn propose_self(&mut self) {
         let (node, session) = (self.me.node, self.me.life);
-        if self.is_closing_clients() {
+        if self.ended_sessions.is_closing_clients() {
             return;
         }
         // Like any other node's, its earlier sessions may have been evicted before their clients were closed.
@@ -272,7 +272,6 @@ impl Cluster {
             self.propose_node(NodeChange::Gone { life: session, closed: false });
         }
 
-        self.next_tick = self.next_tick.min(now + TICK_INTERVAL);
         self.tick_membership();
     }
 }

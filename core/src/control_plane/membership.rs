@@ -436,11 +436,11 @@ impl Cluster {
     /// Stops waiting for the clients of a node's earlier sessions. It has started a new session, so they are closed.
     pub(super) fn end_lingering_of(&mut self, node: NodeId) {
         let Some(leadership) = &mut self.leadership else { return };
-        let (ended, membership) = (&self.ended, &mut leadership.membership);
+        let closed = &mut leadership.membership.closed;
         let sessions: Vec<NodeSession> = self
             .members
             .lingering()
-            .filter(|session| ended.get(session) == Some(&node) && membership.closed.insert(*session))
+            .filter(|session| self.ended_sessions.belongs_to(*session, node) && closed.insert(*session))
             .collect();
         for session in sessions {
             self.propose_node(NodeChange::Closed(session));

@@ -46,7 +46,7 @@ impl Cluster {
         let Some(own) = self.me.cluster else { return false };
         let nodes = u32::try_from(self.members.iter().count()).unwrap_or(u32::MAX);
         let (own, theirs) = ((nodes, Reverse(own)), (greeting.nodes, Reverse(greeting.cluster)));
-        self.data_count() == 0 && (greeting.channels > 0 || theirs > own)
+        self.catalogue.data_count() == 0 && (greeting.channels > 0 || theirs > own)
     }
 
     /// Extends the timeouts of the merge by the duration of a stall of this node.
@@ -72,7 +72,7 @@ impl Cluster {
     /// Unreachable members are removed first, so that the rest keep a majority.
     pub(super) fn tick_merge(&mut self) {
         let alone = self.is_alone();
-        let has_data = self.data_count() > 0;
+        let has_data = self.catalogue.data_count() > 0;
         let Some(merge) = &mut self.merge else { return };
         let over = self.now.since(merge.since) >= MERGE_TIMEOUT || has_data;
         if over || self.group.is_none() || self.joining.is_some() || self.departures.is_leaving() {

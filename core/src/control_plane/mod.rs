@@ -35,6 +35,7 @@ mod directive;
 mod discovery;
 mod disk;
 mod disk_health;
+mod ended_sessions;
 mod group;
 mod handover;
 mod indexes;
@@ -48,6 +49,7 @@ pub(crate) mod offline;
 pub(crate) mod probe;
 mod proposals;
 mod recovery;
+mod schedule;
 mod seeds;
 mod since;
 mod snapshot;
@@ -106,6 +108,7 @@ use departures::Departures;
 use discovery::Discovery;
 use disk::Disk;
 use disk_health::DiskHealth;
+use ended_sessions::EndedSessions;
 use group::Group;
 use handover::Handover;
 use indexes::LogIndexes;
@@ -115,6 +118,7 @@ use links::Links;
 use merge::Merge;
 use proposals::Proposals;
 use recovery::Recovery;
+use schedule::Schedule;
 use snapshot::Snapshots;
 use status::NotReadyLog;
 use transfer::Transfers;
@@ -126,10 +130,6 @@ pub use directive::{NotReady, Part, StartError};
 pub use membership::VOTERS_MAX;
 pub use wire::{ControlMessage, Greeting, JoinRequest, Refusal};
 
-/// The interval of the periodic checks that need no precise timer. An idle single node skips most of them.
-const TICK_INTERVAL: Duration = Duration::from_millis(50);
-/// The interval between attempts to identify the node at a member's address.
-const DIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum rounds of follow-up work per input. Any remaining work waits for the next input.
 const ROUNDS_MAX: usize = 64;
 
@@ -203,30 +203,18 @@ pub struct Cluster {
     /// Clusters that dissolved because this node was the last to leave them.
     dissolved: VecDeque<u64>,
     departures: Departures,
+    ended_sessions: EndedSessions,
     handover: Handover,
     /// The longest stall of this node that has not been reported yet.
     stalled: Duration,
     /// The earliest time of the next automatic attempt to join or bootstrap a cluster.
     next_join_attempt: Time,
-    /// Ended sessions whose clients may still be connected, and the node of each.
-    ended: BoxedMap<NodeSession, NodeId>,
     next_heartbeat: Time,
-    /// The number of this node's sessions that have ended.
-    sessions_ended: u64,
-    /// The number of ended sessions whose clients all shards have closed.
-    sessions_closed: u64,
-    next_tick: Time,
-    /// Whether anything has happened since the last periodic check.
-    is_dirty: bool,
-    /// Whether the set of nodes to link with may have changed.
-    expected_is_stale: bool,
-    next_member_update: Time,
+    schedule: Schedule,
     /// The logging state while this node is not ready.
     not_ready_log: Option<NotReadyLog>,
     /// Whether a message to the leader was dropped because its link was full.
     needs_resend: bool,
-    /// The number of channels.
-    channels: u64,
     /// The protocol version required to read every entry that the log has ever contained.
     log_version: u8,
     /// The protocol versions of former members that are still in Raft's configuration.
@@ -283,20 +271,14 @@ impl Cluster {
             last_member_contact: None,
             dissolved: VecDeque::new(),
             departures: Departures::default(),
+            ended_sessions: EndedSessions::default(),
             handover: Handover::default(),
             stalled: Duration::ZERO,
             next_join_attempt: now,
-            ended: BoxedMap::new(),
             next_heartbeat: now,
-            sessions_ended: 0,
-            sessions_closed: 0,
-            next_tick: now,
-            is_dirty: true,
-            expected_is_stale: true,
-            next_member_update: now,
+            schedule: Schedule::new(now),
             not_ready_log: None,
             needs_resend: false,
-            channels: 0,
             log_version: VERSION_MIN,
             departed: BoxedMap::new(),
             failed: None,
@@ -346,21 +328,18 @@ impl Cluster {
 
     /// Records the outcome of applying a change to the catalogue. Call it right after each `Directive::Apply`.
     pub fn outcome(&mut self, number: u64, outcome: Outcome) {
-        match outcome {
-            Outcome::Created => self.channels += 1,
-            Outcome::Deleted => self.channels = self.channels.saturating_sub(1),
-            Outcome::Emptied => self.channels = 0,
-            Outcome::Taken
-            | Outcome::Full
-            | Outcome::TooOften
-            | Outcome::TooNew
-            | Outcome::Absent
-            | Outcome::Hooked
-            | Outcome::Noted
-            | Outcome::NoLeader
-            | Outcome::Unknown => {}
-        }
+        self.catalogue.note_outcome(outcome);
         self.proposals.outcome(self.indexes.index_of(number), outcome);
+    }
+
+    /// Records whether the catalogue has revocations.
+    pub(crate) fn set_has_revocations(&mut self, has_revocations: bool) {
+        self.catalogue.set_has_revocations(has_revocations);
+    }
+
+    /// Records whether a durable channel exists or has existed.
+    pub(crate) fn set_has_storage(&mut self, has_storage: bool) {
+        self.catalogue.set_has_storage(has_storage);
     }
 
     /// Records that every shard of this node has applied all changes up to `number`.
@@ -472,10 +451,7 @@ impl Cluster {
         if self.snapshots.is_building() {
             self.output.push_back(Directive::Slice);
         }
-        if now >= self.next_tick {
-            self.next_tick = now + TICK_INTERVAL;
-            self.is_dirty = false;
-            self.expected_is_stale = true;
+        if self.schedule.take_tick(now) {
             self.tick();
         }
     }
@@ -499,6 +475,11 @@ impl Cluster {
         directive
     }
 
+    /// Like [`Cluster::next_directive`], but only if a change of the catalogue is next in the queue.
+    pub(crate) fn next_catalogue_change(&mut self) -> Option<Directive> {
+        self.output.front().is_some_and(Directive::is_catalogue_change).then(|| self.next_directive())?
+    }
+
     /// Returns when to call [`Cluster::timeout`]. Valid only after all commands have been drained.
     pub fn deadline(&self) -> Option<Time> {
         if self.failed.is_some() {
@@ -507,13 +488,13 @@ impl Cluster {
         let group = self.group.as_ref().filter(|_| !self.is_alone());
         let raft = group.and_then(|group| group.raft.deadline()).map(|at| Time::from_nanos(at.as_nanos()));
         let busy = self.joining.is_some() || !self.removing.is_empty() || !self.links.is_empty();
-        let waits = self.is_dirty || busy || !self.is_alone();
-        let tick =
-            if waits { Some(self.next_tick) } else { self.bootstrap.next_probe().map(|at| at.max(self.next_tick)) };
+        let waits = self.schedule.is_dirty() || busy || !self.is_alone();
+        let next_tick = self.schedule.next_tick();
+        let tick = if waits { Some(next_tick) } else { self.bootstrap.next_probe().map(|at| at.max(next_tick)) };
         let follows = self.leader.is_some_and(|leader| leader != self.me.node && self.can_send());
-        let alive = (follows && !self.is_closing_clients()).then_some(self.next_heartbeat);
+        let alive = (follows && !self.ended_sessions.is_closing_clients()).then_some(self.next_heartbeat);
         let slice = self.snapshots.is_building().then_some(self.now);
-        let disk = self.disk_deadline().map(|at| at.max(self.next_tick));
+        let disk = self.disk_deadline().map(|at| at.max(next_tick));
         [raft, tick, alive, slice, disk, self.proposals.deadline(self.timeouts.change)].into_iter().fold(None, earlier)
     }
 
@@ -529,9 +510,7 @@ impl Cluster {
     }
 
     fn tick_soon(&mut self) {
-        self.next_tick = self.now;
-        self.is_dirty = true;
-        self.expected_is_stale = true;
+        self.schedule.wake(self.now);
     }
 
     /// Processes the effects of all inputs so far, and queues the resulting commands.
@@ -551,10 +530,17 @@ impl Cluster {
             self.output.push_back(Directive::Settle { shard, ticket, outcome });
         }
         self.publish_lease();
-        if std::mem::take(&mut self.expected_is_stale) {
+        if self.schedule.take_link_update() {
             self.update_expected_links();
         }
         self.maybe_start_snapshot();
+    }
+
+    fn report_confirmed(&mut self) {
+        let number = self.indexes.dispatched_number(self.proposals.confirmed());
+        if self.catalogue.take_confirmation(number) {
+            self.output.push_back(Directive::Confirmed(number));
+        }
     }
 
     fn publish_lease(&mut self) {
@@ -588,8 +574,7 @@ impl Cluster {
         self.report_unreachable();
         self.tick_transfers();
         self.tick_leader();
-        if self.now >= self.next_member_update {
-            self.next_member_update = self.now + DIAL_INTERVAL;
+        if self.schedule.take_member_update(self.now) {
             self.update_own_member();
         }
         self.tick_removals();
@@ -633,15 +618,15 @@ impl Cluster {
             self.forget_contact(*node);
         }
         self.members.apply(change);
-        let lingering: Vec<NodeSession> = self.members.lingering().collect();
-        self.ended.retain(|session, _| lingering.contains(session));
-        let (now, timeouts, applied) = (self.now, self.timeouts, self.local_applied());
+        self.ended_sessions.retain_lingering(&self.members);
+
+        let applied = self.local_applied();
         let ended: Vec<NodeSession> =
             sessions.into_iter().filter(|session| self.members.node_of(*session).is_none()).collect();
         for session in ended {
             self.proposals.forget(session);
             if let (NodeChange::Gone { closed: false, .. }, Some(node)) = (change, owner) {
-                self.ended.insert(session, node);
+                self.ended_sessions.note_eviction(session, node);
             }
             if let Some(leadership) = &mut self.leadership {
                 leadership.remove_session(self.links.node_of(session), session);
@@ -654,12 +639,13 @@ impl Cluster {
                 self.start_session();
             }
         }
+
         // The leader keeps an announcement until it has sent its farewell.
         if self.leadership.is_none() {
             self.departures.retain_members(&self.members);
         }
         if let (NodeChange::Live { node, life: session }, Some(leadership)) = (change, &mut self.leadership) {
-            leadership.add_session(now, *node, *session, applied, &timeouts);
+            leadership.add_session(self.now, *node, *session, applied, &self.timeouts);
         }
         self.tick_soon();
     }
@@ -667,7 +653,7 @@ impl Cluster {
     /// Ends the current session and starts a new one, unless the node is leaving.
     fn start_session(&mut self) {
         self.output.push_back(Directive::Out);
-        self.sessions_ended += 1;
+        self.ended_sessions.end_own();
         // A node that leaves or joins another cluster ends its session on purpose, so that is not logged.
         let wanted = self.departures.is_leaving() || self.has_requested_join() || self.merge.is_some();
         if self.lease.was_held() && !wanted {
@@ -688,14 +674,8 @@ impl Cluster {
     /// one session.
     pub fn fallen(&mut self, now: Time, count: u64) {
         self.advance(now);
-        self.sessions_closed = count;
+        self.ended_sessions.note_closed(count);
         self.tick_soon();
-    }
-
-    /// Whether a shard may still have clients of an earlier session. The node must not announce a new session until
-    /// they are closed, because other nodes would immediately reuse their slots under the client limits.
-    fn is_closing_clients(&self) -> bool {
-        self.sessions_closed < self.sessions_ended
     }
 
     /// Records that a `Directive::Post` to this session was dropped because the link is full.
@@ -706,7 +686,7 @@ impl Cluster {
 
     /// Publishes this node's updated introduction.
     fn introduce(&mut self) {
-        self.me.channels = self.data_count() > 0;
+        self.me.channels = self.catalogue.data_count() > 0;
         self.output.push_back(Directive::Introduce(self.me.clone()));
     }
 

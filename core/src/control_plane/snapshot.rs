@@ -472,11 +472,8 @@ impl Cluster {
         let was_live = self.is_live();
         self.proposals.restored(seen, self.me.life);
         self.members = members;
-        self.channels = state.channels.len() as u64;
         state.number = self.indexes.dispatch(index);
-        for (_, channel) in &state.channels {
-            self.catalogue.note_channel(state.number, channel);
-        }
+        self.catalogue.note_snapshot(state.number, &state.channels);
         self.output.push_back(Directive::Restore(Box::new(state)));
         if was_live && !self.is_live() {
             self.proposals.session_abandoned();
