@@ -48,6 +48,7 @@ mod merge;
 pub(crate) mod offline;
 pub(crate) mod probe;
 mod proposals;
+mod readiness_log;
 mod recovery;
 mod schedule;
 mod seeds;
@@ -117,10 +118,10 @@ use lease::{Leadership, Lease, Timeouts};
 use links::Links;
 use merge::Merge;
 use proposals::Proposals;
+use readiness_log::ReadinessLog;
 use recovery::Recovery;
 use schedule::Schedule;
 use snapshot::Snapshots;
-use status::NotReadyLog;
 use transfer::Transfers;
 
 pub use codec::{UnsupportedChange, VERSION, VERSION_MIN};
@@ -211,8 +212,7 @@ pub struct Cluster {
     next_join_attempt: Time,
     next_heartbeat: Time,
     schedule: Schedule,
-    /// The logging state while this node is not ready.
-    not_ready_log: Option<NotReadyLog>,
+    readiness_log: ReadinessLog,
     /// Whether a message to the leader was dropped because its link was full.
     needs_resend: bool,
     /// The protocol version required to read every entry that the log has ever contained.
@@ -277,7 +277,7 @@ impl Cluster {
             next_join_attempt: now,
             next_heartbeat: now,
             schedule: Schedule::new(now),
-            not_ready_log: None,
+            readiness_log: ReadinessLog::default(),
             needs_resend: false,
             log_version: VERSION_MIN,
             departed: BoxedMap::new(),

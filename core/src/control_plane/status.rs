@@ -1,38 +1,22 @@
 //! The status of the control plane as shown to operators, in the API and in the log.
 
-use std::time::Duration;
-
+use super::convert::raft_id;
 use super::membership::VOTERS_MAX;
 use super::{Cluster, Directive, NotReady, Part};
 use crate::base::id::NodeId;
-use crate::base::time::Time;
 use crate::telemetry::event::Event;
-
-/// How long a node may be unready before it logs the reason. This is longer than a start or an election takes.
-const LOG_DELAY: Duration = Duration::from_secs(5);
-/// The interval at which that log line is repeated.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The logging state of a node that is not ready.
-#[derive(Debug)]
-pub(super) struct NotReadyLog {
-    /// When the reason is examined next.
-    next_check: Time,
-    /// The last line, and when it was logged.
-    logged: Option<(String, Time)>,
-}
 
 impl Cluster {
     /// A member's role in the cluster, as far as this node knows.
     pub fn role_of(&self, node: NodeId) -> Part {
-        let raft = |node: NodeId| wrs_raft::NodeId(node.0);
         if node == self.me.node {
-            return self.part();
-        }
-        match &self.group {
-            _ if self.leader == Some(node) => Part::Leader,
-            Some(group) if group.raft.conf().is_voter(raft(node)) => Part::Follower,
-            _ => Part::Learner,
+            self.part()
+        } else if self.leader == Some(node) {
+            Part::Leader
+        } else if self.group.as_ref().is_some_and(|group| group.raft.conf().is_voter(raft_id(node))) {
+            Part::Follower
+        } else {
+            Part::Learner
         }
     }
 
@@ -48,26 +32,33 @@ impl Cluster {
 
     /// Returns why the node is not ready for traffic, or `None` if it is ready.
     pub fn not_ready(&self) -> Option<NotReady> {
-        let why = self.not_serving()?;
-        let trouble = self.disk_trouble().map(|(trouble, _)| NotReady::Disk(trouble));
+        if self.failed.is_some() {
+            return Some(NotReady::Failed);
+        }
+        if self.departures.is_leaving() {
+            return Some(NotReady::Leaving);
+        }
+        let symptom = self.not_serving()?;
         // Report a failing disk in preference to its symptoms.
-        Some(trouble.filter(|_| !matches!(why, NotReady::Failed | NotReady::Leaving)).unwrap_or(why))
+        Some(self.disk_health.failure().map_or(symptom, NotReady::Disk))
     }
 
+    /// Returns the first step towards serving that this node has not completed.
     fn not_serving(&self) -> Option<NotReady> {
-        let own = wrs_raft::NodeId(self.me.node.0);
-        let learns =
-            |group: &super::Group| !group.raft.conf().is_voter(own) && group.raft.conf().voters.len() < VOTERS_MAX;
-        match &self.group {
-            _ if self.failed.is_some() => Some(NotReady::Failed),
-            _ if self.departures.is_leaving() => Some(NotReady::Leaving),
-            None => Some(NotReady::Forming),
-            Some(_) if !self.is_led() => Some(NotReady::NoLeader),
-            Some(_) if !self.is_live() => Some(NotReady::CatchingUp),
-            Some(_) if !self.lease.holds(self.now) => Some(NotReady::NoLeader),
-            Some(group) if learns(group) => Some(NotReady::NotVoting),
-            Some(_) => None,
+        let Some(group) = &self.group else { return Some(NotReady::Forming) };
+        if !self.is_led() {
+            return Some(NotReady::NoLeader);
         }
+        if !self.is_live() {
+            return Some(NotReady::CatchingUp);
+        }
+        if !self.lease.holds(self.now) {
+            return Some(NotReady::NoLeader);
+        }
+        // In a cluster that has all its voters, a learner remains one and is ready.
+        let conf = group.raft.conf();
+        let awaits_promotion = !conf.is_voter(raft_id(self.me.node)) && conf.voters.len() < VOTERS_MAX;
+        awaits_promotion.then_some(NotReady::NotVoting)
     }
 
     /// Explains to an operator why the node is not ready, and how to fix that.
@@ -75,8 +66,8 @@ impl Cluster {
         match why {
             NotReady::Forming => format!("{why}: {}", self.describe_seed_status()),
             NotReady::NoLeader => match self.lost_majority() {
-                Some((here, voters)) => format!(
-                    "{why}: it reaches {here} of {voters} voters; if the others never come back, \"wrs cluster recover\" \
+                Some((reachable, voters)) => format!(
+                    "{why}: it reaches {reachable} of {voters} voters; if the others never come back, \"wrs cluster recover\" \
                      (POST /cluster/recover) continues without them and loses the changes that only they stored"
                 ),
                 None => why.to_string(),
@@ -93,27 +84,23 @@ impl Cluster {
 
     /// Logs why this node is not ready, after a short delay and then periodically. Also logs when it becomes ready.
     pub(super) fn log_readiness(&mut self) {
-        let waits = self.not_ready().filter(|why| !matches!(why, NotReady::Leaving | NotReady::Failed));
-        let Some(why) = waits else {
-            if self.not_ready_log.take().is_some_and(|waiting| waiting.logged.is_some())
-                && !self.departures.is_leaving()
-            {
-                self.output.push_back(Directive::Log(Event::Ready));
+        match self.not_ready() {
+            None | Some(NotReady::Leaving | NotReady::Failed) => {
+                let was_logged = self.readiness_log.end_wait();
+                if was_logged && !self.departures.is_leaving() {
+                    self.output.push_back(Directive::Log(Event::Ready));
+                }
             }
-            return;
-        };
-        let now = self.now;
-        let waiting = self.not_ready_log.get_or_insert(NotReadyLog { next_check: now + LOG_DELAY, logged: None });
-        if now < waiting.next_check {
-            return;
+            Some(reason) => {
+                if !self.readiness_log.take_check(self.now) {
+                    return;
+                }
+                let why = self.explain(reason);
+                if self.readiness_log.take_line(self.now, reason, &why) {
+                    self.output.push_back(Directive::Log(Event::NotReady { why }));
+                }
+            }
         }
-        let (mut logged, is_forming, why) = (waiting.logged.take(), why == NotReady::Forming, self.explain(why));
-        // The reason for which a node waits for its seeds changes as they start, and the log must not keep an outdated one.
-        if logged.as_ref().is_none_or(|(last, at)| now.since(*at) >= LOG_INTERVAL || is_forming && *last != why) {
-            logged = Some((why.clone(), now));
-            self.output.push_back(Directive::Log(Event::NotReady { why }));
-        }
-        self.not_ready_log = Some(NotReadyLog { next_check: now + LOG_DELAY, logged });
     }
 
     /// Returns the address of a node in another cluster that cannot merge with this one because both have channels.
