@@ -316,10 +316,8 @@ impl Cluster {
         if is_foreign {
             let nodes = u32::try_from(self.members.iter().count()).unwrap_or(u32::MAX);
             let cluster = self.me.cluster.unwrap_or(0);
-            self.post(
-                session,
-                &ControlMessage::Greeting(Greeting { cluster, nodes, channels: self.catalogue.data_count() }),
-            );
+            let greeting = Greeting { cluster, nodes, channels: self.catalogue.data_count() };
+            self.post(session, &ControlMessage::Greeting(greeting));
         }
     }
 

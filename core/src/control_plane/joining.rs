@@ -68,16 +68,16 @@ impl Cluster {
     pub fn join(&mut self, now: Time, ticket: Ticket, address: NodeAddress, force: bool) {
         self.advance(now);
         let others = self.members.iter().any(|(node, _)| node != self.me.node);
-        let refused =
-            if self.joining.as_ref().is_some_and(|joining| joining.ticket.is_some()) || self.departures.is_leaving() {
-                Some(Refused::Busy)
-            } else if !force && self.catalogue.data_count() > 0 {
-                Some(Refused::WouldLoseChannels)
-            } else if !force && others {
-                Some(Refused::WouldLeaveCluster)
-            } else {
-                None
-            };
+        let has_operator_join = self.joining.as_ref().is_some_and(|joining| joining.ticket.is_some());
+        let refused = if has_operator_join || self.departures.is_leaving() {
+            Some(Refused::Busy)
+        } else if !force && self.catalogue.data_count() > 0 {
+            Some(Refused::WouldLoseChannels)
+        } else if !force && others {
+            Some(Refused::WouldLeaveCluster)
+        } else {
+            None
+        };
         // If this node is in that cluster already, there is nothing to lose.
         let address = NodeAddress { port: address.port.or(Some(self.config.node_port)), ..address };
         let there = self.members.iter().any(|(_, member)| member.address == address);
@@ -316,7 +316,7 @@ impl Cluster {
         let empty = self.catalogue.data_count() == 0
             && !in_flight.iter().any(|entry| changes(entry) && of_channels(&entry.payload));
         let moved = || group.raft.conf().all_voters().all(|node| self.has_left_cluster(NodeId(node.0)));
-        if log.last_index() == 0 || empty && moved() {
+        if log.last_index() == 0 || (empty && moved()) {
             self.last_member_contact = None;
             self.reset_after_removal();
         }

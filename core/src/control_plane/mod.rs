@@ -521,7 +521,8 @@ impl Cluster {
             self.sync_role();
             self.broadcast_confirmed();
             self.send_heartbeat();
-            if !(progressed || self.proposals.has_unsent() && self.can_send()) {
+            let has_more = progressed || (self.proposals.has_unsent() && self.can_send());
+            if !has_more {
                 break;
             }
         }
@@ -554,9 +555,8 @@ impl Cluster {
                 None => {}
             }
         }
-        if let Some(until) =
-            self.lease.take_update(self.is_live() && !self.departures.is_leaving() && self.failed.is_none())
-        {
+        let may_serve = self.is_live() && !self.departures.is_leaving() && self.failed.is_none();
+        if let Some(until) = self.lease.take_update(may_serve) {
             self.output.push_back(Directive::Lease(until));
         }
     }
