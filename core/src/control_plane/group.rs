@@ -214,25 +214,25 @@ impl Cluster {
         if let Some(session) = handover::decode(payload) {
             return self.apply_stopping(index, session);
         }
-        let number = self.base + index;
+
         let logged = codec::decode(payload);
         if !self.require_version(logged.as_ref().map_or(u8::MAX, codec::Logged::since)) {
             return;
         }
         let Some(logged) = logged else { return };
+
         let mut own = None;
         if let Some((session, seq)) = logged.from {
             // Ignore it if its proposer is no longer live, or if it was applied before.
-            if self.members.node_of(session).is_none()
-                || !(self.proposals.is_new(session, seq) || mutant!(AppliesRepeats))
-            {
+            if self.members.node_of(session).is_none() || !self.proposals.is_new(session, seq) {
                 return;
             }
             if session == self.me.life {
                 own = self.proposals.applied(self.now, seq, index);
             }
         }
-        self.dispatched = index;
+
+        let number = self.indexes.dispatch(index);
         match &logged.command {
             Command::Node(change) => self.apply_node_change(change),
             Command::Create { channel, .. } => self.catalogue.note_channel(number, channel),
@@ -244,8 +244,7 @@ impl Cluster {
 
     /// Returns the log index up to which every shard of this node has applied all changes.
     pub(super) fn local_applied(&self) -> u64 {
-        let all = self.group.as_ref().map_or(0, |group| group.raft.log().applied());
-        if self.applied >= self.dispatched { all } else { self.applied }
+        self.indexes.applied(self.group.as_ref().map_or(0, |group| group.raft.log().applied()))
     }
 
     /// Updates the known leader from Raft, and starts or ends this node's own leadership.
@@ -267,7 +266,7 @@ impl Cluster {
         }
         if leader != self.leader {
             let before = std::mem::replace(&mut self.leader, leader);
-            let is_gone = |node: NodeId| node != self.me.node && self.links.session_of(node).is_none();
+            let is_gone = |node: NodeId| node != self.me.node && !self.links.reaches(node);
             // During a leadership transfer, the old leader is still reachable and the new one follows immediately, so
             // the short gap is not logged.
             if leader.is_some() || role == Role::PreCandidate || stepped_down || before.is_some_and(is_gone) {
@@ -290,7 +289,7 @@ impl Cluster {
 
     /// Whether changes can be sent now.
     pub(super) fn can_send(&self) -> bool {
-        self.leader.is_some_and(|leader| leader == self.me.node || self.links.session_of(leader).is_some())
+        self.leader.is_some_and(|leader| leader == self.me.node || self.links.reaches(leader))
     }
 
     /// Sends this node's changes to the leader.

@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     fn may_have_histories(&self) -> bool {
-        self.handover.replicated.is_some() && self.channels > 0 && self.log_version >= HISTORIES_SINCE
+        self.handover.replicated.is_some() && self.catalogue.has_channels() && self.log_version >= HISTORIES_SINCE
     }
 
     /// Whether the other nodes still depend on the copies that this session holds.
@@ -93,19 +93,22 @@ impl Cluster {
         if !self.may_have_histories() || self.members.node_of(session).is_none() || !has_successor {
             return false;
         }
-        let is_replicated = self.handover.replicated == Some(self.members.epoch()) || mutant!(LeavesDuringHandover);
-        self.can_be_marked(session) || !is_replicated && self.config.protocol >= HANDOVER_SINCE
+
+        // Marking the node only starts the copying. It must stay until the copies of the new epoch are complete.
+        let is_replicated = self.handover.replicated == Some(self.members.epoch());
+        self.can_be_marked(session) || (!is_replicated && self.config.protocol >= HANDOVER_SINCE)
     }
 
+    /// Whether the session has yet to be marked as stopping, and every member can read that log entry.
     fn can_be_marked(&self, session: NodeSession) -> bool {
         let is_owner = self.members.node_of(session).is_some() && !self.members.stopping().contains(&session);
-        is_owner && self.version() >= HANDOVER_SINCE && !mutant!(SkipsHandover)
+        is_owner && self.version() >= HANDOVER_SINCE
     }
 
     /// Asks the leader to mark this node as stopping, until it has.
     pub(super) fn tick_handover(&mut self) {
         let session = self.me.life;
-        if !self.handover.is_wanted || self.leaving.is_some() || !self.may_have_histories() {
+        if !self.handover.is_wanted || self.departures.is_leaving() || !self.may_have_histories() {
             return;
         }
         match self.leader {
@@ -151,13 +154,9 @@ impl Cluster {
     pub(super) fn apply_stopping(&mut self, index: u64, session: NodeSession) {
         if self.require_version(HANDOVER_SINCE) && self.members.node_of(session).is_some() {
             let change = NodeChange::Closed(session);
-            self.dispatched = index;
+            let number = self.indexes.dispatch(index);
             self.apply_node_change(&change);
-            self.output.push_back(Directive::Apply {
-                number: self.base + index,
-                command: Command::Node(change),
-                own: None,
-            });
+            self.output.push_back(Directive::Apply { number, command: Command::Node(change), own: None });
         }
     }
 }

@@ -68,10 +68,10 @@ impl Cluster {
     pub fn join(&mut self, now: Time, ticket: Ticket, address: NodeAddress, force: bool) {
         self.advance(now);
         let others = self.members.iter().any(|(node, _)| node != self.me.node);
-        let refused = if self.joining.as_ref().is_some_and(|joining| joining.ticket.is_some()) || self.leaving.is_some()
-        {
+        let has_operator_join = self.joining.as_ref().is_some_and(|joining| joining.ticket.is_some());
+        let refused = if has_operator_join || self.departures.is_leaving() {
             Some(Refused::Busy)
-        } else if !force && self.data_count() > 0 {
+        } else if !force && self.catalogue.data_count() > 0 {
             Some(Refused::WouldLoseChannels)
         } else if !force && others {
             Some(Refused::WouldLeaveCluster)
@@ -139,7 +139,7 @@ impl Cluster {
             Some(Ok(who)) if who.node == self.me.node || (who.cluster.is_some() && who.cluster == self.me.cluster) => {
                 self.finish_join(Ok(Done::Joined));
             }
-            Some(Ok(who)) if self.links.get(who.life).is_some() => self.send_join_request(who.life),
+            Some(Ok(who)) if self.links.is_up(who.life) => self.send_join_request(who.life),
             Some(Ok(_)) => self.dial(&address, REQUEST_INTERVAL),
             // Retrying would not help, because the two nodes are incompatible.
             Some(Err(why)) if why.is_disagreement() => {
@@ -156,7 +156,7 @@ impl Cluster {
     }
 
     fn send_join_request(&mut self, through: NodeSession) {
-        let has_data = self.data_count() > 0;
+        let has_data = self.catalogue.data_count() > 0;
         let Some(joining) = &mut self.joining else { return };
         if self.now < joining.next_request {
             return;
@@ -222,7 +222,7 @@ impl Cluster {
         }
         let Some(joining) = &self.joining else { return };
         let incarnation = joining.incarnation;
-        if !joining.force && self.data_count() > 0 {
+        if !joining.force && self.catalogue.data_count() > 0 {
             // A channel was created during the join. The other cluster removes this node again when it never connects.
             return self.finish_join(Err(Refused::WouldLoseChannels));
         }
@@ -267,10 +267,7 @@ impl Cluster {
         self.me.cluster = None;
         let had_group = self.group.take().is_some();
         self.end_log();
-        self.base += self.dispatched;
-        self.dispatched = 0;
-        self.applied = 0;
-        self.applied_reported = 0;
+        let number = self.indexes.restart();
         self.proposals.session_abandoned();
         let responses = self.proposals.take_responses();
         self.proposals = Proposals::default();
@@ -283,18 +280,13 @@ impl Cluster {
         self.transfers = Transfers::default();
         self.bootstrap.reset();
         if had_group {
-            self.channels = 0;
-            self.set_has_revocations(false);
+            self.catalogue.discard_data();
         }
         self.start_session();
         // Clear the catalogue after ending the session, so that clients are closed because of that and not because
         // their channels were deleted.
         if had_group {
-            self.output.push_back(Directive::Restore(Box::new(State {
-                number: self.base,
-                left: true,
-                ..State::default()
-            })));
+            self.output.push_back(Directive::Restore(Box::new(State { number, left: true, ..State::default() })));
         }
     }
 
@@ -304,7 +296,7 @@ impl Cluster {
     /// - it has never received a log entry, or
     /// - it knows of no channel, applied or pending, and other nodes now occupy the addresses of all voters.
     pub(super) fn reset_if_orphaned(&mut self) {
-        let waits = self.joining.is_none() && self.leaving.is_none() && !self.is_alone();
+        let waits = self.joining.is_none() && !self.departures.is_leaving() && !self.is_alone();
         let sees = |node| node != self.me.node && self.links.is_in(node, self.me.cluster);
         let Some(group) = self.group.as_ref().filter(|_| waits && !self.members.iter().any(|(node, _)| sees(node)))
         else {
@@ -321,10 +313,10 @@ impl Cluster {
                 && codec::decode(payload).is_none_or(|logged| logged.is_catalogue_change())
         };
         let changes = |entry: &wrs_raft::Entry| entry.kind == EntryKind::Normal && !entry.payload.is_empty();
-        let empty =
-            self.data_count() == 0 && !in_flight.iter().any(|entry| changes(entry) && of_channels(&entry.payload));
+        let empty = self.catalogue.data_count() == 0
+            && !in_flight.iter().any(|entry| changes(entry) && of_channels(&entry.payload));
         let moved = || group.raft.conf().all_voters().all(|node| self.has_left_cluster(NodeId(node.0)));
-        if log.last_index() == 0 || empty && moved() {
+        if log.last_index() == 0 || (empty && moved()) {
             self.last_member_contact = None;
             self.reset_after_removal();
         }
@@ -411,10 +403,9 @@ impl Cluster {
     /// completion. If it does not arrive in time, stop anyway.
     pub fn drain(&mut self, now: Time) {
         self.advance(now);
-        if self.leaving.is_some() {
+        if !self.departures.start(now) {
             return;
         }
-        self.leaving = Some(now);
         self.joining = None;
         if self.group.is_none() || self.members.iter().all(|(node, _)| node == self.me.node) {
             self.finish_leaving();
@@ -423,20 +414,22 @@ impl Cluster {
     }
 
     pub(super) fn finish_leaving(&mut self) {
-        if !std::mem::replace(&mut self.has_left, true) {
+        if self.departures.finish() {
             self.output.push_back(Directive::Left);
         }
     }
 
     pub(super) fn tick_leave(&mut self) {
-        let Some(next) = self.leaving.filter(|_| !self.has_left) else { return };
+        if !self.departures.is_announcing() {
+            return;
+        }
         if !self.has_remaining_peer() {
             return self.finish_leaving();
         }
-        if self.now < next {
+        if !self.departures.take_announcement(self.now) {
             return;
         }
-        self.leaving = Some(next.max(self.now) + REQUEST_INTERVAL / 2);
+
         let others: Vec<NodeId> =
             self.members.iter().map(|(node, _)| node).filter(|node| *node != self.me.node).collect();
         for node in others {
@@ -450,16 +443,16 @@ impl Cluster {
     /// Whether any remaining node must be notified that this one is leaving. Other leaving nodes count only with a data
     /// directory, because the leader must first log that they are offline.
     pub(super) fn has_remaining_peer(&self) -> bool {
-        let lost = |session: NodeSession| self.unlinked.before(self.now - GONE_AFTER).any(|other| other == session);
+        let lost = |session| self.links.is_missing_for(self.now, session, GONE_AFTER);
         self.members.iter().filter(|(node, _)| *node != self.me.node).any(|(node, member)| {
-            let leaves = !self.has_data_dir() && self.leavers.contains_key(&node);
-            let linked = self.links.session_of(node).is_some();
+            let leaves = !self.has_data_dir() && self.departures.has_announced(node);
+            let linked = self.links.reaches(node);
             !leaves && (linked || member.life.is_some_and(|session| !lost(session)))
         })
     }
 
     pub(super) fn handle_farewell(&mut self, member: bool) {
-        if self.leaving.is_some() {
+        if self.departures.is_leaving() {
             self.finish_leaving();
         } else if !member && self.group.is_some() {
             let merge = self.merge.take();

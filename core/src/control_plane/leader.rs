@@ -3,15 +3,12 @@
 
 use std::time::Duration;
 
+use super::Cluster;
+use super::links::Link;
 use super::wire::ControlMessage;
-use super::{Cluster, TICK_INTERVAL};
 use crate::base::id::{NodeId, NodeSession};
+use crate::base::time::Time;
 use crate::model::members::NodeChange;
-
-/// How long a live node may be unreachable before this node reports it to the leader.
-const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
-/// The interval between reports of unreachable nodes.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
     pub(super) fn handle_message(&mut self, session: NodeSession, message: ControlMessage) {
@@ -68,19 +65,22 @@ impl Cluster {
     pub(super) fn send_heartbeat(&mut self) {
         let Some(leader) = self.leader.filter(|leader| *leader != self.me.node) else { return };
         let applied = self.local_applied();
-        let has_changed = self.dispatched > self.applied_reported && applied > self.applied_reported;
-        if self.is_closing_clients() || self.now < self.next_heartbeat && !has_changed {
+        let is_due = self.now >= self.next_heartbeat || self.indexes.has_progress_to_report(applied);
+        if self.ended_sessions.is_closing_clients() || !is_due {
             return;
         }
+
         let Some(session) = self.links.session_of(leader) else { return };
         let round = self.lease.request(self.now, session);
-        let may_serve = self.are_shards_known() && self.leaving.is_none() && !self.handover.is_wanted();
-        let linked = may_serve && self.is_linked_with_all();
+        let may_serve = self.are_shards_known() && !self.departures.is_leaving() && !self.handover.is_wanted();
+        // If this node became live without a link to every live node, those nodes would report it as unreachable.
+        let linked = may_serve && self.links.reaches_all_live(&self.members, self.me.node);
         if self.disk_health.failure().is_some() {
             self.post(session, &ControlMessage::Complaint(self.me.life));
         }
         self.post(session, &ControlMessage::Alive { round, applied, linked });
-        self.applied_reported = applied;
+        self.indexes.note_reported(applied);
+
         let half = self.timeouts.heartbeat / 2;
         let nanos = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX);
         self.next_heartbeat = self.now + half + Duration::from_nanos(self.random.below(nanos));
@@ -90,31 +90,19 @@ impl Cluster {
     /// nodes would keep waiting for shards that no longer exist, or ignore new ones.
     fn are_shards_known(&self) -> bool {
         self.members.get(self.me.node).is_none_or(|member| member.shards == self.me.shards)
-            || mutant!(ServesWithOldShards)
-    }
-
-    /// Whether this node has a link to every other live node. If it became live without them, those nodes would report
-    /// it as unreachable.
-    fn is_linked_with_all(&self) -> bool {
-        self.members
-            .iter()
-            .filter(|(node, member)| *node != self.me.node && member.life.is_some())
-            .all(|(_, member)| member.life.is_some_and(|session| self.links.get(session).is_some()))
     }
 
     /// Reports to the leader the live nodes that this node cannot reach.
     pub(super) fn report_unreachable(&mut self) {
-        let due = self.now >= self.next_unreachable_report && self.is_live();
-        let Some(leader) = self.leader.filter(|_| due) else { return };
-        self.next_unreachable_report = self.now + REPORT_INTERVAL;
-        let lost: Vec<NodeSession> = self.unlinked.before(self.now - UNREACHABLE_AFTER).collect();
-        for about in lost {
-            match &mut self.leadership {
-                // The leader needs no reports. It evicts a node that stops asking for leases.
-                Some(_) => {}
-                None => {
-                    self.post_to(leader, &ControlMessage::Complaint(about));
-                }
+        let Some(leader) = self.leader else { return };
+        if !self.is_live() {
+            return;
+        }
+        let unreachable = self.links.take_unreachable(self.now);
+        // The leader needs no reports. It evicts a node that stops asking for leases.
+        if self.leadership.is_none() {
+            for about in unreachable {
+                self.post_to(leader, &ControlMessage::Complaint(about));
             }
         }
     }
@@ -131,12 +119,14 @@ impl Cluster {
         if !self.is_ready_leader() {
             return;
         }
+
         let own = self.group.as_ref().and_then(|group| group.raft.lease_until());
-        let own = own.map(|until| crate::base::time::Time::from_nanos(until.as_nanos()));
+        let own = own.map(|until| Time::from_nanos(until.as_nanos()));
         let commit = self.group.as_ref().map_or(0, |group| group.raft.log().committed());
         // A node with a failing disk gets no lease if the nodes with healthy disks form a majority.
         let disk_fails = self.leadership.as_mut().is_some_and(|leadership| leadership.take_disk_report(session));
         let deny_lease = disk_fails && self.has_healthy_majority(|_| true);
+
         let Some(leadership) = &mut self.leadership else { return };
         if self.members.node_of(session) == Some(node) {
             let is_unchanged = leadership.applied(session) == Some(applied);
@@ -152,7 +142,8 @@ impl Cluster {
             }
             return;
         }
-        if self.members.lingering().any(|ended| ended == session) && !mutant!(TakesOldLifeForNew) {
+
+        if self.members.is_lingering(session) {
             // The node does not know yet that its session has ended, so it still has its clients.
             return;
         }
@@ -184,7 +175,7 @@ impl Cluster {
         self.proposals.confirm(everywhere);
         let sessions: Vec<NodeSession> = self.members.lives().filter(|session| *session != self.me.life).collect();
         for session in sessions {
-            if self.links.get(session).is_some() {
+            if self.links.is_up(session) {
                 self.post(session, &ControlMessage::Everywhere(everywhere));
             }
         }
@@ -193,7 +184,7 @@ impl Cluster {
     /// Proposes the leader itself as a member and as live, unless it already is.
     fn propose_self(&mut self) {
         let (node, session) = (self.me.node, self.me.life);
-        if self.is_closing_clients() {
+        if self.ended_sessions.is_closing_clients() {
             return;
         }
         // Like any other node's, its earlier sessions may have been evicted before their clients were closed.
@@ -206,7 +197,7 @@ impl Cluster {
             None => (false, None),
         };
         let Some(leadership) = &mut self.leadership else { return };
-        if self.leaving.is_some() || !leadership.claim_own_session(session) {
+        if self.departures.is_leaving() || !leadership.claim_own_session(session) {
             return;
         }
         if !joined {
@@ -230,7 +221,7 @@ impl Cluster {
     /// Tells the leader if this node's address, incarnation, shards or version have changed.
     pub(super) fn update_own_member(&mut self) {
         let has_changed = self.members.get(self.me.node).is_some_and(|member| !self.matches_own_entry(member));
-        if !has_changed || self.joining.is_some() || self.leaving.is_some() {
+        if !has_changed || self.joining.is_some() || self.departures.is_leaving() {
             return;
         }
         let (node, incarnation) = (self.me.node, self.me.incarnation);
@@ -254,31 +245,33 @@ impl Cluster {
         }
         self.retry_queued_changes();
         self.check_contact();
-        let (now, timeouts, own) = (self.now, self.timeouts, self.me.life);
+
+        let now = self.now;
+        let timeouts = self.timeouts;
+        let own = self.me.life;
         let Some(leadership) = &mut self.leadership else { return };
         if let Some(session) = leadership.pick_partitioned(
             now,
             own,
-            |session| self.links.get(session).is_some(),
+            |session| self.links.is_up(session),
             // A node that has just reconnected to the leader is more likely to be the one with the network problem.
-            |session| (self.links.get(session).map(|link| link.since), self.members.node_of(session)),
+            |session| (self.links.get(session).map(Link::since), self.members.node_of(session)),
         ) {
             leadership.stop_renewing(session, &timeouts);
         }
+
         let is_evictable = |session: &NodeSession| {
             leadership.is_revoked(*session) || leadership.contact.may_evict(now, self.members.node_of(*session))
         };
         let sessions = self.members.lives().filter(|session| *session != own).filter(is_evictable);
-        let is_reachable = |session| match self.links.get(session) {
-            None if mutant!(EvictsDuringLease) => false,
-            None => !self.unlinked.is_before(session, now - timeouts.reconnect) || mutant!(WaitsForKilledNode),
-            Some(_) => true,
-        };
+        // A node without a link gets only the time to reconnect, so a killed node is evicted sooner than a silent one.
+        let is_reachable =
+            |session| self.links.is_up(session) || !self.links.is_missing_for(now, session, timeouts.reconnect);
         let sessions: Vec<_> = sessions.map(|session| (session, is_reachable(session))).collect();
         for session in leadership.take_expired(now, sessions.into_iter(), &timeouts) {
             self.propose_node(NodeChange::Gone { life: session, closed: false });
         }
-        self.next_tick = self.next_tick.min(now + TICK_INTERVAL);
+
         self.tick_membership();
     }
 }

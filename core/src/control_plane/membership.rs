@@ -8,7 +8,7 @@ use std::time::Duration;
 use wrs_raft::{ChangeKind, ConfChange, Input, ProgressState};
 
 use super::convert::raft_id;
-use super::links::Since;
+use super::since::Since;
 use super::versions::Appended;
 use super::wire::{ControlMessage, JoinRequest, NODES_MAX};
 use super::{Cluster, VERSION_MIN};
@@ -82,9 +82,8 @@ impl Cluster {
     pub(super) fn handle_join(&mut self, via: NodeSession, asker: NodeSession, mut request: Box<JoinRequest>) {
         let Some(linked) = self.links.get(via) else { return };
         let refusal = if via == asker {
-            let loopback = linked.from.ip().to_canonical().is_loopback();
             request.address = request.address.or_else(|| Some(linked.address()));
-            self.refuse_join(&request, loopback)
+            self.refuse_join(&request, linked.is_loopback())
         } else {
             None
         };
@@ -130,7 +129,7 @@ impl Cluster {
 
     /// Forwards the response to a join request to the requester.
     pub(super) fn forward_response(&mut self, asker: NodeSession, message: &ControlMessage) {
-        if self.links.get(asker).is_some() {
+        if self.links.is_up(asker) {
             self.post(asker, message);
         }
     }
@@ -221,7 +220,7 @@ impl Cluster {
         for (via, asker, node) in accepted {
             let members = self.members.iter().map(|(node, member)| (node, member.clone())).collect();
             let message = ControlMessage::Joined { asker, node, cluster, members };
-            if self.links.get(via).is_some() {
+            if self.links.is_up(via) {
                 self.post(via, &message);
             } else {
                 self.forward_response(asker, &message);
@@ -235,25 +234,24 @@ impl Cluster {
     /// never transferred from one leaving node to another.
     pub(super) fn handle_leaving(&mut self, node: NodeId, session: NodeSession, returns: bool) {
         if self.members.get(node).is_some() || self.leadership.is_some() {
-            self.leavers.insert(node, (session, returns));
+            self.departures.note_announcement(node, session, returns);
             self.tick_soon();
         }
     }
 
     /// Stops treating a node as leaving if it has returned under a new session.
     pub(super) fn cancel_departure(&mut self, node: NodeId, session: NodeSession) {
-        if self.leavers.get(&node).is_some_and(|(left, _)| *left != session) {
-            self.leavers.remove(&node);
-            if let Some(leadership) = &mut self.leadership {
-                leadership.membership.proposed.remove(&node);
-            }
+        if self.departures.cancel_if_returned(node, session)
+            && let Some(leadership) = &mut self.leadership
+        {
+            leadership.membership.proposed.remove(&node);
         }
     }
 
     /// Whether a node is leaving or being removed.
     pub(super) fn is_departing(&self, node: NodeId) -> bool {
         let removed = self.leadership.as_ref().is_some_and(|leadership| leadership.membership.removing.contains(&node));
-        removed || self.leavers.contains_key(&node)
+        removed || self.departures.has_announced(node)
     }
 
     /// As leader: handles a request to remove a node.
@@ -275,7 +273,7 @@ impl Cluster {
             .removing
             .iter()
             .map(|node| (*node, (false, false)))
-            .chain(self.leavers.iter().map(|(node, (_, returns))| (*node, (*returns, true))))
+            .chain(self.departures.announced().map(|(node, returns)| (node, (returns, true))))
             .collect();
         for (node, (returns, closed)) in departing {
             if node == self.me.node {
@@ -327,7 +325,7 @@ impl Cluster {
 
     fn send_farewell(&mut self, node: NodeId, member: bool) {
         self.post_to(node, &ControlMessage::Farewell { member });
-        self.leavers.remove(&node);
+        self.departures.forget(node);
         if let Some(leadership) = &mut self.leadership {
             leadership.membership.removing.remove(&node);
             leadership.membership.proposed.remove(&node);
@@ -345,7 +343,7 @@ impl Cluster {
         let own = raft_id(self.me.node);
         let is_healthy =
             |node: NodeId| self.links.session_of(node).is_some_and(|session| leadership.has_healthy_disk(session));
-        let out = |node: NodeId| self.is_departing(node) || self.links.session_of(node).is_none();
+        let out = |node: NodeId| self.is_departing(node) || !self.links.reaches(node);
         let best = group
             .raft
             .conf()
@@ -438,11 +436,11 @@ impl Cluster {
     /// Stops waiting for the clients of a node's earlier sessions. It has started a new session, so they are closed.
     pub(super) fn end_lingering_of(&mut self, node: NodeId) {
         let Some(leadership) = &mut self.leadership else { return };
-        let (ended, membership) = (&self.ended, &mut leadership.membership);
+        let closed = &mut leadership.membership.closed;
         let sessions: Vec<NodeSession> = self
             .members
             .lingering()
-            .filter(|session| ended.get(session) == Some(&node) && membership.closed.insert(*session))
+            .filter(|session| self.ended_sessions.belongs_to(*session, node) && closed.insert(*session))
             .collect();
         for session in sessions {
             self.propose_node(NodeChange::Closed(session));

@@ -11,7 +11,8 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use super::links::Since;
+use super::links::Link;
+use super::since::Since;
 use super::wire::{ControlMessage, Greeting};
 use super::{Cluster, Directive};
 use crate::base::id::{NodeId, NodeSession};
@@ -45,7 +46,7 @@ impl Cluster {
         let Some(own) = self.me.cluster else { return false };
         let nodes = u32::try_from(self.members.iter().count()).unwrap_or(u32::MAX);
         let (own, theirs) = ((nodes, Reverse(own)), (greeting.nodes, Reverse(greeting.cluster)));
-        self.data_count() == 0 && (greeting.channels > 0 || theirs > own)
+        self.catalogue.data_count() == 0 && (greeting.channels > 0 || theirs > own)
     }
 
     /// Extends the timeouts of the merge by the duration of a stall of this node.
@@ -71,10 +72,10 @@ impl Cluster {
     /// Unreachable members are removed first, so that the rest keep a majority.
     pub(super) fn tick_merge(&mut self) {
         let alone = self.is_alone();
-        let has_data = self.data_count() > 0;
+        let has_data = self.catalogue.data_count() > 0;
         let Some(merge) = &mut self.merge else { return };
         let over = self.now.since(merge.since) >= MERGE_TIMEOUT || has_data;
-        if over || self.group.is_none() || self.joining.is_some() || self.leaving.is_some() {
+        if over || self.group.is_none() || self.joining.is_some() || self.departures.is_leaving() {
             return self.cancel_merge();
         }
         let own = self.me.node;
@@ -133,7 +134,7 @@ impl Cluster {
 
     /// Tells a node that it is no longer a member, if its cluster dissolved while it was unreachable.
     pub(super) fn notify_if_dissolved(&mut self, session: NodeSession) {
-        let theirs = self.links.get(session).and_then(|linked| linked.introduction.cluster);
+        let theirs = self.links.get(session).and_then(Link::cluster);
         if theirs.is_some_and(|theirs| self.dissolved.contains(&theirs)) {
             self.post(session, &ControlMessage::Farewell { member: false });
         }

@@ -29,12 +29,16 @@ mod catalogue_status;
 pub(crate) mod codec;
 mod contact;
 mod convert;
+mod departures;
 mod dialing;
 mod directive;
+mod discovery;
 mod disk;
 mod disk_health;
+mod ended_sessions;
 mod group;
 mod handover;
+mod indexes;
 mod joining;
 mod leader;
 mod lease;
@@ -44,8 +48,11 @@ mod merge;
 pub(crate) mod offline;
 pub(crate) mod probe;
 mod proposals;
+mod readiness_log;
 mod recovery;
+mod schedule;
 mod seeds;
+mod since;
 mod snapshot;
 mod stall;
 mod status;
@@ -98,18 +105,23 @@ use crate::telemetry::undecodable::Undecodable;
 use bootstrap::Bootstrap;
 use catalogue_status::CatalogueStatus;
 use codec::Logged;
+use departures::Departures;
+use discovery::Discovery;
 use disk::Disk;
 use disk_health::DiskHealth;
+use ended_sessions::EndedSessions;
 use group::Group;
 use handover::Handover;
+use indexes::LogIndexes;
 use joining::{Joining, Removing};
 use lease::{Leadership, Lease, Timeouts};
-use links::{Discovery, Links, Since};
+use links::Links;
 use merge::Merge;
 use proposals::Proposals;
+use readiness_log::ReadinessLog;
 use recovery::Recovery;
+use schedule::Schedule;
 use snapshot::Snapshots;
-use status::NotReadyLog;
 use transfer::Transfers;
 
 pub use codec::{UnsupportedChange, VERSION, VERSION_MIN};
@@ -119,10 +131,6 @@ pub use directive::{NotReady, Part, StartError};
 pub use membership::VOTERS_MAX;
 pub use wire::{ControlMessage, Greeting, JoinRequest, Refusal};
 
-/// The interval of the periodic checks that need no precise timer. An idle single node skips most of them.
-const TICK_INTERVAL: Duration = Duration::from_millis(50);
-/// The interval between attempts to identify the node at a member's address.
-const DIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum rounds of follow-up work per input. Any remaining work waits for the next input.
 const ROUNDS_MAX: usize = 64;
 
@@ -171,6 +179,7 @@ pub struct Cluster {
     me: Introduction,
     group: Option<Group>,
     members: Members,
+    indexes: LogIndexes,
     proposals: Proposals,
     lease: Lease,
     snapshots: Snapshots,
@@ -181,12 +190,7 @@ pub struct Cluster {
     /// The current leader, as far as this node knows.
     leader: Option<NodeId>,
     links: Links,
-    /// Links to sessions that are neither members nor expected.
-    idle_links: Since<NodeSession>,
     discovery: Discovery,
-    expected: Vec<(NodeSession, NodeAddress)>,
-    /// Live nodes that this node has no link to.
-    unlinked: Since<NodeSession>,
     output: VecDeque<Directive>,
     catalogue: CatalogueStatus,
     bootstrap: Bootstrap,
@@ -199,45 +203,18 @@ pub struct Cluster {
     last_member_contact: Option<Time>,
     /// Clusters that dissolved because this node was the last to leave them.
     dissolved: VecDeque<u64>,
-    /// When this node next announces that it is leaving. `None` if it is not leaving.
-    leaving: Option<Time>,
-    /// Nodes that have announced that they are leaving, each with its session and whether it will return.
-    leavers: BoxedMap<NodeId, (NodeSession, bool)>,
-    has_left: bool,
+    departures: Departures,
+    ended_sessions: EndedSessions,
     handover: Handover,
     /// The longest stall of this node that has not been reported yet.
     stalled: Duration,
     /// The earliest time of the next automatic attempt to join or bootstrap a cluster.
     next_join_attempt: Time,
-    /// Ended sessions whose clients may still be connected, and the node of each.
-    ended: BoxedMap<NodeSession, NodeId>,
-    /// The offset from log indexes to change numbers. It keeps the numbers increasing when the node joins another
-    /// cluster.
-    base: u64,
-    /// The log index of the last change passed to the shard.
-    dispatched: u64,
-    /// The log index of the last change that all shards have applied.
-    applied: u64,
-    /// The applied index that was last reported to the leader.
-    applied_reported: u64,
     next_heartbeat: Time,
-    /// The number of this node's sessions that have ended.
-    sessions_ended: u64,
-    /// The number of ended sessions whose clients all shards have closed.
-    sessions_closed: u64,
-    next_tick: Time,
-    /// Whether anything has happened since the last periodic check.
-    is_dirty: bool,
-    /// Whether the set of nodes to link with may have changed.
-    expected_is_stale: bool,
-    next_unreachable_report: Time,
-    next_member_update: Time,
-    /// The logging state while this node is not ready.
-    not_ready_log: Option<NotReadyLog>,
+    schedule: Schedule,
+    readiness_log: ReadinessLog,
     /// Whether a message to the leader was dropped because its link was full.
     needs_resend: bool,
-    /// The number of channels.
-    channels: u64,
     /// The protocol version required to read every entry that the log has ever contained.
     log_version: u8,
     /// The protocol versions of former members that are still in Raft's configuration.
@@ -273,6 +250,7 @@ impl Cluster {
             me,
             group: None,
             members: Members::new(),
+            indexes: LogIndexes::default(),
             proposals: Proposals::default(),
             lease: Lease::default(),
             snapshots: Snapshots::default(),
@@ -281,11 +259,8 @@ impl Cluster {
             disk_health: DiskHealth::default(),
             leadership: None,
             leader: None,
-            links: Links::default(),
-            idle_links: Since::default(),
+            links: Links::new(now),
             discovery: Discovery::default(),
-            expected: Vec::new(),
-            unlinked: Since::default(),
             output: VecDeque::new(),
             catalogue: CatalogueStatus::default(),
             bootstrap: Bootstrap::default(),
@@ -295,28 +270,15 @@ impl Cluster {
             merge: None,
             last_member_contact: None,
             dissolved: VecDeque::new(),
-            leaving: None,
-            leavers: BoxedMap::new(),
-            has_left: false,
+            departures: Departures::default(),
+            ended_sessions: EndedSessions::default(),
             handover: Handover::default(),
             stalled: Duration::ZERO,
             next_join_attempt: now,
-            ended: BoxedMap::new(),
-            base: 0,
-            dispatched: 0,
-            applied: 0,
-            applied_reported: 0,
             next_heartbeat: now,
-            sessions_ended: 0,
-            sessions_closed: 0,
-            next_tick: now,
-            is_dirty: true,
-            expected_is_stale: true,
-            next_unreachable_report: now,
-            next_member_update: now,
-            not_ready_log: None,
+            schedule: Schedule::new(now),
+            readiness_log: ReadinessLog::default(),
             needs_resend: false,
-            channels: 0,
             log_version: VERSION_MIN,
             departed: BoxedMap::new(),
             failed: None,
@@ -355,7 +317,7 @@ impl Cluster {
     /// Returns the sequence number for a new proposal, or rejects the proposal if this node cannot accept any now.
     fn next_proposal_seq(&mut self, now: Time, asker: (ShardId, Ticket)) -> Option<u64> {
         self.advance(now);
-        let stays = !self.has_requested_join() && self.leaving.is_none() && self.disk_health.failure().is_none();
+        let stays = !self.has_requested_join() && !self.departures.is_leaving() && self.disk_health.failure().is_none();
         let can_propose = self.leader.is_some() && self.lease.holds(now) && self.failed.is_none() && stays;
         let seq = can_propose.then(|| self.proposals.next_seq()).flatten();
         if seq.is_none() {
@@ -366,27 +328,24 @@ impl Cluster {
 
     /// Records the outcome of applying a change to the catalogue. Call it right after each `Directive::Apply`.
     pub fn outcome(&mut self, number: u64, outcome: Outcome) {
-        match outcome {
-            Outcome::Created => self.channels += 1,
-            Outcome::Deleted => self.channels = self.channels.saturating_sub(1),
-            Outcome::Emptied => self.channels = 0,
-            Outcome::Taken
-            | Outcome::Full
-            | Outcome::TooOften
-            | Outcome::TooNew
-            | Outcome::Absent
-            | Outcome::Hooked
-            | Outcome::Noted
-            | Outcome::NoLeader
-            | Outcome::Unknown => {}
-        }
-        self.proposals.outcome(number.saturating_sub(self.base), outcome);
+        self.catalogue.note_outcome(outcome);
+        self.proposals.outcome(self.indexes.index_of(number), outcome);
+    }
+
+    /// Records whether the catalogue has revocations.
+    pub(crate) fn set_has_revocations(&mut self, has_revocations: bool) {
+        self.catalogue.set_has_revocations(has_revocations);
+    }
+
+    /// Records whether a durable channel exists or has existed.
+    pub(crate) fn set_has_storage(&mut self, has_storage: bool) {
+        self.catalogue.set_has_storage(has_storage);
     }
 
     /// Records that every shard of this node has applied all changes up to `number`.
     pub fn applied(&mut self, now: Time, number: u64) {
         self.advance(now);
-        self.applied = self.applied.max(number.saturating_sub(self.base));
+        self.indexes.note_applied(number);
     }
 
     /// Handles a new link to another session, whichever side initiated it.
@@ -395,7 +354,7 @@ impl Cluster {
         if !self.can_send() && self.members.node_of(session).is_some() {
             // This node may have been the one that was cut off, so its other links get their full time to follow.
             // After a long outage, the dials that were started during it may have to time out first.
-            self.unlinked.restart(if self.lease.is_lost() { now + self.config.dial_timeout } else { now });
+            self.links.restart_missing(if self.lease.is_lost() { now + self.config.dial_timeout } else { now });
         }
         self.links.up(now, session, introduction.clone(), from);
         self.cancel_departure(introduction.node, session);
@@ -410,8 +369,7 @@ impl Cluster {
     /// Handles an updated introduction from a linked node.
     pub fn link_told(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
         self.advance(now);
-        if let Some(linked) = self.links.get_mut(session) {
-            linked.introduction = introduction.clone();
+        if self.links.update_introduction(session, introduction) {
             self.greet(session);
             self.notify_if_dissolved(session);
         }
@@ -493,10 +451,7 @@ impl Cluster {
         if self.snapshots.is_building() {
             self.output.push_back(Directive::Slice);
         }
-        if now >= self.next_tick {
-            self.next_tick = now + TICK_INTERVAL;
-            self.is_dirty = false;
-            self.expected_is_stale = true;
+        if self.schedule.take_tick(now) {
             self.tick();
         }
     }
@@ -520,6 +475,11 @@ impl Cluster {
         directive
     }
 
+    /// Like [`Cluster::next_directive`], but only if a change of the catalogue is next in the queue.
+    pub(crate) fn next_catalogue_change(&mut self) -> Option<Directive> {
+        self.output.front().is_some_and(Directive::is_catalogue_change).then(|| self.next_directive())?
+    }
+
     /// Returns when to call [`Cluster::timeout`]. Valid only after all commands have been drained.
     pub fn deadline(&self) -> Option<Time> {
         if self.failed.is_some() {
@@ -527,14 +487,14 @@ impl Cluster {
         }
         let group = self.group.as_ref().filter(|_| !self.is_alone());
         let raft = group.and_then(|group| group.raft.deadline()).map(|at| Time::from_nanos(at.as_nanos()));
-        let busy = self.joining.is_some() || !self.removing.is_empty() || self.links.iter().next().is_some();
-        let waits = self.is_dirty || busy || !self.is_alone();
-        let tick =
-            if waits { Some(self.next_tick) } else { self.bootstrap.next_probe().map(|at| at.max(self.next_tick)) };
+        let busy = self.joining.is_some() || !self.removing.is_empty() || !self.links.is_empty();
+        let waits = self.schedule.is_dirty() || busy || !self.is_alone();
+        let next_tick = self.schedule.next_tick();
+        let tick = if waits { Some(next_tick) } else { self.bootstrap.next_probe().map(|at| at.max(next_tick)) };
         let follows = self.leader.is_some_and(|leader| leader != self.me.node && self.can_send());
-        let alive = (follows && !self.is_closing_clients()).then_some(self.next_heartbeat);
+        let alive = (follows && !self.ended_sessions.is_closing_clients()).then_some(self.next_heartbeat);
         let slice = self.snapshots.is_building().then_some(self.now);
-        let disk = self.disk_deadline().map(|at| at.max(self.next_tick));
+        let disk = self.disk_deadline().map(|at| at.max(next_tick));
         [raft, tick, alive, slice, disk, self.proposals.deadline(self.timeouts.change)].into_iter().fold(None, earlier)
     }
 
@@ -550,9 +510,7 @@ impl Cluster {
     }
 
     fn tick_soon(&mut self) {
-        self.next_tick = self.now;
-        self.is_dirty = true;
-        self.expected_is_stale = true;
+        self.schedule.wake(self.now);
     }
 
     /// Processes the effects of all inputs so far, and queues the resulting commands.
@@ -563,7 +521,8 @@ impl Cluster {
             self.sync_role();
             self.broadcast_confirmed();
             self.send_heartbeat();
-            if !(progressed || self.proposals.has_unsent() && self.can_send()) {
+            let has_more = progressed || (self.proposals.has_unsent() && self.can_send());
+            if !has_more {
                 break;
             }
         }
@@ -572,10 +531,17 @@ impl Cluster {
             self.output.push_back(Directive::Settle { shard, ticket, outcome });
         }
         self.publish_lease();
-        if std::mem::take(&mut self.expected_is_stale) {
+        if self.schedule.take_link_update() {
             self.update_expected_links();
         }
         self.maybe_start_snapshot();
+    }
+
+    fn report_confirmed(&mut self) {
+        let number = self.indexes.dispatched_number(self.proposals.confirmed());
+        if self.catalogue.take_confirmation(number) {
+            self.output.push_back(Directive::Confirmed(number));
+        }
     }
 
     fn publish_lease(&mut self) {
@@ -589,17 +555,15 @@ impl Cluster {
                 None => {}
             }
         }
-        if let Some(until) = self.lease.take_update(self.is_live() && self.leaving.is_none() && self.failed.is_none()) {
+        let may_serve = self.is_live() && !self.departures.is_leaving() && self.failed.is_none();
+        if let Some(until) = self.lease.take_update(may_serve) {
             self.output.push_back(Directive::Lease(until));
         }
     }
 
     /// Runs the periodic checks that need no precise timer.
     fn tick(&mut self) {
-        let others = self.members.iter().filter(|(node, _)| *node != self.me.node);
-        let missing: Vec<NodeSession> =
-            others.filter_map(|(_, member)| member.life).filter(|session| self.links.get(*session).is_none()).collect();
-        self.unlinked.update(self.now, missing);
+        self.links.check_missing(self.now, &self.members, self.me.node);
         self.proposals.resend_unsent();
         if std::mem::take(&mut self.needs_resend) {
             self.proposals.resend();
@@ -610,8 +574,7 @@ impl Cluster {
         self.report_unreachable();
         self.tick_transfers();
         self.tick_leader();
-        if self.now >= self.next_member_update {
-            self.next_member_update = self.now + DIAL_INTERVAL;
+        if self.schedule.take_member_update(self.now) {
             self.update_own_member();
         }
         self.tick_removals();
@@ -630,7 +593,7 @@ impl Cluster {
     /// Has the clients closed after a long time without a lease, and ends the session if no lease can be expected.
     fn check_session(&mut self) {
         // The shards of a leaving node have no lease whose expiry they could watch.
-        if !self.can_send() && self.leaving.is_none() {
+        if !self.can_send() && !self.departures.is_leaving() {
             self.lease.note_no_leader(self.now);
         }
         if self.session_deadline().is_some_and(|at| self.now >= at) {
@@ -639,9 +602,7 @@ impl Cluster {
         } else if self.lease.take_loss(self.now, &self.timeouts) {
             self.output.push_back(Directive::Log(Event::NodeLeaseLost));
             // A shard checks its lease before each input, so an idle one needs an input.
-            if !mutant!(KeepsIdleClientsInOutage) {
-                self.output.push_back(Directive::Lease(self.lease.published()));
-            }
+            self.output.push_back(Directive::Lease(self.lease.published()));
         }
     }
 
@@ -657,20 +618,20 @@ impl Cluster {
             self.forget_contact(*node);
         }
         self.members.apply(change);
-        let lingering: Vec<NodeSession> = self.members.lingering().collect();
-        self.ended.retain(|session, _| lingering.contains(session));
-        let (now, timeouts, applied) = (self.now, self.timeouts, self.local_applied());
+        self.ended_sessions.retain_lingering(&self.members);
+
+        let applied = self.local_applied();
         let ended: Vec<NodeSession> =
             sessions.into_iter().filter(|session| self.members.node_of(*session).is_none()).collect();
         for session in ended {
             self.proposals.forget(session);
             if let (NodeChange::Gone { closed: false, .. }, Some(node)) = (change, owner) {
-                self.ended.insert(session, node);
+                self.ended_sessions.note_eviction(session, node);
             }
             if let Some(leadership) = &mut self.leadership {
                 leadership.remove_session(self.links.node_of(session), session);
                 if self.members.is_lingering(session) {
-                    leadership.last_eviction = self.dispatched;
+                    leadership.last_eviction = self.indexes.dispatched();
                 }
             }
             if session == self.me.life {
@@ -678,11 +639,13 @@ impl Cluster {
                 self.start_session();
             }
         }
+
+        // The leader keeps an announcement until it has sent its farewell.
         if self.leadership.is_none() {
-            self.leavers.retain(|node, _| self.members.get(*node).is_some());
+            self.departures.retain_members(&self.members);
         }
         if let (NodeChange::Live { node, life: session }, Some(leadership)) = (change, &mut self.leadership) {
-            leadership.add_session(now, *node, *session, applied, &timeouts);
+            leadership.add_session(self.now, *node, *session, applied, &self.timeouts);
         }
         self.tick_soon();
     }
@@ -690,15 +653,15 @@ impl Cluster {
     /// Ends the current session and starts a new one, unless the node is leaving.
     fn start_session(&mut self) {
         self.output.push_back(Directive::Out);
-        self.sessions_ended += 1;
+        self.ended_sessions.end_own();
         // A node that leaves or joins another cluster ends its session on purpose, so that is not logged.
-        let wanted = self.leaving.is_some() || self.has_requested_join() || self.merge.is_some();
+        let wanted = self.departures.is_leaving() || self.has_requested_join() || self.merge.is_some();
         if self.lease.was_held() && !wanted {
             self.output.push_back(Directive::Log(Event::LifeEnded { life: self.me.life }));
         }
         // Reset the lease first. A leaving node starts no new session, and would otherwise end this one repeatedly.
         self.lease.reset();
-        if self.leaving.is_some() {
+        if self.departures.is_leaving() {
             return;
         }
         self.me.life = NodeSession(draw(&mut self.random));
@@ -711,14 +674,8 @@ impl Cluster {
     /// one session.
     pub fn fallen(&mut self, now: Time, count: u64) {
         self.advance(now);
-        self.sessions_closed = count;
+        self.ended_sessions.note_closed(count);
         self.tick_soon();
-    }
-
-    /// Whether a shard may still have clients of an earlier session. The node must not announce a new session until
-    /// they are closed, because other nodes would immediately reuse their slots under the client limits.
-    fn is_closing_clients(&self) -> bool {
-        self.sessions_closed < self.sessions_ended
     }
 
     /// Records that a `Directive::Post` to this session was dropped because the link is full.
@@ -729,7 +686,7 @@ impl Cluster {
 
     /// Publishes this node's updated introduction.
     fn introduce(&mut self) {
-        self.me.channels = self.data_count() > 0;
+        self.me.channels = self.catalogue.data_count() > 0;
         self.output.push_back(Directive::Introduce(self.me.clone()));
     }
 

@@ -45,7 +45,7 @@ impl Cluster {
         let Some(group) = &self.group else { return };
         let own = raft_id(self.me.node);
         let lost = self.leader.is_none() && group.raft.role() != Role::Leader && group.raft.conf().is_voter(own);
-        if !lost || self.has_data_dir() || self.leaving.is_some() || self.joining.is_some() {
+        if !lost || self.has_data_dir() || self.departures.is_leaving() || self.joining.is_some() {
             self.recovery.since = None;
             return;
         }
@@ -77,7 +77,7 @@ impl Cluster {
     /// Whether a voter has moved to another cluster, is no longer a member, or has lost its address to another node.
     /// Returns true for this node itself.
     pub(super) fn has_left_cluster(&self, voter: NodeId) -> bool {
-        if voter == self.me.node || self.links.session_of(voter).is_some() {
+        if voter == self.me.node || self.links.reaches(voter) {
             return voter == self.me.node || !self.links.is_in(voter, self.me.cluster);
         }
         let Some(member) = self.members.get(voter) else { return true };
@@ -88,12 +88,13 @@ impl Cluster {
     /// Returns the reachable voters, including this node, and the number that are permanently gone. Returns `None` if
     /// the status of any voter is unknown.
     fn voters(&self) -> Option<(Vec<NodeId>, usize)> {
-        let (mut reachable, mut gone) = (vec![self.me.node], 0);
+        let mut reachable = vec![self.me.node];
+        let mut gone = 0;
         for voter in self.group.as_ref()?.raft.conf().all_voters().map(|node| NodeId(node.0)) {
             if voter == self.me.node {
                 continue;
             }
-            if self.links.session_of(voter).is_some() {
+            if self.links.reaches(voter) {
                 reachable.push(voter);
                 continue;
             }
@@ -102,11 +103,11 @@ impl Cluster {
                 gone += 1;
                 continue;
             };
-            let address = &member.address;
+
             // An older response may have come from the voter itself, under an earlier node id.
-            let since = self.recovery.since.filter(|_| !mutant!(TrustsOldMeetings)).unwrap_or(Time::ZERO);
+            let since = self.recovery.since.unwrap_or(Time::ZERO);
             let fresh = |at: Time| at >= since && self.now.since(at) < STATUS_TTL;
-            let found = self.discovery.found(address).filter(|found| fresh(found.at))?;
+            let found = self.discovery.found(&member.address).filter(|found| fresh(found.at))?;
             if found.who.as_ref().ok()?.node == voter {
                 // The voter is still at its address, so a link to it will follow.
                 return None;
@@ -210,8 +211,7 @@ impl Cluster {
             .push_back(super::Directive::Log(Event::ClusterRecovered { cluster: Plain(format!("{cluster:016x}")) }));
         self.introduce();
         self.step(wrs_raft::Input::Campaign);
-        let sessions: Vec<NodeSession> = self.links.iter().map(|(session, _)| session).collect();
-        for session in sessions {
+        for session in self.links.sessions() {
             self.notify_if_recovered(session, old);
         }
         self.tick_soon();
@@ -231,7 +231,7 @@ impl Cluster {
         let is_led = self.leader.is_some() && self.now < self.lease.published() + self.timeouts.lease * 2;
         let orphaned = !is_led && self.me.cluster == Some(cluster) && into != cluster;
         let Some(address) = self.links.get(session).map(|linked| linked.address()) else { return };
-        if orphaned && self.joining.is_none() && self.leaving.is_none() && self.now >= self.next_join_attempt {
+        if orphaned && self.joining.is_none() && !self.departures.is_leaving() && self.now >= self.next_join_attempt {
             self.start_join(address, None, true);
         }
     }

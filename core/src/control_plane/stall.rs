@@ -23,11 +23,10 @@ impl Cluster {
         {
             self.stalled = self.stalled.max(stall);
             // All nodes may have stalled together. If each ended its session, they would lose the histories in memory.
-            if self.leaving.is_none() {
+            if !self.departures.is_leaving() {
                 self.lease.note_no_leader(now);
             }
-            self.unlinked.postpone(stall);
-            self.idle_links.postpone(stall);
+            self.links.postpone(stall);
             self.proposals.postpone(stall);
             self.postpone_requests(stall);
             self.postpone_merge(stall);
