@@ -328,9 +328,7 @@ impl Link {
     }
 
     fn end_subscriptions(&mut self, address: &Address) {
-        if !mutant!(KeepsFollowersAfterDisconnect) {
-            self.subscriptions.end_on(&mut self.cx, address);
-        }
+        self.subscriptions.end_on(&mut self.cx, address);
         self.revocations.end_on(address);
         self.withholding.end_on(address);
         for part in self.parts.all() {

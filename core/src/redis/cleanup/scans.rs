@@ -143,27 +143,33 @@ impl KeyScans {
     fn on_scanned(&mut self, cx: &mut Context, primary: &Address, scan: &mut Scan, reply: &Reply) -> Option<String> {
         match reply.items() {
             Some([cursor, Reply::Array(keys)]) => {
-                let may_trim = scan.follows_lowering || !evicts_keys(cx, primary);
-                let mut unused = Findings::default();
-                let findings = scan.findings.as_mut().unwrap_or(&mut unused);
-                for key in keys.iter().filter_map(Reply::text) {
-                    let task = self.task_for(cx, key, findings);
-                    if let Some(task) = task.filter(|task| may_trim || !matches!(task, Task::Trim(_))) {
-                        cx.cleanup.add_from_scan(task);
-                    }
+                self.queue_tasks(cx, primary, scan, keys);
+                cursor.text().filter(|cursor| *cursor != START).map(String::from)
+            }
+            Some([]) => {
+                if scan.pressure >= Pressure::Short {
+                    cx.reports.add_error("memory is short, and the user may not run SCAN to trim unused channels");
                 }
-                return cursor
-                    .text()
-                    .filter(|cursor| *cursor != START && !mutant!(ScansFirstKeysOnly))
-                    .map(String::from);
+                None
             }
-            Some([]) if scan.pressure >= Pressure::Short => {
-                cx.reports.add_error("memory is short, and the user may not run SCAN to trim unused channels");
+            _ => {
+                cx.reports.add_error(reply.complaint());
+                None
             }
-            Some([]) => {}
-            _ => cx.reports.add_error(reply.complaint()),
         }
-        None
+    }
+
+    fn queue_tasks(&mut self, cx: &mut Context, primary: &Address, scan: &mut Scan, keys: &[Reply]) {
+        let may_trim = scan.follows_lowering || !evicts_keys(cx, primary);
+        let mut unused = Findings::default();
+        let findings = scan.findings.as_mut().unwrap_or(&mut unused);
+        for key in keys.iter().filter_map(Reply::text) {
+            if let Some(task) = self.task_for(cx, key, findings)
+                && (may_trim || !matches!(task, Task::Trim(_)))
+            {
+                cx.cleanup.add_from_scan(task);
+            }
+        }
     }
 
     /// Sends a primary's next step if that is due.

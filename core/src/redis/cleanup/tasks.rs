@@ -62,7 +62,7 @@ impl Cleanup {
     /// eventually ignored, and the feed gets a gap.
     fn start_call(&self, cx: &Context, script: &'static Script, key: &str, name: &ChannelName) -> Call {
         let is_overdue = pressure_on(cx, name) == Pressure::Overdue;
-        let keeps_backlog = !is_overdue || cx.scripts.has_room_for_backlog() || mutant!(KeepsBacklogWhenFull);
+        let keeps_backlog = !is_overdue || cx.scripts.has_room_for_backlog();
         let hashes = if keeps_backlog { marks::hashes_of_source(cx, name) } else { Vec::new() };
         script.call(&[key].into_iter().chain(hashes.iter().map(String::as_str)).collect::<Vec<_>>())
     }
@@ -75,10 +75,7 @@ impl Cleanup {
                 None
             }
             Task::Trim(name) => {
-                let retention = match cx.scripts.retentions().of(name)? {
-                    own if mutant!(TrimsByOwnLimitsWhenShort) && pressure_on(cx, name) >= Pressure::Short => own,
-                    _ => cx.trim_limits_or_defer(name)?,
-                };
+                let retention = cx.trim_limits_or_defer(name)?;
                 let mut call = self.start_call(cx, &TRIM, &cx.scripts.history_key(name), name);
                 cx.scripts.add_trim_limits(&mut call, name, retention, true);
                 Some(call)

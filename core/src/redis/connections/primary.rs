@@ -117,6 +117,15 @@ impl Connections {
     fn may_probe_with_key(&self) -> bool {
         !self.probe_needs_key && self.replication_id.is_none()
     }
+
+    /// Stores the replication id and the process from a probe. Returns whether they show a failover since the last probe.
+    fn update_identity(&mut self, id: &Bytes, process: &str, is_trusted: bool) -> bool {
+        let has_new_id = self.replication_id.replace(id.clone()).is_some_and(|old| old != id);
+        // A backup changes the id too. Reconnecting then would give wildcards a gap.
+        let is_same_primary = is_trusted && self.process == process;
+        process.clone_into(&mut self.process);
+        has_new_id && !is_same_primary
+    }
 }
 
 #[derive(Debug)]
@@ -302,6 +311,8 @@ impl Primary {
                     connections.probed = Some(connections.called);
                     let since = self.nearly_full_since.unwrap_or(connections.called);
                     self.nearly_full_since = self.memory.is_some_and(EngineMemory::is_nearly_full).then_some(since);
+
+                    // Only the first probe of a connection checks the eviction policy and the permissions.
                     if connections.replication_id.is_none() {
                         let finding =
                             |index: usize| findings.get(index).and_then(Reply::text).filter(|text| !text.is_empty());
@@ -312,12 +323,9 @@ impl Primary {
                             reports.add_error(denial);
                         }
                     }
-                    let process = process.text().filter(|_| !mutant!(IgnoresSameProcess)).unwrap_or("0");
-                    let has_new_id = connections.replication_id.replace(id.clone()).is_some_and(|old| old != id);
-                    // A backup changes the id too. Reconnecting then would give wildcards a gap.
-                    let is_same_primary = is_trusted.number() == Some(1) && connections.process == process;
-                    process.clone_into(&mut connections.process);
-                    let has_failed_over = has_new_id && (!is_same_primary || mutant!(IgnoresSameProcess));
+
+                    let process = process.text().unwrap_or("0");
+                    let has_failed_over = connections.update_identity(id, process, is_trusted.number() == Some(1));
                     has_failed_over.then_some("the replication id has changed")
                 }
                 (Sent::Probe, _) if reply.has_code("READONLY") => Some("the server is a replica"),
@@ -346,6 +354,7 @@ impl Primary {
             };
             connections.failure = connections.failure.take().or(failure.map(String::from));
         }
+
         for reply in &requests {
             let is_cut_off = reply.has_code("NOREPLICAS");
             if is_cut_off {
@@ -355,6 +364,7 @@ impl Primary {
             self.refusals.read_only +=
                 u64::from(is_cut_off || reply.has_code("MISCONF") || reply.has_code("CLUSTERDOWN"));
         }
+
         let is_usable = connections.failure.is_none() && connections.replication_id.is_some();
         if self.unavailable_since.take_if(|_| is_usable).is_some() {
             self.dialer.on_usable();

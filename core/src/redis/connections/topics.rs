@@ -98,7 +98,7 @@ impl Topics {
         self.fences += u64::from(self.in_flight.is_some());
         let confirmed = std::mem::take(&mut self.confirmed);
         let result = |topic: Topic| {
-            let is_confirmed = confirmed.contains(&topic.key) || mutant!(TrustsUnconfirmedTopic);
+            let is_confirmed = confirmed.contains(&topic.key);
             (topic, is_confirmed)
         };
         self.in_flight.take().into_iter().flatten().map(result).collect()

@@ -32,7 +32,7 @@ pub(in crate::redis) struct DeletionFences {
 /// Asks for a fence on the primary of the channel that a request deletes. Returns `None` if there is nothing to wait for.
 fn request_fence(cx: &mut Context, request: &RelayRequest) -> Option<(Address, u64)> {
     let RelayRequest::Delete { channel } = request else { return None };
-    if !cx.topology.is_cluster() || mutant!(DeletesBeforeLastMessages) {
+    if !cx.topology.is_cluster() {
         return None;
     }
     let name = ChannelName::parse(channel).ok()?;

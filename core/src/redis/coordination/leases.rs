@@ -134,10 +134,12 @@ impl Renewal {
         else {
             return None;
         };
-        let (joined, replication_id) = (joined.number()?, replication_id.bytes()?);
+        let joined = joined.number()?;
+        let replication_id = replication_id.bytes()?;
+
         // A failover can undo an eviction, which is possible only after the lease has run out.
         let may_be_undone = *replication_id != self.replication_id && !cx.leases.is_held(cx.now);
-        let has_rejoined = joined != self.joined || may_be_undone && !mutant!(TrustsLeaseAfterFailover);
+        let has_rejoined = joined != self.joined || may_be_undone;
         let reading = Reading {
             own,
             sent: sent.at,
@@ -153,12 +155,16 @@ impl Renewal {
         if reading.was_evicted {
             cx.reports.add(Event::EngineLeaseLost);
         }
-        let (listed, limits, millis) = (reading.live.len(), limits.items()?, millis.number()?);
+
+        let limits = limits.items()?;
+        let millis = millis.number()?;
+        let listed = reading.live.len();
         cx.leases = cx.leases.next(reading);
         let are_all_listed = cx.leases.nodes().len() == listed;
         self.limits.on_renewed(cx, limits, sent.digest, are_all_listed, millis);
         cx.late_feeds.on_joined(joined);
         self.old_relays.review(cx);
+
         self.joined = joined;
         self.replication_id = replication_id.clone();
         self.is_new = true;

@@ -87,7 +87,8 @@ impl RelayLimits {
         engine_millis: u64,
     ) {
         let retentions = cx.scripts.retentions_mut();
-        let (mut known, mut others) = (self.others.take().unwrap_or_default(), BoxedMap::new());
+        let mut known = self.others.take().unwrap_or_default();
+        let mut others = BoxedMap::new();
         let mut have_all_digests = true;
         for pair in listed.chunks(2) {
             let text = |index: usize| pair.get(index).and_then(Reply::text);
@@ -104,7 +105,8 @@ impl RelayLimits {
         }
 
         let has_unknown = !have_all_digests || others.values().any(Option::is_none) || cx.leases.has_old_nodes();
-        if (has_unknown || !are_all_listed) && !mutant!(IgnoresUnknownLimits) {
+        if has_unknown || !are_all_listed {
+            // A trim by the known limits could remove messages that another relay still serves.
             retentions.forget_others();
         } else if sent_digest == retentions.digest() {
             // Otherwise a reload has overtaken the renewal, whose reply then mixes two moments. The next renewal follows at once.

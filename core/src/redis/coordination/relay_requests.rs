@@ -82,7 +82,9 @@ impl Pending {
         {
             return true;
         }
-        if self.missing.is_none() && (cx.leases.is_read_after(number) || mutant!(AsksKnownRelaysOnly)) {
+
+        // An older list could lack a relay that has joined just before the request.
+        if self.missing.is_none() && cx.leases.is_read_after(number) {
             self.missing = Some(nodes.iter().copied().filter(|node| self.is_for(*node)).collect());
         }
         let Some(missing) = &mut self.missing else { return false };
@@ -123,14 +125,23 @@ fn topic_of(cx: &Context, node: NodeSession) -> String {
 impl Requests {
     /// Sends a shard's request. It completes only after the leases have been read again, unless its one recipient responds.
     pub(in crate::redis) fn ask(&mut self, cx: &mut Context, shard: ShardId, ask: Ask) {
-        if self.pending_by_account.of(ask.account.as_ref()) >= ASKS_PER_ACCOUNT && !mutant!(LimitsRequestsPerShard) {
+        // Each shard checks this limit too, but an account can have connections on all shards.
+        if self.pending_by_account.of(ask.account.as_ref()) >= ASKS_PER_ACCOUNT {
             let responses = Some(vec![RelayResponse::TooMany]);
             return cx.outbox.send(shard, EngineMessage::RelayResponses { ticket: ask.ticket, responses });
         }
+
         self.pending_by_account.add(ask.account.as_ref());
-        let (number, deadline, repeat_at) = (cx.next_serial(), cx.now + TIMEOUT, Some(cx.now));
-        self.pending
-            .insert(number, Pending { shard, ask, deadline, repeat_at, missing: None, responses: BoxedMap::new() });
+        let number = cx.next_serial();
+        let pending = Pending {
+            shard,
+            ask,
+            deadline: cx.now + TIMEOUT,
+            repeat_at: Some(cx.now),
+            missing: None,
+            responses: BoxedMap::new(),
+        };
+        self.pending.insert(number, pending);
         self.send(cx, number);
         self.complete(cx, number);
     }
@@ -171,7 +182,7 @@ impl Requests {
 
     /// Passes a request to its shard, unless it is a repeat.
     fn perform(&mut self, cx: &mut Context, id: RequestId, request: RelayRequest) {
-        if let Some(received) = self.received.get_mut(&id).filter(|_| !mutant!(PerformsRepeatedRequest)) {
+        if let Some(received) = self.received.get_mut(&id) {
             received.seen_at = cx.now;
             return self.send_response(cx, id);
         }
@@ -265,7 +276,7 @@ impl Part for Requests {
     fn on_reply(&mut self, cx: &mut Context, job: Job, _reply: Result<&Reply, Failure>) {
         match job {
             Job::Request(number) => {
-                if let Some(pending) = self.pending.get_mut(&number).filter(|_| !mutant!(NeverRepeatsRequest)) {
+                if let Some(pending) = self.pending.get_mut(&number) {
                     pending.repeat_at = Some(cx.now + REPEAT_INTERVAL);
                 }
             }

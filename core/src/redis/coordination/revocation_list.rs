@@ -80,9 +80,10 @@ impl RevocationList {
     /// Returns whether the entry is at least as new as the known one.
     pub(in crate::redis) fn merge(&mut self, user: &Arc<str>, entry: SharedRevocation) -> bool {
         let known = self.entries.get(user).copied();
-        if known.is_some_and(|known| known.time >= entry.time) && !mutant!(AppliesOlderRevocation) {
+        if known.is_some_and(|known| known.time >= entry.time) {
             return known == Some(entry);
         }
+
         // The link has no wall clock, but the entry's time has passed.
         self.remove_expired(entry.time / 1_000);
         if known.is_some() || self.entries.len() < ENTRIES_MAX {

@@ -149,7 +149,7 @@ impl Revocations {
         }
         // The periodic check repeats a refused subscription, but it is never reached while lost entries cannot be written back.
         if let Some(Session { copy: Some(copy), must_resubscribe, .. }) = &mut self.session {
-            *must_resubscribe = !copy.is_subscribed() && !mutant!(RescansWithoutSubscription);
+            *must_resubscribe = !copy.is_subscribed();
         }
         self.paused_until = cx.now + delay;
     }
@@ -159,16 +159,10 @@ impl Revocations {
         self.session.take_if(|session| session.address == *address);
     }
 
+    /// The subscription is confirmed or refused. Changes may have been missed before it, so the hash is scanned each time.
     pub(in crate::redis) fn on_settled(&mut self, serial: u64, is_confirmed: bool) {
         if self.session.as_ref().is_some_and(|session| session.serial == serial) {
             self.start_scan(is_confirmed);
-        }
-        if let Some(Session { copy: Some(copy), has_scanned, .. }) = &mut self.session
-            && self.list.is_loaded()
-            && mutant!(LoadsRevocationsOnce)
-        {
-            *copy = HashCopy::new(true, std::iter::empty());
-            *has_scanned = copy.on_scanned(Time::MAX, "0", 0);
         }
     }
 
@@ -178,8 +172,8 @@ impl Revocations {
 
     fn start_scan(&mut self, is_subscribed: bool) {
         let Some(session) = &mut self.session else { return };
-        let known = self.list.entries().iter().filter(|_| !mutant!(RestoresNoRevocations));
-        session.copy = Some(HashCopy::new(is_subscribed, known.map(|(user, _)| user.clone())));
+        let known = self.list.entries().iter().map(|(user, _)| user.clone());
+        session.copy = Some(HashCopy::new(is_subscribed, known));
     }
 
     pub(in crate::redis) fn on_unsubscribed(&mut self, from: &Address) {
@@ -194,7 +188,7 @@ impl Revocations {
         let Some((user, entry)) = entry else { return cx.reports.add_error("a revocation is malformed") };
         let is_current = self.list.merge(&user, entry);
         if let Some(copy) = self.copy() {
-            copy.on_seen(user, is_current || mutant!(RestoresNoRevocations));
+            copy.on_seen(user, is_current);
         }
     }
 

@@ -57,7 +57,7 @@ impl Withholding {
         address: &Address,
     ) -> bool {
         // Until the first scan, the node refuses all JWTs.
-        if !revocations.is_loaded() || mutant!(ServesBeforeScan) {
+        if !revocations.is_loaded() {
             return true;
         }
         if revocations.is_current(cx) {
@@ -66,8 +66,8 @@ impl Withholding {
             }
             return true;
         }
-        let is_trusted = self.trusted.contains(address) || mutant!(TrustsReconnectedPrimary);
-        is_trusted && !self.has_stalled && revocations::owner(cx) != Some(address) && !mutant!(WithholdsAllPrimaries)
+        // The outage of the revocations' primary must not stop the primaries that have stayed connected.
+        self.trusted.contains(address) && !self.has_stalled && revocations::owner(cx) != Some(address)
     }
 
     /// The connections to a primary have ended.
@@ -77,7 +77,7 @@ impl Withholding {
 
     /// The process or its network has stood still, so a ban may be waiting to be read.
     pub(in crate::redis) fn on_stall(&mut self, cx: &mut Context, revocations: &mut Revocations) {
-        if revocations.is_loaded() && !mutant!(IgnoresStall) {
+        if revocations.is_loaded() {
             self.has_stalled |= revocations.await_fence(cx);
         }
     }
@@ -96,8 +96,9 @@ impl Withholding {
         if self.has_stalled && revocations.is_current(cx) {
             self.has_stalled = false;
         }
+
         let (version, applied) = revocations.versions();
-        let is_applied = version == applied || !revocations.is_loaded() || mutant!(DeliversBeforeApplying);
+        let is_applied = version == applied || !revocations.is_loaded();
         if is_applied && !self.has_stalled {
             if self.older.is_empty() && self.newer.is_empty() {
                 return messages;
@@ -105,6 +106,7 @@ impl Withholding {
             let held = std::mem::take(&mut self.older).into_iter().chain(std::mem::take(&mut self.newer));
             return held.chain(messages).collect();
         }
+
         self.newer.extend(messages.extract_if(.., |(_, message)| is_delivery(message)));
         if self.awaited_version <= applied {
             messages.extend(std::mem::take(&mut self.older));

@@ -3,7 +3,6 @@
 //! One call is in flight at a time. A change is applied to the known definition, and written if the engine has no newer one.
 //! Otherwise it is applied to that one.
 
-use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 
 use super::marks;
@@ -107,7 +106,7 @@ fn prepare(cx: &Context, Define { name, edit, .. }: &Define) -> Result<(Call, Ou
 
 /// Queues the removal of a deleted feed's marks. That is delayed, because other nodes set marks until they have heard of the deletion.
 fn remove_marks(cx: &mut Context, feed: FeedKey) {
-    for tag in marks::tags(cx).into_iter().filter(|_| !mutant!(KeepsMarksOfDeletedFeed)) {
+    for tag in marks::tags(cx) {
         cx.cleanup.add_later(cx.now, Task::CountMarks(feed, tag));
     }
 }
@@ -135,8 +134,8 @@ impl DefinitionSync {
     }
 
     fn start_scan(&mut self, cx: &Context, is_subscribed: bool) {
-        let known = cx.definitions.entries().iter().filter(|_| !mutant!(RestoresNoDefinitions));
-        self.copy = Some(HashCopy::new(is_subscribed, known.map(|(name, _)| name.clone())));
+        let known = cx.definitions.entries().iter().map(|(name, _)| name.clone());
+        self.copy = Some(HashCopy::new(is_subscribed, known));
         self.serial += 1;
     }
 
@@ -148,13 +147,15 @@ impl DefinitionSync {
 
     fn merge(&mut self, cx: &mut Context, name: Option<&str>, value: Option<&[u8]>) {
         let name = name.and_then(|name| ChannelName::parse(name).ok());
-        let entry = name.zip(value).and_then(|(name, value)| Some((list::decode(&name, value)?, name)));
-        let Some((definition, name)): Option<(Definition, _)> = entry else {
+        let definition = name.as_ref().zip(value).and_then(|(name, value)| list::decode(name, value));
+        let (Some(name), Some(definition)) = (name, definition) else {
             cx.definitions.on_malformed();
             return cx.reports.add_error("a definition of a feed or a webhook is malformed");
         };
-        let age = definition.revision.cmp(&cx.definitions.revision(&name));
-        if age == Ordering::Greater || age == Ordering::Less && mutant!(AppliesOlderDefinition) {
+
+        let known_revision = cx.definitions.revision(&name);
+        let is_current = definition.revision >= known_revision;
+        if definition.revision > known_revision {
             let deletions_max = deletions_max(cx);
             let known = cx.definitions.entries().get(&name).and_then(|known| known.feed_key());
             cx.late_feeds.on_definition(&name, known, &definition, &mut cx.reports);
@@ -163,7 +164,7 @@ impl DefinitionSync {
             self.changed.insert(name.clone());
         }
         if let Some(copy) = &mut self.copy {
-            copy.on_seen(name, age != Ordering::Less);
+            copy.on_seen(name, is_current);
         }
     }
 
@@ -245,10 +246,12 @@ impl DefinitionSync {
         reply: Result<&Reply, Failure>,
     ) {
         let items = reply.as_ref().ok().and_then(|reply| reply.items()).unwrap_or_default();
-        let (name, known) = (&change.request.name, cx.definitions.revision(&change.request.name));
+        let name = &change.request.name;
+        let known_revision = cx.definitions.revision(name);
         if let Some(value) = items.get(1) {
             self.merge(cx, Some(name.as_str()), value.bytes().map(AsRef::as_ref));
         }
+
         let result = match (items.first().and_then(Reply::number), reply) {
             (Some(WRITTEN), _) => {
                 if let Some(feed) = deleted {
@@ -256,10 +259,10 @@ impl DefinitionSync {
                 }
                 Ok(outcome)
             }
-            (Some(CHANGED_MEANWHILE), _) if mutant!(IgnoresConcurrentDefinition) => Ok(outcome),
+            // Another relay has changed the definition first, so the change is applied again, to the newer one.
             (Some(CHANGED_MEANWHILE), _) if cx.now.since(change.since) < REDIRECT_WAIT => {
                 // This node cannot use what is stored, unless a notification has brought it.
-                if cx.definitions.revision(name) == known {
+                if cx.definitions.revision(name) == known_revision {
                     self.paused_until = cx.now + RETRY_DELAY / 10;
                 }
                 return self.changes.push_front(change);

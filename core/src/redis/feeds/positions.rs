@@ -123,9 +123,8 @@ impl Positions {
         let (claim, operation, changes) = sent;
         match (operation, decode_fields(reply), reply.number()) {
             (Operation::Claim, Some(fields), _) => send(cx, shard, PositionMessage::Claimed(*claim, fields)),
-            (Operation::Set, _, Some(0)) if !mutant!(IgnoresLostClaim) => {
-                send(cx, shard, PositionMessage::Lost(*claim))
-            }
+            // Another relay has claimed the positions.
+            (Operation::Set, _, Some(0)) => send(cx, shard, PositionMessage::Lost(*claim)),
             (Operation::Set, _, Some(_)) => {
                 for (field, (_, ticket)) in changes {
                     if let (Field::Position(hook), Some(ticket)) = (*field, *ticket) {

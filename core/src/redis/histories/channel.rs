@@ -119,21 +119,25 @@ impl Followers {
     pub(in crate::redis) fn deliver(&mut self, now: Time, outbox: &mut Outbox) -> usize {
         let mut freed = 0;
         loop {
-            let end = self.pages.front().map(|(arrived, _, page)| (*arrived, page.contents.end));
+            let next_page = self.pages.front().map(|(arrived, _, page)| (*arrived, page.contents.end));
             let position = self.position.filter(|_| self.is_followed());
-            let is_early = |end: Cursor| position.is_some_and(|at| at.log == end.log && at.offset < end.offset);
-            let takes_notification =
-                end.map_or(self.reads == 0 || mutant!(HoldsNoNotifications), |(_, end)| is_early(end));
-            if let Some(notification) = self.notifications.pop_front_if(|_| takes_notification) {
+            let is_ahead = |end: Cursor| position.is_some_and(|at| at.log == end.log && at.offset < end.offset);
+
+            let takes_notification = match next_page {
+                Some((_, end)) => is_ahead(end),
+                // A notification must not overtake the page of a read in flight.
+                None => self.reads == 0,
+            };
+            if takes_notification && let Some(notification) = self.notifications.pop_front() {
                 freed += notification.bytes;
                 self.send_live(outbox, notification);
                 continue;
             }
-            let is_due = |(arrived, end): &(Time, Cursor)| !is_early(*end) || now.since(*arrived) >= NOTIFICATION_WAIT;
-            let Some((_, reader, page)) = end.filter(is_due).and_then(|_| self.pages.pop_front()) else {
-                return freed;
-            };
-            if position != Some(page.contents.end) {
+
+            let Some((arrived, end)) = next_page else { return freed };
+            let is_due = !is_ahead(end) || now.since(arrived) >= NOTIFICATION_WAIT;
+            let Some((_, reader, page)) = self.pages.pop_front_if(|_| is_due) else { return freed };
+            if position != Some(end) {
                 self.interrupt(outbox);
             }
             self.start_following(outbox, reader, page);

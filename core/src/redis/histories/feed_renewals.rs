@@ -42,7 +42,8 @@ impl Part for FeedRenewals {
     }
 
     fn tick(&mut self, cx: &mut Context) {
-        if cx.now < *self.due.get_or_insert(cx.now + INTERVAL) || mutant!(NeverRenewsFeed) {
+        let due = *self.due.get_or_insert(cx.now + INTERVAL);
+        if cx.now < due {
             return;
         }
         self.due = Some(cx.now + INTERVAL);

@@ -33,6 +33,11 @@ pub(in crate::redis) fn cost(bytes: usize, messages: usize) -> u64 {
     bytes as u64 + messages as u64 * MESSAGE_OVERHEAD
 }
 
+/// The bytes that an account may publish per period on this relay while memory is short.
+fn share(memory: EngineMemory, relays: usize) -> u64 {
+    memory.free() / (SHARES * relays.max(1) as u64)
+}
+
 impl MemoryShares {
     /// Counts a publish to a primary with this memory. Returns false instead if it would exceed the account's share.
     pub(in crate::redis) fn take(
@@ -43,19 +48,17 @@ impl MemoryShares {
         memory: EngineMemory,
         relays: usize,
     ) -> bool {
-        let is_short = memory.is_short();
-        if !is_short && mutant!(CountsOnlyWhenFull) {
-            return true;
-        }
         let used = self.used.get_mut(account);
         let total = used.as_deref().map_or(cost, |used| used.saturating_add(cost));
-        if is_short && total > memory.free() / (SHARES * relays.max(1) as u64) && !mutant!(IgnoresMemoryShare) {
+        if memory.is_short() && total > share(memory, relays) {
             return false;
         }
         if let Some(used) = used {
             *used = total;
             return true;
         }
+
+        // The account starts a period.
         if self.periods.len() >= ACCOUNTS_MAX
             && let Some((_, oldest)) = self.periods.pop_front()
         {

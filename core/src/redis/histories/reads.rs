@@ -71,7 +71,7 @@ pub(in crate::redis) fn renewal(cx: &mut Context, history: &History) -> Call {
 
 /// Queues a trim if a read has found rows beyond the retention.
 pub(in crate::redis) fn trim_after_read(cx: &mut Context, name: &ChannelName, reply: Option<&Reply>) {
-    if reply.is_some_and(needs_trim) && !mutant!(TrimsNothingAfterRead) {
+    if reply.is_some_and(needs_trim) {
         cx.cleanup.add(Task::Trim(name.clone()));
     }
 }
@@ -253,9 +253,12 @@ impl Reads {
         serial: Option<u64>,
         result: Result<SharedPage, Option<Redirect>>,
     ) {
-        let (shard, Read { history, ticket, .. }) = (read.shard, &read.request);
-        let (name, channel, ticket) = (history.name.clone(), history.channel, *ticket);
+        let shard = read.shard;
+        let name = read.request.history.name.clone();
+        let channel = read.request.history.channel;
+        let ticket = read.request.ticket;
         let reader = Reader { shard, channel, ticket, follow: FollowId(cx.next_serial()) };
+
         let mut following = None;
         match (result, serial) {
             (Ok(page), _) if !page.contents.follows => {
@@ -270,9 +273,7 @@ impl Reads {
             (Ok(page), None) => {
                 subscriptions.end(cx, &name);
                 cx.outbox.send(shard, HistoryMessage::Page { ticket, page, follow: Some(reader.follow) });
-                if !mutant!(FollowsImportingPrimary) {
-                    cx.outbox.send(shard, HistoryMessage::Behind { channel });
-                }
+                cx.outbox.send(shard, HistoryMessage::Behind { channel });
             }
             (Err(redirect), _) => self.retry(cx, (route, read), redirect),
         }

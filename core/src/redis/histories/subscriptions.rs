@@ -109,21 +109,24 @@ impl Subscriptions {
         if self.all.get(&name).is_some_and(|subscription| subscription.address != *address) {
             self.end(cx, &name);
         }
+
         let subscription = self.all.entry(name.clone()).or_insert_with(|| Subscription {
             history: history.clone(),
             address: address.clone(),
             key: cx.scripts.history_key(&name),
             serial: cx.subscribe_to_key(address, cx.scripts.history_key(&name)),
-            unconfirmed: (!mutant!(ReadsBeforeSubscribing)).then(Vec::new),
+            unconfirmed: Some(Vec::new()),
             is_refused: false,
             followers: Followers::default(),
             due: Time::MAX,
         });
         subscription.history = history;
+        // A read before the confirmation could miss the messages between its page and the first notification.
         if let Some(waiting) = &mut subscription.unconfirmed {
             waiting.push(read);
             return None;
         }
+
         subscription.followers.start_read();
         let serial = subscription.serial;
         if !subscription.is_refused {
@@ -247,7 +250,7 @@ impl Subscriptions {
         let reads = subscription.unconfirmed.take().unwrap_or_default();
         subscription.is_refused = !is_confirmed;
         // This ends the subscription if its reads expire.
-        self.set_timer(&name, now + if mutant!(ReadsBeforeSubscribing) { CHECK_INTERVAL } else { REQUEST_WAIT });
+        self.set_timer(&name, now + REQUEST_WAIT);
         self.released.extend(reads);
     }
 
@@ -286,9 +289,11 @@ impl Subscriptions {
             && let Some((_, name)) = self.timers.pop_first()
             && let Some(subscription) = self.all.get(&name)
         {
-            if subscription.is_refused || subscription.followers.is_idle() && subscription.unconfirmed.is_none() {
+            let is_unused = subscription.followers.is_idle() && subscription.unconfirmed.is_none();
+            if subscription.is_refused || is_unused {
                 self.end(cx, &name);
-            } else if !mutant!(NeverChecksEnd) {
+            } else {
+                // On a channel without further messages, only a check reveals a lost notification.
                 self.checks.entry(subscription.address.clone()).or_default().push_back(name.clone());
                 self.set_timer(&name, cx.now + CHECK_INTERVAL);
             }

@@ -88,5 +88,5 @@ pub(in crate::redis) fn decode_latest(
         let mut message = decode_notification(take_prefixed(&mut payload)?)?;
         values.push(NamedValue { name, before: message.before, batch: message.batches.pop()? });
     }
-    Some((values, if mutant!(DropsRestOfSnapshotStep) { Vec::new() } else { rest.to_vec() }))
+    Some((values, rest.to_vec()))
 }

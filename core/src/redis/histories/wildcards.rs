@@ -80,7 +80,7 @@ impl Namespace {
             // No script has sent it, so nothing is missing.
             return cx.reports.add_error(&format!("a notification on {}:* is malformed", self.name));
         };
-        self.interrupt(cx, |cx, shard| cx.outbox.is_full(shard) && !mutant!(FloodsSlowWatcher));
+        self.interrupt(cx, |cx, shard| cx.outbox.is_full(shard));
         for message in messages {
             for shard in self.shards.keys() {
                 send(cx, *shard, message.clone());

@@ -15,7 +15,7 @@ use crate::codec::frame;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::HistoryMessage;
 use crate::redis::connections::primary::Pipeline;
-use crate::redis::connections::slots::{Address, Redirect, slot_of};
+use crate::redis::connections::slots::{Address, slot_of};
 use crate::redis::feeds::marks;
 use crate::redis::scheduling::queue::{Queue, Queued, Route, refusal};
 use crate::redis::shard_request::Append;
@@ -108,14 +108,16 @@ impl Writes {
         address: &Address,
         pipeline: &mut Pipeline,
     ) -> Vec<SentAppends> {
+        // Without the definitions, this node does not know which feeds need marks.
+        if !cx.definitions.is_loaded() {
+            return Vec::new();
+        }
+
         let mut bytes = 0;
         let mut count = 0;
         let mut sent = Vec::new();
         let has_room = |bytes, count| bytes < PIPELINE_BYTES && count < PIPELINE_APPENDS;
-        // Until then, this node does not know which feeds need marks.
-        let may_write = cx.definitions.is_loaded() || mutant!(PublishesBeforeDefinitions);
-        while may_write
-            && has_room(bytes, count)
+        while has_room(bytes, count)
             && let Some((route, name)) = self.queue.pop(cx, address)
             && let Some(waiting) = self.waiting.get_mut(&name)
         {
@@ -126,6 +128,7 @@ impl Writes {
                 appends.push(append);
             }
             let Some(newest) = appends.last() else { continue };
+
             cx.late_feeds.on_append(cx.now, &name, cx.has_small_limits);
             let mut keys = marks::hashes_of_source(cx, &name);
             // Wildcards do not match feeds.
@@ -153,23 +156,18 @@ impl Writes {
         SentAppends { name, mut route, appends }: SentAppends,
         reply: Option<&Reply>,
     ) {
-        let redirect = match reply {
-            None if mutant!(RepeatsUnconfirmedWrite) => Some(Redirect::Again),
-            _ => reply.and_then(|reply| cx.topology.follow_redirect(cx.now, from, reply)),
-        };
+        // Only a redirect shows that the call has not run. Repeating it after a lost connection could duplicate its messages.
+        let redirect = reply.and_then(|reply| cx.topology.follow_redirect(cx.now, from, reply));
         let Some(waiting) = self.waiting.get_mut(&name) else { return debug_assert!(false, "{name} has no call") };
         let was_redirected = redirect.is_some();
         if let Some(delay) = redirect.and_then(|redirect| route.redirect(cx.now, redirect)) {
-            match mutant!(RedirectReordersWrites) {
-                true => waiting.extend(appends),
-                false => {
-                    for append in appends.into_iter().rev() {
-                        waiting.push_front(append);
-                    }
-                }
+            // The appends stay ahead of those that have arrived meanwhile.
+            for append in appends.into_iter().rev() {
+                waiting.push_front(append);
             }
             return self.queue.push_after(cx, delay, route, name);
         }
+
         let results = reply.and_then(|reply| decode_results(reply, appends.len())).unwrap_or_else(|| {
             if let Some(reply) = reply {
                 cx.reports.add_error(reply.complaint());
@@ -187,6 +185,7 @@ impl Writes {
         for (append, result) in appends.into_iter().zip(results) {
             respond(cx, append, result);
         }
+
         if waiting.is_empty() {
             self.waiting.remove(&name);
         } else {

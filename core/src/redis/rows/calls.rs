@@ -81,7 +81,7 @@ impl Changes {
 
     /// A full engine accepts a call that adds no row.
     fn script(&self, add: &'static Script, remove: &'static Script) -> &'static Script {
-        if self.additions() > 0 || mutant!(RemovesNoRowsWhenFull) { add } else { remove }
+        if self.additions() > 0 { add } else { remove }
     }
 
     fn add_to(&self, call: &mut Call) {

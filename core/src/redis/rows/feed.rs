@@ -79,8 +79,8 @@ impl Feed {
     /// Returns whether a sweep starts now.
     pub(super) fn start_sweep(&mut self, cx: &Context, has_node_ended: bool, is_sweeping: bool) -> bool {
         let is_owner = self.dropped_at.is_none() && cx.leases.owns(self.history.history.name.as_str(), cx.now);
-        let takes_over = !std::mem::replace(&mut self.is_owner, is_owner) && !mutant!(TakesOverWithoutSweep);
-        self.needs_sweep = is_owner && (self.needs_sweep || takes_over || has_node_ended);
+        let was_owner = std::mem::replace(&mut self.is_owner, is_owner);
+        self.needs_sweep = is_owner && (self.needs_sweep || !was_owner || has_node_ended);
         let starts = !is_sweeping && std::mem::take(&mut self.needs_sweep);
         if starts {
             self.sweep = (cx.now, cx.leases.clone());

@@ -39,13 +39,15 @@ impl Listing {
 
     /// Whether to read again. A feed always has a set, and a channel has none unless it has had members recently.
     pub(super) fn needs_repeat(&self, page: &Page) -> bool {
-        if let Some(age) = page.age {
-            // A repeated read has found the set missing, so this one is a replacement too.
-            let is_replacement = page.is_replacement || self.is_repeated && !self.set.is_occupancy();
-            return is_replacement && age < RESTORE_TIME && !mutant!(ListsHalfRestoredRows);
+        match page.age {
+            Some(age) => {
+                // A repeated read has found the set missing, so this one is a replacement too.
+                let is_replacement = page.is_replacement || (self.is_repeated && !self.set.is_occupancy());
+                is_replacement && age < RESTORE_TIME
+            }
+            // The engine may have lost the set. An empty list would then be wrong, so the nodes get time to restore it.
+            None => self.set.is_occupancy() || (page.may_return && !self.is_repeated),
         }
-        let may_return = self.set.is_occupancy() || page.may_return && !self.is_repeated;
-        may_return && !mutant!(ListsLostRowsAsEmpty)
     }
 
     pub(super) fn respond(&self, cx: &mut Context, page: Option<RowPage>) {
@@ -60,8 +62,8 @@ impl Listing {
         let mut rows = Vec::new();
         for row in &page.rows {
             match has_ended(&cx.leases, row, seen) {
-                Some(true) if !mutant!(ListsRowsOfEndedNodes) => {}
-                Some(_) => rows.push(row.clone()),
+                Some(true) => {}
+                Some(false) => rows.push(row.clone()),
                 None if self.has_expired(cx.now) => {
                     self.respond(cx, None);
                     return true;

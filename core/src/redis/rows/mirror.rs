@@ -83,9 +83,7 @@ impl Mirror {
         let removed = self.removed.take().unwrap_or_default();
         let is_changed =
             |id: Bytes| removed.contains(&id) || self.rows.get(&id).is_some_and(|entry| entry.round == self.round);
-        rows.retain(|row| {
-            (!is_changed(row.id()) && !removed.contains(row.bytes())) || mutant!(PageOverridesNotifications)
-        });
+        rows.retain(|row| !is_changed(row.id()) && !removed.contains(row.bytes()));
         rows
     }
 
@@ -181,22 +179,33 @@ impl Mirror {
         let link_bytes = self.charges()(shard);
         let follower = self.followers.get_mut(&shard).filter(|follower| follower.is_scheduled)?;
         follower.charged = link_bytes;
+
         let changed = std::iter::from_fn(|| follower.changed.pop_first()).take(limit);
         let latest = |(id, (removal, _))| self.rows.get::<Bytes>(&id).map_or(removal, |entry| entry.row.clone());
         let mut rows: Vec<_> = changed.map(latest).collect();
+
         if let Some(last) = follower.listed.take() {
             let mut rest = self.rows.range((Excluded(last), Unbounded));
             for (id, Entry { row, seen, .. }) in rest.by_ref().take(limit) {
-                if has_ended(leases, row, *seen) != Some(true) || mutant!(ListsRowsOfEndedNodes) {
+                if has_ended(leases, row, *seen) != Some(true) {
                     rows.push(row.clone());
                 }
                 follower.listed = Some(id.clone());
             }
-            follower.listed.take_if(|_| rest.next().is_none());
+            if rest.next().is_none() {
+                follower.listed = None;
+            }
         }
+
         follower.is_scheduled = false;
-        let (channel, sync_id, is_complete) = (follower.channel, follower.sync_id, follower.listed.is_none());
-        Some(RowsMessage::Changes { channel, sync_id, rows, is_complete, link_bytes })
+        let is_complete = follower.listed.is_none();
+        Some(RowsMessage::Changes {
+            channel: follower.channel,
+            sync_id: follower.sync_id,
+            rows,
+            is_complete,
+            link_bytes,
+        })
     }
 }
 

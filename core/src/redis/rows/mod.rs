@@ -282,15 +282,17 @@ impl Part for Rows {
         let new = &cx.leases;
         // The reply that reported an eviction may have been lost, so a lease that has run out counts as one.
         if old.own() != new.own() || old.evictions() != new.evictions() || !old.is_held(cx.now) {
+            // Other nodes may still be removing this node's rows. That spares the rows of a new generation.
             let generation = self.writer.map_or(0, |writer| writer.generation.wrapping_add(1));
-            let generation = if mutant!(RowsHaveOneGeneration) { 0 } else { generation };
             self.writer = new.own().map(|node| Writer { node, generation });
             self.needs_pass = true;
         }
+
         let ended = self.nodes.extract_if(.., |node, seen| new.has_ended(*node, *seen)).count();
         self.nodes.extend(new.nodes().iter().map(|node| (*node, new.read_at())));
         self.ended_nodes += ended as u64;
         self.needs_pass |= ended > 0;
+
         // The feeds sort last, and may have another owner now.
         for id in self.sets.keys().rev().take_while(|id| id.is_occupancy()).cloned().collect::<Vec<_>>() {
             self.visit(cx, &id);

@@ -171,7 +171,6 @@ impl OwnRows {
                 row.was_sent = true;
                 self.changed.ids.insert(id);
             }
-            None if mutant!(DropsUnconfirmedRemoval) => {}
             None => _ = self.removed.ids.insert(id),
         }
     }

@@ -226,16 +226,14 @@ impl Set {
         self.update_topic(io);
         if self.writer != io.writer {
             self.writer = io.writer;
-            if !mutant!(RewritesNoRowsAfterEviction) {
-                self.rewrite();
-            }
+            self.rewrite();
         }
         if self.write.is_none() && self.has_write(io.cx) {
             self.write = Some(Box::default());
             io.call(&self.id, Job::Write(self.id.clone()));
         }
         let is_subscribing = self.subscription() == Subscription::Pending && self.own.has_additions();
-        if self.write.is_none() && !is_subscribing || mutant!(ListsBeforeOwnRows) {
+        if self.write.is_none() && !is_subscribing {
             io.list(std::mem::take(&mut self.listings));
         }
         let mut next = None;
@@ -284,8 +282,7 @@ impl Set {
     pub(super) fn on_timer(&mut self, io: &mut Io) -> usize {
         let now = io.cx.now;
         let mut work = 0;
-        let has_node_ended = std::mem::replace(&mut self.ended_nodes, io.ended_nodes) != io.ended_nodes
-            && !mutant!(KeepsRowsOfEndedNodes);
+        let has_node_ended = std::mem::replace(&mut self.ended_nodes, io.ended_nodes) != io.ended_nodes;
         if self.feed.take_if(|feed| feed.dropped_at().is_some_and(|at| at <= now)).is_some() {
             self.own = OwnRows::default();
             self.suspects = Suspects::default();
@@ -309,7 +306,7 @@ impl Set {
     }
 
     fn removal_delay(&self) -> Duration {
-        if self.feed.is_some() && !mutant!(VacatesEndedNodeAtOnce) {
+        if self.feed.is_some() {
             return feed::LINGER;
         }
         let seed = self.writer.map_or(0, |writer| writer.node.0);
@@ -325,7 +322,7 @@ impl Set {
 
     /// A feed's set must not expire even while it is empty, because that would cause a `resync`.
     fn needs_renewals(&self) -> bool {
-        self.own.len() > 0 || self.feed.is_some() && !mutant!(LetsEmptyFeedRowsExpire)
+        self.own.len() > 0 || self.feed.is_some()
     }
 
     fn has_write(&self, cx: &Context) -> bool {
@@ -356,9 +353,10 @@ impl Set {
         own.extend(self.own.take_removals(writer, limit));
         let changes = Changes { own, ended: self.suspects.take_due(limit) };
         let is_requested = self.feed.as_mut().is_some_and(|feed| feed.take_call());
-        let announces = is_requested && !mutant!(AnnouncesNoWriter);
         let call = match &self.feed {
-            Some(feed) => calls::write_occupants(io.cx, (&self.id, feed.history()), writer.node, announces, &changes),
+            Some(feed) => {
+                calls::write_occupants(io.cx, (&self.id, feed.history()), writer.node, is_requested, &changes)
+            }
             None => calls::write_members(io.cx, &self.id, writer.node, &changes),
         };
         self.write = Some(Box::new(Write { changes, is_whole, is_requested, listings }));
@@ -388,9 +386,9 @@ impl Set {
                 if let (RowSet::Occupancy(_, feed), Some(shard), 1..) = (&self.id, self.shards.first(), records) {
                     io.cx.outbox.send(*shard, EngineMessage::Rows(RowsMessage::Recorded(*feed, records)));
                 }
-                self.renew_at = if mutant!(NeverRenewsRows) { Time::MAX } else { now + RENEWAL_INTERVAL };
+                self.renew_at = now + RENEWAL_INTERVAL;
                 if was_reset && !is_whole {
-                    self.rewrite_after_reset();
+                    self.rewrite();
                 }
                 // No notification follows if the engine had lost the row.
                 if let Some(mirror) = &mut self.mirror {
@@ -418,12 +416,6 @@ impl Set {
         }
     }
 
-    fn rewrite_after_reset(&mut self) {
-        if !mutant!(RewritesNoRowsAfterReset) {
-            self.rewrite();
-        }
-    }
-
     // Notifications.
 
     pub(super) fn on_topic(&mut self, io: &mut Io, event: TopicEvent<'_>) {
@@ -432,12 +424,8 @@ impl Set {
             TopicEvent::Confirmed => {
                 *subscription = Subscription::Confirmed;
                 self.paused_until = Time::ZERO;
-                if !mutant!(RewritesNoRowsAfterReconnect) {
-                    self.rewrite();
-                }
-                if !(self.is_loaded && mutant!(ReadsNoRowsAfterReconnect)) {
-                    self.start_round(io.cx);
-                }
+                self.rewrite();
+                self.start_round(io.cx);
             }
             TopicEvent::Refused => {
                 *subscription = Subscription::Refused;
@@ -469,11 +457,11 @@ impl Set {
         match notification {
             Notification::Writer(node) => io.note_node(node),
             Notification::Changes(rows) => self.apply(io.cx, &rows),
-            Notification::Missing => self.rewrite_after_reset(),
+            Notification::Missing => self.rewrite(),
             Notification::Reset(node) => {
                 // The node that has caused it learns that from the reply.
                 if self.writer.is_none_or(|writer| writer.node != node) {
-                    self.rewrite_after_reset();
+                    self.rewrite();
                 }
                 // The set is empty, and notifications bring every further row.
                 if let Some(mirror) = &mut self.mirror {
@@ -515,7 +503,7 @@ impl Set {
         let Some(page) = page else { return round.step = Step::Due(io.cx.now + RETRY_DELAY) };
         if let Some(feed) = &self.feed {
             feed.check(io.cx, &page.rows, &mut self.suspects);
-            match page.last().filter(|_| !mutant!(SweepsFirstPageOnly)) {
+            match page.last() {
                 Some(last) => {
                     round.after = last.end();
                     round.step = Step::Due(io.cx.now);
@@ -524,8 +512,7 @@ impl Set {
             }
             return;
         }
-        let topic = self.topic.as_ref().filter(|_| !mutant!(AppliesPageBeforeFence));
-        if topic.is_some_and(|(key, _)| io.port.fence(io.cx, key, serial)) {
+        if self.topic.as_ref().is_some_and(|(key, _)| io.port.fence(io.cx, key, serial)) {
             round.step = Step::Fenced(page);
         } else {
             self.apply_page(io.cx, page);
@@ -547,12 +534,11 @@ impl Set {
 
     /// Missing rows stay until the set is one lease old, because their nodes may still write them again.
     fn end_round(&mut self, cx: &Context, age: Option<Duration>) {
-        let grace = if mutant!(RemovesMissingRowsAtOnce) { Duration::ZERO } else { LEASE };
         let at = match age {
-            Some(age) => cx.now + grace.saturating_sub(age),
-            None => self.remove_missing_at.unwrap_or(cx.now + grace),
+            Some(age) => cx.now + LEASE.saturating_sub(age),
+            None => self.remove_missing_at.unwrap_or(cx.now + LEASE),
         };
-        let has_missing = self.mirror.as_ref().is_some_and(Mirror::has_missing) && !mutant!(KeepsMissingRows);
+        let has_missing = self.mirror.as_ref().is_some_and(Mirror::has_missing);
         self.round = None;
         self.is_loaded = true;
         self.remove_missing_at = has_missing.then_some(at);

@@ -14,8 +14,7 @@ use crate::model::row_set::StoredRow;
 
 /// Whether the node of a row that arrived at `seen` has ended. `None` until the next renewal can tell.
 pub(super) fn has_ended(leases: &Leases, row: &StoredRow, seen: Time) -> Option<bool> {
-    let node = row.client().life;
-    if leases.has_ended(node, if mutant!(EndsNodeByOlderLeases) { Time::ZERO } else { seen }) {
+    if leases.has_ended(row.client().life, seen) {
         return Some(true);
     }
     (leases.read_at() > seen || is_listed(leases, row)).then_some(false)

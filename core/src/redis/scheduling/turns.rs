@@ -40,7 +40,7 @@ impl<T: Boxable> Turns<T> {
     }
 
     pub(in crate::redis) fn push(&mut self, account: Option<Account>, item: T) {
-        let Some(account) = account.filter(|_| !mutant!(IgnoresTurns)) else { return self.unlimited.push_back(item) };
+        let Some(account) = account else { return self.unlimited.push_back(item) };
         let items = self.accounts.entry(account.clone()).or_default();
         if items.is_empty() {
             self.order.push_back(account);

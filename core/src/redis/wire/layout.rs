@@ -42,6 +42,6 @@ impl Layout {
 
     /// The hash tag that precedes a channel's name in its key, if there is one.
     pub(in crate::redis) fn leading_tag(&self, name: &ChannelName) -> Option<&str> {
-        self.namespace_tag(name).filter(|_| self.is_cluster && !mutant!(SpreadsWildcardNamespace))
+        if self.is_cluster { self.namespace_tag(name) } else { None }
     }
 }

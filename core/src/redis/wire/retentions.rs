@@ -63,19 +63,26 @@ impl Limits {
 
     /// Returns whether one of the highest limits is lower than before.
     fn set_others(&mut self, others: impl Iterator<Item = Retention>, engine_millis: u64) -> bool {
-        let (own, highest) = (self.own, others.fold(self.own, higher));
-        let is_confirmed = highest == own || mutant!(RemembersOwnLowering);
-        if is_confirmed
-            && has_lower_limit(own, std::mem::replace(&mut self.confirmed, own))
-            && !mutant!(ForgetsLoweredLimits)
-        {
+        let highest = others.fold(self.own, higher);
+        // While another relay has higher limits, the own ones remove nothing, so they must not apply after they are raised again.
+        if highest == self.own {
+            self.confirm_own(engine_millis);
+        }
+        let previous = std::mem::replace(&mut self.highest, highest);
+        has_lower_limit(highest, previous)
+    }
+
+    /// No other relay exceeds the own limits. If they are lower than the last confirmed ones, they are remembered with this time.
+    fn confirm_own(&mut self, engine_millis: u64) {
+        let own = self.own;
+        let previous = std::mem::replace(&mut self.confirmed, own);
+        if has_lower_limit(own, previous) {
             self.lowered.retain(|(_, earlier)| has_lower_limit(*earlier, own));
             if self.lowered.len() == LOWERED_MAX {
                 self.lowered.pop_front();
             }
             self.lowered.push_back((engine_millis, own));
         }
-        has_lower_limit(highest, std::mem::replace(&mut self.highest, highest))
     }
 }
 

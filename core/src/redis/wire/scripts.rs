@@ -291,7 +291,7 @@ impl Scripts {
     /// The following calls go to the primary with this memory and process id. `is_fresh`: a probe has just reported them.
     pub(in crate::redis) fn prepare_for(&mut self, memory: Option<EngineMemory>, is_fresh: bool, process: &str) {
         self.has_ample_memory = is_fresh && memory.is_none_or(EngineMemory::is_ample);
-        self.has_room_for_backlog = !(memory.is_some_and(EngineMemory::is_nearly_full) || mutant!(TrimsMarkedRows));
+        self.has_room_for_backlog = !memory.is_some_and(EngineMemory::is_nearly_full);
         process.clone_into(&mut self.process);
     }
 

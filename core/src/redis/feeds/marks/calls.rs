@@ -130,17 +130,15 @@ pub(super) fn advance(cx: &mut Context, feed: FeedKey, tag: &str, positions: &[P
     let mut other_feeds: BTreeSet<_> = names.iter().flat_map(|name| cx.definitions.feeds_of(name)).collect();
     other_feeds.remove(&feed);
     let other_hashes: Vec<Arc<str>> = other_feeds.into_iter().map(|other| hashes::key(cx, other, tag).into()).collect();
+
     let keys = positions.iter().map(|position| &position.source).chain(&other_hashes);
     let mut call = start(&COPIED, &hashes::key(cx, feed, tag), keys);
     for (Position { read_log, end, .. }, name) in positions.iter().zip(&names) {
         call.add([read_log.map_or("-1".to_owned(), |log| log.to_string())]);
         call.add([end.log, end.offset]);
-        let limits = match mutant!(TrimsCopiedRowsByOwnLimits) {
-            true => cx.scripts.retentions().of(name),
-            false => cx.trim_limits_or_defer(name).filter(|_| !mutant!(KeepsCopiedRows)),
-        };
+        let limits = cx.trim_limits_or_defer(name).unwrap_or(UNLIMITED);
         // A feed that makes progress keeps the rest of its backlog, however full the engine is.
-        cx.scripts.add_trim_limits(&mut call, name, limits.unwrap_or(UNLIMITED), true);
+        cx.scripts.add_trim_limits(&mut call, name, limits, true);
     }
     call
 }

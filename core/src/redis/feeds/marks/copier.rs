@@ -132,7 +132,8 @@ impl Copier {
     pub(super) fn on_notification(&mut self, cx: &mut Context, tag: Tag, source: Option<&str>) {
         if self.known_sources < limits(cx).known_sources {
             self.announce(cx, tag, source);
-        } else if !mutant!(DropsMarksAtLimit) {
+        } else {
+            // The mark stays in the engine, where a scan finds it once there is room.
             self.scan(tag);
         }
     }
@@ -214,7 +215,7 @@ impl Copier {
             }),
             Task::Advance(positions) => calls::decode_advance(reply, positions).map(|lags| {
                 for (position, lag) in positions.iter().zip(lags) {
-                    self.set_lag(tag, &position.source, if mutant!(ForgetsRestOfSource) { 0 } else { lag });
+                    self.set_lag(tag, &position.source, lag);
                 }
                 self.end_cycle(tag);
             }),
@@ -241,7 +242,7 @@ impl Copier {
         for [source, _] in fields {
             self.announce(cx, tag, source.text());
         }
-        if cursor == "0" || mutant!(ScansFirstMarksOnly) {
+        if cursor == "0" {
             self.scanning.remove(tag);
         } else {
             self.scan_steps.push_back((tag, cursor.to_owned()));
@@ -265,13 +266,12 @@ impl Copier {
             self.end_cycle(tag);
             return Some(());
         }
+
+        // The marks advance only in `on_copied`, so that a failure before the feed has the records loses nothing.
         let serial = cx.next_serial();
         self.window_used += page.bytes;
         self.pages.insert(serial, page);
         cx.outbox.send(self.shard, EngineMessage::Backlog(self.feed, BacklogMessage::Page(serial, messages)));
-        if mutant!(AdvancesMarksBeforeStored) {
-            self.on_copied(serial);
-        }
         Some(())
     }
 

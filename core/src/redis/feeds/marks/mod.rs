@@ -106,7 +106,8 @@ impl Part for FeedCopiers {
     fn on_topic(&mut self, cx: &mut Context, key: &str, event: TopicEvent<'_>) {
         let Some((feed, tag)) = hashes::parse(cx, key) else { return };
         self.with_copier(cx, feed, |copier, cx| match event {
-            TopicEvent::Confirmed if !mutant!(ScansNoMarks) => copier.scan(tag),
+            // Only a scan finds the marks that were set before the subscription.
+            TopicEvent::Confirmed => copier.scan(tag),
             TopicEvent::Message(source) => copier.on_notification(cx, tag, str::from_utf8(source).ok()),
             _ => {}
         });

@@ -67,7 +67,7 @@ impl Sources {
     pub(super) fn set_lag(&mut self, source: &Source, lag: u64) {
         let Some(mark) = self.marks.get_mut(source) else { return };
         mark.lag = lag.max(1);
-        if lag == 0 && (!mark.is_announced || mutant!(ForgetsAnnouncedMark)) {
+        if lag == 0 && !mark.is_announced {
             self.marks.remove(source);
         }
     }
