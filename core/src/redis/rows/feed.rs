@@ -5,12 +5,16 @@
 
 use std::time::Duration;
 
+use super::calls::Page;
+use super::io::Io;
+use super::round::Round;
 use super::suspects::Suspects;
-use crate::base::time::Time;
+use crate::base::time::{Time, earlier};
 use crate::model::leases::Leases;
-use crate::model::row_set::StoredRow;
+use crate::model::row_set::RowSet;
 use crate::redis::shard_request::FeedHistory;
 use crate::redis::state::context::Context;
+use crate::redis::wire::scripts::Call;
 
 /// How long the rows of an ended node stay, so that its subscribers can reconnect without a record.
 pub(super) const LINGER: Duration = Duration::from_secs(3);
@@ -21,28 +25,28 @@ const PAUSE: Duration = Duration::from_millis(250);
 const CLOSED_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
+struct Sweep {
+    round: Round,
+    started: Time,
+    /// The leases at its start. A node that ends later gets the next sweep.
+    leases: Leases,
+}
+
+#[derive(Debug)]
 pub(super) struct Feed {
     history: FeedHistory,
     /// Whether to call the script even without changes. That creates a missing set with its `resync`, and announces this node.
     needs_call: bool,
     is_owner: bool,
     needs_sweep: bool,
-    /// The start of the last sweep, and the leases at that time. A node that ends later gets the next sweep.
-    sweep: (Time, Leases),
+    sweep: Option<Sweep>,
     /// When it is forgotten, once all shards have closed it.
     dropped_at: Option<Time>,
 }
 
 impl Feed {
     pub(super) fn new(history: FeedHistory) -> Self {
-        Feed {
-            history,
-            needs_call: true,
-            is_owner: false,
-            needs_sweep: false,
-            sweep: Default::default(),
-            dropped_at: None,
-        }
+        Feed { history, needs_call: true, is_owner: false, needs_sweep: false, sweep: None, dropped_at: None }
     }
 
     pub(super) fn history(&self) -> &FeedHistory {
@@ -57,10 +61,12 @@ impl Feed {
     pub(super) fn close(&mut self, now: Time) {
         self.dropped_at.get_or_insert(now + CLOSED_WAIT);
         self.is_owner = false;
+        self.sweep = None;
     }
 
-    pub(super) fn dropped_at(&self) -> Option<Time> {
-        self.dropped_at
+    /// Whether it has been closed for so long that its removals are given up.
+    pub(super) fn has_expired(&self, now: Time) -> bool {
+        self.dropped_at.is_some_and(|at| at <= now)
     }
 
     pub(super) fn needs_call(&self) -> bool {
@@ -76,29 +82,46 @@ impl Feed {
         std::mem::take(&mut self.needs_call)
     }
 
-    /// Returns whether a sweep starts now.
-    pub(super) fn start_sweep(&mut self, cx: &Context, has_node_ended: bool, is_sweeping: bool) -> bool {
+    // Sweeps.
+
+    /// Starts a sweep if this node has just become the owner, or is the owner and a node has ended. A running sweep finishes first.
+    pub(super) fn sweep_if_needed(&mut self, cx: &mut Context, has_node_ended: bool) {
         let is_owner = self.dropped_at.is_none() && cx.leases.owns(self.history.history.name.as_str(), cx.now);
         let was_owner = std::mem::replace(&mut self.is_owner, is_owner);
         self.needs_sweep = is_owner && (self.needs_sweep || !was_owner || has_node_ended);
-        let starts = !is_sweeping && std::mem::take(&mut self.needs_sweep);
-        if starts {
-            self.sweep = (cx.now, cx.leases.clone());
-        }
-        starts
-    }
-
-    /// Notes the suspects in a page of the sweep.
-    pub(super) fn check(&self, cx: &Context, rows: &[StoredRow], suspects: &mut Suspects) {
-        let (start, leases) = &self.sweep;
-        for row in rows {
-            suspects.check(*start, leases, row, cx.now);
+        if self.needs_sweep && self.sweep.is_none() {
+            self.needs_sweep = false;
+            self.sweep = Some(Sweep { round: Round::new(cx), started: cx.now, leases: cx.leases.clone() });
         }
     }
-}
 
-/// When a sweep that wants to read at `at` may do so.
-pub(super) fn next_page_at(cx: &Context, at: Time, suspects: &Suspects) -> Time {
-    let suspects_max = if cx.has_small_limits { 5 } else { SUSPECTS_MAX };
-    if suspects.len() >= suspects_max { at.max(cx.now + PAUSE) } else { at }
+    /// The current sweep, if its round has this serial.
+    fn sweep(&mut self, serial: u64) -> Option<&mut Sweep> {
+        self.sweep.as_mut().filter(|sweep| sweep.round.serial() == serial)
+    }
+
+    /// Queues the sweep's next page if it is due. Returns the next deadline.
+    pub(super) fn advance(&mut self, io: &mut Io, set: &RowSet, suspects: &Suspects) -> Option<Time> {
+        let Some(sweep) = &mut self.sweep else { return self.dropped_at };
+        let suspects_max = if io.cx.has_small_limits { 5 } else { SUSPECTS_MAX };
+        let earliest = if suspects.len() >= suspects_max { io.cx.now + PAUSE } else { Time::ZERO };
+        earlier(sweep.round.advance(io, set, earliest), self.dropped_at)
+    }
+
+    pub(super) fn build_page(&mut self, cx: &Context, set: &RowSet, serial: u64) -> Option<Call> {
+        Some(self.sweep(serial)?.round.call(cx, set))
+    }
+
+    /// Notes the suspects in a page of the sweep. `page` is `None` if the call has failed.
+    pub(super) fn on_page(&mut self, cx: &Context, serial: u64, page: Option<Page>, suspects: &mut Suspects) {
+        let Some(sweep) = self.sweep(serial) else { return };
+        let Some(page) = page else { return sweep.round.retry(cx.now) };
+        for row in &page.rows {
+            suspects.check(sweep.started, &sweep.leases, row, cx.now);
+        }
+        match page.last() {
+            Some(last) => sweep.round.continue_after(cx.now, last),
+            None => self.sweep = None,
+        }
+    }
 }

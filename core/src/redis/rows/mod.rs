@@ -6,21 +6,35 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `set` | one set: its subscription, and the order of its writes and reads |
-//! | `own` | this node's rows, and which of them wait to be written |
-//! | `mirror` | a copy of all rows, for the shards that follow the set |
+//! | `set` | one set, which passes each input to its parts below |
+//! | `writes` | when the set is written, and what each write contains |
+//! | `mirror_sync` | keeps the mirror equal to the set in the engine |
 //! | `feed` | the set of a feed's occupancy, which its owner sweeps |
-//! | `suspects` | rows whose nodes have no lease |
+//! | `listing_queue` | the listings that wait for a write or for the leases |
+//! | `subscription` | the subscription to the set's notifications |
+//! | `round` | the reading of all rows, page by page |
+//! | `io` | the jobs that a set queues, and its access to the link |
+//! | `mirror` | a copy of all rows, for the shards that follow the set |
 //! | `listing` | a request for one page |
+//! | `own` | this node's rows, and which of them wait to be written |
+//! | `suspects` | rows whose nodes have no lease |
 //! | `calls` | the scripts and their replies |
+//!
+//! A module imports only those below it in the table.
 
 mod calls;
 mod feed;
+mod io;
 mod listing;
+mod listing_queue;
 mod mirror;
+mod mirror_sync;
 mod own;
+mod round;
 mod set;
+mod subscription;
 mod suspects;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -37,6 +51,7 @@ use crate::base::time::Time;
 use crate::model::leases::Leases;
 use crate::model::row_set::RowSet;
 use crate::peer_message::engine::EngineMessage;
+use io::{Io, Job, report_malformed};
 use listing::{Listing, REPEAT_DELAY};
 use own::Writer;
 use set::Set;
@@ -45,65 +60,6 @@ use set::Set;
 const TICK_ROWS: usize = 1 << 16;
 /// What a visit of a set counts towards that in addition to its rows.
 const SET_ROWS: usize = 2;
-/// The most nodes that announcements add to those of the leases.
-const NODES_MAX: usize = 4_096;
-
-#[derive(Debug)]
-pub(super) enum Job {
-    Write(RowSet),
-    /// The next page of the round with this serial.
-    Page(RowSet, u64),
-    /// Each belongs to an HTTP request, and expires like one.
-    List(Listing),
-}
-
-/// What a set uses of the link.
-struct Io<'a> {
-    cx: &'a mut Context,
-    port: &'a mut Port<Job>,
-    topics: &'a mut BoxedMap<String, RowSet>,
-    nodes: &'a mut BoxedMap<NodeSession, Time>,
-    writer: Option<Writer>,
-    ended_nodes: u64,
-}
-
-impl Io<'_> {
-    fn call(&mut self, set: &RowSet, job: Job) {
-        self.port.call(self.cx, calls::tag(self.cx, set), job);
-    }
-
-    fn list(&mut self, listings: Vec<Listing>) {
-        for listing in listings {
-            let tag = calls::tag(self.cx, &listing.set).to_owned();
-            self.port.call_for(self.cx, listing.account.clone(), &tag, Job::List(listing));
-        }
-    }
-
-    fn listen(&mut self, key: &str, set: &RowSet) {
-        self.port.listen(self.cx, key);
-        self.topics.insert(key.to_owned(), set.clone());
-    }
-
-    fn unlisten(&mut self, key: &str) {
-        self.port.unlisten(self.cx, key);
-        self.topics.remove(key);
-    }
-
-    /// A node can start, write rows and stop between two readings of the leases.
-    fn note_node(&mut self, node: NodeSession) {
-        if self.nodes.len() < NODES_MAX {
-            self.nodes.insert(node, self.cx.now);
-        }
-    }
-
-    fn report_malformed(&mut self, set: &RowSet) {
-        report_malformed(self.cx, set);
-    }
-}
-
-fn report_malformed(cx: &mut Context, set: &RowSet) {
-    cx.reports.add_error(&format!("the rows of {} are malformed", set.name()));
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Rows {
@@ -282,7 +238,7 @@ impl Part for Rows {
         let new = &cx.leases;
         // The reply that reported an eviction may have been lost, so a lease that has run out counts as one.
         if old.own() != new.own() || old.evictions() != new.evictions() || !old.is_held(cx.now) {
-            // Other nodes may still be removing this node's rows. That spares the rows of a new generation.
+            // Other nodes may still be removing this node's rows. They remove exact values, so a new generation's rows stay.
             let generation = self.writer.map_or(0, |writer| writer.generation.wrapping_add(1));
             self.writer = new.own().map(|node| Writer { node, generation });
             self.needs_pass = true;
