@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`server`] | Startup, the shard threads and signals |
 //! | [`shard`] | A shard's connections, the driver that an event loop calls, and the queues between shards |
-//! | [`services`] | Background threads for blocking work: dialing, DNS, disk, durable storage, webhooks and the bridge |
+//! | [`services`] | Background threads for blocking work: dialing, DNS, disk, durable storage, HTTP requests and the bridge |
 //! | [`net`] | Listening sockets, socket system calls, TLS and HTTP/2 |
 //! | [`process`] | Exit codes, resource limits, the log and the clocks |
 //!

@@ -24,7 +24,7 @@ use crate::process::output::Output;
 use crate::server::start::{Greeting, Node};
 use crate::server::threads::ShardSetup;
 use crate::services::completion::{Completion, Notifier};
-use crate::services::webhooks::WebhookSender;
+use crate::services::http_client::WebhookSender;
 use crate::shard::backlogs::Backlogs;
 use crate::shard::conn::Conn;
 use crate::shard::driver::Driver;

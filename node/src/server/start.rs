@@ -27,10 +27,10 @@ use crate::server::check::{Checked, check, check_data_directory, system_warning}
 use crate::server::test_server::TestServer;
 use crate::services::disk::Directory;
 use crate::services::engine;
+use crate::services::http_client::WebhookSender;
 use crate::services::reload::read_file;
 use crate::services::storage::{capacity_warning, check_migration};
 use crate::services::usage::Meter;
-use crate::services::webhooks::WebhookSender;
 
 /// Runs the command line. `program` is the binary's name. To start a server, it calls `serve` with the configuration,
 /// its warnings and the log. `serve` returns when the server has stopped.

@@ -18,8 +18,8 @@ use crate::process::failure::Failure;
 use crate::process::output;
 use crate::server::observer;
 use crate::server::test_directory::{Secrets, TestDirectory};
+use crate::services::http_client::download;
 use crate::services::reload::read_file;
-use crate::services::webhooks::download;
 use crate::shard::envelope::Envelope;
 use crate::shard::mesh::Mesh;
 

@@ -1,4 +1,4 @@
-//! Background threads for blocking work: dialing, DNS, disk, durable storage, webhooks, the bridge and process metrics.
+//! Background threads for blocking work: dialing, DNS, disk, durable storage, HTTP requests, the bridge and process metrics.
 //!
 //! A shard never waits for a result. It arrives later in the shard's inbox, usually as a
 //! [`Completion`](completion::Completion).
@@ -8,10 +8,12 @@ pub mod completion;
 pub mod dialer;
 pub mod disk;
 pub(crate) mod engine;
+pub(crate) mod http_client;
 pub(crate) mod reload;
 pub(crate) mod restore;
 pub mod storage;
 pub(crate) mod thread;
+mod tls;
 pub mod usage;
 pub mod webhooks;
 

@@ -13,7 +13,7 @@ use wrs_core::config::{BridgeSettings, Config, KeySource, Options};
 use wrs_core::unstable::settings::{self, config_file, namespace_warnings};
 
 use crate::process::log::Log;
-use crate::services::webhooks::download;
+use crate::services::http_client::download;
 
 /// How long the download of a key set may take.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -23,7 +23,7 @@ use wrs_core::bridge::Headers;
 use wrs_core::config::BridgeServer;
 
 use super::driver::{Driver, PING_INTERVAL, connecting, until};
-use crate::services::webhooks::tls;
+use crate::services::tls;
 
 /// The library reads at most 128 times before the driver runs, so this limits what it holds.
 const READ_BYTES: u16 = 16 << 10;

@@ -20,7 +20,7 @@ use wrs_core::config::BridgeServer;
 
 use super::driver::{Driver, PING_INTERVAL, connecting, until};
 use super::traffic::Traffic;
-use crate::services::webhooks::tls;
+use crate::services::tls;
 
 /// A server that neither sends nor takes data for this many seconds is considered dead. It is pinged several times meanwhile.
 const SILENT_SECONDS_MAX: u32 = 19;

@@ -1,4 +1,4 @@
-//! TLS for webhook requests, the bridge and the engine: the client's configuration, and readable error messages.
+//! TLS for the HTTP client, the bridge and the engine: the client's configuration, and readable error messages.
 
 use std::io;
 use std::sync::Arc;

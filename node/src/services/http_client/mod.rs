@@ -5,7 +5,6 @@
 //! sent, the connection goes to one of those addresses, and every request has a timeout.
 
 mod response;
-pub(crate) mod tls;
 mod tunnel;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -33,10 +32,10 @@ use wrs_core::input::Input;
 use wrs_core::unstable::webhook::{CALL_PROGRESS_BYTES, Callable, RESPONSE_BYTES_MAX, Url};
 
 use self::response::Response;
-use self::tls::connector;
 use crate::net::descriptors::{Purpose, outgoing_socket};
 use crate::net::tcp::limit_unsent;
 use crate::services::completion::Notifier;
+use crate::services::tls;
 
 /// How many addresses of a host are tried, and the timeout for each.
 const ADDRESSES_MAX: usize = 4;
@@ -183,7 +182,7 @@ impl Client {
             callable,
             proxy: OnceCell::new(),
             body_max,
-            tls: connector(roots),
+            tls: tls::connector(roots),
             dns_cache: RefCell::default(),
             lookups: Semaphore::new(LOOKUPS_MAX),
             idle: RefCell::default(),

@@ -1,4 +1,4 @@
-//! Decodes the response to a webhook request with `ureq-proto`. This module does no I/O.
+//! Decodes an HTTP response with `ureq-proto`. This module does no I/O.
 
 use ureq_proto::client::state::{RecvBody, RecvResponse};
 use ureq_proto::client::{Call, MAX_RESPONSE_HEADERS, RecvBodyResult, RecvResponseResult, SendRequestResult};
