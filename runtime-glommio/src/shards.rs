@@ -9,25 +9,22 @@ use std::time::Duration;
 
 use glommio::{GlommioError, LocalExecutor, LocalExecutorBuilder, Placement};
 use wrs_core::boot::Boot;
-use wrs_core::client_memory::ClientMemory;
-use wrs_core::config::Config;
-use wrs_core::config::Options;
+use wrs_core::config::{Config, Options};
 use wrs_core::host::Machine;
 use wrs_core::id::ShardId;
-use wrs_core::shard::Shard;
 use wrs_node::process::failure::Failure;
 use wrs_node::process::log::Log;
-use wrs_node::server::signals::SignalHandler;
 use wrs_node::server::start::Node;
 use wrs_node::server::threads::{self, ShardSetup};
+use wrs_node::server::{prepare_node, start_services};
 use wrs_node::shard::envelope::Envelope;
 use wrs_node::shard::mesh::{self, Mesh};
+use wrs_node::shard::waker::EventFdWaker;
 
 use crate::event_loop::EventLoop;
 use crate::probe;
 use crate::ring::Ring;
 use crate::signals;
-use wrs_node::shard::waker::EventFdWaker;
 
 /// The memory that glommio's rings reserve for file I/O. It is the minimum, because no files are used.
 const RING_MEMORY: usize = 64 << 10;
@@ -42,23 +39,12 @@ const PREEMPT_INTERVAL: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Runs a node until it has drained.
 pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
     probe::check().map_err(Failure::bad_configuration)?;
-    let memory = ClientMemory::new(options.client_memory(&config));
-    let node =
-        Node::prepare(config, warnings, log)?.with_authorize(options)?.with_proxy(options).with_listeners(options)?;
-    let options = options.clone();
+    let (node, make_shard) = prepare_node(config, options, warnings, log)?;
     let signals = signals::register().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot wake shards"))?;
-    let reloading = shards.mesh.start_reloading(node.boot.config.clone(), &options, node.log.clone());
-    reloading.map_err(Failure::cannot("cannot start the thread that loads JWT keys"))?;
-    let bridging = shards.mesh.start_bridge(&node.boot.config, &options, node.log.clone());
-    bridging.map_err(Failure::cannot("cannot start the bridge's thread"))?;
-    let sharing = shards.mesh.start_engine(&options, node.log.clone());
-    sharing.map_err(Failure::cannot("cannot start the thread for WRS_ENGINE"))?;
-    let handler = SignalHandler::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
-    let greeting = node.greeting_with_options("glommio", &options);
-    let running = shards.start(node, move |here, boot| {
-        Shard::new(here, boot).with_usage().with_client_memory(memory.clone()).with_options(&options)
-    })?;
+    let handler = start_services(&node, &shards.mesh, options)?;
+    let greeting = node.greeting_with_options("glommio", options);
+    let running = shards.start(node, make_shard)?;
     signals::spawn_handler(signals, handler).map_err(Failure::cannot("cannot install signal handlers"))?;
     greeting.write();
     running.join()

@@ -8,17 +8,15 @@ use std::sync::mpsc::Receiver;
 use async_signal::Signals;
 use smol::LocalExecutor;
 use wrs_core::boot::Boot;
-use wrs_core::client_memory::ClientMemory;
-use wrs_core::config::Config;
-use wrs_core::config::Options;
+use wrs_core::config::{Config, Options};
 use wrs_core::host::Machine;
 use wrs_core::id::ShardId;
-use wrs_core::shard::Shard;
 use wrs_node::process::failure::Failure;
 use wrs_node::process::log::Log;
 use wrs_node::server::signals::SignalHandler;
 use wrs_node::server::start::Node;
 use wrs_node::server::threads::{self, ShardSetup};
+use wrs_node::server::{prepare_node, start_services};
 use wrs_node::shard::envelope::Envelope;
 use wrs_node::shard::mesh::{Mesh, ShardWaker};
 
@@ -29,23 +27,12 @@ use crate::tasks::Tasks;
 
 /// Runs a node until it has drained.
 pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
-    let memory = ClientMemory::new(options.client_memory(&config));
-    let node =
-        Node::prepare(config, warnings, log)?.with_authorize(options)?.with_proxy(options).with_listeners(options)?;
-    let options = options.clone();
+    let (node, make_shard) = prepare_node(config, options, warnings, log)?;
     let signals = signals::register().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot poll sockets"))?;
-    let reloading = shards.mesh.start_reloading(node.boot.config.clone(), &options, node.log.clone());
-    reloading.map_err(Failure::cannot("cannot start the thread that loads JWT keys"))?;
-    let bridging = shards.mesh.start_bridge(&node.boot.config, &options, node.log.clone());
-    bridging.map_err(Failure::cannot("cannot start the bridge's thread"))?;
-    let sharing = shards.mesh.start_engine(&options, node.log.clone());
-    sharing.map_err(Failure::cannot("cannot start the thread for WRS_ENGINE"))?;
-    let handler = SignalHandler::new(node.boot.config.clone(), shards.mesh.clone(), node.log.clone());
-    node.greeting_with_options("smol", &options).write();
-    shards.run(node, Some((signals, handler)), move |here, boot| {
-        Shard::new(here, boot).with_usage().with_client_memory(memory.clone()).with_options(&options)
-    })
+    let handler = start_services(&node, &shards.mesh, options)?;
+    node.greeting_with_options("smol", options).write();
+    shards.run(node, Some((signals, handler)), make_shard)
 }
 
 /// The pollers and inboxes of shards that have not started yet.

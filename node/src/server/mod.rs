@@ -2,11 +2,15 @@
 
 mod check;
 mod observer;
+mod serve;
 pub mod signals;
 pub mod start;
 mod test_directory;
 mod test_server;
 pub mod threads;
 
+// These are hidden, because only this project's two servers need them.
 #[doc(hidden)]
 pub use check::set_system_check;
+#[doc(hidden)]
+pub use serve::{prepare_node, start_services};
