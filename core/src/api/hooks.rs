@@ -17,7 +17,7 @@ use crate::base::text::{self, shorten};
 use crate::codec::http::Fields;
 use crate::codec::members;
 use crate::model::settings::millis;
-use crate::webhook::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, Url};
+use crate::webhook::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, Url, UrlError};
 
 /// The fields of `POST` and `PUT`.
 pub(super) const FIELDS: [&str; 11] =
@@ -65,13 +65,7 @@ impl WantedHook {
         let wrong = |name: &str, text: &str, right: &str| {
             Problem::bad_request(format!("The field \"{name}\" is {:?}; it must be {right}.", shorten(text)))
         };
-        let url = url.map(|text| {
-            let why = |why: &str| match why.contains("password") {
-                true => Problem::bad_request(format!("The field \"url\" {why}. Use the field \"basicAuth\".")),
-                false => Problem::bad_request(format!("The field \"url\" is {:?}: it {why}.", shorten(&text))),
-            };
-            Url::parse(text::value(&text)).map_err(why)
-        });
+        let url = url.map(|text| read_url(&text));
         let since = since.map(|text| Since::parse_at(&text, now).map_err(|allowed| wrong("since", &text, allowed)));
         let rotates =
             rotate.map(|text| text::switch(text::value(&text)).ok_or_else(|| wrong("rotate", &text, "true or false")));
@@ -83,6 +77,17 @@ impl WantedHook {
         };
         Ok((wanted, WantedOptions::read(options)?))
     }
+}
+
+fn read_url(text: &str) -> Result<Url, Problem> {
+    Url::read(text::value(text)).map_err(|error| {
+        let why = error.reason();
+        Problem::bad_request(match error {
+            // This URL is not quoted, because it may contain a password.
+            UrlError::HasCredentials => format!("The field \"url\" {why}. Use the field \"basicAuth\"."),
+            _ => format!("The field \"url\" is {:?}: it {why}.", shorten(text)),
+        })
+    })
 }
 
 fn read_batch(text: &str) -> Result<Option<Batch>, Problem> {

@@ -61,6 +61,7 @@ pub(crate) use pusher_urls::pusher_urls;
 pub use request::{CALL_PROGRESS_BYTES, CALL_TIMEOUT, CallId, Callable, RESPONSE_BYTES_MAX, UrlRequest, UrlResponse};
 pub use retry::retry_after;
 pub use signing::{KEY_BYTES, Key, signature};
+pub(crate) use url::UrlError;
 pub use url::{URL_BYTES_MAX, Url};
 
 /// The maximum number of webhooks per channel.

@@ -25,50 +25,86 @@ pub struct Url {
     path: usize,
 }
 
+/// Why a text is not a valid [`Url`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum UrlError {
+    TooLong,
+    NotEncoded,
+    NotAbsolute,
+    UnsupportedScheme,
+    HasFragment,
+    HasCredentials,
+    NoHost,
+    InvalidPort,
+}
+
+impl UrlError {
+    /// Completes a sentence about the field `url`.
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            UrlError::TooLong => "is longer than 2048 bytes",
+            UrlError::NotEncoded => "contains characters that must be percent-encoded",
+            UrlError::NotAbsolute => "is not an absolute URL such as https://example.com/path",
+            UrlError::UnsupportedScheme => "must start with https:// or http://",
+            UrlError::HasFragment => "must not contain a fragment (#)",
+            UrlError::HasCredentials => {
+                "must not contain a user name or password, because the webhook list shows the URL"
+            }
+            UrlError::NoHost => "has no host",
+            UrlError::InvalidPort => "has an invalid port",
+        }
+    }
+}
+
 impl Url {
     /// Parses a URL.
     ///
     /// # Errors
     /// Returns the reason why the URL is invalid. It completes a sentence about the field `url`.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
+        Url::read(text).map_err(UrlError::reason)
+    }
+
+    /// Does what [`Url::parse`] does, for a caller that must tell the errors apart.
+    pub(crate) fn read(text: &str) -> Result<Self, UrlError> {
         if text.len() > URL_BYTES_MAX {
-            return Err("is longer than 2048 bytes");
+            return Err(UrlError::TooLong);
         }
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err("contains characters that must be percent-encoded");
+            return Err(UrlError::NotEncoded);
         }
-        let (scheme, rest) = text.split_once("://").ok_or("is not an absolute URL such as https://example.com/path")?;
+        let (scheme, rest) = text.split_once("://").ok_or(UrlError::NotAbsolute)?;
         let is_tls = match scheme {
             _ if scheme.eq_ignore_ascii_case("https") => true,
             _ if scheme.eq_ignore_ascii_case("http") => false,
-            _ => return Err("must start with https:// or http://"),
+            _ => return Err(UrlError::UnsupportedScheme),
         };
         if rest.contains('#') {
-            return Err("must not contain a fragment (#)");
+            return Err(UrlError::HasFragment);
         }
         let length = rest.find(['/', '?']).unwrap_or(rest.len());
         let (authority, _) = rest.split_at_checked(length).unwrap_or_default();
         if authority.contains('@') {
-            return Err("must not contain a user name or password, because the webhook list shows the URL");
+            return Err(UrlError::HasCredentials);
         }
         let (host, port) = match authority.strip_prefix('[') {
             Some(inner) => {
-                let (host, port) = inner.split_once(']').ok_or("has no host")?;
-                host.parse::<Ipv6Addr>().map_err(|_| "has no host")?;
+                let (host, port) = inner.split_once(']').ok_or(UrlError::NoHost)?;
+                host.parse::<Ipv6Addr>().map_err(|_| UrlError::NoHost)?;
                 (host, port)
             }
             None => {
                 let (host, port) = authority.split_at(authority.find(':').unwrap_or(authority.len()));
-                (is_host_name(host).then_some(host).ok_or("has no host")?, port)
+                (is_host_name(host).then_some(host).ok_or(UrlError::NoHost)?, port)
             }
         };
         let port = match port.strip_prefix(':') {
             Some("") => None,
             Some(digits) if digits.bytes().all(|digit| digit.is_ascii_digit()) => {
-                Some(digits.parse().ok().filter(|port| *port != 0).ok_or("has an invalid port")?)
+                Some(digits.parse().ok().filter(|port| *port != 0).ok_or(UrlError::InvalidPort)?)
             }
             None if port.is_empty() => None,
-            _ => return Err("has an invalid port"),
+            _ => return Err(UrlError::InvalidPort),
         };
         Ok(Url {
             is_tls,
