@@ -7,13 +7,14 @@ use bytes::{Bytes, BytesMut};
 
 use super::codec::{ClientEvent, ServerEvent, USER_PREFIX, channel_id, is_signed, socket_id};
 use super::events::is_cache_channel;
+use super::subscribe_error::SubscribeError;
 use super::users::user_key;
 use super::{Closure, ID, Pusher, codec};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::scheduler::TASK_WORK_MIN;
 use crate::broker::bus::interface::{Admitted, Key, Sink};
-use crate::broker::ephemeral::{MEMBERS_MAX, NamedEncoding, SubscribeEphemeral};
+use crate::broker::ephemeral::{NamedEncoding, SubscribeEphemeral};
 use crate::client_memory::{Charge, ClientMemory};
 use crate::codec::encoding::Encoding;
 use crate::codec::frame::{CloseCode, text_frame};
@@ -88,35 +89,23 @@ impl PusherClient {
 
     /// Checks a subscription's name and signature. Returns the client's user on a presence channel.
     fn authorize(&self, app: &PusherApp, request: &codec::Subscribe) -> Result<Option<Arc<Member>>, SubscribeError> {
-        const INVALID_NAME: SubscribeError =
-            ("InvalidChannel", "Invalid channel name. Use 1 to 200 letters, digits or the characters _-=@,.;", 400);
-        const INVALID_AUTH: SubscribeError = ("AuthError", "The subscription signature is missing or invalid.", 401);
-        const NO_MEMBER: SubscribeError =
-            ("AuthError", "A presence subscription requires a sign-in, or channel_data with a user_id.", 400);
-        const NOT_SIGNED_IN: SubscribeError =
-            ("AuthError", "Sign in as this user before subscribing to the channel.", 401);
-        const TOO_MANY: SubscribeError =
-            ("LimitReached", "Too many subscriptions. The limit is 4096 per connection.", 429);
-        let kind = codec::Kind::of(&request.channel).ok_or(INVALID_NAME)?;
+        let kind = codec::Kind::of(&request.channel).ok_or(SubscribeError::InvalidName)?;
         if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
-            return Err(TOO_MANY);
+            return Err(SubscribeError::TooManySubscriptions);
         }
         if kind == codec::Kind::User && request.channel.strip_prefix(USER_PREFIX) != self.user.as_deref() {
-            return Err(NOT_SIGNED_IN);
+            return Err(SubscribeError::NotSignedIn);
         }
         let (id, data) = (socket_id(self.id), request.channel_data.as_deref());
         let signed = [&*id, ":", &request.channel, if data.is_some() { ":" } else { "" }, data.unwrap_or_default()];
         if kind.is_signed_for() && !is_signed(app, request.auth.as_deref().unwrap_or_default(), &signed) {
-            return Err(INVALID_AUTH);
+            return Err(SubscribeError::InvalidSignature);
         }
         let signed_in = || Some(Member { user: self.user.clone()?, info: self.user_info.clone() });
-        let member = || data.map_or_else(signed_in, Member::read).map(Arc::new).ok_or(NO_MEMBER);
+        let member = || data.map_or_else(signed_in, Member::read).map(Arc::new).ok_or(SubscribeError::NoMember);
         (kind == codec::Kind::Presence).then(member).transpose()
     }
 }
-
-/// The type of the error, its message, and the HTTP status for it.
-type SubscribeError = (&'static str, &'static str, u16);
 
 /// The reason in logs and metrics, the message, and the HTTP status for it.
 type SignInError = (&'static str, &'static str, StatusCode);
@@ -297,11 +286,7 @@ impl Pusher {
         };
         if io.broker.subscribe_ephemeral(&mut io.cx, subscription).is_err() {
             let problem = io.memory_exhausted();
-            return self.send(
-                io,
-                key,
-                ServerEvent::Refused(name, "LimitReached", &problem.detail, problem.status.as_u16()),
-            );
+            return self.reject_subscription(io, key, name, SubscribeError::MemoryExhausted(problem));
         }
         if let Some(member) = &member {
             self.users.add(user_key(app, &member.user), key);
@@ -311,11 +296,12 @@ impl Pusher {
     }
 
     fn reject_subscription(&mut self, io: &mut Io, key: Key, name: &str, error: SubscribeError) {
-        let (kind, why, status) = error;
-        self.send(io, key, ServerEvent::Refused(name, kind, why, status));
+        let why = error.message();
+        self.record_refusal(io, key, Some(name), error.reason(), error.status(), &why);
+        self.send(io, key, ServerEvent::Refused(name, error.pusher_type(), &why, error.status().as_u16()));
         // The Java client ignores `pusher:subscription_error`.
-        if kind == "AuthError" {
-            self.send_auth_error(io, key, why);
+        if error.is_auth_error() {
+            self.send_auth_error(io, key, &why);
         }
     }
 
@@ -331,8 +317,7 @@ impl Pusher {
 
     pub(super) fn on_presence_full(&mut self, io: &mut Io, key: Key, name: &str) {
         if self.unsubscribe(io, key, name) {
-            let why = format!("The presence channel is full. The limit is {MEMBERS_MAX} connections.");
-            self.send(io, key, ServerEvent::Refused(name, "LimitReached", &why, 429));
+            self.reject_subscription(io, key, name, SubscribeError::PresenceFull);
         }
     }
 

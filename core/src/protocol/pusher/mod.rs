@@ -14,6 +14,7 @@ mod fallback;
 mod inspection;
 mod operator;
 mod pages;
+mod subscribe_error;
 #[cfg(test)]
 mod tests;
 mod users;

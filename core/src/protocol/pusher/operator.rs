@@ -57,21 +57,11 @@ impl Pusher {
         Some(Subject { address, client: Some(client.id), user: self.user_of(key), channel })
     }
 
-    /// Records a message to a client if it is an error. `channel` is for an error that does not name one.
+    /// Records a message to a client if it is a `pusher:error`. `reject_subscription` records a refused subscription.
     pub(super) fn record_error(&self, io: &mut Io, key: Key, channel: Option<&str>, message: &ServerEvent<'_>) {
-        let (channel, reason, status, detail) = match *message {
-            ServerEvent::Refused(channel, kind, detail, status) => {
-                let reason = match (kind, status) {
-                    ("InvalidChannel", _) => "bad-name",
-                    ("AuthError", _) => "may-not-receive",
-                    (_, 503) => "memory-limit",
-                    _ if detail.contains("presence") => "presence-full",
-                    _ => "too-many-subscriptions",
-                };
-                (Some(channel), reason, StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_REQUEST), detail)
-            }
-            ServerEvent::Error(Some(4301), detail) => (channel, "may-not-send", StatusCode::FORBIDDEN, detail),
-            ServerEvent::Error(_, detail) => (channel, "malformed", StatusCode::BAD_REQUEST, detail),
+        let (reason, status, detail) = match *message {
+            ServerEvent::Error(Some(4301), detail) => ("may-not-send", StatusCode::FORBIDDEN, detail),
+            ServerEvent::Error(_, detail) => ("malformed", StatusCode::BAD_REQUEST, detail),
             _ => return,
         };
         self.record_refusal(io, key, channel, reason, status, detail);
