@@ -9,7 +9,9 @@ const FOLDERS = ['src', 'ai', 'backend', 'react', 'store', 'stream', 'testing'];
 
 process.chdir(fileURLToPath(new URL('.', import.meta.url)));
 // `npm pack` must work in a fresh checkout. Its standard output is the name of the package, so nothing else may go there.
-if (!existsSync('node_modules/esbuild')) execSync('npm ci --include=dev --no-dry-run --no-audit --no-fund', { stdio: ['ignore', 2, 2] });
+if (!existsSync('node_modules/esbuild')) {
+  execSync('npm ci --include=dev --no-dry-run --no-audit --no-fund', { stdio: ['ignore', 2, 2] });
+}
 const { buildSync, transformSync } = await import('esbuild');
 
 function toCommonJs(code) {

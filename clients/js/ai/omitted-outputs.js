@@ -31,9 +31,13 @@ export class OmittedOutputs {
 
   /** Call it with each chunk of the stream. @param {UIMessageChunk} chunk */
   note(chunk) {
-    if (chunk.type === 'start') this.#messageId = chunk.messageId;
-    else if ('toolCallId' in chunk) this.#toolCallIds.delete(chunk.toolCallId);
-    else if (chunk.type === OMITTED && Object(chunk.data).toolCallId) this.#toolCallIds.add(Object(chunk.data).toolCallId);
+    if (chunk.type === 'start') {
+      this.#messageId = chunk.messageId;
+    } else if ('toolCallId' in chunk) {
+      this.#toolCallIds.delete(chunk.toolCallId);
+    } else if (chunk.type === OMITTED && Object(chunk.data).toolCallId) {
+      this.#toolCallIds.add(Object(chunk.data).toolCallId);
+    }
   }
 
   /** Returns the next output, if one is loaded. The first call starts the load, so the answer must be saved by then. */
@@ -57,7 +61,9 @@ export class OmittedOutputs {
     for (const toolCallId of this.#toolCallIds) {
       // Some providers use the same ids in every step, and the SDK gives an output to the last call with its id.
       const call = calls.findLast((each) => each.toolCallId === toolCallId);
-      if (call?.state === 'output-available') this.#loaded.push({ type: 'tool-output-available', toolCallId, output: structuredClone(call.output), preliminary: call.preliminary });
+      if (call?.state === 'output-available') {
+        this.#loaded.push({ type: 'tool-output-available', toolCallId, output: structuredClone(call.output), preliminary: call.preliminary });
+      }
     }
     this.#toolCallIds.clear();
     this.#isLoading = false;

@@ -96,7 +96,9 @@ export class Route {
  */
 function toStopRequest(option, defaultApi) {
   const { api = defaultApi, method = 'DELETE', ...rest } = option;
-  if (typeof option !== 'object' || Object.keys(rest).length) throw new TypeError('stopRequest must be an object with the field api, method, or both.');
+  if (typeof option !== 'object' || Object.keys(rest).length) {
+    throw new TypeError('stopRequest must be an object with the field api, method, or both.');
+  }
   return { api, method };
 }
 

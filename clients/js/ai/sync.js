@@ -243,7 +243,9 @@ export class ChatSync {
       if (signal.aborted) return false;
       if (Object(error).code === 'no-user') this.#setUser(null);
       // Without an error, a chat that has never loaded would look like an empty conversation.
-      if (error !== OTHER_USER && !this.#contents.loaded && !this.#contents.reported) this.#report(error instanceof Error ? error : new Error(String(error)), null);
+      if (error !== OTHER_USER && !this.#contents.loaded && !this.#contents.reported) {
+        this.#report(error instanceof Error ? error : new Error(String(error)), null);
+      }
       this.#warn(error);
       return false;
     }
@@ -301,8 +303,11 @@ export class ChatSync {
   /** Ends the wait for a stream that has expired, cannot be reached, or was never closed. @param {Conversation} conversation */
   #limitWait({ stream, error, isRelayDown }) {
     const answer = this.#contents.reading?.answer;
-    if (answer?.channel === stream) answer.limitWait(isRelayDown ? { error: RELAY_DOWN, ms: RELAY_DOWN_WAIT_MS } : null);
-    else answer?.limitWait({ error: error ? new Error(error) : interruption('The answer has ended.'), ms: ENDED_WAIT_MS });
+    if (answer?.channel === stream) {
+      answer.limitWait(isRelayDown ? { error: RELAY_DOWN, ms: RELAY_DOWN_WAIT_MS } : null);
+    } else {
+      answer?.limitWait({ error: error ? new Error(error) : interruption('The answer has ended.'), ms: ENDED_WAIT_MS });
+    }
   }
 
   /** @param {Conversation} conversation */

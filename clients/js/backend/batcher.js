@@ -269,7 +269,9 @@ export class Batcher {
       await this.#send([part], betweenParts);
       if (rest.length) betweenParts?.();
       const failed = part.find(({ isPending }) => isPending);
-      if (failed) for (const delivery of rest.splice(0)) delivery.record(heldBack('channel', relayError(failed.outcome)));
+      if (failed) {
+        for (const delivery of rest.splice(0)) delivery.record(heldBack('channel', relayError(failed.outcome)));
+      }
     }
   }
 
@@ -323,12 +325,16 @@ function abandonOvertaken(deliveries) {
 /** @param {ChannelDelivery} delivery @param {any} result @param {string} [explanation] @param {string[]} [warnings] */
 function readResult({ channel, message: { group, replace } }, result, explanation, warnings) {
   const { status, code, retryAfter, cursor = null, clients = 0 } = result;
-  if (status >= 300) return new RelayError(explanation ?? `The message for ${channel} was refused with ${status} ${code ?? ''}`.trim(), status, code, retryAfter);
+  if (status >= 300) {
+    return new RelayError(explanation ?? `The message for ${channel} was refused with ${status} ${code ?? ''}`.trim(), status, code, retryAfter);
+  }
   if (replace && (result.group === undefined || warnings?.some((warning) => warning.startsWith(REPLACE_IGNORED)))) {
     const error = new RelayError(`The message was published, but ${channel} has ignored "replace". That needs a work queue, a group and a server of version 0.6 or later.`, 501);
     return Object.assign(error, { isUncertain: true });
   }
-  if ((group || group === 0) && result.group !== String(group)) warn(`${channel} has ignored the group. It is not a work queue, or the server has no groups.`);
+  if ((group || group === 0) && result.group !== String(group)) {
+    warn(`${channel} has ignored the group. It is not a work queue, or the server has no groups.`);
+  }
   return { cursor, clients };
 }
 

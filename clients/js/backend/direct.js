@@ -33,7 +33,9 @@ export async function fetchDirectly(request, { signal }) {
     client.request(request.url, { method: request.method, headers, agent, signal }, resolve).on('error', reject).end(body);
   });
   const init = { status: response.statusCode, headers: /** @type {Record<string, string>} */ (response.headers) };
-  if (!WITHOUT_BODY.includes(response.statusCode ?? 0)) return new Response(/** @type {ReadableStream} */ (Readable.toWeb(response)), init);
+  if (!WITHOUT_BODY.includes(response.statusCode ?? 0)) {
+    return new Response(/** @type {ReadableStream} */ (Readable.toWeb(response)), init);
+  }
   response.resume();
   return new Response(null, init);
 }

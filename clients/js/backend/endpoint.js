@@ -20,7 +20,9 @@ export class Endpoint {
   /** @param {string} url Has no slash at its end. @param {Fetch} [fetch] The application's choice. */
   constructor(url, fetch) {
     const { origin, hostname, pathname, username, password, search, hash } = new URL(url);
-    if (username || password || search || hash) throw new TypeError('The URL cannot have credentials, a query or a fragment. Pass the token as the second argument.');
+    if (username || password || search || hash) {
+      throw new TypeError('The URL cannot have credentials, a query or a fragment. Pass the token as the second argument.');
+    }
     this.#url = url;
     this.#origin = origin;
     this.#basePath = pathname.replace(/\/$/, '');
@@ -36,7 +38,9 @@ export class Endpoint {
   open(request) {
     if (this.#fetch) return new FetchExchange(this.#fetch, this.#url + request.path, request);
     const dispatcher = findDispatcher();
-    if (this.#mustAvoidProxy && !isDirect(dispatcher)) return new FetchExchange(fetchDirectly, this.#url + request.path, request);
+    if (this.#mustAvoidProxy && !isDirect(dispatcher)) {
+      return new FetchExchange(fetchDirectly, this.#url + request.path, request);
+    }
     return dispatcher ? dispatch(dispatcher, this.#origin, this.#target(request.path), request) : new FetchExchange(fetch, this.#url + request.path, request);
   }
 

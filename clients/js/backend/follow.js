@@ -154,7 +154,9 @@ export async function loadHistory(http, channel, since) {
     }
     messages.push(...page.data.map(parseEvent));
     // Not enumerable, so that the result still equals a plain array.
-    if (!page.more) return /** @type {History} */ (Object.defineProperties(messages, { hasGap: { value: hasGap }, isClosed: { value: Boolean(page.closed) } }));
+    if (!page.more) {
+      return /** @type {History} */ (Object.defineProperties(messages, { hasGap: { value: hasGap }, isClosed: { value: Boolean(page.closed) } }));
+    }
     query.set('since', page.cursor);
   }
 }
@@ -253,9 +255,14 @@ export class Feed {
   #apply({ kind, source, user, info }) {
     if (!source) return;
     const users = this.#occupancy.get(source.channel);
-    if (kind === 'occupied') this.#occupancy.set(source.channel, users ?? new Map());
-    else if (kind === 'vacated') this.#occupancy.delete(source.channel);
-    else if (kind === 'join' && user !== null) this.#occupancy.set(source.channel, (users ?? new Map()).set(user, info));
-    else if (kind === 'leave' && user !== null) users?.delete(user);
+    if (kind === 'occupied') {
+      this.#occupancy.set(source.channel, users ?? new Map());
+    } else if (kind === 'vacated') {
+      this.#occupancy.delete(source.channel);
+    } else if (kind === 'join' && user !== null) {
+      this.#occupancy.set(source.channel, (users ?? new Map()).set(user, info));
+    } else if (kind === 'leave' && user !== null) {
+      users?.delete(user);
+    }
   }
 }

@@ -22,7 +22,9 @@ export const channelPath = (/** @type {string[]} */ ...segments) => (
 /** @param {number | undefined} seconds */
 export function duration(seconds) {
   if (seconds === undefined) return undefined;
-  if (!Number.isFinite(Number(seconds))) throw new TypeError(`Expected a number of seconds, but got ${JSON.stringify(String(seconds))}.`);
+  if (!Number.isFinite(Number(seconds))) {
+    throw new TypeError(`Expected a number of seconds, but got ${JSON.stringify(String(seconds))}.`);
+  }
   return `${Math.round(seconds * 1000)}ms`;
 }
 
@@ -80,7 +82,9 @@ function refusal(exchange, body) {
   const { status } = exchange;
   const error = new RelayError(problem?.message ?? `The server responded with ${status}.`, status, problem?.code, Number(exchange.header('retry-after')) || 0);
   // Only wrs itself can promise that nothing has changed. A proxy also sends 500 or 503 after it has forwarded the request.
-  if (status >= 500 && !(exchange.header('content-type')?.startsWith('application/problem+json') && problem?.message)) error.isUncertain = true;
+  if (status >= 500 && !(exchange.header('content-type')?.startsWith('application/problem+json') && problem?.message)) {
+    error.isUncertain = true;
+  }
   return error;
 }
 
@@ -116,7 +120,9 @@ export class Http {
     if (!urls.length || !urls.every((each) => /^https?:\/\//.test(each) && URL.canParse(each))) {
       throw new TypeError('Expected one or more URLs that start with http:// or https://.');
     }
-    if (token && /[^\t -~]/.test(token.trim())) throw new TypeError('The token can have only printable ASCII characters.');
+    if (token && /[^\t -~]/.test(token.trim())) {
+      throw new TypeError('The token can have only printable ASCII characters.');
+    }
     if (fetch !== undefined && typeof fetch !== 'function') throw new TypeError('fetch must be a function.');
     this.#endpoints = urls.map((each) => new Endpoint(each, fetch));
     if (token) this.#headers.authorization = `Bearer ${token.trim()}`;
@@ -169,7 +175,9 @@ export class Http {
       const isTimeout = now() - startedAt > silenceSeconds * 1000 + uploadSeconds * 900;
       if (isTimeout && mayCauseTimeout(size) && !stop?.aborted) {
         close();
-        if (await this.#responds(index, Math.min(silenceSeconds, PROBE_SECONDS), stop)) this.#uploadRate.onTimeout(size, uploadSeconds);
+        if (await this.#responds(index, Math.min(silenceSeconds, PROBE_SECONDS), stop)) {
+          this.#uploadRate.onTimeout(size, uploadSeconds);
+        }
       }
       throw error;
     } finally {
@@ -183,7 +191,9 @@ export class Http {
     } catch {
       throw Object.assign(new RelayError(`The response to ${method} ${path} is not JSON.`, 200), { isUncertain: true });
     }
-    for (const warning of result.warnings ?? []) if (!OWN_OPTION_WARNING.test(warning) && !expected?.test(warning)) warn(`${method} ${path}: ${warning}`);
+    for (const warning of result.warnings ?? []) {
+      if (!OWN_OPTION_WARNING.test(warning) && !expected?.test(warning)) warn(`${method} ${path}: ${warning}`);
+    }
     return result;
   }
 

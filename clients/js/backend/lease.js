@@ -77,9 +77,13 @@ export class Lease {
 
   /** @param {RelayError} error */
   #onRefused({ message, code, status }) {
-    if (code === 'lease-lost' && now() < this.#deadline) this.#lose(`Task ${this.#cursor} was cancelled.`);
-    else if (code === 'lease-lost' || status === 404) this.#lose(`The lease of task ${this.#cursor} is lost, and its handler is cancelled: ${message}`);
-    else if (!this.#hasWarned) warn(`Cannot extend the lease of task ${this.#cursor}: ${message}`);
+    if (code === 'lease-lost' && now() < this.#deadline) {
+      this.#lose(`Task ${this.#cursor} was cancelled.`);
+    } else if (code === 'lease-lost' || status === 404) {
+      this.#lose(`The lease of task ${this.#cursor} is lost, and its handler is cancelled: ${message}`);
+    } else if (!this.#hasWarned) {
+      warn(`Cannot extend the lease of task ${this.#cursor}: ${message}`);
+    }
     this.#hasWarned = true;
   }
 

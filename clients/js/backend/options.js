@@ -63,7 +63,9 @@ export function checkOptions(method, options) {
   /** @type {string[]} */
   const known = KNOWN[method];
   for (const name in options) {
-    if (!known.includes(name) && options[name] !== undefined) warnOnce(`${method} ignores the unknown option "${name}". ${adviceOn(name, known)}`);
+    if (!known.includes(name) && options[name] !== undefined) {
+      warnOnce(`${method} ignores the unknown option "${name}". ${adviceOn(name, known)}`);
+    }
   }
   return options;
 }

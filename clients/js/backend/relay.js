@@ -24,7 +24,9 @@ function summarize(failed, total) {
 
 /** Ignoring `group` would affect the tasks of all groups. @param {'pause' | 'resume'} method @param {object} options */
 function refuseGroup(method, options) {
-  if ('group' in Object(options)) throw new TypeError(`${method} applies to the whole queue, and cannot be limited to a group.`);
+  if ('group' in Object(options)) {
+    throw new TypeError(`${method} applies to the whole queue, and cannot be limited to a group.`);
+  }
   checkOptions(method, options);
 }
 
@@ -103,7 +105,9 @@ export class Relay {
   /** @param {string} name @param {string[]} channels */
   async createFeed(name, channels, { events = ['message'], ...settings } = {}) {
     const response = await this.#http.request('PUT', channelPath(name), { pattern: 'pub-sub', durable: true, ...settings, feed: { channels, events } });
-    if (!response.data.feed) throw new RelayError(`This server has no feeds, so ${name} is an ordinary channel. Delete it, and upgrade the server.`, 501);
+    if (!response.data.feed) {
+      throw new RelayError(`This server has no feeds, so ${name} is an ordinary channel. Delete it, and upgrade the server.`, 501);
+    }
   }
 
   /** @param {string} name @param {FollowOptions} options */
@@ -126,7 +130,9 @@ export class Relay {
   /** @param {string} queue @param {(task: Task) => unknown} handler @param {WorkOptions} options */
   async work(queue, handler, options = {}) {
     const { concurrency = 1, lease, timeLimit, stopTimeout, results = false, stop } = checkOptions('work', options);
-    if (stop && typeof stop.aborted !== 'boolean') throw new TypeError('stop must be an AbortSignal, such as controller.signal.');
+    if (stop && typeof stop.aborted !== 'boolean') {
+      throw new TypeError('stop must be an AbortSignal, such as controller.signal.');
+    }
     const run = (/** @type {AbortSignal} */ signal) => new Worker(this.#http, queue, handler, { concurrency, lease, timeLimit, stopTimeout, results, stop: signal }).run();
     await (stop ? run(stop) : untilSignal(run));
   }
@@ -182,7 +188,9 @@ export class Relay {
     if (!path.startsWith('/')) throw new TypeError('The path must start with a slash.');
     const verb = method.toUpperCase();
     if (!/^[A-Z]+$/.test(verb)) throw new TypeError('Expected a method such as GET or POST.');
-    if (body !== undefined && ['GET', 'HEAD'].includes(verb)) throw new TypeError(`A ${verb} request cannot have a body.`);
+    if (body !== undefined && ['GET', 'HEAD'].includes(verb)) {
+      throw new TypeError(`A ${verb} request cannot have a body.`);
+    }
     return this.#http.request(verb, path, body, { repeatable: ['GET', 'PUT'].includes(verb) });
   }
 }

@@ -33,7 +33,9 @@ export function signToken(secret, user, options = {}) {
 export function verifySignature(...[secret, headers, body]) {
   const key = Buffer.from(secret?.replace(/^whsec_/, '') ?? '', 'base64');
   if (!key.length) throw new TypeError('The secret is empty.');
-  if (typeof body !== 'string' && !ArrayBuffer.isView(body)) throw new TypeError('Pass the body as it arrived, not as parsed JSON.');
+  if (typeof body !== 'string' && !ArrayBuffer.isView(body)) {
+    throw new TypeError('Pass the body as it arrived, not as parsed JSON.');
+  }
   const entries = Symbol.iterator in headers ? [.../** @type {Headers} */ (headers)] : Object.entries(headers);
   const values = new Map(entries.map(([name, value]) => [name.toLowerCase(), String(value)]));
   const [id, timestamp, signatures] = ['id', 'timestamp', 'signature'].map((name) => values.get(`webhook-${name}`) ?? '');
@@ -42,7 +44,9 @@ export function verifySignature(...[secret, headers, body]) {
   if (!candidates.some((candidate) => candidate.length === expected.length && timingSafeEqual(candidate, expected))) {
     throw new SignatureError('The signature is missing or wrong.');
   }
-  if (!(Math.abs(Date.now() / 1000 - Number(timestamp)) <= CLOCK_TOLERANCE_SECONDS)) throw new SignatureError('The request is too old, or a clock is wrong.');
+  if (!(Math.abs(Date.now() / 1000 - Number(timestamp)) <= CLOCK_TOLERANCE_SECONDS)) {
+    throw new SignatureError('The request is too old, or a clock is wrong.');
+  }
 }
 
 /** @param {SignedRequest} request @param {string[]} types */

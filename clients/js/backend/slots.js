@@ -115,8 +115,11 @@ export class Slots {
       else this.#ackAndLease(batch);
     }
     if (this.#isPolling) return;
-    if (this.#limit()) this.#poll();
-    else if (this.isStopping && this.#running === this.#stuck.size && !this.#reporting && !this.#ackRequests) this.#onStopped();
+    if (this.#limit()) {
+      this.#poll();
+    } else if (this.isStopping && this.#running === this.#stuck.size && !this.#reporting && !this.#ackRequests) {
+      this.#onStopped();
+    }
   }
 
   /** Lets the handlers that end in this iteration of the event loop share a request. */

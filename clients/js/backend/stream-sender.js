@@ -78,7 +78,9 @@ export class StreamSender {
 
   /** Resolves when at least half of the outbox is free, or nothing more will be sent. Only one caller may wait at a time. */
   async waitForRoom() {
-    while (this.#isActive && this.#outbox.isHalfFull) await new Promise((resolve) => { this.#onRoom = () => resolve(undefined); });
+    while (this.#isActive && this.#outbox.isHalfFull) {
+      await new Promise((resolve) => { this.#onRoom = () => resolve(undefined); });
+    }
   }
 
   /** Accepts nothing more, and resolves when the rest is sent or cannot be sent. */

@@ -28,9 +28,15 @@ const snapshot = (/** @type {unknown} */ value) => JSON.parse(toJson(value ?? nu
  * @returns {Promise<T | undefined>}
  */
 export async function writeStream(http, name, block, { task, interval, lastAttempt }) {
-  if (typeof block !== 'function') throw new TypeError('Expected stream(channel, block, options), where block is a function.');
-  if (interval !== undefined && !(interval >= 0 && interval <= HEARTBEAT_SECONDS)) throw new RangeError(`interval must be 0 to ${HEARTBEAT_SECONDS} seconds.`);
-  if (lastAttempt !== undefined && typeof lastAttempt !== 'boolean') throw new TypeError('lastAttempt must be true or false.');
+  if (typeof block !== 'function') {
+    throw new TypeError('Expected stream(channel, block, options), where block is a function.');
+  }
+  if (interval !== undefined && !(interval >= 0 && interval <= HEARTBEAT_SECONDS)) {
+    throw new RangeError(`interval must be 0 to ${HEARTBEAT_SECONDS} seconds.`);
+  }
+  if (lastAttempt !== undefined && typeof lastAttempt !== 'boolean') {
+    throw new TypeError('lastAttempt must be true or false.');
+  }
   const channel = new StreamChannel(http, name, task?.cancelled);
   const sender = new StreamSender(channel, { task, interval, lastAttempt });
   /** @type {StreamWriter} */
@@ -52,7 +58,9 @@ export async function writeStream(http, name, block, { task, interval, lastAttem
       if (fate === 'cancelled') await channel.closeAsStopped();
       if (fate === 'failed') await endAsFailed(channel, out.error);
     } catch (failure) {
-      if (!(failure instanceof StreamClosed)) warn(`The stream ${name} stays open: ${/** @type {Error} */ (failure).message}`);
+      if (!(failure instanceof StreamClosed)) {
+        warn(`The stream ${name} stays open: ${/** @type {Error} */ (failure).message}`);
+      }
     }
   }
 
@@ -72,7 +80,9 @@ export async function writeStream(http, name, block, { task, interval, lastAttem
     return result;
   } catch (error) {
     await sender.drain();
-    if (hasStarted || !(error instanceof RelayError && HOPELESS_STATUSES.includes(error.status))) await endUnfinished(error);
+    if (hasStarted || !(error instanceof RelayError && HOPELESS_STATUSES.includes(error.status))) {
+      await endUnfinished(error);
+    }
     if (channel.closedAs !== 'stopped') throw error;
     if (!hasStarted) warn(`The stream ${name} was stopped before its block started.`);
     else if (!isCausedByStop(error)) warn(`The block of the stream ${name} has thrown after Stop.`, error);

@@ -26,7 +26,9 @@ export class NoResult extends Error {
 /** Retries end at `deadline`, if that comes before `retryFor` has passed. @param {Http} http @param {string} queue @param {string} cursor */
 export async function loadTask(http, queue, cursor, deadline = Infinity) {
   // A URL with these dots would address another route.
-  if (typeof cursor !== 'string' || ['', '.', '..'].includes(cursor)) throw new TypeError('Expected the cursor of a task.');
+  if (typeof cursor !== 'string' || ['', '.', '..'].includes(cursor)) {
+    throw new TypeError('Expected the cursor of a task.');
+  }
   const path = `${channelPath(queue, 'tasks', cursor)}?finished=true`;
   const attempt = () => http.send('GET', path, undefined, { timeout: Math.max((deadline - now()) / 1000, RESPONSE_SECONDS_MIN) });
   try {
@@ -40,18 +42,30 @@ export async function loadTask(http, queue, cursor, deadline = Infinity) {
 
 /** @param {Http} http @param {string} queue @param {string} cursor */
 export async function waitForResult(http, queue, cursor, timeout = Infinity) {
-  if (!(typeof timeout === 'number' && timeout >= 0)) throw new RangeError('timeout must be a number of seconds, at least 0.');
+  if (!(typeof timeout === 'number' && timeout >= 0)) {
+    throw new RangeError('timeout must be a number of seconds, at least 0.');
+  }
   const deadline = now() + timeout * 1000;
   for (let pause = POLL_SECONDS_MIN; ; pause = Math.min(pause * POLL_GROWTH, POLL_SECONDS_MAX)) {
     const task = await loadTask(http, queue, cursor, deadline);
-    if (!task) throw new NoResult(`${queue} has no task ${cursor}. A finished task is known only for as long as the queue's setting "keep" says.`);
+    if (!task) {
+      throw new NoResult(`${queue} has no task ${cursor}. A finished task is known only for as long as the queue's setting "keep" says.`);
+    }
     const { state } = task;
-    if (task.isResultOmitted) throw new NoResult(`Task ${cursor} has succeeded, but its result was omitted. See the log of its worker.`, { reason: 'omitted', task });
+    if (task.isResultOmitted) {
+      throw new NoResult(`Task ${cursor} has succeeded, but its result was omitted. See the log of its worker.`, { reason: 'omitted', task });
+    }
     if (state === 'succeeded') return task.result;
-    if (state === 'dead') throw new NoResult(`Task ${cursor} is a dead letter: ${task.error ?? task.reason}`, { reason: state, task });
-    if (state === 'cancelled' || state === 'replaced') throw new NoResult(`Task ${cursor} was ${state}.`, { reason: state, task });
+    if (state === 'dead') {
+      throw new NoResult(`Task ${cursor} is a dead letter: ${task.error ?? task.reason}`, { reason: state, task });
+    }
+    if (state === 'cancelled' || state === 'replaced') {
+      throw new NoResult(`Task ${cursor} was ${state}.`, { reason: state, task });
+    }
     const remaining = (deadline - now()) / 1000;
-    if (remaining <= 0) throw new DOMException(`Task ${cursor} is still ${state} after ${timeout} seconds.`, 'TimeoutError');
+    if (remaining <= 0) {
+      throw new DOMException(`Task ${cursor} is still ${state} after ${timeout} seconds.`, 'TimeoutError');
+    }
     await sleep(Math.min(pause, remaining));
   }
 }

@@ -85,7 +85,9 @@ class Tracer {
   /** @param {string | readonly string[]} channel @param {string | null} [name] */
   startSend(channel, name) {
     const [kind, parent] = [this.#api.SpanKind.PRODUCER, this.#api.context.active()];
-    if (!Array.isArray(channel)) return this.#start('send', String(channel), { kind, attributes: nameAttribute(name) }, parent);
+    if (!Array.isArray(channel)) {
+      return this.#start('send', String(channel), { kind, attributes: nameAttribute(name) }, parent);
+    }
     return this.#start('send', null, { kind, attributes: { ...nameAttribute(name), 'messaging.batch.message_count': channel.length } }, parent);
   }
 
@@ -119,6 +121,8 @@ export const tracer = () => shared[TRACER];
 
 /** @param {OpenTelemetryApi} api */
 export function instrument(api) {
-  if (!api?.trace || !api.context || !api.SpanKind) throw new TypeError("Pass the whole API, from: import * as api from '@opentelemetry/api'.");
+  if (!api?.trace || !api.context || !api.SpanKind) {
+    throw new TypeError("Pass the whole API, from: import * as api from '@opentelemetry/api'.");
+  }
   shared[TRACER] = new Tracer(/** @type {typeof Api} */ (api));
 }

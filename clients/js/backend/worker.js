@@ -76,7 +76,9 @@ function delayOf(task, delay) {
 function outcomeOf(task, error) {
   if (isRelease(error)) return { action: 'release', options: { delay: delayOf(task, error.delay) } };
   const stack = stackText(error);
-  if (isNack(error)) return { action: 'nack', options: { delay: delayOf(task, error.delay), dead: error.dead, error: errorText(error.message), stack } };
+  if (isNack(error)) {
+    return { action: 'nack', options: { delay: delayOf(task, error.delay), dead: error.dead, error: errorText(error.message), stack } };
+  }
   warn(`Task ${task.cursor}${task.name ? ` (${task.name})` : ''} failed in attempt ${task.attempt}.`, error);
   return { action: 'nack', options: { error: errorText(describe(error)), stack } };
 }
@@ -105,8 +107,12 @@ function validate(handler, { concurrency, timeLimit, stopTimeout }) {
   }
   if (types.isGeneratorFunction(handler)) throw generatorError();
   if (!(concurrency >= 1)) throw new RangeError('concurrency must be at least 1.');
-  if (timeLimit !== undefined && !(typeof timeLimit === 'number' && timeLimit > 0)) throw new RangeError('timeLimit must be a number of seconds above 0.');
-  if (stopTimeout !== undefined && !(typeof stopTimeout === 'number' && stopTimeout >= 0)) throw new RangeError('stopTimeout must be a number of seconds, at least 0.');
+  if (timeLimit !== undefined && !(typeof timeLimit === 'number' && timeLimit > 0)) {
+    throw new RangeError('timeLimit must be a number of seconds above 0.');
+  }
+  if (stopTimeout !== undefined && !(typeof stopTimeout === 'number' && stopTimeout >= 0)) {
+    throw new RangeError('stopTimeout must be a number of seconds, at least 0.');
+  }
 }
 
 export class Worker {
@@ -204,7 +210,9 @@ export class Worker {
     }
     if (lease.isLost) return null;
     if (cancellation.limit === 'stop-timeout') return RELEASE;
-    if (cancellation.limit === 'time-limit') return { action: 'nack', options: { error: timeLimitText(timeLimit), stack: stackText(thrown) } };
+    if (cancellation.limit === 'time-limit') {
+      return { action: 'nack', options: { error: timeLimitText(timeLimit), stack: stackText(thrown) } };
+    }
     return outcomeOf(task, thrown);
   }
 

@@ -74,7 +74,9 @@ function OwningProvider({ url, token, user, children }) {
 export function RelayProvider(props) {
   const { client, url, token, user, children } = /** @type {Declared.RelayProviderProps & Declared.ClientProviderProps} */ (props);
   if (!client) return createElement(OwningProvider, { url, token, user }, children);
-  if (url || token || user) throw new TypeError('With `client`, pass `url` and `token` to createClient, and omit `user`.');
+  if (url || token || user) {
+    throw new TypeError('With `client`, pass `url` and `token` to createClient, and omit `user`.');
+  }
   return createElement(ClientProvider, { client }, children);
 }
 

@@ -32,7 +32,9 @@ export function urlOf({ base, query }, path, parameters = {}) {
 /** Opens a WebSocket. The token is sent as a subprotocol, so that it stays out of logs. @param {string} url @param {string | null} token @param {Emit} emit @param {string} [protocol] */
 export function openSocket(url, token, emit, protocol) {
   // The constructor throws for such a subprotocol, and the next transport starts.
-  if (/[^\w!#$%&'*+.^`|~-]/.test(token ?? '')) emit('warning', { message: 'The token has a character that a WebSocket cannot send.', code: 0 });
+  if (/[^\w!#$%&'*+.^`|~-]/.test(token ?? '')) {
+    emit('warning', { message: 'The token has a character that a WebSocket cannot send.', code: 0 });
+  }
   // The server must repeat one subprotocol in its response, and a large token would not fit into a proxy's buffer.
   const protocols = token ? [protocol ?? 'wrs', `wrs.token.${token}`] : [protocol ?? []].flat();
   const socket = new WebSocket(url.replace(/^http/, 'ws'), protocols);

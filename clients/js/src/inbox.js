@@ -54,7 +54,9 @@ export class Inbox {
   onOpen({ cursor = null, resume, lost, evicted }) {
     const before = this.#position;
     let missed = /** @type {number | null} */ (0);
-    if (resume === 'gap') missed = lost === null ? null : Math.max(0, splitCursor(cursor)[1] - splitCursor(before)[1] || 0);
+    if (resume === 'gap') {
+      missed = lost === null ? null : Math.max(0, splitCursor(cursor)[1] - splitCursor(before)[1] || 0);
+    }
     if (missed !== 0 || !cursor || !before) this.#position = cursor;
     this.#target.evicted ||= evicted ?? 0;
     markOpen(this.#target, { evicted: evicted ?? 0 });

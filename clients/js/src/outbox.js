@@ -180,7 +180,9 @@ export class Outbox {
       const isSafe = isUnknown ? this.#owner.isDeduplicated(content) : needsToken || isSkipped || !isRefusal(status);
       // A 503 without a code may come from a proxy that has forwarded the request. No later refusal, such as `outcome-unknown`, removes the doubt.
       message.isUncertain ||= isUnknown || (status === 503 && !code);
-      if (!isSafe || index < lastPublished) return settle({ ...result, status: isSafe && message.isUncertain ? 0 : status });
+      if (!isSafe || index < lastPublished) {
+        return settle({ ...result, status: isSafe && message.isUncertain ? 0 : status });
+      }
       if (isUnknown) {
         message.mayReturn = true;
         message.deadline = Math.min(message.deadline, /** @type {number} */ (message.sentAt) + RETRY_MS_MAX);

@@ -52,9 +52,13 @@ export class LiveProjection {
 
   /** @param {ProjectionHost} host @param {LiveOptions<any, any>} options */
   constructor(host, options) {
-    if (typeof options?.load !== 'function') throw new TypeError('A live view needs the option `load`, which is a function.');
+    if (typeof options?.load !== 'function') {
+      throw new TypeError('A live view needs the option `load`, which is a function.');
+    }
     const interval = options.interval ?? 0;
-    if (!(interval >= 0 && interval <= INTERVAL_SECONDS_MAX)) throw new RangeError(`The option \`interval\` is in seconds, from 0 to ${INTERVAL_SECONDS_MAX}.`);
+    if (!(interval >= 0 && interval <= INTERVAL_SECONDS_MAX)) {
+      throw new RangeError(`The option \`interval\` is in seconds, from 0 to ${INTERVAL_SECONDS_MAX}.`);
+    }
     this.#host = host;
     this.#options = options;
   }

@@ -84,7 +84,9 @@ export class Session {
       await relay?.refresh();
     } catch (error) {
       const { message, status } = /** @type {import('../wrs.js').RequestError} */ (error);
-      if (relay === this.#relay && !this.#closeReason) this.#setHealth({ ...this.#health, error: statusError(message, status) });
+      if (relay === this.#relay && !this.#closeReason) {
+        this.#setHealth({ ...this.#health, error: statusError(message, status) });
+      }
       throw error;
     }
     if (this.#health.status === 'open') this.#setHealth({ status: 'open', error: null });
@@ -122,7 +124,9 @@ export class Session {
       if (this.#relay) relay.inheritUser(this.#relay);
       this.#relay = relay;
       relay.addEventListener('user', this.#owner.invalidate);
-      for (const type of ['open', 'error', 'close']) relay.addEventListener(type, (event) => this.#onEvent(event, relay));
+      for (const type of ['open', 'error', 'close']) {
+        relay.addEventListener(type, (event) => this.#onEvent(event, relay));
+      }
     } catch (error) {
       // The URL is invalid.
       this.#closeReason = { code: 0, reason: messageOf(error) };
@@ -154,7 +158,9 @@ export class Session {
     if (event.type === 'close') this.#closeReason = { code: event.code, reason: event.reason };
     this.#setHealth(healthAfter(event, relay));
     // A subscription has no event for a lost connection.
-    if (this.#health.status === 'connecting') for (const shared of this.#subscriptions.values()) shared.onConnectionLost();
+    if (this.#health.status === 'connecting') {
+      for (const shared of this.#subscriptions.values()) shared.onConnectionLost();
+    }
     if (event.type === 'close') for (const shared of this.#subscriptions.values()) shared.endBackoff();
     if (event.type === 'close' && USER_CHANGED.includes(event.reason)) this.#owner.onUserChanged();
   }

@@ -183,7 +183,9 @@ export class SharedSubscription {
     const subscription = this.#subscription;
     this.#start = start;
     this.#position = asCursor(start);
-    for (const type of EVENTS) subscription.addEventListener(type, (event) => subscription === this.#subscription && this.#onEvent(event, subscription));
+    for (const type of EVENTS) {
+      subscription.addEventListener(type, (event) => subscription === this.#subscription && this.#onEvent(event, subscription));
+    }
   }
 
   #unsubscribe() {

@@ -57,7 +57,9 @@ export class Outputs {
       output.nextIndex = sequence.index + 1;
     }
     output.text += text;
-    if (events.length) output.events = output.events.concat(events.map((data) => ({ position: output.text.length, data })));
+    if (events.length) {
+      output.events = output.events.concat(events.map((data) => ({ position: output.text.length, data })));
+    }
     if (progress !== undefined) output.progress = progress;
     return output;
   }

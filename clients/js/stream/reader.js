@@ -35,7 +35,9 @@ function parse(event) {
   const sequence = typeof writer === 'string' && Number.isInteger(index) && index >= 0 ? { writer, index } : null;
   const text = fields.text ?? '';
   const events = fields.events ?? [];
-  if (!Number.isInteger(attempt) || typeof text !== 'string' || !Array.isArray(events) || !['done', 'failed', null, undefined].includes(end)) return null;
+  if (!Number.isInteger(attempt) || typeof text !== 'string' || !Array.isArray(events) || !['done', 'failed', null, undefined].includes(end)) {
+    return null;
+  }
   // `closeStream` fails a stream without being one of its writers.
   const isFromOutside = end === 'failed' && Object.keys(fields).every((name) => name === 'end' || name === 'error');
   return { attempt, sequence, text, events, progress, end, result, error, isFromOutside };
@@ -138,7 +140,9 @@ export class StreamReader {
     if (this.#phase === 'incomplete') this.#phase = 'stalled';
     const output = message.isFromOutside ? this.#shown : this.#outputs.append(message);
     if (output === null) return this.#update();
-    if (message.end) return this.#end(message.end, { result: message.result, error: message.error ?? this.#view.error }, output);
+    if (message.end) {
+      return this.#end(message.end, { result: message.result, error: message.error ?? this.#view.error }, output);
+    }
     this.#silentSince = performance.now();
     this.#expectMessage(subscription);
     this.#phase = 'streaming';
@@ -179,7 +183,9 @@ export class StreamReader {
       Object.assign(view, { text, events, progress, attempt });
     }
     this.#shown = output;
-    if (!this.#hasEnded && Object.entries(view).every(([name, value]) => value === /** @type {Fields} */ (before)[name])) return;
+    if (!this.#hasEnded && Object.entries(view).every(([name, value]) => value === /** @type {Fields} */ (before)[name])) {
+      return;
+    }
     this.#view = view;
     this.#onChange();
   }

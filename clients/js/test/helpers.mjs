@@ -12,7 +12,9 @@ import { isDeepStrictEqual, promisify } from 'node:util';
 export const PATIENCE_MS = 60000;
 
 const BUILT_SERVER = fileURLToPath(new URL('../../../target/debug/wrs', import.meta.url));
-if (!process.env.WRS_BIN && !existsSync(BUILT_SERVER)) throw new Error('The tests need a server. Run `cargo build`, or set WRS_BIN to its path.');
+if (!process.env.WRS_BIN && !existsSync(BUILT_SERVER)) {
+  throw new Error('The tests need a server. Run `cargo build`, or set WRS_BIN to its path.');
+}
 process.env.WRS_BIN = resolve(process.env.WRS_BIN || BUILT_SERVER);
 // A proxy variable changes which HTTP client the package uses.
 for (const name of Object.keys(process.env)) if (/_proxy$/i.test(name)) delete process.env[name];

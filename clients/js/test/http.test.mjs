@@ -66,7 +66,9 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
       const send = async (response, method = 'POST') => (await scripted(t, (socket) => socket.end(response))).client.send(method, '/');
       for (const response of VALID) assert.deepEqual(await send(response), JSON.parse(BODY));
       assert.deepEqual(await send(`${OK}Content-Length: 13\r\n\r\n`, 'HEAD'), {});
-      for (const response of INVALID) await assert.rejects(send(response), { code: 'no-response', isUncertain: true }, response.slice(0, 100));
+      for (const response of INVALID) {
+        await assert.rejects(send(response), { code: 'no-response', isUncertain: true }, response.slice(0, 100));
+      }
       await assert.rejects(send('HTTP/1.1 429 No\r\nRetry-After: 7\r\nContent-Length: 9\r\n\r\ncut'), { status: 429, retryAfter: 7, isUncertain: false });
       await assert.rejects(send('HTTP/1.1 307 Moved\r\nLocation: /a\r\n\r\n'), { status: 307 });
     });

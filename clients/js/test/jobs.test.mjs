@@ -183,7 +183,9 @@ describe('with a server of version 0.5', { timeout: 2 * PATIENCE_MS, skip: !proc
 
   onPublishers('an ignored replace is an error', () => server, async ({ get }, publish) => {
     // A WebSocket gets only eight warnings.
-    for (let count = 0; count < 10; count += 1) await assert.rejects(publish('a', { group: '7', replace: true }), { status: 501, isUncertain: true });
+    for (let count = 0; count < 10; count += 1) {
+      await assert.rejects(publish('a', { group: '7', replace: true }), { status: 501, isUncertain: true });
+    }
     await publish('b', { group: '7' });
     assert.equal((await get()).blocked, 10);
   });

@@ -47,7 +47,9 @@ test('a warning names the right place', async (t) => {
 
 test('a group cannot be paused or resumed', async (t) => {
   const { relay, fetch } = setUp(t);
-  for (const method of ['pause', 'resume']) await assert.rejects(relay[method]('jobs:a', { group: 'acme' }), { name: 'TypeError', message: /whole queue/ });
+  for (const method of ['pause', 'resume']) {
+    await assert.rejects(relay[method]('jobs:a', { group: 'acme' }), { name: 'TypeError', message: /whole queue/ });
+  }
   assert.equal(fetch.mock.callCount(), 0);
 });
 

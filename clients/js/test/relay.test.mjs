@@ -39,7 +39,9 @@ async function startWithHooks() {
   const child = spawn(process.env.WRS_BIN, ['--port-api', '0', '--port-node', '0'], { env, cwd: folder });
   const closed = once(child, 'close');
   let log = '';
-  for (const output of [child.stdout, child.stderr]) output.on('data', (text) => { log += text; });
+  for (const output of [child.stdout, child.stderr]) {
+    output.on('data', (text) => { log += text; });
+  }
   const port = () => /listening on http:\/\/127\.0\.0\.1:(\d+)/.exec(log)?.[1];
   await until(() => Boolean(port()) || child.exitCode !== null, true);
   assert.ok(port(), log);
@@ -82,7 +84,9 @@ async function openLine(t, { responsesToDrop = 0 } = {}) {
     if (!line.isUp) return void client.resetAndDestroy();
     const server = net.connect(RELAY_PORT, '127.0.0.1');
     clients.add(client);
-    for (const end of [client, server]) end.on('error', () => {}).on('close', () => { client.destroy(); server.destroy(); });
+    for (const end of [client, server]) {
+      end.on('error', () => {}).on('close', () => { client.destroy(); server.destroy(); });
+    }
     client.pipe(server);
     server.on('data', (chunk) => (line.responsesToDrop-- > 0 ? client.destroy() : client.write(chunk)));
   }));
@@ -116,7 +120,9 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
 
   test('messages keep their type, and the loop ends with the stream', async () => {
     const [room, text] = [unique('room'), 'a\r\n\u2028é'.repeat(30000)];
-    for (const data of [text, new Uint8Array([9, 0, 255]).subarray(1), { a: [1] }, null]) await relay.publish(room, data, { user: ' zoë', name: 'chat' });
+    for (const data of [text, new Uint8Array([9, 0, 255]).subarray(1), { a: [1] }, null]) {
+      await relay.publish(room, data, { user: ' zoë', name: 'chat' });
+    }
     await relay.closeStream(room);
     const events = [];
     for await (const event of relay.follow(room, { since: 'all' })) events.push(event);
@@ -148,7 +154,9 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     for (const data of [new Map([[1, 2]]), Promise.resolve(1), new Error('x'), undefined, () => {}, new Blob(['x']).stream(), process.stdin]) {
       await assert.rejects(relay.publish(room, data), TypeError);
     }
-    for (const data of [new Blob([new Uint8Array([0, 255])]), new File(['a'], 'a.txt'), {}, new (class Empty {})()]) await relay.publish(room, data);
+    for (const data of [new Blob([new Uint8Array([0, 255])]), new File(['a'], 'a.txt'), {}, new (class Empty {})()]) {
+      await relay.publish(room, data);
+    }
     assert.deepEqual((await relay.history(room)).map(({ data }) => data), [Buffer.from([0, 255]), Buffer.from('a'), '{}', '{}']);
   });
 
@@ -390,7 +398,9 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     for (const rest of [[], [class {}], [function* handle() {}], [() => {}, { lease: '30s' }], [() => {}, { stop: new AbortController() }]]) {
       await assert.rejects(relay.work(jobs, ...rest), TypeError);
     }
-    for (const options of [{ timeLimit: 0 }, { timeLimit: '5m' }, { stopTimeout: -1 }, { stopTimeout: NaN }]) await assert.rejects(relay.work(jobs, () => {}, options), RangeError);
+    for (const options of [{ timeLimit: 0 }, { timeLimit: '5m' }, { stopTimeout: -1 }, { stopTimeout: NaN }]) {
+      await assert.rejects(relay.work(jobs, () => {}, options), RangeError);
+    }
     await working(relay, jobs, ({ attempt }) => {
       if (attempts.push(attempt) === 1) throw new Release({ delay: '5s' });
     }, {}, () => until(() => attempts, [1, 1]));

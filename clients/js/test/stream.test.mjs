@@ -303,7 +303,9 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
 
   test('closeStream with an error fails the stream, keeps its text, and can be repeated', async () => {
     const channel = unique('stream');
-    for (const text of ['one', 'two']) await relay.stream(channel, (out) => assert.fail(out.write(text)), { lastAttempt: false }).catch(() => {});
+    for (const text of ['one', 'two']) {
+      await relay.stream(channel, (out) => assert.fail(out.write(text)), { lastAttempt: false }).catch(() => {});
+    }
     for (const error of ['The worker has crashed.', 'again']) await relay.closeStream(channel, { error });
     const { status, text, error } = await read(channel);
     assert.deepEqual([status, text, error], ['failed', 'two', 'The worker has crashed.']);
@@ -339,7 +341,9 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
     t.after(() => small.stop());
     const impatient = new Relay(small.url, small.apiToken, { retryFor: 0 });
     await assert.rejects(impatient.stream('full:1', async (out) => {
-      for (const size of [4000, 200, 1]) await until(() => impatient.publish('full:other', 'x'.repeat(size)).catch(({ code }) => code), 'storage-full');
+      for (const size of [4000, 200, 1]) {
+        await until(() => impatient.publish('full:other', 'x'.repeat(size)).catch(({ code }) => code), 'storage-full');
+      }
       // Only a small end is exempt from the limit.
       out.error = 'x'.repeat(10000);
       out.write('refused');

@@ -26,7 +26,9 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
   test('result polls past a fetch that reuses responses, as that of Next.js does', async (t) => {
     const [responses, realFetch] = [new Map(), fetch];
     t.mock.method(globalThis, 'fetch', async (request, options) => {
-      if (request.method !== 'GET' || request.keepalive || !responses.has(request.url)) responses.set(request.url, await realFetch(request, options));
+      if (request.method !== 'GET' || request.keepalive || !responses.has(request.url)) {
+        responses.set(request.url, await realFetch(request, options));
+      }
       return responses.get(request.url).clone();
     });
     const [{ relay }, jobs] = [server, unique('jobs')];
@@ -65,7 +67,9 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     const [{ relay }, jobs] = [server, unique('jobs')];
     assert.equal(await relay.result(jobs, await settled(jobs, 'ack')), null);
     const cursors = { dead: await settled(jobs, 'nack', { dead: true }), omitted: await settled(jobs, 'ack', { resultOmitted: true }) };
-    for (const state of ['replaced', 'cancelled']) cursors[state] = (await relay.publish(jobs, state, { group: 'g', replace: true })).cursor;
+    for (const state of ['replaced', 'cancelled']) {
+      cursors[state] = (await relay.publish(jobs, state, { group: 'g', replace: true })).cursor;
+    }
     await relay.cancel(jobs, cursors.cancelled);
     for (const [reason, cursor] of Object.entries(cursors)) {
       await assert.rejects(relay.result(jobs, cursor), (error) => error instanceof NoResult && error.reason === reason && error.task.cursor === cursor);
@@ -90,7 +94,11 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
   });
 
   test('invalid arguments are refused', async () => {
-    for (const cursor of ['', '..', null, { cursor: 'a-1' }]) await assert.rejects(server.relay.task('jobs:any', cursor), TypeError);
-    for (const options of [5, { timeout: -1 }, { timeout: NaN }, { timeout: '5s' }]) await assert.rejects(server.relay.result('jobs:any', 'a-1', options), /timeout/);
+    for (const cursor of ['', '..', null, { cursor: 'a-1' }]) {
+      await assert.rejects(server.relay.task('jobs:any', cursor), TypeError);
+    }
+    for (const options of [5, { timeout: -1 }, { timeout: NaN }, { timeout: '5s' }]) {
+      await assert.rejects(server.relay.result('jobs:any', 'a-1', options), /timeout/);
+    }
   });
 });

@@ -49,7 +49,9 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
       'messaging.wrs.name': 'welcome',
     });
     assert.equal(attempts[0].attributes['messaging.wrs.name'], 'welcome');
-    for (const span of attempts) assert.deepEqual([span.kind, parentOf(span), span.links[0].context.spanId], [api.SpanKind.CONSUMER, idOf(send), idOf(send)]);
+    for (const span of attempts) {
+      assert.deepEqual([span.kind, parentOf(span), span.links[0].context.spanId], [api.SpanKind.CONSUMER, idOf(send), idOf(send)]);
+    }
     assert.deepEqual(attempts.map((span) => [span.attributes['messaging.wrs.attempt'], failure(span), span.events.length]), [[1, null, 0], [1, 'RangeError', 1], [2, null, 0]]);
   });
 

@@ -191,7 +191,9 @@ describe('tasks whose leases were lost', { timeout: PATIENCE_MS }, () => {
     const [events, stop, options] = [[], new AbortController(), { concurrency: 3, lease: 3600 }];
     const batches = [[suspect('a'), suspect('b')], [], [suspect('d'), leased('fresh')]];
     const respond = (lease) => async ({ route, limit, wait, delay }) => {
-      if (route.endsWith('/release')) await sleep(50).then(() => events.push(`${route} ${parseInt(delay, 10) >= 1000}`));
+      if (route.endsWith('/release')) {
+        await sleep(50).then(() => events.push(`${route} ${parseInt(delay, 10) >= 1000}`));
+      }
       return limit ? { data: await lease(wait) } : {};
     };
     const first = scripted(respond((wait) => events.push(`poll ${wait}`) && (batches.shift() ?? [])));

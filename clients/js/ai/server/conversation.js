@@ -47,7 +47,9 @@ export class Conversation {
     this.#row = new Row(settings.store, user, id, ({ stream }, after) => {
       background.add(`notify ${this.#channel}`, settings.relay.publish(this.#channel, id, { name: CHANGE_NAME }));
       // A tab runs tools and continues an agent only when it reads the stream, and it may be offline now.
-      if (stream && stream !== after.stream && !waitsForPage(after)) background.add(`shorten the timeout of ${stream}`, expireSoon(settings.relay, stream));
+      if (stream && stream !== after.stream && !waitsForPage(after)) {
+        background.add(`shorten the timeout of ${stream}`, expireSoon(settings.relay, stream));
+      }
     });
   }
 

@@ -14,7 +14,9 @@ export async function askBeforeTurn(beforeTurn, { request, ...fields }) {
   if (result instanceof Response) return result;
   if (result === undefined) return {};
   // `false`, `null`, an error or another library's `Response` is probably meant as a refusal, so it must not start a turn.
-  if (Object.prototype.toString.call(result) !== '[object Object]') throw new TypeError('beforeTurn must return a Response, a JSON object, or nothing.');
+  if (Object.prototype.toString.call(result) !== '[object Object]') {
+    throw new TypeError('beforeTurn must return a Response, a JSON object, or nothing.');
+  }
   // `run` gets the same value from every store.
   return JSON.parse(JSON.stringify(result));
 }
@@ -22,6 +24,8 @@ export async function askBeforeTurn(beforeTurn, { request, ...fields }) {
 /** An answer with the id of a saved message would replace that message. @param {Settings['generateMessageId']} generate @param {UIMessage[]} messages */
 export function newMessageId(generate, messages) {
   const id = generate();
-  if (!isId(id) || messages.some((message) => message.id === id)) throw new TypeError(`generateMessageId must return a new string of 1 to ${ID_LENGTH_MAX} characters.`);
+  if (!isId(id) || messages.some((message) => message.id === id)) {
+    throw new TypeError(`generateMessageId must return a new string of 1 to ${ID_LENGTH_MAX} characters.`);
+  }
   return id;
 }

@@ -29,7 +29,9 @@ export function chatRoute(options) {
     try {
       const user = await settings.user(request) ?? null;
       if (user === null) throw new Refusal('no-user');
-      if (typeof user !== 'string' || !USER.test(user)) throw new TypeError('user must return null, or a string of the characters A-Z a-z 0-9 _ - . @ | = + ~');
+      if (typeof user !== 'string' || !USER.test(user)) {
+        throw new TypeError('user must return null, or a string of the characters A-Z a-z 0-9 _ - . @ | = + ~');
+      }
       return await respond(request, (id, expectedUser) => {
         if (expectedUser && expectedUser !== user) throw new Refusal('other-user');
         return new Conversation(settings, background, user, checkId(id));
@@ -72,7 +74,9 @@ export function chatRoute(options) {
       const hasLimit = workOptions.timeLimit !== undefined || workOptions.stopTimeout !== undefined;
       await settings.relay.work(settings.queue, async (task) => {
         const { user, id, turn } = task.json() ?? {};
-        if (![user, id, turn].every((field) => typeof field === 'string')) throw new Nack('The task is not { user, id, turn }.', { dead: true });
+        if (![user, id, turn].every((field) => typeof field === 'string')) {
+          throw new Nack('The task is not { user, id, turn }.', { dead: true });
+        }
         const background = new Background();
         await new Conversation(settings, background, user, id).run(turn, hasLimit ? task.cancelled : undefined).finally(() => background.finished());
       }, { ...workOptions, concurrency });

@@ -110,7 +110,9 @@ function isEmptyText(part) {
 
 /** @param {ToolCall} call */
 function closeCall(call) {
-  if (call.approval && !call.approval.approved) return { ...call, state: 'output-denied', approval: { reason: NOT_APPROVED, ...call.approval, approved: false } };
+  if (call.approval && !call.approval.approved) {
+    return { ...call, state: 'output-denied', approval: { reason: NOT_APPROVED, ...call.approval, approved: false } };
+  }
   const kept = Object.entries(call).filter(([name]) => !['output', 'preliminary', 'rawInput'].includes(name));
   return { ...Object.fromEntries(kept), state: 'output-error', input: call.input ?? {}, errorText: NO_RESULT };
 }

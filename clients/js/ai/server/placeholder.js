@@ -35,7 +35,9 @@ function fragmentsOf(chunk, length) {
 function placeholderOf(chunk) {
   if (!STRUCTURAL.test(chunk.type)) return { type: OMITTED, data: { type: chunk.type }, transient: true };
   // A page expects an output of the tool's type, so the call stays pending instead of getting a substitute.
-  if (chunk.type === 'tool-output-available') return { type: OMITTED, data: { type: chunk.type, toolCallId: chunk.toolCallId }, transient: true };
+  if (chunk.type === 'tool-output-available') {
+    return { type: OMITTED, data: { type: chunk.type, toolCallId: chunk.toolCallId }, transient: true };
+  }
   const fields = Object.entries(chunk).map(([name, value]) => [name, JSON.stringify(value).length > FIELD_LENGTH_MAX ? SUBSTITUTES[name] : value]);
   const placeholder = Object.fromEntries(fields);
   // A page must not run a tool without its input.

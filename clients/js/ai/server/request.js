@@ -48,10 +48,14 @@ function checkIds(ids) {
 
 /** @param {any[]} earlier The messages before the last one. @param {string[] | undefined} unsentIds */
 async function readUnsent(earlier, unsentIds = []) {
-  if (unsentIds.length > UNSENT_PROMPTS_MAX) throw new Refusal('invalid', `A request can repeat up to ${UNSENT_PROMPTS_MAX} prompts.`);
+  if (unsentIds.length > UNSENT_PROMPTS_MAX) {
+    throw new Refusal('invalid', `A request can repeat up to ${UNSENT_PROMPTS_MAX} prompts.`);
+  }
   const prompts = [...new Set(unsentIds)].map((id) => earlier.find((message) => message?.id === checkId(id)));
   for (const prompt of prompts) {
-    if (prompt?.role !== 'user' || !await isValid(prompt)) throw new Refusal('invalid', 'An unsent prompt must be a valid message of the user.');
+    if (prompt?.role !== 'user' || !await isValid(prompt)) {
+      throw new Refusal('invalid', 'An unsent prompt must be a valid message of the user.');
+    }
   }
   return prompts;
 }
@@ -60,7 +64,9 @@ async function readUnsent(earlier, unsentIds = []) {
 export async function readPost(request, bytesMax) {
   const { id, messages, trigger, messageId, wrs, ...body } = await readJson(request, bytesMax);
   const message = Array.isArray(messages) ? messages.at(-1) : undefined;
-  if (!await isValid(message)) throw new Refusal('invalid', 'The last of the messages must be a valid message of the user or the assistant.');
+  if (!await isValid(message)) {
+    throw new Refusal('invalid', 'The last of the messages must be a valid message of the user or the assistant.');
+  }
   checkId(message.id);
   const tab = isObject(wrs) ? { ...wrs, heldIds: checkIds(wrs.heldIds), droppedIds: checkIds(wrs.droppedIds), defaultFields: checkIds(wrs.defaultFields) } : undefined;
   /** @type {any[]} */

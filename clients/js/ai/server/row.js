@@ -71,7 +71,9 @@ export class Row {
       const storable = withStorableText(state);
       if (!storable) throw error;
       const saved = await this.#write(storable, version);
-      if (saved) warn(`The store has refused the chat ${this.#id} of ${this.#user}, so NUL characters and lone surrogates were replaced.`, error);
+      if (saved) {
+        warn(`The store has refused the chat ${this.#id} of ${this.#user}, so NUL characters and lone surrogates were replaced.`, error);
+      }
       return saved;
     }
     if (typeof isSaved !== 'boolean') throw new TypeError('store.save must return true or false.');

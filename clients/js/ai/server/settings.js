@@ -23,7 +23,9 @@ export function toSettings(options) {
   for (const [name, value] of Object.entries(functions)) {
     if (typeof value !== 'function') throw new TypeError(`chatRoute needs ${name} to be a function.`);
   }
-  if (!(maxBytes > 0 && maxChunkBytes > 0)) throw new RangeError('maxBytes and maxChunkBytes must be positive numbers.');
+  if (!(maxBytes > 0 && maxChunkBytes > 0)) {
+    throw new RangeError('maxBytes and maxChunkBytes must be positive numbers.');
+  }
   const { stream = 'stream', conversations = 'conversations' } = namespaces ?? {};
   return { relay, store, user, run, beforeTurn, generateMessageId, waitUntil, queue, retry, maxBytes, maxChunkBytes, namespaces: { stream, conversations } };
 }

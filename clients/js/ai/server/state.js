@@ -214,7 +214,9 @@ export function saveWritten(state, stream, answer, ending) {
   if (!entry || !answer) return null;
   const closed = closeParts(answer);
   const saved = state.messages.find(({ id }) => id === answer.id);
-  if (saved) return isDeepStrictEqual(saved, closed) ? null : { ...state, messages: state.messages.map((each) => (each === saved ? closed : each)) };
+  if (saved) {
+    return isDeepStrictEqual(saved, closed) ? null : { ...state, messages: state.messages.map((each) => (each === saved ? closed : each)) };
+  }
   const ownIds = state.ending?.messageIds;
   const lastEnding = state.ending && ownIds?.some((id) => id === entry.lastId) ? { ...state.ending, messageIds: [...ownIds, answer.id] } : state.ending;
   // No tab may have shown this message, so all are outdated now.

@@ -57,7 +57,9 @@ export class Throttle {
     this.#cancelTimer?.();
     this.#cancelTimer = null;
     this.#dueAt = Math.max(this.#dueAt, now() - 1000 * BURST_BYTES / BYTES_PER_SECOND);
-    for (const { chunk, bytes } of this.#held.values()) this.#dueAt += 1000 * this.#send(chunk, bytes) / BYTES_PER_SECOND;
+    for (const { chunk, bytes } of this.#held.values()) {
+      this.#dueAt += 1000 * this.#send(chunk, bytes) / BYTES_PER_SECOND;
+    }
     this.#dueAt = Math.min(this.#dueAt, now() + PAUSE_MS_MAX);
     this.#held.clear();
     this.#heldBytes = 0;

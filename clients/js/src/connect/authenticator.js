@@ -121,7 +121,9 @@ export class Authenticator {
     if (!await this.#tryFetch()) return false;
     const transport = this.#session.transport();
     // Each HTTP request has the latest token, so an event stream needs it only to get a user.
-    if (!transport || (transport.isHttp && transport.user) || !this.#token || this.#token === transport.token) return true;
+    if (!transport || (transport.isHttp && transport.user) || !this.#token || this.#token === transport.token) {
+      return true;
+    }
     const { message, status } = await this.#apply(transport);
     if (status) fireUnlessClosed(this.#session.target, 'error', { message, code: status });
     return !message;

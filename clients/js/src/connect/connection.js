@@ -67,7 +67,9 @@ export class Connection extends Emitter {
   /** @param {string} channel @param {SubscribeOptions} [options] */
   subscribe(channel, options = {}) {
     if (this.readyState >= CLOSING) throw new Error(CLOSED);
-    if (this.#subscriptions.get(channel) || channel.includes(',')) throw new Error(`The channel ${channel} is invalid or already subscribed.`);
+    if (this.#subscriptions.get(channel) || channel.includes(',')) {
+      throw new Error(`The channel ${channel} is invalid or already subscribed.`);
+    }
     const owner = { session: this.#session, publish: this.publish.bind(this), onClose: () => this.#subscriptions.remove(channel) };
     const subscription = new (channel.includes('*') ? Wildcard : Subscription)(owner, channel, options);
     this.#subscriptions.add(subscription);
@@ -115,7 +117,9 @@ export class Connection extends Emitter {
         else subscription.readyState = CONNECTING;
       }
     } else if (name === 'expiring') {
-      if (this.#auth.canRenew) this.refresh().catch(({ message, status }) => fireUnlessClosed(this, 'error', { message, code: status }));
+      if (this.#auth.canRenew) {
+        this.refresh().catch(({ message, status }) => fireUnlessClosed(this, 'error', { message, code: status }));
+      }
     } else {
       this.#subscriptions.route(name, fields);
     }

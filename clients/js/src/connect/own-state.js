@@ -26,7 +26,9 @@ export class OwnState {
   /** @param {unknown} state */
   set(state) {
     const text = JSON.stringify(state ?? null);
-    if (new TextEncoder().encode(text).length > STATE_SIZE_MAX) throw new RangeError(`A state has at most ${STATE_SIZE_MAX} bytes of JSON.`);
+    if (new TextEncoder().encode(text).length > STATE_SIZE_MAX) {
+      throw new RangeError(`A state has at most ${STATE_SIZE_MAX} bytes of JSON.`);
+    }
     this.#value = JSON.parse(text);
     this.send();
   }

@@ -47,7 +47,9 @@ export class Producer {
       const content = { channel, ...encoded, name, key, token: cleanToken(token) ?? undefined, delay, group, replace: replace || undefined };
       const result = await this.#enqueue(channel, { content, size, deadline, key });
       // An older server adds the task anyway, and only warns.
-      if (replace && (!result.group || /replace" is unknown/.test(result.warnings))) throw errorOf({ message: 'Published, but "replace" was ignored.', status: 501 }, true);
+      if (replace && (!result.group || /replace" is unknown/.test(result.warnings))) {
+        throw errorOf({ message: 'Published, but "replace" was ignored.', status: 501 }, true);
+      }
       return { cursor: result.cursor, clients: result.clients, ...(result.group && { group: result.group }) };
     } finally {
       this.#unsentSize -= size;

@@ -136,7 +136,9 @@ export class SubscriptionTable {
     fire(subscription, 'error', { message, code });
     await this.#session.link.pause(failures);
     // An anonymous event stream is reopened, and gets a new token anyway.
-    if (code === 401 && isCurrent() && (!transport.isHttp || transport.user) && subscription.readyState < CLOSING) await this.#auth.logIn();
+    if (code === 401 && isCurrent() && (!transport.isHttp || transport.user) && subscription.readyState < CLOSING) {
+      await this.#auth.logIn();
+    }
     if (isCurrent() && transport.requested.delete(subscription)) this.#synchronize();
   }
 }

@@ -78,18 +78,26 @@ const webSocket = withToken((endpoint, { auth: { token } }, emit, signal) => new
     const { event = '', id } = fields;
     const onResult = pending.get(id);
     if (event === 'warning') warnings += fields.message;
-    if (pending.delete(id)) onResult?.({ warnings, ...fields });
-    else if (event === 'hello') emit('open', { ...fields, isHttp: false, maxInFlight, send, publish, token, requested: new Set() });
+    if (pending.delete(id)) {
+      onResult?.({ warnings, ...fields });
+    } else if (event === 'hello') {
+      emit('open', { ...fields, isHttp: false, maxInFlight, send, publish, token, requested: new Set() });
+    }
     // The server explains a refused token before it closes the connection.
-    else if (event === 'error') lastError = fields.message;
-    else emit(event, fields);
+    else if (event === 'error') {
+      lastError = fields.message;
+    } else {
+      emit(event, fields);
+    }
   };
   /** @param {Fields} closeEvent */
   const onClose = ({ code, reason }) => {
     socket.close();
     resolve({ code, reason: lastError || reason });
     // A frame that is too large must not be retried, because it would close the next connection too.
-    for (const [id, onResult] of pending) onResult({ message: reason || LOST, status: code === 1009 && id === largestId ? 413 : 0 });
+    for (const [id, onResult] of pending) {
+      onResult({ message: reason || LOST, status: code === 1009 && id === largestId ? 413 : 0 });
+    }
     pending.clear();
   };
   socket.onclose = signal.onabort = onClose;

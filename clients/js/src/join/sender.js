@@ -116,7 +116,9 @@ export class Sender {
     if (message !== this.#pending?.last) return;
     const data = this.#pending.batch.messages;
     this.#finishBatch();
-    if (isFailure(result)) fire(this.#owner.target, 'error', { message: result.message, code: result.status, data, isUncertain: !!message.isUncertain });
+    if (isFailure(result)) {
+      fire(this.#owner.target, 'error', { message: result.message, code: result.status, data, isUncertain: !!message.isUncertain });
+    }
   }
 
   #finishBatch() {
