@@ -5,10 +5,18 @@ import { fileURLToPath } from 'node:url';
 import { buildSync } from 'esbuild';
 
 const pages = new URL('../../core/src/web/', import.meta.url);
-const bundle = (entry, options) => (
-  buildSync({ entryPoints: [fileURLToPath(entry)], bundle: true, minify: true, target: 'es2022', write: false, ...options }).outputFiles[0].text);
+const bundle = (entry, options) =>
+  buildSync({
+    entryPoints: [fileURLToPath(entry)],
+    bundle: true,
+    minify: true,
+    target: 'es2022',
+    write: false,
+    ...options,
+  }).outputFiles[0].text;
 // The exports keep their names inside the module too, for programs that append their own code to the script.
-const withNamedExports = (code) => code.replace(/export\{([^}]*)\};\n$/, (_, list) => `export const ${list.replace(/([\w$]+) as (\w+)/g, '$2=$1')};\n`);
+const withNamedExports = (code) =>
+  code.replace(/export\{([^}]*)\};\n$/, (_, list) => `export const ${list.replace(/([\w$]+) as (\w+)/g, '$2=$1')};\n`);
 const outputs = {
   'wrs.min.js': withNamedExports(bundle(new URL('src/index.js', import.meta.url), { format: 'esm' })),
   // The page's content security policy allows a single script.

@@ -15,13 +15,18 @@ if (!existsSync('node_modules/esbuild')) {
 const { buildSync, transformSync } = await import('esbuild');
 
 function toCommonJs(code) {
-  const url = code.includes('import.meta.url') ? "const importMetaUrl = require('node:url').pathToFileURL(__filename).href;\n" : '';
-  return transformSync(url + code, { format: 'cjs', target: 'es2022', define: { 'import.meta.url': 'importMetaUrl' } }).code;
+  const url = code.includes('import.meta.url')
+    ? "const importMetaUrl = require('node:url').pathToFileURL(__filename).href;\n"
+    : '';
+  return transformSync(url + code, { format: 'cjs', target: 'es2022', define: { 'import.meta.url': 'importMetaUrl' } })
+    .code;
 }
 
 // Files are converted one by one, so that the entry points share their classes. TypeScript reads the copied types as CommonJS too.
 rmSync('cjs', { recursive: true, force: true });
-const files = FOLDERS.filter(existsSync).flatMap((folder) => readdirSync(folder, { recursive: true }).map((name) => join(folder, name)));
+const files = FOLDERS.filter(existsSync).flatMap((folder) =>
+  readdirSync(folder, { recursive: true }).map((name) => join(folder, name)),
+);
 for (const file of ['wrs.d.ts', ...files].filter((name) => /\.(js|d\.ts)$/.test(name))) {
   const [code, target] = [readFileSync(file, 'utf8'), join('cjs', file)];
   mkdirSync(dirname(target), { recursive: true });
@@ -29,4 +34,12 @@ for (const file of ['wrs.d.ts', ...files].filter((name) => /\.(js|d\.ts)$/.test(
 }
 writeFileSync('cjs/package.json', '{ "type": "commonjs" }\n');
 cpSync('../../core/src/web/wrs.min.js', 'wrs.js');
-buildSync({ entryPoints: ['store/index.js'], outfile: 'wrs-store.js', bundle: true, minify: true, format: 'esm', target: 'es2022', logLevel: 'warning' });
+buildSync({
+  entryPoints: ['store/index.js'],
+  outfile: 'wrs-store.js',
+  bundle: true,
+  minify: true,
+  format: 'esm',
+  target: 'es2022',
+  logLevel: 'warning',
+});

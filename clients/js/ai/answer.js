@@ -21,7 +21,8 @@ const FAILED = 'The answer has failed.';
 
 // The SDK ends a response without an error when it reads this. If the chunk stream were closed instead, the response would count as
 // finished, and `sendAutomaticallyWhen` could start another answer after Stop.
-export const interruption = (/** @type {string} */ message) => Object.assign(new Error(message), { name: 'AbortError' });
+export const interruption = (/** @type {string} */ message) =>
+  Object.assign(new Error(message), { name: 'AbortError' });
 
 /** Why the chunk stream ends after its last event: `null` for success, or `undefined` if it continues. @param {StreamView} view */
 function outcomeOf({ status, error }) {
@@ -59,7 +60,9 @@ class Burst {
 
   async yieldIfLong() {
     if (++this.#chunks < BURST_CHUNKS_MAX && performance.now() - this.#startedAt < BURST_MS_MAX) return;
-    await new Promise((resolve) => { setTimeout(resolve); });
+    await new Promise((resolve) => {
+      setTimeout(resolve);
+    });
     this.reset();
   }
 }
@@ -151,11 +154,12 @@ export class Answer {
     };
 
     /** Resolves to an error if the wait has reached its limit. @returns {Promise<Error | void>} */
-    const nextChange = () => new Promise((resolve) => {
-      const limit = omitted.isLoading ? null : this.#waitLimit;
-      const timer = limit ? setTimeout(() => resolve(limit.error), limit.ms) : undefined;
-      wake = () => resolve(clearTimeout(timer));
-    });
+    const nextChange = () =>
+      new Promise((resolve) => {
+        const limit = omitted.isLoading ? null : this.#waitLimit;
+        const timer = limit ? setTimeout(() => resolve(limit.error), limit.ms) : undefined;
+        wake = () => resolve(clearTimeout(timer));
+      });
 
     /** @param {ReadableStreamDefaultController<UIMessageChunk>} controller */
     const pull = async (controller) => {
@@ -182,7 +186,7 @@ export class Answer {
         }
         // A stream expires soon after its answer is saved. A tab that was offline until then takes the ending from the route.
         const known = view.status === 'incomplete' ? this.#waitLimit?.error : undefined;
-        const outcome = isInterrupted ? interruption('The answer is no longer read.') : known ?? outcomeOf(view);
+        const outcome = isInterrupted ? interruption('The answer is no longer read.') : (known ?? outcomeOf(view));
         const output = outcome === null && omitted.take();
         if (output) {
           controller.enqueue(output);

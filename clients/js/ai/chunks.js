@@ -4,13 +4,22 @@
 
 /** Returns one chunk with the effect of both, or `null`. @param {UIMessageChunk} first @param {UIMessageChunk} second @returns {UIMessageChunk | null} */
 export function joinDeltas(first, second) {
-  if ((first.type === 'text-delta' || first.type === 'reasoning-delta') && second.type === first.type && second.id === first.id) {
+  if (
+    (first.type === 'text-delta' || first.type === 'reasoning-delta') &&
+    second.type === first.type &&
+    second.id === first.id
+  ) {
     return { ...first, ...second, delta: first.delta + second.delta };
   }
   if (first.type === 'tool-input-delta' && second.type === first.type && second.toolCallId === first.toolCallId) {
     return { ...first, inputTextDelta: first.inputTextDelta + second.inputTextDelta };
   }
-  if (first.type === 'tool-output-available' && first.preliminary && second.type === first.type && second.toolCallId === first.toolCallId) {
+  if (
+    first.type === 'tool-output-available' &&
+    first.preliminary &&
+    second.type === first.type &&
+    second.toolCallId === first.toolCallId
+  ) {
     return { ...first, ...second, output: second.output, preliminary: second.preliminary };
   }
   return null;

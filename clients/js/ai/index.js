@@ -28,7 +28,9 @@ export function chatTransport(client, options = {}) {
 
   /** @param {string} chatId */
   function takeHandover(chatId) {
-    return syncsOf(chatId).map((sync) => sync.takeHandover()).find(Boolean);
+    return syncsOf(chatId)
+      .map((sync) => sync.takeHandover())
+      .find(Boolean);
   }
 
   /** An application's own route may replace the saved messages with an outdated response, so the tab checks first. @param {SendRequest} request */
@@ -42,13 +44,15 @@ export function chatTransport(client, options = {}) {
 
   /** @param {SendRequest} request */
   function repeatedPromptsOf({ messages }) {
-    return messages.at(-1)?.role === 'user' ? unsent.promptsAmong(messages.slice(0, -1)).filter((prompt) => unsent.mayRepeat(prompt)) : [];
+    return messages.at(-1)?.role === 'user'
+      ? unsent.promptsAmong(messages.slice(0, -1)).filter((prompt) => unsent.mayRepeat(prompt))
+      : [];
   }
 
   /** @param {SendRequest} request @param {ChatSync | undefined} sync @returns {TabState} */
   function tabStateOf(request, sync) {
     const unsentIds = repeatedPromptsOf(request).map(({ id }) => id);
-    return { ...sync?.tabState ?? { user: client.user }, ...(unsentIds.length > 0 && { unsentIds }) };
+    return { ...(sync?.tabState ?? { user: client.user }), ...(unsentIds.length > 0 && { unsentIds }) };
   }
 
   /** `chatRoute` has the conversation, so it gets only the messages that it may lack. @param {SendRequest} request @param {ChatSync | undefined} sync */
@@ -60,7 +64,10 @@ export function chatTransport(client, options = {}) {
     const droppedIds = sync?.droppedIds(messages);
     // A route of version 0.7 removes whatever `heldIds` lacks, so it gets them only if the page has dropped something.
     const heldIds = droppedIds?.length ? messages.map(({ id }) => id) : undefined;
-    return { messages: [...responses, ...repeatedPromptsOf(request), ...messages.slice(-1)], wrs: { ...tabStateOf(request, sync), droppedIds, heldIds } };
+    return {
+      messages: [...responses, ...repeatedPromptsOf(request), ...messages.slice(-1)],
+      wrs: { ...tabStateOf(request, sync), droppedIds, heldIds },
+    };
   }
 
   /** The POST ignores the SDK's abort signal, so that a prompt is not lost at an unmount. @param {SendRequest} request @param {ChatSync | undefined} sync */
@@ -68,12 +75,19 @@ export function chatTransport(client, options = {}) {
     const { chatId, trigger, messageId, body, headers } = request;
     // A page's tool that ends during Stop must not start the next step.
     if (isResponse(request) && [...stops].some((stop) => stop.chatId === chatId)) throw superseded();
-    const { messages, wrs } = route.checksRequests ? changesOf(request, sync) : { messages: request.messages, wrs: tabStateOf(request, sync) };
+    const { messages, wrs } = route.checksRequests
+      ? changesOf(request, sync)
+      : { messages: request.messages, wrs: tabStateOf(request, sync) };
     if (isResponse(request) && !route.checksRequests) await assertResponseIsCurrent(request);
     const defaults = await (typeof options.body === 'function' ? options.body() : options.body);
     const isOthersAnswer = isResponse(request) && sync && !sync.owns(request.messages.at(-1));
-    const defaultFields = isOthersAnswer ? Object.keys(defaults ?? {}).filter((name) => !Object.hasOwn(body ?? {}, name)) : undefined;
-    return route.start({ ...defaults, ...body, id: chatId, messages, trigger, messageId, wrs: { ...wrs, defaultFields } }, headers);
+    const defaultFields = isOthersAnswer
+      ? Object.keys(defaults ?? {}).filter((name) => !Object.hasOwn(body ?? {}, name))
+      : undefined;
+    return route.start(
+      { ...defaults, ...body, id: chatId, messages, trigger, messageId, wrs: { ...wrs, defaultFields } },
+      headers,
+    );
   }
 
   /** @param {SendRequest} request */
@@ -120,10 +134,15 @@ export function chatTransport(client, options = {}) {
 
   /** @param {Answer} answer @param {Pick<SendRequest, 'chatId' | 'headers'> & { abortSignal?: AbortSignal }} request */
   function read(answer, { chatId, headers, abortSignal }) {
-    abortSignal?.addEventListener('abort', () => syncsOf(chatId).filter((sync) => sync.reads(answer)).forEach((sync) => sync.onAbandon(answer)));
+    abortSignal?.addEventListener('abort', () =>
+      syncsOf(chatId)
+        .filter((sync) => sync.reads(answer))
+        .forEach((sync) => sync.onAbandon(answer)),
+    );
     return answer.read(abortSignal, {
       onChunk: (chunk) => syncsOf(chatId).forEach((sync) => sync.onChunk(answer, chunk)),
-      loadMessages: async (signal) => (await route.load(chatId, { headers, signal }, syncsOf(chatId)[0]?.loadOptions)).messages,
+      loadMessages: async (signal) =>
+        (await route.load(chatId, { headers, signal }, syncsOf(chatId)[0]?.loadOptions)).messages,
       onEnd: (hasReachedEnd) => syncsOf(chatId).forEach((sync) => sync.onReadEnd(answer, hasReachedEnd)),
     });
   }
@@ -132,16 +151,20 @@ export function chatTransport(client, options = {}) {
     resumeStreamIsReplay: true,
 
     async sendMessages(request) {
-      return read(takeHandover(request.chatId) ?? await start(request), request);
+      return read(takeHandover(request.chatId) ?? (await start(request)), request);
     },
 
     async reconnectToStream(request) {
-      const answer = takeHandover(request.chatId) ?? await findRunning(request);
+      const answer = takeHandover(request.chatId) ?? (await findRunning(request));
       return answer && read(answer, request);
     },
 
     sync(chat, syncOptions = {}) {
-      const sync = new ChatSync({ client, route, unsent }, chat, typeof syncOptions === 'string' ? { channel: syncOptions } : syncOptions);
+      const sync = new ChatSync(
+        { client, route, unsent },
+        chat,
+        typeof syncOptions === 'string' ? { channel: syncOptions } : syncOptions,
+      );
       syncs.add(sync);
       return () => {
         syncs.delete(sync);
@@ -155,7 +178,9 @@ export function chatTransport(client, options = {}) {
       stops.add(stop);
       try {
         // A Stop that overtook its prompt would find nothing to end.
-        await Promise.allSettled([...prompts].filter((prompt) => prompt.chatId === chatId).map(({ request }) => request));
+        await Promise.allSettled(
+          [...prompts].filter((prompt) => prompt.chatId === chatId).map(({ request }) => request),
+        );
         const answers = syncsOf(chatId).flatMap((sync) => sync.runningAnswer ?? []);
         await route.stop(chatId, user, answers.length > 0);
         await Promise.all(syncsOf(chatId).map((sync) => sync.onStop(answers)));

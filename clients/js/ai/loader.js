@@ -43,14 +43,16 @@ export class Loader {
 
   async #run() {
     this.cancel();
-    const { signal } = this.#running = new AbortController();
+    const { signal } = (this.#running = new AbortController());
     const startedAt = performance.now();
     const hasSucceeded = await this.#load(signal);
     if (signal.aborted) return;
     this.#running = null;
     this.#failures = hasSucceeded ? 0 : this.#failures + 1;
     // The delay is random, so that the pages of a failed backend do not all return at once.
-    const untilRetry = hasSucceeded ? Infinity : Math.min(RETRY_MS_MAX, RETRY_MS * 2 ** (this.#failures - 1)) * (1 + Math.random()) / 2;
+    const untilRetry = hasSucceeded
+      ? Infinity
+      : (Math.min(RETRY_MS_MAX, RETRY_MS * 2 ** (this.#failures - 1)) * (1 + Math.random())) / 2;
     const untilPoll = this.#isWaiting() ? Math.max(0, startedAt + POLL_MS - performance.now()) : Infinity;
     const delay = Math.min(untilRetry, untilPoll);
     if (this.#isDue) this.#run();

@@ -62,7 +62,12 @@ export class OmittedOutputs {
       // Some providers use the same ids in every step, and the SDK gives an output to the last call with its id.
       const call = calls.findLast((each) => each.toolCallId === toolCallId);
       if (call?.state === 'output-available') {
-        this.#loaded.push({ type: 'tool-output-available', toolCallId, output: structuredClone(call.output), preliminary: call.preliminary });
+        this.#loaded.push({
+          type: 'tool-output-available',
+          toolCallId,
+          output: structuredClone(call.output),
+          preliminary: call.preliminary,
+        });
       }
     }
     this.#toolCallIds.clear();

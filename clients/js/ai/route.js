@@ -35,7 +35,9 @@ export class Route {
   async start(body, extraHeaders) {
     const headers = new Headers(extraHeaders);
     headers.set('Content-Type', 'application/json');
-    const { stream, wrs } = parse(await this.#request(this.#api, { method: 'POST', headers, body: JSON.stringify(body) }));
+    const { stream, wrs } = parse(
+      await this.#request(this.#api, { method: 'POST', headers, body: JSON.stringify(body) }),
+    );
     if (typeof stream !== 'string') throw new Error(`POST ${this.#api} must respond with the JSON object { stream }.`);
     return { stream, revision: wrs?.revision };
   }
@@ -47,18 +49,25 @@ export class Route {
    */
   async load(chatId, init, { headersMs, previous } = {}) {
     const url = withQuery(this.#api, { id: chatId, 'wrs-digest': previous?.digest });
-    const { messages, stream = null, wrs } = parse(await this.#request(url, { ...init, method: 'GET', cache: 'no-store' }, headersMs));
+    const {
+      messages,
+      stream = null,
+      wrs,
+    } = parse(await this.#request(url, { ...init, method: 'GET', cache: 'no-store' }, headersMs));
     if (!Array.isArray(messages) || (stream !== null && typeof stream !== 'string')) {
       throw new Error(`GET ${this.#api} must respond with the JSON object { messages, stream }.`);
     }
     this.#checksRequests = Boolean(wrs);
-    return { ...wrs, messages: [...previous?.messages.slice(0, wrs?.kept ?? 0) ?? [], ...messages], stream };
+    return { ...wrs, messages: [...(previous?.messages.slice(0, wrs?.kept ?? 0) ?? []), ...messages], stream };
   }
 
   /** @param {string} chatId @param {string | null} user @param {boolean} isBusy Whether a chat still shows its answer as running. */
   async stop(chatId, user, isBusy) {
     const { api, method } = this.#stopRequest;
-    await this.#request(withQuery(api, { id: chatId, 'wrs-user': user || undefined, 'wrs-busy': isBusy ? '1' : undefined }), { method });
+    await this.#request(
+      withQuery(api, { id: chatId, 'wrs-user': user || undefined, 'wrs-busy': isBusy ? '1' : undefined }),
+      { method },
+    );
   }
 
   /** Returns the body of a successful response, which must start within `headersMs` after the upload. @param {string} url @param {RequestInit} init */
@@ -76,7 +85,11 @@ export class Route {
     signal?.addEventListener('abort', abort);
     try {
       // A plain object, so that a wrapper of `fetch` can spread it.
-      const response = await this.#fetch(url, { ...init, headers: Object.fromEntries(new Headers(headers)), signal: controller.signal });
+      const response = await this.#fetch(url, {
+        ...init,
+        headers: Object.fromEntries(new Headers(headers)),
+        signal: controller.signal,
+      });
       onProgress();
       const text = await readText(response, onProgress);
       if (response.ok) return text;
@@ -104,7 +117,9 @@ function toStopRequest(option, defaultApi) {
 
 /** @param {string} api @param {Record<string, string | undefined>} parameters */
 function withQuery(api, parameters) {
-  const pairs = Object.entries(parameters).flatMap(([name, value]) => (value === undefined ? [] : `${name}=${encodeURIComponent(value)}`));
+  const pairs = Object.entries(parameters).flatMap(([name, value]) =>
+    value === undefined ? [] : `${name}=${encodeURIComponent(value)}`,
+  );
   return `${api}${api.includes('?') ? '&' : '?'}${pairs.join('&')}`;
 }
 

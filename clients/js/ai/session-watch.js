@@ -62,7 +62,10 @@ export class SessionWatch {
       this.#listener.onChange();
       return true;
     };
-    const live = this.#client.live(channel, { load, apply: (data, message) => (mayConcern(message, this.#chatId) ? load() : data) });
+    const live = this.#client.live(channel, {
+      load,
+      apply: (data, message) => (mayConcern(message, this.#chatId) ? load() : data),
+    });
     let before = live.get();
     this.#unwatchChannel = live.subscribe((view) => {
       if (view.error && view.error !== before.error) this.#listener.onProblem(`${channel}: ${view.error.message}`);

@@ -43,7 +43,14 @@ const OTHER_USER = new Error("The route's user is not the user of the client's t
 const contentsOf = new WeakMap();
 /** @returns {Contents} */
 const noContents = () => ({
-  user: null, seen: '', shownIds: new Set(), reading: null, abandoned: null, reported: null, loaded: null, toolCallIds: new Set(),
+  user: null,
+  seen: '',
+  shownIds: new Set(),
+  reading: null,
+  abandoned: null,
+  reported: null,
+  loaded: null,
+  toolCallIds: new Set(),
 });
 
 export class ChatSync {
@@ -53,7 +60,10 @@ export class ChatSync {
   #chat;
   #options;
   #contents;
-  #loader = new Loader((signal) => this.#load(signal), () => this.#isBusy || this.#isTurnRunning);
+  #loader = new Loader(
+    (signal) => this.#load(signal),
+    () => this.#isBusy || this.#isTurnRunning,
+  );
   #isTurnRunning = false;
   #isClosed = false;
   #session;
@@ -156,7 +166,10 @@ export class ChatSync {
   /** The SDK calls its own `stop` before it sends a queued prompt or an edit in place of a running answer. @param {Answer} answer */
   onAbandon(answer) {
     const hasShownAnswer = this.reads(answer) && this.#chat.status === 'streaming';
-    this.#contents.abandoned = { stream: answer.channel, seen: hasShownAnswer ? this.#contents.reading?.revision : undefined };
+    this.#contents.abandoned = {
+      stream: answer.channel,
+      seen: hasShownAnswer ? this.#contents.reading?.revision : undefined,
+    };
   }
 
   /** A chat that waits for a tool in `onToolCall` reads nothing, so it would not notice the end of its answer. @param {Answer[]} stopped */
@@ -171,7 +184,12 @@ export class ChatSync {
       this.reload();
     });
     // The chat becomes `ready` within this task. That must not happen after the caller has sent its next prompt.
-    await Promise.race([stopping, new Promise((resolve) => { setTimeout(resolve); })]);
+    await Promise.race([
+      stopping,
+      new Promise((resolve) => {
+        setTimeout(resolve);
+      }),
+    ]);
   }
 
   /** @param {UIMessage[]} messages */
@@ -331,8 +349,17 @@ export class ChatSync {
     // The page may have added responses that it has not sent yet.
     const messages = saved.filter((message) => !removed.includes(message));
     const last = messages.at(-1);
-    const responded = withResponses(last, this.#chat.messages.find(({ id }) => id === last?.id));
-    this.#setMessages([...(responded ? [...messages.slice(0, -1), responded] : messages), ...this.#unsent.promptsAmong(this.#chat.messages)], removed);
+    const responded = withResponses(
+      last,
+      this.#chat.messages.find(({ id }) => id === last?.id),
+    );
+    this.#setMessages(
+      [
+        ...(responded ? [...messages.slice(0, -1), responded] : messages),
+        ...this.#unsent.promptsAmong(this.#chat.messages),
+      ],
+      removed,
+    );
     return true;
   }
 
@@ -345,12 +372,21 @@ export class ChatSync {
   #offerPendingToolCalls() {
     const { onPendingToolCall } = this.#options;
     const received = this.#contents.toolCallIds;
-    const pending = (this.#chat.messages.at(-1)?.parts ?? []).filter(isToolCall).filter((call) => call.state === 'input-available' && !call.providerExecuted);
-    this.#contents.toolCallIds = new Set(pending.map(({ toolCallId }) => toolCallId).filter((id) => onPendingToolCall || received.has(id)));
+    const pending = (this.#chat.messages.at(-1)?.parts ?? [])
+      .filter(isToolCall)
+      .filter((call) => call.state === 'input-available' && !call.providerExecuted);
+    this.#contents.toolCallIds = new Set(
+      pending.map(({ toolCallId }) => toolCallId).filter((id) => onPendingToolCall || received.has(id)),
+    );
     for (const call of pending.filter(({ toolCallId }) => !received.has(toolCallId))) {
-      const tool = call.type === 'dynamic-tool' ? { toolName: call.toolName, dynamic: /** @type {const} */ (true) } : { toolName: call.type.slice('tool-'.length) };
+      const tool =
+        call.type === 'dynamic-tool'
+          ? { toolName: call.toolName, dynamic: /** @type {const} */ (true) }
+          : { toolName: call.type.slice('tool-'.length) };
       const toolCall = { ...tool, toolCallId: call.toolCallId, input: call.input };
-      Promise.resolve({ toolCall }).then(onPendingToolCall).catch((error) => this.#warn(error));
+      Promise.resolve({ toolCall })
+        .then(onPendingToolCall)
+        .catch((error) => this.#warn(error));
     }
   }
 

@@ -7,7 +7,8 @@
 export const isToolCall = (part) => 'toolCallId' in part;
 
 /** Whether the call has no final result. @param {ToolCall} call */
-export const isOpen = (call) => !call.state.startsWith('output-') || (call.state === 'output-available' && call.preliminary === true);
+export const isOpen = (call) =>
+  !call.state.startsWith('output-') || (call.state === 'output-available' && call.preliminary === true);
 
 /** Returns the fields that `copy` contributes, if `call` waits for them. @param {ToolCall} call @param {ToolCall | undefined} copy @param {boolean} mayApprove */
 function responseTo(call, copy, mayApprove) {
@@ -15,9 +16,13 @@ function responseTo(call, copy, mayApprove) {
   if (call.state === 'approval-requested') {
     const { id, approved, reason } = copy.approval ?? {};
     if (id !== call.approval.id || typeof approved !== 'boolean' || (approved && !mayApprove)) return null;
-    return { state: 'approval-responded', approval: { ...call.approval, approved, ...(typeof reason === 'string' && { reason }) } };
+    return {
+      state: 'approval-responded',
+      approval: { ...call.approval, approved, ...(typeof reason === 'string' && { reason }) },
+    };
   }
-  const waitsForResult = call.state === 'input-available' || (call.state === 'approval-responded' && call.approval.approved);
+  const waitsForResult =
+    call.state === 'input-available' || (call.state === 'approval-responded' && call.approval.approved);
   if (!waitsForResult || call.providerExecuted) return null;
   if (copy.state === 'output-available') return { state: copy.state, output: copy.output };
   return copy.state === 'output-error' ? { state: copy.state, errorText: String(copy.errorText) } : null;
@@ -47,7 +52,11 @@ export function mayHaveResponses(copy, loaded) {
 /** The steps of a message and the states of its calls. A tab does not show a step until it has content. @param {UIMessage} message */
 function outline({ id, parts }) {
   const steps = parts.slice(0, -1).filter(({ type }) => type === 'step-start').length;
-  return JSON.stringify([id, steps, parts.filter(isToolCall).map(({ toolCallId, state, errorText }) => [toolCallId, state, errorText])]);
+  return JSON.stringify([
+    id,
+    steps,
+    parts.filter(isToolCall).map(({ toolCallId, state, errorText }) => [toolCallId, state, errorText]),
+  ]);
 }
 
 /** Whether `copy` has got exactly as far as `saved`. @param {UIMessage | undefined} saved @param {UIMessage} copy */

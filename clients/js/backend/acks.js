@@ -46,7 +46,13 @@ export function takeBatch(finished) {
 /** The body of a request for tasks that also acknowledges `batch`. @param {Finished[]} batch @param {object} fields */
 export function batchBody(batch, fields) {
   const omitted = batch.filter(({ ack }) => ack === ACK_WITHOUT_RESULT).map(({ task }) => task.lease);
-  const body = { acks: batch.map(({ task }) => task.lease), resultsOmitted: omitted.length ? omitted : undefined, ...fields };
-  const results = batch.filter(({ ack }) => ack.result).map(({ task, ack }) => `${JSON.stringify(task.lease)}:${ack.result}`);
+  const body = {
+    acks: batch.map(({ task }) => task.lease),
+    resultsOmitted: omitted.length ? omitted : undefined,
+    ...fields,
+  };
+  const results = batch
+    .filter(({ ack }) => ack.result)
+    .map(({ task, ack }) => `${JSON.stringify(task.lease)}:${ack.result}`);
   return results.length ? new JsonText(`${JSON.stringify(body).slice(0, -1)},"results":{${results.join()}}}`) : body;
 }

@@ -37,7 +37,8 @@ const namespaceOf = (channel) => /^[^:]*:/.exec(channel)?.[0] ?? '';
 
 /** What a message for one channel adds to a request. @param {{ message: Message, channel: string }} delivery */
 const sizeOf = ({ message, channel }) => message.size + Buffer.byteLength(JSON.stringify([channel])) + ENVELOPE_BYTES;
-const totalSize = (/** @type {ChannelDelivery[]} */ deliveries) => deliveries.reduce((sum, delivery) => sum + sizeOf(delivery), 0);
+const totalSize = (/** @type {ChannelDelivery[]} */ deliveries) =>
+  deliveries.reduce((sum, delivery) => sum + sizeOf(delivery), 0);
 
 /**
  * Encodes a message once, for its size and for all its attempts.
@@ -45,7 +46,13 @@ const totalSize = (/** @type {ChannelDelivery[]} */ deliveries) => deliveries.re
  */
 export function encodeMessage(message) {
   const fields = JSON.stringify(message).slice(1, -1);
-  return { fields, size: Buffer.byteLength(fields), hasKey: message.key !== undefined, group: message.group, replace: message.replace };
+  return {
+    fields,
+    size: Buffer.byteLength(fields),
+    hasKey: message.key !== undefined,
+    group: message.group,
+    replace: message.replace,
+  };
 }
 
 /** @extends {Delivery<Receipt>} */
@@ -83,7 +90,9 @@ export class Batcher {
 
   /** Returns a receipt or an error for each channel. @param {string[]} channels @param {Message | Promise<Message>} message */
   async publish(channels, message) {
-    const deliveries = await Promise.all(groupByNamespace(channels).map((group) => this.publishInNamespace(group, copy(message))));
+    const deliveries = await Promise.all(
+      groupByNamespace(channels).map((group) => this.publishInNamespace(group, copy(message))),
+    );
     const outcomes = new Map(deliveries.flat().map(({ channel, outcome }) => [channel, outcome]));
     return new Map(channels.map((channel) => [channel, outcomes.get(channel)]));
   }
@@ -97,7 +106,10 @@ export class Batcher {
   async publishInNamespace(channels, message) {
     const size = 'then' in message || channels.length !== 1 ? Infinity : sizeOf({ message, channel: channels[0] });
     const newest = this.#newest.get(channels[0]);
-    const batch = newest && size <= newest.room && newest.deliveries.length < UNSETTLED_MAX ? newest : this.#enqueue(channels, message);
+    const batch =
+      newest && size <= newest.room && newest.deliveries.length < UNSETTLED_MAX
+        ? newest
+        : this.#enqueue(channels, message);
     batch.room -= size;
     const ready = 'then' in message ? await message : message;
     const deliveries = channels.map((channel) => new ChannelDelivery(ready, channel));
@@ -112,7 +124,12 @@ export class Batcher {
 
   /** @param {string[]} channels @param {Message | Promise<Message>} firstMessage */
   #enqueue(channels, firstMessage) {
-    const batch = /** @type {Batch} */ ({ deliveries: /** @type {ChannelDelivery[]} */ ([]), room: BATCH_BYTES_MAX, window: SMALL_BODY_BYTES, isFailing: false });
+    const batch = /** @type {Batch} */ ({
+      deliveries: /** @type {ChannelDelivery[]} */ ([]),
+      room: BATCH_BYTES_MAX,
+      window: SMALL_BODY_BYTES,
+      isFailing: false,
+    });
     batch.done = this.#run(batch, channels, firstMessage);
     return batch;
   }
@@ -128,7 +145,9 @@ export class Batcher {
       this.#newest.set(channel, batch);
     }
     // Even with nothing to wait for, the calls of this tick must be able to join.
-    await (earlier.length || 'then' in firstMessage ? Promise.allSettled([firstMessage, ...earlier.map(({ done }) => done)]) : null);
+    await (earlier.length || 'then' in firstMessage
+      ? Promise.allSettled([firstMessage, ...earlier.map(({ done }) => done)])
+      : null);
     const size = BATCH_BYTES_MAX - batch.room;
     batch.room = 0;
     batch.isFailing = earlier.some(({ isFailing }) => isFailing);
@@ -153,7 +172,7 @@ export class Batcher {
       if (rest.length) for (const { release } of part) release?.();
       batch.isFailing = part.some(({ outcome }) => outcome instanceof RelayError && outcome.isTemporary);
       // A quick refusal says nothing about the link, and the size of a list is not known.
-      const carried = batch.isFailing || bytes === Infinity ? 0 : bytes * WINDOW_MS / (now() - startedAt);
+      const carried = batch.isFailing || bytes === Infinity ? 0 : (bytes * WINDOW_MS) / (now() - startedAt);
       batch.window = Math.max(SMALL_BODY_BYTES, Math.min(carried, batch.window * WINDOW_GROWTH_MAX, BATCH_BYTES_MAX));
     }
   }
@@ -224,14 +243,29 @@ export class Batcher {
     const deliveries = batches.length === 1 ? batches[0] : batches.flat();
     const isOneMessage = deliveries.every(({ message }) => message === deliveries[0].message);
     const messages = isOneMessage
-      ? addressed(deliveries[0].message, deliveries.map(({ channel }) => channel))
+      ? addressed(
+          deliveries[0].message,
+          deliveries.map(({ channel }) => channel),
+        )
       : deliveries.map(({ message, channel }) => addressed(message, [channel])).join();
     try {
-      const response = await sendAttempt(this.#http, '/messages', new JsonText(`{"messages":[${messages}]}`), deliveries);
+      const response = await sendAttempt(
+        this.#http,
+        '/messages',
+        new JsonText(`{"messages":[${messages}]}`),
+        deliveries,
+      );
       // The response explains only its first failure.
       const explained = response.data.findIndex((/** @type {any} */ { status }) => status >= 300);
       for (const [index, delivery] of deliveries.entries()) {
-        delivery.record(readResult(delivery, response.data[index], index === explained ? response.message : undefined, response.warnings));
+        delivery.record(
+          readResult(
+            delivery,
+            response.data[index],
+            index === explained ? response.message : undefined,
+            response.warnings,
+          ),
+        );
       }
     } catch (caught) {
       const error = relayError(caught);
@@ -252,7 +286,9 @@ export class Batcher {
     const half = Math.max(size / 2, SMALL_BODY_BYTES);
     await this.#sendInParts(deliveries, half, betweenParts);
     // If a message was too large by itself, the response says nothing about the limit for a request.
-    const isBodyLimit = error.status === 413 && !deliveries.some(({ outcome }) => outcome instanceof RelayError && outcome.status === 413);
+    const isBodyLimit =
+      error.status === 413 &&
+      !deliveries.some(({ outcome }) => outcome instanceof RelayError && outcome.status === 413);
     if (isBodyLimit) this.#bodyBytesMax = Math.min(this.#bodyBytesMax, half);
   }
 
@@ -307,7 +343,10 @@ function releaseFinished(deliveries) {
 
 /** The error of a message that was not sent. @param {string} scope @param {RelayError} cause */
 function heldBack(scope, { message, status, code, retryAfter }) {
-  return Object.assign(new RelayError(`An earlier message of the ${scope} has failed: ${message}`, status, code, retryAfter), { isUncertain: false });
+  return Object.assign(
+    new RelayError(`An earlier message of the ${scope} has failed: ${message}`, status, code, retryAfter),
+    { isUncertain: false },
+  );
 }
 
 /**
@@ -326,10 +365,18 @@ function abandonOvertaken(deliveries) {
 function readResult({ channel, message: { group, replace } }, result, explanation, warnings) {
   const { status, code, retryAfter, cursor = null, clients = 0 } = result;
   if (status >= 300) {
-    return new RelayError(explanation ?? `The message for ${channel} was refused with ${status} ${code ?? ''}`.trim(), status, code, retryAfter);
+    return new RelayError(
+      explanation ?? `The message for ${channel} was refused with ${status} ${code ?? ''}`.trim(),
+      status,
+      code,
+      retryAfter,
+    );
   }
   if (replace && (result.group === undefined || warnings?.some((warning) => warning.startsWith(REPLACE_IGNORED)))) {
-    const error = new RelayError(`The message was published, but ${channel} has ignored "replace". That needs a work queue, a group and a server of version 0.6 or later.`, 501);
+    const error = new RelayError(
+      `The message was published, but ${channel} has ignored "replace". That needs a work queue, a group and a server of version 0.6 or later.`,
+      501,
+    );
     return Object.assign(error, { isUncertain: true });
   }
   if ((group || group === 0) && result.group !== String(group)) {
@@ -360,7 +407,8 @@ function groupByNamespace(channels) {
 /** Divides deliveries into requests that the server accepts. @param {ChannelDelivery[]} deliveries */
 function* split(deliveries) {
   const { message } = deliveries[0];
-  const copies = Math.floor(COPIES_MAX * SMALL_BODY_BYTES / message.size);
-  const count = message === deliveries.at(-1)?.message ? Math.min(Math.max(copies, COPIES_MAX), DELIVERIES_MAX) : DELIVERIES_MAX;
+  const copies = Math.floor((COPIES_MAX * SMALL_BODY_BYTES) / message.size);
+  const count =
+    message === deliveries.at(-1)?.message ? Math.min(Math.max(copies, COPIES_MAX), DELIVERIES_MAX) : DELIVERIES_MAX;
   for (let start = 0; start < deliveries.length; start += count) yield deliveries.slice(start, start + count);
 }

@@ -45,7 +45,7 @@ export class Cancellation {
   /** The value of `task.cancelled`. */
   get signal() {
     this.#isWatched = true;
-    const { signal } = this.#controller ??= new AbortController();
+    const { signal } = (this.#controller ??= new AbortController());
     leasingClients.set(signal, this.#http);
     return signal;
   }
@@ -62,7 +62,9 @@ export class Cancellation {
 
   /** The limit counts from now, whatever else cancels the handler meanwhile. @param {number} seconds */
   startTimeLimit(seconds) {
-    this.#after(seconds, () => this.#reach('time-limit', 'its time limit', new DOMException(timeLimitText(seconds), TIME_LIMIT_ERROR)));
+    this.#after(seconds, () =>
+      this.#reach('time-limit', 'its time limit', new DOMException(timeLimitText(seconds), TIME_LIMIT_ERROR)),
+    );
   }
 
   reachStopTimeout() {
@@ -71,7 +73,9 @@ export class Cancellation {
 
   loseLease() {
     if (this.#limit) return;
-    this.#after(STUCK_SECONDS, () => warn(`The handler of task ${this.#cursor} still runs ${STUCK_SECONDS} seconds after its cancellation.`));
+    this.#after(STUCK_SECONDS, () =>
+      warn(`The handler of task ${this.#cursor} still runs ${STUCK_SECONDS} seconds after its cancellation.`),
+    );
     this.#abort();
   }
 
@@ -85,7 +89,13 @@ export class Cancellation {
     if (this.#limit) return;
     this.#limit = limit;
     warn(`Task ${this.#cursor} has reached ${name}, and its handler is cancelled.`);
-    this.#after(STUCK_SECONDS, () => this.#onStuck(new Error(`The handler of task ${this.#cursor} is stuck: it still runs ${STUCK_SECONDS} seconds after ${name}.`)));
+    this.#after(STUCK_SECONDS, () =>
+      this.#onStuck(
+        new Error(
+          `The handler of task ${this.#cursor} is stuck: it still runs ${STUCK_SECONDS} seconds after ${name}.`,
+        ),
+      ),
+    );
     this.#abort(reason);
   }
 

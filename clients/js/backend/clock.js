@@ -14,7 +14,8 @@ const ALARM_SECONDS_MAX = 86_400;
 const original = 'wait' in Object.getPrototypeOf(scheduler) ? Object.getPrototypeOf(scheduler) : scheduler;
 
 /** @param {number} seconds @param {AbortSignal} [signal] @param {boolean} [ref] Whether it keeps the process alive. */
-const wait = (seconds, signal, ref = true) => original.wait.call(scheduler, Math.ceil(seconds * 1000), /** @type {object} */ ({ signal, ref }));
+const wait = (seconds, signal, ref = true) =>
+  original.wait.call(scheduler, Math.ceil(seconds * 1000), /** @type {object} */ ({ signal, ref }));
 
 /** Monotonic milliseconds. */
 export const now = () => performance.now();

@@ -41,7 +41,11 @@ export class Delivery {
   /** Whether the message needs another attempt, and may have one. */
   get isPending() {
     if (!(this.#outcome instanceof RelayError)) return this.#outcome === undefined;
-    return !this.#isAbandoned && this.#outcome.isTemporary && !(this.#uncertainSince && millisecondsSince(this.#uncertainSince) > RESEND_MS_MAX);
+    return (
+      !this.#isAbandoned &&
+      this.#outcome.isTemporary &&
+      !(this.#uncertainSince && millisecondsSince(this.#uncertainSince) > RESEND_MS_MAX)
+    );
   }
 
   /** Makes the error so far final. */
@@ -64,7 +68,11 @@ export class Delivery {
       if (outcome.isUncertain) this.#uncertainSince ??= this.#attemptedAt;
     } else if (!outcome.isTemporary) {
       // The other messages of the request share this error, so it is copied.
-      this.#outcome = new RelayError(`${outcome.message} An earlier attempt may have been stored.`, outcome.status, outcome.code);
+      this.#outcome = new RelayError(
+        `${outcome.message} An earlier attempt may have been stored.`,
+        outcome.status,
+        outcome.code,
+      );
       this.#outcome.isUncertain = true;
     }
   }
@@ -76,10 +84,14 @@ export class Delivery {
  */
 export async function sendAttempt(http, path, body, deliveries, key) {
   const resent = Math.max(...deliveries.map((delivery) => delivery.begin()));
-  const response = await http.send('POST', `${path}?keys=strict${resent < 0 ? '' : `&resent=${resent}`}`, body, { key });
+  const response = await http.send('POST', `${path}?keys=strict${resent < 0 ? '' : `&resent=${resent}`}`, body, {
+    key,
+  });
   if (resent >= 0 && (response.keys ?? response.data?.keys) !== 'strict' && !warned.has(http)) {
     warned.add(http);
-    warn('A message was resent to a server without strict keys, so a busy channel may have stored it twice. Upgrade all nodes.');
+    warn(
+      'A message was resent to a server without strict keys, so a busy channel may have stored it twice. Upgrade all nodes.',
+    );
   }
   return response;
 }
@@ -93,9 +105,14 @@ export async function publishOnce(http, publisher, path, body, { stop } = {}) {
   const delivery = new Delivery();
   publisher.settle();
   const key = publisher.nextKey();
-  await retryPending(http, [delivery], async () => {
-    delivery.record(await sendAttempt(http, path, body, [delivery], key).catch(relayError));
-  }, { stop });
+  await retryPending(
+    http,
+    [delivery],
+    async () => {
+      delivery.record(await sendAttempt(http, path, body, [delivery], key).catch(relayError));
+    },
+    { stop },
+  );
   if (delivery.outcome instanceof RelayError) throw delivery.outcome;
   return delivery.outcome;
 }
@@ -113,10 +130,12 @@ export function relayError(error) {
  */
 export async function retryPending(http, deliveries, attempt, options) {
   const findPending = () => deliveries.filter(({ isPending }) => isPending);
-  await http.retry(async () => {
-    const pending = findPending();
-    if (pending.length) await attempt(pending);
-    const errors = findPending().map(({ outcome }) => outcome);
-    if (errors.length) throw errors.reduce((one, other) => (other.retryAfter > one.retryAfter ? other : one));
-  }, options).catch(relayError);
+  await http
+    .retry(async () => {
+      const pending = findPending();
+      if (pending.length) await attempt(pending);
+      const errors = findPending().map(({ outcome }) => outcome);
+      if (errors.length) throw errors.reduce((one, other) => (other.retryAfter > one.retryAfter ? other : one));
+    }, options)
+    .catch(relayError);
 }

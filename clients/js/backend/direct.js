@@ -15,7 +15,8 @@ const AGENT_OPTIONS = { keepAlive: true, timeout: 4000 };
 const agents = { http: new http.Agent(AGENT_OPTIONS), https: new https.Agent(AGENT_OPTIONS) };
 
 /** @param {string} hostname */
-export const mustAvoidProxy = (hostname) => LOOPBACK.test(hostname) && PROXY_VARIABLES.some((name) => process.env[name]);
+export const mustAvoidProxy = (hostname) =>
+  LOOPBACK.test(hostname) && PROXY_VARIABLES.some((name) => process.env[name]);
 
 /** Whether `dispatcher` is known to ignore the proxy variables. @param {Dispatcher | undefined} dispatcher */
 export const isDirect = (dispatcher) => DIRECT_DISPATCHERS.includes(dispatcher?.constructor?.name ?? '');
@@ -30,7 +31,10 @@ export async function fetchDirectly(request, { signal }) {
   const headers = { ...Object.fromEntries(request.headers), ...(body.length && { 'content-length': body.length }) };
   /** @type {http.IncomingMessage} */
   const response = await new Promise((resolve, reject) => {
-    client.request(request.url, { method: request.method, headers, agent, signal }, resolve).on('error', reject).end(body);
+    client
+      .request(request.url, { method: request.method, headers, agent, signal }, resolve)
+      .on('error', reject)
+      .end(body);
   });
   const init = { status: response.statusCode, headers: /** @type {Record<string, string>} */ (response.headers) };
   if (!WITHOUT_BODY.includes(response.statusCode ?? 0)) {

@@ -191,13 +191,25 @@ class LegacyHandler {
  * close each connection after its request. An agent keeps a pool for each spelling of an origin, so the slash avoids older connections.
  * @param {Dispatcher} dispatcher @param {string} origin
  */
-const optionsForFakeTimers = (dispatcher, origin) => ({ origin: dispatcher.isMockActive ? origin : `${origin}/`, reset: true, headersTimeout: 0, bodyTimeout: 0 });
+const optionsForFakeTimers = (dispatcher, origin) => ({
+  origin: dispatcher.isMockActive ? origin : `${origin}/`,
+  reset: true,
+  headersTimeout: 0,
+  bodyTimeout: 0,
+});
 
 /** Starts a request. @param {Dispatcher} dispatcher @param {string} origin @param {string} path The encoded path and query. @param {HttpRequest} request @returns {Exchange} */
 export function dispatch(dispatcher, origin, path, { method, headers, body }) {
   const reader = new ResponseReader();
   // Unlike `fetch`, a dispatcher does not decompress. An interceptor may change the headers.
-  const options = { origin, path, method, headers: { 'user-agent': 'wrs-client', 'accept-encoding': 'identity', ...headers }, body: body ?? null, maxRedirections: 0 };
+  const options = {
+    origin,
+    path,
+    method,
+    headers: { 'user-agent': 'wrs-client', 'accept-encoding': 'identity', ...headers },
+    body: body ?? null,
+    maxRedirections: 0,
+  };
   // With HTTP/2, a timeout would close only the request's stream, and all retries would use the same dead connection.
   if (dispatcherInterface === 2) Object.assign(options, { allowH2: false });
   if (isImmediateFake()) Object.assign(options, optionsForFakeTimers(dispatcher, origin));

@@ -19,7 +19,10 @@ function isFetchBuiltIn() {
   const { fetch } = globalThis;
   // In a sandbox such as Jest's, `fetch` comes from another context, and reads the globals of that one.
   if (fetch !== checked.fetch) {
-    checked = { fetch, isBuiltIn: fetch instanceof Function && /internal\/deps\/undici|lazyUndici/.test(String(fetch)) };
+    checked = {
+      fetch,
+      isBuiltIn: fetch instanceof Function && /internal\/deps\/undici|lazyUndici/.test(String(fetch)),
+    };
   }
   return checked.isBuiltIn;
 }

@@ -21,7 +21,9 @@ export class Endpoint {
   constructor(url, fetch) {
     const { origin, hostname, pathname, username, password, search, hash } = new URL(url);
     if (username || password || search || hash) {
-      throw new TypeError('The URL cannot have credentials, a query or a fragment. Pass the token as the second argument.');
+      throw new TypeError(
+        'The URL cannot have credentials, a query or a fragment. Pass the token as the second argument.',
+      );
     }
     this.#url = url;
     this.#origin = origin;
@@ -41,7 +43,9 @@ export class Endpoint {
     if (this.#mustAvoidProxy && !isDirect(dispatcher)) {
       return new FetchExchange(fetchDirectly, this.#url + request.path, request);
     }
-    return dispatcher ? dispatch(dispatcher, this.#origin, this.#target(request.path), request) : new FetchExchange(fetch, this.#url + request.path, request);
+    return dispatcher
+      ? dispatch(dispatcher, this.#origin, this.#target(request.path), request)
+      : new FetchExchange(fetch, this.#url + request.path, request);
   }
 
   /** @param {string} path */

@@ -3,25 +3,65 @@
 /** @import { Event, Task, TaskInfo } from './types.js' */
 
 const FEED_PREFIX = 'wrs.feed.';
-const INFO_FIELDS = ['state', 'attempts', 'group', 'due', 'deadline', 'worker', 'startedAt', 'finishedAt', 'failedAt', 'error', 'stack', 'reason', 'result'];
+const INFO_FIELDS = [
+  'state',
+  'attempts',
+  'group',
+  'due',
+  'deadline',
+  'worker',
+  'startedAt',
+  'finishedAt',
+  'failedAt',
+  'error',
+  'stack',
+  'reason',
+  'result',
+];
 const CANCELLATION = Symbol('cancellation');
 /** The worker needs to know whether a handler has read its signal. An own property survives `{ ...task }`. @type {PropertyDescriptor & ThisType<any>} */
 const LAZY_SIGNAL = {
   enumerable: true,
   configurable: true,
-  get() { return this[CANCELLATION].signal; },
-  set(signal) { this[CANCELLATION] = { signal }; },
+  get() {
+    return this[CANCELLATION].signal;
+  },
+  set(signal) {
+    this[CANCELLATION] = { signal };
+  },
 };
 
 /** @param {Event['kind']} kind @param {Partial<Event>} fields @returns {Event} */
-export function createEvent(kind, { channel = null, cursor = null, data = '', time = null, user = null, name = null, source = null, lost = null, info = null, truncated = false }) {
+export function createEvent(
+  kind,
+  {
+    channel = null,
+    cursor = null,
+    data = '',
+    time = null,
+    user = null,
+    name = null,
+    source = null,
+    lost = null,
+    info = null,
+    truncated = false,
+  },
+) {
   const json = () => JSON.parse(typeof data === 'string' ? data : new TextDecoder().decode(data));
   return { kind, channel, cursor, data, time, user, name, source, lost, info, truncated, json };
 }
 
 /** @param {any} message */
 export function parseEvent({ type, data, channel = null, cursor, time, user = null, name = null, source = null }) {
-  const fields = { channel, cursor, time, user, name, source, data: type === 'binary' ? Buffer.from(data, 'base64') : data };
+  const fields = {
+    channel,
+    cursor,
+    time,
+    user,
+    name,
+    source,
+    data: type === 'binary' ? Buffer.from(data, 'base64') : data,
+  };
   // No client can publish under such a name.
   if (!name?.startsWith(FEED_PREFIX)) return createEvent('message', fields);
   const { lost = null, info = null } = JSON.parse(data);
@@ -44,5 +84,9 @@ export function parseTask(message, cancellation, queue = null, worker = null) {
 /** @param {any} message */
 export function parseTaskInfo(message) {
   const fields = Object.fromEntries(INFO_FIELDS.map((name) => [name, message[name] ?? null]));
-  return /** @type {TaskInfo} */ ({ ...parseEvent(message), ...fields, isResultOmitted: Boolean(message.resultOmitted) });
+  return /** @type {TaskInfo} */ ({
+    ...parseEvent(message),
+    ...fields,
+    isResultOmitted: Boolean(message.resultOmitted),
+  });
 }

@@ -10,7 +10,8 @@ const CAUSE_PREFIX = '\nCaused by: ';
 const isError = (value) => value instanceof Error || types.isNativeError(value);
 
 /** Leaves out a character that the limit would cut. @param {string} text @param {number} bytesMax */
-export const truncate = (text, bytesMax) => new TextDecoder().decode(Buffer.from(text.slice(0, bytesMax)).subarray(0, bytesMax), { stream: true });
+export const truncate = (text, bytesMax) =>
+  new TextDecoder().decode(Buffer.from(text.slice(0, bytesMax)).subarray(0, bytesMax), { stream: true });
 
 /** @param {unknown} thrown */
 export const describe = (thrown) => (isError(thrown) ? String(thrown) : inspect(thrown));
@@ -24,7 +25,10 @@ function traceOf(error, bytesMax) {
   const start = trace.indexOf('\n    at ');
   if (start < 0) return truncate(trace, bytesMax);
   const frames = trace.slice(start);
-  return truncate(truncate(trace.slice(0, start), Math.max(bytesMax >> 1, bytesMax - Buffer.byteLength(frames))) + frames, bytesMax);
+  return truncate(
+    truncate(trace.slice(0, start), Math.max(bytesMax >> 1, bytesMax - Buffer.byteLength(frames))) + frames,
+    bytesMax,
+  );
 }
 
 /** The stacks of an error and its causes. They share the limit, because the last cause often says the most. @param {unknown} thrown */

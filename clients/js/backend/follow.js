@@ -47,7 +47,7 @@ export function follow(http, channel, options) {
       ending.end();
       await source.return();
     }
-  }());
+  })();
   const end = events.return.bind(events);
   const subscription = Object.assign(events, {
     open: async () => {
@@ -110,7 +110,10 @@ async function* receive(http, channel, { since, stop, resync }, openBy) {
           yield createEvent('closed', { cursor });
           return;
         } else if (frame.event === 'close') {
-          throw new RelayError(`The server closed the subscription with code ${frame.code}.`, frame.code >= FINAL_CODES_FROM ? frame.code - 4000 : 503);
+          throw new RelayError(
+            `The server closed the subscription with code ${frame.code}.`,
+            frame.code >= FINAL_CODES_FROM ? frame.code - 4000 : 503,
+          );
         }
         if (isGap) yield logged(channel, createEvent('gap', { cursor, lost }));
         if (resync && (isFirst || isGap)) yield createEvent('resync', { cursor });
@@ -155,7 +158,9 @@ export async function loadHistory(http, channel, since) {
     messages.push(...page.data.map(parseEvent));
     // Not enumerable, so that the result still equals a plain array.
     if (!page.more) {
-      return /** @type {History} */ (Object.defineProperties(messages, { hasGap: { value: hasGap }, isClosed: { value: Boolean(page.closed) } }));
+      return /** @type {History} */ (
+        Object.defineProperties(messages, { hasGap: { value: hasGap }, isClosed: { value: Boolean(page.closed) } })
+      );
     }
     query.set('since', page.cursor);
   }
@@ -218,11 +223,11 @@ export class Feed {
   }
 
   /** @param {ReturnType<typeof follow>} events @param {Ending} ending @returns {AsyncGenerator<Event, void>} */
-  async* #iterate(events, ending) {
+  async *#iterate(events, ending) {
     try {
       for await (const event of events) {
         if (event.kind !== 'resync') this.#apply(event);
-        else if (!await this.#reload(ending.signal)) continue;
+        else if (!(await this.#reload(ending.signal))) continue;
         yield event;
       }
     } finally {

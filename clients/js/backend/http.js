@@ -13,11 +13,12 @@ const PROBE_SECONDS = 5;
 const BACKOFF_SECONDS_MIN = 0.1;
 const BACKOFF_SECONDS_MAX = 5;
 // An older server warns about the options that this client adds, which the application cannot change.
-const OWN_OPTION_WARNING = /^The (parameter "(keys|resent)"|field "(acks|stack|messages\[\]\.trace(parent|state))") is unknown/;
+const OWN_OPTION_WARNING =
+  /^The (parameter "(keys|resent)"|field "(acks|stack|messages\[\]\.trace(parent|state))") is unknown/;
 
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
-export const channelPath = (/** @type {string[]} */ ...segments) => (
-  `/channels/${segments.map((segment) => encodeURIComponent(segment).replaceAll('%3A', ':')).join('/')}`);
+export const channelPath = (/** @type {string[]} */ ...segments) =>
+  `/channels/${segments.map((segment) => encodeURIComponent(segment).replaceAll('%3A', ':')).join('/')}`;
 
 /** @param {number | undefined} seconds */
 export function duration(seconds) {
@@ -65,7 +66,7 @@ export class Backoff {
 
   /** @param {RelayError} error */
   after(error) {
-    const delay = this.#ceiling * (1 + Math.random()) / 2;
+    const delay = (this.#ceiling * (1 + Math.random())) / 2;
     this.#ceiling = Math.min(this.#ceiling * 2, BACKOFF_SECONDS_MAX);
     return Math.max(delay, error.retryAfter);
   }
@@ -80,7 +81,12 @@ function refusal(exchange, body) {
     // The error page of a proxy is not JSON.
   }
   const { status } = exchange;
-  const error = new RelayError(problem?.message ?? `The server responded with ${status}.`, status, problem?.code, Number(exchange.header('retry-after')) || 0);
+  const error = new RelayError(
+    problem?.message ?? `The server responded with ${status}.`,
+    status,
+    problem?.code,
+    Number(exchange.header('retry-after')) || 0,
+  );
   // Only wrs itself can promise that nothing has changed. A proxy also sends 500 or 503 after it has forwarded the request.
   if (status >= 500 && !(exchange.header('content-type')?.startsWith('application/problem+json') && problem?.message)) {
     error.isUncertain = true;
@@ -90,7 +96,9 @@ function refusal(exchange, body) {
 
 /** @param {Exchange} exchange @param {string} url @param {any} cause */
 function networkError({ isUnsent }, url, { code, message }) {
-  return isUnsent ? new RelayError(`Cannot connect to ${url}: ${code ?? message}`, 0, 'unreachable') : new RelayError(`No response from ${url}: ${message}`, 0, 'no-response');
+  return isUnsent
+    ? new RelayError(`Cannot connect to ${url}: ${code ?? message}`, 0, 'unreachable')
+    : new RelayError(`No response from ${url}: ${message}`, 0, 'no-response');
 }
 
 /** Returns a function that closes `exchange`. `stop` closes it earlier. @param {Exchange} exchange @param {AbortSignal} [stop] */
@@ -229,7 +237,7 @@ export class Http {
   }
 
   /** The lines of a streaming response. @param {string} path @param {AbortSignal} [stop] */
-  async* stream(path, stop) {
+  async *stream(path, stop) {
     const index = this.#current;
     const exchange = this.#endpoints[index].open({ method: 'GET', path, headers: this.#headers });
     const close = closerOf(exchange, stop);
@@ -256,7 +264,8 @@ export class Http {
    * @param {number} index @param {Exchange} exchange @param {string} body @param {unknown} [cause]
    */
   #failed(index, exchange, body, cause) {
-    const error = exchange.status >= 300 ? refusal(exchange, body) : networkError(exchange, this.#endpoints[index].url, cause);
+    const error =
+      exchange.status >= 300 ? refusal(exchange, body) : networkError(exchange, this.#endpoints[index].url, cause);
     if (error.isTemporary) this.#current = (index + 1) % this.#endpoints.length;
     return error;
   }

@@ -39,7 +39,9 @@ export class LeaseLength {
         const { isTemporary, status, message } = relayError(caught);
         if (status === 404) return;
         if (isTemporary) continue;
-        warn(`Leases last ${FALLBACK_SECONDS} seconds unless you pass "lease" to work, because the settings of ${this.#queue} cannot be read: ${message}`);
+        warn(
+          `Leases last ${FALLBACK_SECONDS} seconds unless you pass "lease" to work, because the settings of ${this.#queue} cannot be read: ${message}`,
+        );
         this.#seconds = FALLBACK_SECONDS;
       }
     }

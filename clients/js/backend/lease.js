@@ -66,7 +66,12 @@ export class Lease {
     // A silent node must leave time to ask another one.
     const timeout = Math.max((this.#deadline - now()) / 2000, CONFIRM_SECONDS_MIN);
     try {
-      await http.send('POST', channelPath(queue, 'leases', this.#id, 'extend'), { for: duration(this.#seconds) }, { stop, timeout });
+      await http.send(
+        'POST',
+        channelPath(queue, 'leases', this.#id, 'extend'),
+        { for: duration(this.#seconds) },
+        { stop, timeout },
+      );
       if (!stop.aborted) this.#expireAt(now() + this.#seconds * 1000);
       this.#hasWarned = false;
     } catch (error) {

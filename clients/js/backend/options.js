@@ -20,19 +20,21 @@ const KNOWN = {
 };
 
 /** Where wrs has what these options do in other libraries. */
-const ADVICE = new Map(Object.entries({
-  jobId: 'To add a task only once, pass "key" to publish.',
-  attempts: 'Set "queue.attempts" in the settings of the queue.',
-  backoff: 'Set "queue.backoff" in the settings of the queue.',
-  limiter: 'Set "queue.rate" in the settings of the queue.',
-  rate: 'Set "queue.rate" in the settings of the queue.',
-  removeOnComplete: 'Set "queue.keep" in the settings of the queue.',
-  repeat: 'Add a schedule to the configuration of the server.',
-  lockDuration: 'Pass "lease" to work, in seconds.',
-  timeout: 'To limit an attempt, pass "timeLimit" to work, in seconds.',
-  signal: 'Pass it as "stop" to work, follow or followFeed.',
-  expiresIn: 'Pass "ttl" to signToken, in seconds.',
-}));
+const ADVICE = new Map(
+  Object.entries({
+    jobId: 'To add a task only once, pass "key" to publish.',
+    attempts: 'Set "queue.attempts" in the settings of the queue.',
+    backoff: 'Set "queue.backoff" in the settings of the queue.',
+    limiter: 'Set "queue.rate" in the settings of the queue.',
+    rate: 'Set "queue.rate" in the settings of the queue.',
+    removeOnComplete: 'Set "queue.keep" in the settings of the queue.',
+    repeat: 'Add a schedule to the configuration of the server.',
+    lockDuration: 'Pass "lease" to work, in seconds.',
+    timeout: 'To limit an attempt, pass "timeLimit" to work, in seconds.',
+    signal: 'Pass it as "stop" to work, follow or followFeed.',
+    expiresIn: 'Pass "ttl" to signToken, in seconds.',
+  }),
+);
 
 // A program that passes its data as options can have any number of names.
 const REMEMBERED_WARNINGS_MAX = 1000;
@@ -49,7 +51,9 @@ function warnOnce(text) {
 
 /** @param {string} name @param {string[]} known */
 function adviceOn(name, known) {
-  const owners = Object.entries(KNOWN).filter(([, names]) => /** @type {string[]} */ (names).includes(name)).map(([method]) => method);
+  const owners = Object.entries(KNOWN)
+    .filter(([, names]) => /** @type {string[]} */ (names).includes(name))
+    .map(([method]) => method);
   if (owners.length && !ADVICE.has(name)) return `It is an option of ${owners.join(', ')}.`;
   return ADVICE.get(name) ?? (known.length ? `Its options are ${known.join(', ')}.` : 'It has no options.');
 }

@@ -2,7 +2,10 @@
 import { types } from 'node:util';
 
 const kindOf = (/** @type {unknown} */ value) => Object.prototype.toString.call(value).slice('[object '.length, -1);
-const binary = (/** @type {Uint8Array} */ bytes) => ({ type: 'binary', data: Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('base64') });
+const binary = (/** @type {Uint8Array} */ bytes) => ({
+  type: 'binary',
+  data: Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('base64'),
+});
 
 /** Like `JSON.stringify`, but refuses what would lose its content, such as a `Map` or a promise. @param {unknown} value */
 export function toJson(value) {

@@ -18,7 +18,12 @@ import { Worker } from './worker.js';
 function summarize(failed, total) {
   const errors = [...failed.values()];
   const [[channel, { message, status, code, retryAfter }]] = failed;
-  const error = new RelayError(`The message was not confirmed for ${failed.size} of ${total} channels. The first is ${channel}: ${message}`, status, code, retryAfter);
+  const error = new RelayError(
+    `The message was not confirmed for ${failed.size} of ${total} channels. The first is ${channel}: ${message}`,
+    status,
+    code,
+    retryAfter,
+  );
   return Object.assign(error, { failed, isUncertain: errors.some(({ isUncertain }) => isUncertain) });
 }
 
@@ -63,7 +68,18 @@ export class Relay {
     const trace = traceparent ? { traceparent, tracestate: tracestate ?? undefined } : span?.traceContext();
     const wait = duration(delay);
     /** @param {{ type?: string, data: string }} content */
-    const toMessage = (content) => encodeMessage({ type: content.type, data: content.data, name, user, key: key ?? undefined, delay: wait, group, replace: replace || undefined, ...trace });
+    const toMessage = (content) =>
+      encodeMessage({
+        type: content.type,
+        data: content.data,
+        name,
+        user,
+        key: key ?? undefined,
+        delay: wait,
+        group,
+        replace: replace || undefined,
+        ...trace,
+      });
     const content = payload(data);
     const message = 'then' in content ? content.then(toMessage) : toMessage(content);
     if (!Array.isArray(channel)) {
@@ -73,7 +89,9 @@ export class Relay {
     }
     const listed = [...channel];
     const results = await this.#publisher.publish([...new Set(listed)], message);
-    const failed = /** @type {Map<string, RelayError>} */ (new Map([...results].filter(([, outcome]) => outcome instanceof RelayError)));
+    const failed = /** @type {Map<string, RelayError>} */ (
+      new Map([...results].filter(([, outcome]) => outcome instanceof RelayError))
+    );
     if (failed.size) throw summarize(failed, results.size);
     return listed.map((each) => results.get(each));
   }
@@ -104,9 +122,17 @@ export class Relay {
 
   /** @param {string} name @param {string[]} channels */
   async createFeed(name, channels, { events = ['message'], ...settings } = {}) {
-    const response = await this.#http.request('PUT', channelPath(name), { pattern: 'pub-sub', durable: true, ...settings, feed: { channels, events } });
+    const response = await this.#http.request('PUT', channelPath(name), {
+      pattern: 'pub-sub',
+      durable: true,
+      ...settings,
+      feed: { channels, events },
+    });
     if (!response.data.feed) {
-      throw new RelayError(`This server has no feeds, so ${name} is an ordinary channel. Delete it, and upgrade the server.`, 501);
+      throw new RelayError(
+        `This server has no feeds, so ${name} is an ordinary channel. Delete it, and upgrade the server.`,
+        501,
+      );
     }
   }
 
@@ -133,7 +159,15 @@ export class Relay {
     if (stop && typeof stop.aborted !== 'boolean') {
       throw new TypeError('stop must be an AbortSignal, such as controller.signal.');
     }
-    const run = (/** @type {AbortSignal} */ signal) => new Worker(this.#http, queue, handler, { concurrency, lease, timeLimit, stopTimeout, results, stop: signal }).run();
+    const run = (/** @type {AbortSignal} */ signal) =>
+      new Worker(this.#http, queue, handler, {
+        concurrency,
+        lease,
+        timeLimit,
+        stopTimeout,
+        results,
+        stop: signal,
+      }).run();
     await (stop ? run(stop) : untilSignal(run));
   }
 

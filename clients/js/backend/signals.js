@@ -56,7 +56,9 @@ export async function untilSignal(run) {
 /** Without a worker, the signal would have ended the process despite its servers, connections and timers. @param {NodeJS.Signals} signal */
 function endProcess(signal) {
   if (workers > 0) return;
-  warn(`The process is ended by ${signal}, because it still runs ${CLEANUP_SECONDS} seconds after its worker has stopped.`);
+  warn(
+    `The process is ended by ${signal}, because it still runs ${CLEANUP_SECONDS} seconds after its worker has stopped.`,
+  );
   try {
     process.kill(process.pid, signal);
   } catch {
@@ -77,7 +79,9 @@ export function prepareForcedExit(isStuck) {
     if (hadOwnListener || hasProgramTakenSignal || !isStuck()) return;
     afterCleanup(() => {
       if (SIGNALS.some(hasOwnListener) || !isStuck()) return;
-      warn(`The process exits, because a handler is still stuck ${CLEANUP_SECONDS} seconds after its worker has ended.`);
+      warn(
+        `The process exits, because a handler is still stuck ${CLEANUP_SECONDS} seconds after its worker has ended.`,
+      );
       process.exit(1);
     });
   };

@@ -24,7 +24,10 @@ export function signToken(secret, user, options = {}) {
   const [twice] = given.find(([key]) => key !== 'info' && key in inClaims) ?? [];
   if (twice) throw new TypeError(`Pass ${twice} as an option or in the claim wrs, but not in both.`);
   const own = given.length ? { wrs: { ...inClaims, ...Object.fromEntries(given) } } : {};
-  const parts = [{ alg: 'HS256', typ: 'JWT' }, { sub: user, iat: now, exp: now + Math.round(ttl), ...claims, ...own }];
+  const parts = [
+    { alg: 'HS256', typ: 'JWT' },
+    { sub: user, iat: now, exp: now + Math.round(ttl), ...claims, ...own },
+  ];
   const signed = parts.map((part) => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
   return `${signed}.${createHmac('sha256', secret).update(signed).digest('base64url')}`;
 }
@@ -38,8 +41,12 @@ export function verifySignature(...[secret, headers, body]) {
   }
   const entries = Symbol.iterator in headers ? [.../** @type {Headers} */ (headers)] : Object.entries(headers);
   const values = new Map(entries.map(([name, value]) => [name.toLowerCase(), String(value)]));
-  const [id, timestamp, signatures] = ['id', 'timestamp', 'signature'].map((name) => values.get(`webhook-${name}`) ?? '');
-  const expected = Buffer.from(`v1,${createHmac('sha256', key).update(`${id}.${timestamp}.`).update(body).digest('base64')}`);
+  const [id, timestamp, signatures] = ['id', 'timestamp', 'signature'].map(
+    (name) => values.get(`webhook-${name}`) ?? '',
+  );
+  const expected = Buffer.from(
+    `v1,${createHmac('sha256', key).update(`${id}.${timestamp}.`).update(body).digest('base64')}`,
+  );
   const candidates = signatures.split(' ').map((signature) => Buffer.from(signature));
   if (!candidates.some((candidate) => candidate.length === expected.length && timingSafeEqual(candidate, expected))) {
     throw new SignatureError('The signature is missing or wrong.');
@@ -55,7 +62,9 @@ function verified([secret, headers, body], types) {
   try {
     const request = JSON.parse(typeof body === 'string' ? body : new TextDecoder().decode(body));
     if (types.includes(request.type) && request.data) return request;
-  } catch { /* Reported below. */ }
+  } catch {
+    /* Reported below. */
+  }
   throw new SignatureError(`Expected a JSON request of the type ${types.join(' or ')}.`);
 }
 
@@ -80,7 +89,13 @@ export function verifyAuthorize(...request) {
     channels,
     grant(granted, may = ['receive', 'send']) {
       const allowed = new Set(granted);
-      return { may: Object.fromEntries(channels.filter((/** @type {string} */ channel) => allowed.has(channel)).map((/** @type {string} */ channel) => [channel, may])) };
+      return {
+        may: Object.fromEntries(
+          channels
+            .filter((/** @type {string} */ channel) => allowed.has(channel))
+            .map((/** @type {string} */ channel) => [channel, may]),
+        ),
+      };
     },
   };
 }

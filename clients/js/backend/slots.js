@@ -21,7 +21,8 @@ const LEASES_MAX = 1000;
 // How long acks use their own route after a node has ignored or refused `acks`. By then it may have been upgraded.
 const SEPARATE_ACKS_MS = 10_000;
 // An older server, or a queue without `keep`, would repeat these in every response. The worker warns once if results are not stored.
-const EXPECTED_WARNING = /^(The field "(worker|results?(Omitted)?)" is unknown|A result was not stored, because the queue)/;
+const EXPECTED_WARNING =
+  /^(The field "(worker|results?(Omitted)?)" is unknown|A result was not stored, because the queue)/;
 
 export class Slots {
   #http;
@@ -184,7 +185,10 @@ export class Slots {
     quarantine.beginRequest();
     let unconfirmed = batch;
     try {
-      const { data, acks, keep } = await this.#post(this.#path, batchBody(batch, { limit, for: duration(seconds), worker: this.#name }));
+      const { data, acks, keep } = await this.#post(
+        this.#path,
+        batchBody(batch, { limit, for: duration(seconds), worker: this.#name }),
+      );
       // An older node ignores `acks`, and still responds with 200 and new tasks.
       if (acks?.length === batch.length) unconfirmed = batch.filter((_, index) => acks[index].type !== 'ok');
       else this.#separateAcksUntil = now() + SEPARATE_ACKS_MS;

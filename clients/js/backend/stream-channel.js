@@ -83,11 +83,13 @@ export class StreamChannel {
   /** Chooses an attempt above those in the stream, so that readers replace their output. @param {number} attemptMin */
   async open(attemptMin) {
     this.#attempt = attemptMin;
-    const tail = await this.#http.retry(() => this.#readTail(ATTEMPT_SEARCH_MESSAGES), { stop: this.#stop }).catch((error) => {
-      // The first message meets the same problem, and its error explains it better.
-      if (relayError(error).isTemporary) throw error;
-      return null;
-    });
+    const tail = await this.#http
+      .retry(() => this.#readTail(ATTEMPT_SEARCH_MESSAGES), { stop: this.#stop })
+      .catch((error) => {
+        // The first message meets the same problem, and its error explains it better.
+        if (relayError(error).isTemporary) throw error;
+        return null;
+      });
     if (tail?.closed) throw this.#closed(reasonOfClosed(tail));
     for (const { attempt } of tail?.data.map(fieldsOf) ?? []) {
       if (Number.isSafeInteger(attempt)) this.#attempt = Math.max(this.#attempt, attempt + 1);
@@ -108,7 +110,11 @@ export class StreamChannel {
     this.#nextIndex += 1;
     let cursor;
     try {
-      ({ cursor } = (await publishOnce(this.#http, this.#publisher, channelPath(this.#name, isEnd ? 'close' : 'messages'), message, { stop: this.#stop })).data);
+      ({ cursor } = (
+        await publishOnce(this.#http, this.#publisher, channelPath(this.#name, isEnd ? 'close' : 'messages'), message, {
+          stop: this.#stop,
+        })
+      ).data);
     } catch (error) {
       if (relayError(error).code !== 'closed') throw error;
       const tail = await this.#http.retry(() => this.#readTail(1), { stop: this.#stop });

@@ -27,7 +27,9 @@ export class StreamOutbox {
   get hasBacklog() {
     const [first, second] = this.#parts;
     if (!first || second) return Boolean(second);
-    return first.text.length + first.eventsLength >= Math.max(CHARACTERS_PER_MESSAGE, first.text ? 0 : this.#eventBytesMax);
+    return (
+      first.text.length + first.eventsLength >= Math.max(CHARACTERS_PER_MESSAGE, first.text ? 0 : this.#eventBytesMax)
+    );
   }
 
   get isHalfFull() {
@@ -74,13 +76,18 @@ export class StreamOutbox {
     const splitsPair = (part.text.codePointAt(CHARACTERS_PER_MESSAGE - 1) ?? 0) > 0xffff;
     const text = part.text.slice(0, CHARACTERS_PER_MESSAGE - Number(splitsPair));
     part.text = part.text.slice(text.length);
-    const events = part.text ? [] : part.events.splice(0, countFitting(part.events, text.length, text ? 0 : this.#eventBytesMax));
+    const events = part.text
+      ? []
+      : part.events.splice(0, countFitting(part.events, text.length, text ? 0 : this.#eventBytesMax));
     for (const json of events) part.eventsLength -= json.length + 1;
     if (!part.text && !part.events.length) this.#parts.shift();
     // A surrogate pair that was written in halves has been counted too high, so an empty outbox starts again at 0.
     this.#bytes = this.hasOutput ? this.#bytes - Buffer.byteLength(text + events.join('')) : 0;
     /** @type {Content} */
-    const content = { text: text || undefined, events: events.length ? events.map((json) => JSON.parse(json)) : undefined };
+    const content = {
+      text: text || undefined,
+      events: events.length ? events.map((json) => JSON.parse(json)) : undefined,
+    };
     if (events[0]?.length > CHARACTERS_PER_MESSAGE) return content;
     content.progress = this.#progress;
     this.#progress = undefined;

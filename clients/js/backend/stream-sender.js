@@ -79,7 +79,9 @@ export class StreamSender {
   /** Resolves when at least half of the outbox is free, or nothing more will be sent. Only one caller may wait at a time. */
   async waitForRoom() {
     while (this.#isActive && this.#outbox.isHalfFull) {
-      await new Promise((resolve) => { this.#onRoom = () => resolve(undefined); });
+      await new Promise((resolve) => {
+        this.#onRoom = () => resolve(undefined);
+      });
     }
   }
 
@@ -106,7 +108,7 @@ export class StreamSender {
     // Waiting would merge nothing more into the next message, and let the stream fall behind.
     if (this.#outbox.hasBacklog) return interval ?? 0;
     if (this.#outbox.hasOutput || this.#isDraining) return interval ?? TEXT_INTERVAL_SECONDS;
-    return this.#outbox.hasProgress ? interval ?? PROGRESS_INTERVAL_SECONDS : HEARTBEAT_SECONDS;
+    return this.#outbox.hasProgress ? (interval ?? PROGRESS_INTERVAL_SECONDS) : HEARTBEAT_SECONDS;
   }
 
   async #run() {

@@ -18,8 +18,9 @@ const CAUSES_MAX = 8;
 // If the first message fails in one of these ways, so would an end: no response, no right to send, or no such channel.
 const HOPELESS_STATUSES = [0, 401, 403, 404];
 const FORBIDDEN_STATUSES = [401, 403];
-const NO_QUEUE_WARNING = "The worker's token may not read its queue, and the stream's server does not have it. Write the stream through the worker's server, "
-  + 'as in "Relays beside a cluster" in the manual.';
+const NO_QUEUE_WARNING =
+  "The worker's token may not read its queue, and the stream's server does not have it. Write the stream through the worker's server, " +
+  'as in "Relays beside a cluster" in the manual.';
 
 const snapshot = (/** @type {unknown} */ value) => JSON.parse(toJson(value ?? null));
 
@@ -98,7 +99,10 @@ async function endAsFailed(channel, value) {
   try {
     await channel.append({ end: 'failed', error: snapshot(value) });
   } catch (error) {
-    const isValueAtFault = error instanceof RelayError ? error.status === 413 || error.code === 'storage-full' : !(error instanceof StreamClosed);
+    const isValueAtFault =
+      error instanceof RelayError
+        ? error.status === 413 || error.code === 'storage-full'
+        : !(error instanceof StreamClosed);
     if (!isValueAtFault || (value ?? null) === null) throw error;
     warn(`Cannot send out.error, so readers get null: ${/** @type {Error} */ (error).message}`);
     await channel.append({ end: 'failed', error: null });
@@ -144,7 +148,7 @@ async function fateOfTask(http, task, lastAttempt, error) {
   if (task.cancelled.aborted) {
     if (!hasTimedOut(task.cancelled)) return fateOfLostTask(http, task);
     // The worker fails this attempt whatever the block has thrown, unless someone has cancelled the task meanwhile.
-    if (await fateOfLostTask(http, task).catch(relayError) === 'cancelled') return 'cancelled';
+    if ((await fateOfLostTask(http, task).catch(relayError)) === 'cancelled') return 'cancelled';
   } else if (isNack(error) && error.dead) {
     return 'failed';
   } else if (isRelease(error)) {

@@ -30,7 +30,8 @@ export async function loadTask(http, queue, cursor, deadline = Infinity) {
     throw new TypeError('Expected the cursor of a task.');
   }
   const path = `${channelPath(queue, 'tasks', cursor)}?finished=true`;
-  const attempt = () => http.send('GET', path, undefined, { timeout: Math.max((deadline - now()) / 1000, RESPONSE_SECONDS_MIN) });
+  const attempt = () =>
+    http.send('GET', path, undefined, { timeout: Math.max((deadline - now()) / 1000, RESPONSE_SECONDS_MIN) });
   try {
     return parseTaskInfo((await http.retry(attempt, { until: deadline })).data);
   } catch (error) {
@@ -49,11 +50,16 @@ export async function waitForResult(http, queue, cursor, timeout = Infinity) {
   for (let pause = POLL_SECONDS_MIN; ; pause = Math.min(pause * POLL_GROWTH, POLL_SECONDS_MAX)) {
     const task = await loadTask(http, queue, cursor, deadline);
     if (!task) {
-      throw new NoResult(`${queue} has no task ${cursor}. A finished task is known only for as long as the queue's setting "keep" says.`);
+      throw new NoResult(
+        `${queue} has no task ${cursor}. A finished task is known only for as long as the queue's setting "keep" says.`,
+      );
     }
     const { state } = task;
     if (task.isResultOmitted) {
-      throw new NoResult(`Task ${cursor} has succeeded, but its result was omitted. See the log of its worker.`, { reason: 'omitted', task });
+      throw new NoResult(`Task ${cursor} has succeeded, but its result was omitted. See the log of its worker.`, {
+        reason: 'omitted',
+        task,
+      });
     }
     if (state === 'succeeded') return task.result;
     if (state === 'dead') {

@@ -37,7 +37,10 @@ export class Span {
     const context = this.#span.spanContext();
     if (!this.#api.isSpanContextValid(context)) return {};
     const { traceId, spanId, traceFlags, traceState } = context;
-    return { traceparent: `00-${traceId}-${spanId}-${traceFlags.toString(16).padStart(2, '0')}`, tracestate: traceState?.serialize() || undefined };
+    return {
+      traceparent: `00-${traceId}-${spanId}-${traceFlags.toString(16).padStart(2, '0')}`,
+      tracestate: traceState?.serialize() || undefined,
+    };
   }
 
   /** Calls `block` with this span as the active one. @template T @param {() => T} block */
@@ -88,19 +91,38 @@ class Tracer {
     if (!Array.isArray(channel)) {
       return this.#start('send', String(channel), { kind, attributes: nameAttribute(name) }, parent);
     }
-    return this.#start('send', null, { kind, attributes: { ...nameAttribute(name), 'messaging.batch.message_count': channel.length } }, parent);
+    return this.#start(
+      'send',
+      null,
+      { kind, attributes: { ...nameAttribute(name), 'messaging.batch.message_count': channel.length } },
+      parent,
+    );
   }
 
   /** @param {Task} task */
   startProcess({ queue, cursor, name, attempt, traceparent, tracestate }) {
     const { ROOT_CONTEXT, SpanKind, createTraceState, trace } = this.#api;
-    const options = { kind: SpanKind.CONSUMER, attributes: { ...nameAttribute(name), 'messaging.message.id': String(cursor), 'messaging.wrs.attempt': attempt } };
+    const options = {
+      kind: SpanKind.CONSUMER,
+      attributes: { ...nameAttribute(name), 'messaging.message.id': String(cursor), 'messaging.wrs.attempt': attempt },
+    };
     // Such a task starts a trace, instead of joining that of `work`'s caller.
     if (!traceparent) return this.#start('process', queue, options, ROOT_CONTEXT);
     // The server has validated both fields.
     const [, traceId, spanId, flags] = traceparent.split('-');
-    const producer = { traceId, spanId, traceFlags: parseInt(flags, 16), traceState: tracestate ? createTraceState(tracestate) : undefined, isRemote: true };
-    return this.#start('process', queue, { ...options, links: [{ context: producer }] }, trace.setSpanContext(ROOT_CONTEXT, producer));
+    const producer = {
+      traceId,
+      spanId,
+      traceFlags: parseInt(flags, 16),
+      traceState: tracestate ? createTraceState(tracestate) : undefined,
+      isRemote: true,
+    };
+    return this.#start(
+      'process',
+      queue,
+      { ...options, links: [{ context: producer }] },
+      trace.setSpanContext(ROOT_CONTEXT, producer),
+    );
   }
 
   /** @param {'send' | 'process'} operation @param {string | null} channel @param {Api.SpanOptions} options @param {Api.Context} parent */
@@ -109,10 +131,16 @@ class Tracer {
       'messaging.system': 'wrs',
       'messaging.operation.name': operation,
       'messaging.operation.type': operation,
-      ...channel && { 'messaging.destination.name': channel },
+      ...(channel && { 'messaging.destination.name': channel }),
       ...options.attributes,
     };
-    return loggingErrors(() => new Span(this.#api, this.#tracer.startSpan(channel ? `${operation} ${channel}` : operation, { ...options, attributes }, parent)));
+    return loggingErrors(
+      () =>
+        new Span(
+          this.#api,
+          this.#tracer.startSpan(channel ? `${operation} ${channel}` : operation, { ...options, attributes }, parent),
+        ),
+    );
   }
 }
 

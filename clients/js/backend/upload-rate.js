@@ -22,7 +22,10 @@ export class UploadRate {
 
   /** @param {number} size @param {number} allowedSeconds */
   onTimeout(size, allowedSeconds) {
-    this.#bytesPerSecond = Math.max(BYTES_PER_SECOND_MIN, Math.min(this.#bytesPerSecond, size / allowedSeconds / MARGIN));
+    this.#bytesPerSecond = Math.max(
+      BYTES_PER_SECOND_MIN,
+      Math.min(this.#bytesPerSecond, size / allowedSeconds / MARGIN),
+    );
   }
 
   /** @param {number} size @param {number} seconds */

@@ -77,7 +77,10 @@ function outcomeOf(task, error) {
   if (isRelease(error)) return { action: 'release', options: { delay: delayOf(task, error.delay) } };
   const stack = stackText(error);
   if (isNack(error)) {
-    return { action: 'nack', options: { delay: delayOf(task, error.delay), dead: error.dead, error: errorText(error.message), stack } };
+    return {
+      action: 'nack',
+      options: { delay: delayOf(task, error.delay), dead: error.dead, error: errorText(error.message), stack },
+    };
   }
   warn(`Task ${task.cursor}${task.name ? ` (${task.name})` : ''} failed in attempt ${task.attempt}.`, error);
   return { action: 'nack', options: { error: errorText(describe(error)), stack } };
@@ -98,7 +101,8 @@ function workerName() {
   return truncate(hostName(), NAME_BYTES_MAX - suffix.length) + suffix;
 }
 
-const generatorError = () => new TypeError('The handler is a generator, which a call does not run. Pass a function, or an async function.');
+const generatorError = () =>
+  new TypeError('The handler is a generator, which a call does not run. Pass a function, or an async function.');
 
 /** @param {unknown} handler @param {Options} options */
 function validate(handler, { concurrency, timeLimit, stopTimeout }) {
@@ -135,9 +139,18 @@ export class Worker {
     this.#handler = handler;
     this.#options = options;
     const leaseLength = new LeaseLength(http, queue, lease);
-    this.#slots = new Slots(http, queue, { concurrency, leaseLength, name: this.#name, results, stop }, (message, seconds) => this.#attempt(message, seconds));
+    this.#slots = new Slots(
+      http,
+      queue,
+      { concurrency, leaseLength, name: this.#name, results, stop },
+      (message, seconds) => this.#attempt(message, seconds),
+    );
     /** @param {number} seconds */
-    const interval = (seconds) => Math.min(seconds / EXTENSIONS_PER_LEASE, Math.max(EXTENSION_SECONDS, this.#slots.running / EXTENSIONS_PER_SECOND));
+    const interval = (seconds) =>
+      Math.min(
+        seconds / EXTENSIONS_PER_LEASE,
+        Math.max(EXTENSION_SECONDS, this.#slots.running / EXTENSIONS_PER_SECOND),
+      );
     this.#terms = { http, queue, interval, timers: this.#timers, pacer: this.#pacer };
   }
 
@@ -169,14 +182,20 @@ export class Worker {
 
   /** Keeps the lease of a task that has just arrived, and runs it in its turn. @param {Leased} message @param {number} seconds @returns {Promise<Outcome | null>} */
   async #attempt(message, seconds) {
-    const cancellation = new Cancellation(this.#terms.http, message.cursor, this.#timers, (error) => this.#slots.markStuck(message, error));
+    const cancellation = new Cancellation(this.#terms.http, message.cursor, this.#timers, (error) =>
+      this.#slots.markStuck(message, error),
+    );
     const lease = new Lease(this.#terms, message, seconds, () => cancellation.loseLease());
     try {
       if (isSuspect(message)) await quarantine.enter();
       await this.#pacer.turn();
       if (lease.isLost) return null;
       if (this.#slots.isStopping) return RELEASE;
-      return await this.#runHandler(parseTask(message, cancellation, this.#terms.queue, this.#name), lease, cancellation);
+      return await this.#runHandler(
+        parseTask(message, cancellation, this.#terms.queue, this.#name),
+        lease,
+        cancellation,
+      );
     } finally {
       if (isSuspect(message)) quarantine.leave();
       this.#running.delete(cancellation);
@@ -220,6 +239,8 @@ export class Worker {
   #callInOwnContext(task, span) {
     const handler = this.#handler;
     const call = span ? () => span.run(() => handler(task)) : handler;
-    return this.#context.runInAsyncScope(() => new AsyncResource('wrs-client.task').runInAsyncScope(call, undefined, task));
+    return this.#context.runInAsyncScope(() =>
+      new AsyncResource('wrs-client.task').runInAsyncScope(call, undefined, task),
+    );
   }
 }

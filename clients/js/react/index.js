@@ -1,6 +1,15 @@
 'use client';
 // The entry point `wrs-client/react`: bindings for the views of `wrs-client/store`. types.d.ts documents it.
-import { createContext, createElement, useContext, useEffect, useMemo, useRef, useState, useSyncExternalStore } from 'react';
+import {
+  createContext,
+  createElement,
+  useContext,
+  useEffect,
+  useMemo,
+  useRef,
+  useState,
+  useSyncExternalStore,
+} from 'react';
 import { createClient } from '../store/index.js';
 import { KEEP_DEFAULT } from '../store/messages.js';
 
@@ -12,7 +21,9 @@ const Context = createContext(/** @type {{ client: Client } | null} */ (null));
 /** A reference to the value of the latest render. @template T @param {T} value */
 function useLatest(value) {
   const ref = useRef(value);
-  useEffect(() => { ref.current = value; });
+  useEffect(() => {
+    ref.current = value;
+  });
   return ref;
 }
 
@@ -48,9 +59,14 @@ function ClientProvider({ client, children }) {
 /** @param {Declared.RelayProviderProps} props */
 function OwningProvider({ url, token, user, children }) {
   const latestToken = useLatest(token);
-  const [getToken] = useState(() => () => (typeof latestToken.current === 'function' ? latestToken.current() : latestToken.current));
-  const source = typeof token === 'function' ? getToken : token ?? null;
-  const owned = useKept(() => ({ client: createClient({ url, token: source }), source, isMounted: false }), [JSON.stringify([url].flat()), user ?? null]);
+  const [getToken] = useState(
+    () => () => (typeof latestToken.current === 'function' ? latestToken.current() : latestToken.current),
+  );
+  const source = typeof token === 'function' ? getToken : (token ?? null);
+  const owned = useKept(
+    () => ({ client: createClient({ url, token: source }), source, isMounted: false }),
+    [JSON.stringify([url].flat()), user ?? null],
+  );
   useEffect(() => {
     if (owned.source === source) return;
     owned.source = source;
@@ -72,7 +88,8 @@ function OwningProvider({ url, token, user, children }) {
 
 /** @type {typeof Declared.RelayProvider} */
 export function RelayProvider(props) {
-  const { client, url, token, user, children } = /** @type {Declared.RelayProviderProps & Declared.ClientProviderProps} */ (props);
+  const { client, url, token, user, children } =
+    /** @type {Declared.RelayProviderProps & Declared.ClientProviderProps} */ (props);
   if (!client) return createElement(OwningProvider, { url, token, user }, children);
   if (url || token || user) {
     throw new TypeError('With `client`, pass `url` and `token` to createClient, and omit `user`.');
@@ -93,15 +110,22 @@ export function useRelay() {
 /** @type {typeof Declared.useChannel} */
 export function useChannel(channel, options = {}) {
   const latest = useLatest(options);
-  const snapshot = useOwnView(channel, (client) => client.channel(channel, {
-    since: options.since,
-    get keep() { return latest.current.keep; },
-    onMessage: (/** @type {Declared.Message<any>} */ message) => latest.current.onMessage?.(message),
-    onGap: (gap) => latest.current.onGap?.(gap),
-  }));
+  const snapshot = useOwnView(channel, (client) =>
+    client.channel(channel, {
+      since: options.since,
+      get keep() {
+        return latest.current.keep;
+      },
+      onMessage: (/** @type {Declared.Message<any>} */ message) => latest.current.onMessage?.(message),
+      onGap: (gap) => latest.current.onGap?.(gap),
+    }),
+  );
   // The view applies a lower `keep` only at its next message.
   const { keep = KEEP_DEFAULT } = options;
-  const messages = useMemo(() => snapshot.messages.slice(Math.max(0, snapshot.messages.length - keep)), [snapshot.messages, keep]);
+  const messages = useMemo(
+    () => snapshot.messages.slice(Math.max(0, snapshot.messages.length - keep)),
+    [snapshot.messages, keep],
+  );
   return /** @type {any} */ ({ ...snapshot, messages });
 }
 
@@ -118,9 +142,15 @@ export function useStream(channel) {
 /** @type {typeof Declared.useLive} */
 export function useLive(channel, options) {
   const latest = useLatest(options);
-  return useOwnView(channel, (client) => client.live(channel, {
-    load: (context) => latest.current.load(context),
-    get apply() { return latest.current.apply; },
-    get interval() { return latest.current.interval; },
-  }));
+  return useOwnView(channel, (client) =>
+    client.live(channel, {
+      load: (context) => latest.current.load(context),
+      get apply() {
+        return latest.current.apply;
+      },
+      get interval() {
+        return latest.current.interval;
+      },
+    }),
+  );
 }

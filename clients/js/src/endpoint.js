@@ -6,18 +6,28 @@
  * Removes the line breaks and quotes that a token gets from a file or a response. No token contains whitespace.
  * @param {string | null | undefined} token
  */
-export const cleanToken = (token) => (token ? String(token).replace(/\s/g, '').replace(/^(["'])(.*)\1$/, '$2') : null);
+export const cleanToken = (token) =>
+  token
+    ? String(token)
+        .replace(/\s/g, '')
+        .replace(/^(["'])(.*)\1$/, '$2')
+    : null;
 
 /** @param {Urls} urls @param {import('../wrs.d.ts').Options} [options] @returns {Endpoint[]} */
-export const endpointsOf = (urls, { token, echo } = {}) => [urls].flat().map((url) => {
-  const { href } = new URL(String(url), globalThis.location?.href);
-  const [, origin = href, path = '', search] = /^([^/]*\/\/[^/?#]*)([^?#]*)\??([^#]*)/.exec(href) ?? [];
-  const query = new URLSearchParams(search);
-  const urlToken = query.get('token');
-  query.delete('token');
-  if (echo === false) query.set('echo', 'false');
-  return { base: origin.replace(/^ws/, 'http') + path.replace(/\/(connect)?\/?$/, ''), query: String(query), token: cleanToken(token ?? urlToken) };
-});
+export const endpointsOf = (urls, { token, echo } = {}) =>
+  [urls].flat().map((url) => {
+    const { href } = new URL(String(url), globalThis.location?.href);
+    const [, origin = href, path = '', search] = /^([^/]*\/\/[^/?#]*)([^?#]*)\??([^#]*)/.exec(href) ?? [];
+    const query = new URLSearchParams(search);
+    const urlToken = query.get('token');
+    query.delete('token');
+    if (echo === false) query.set('echo', 'false');
+    return {
+      base: origin.replace(/^ws/, 'http') + path.replace(/\/(connect)?\/?$/, ''),
+      query: String(query),
+      token: cleanToken(token ?? urlToken),
+    };
+  });
 
 /** Builds the URL of a request. An array repeats its parameter. @param {Endpoint} endpoint @param {string} path @param {Record<string, string | number | string[]>} [parameters] */
 export function urlOf({ base, query }, path, parameters = {}) {

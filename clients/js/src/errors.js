@@ -13,7 +13,8 @@ export const STREAM_CLOSED = 4410;
 export const failure = (message, fields) => Object.assign(new Error(message), fields);
 
 /** The error for a failed operation. @param {Fields} result */
-export const errorOf = ({ message, status = 0, code }, isUncertain = false) => failure(message ?? code, { status, code, isUncertain });
+export const errorOf = ({ message, status = 0, code }, isUncertain = false) =>
+  failure(message ?? code, { status, code, isUncertain });
 
 /** The text of whatever a callback has thrown. @param {any} error */
 export const messageOf = (error) => String(error?.message ?? error);
@@ -28,4 +29,7 @@ export const isRefusal = (status) => status >= 400 && status < 500 && status !==
 export const isOutcomeUnknown = (status) => !isRefusal(status) && status !== 429 && status !== 503;
 
 /** The `close` event of a transport whose HTTP request has failed. @param {Failure} error */
-export const closeEventOf = ({ message, status = 0, isFinal }) => ({ code: isFinal ? 4000 + status : 1006, reason: message });
+export const closeEventOf = ({ message, status = 0, isFinal }) => ({
+  code: isFinal ? 4000 + status : 1006,
+  reason: message,
+});

@@ -23,7 +23,11 @@ export async function request(url, token, options) {
   if (response.ok) return response;
   // The error page of a proxy has no `status` field, so it is never final.
   const { detail, status, code } = await response.json().catch(() => ({}));
-  throw failure(detail ?? `HTTP status ${response.status}`, { status: response.status, code, isFinal: FINAL_STATUSES.includes(status) });
+  throw failure(detail ?? `HTTP status ${response.status}`, {
+    status: response.status,
+    code,
+    isFinal: FINAL_STATUSES.includes(status),
+  });
 }
 
 /** Passes on the text of a body as it arrives. @param {ReadableStream<Uint8Array>} body @param {(text: string) => void} onText */

@@ -60,7 +60,11 @@ export class Link {
   /** Functions that end a `wait`. @type {Set<() => void>} */
   #waiters = new Set();
   #watchdog = new Watchdog(() => this.connect());
-  #unwatchPage = watchPage({ onWake: () => this.#wake(), onOffline: () => this.#onOffline(), onSuspend: () => this.#suspend() });
+  #unwatchPage = watchPage({
+    onWake: () => this.#wake(),
+    onOffline: () => this.#onOffline(),
+    onSuspend: () => this.#suspend(),
+  });
 
   /** @param {LinkOwner<Context>} owner */
   constructor(owner) {
@@ -82,8 +86,10 @@ export class Link {
     this.#resetBackoffIfStable();
     this.#stopAttempts();
     this.#reasons.clear();
-    this.#plan = Array.from({ length: transports.length * endpoints.length }, (_, step) => (
-      [(first + Math.floor(step / endpoints.length)) % transports.length, endpoints[(this.#firstEndpoint + step) % endpoints.length]]));
+    this.#plan = Array.from({ length: transports.length * endpoints.length }, (_, step) => [
+      (first + Math.floor(step / endpoints.length)) % transports.length,
+      endpoints[(this.#firstEndpoint + step) % endpoints.length],
+    ]);
     this.#startNext();
   }
 
@@ -189,7 +195,10 @@ export class Link {
     clearTimeout(this.#timer);
     this.#timer = this.#plan.length
       ? setTimeout(() => this.#startNext(), NEXT_TRANSPORT_MS / this.#owner.endpoints.length)
-      : setTimeout(() => this.#fail("The relay does not respond, or the browser's connection limit is reached.", 1006), CONNECT_TIMEOUT_MS);
+      : setTimeout(
+          () => this.#fail("The relay does not respond, or the browser's connection limit is reached.", 1006),
+          CONNECT_TIMEOUT_MS,
+        );
   }
 
   /** @param {number} transport @param {Endpoint} endpoint */

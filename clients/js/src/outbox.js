@@ -38,7 +38,9 @@ export function checkQueueSize(size) {
 
 /** The id has 22 characters of Base64url, with more than 128 random bits. @returns {Sequencer} */
 export const newSequencer = () => ({
-  id: toBase64(crypto.getRandomValues(new Uint8Array(18))).slice(2).replace(/\W/g, '_'),
+  id: toBase64(crypto.getRandomValues(new Uint8Array(18)))
+    .slice(2)
+    .replace(/\W/g, '_'),
   next: 0,
 });
 
@@ -78,7 +80,7 @@ export class Outbox {
     const { link, publisher, logIn, onRetry, onEmpty } = this.#owner;
     this.#isRunning = true;
     while (this.#queue.length) {
-      if (this.#needsToken && publisher()) this.#needsToken = !await logIn?.();
+      if (this.#needsToken && publisher()) this.#needsToken = !(await logIn?.());
       if (link.hasEnded || this.#hasExpired(this.#queue[0])) {
         this.#queue.shift()?.settle({ message: link.hasEnded ? CLOSED : NO_RECEIPT, status: 0 });
         continue;
@@ -109,11 +111,17 @@ export class Outbox {
     const inFlight = [];
     for (let mayContinue = true; ; mayContinue = !publisher.isHttp) {
       this.#settlePublished(inFlight, publisher);
-      if (mayContinue && publisher === this.#owner.publisher() && !inFlight.some(({ result }) => result && isFailure(result))) {
+      if (
+        mayContinue &&
+        publisher === this.#owner.publisher() &&
+        !inFlight.some(({ result }) => result && isFailure(result))
+      ) {
         inFlight.push(...this.#publishNext(publisher, inFlight, pipeline));
       }
       if (inFlight.every(({ result }) => result)) return inFlight;
-      await new Promise((resolve) => { this.#wake = () => resolve(null); });
+      await new Promise((resolve) => {
+        this.#wake = () => resolve(null);
+      });
     }
   }
 
@@ -147,9 +155,15 @@ export class Outbox {
     /** @type {Stamp<Content>} */
     const stamp = (message) => {
       message.sequence ??= sequencer.next++;
-      const key = message.key ??= `~${sequencer.id}.${message.sequence}.${all[0].sequence}`;
+      const key = (message.key ??= `~${sequencer.id}.${message.sequence}.${all[0].sequence}`);
       // On a WebSocket, an older server would report the field as an error.
-      return { key, resent: message.isUncertain && (publisher.isHttp || publisher.keys) ? now - /** @type {number} */ (message.sentAt) : undefined };
+      return {
+        key,
+        resent:
+          message.isUncertain && (publisher.isHttp || publisher.keys)
+            ? now - /** @type {number} */ (message.sentAt)
+            : undefined,
+      };
     };
     const results = candidates.length ? publisher.publish(candidates, stamp, pipeline) : [];
     return this.#queue.splice(0, results.length).map((message, index) => {
@@ -172,7 +186,7 @@ export class Outbox {
       const { result = {}, content, settle } = message;
       if (!isFailure(result)) return settle(result);
       // One invalid or large message makes the server refuse a whole request. Halving the batch finds it.
-      if (result.mustSplit) return this.#batchMax = Math.ceil(messages.length / 2);
+      if (result.mustSplit) return (this.#batchMax = Math.ceil(messages.length / 2));
       const { status = 0, code } = result;
       const isUnknown = isOutcomeUnknown(status);
       const isSkipped = code === 'pipeline-failed';

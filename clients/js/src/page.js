@@ -13,8 +13,21 @@ export function watchPage({ onWake, onOffline, onSuspend }) {
   const listeners = [
     [globalThis, 'online', onWake],
     [globalThis, 'offline', onOffline],
-    [globalThis, 'pageshow', () => { hasLeft = false; onWake(); }],
-    [globalThis, 'pagehide', () => { hasLeft = true; }],
+    [
+      globalThis,
+      'pageshow',
+      () => {
+        hasLeft = false;
+        onWake();
+      },
+    ],
+    [
+      globalThis,
+      'pagehide',
+      () => {
+        hasLeft = true;
+      },
+    ],
     [globalThis.document, 'visibilitychange', () => document.hidden || onWake()],
     // This waits for `freeze`, because the application may still publish in its own `pagehide` listener.
     [globalThis.document, 'freeze', () => hasLeft && onSuspend()],

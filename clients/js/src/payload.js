@@ -6,9 +6,10 @@
 export const sizeOf = (data) => data.length ?? data.size ?? data.byteLength;
 
 /** Binary data as a `Blob`, otherwise `null`. A `Blob` copies the data, so the caller can reuse its buffer. @param {any} data */
-export const blobOf = (data) => (data instanceof Blob || data instanceof ArrayBuffer || ArrayBuffer.isView(data)
-  ? new Blob([/** @type {BlobPart} */ (data)])
-  : null);
+export const blobOf = (data) =>
+  data instanceof Blob || data instanceof ArrayBuffer || ArrayBuffer.isView(data)
+    ? new Blob([/** @type {BlobPart} */ (data)])
+    : null;
 
 /** What `publish` sends for a value: text, bytes, or else its JSON text. @param {unknown} data */
 export const toPayload = (data) => blobOf(data) ?? (typeof data === 'string' ? data : JSON.stringify(data));

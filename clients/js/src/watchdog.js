@@ -39,7 +39,7 @@ export class Watchdog {
 
   /** Records any event of the transport. @param {boolean} isBeat */
   record(isBeat) {
-    const now = this.#lastEvent = Date.now();
+    const now = (this.#lastEvent = Date.now());
     if (!isBeat) return;
     if (now - this.#sampleStart >= SAMPLE_MS) {
       this.#normalSilence = Math.max(SILENCE_MS, now - this.#sampleStart);

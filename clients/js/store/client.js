@@ -22,8 +22,15 @@ export class Client {
     this.#url = url;
     this.#token = token;
     this.#session = this.#createSession();
-    const methods = { retry: () => this.#session.retry(), refresh: this.#refresh.bind(this), close: () => this.#session.close() };
-    this.#observable = new Observable(() => ({ ...this.#session.snapshot(), ...methods }), () => this.#connectSoon());
+    const methods = {
+      retry: () => this.#session.retry(),
+      refresh: this.#refresh.bind(this),
+      close: () => this.#session.close(),
+    };
+    this.#observable = new Observable(
+      () => ({ ...this.#session.snapshot(), ...methods }),
+      () => this.#connectSoon(),
+    );
   }
 
   get session() {
@@ -31,7 +38,10 @@ export class Client {
   }
 
   expose() {
-    return expose(() => this.#observable.get(), (listener) => this.#observable.subscribe(listener));
+    return expose(
+      () => this.#observable.get(),
+      (listener) => this.#observable.subscribe(listener),
+    );
   }
 
   /** @returns {Session} */

@@ -17,7 +17,8 @@ export function createClient(options) {
   const client = new Client(options);
   /** @type {Record<'channel' | 'presence' | 'stream' | 'live', (channel: Channel, options?: any) => any>} */
   const views = {
-    channel: (channel, viewOptions = {}) => createView(client, channel, (host) => new MessagesProjection(host, viewOptions)),
+    channel: (channel, viewOptions = {}) =>
+      createView(client, channel, (host) => new MessagesProjection(host, viewOptions)),
     presence: (channel) => createView(client, channel, (host) => new PresenceProjection(host)),
     stream: (channel) => createView(client, channel, (host) => new StreamProjection(host)),
     live: (channel, viewOptions) => createView(client, channel, (host) => new LiveProjection(host, viewOptions)),

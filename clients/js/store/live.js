@@ -93,7 +93,14 @@ export class LiveProjection {
   /** @param {Health} health */
   snapshot({ status, error }) {
     const isStale = !this.#isCurrent || this.#hasNewMessage || status !== 'open';
-    return { data: this.#data, isStale, status, error: this.#error ?? error, reload: this.#reload, update: this.#update };
+    return {
+      data: this.#data,
+      isStale,
+      status,
+      error: this.#error ?? error,
+      reload: this.#reload,
+      update: this.#update,
+    };
   }
 
   #waitForOpen() {
@@ -216,7 +223,10 @@ export class LiveProjection {
   async #run() {
     const load = { controller: new AbortController(), changes: [], isOutdated: false };
     this.#load = load;
-    this.#loadTimer = setTimeout(() => this.#onFailure(new Error(`The load has not finished within ${LOAD_TIMEOUT_MS / 1000} seconds.`)), LOAD_TIMEOUT_MS);
+    this.#loadTimer = setTimeout(
+      () => this.#onFailure(new Error(`The load has not finished within ${LOAD_TIMEOUT_MS / 1000} seconds.`)),
+      LOAD_TIMEOUT_MS,
+    );
     // Events that arrive together, such as an `open` and its `gap`, cause one load.
     await null;
     if (load !== this.#load) return;

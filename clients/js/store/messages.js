@@ -8,7 +8,15 @@ import { callGuarded } from './observable.js';
 export const KEEP_DEFAULT = 200;
 
 /** Copies the fields of a message from its event. @param {Fields} event @returns {Message<any>} */
-export const toMessage = ({ channel, cursor, user, name, time, data, json }) => ({ channel, cursor, user, name, time, data, json });
+export const toMessage = ({ channel, cursor, user, name, time, data, json }) => ({
+  channel,
+  cursor,
+  user,
+  name,
+  time,
+  data,
+  json,
+});
 
 /** @implements {Projection} */
 export class MessagesProjection {

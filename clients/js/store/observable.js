@@ -9,7 +9,9 @@ export function callGuarded(callback, value) {
   try {
     callback?.(value);
   } catch (error) {
-    setTimeout(() => { throw error; });
+    setTimeout(() => {
+      throw error;
+    });
   }
 }
 
@@ -86,7 +88,10 @@ export function expose(get, subscribe) {
   const initial = get();
   const view = { get, subscribe, initial };
   for (const [name, value] of Object.entries(initial)) {
-    const member = typeof value === 'function' ? { value: (/** @type {unknown[]} */ ...all) => get()[name](...all) } : { get: () => get()[name] };
+    const member =
+      typeof value === 'function'
+        ? { value: (/** @type {unknown[]} */ ...all) => get()[name](...all) }
+        : { get: () => get()[name] };
     Object.defineProperty(view, name, { ...member, enumerable: true });
   }
   return /** @type {import('./types.js').View<Snapshot>} */ (view);

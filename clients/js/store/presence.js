@@ -40,7 +40,9 @@ export class PresenceProjection {
   snapshot(health) {
     const { users = [], states = [], member: own } = this.#source ?? {};
     this.#users ??= [...users].map(([user, info]) => ({ user, info }));
-    this.#others ??= [...states].filter(([member]) => member !== own).map(([member, { user, state }]) => ({ member, user, state }));
+    this.#others ??= [...states]
+      .filter(([member]) => member !== own)
+      .map(([member, { user, state }]) => ({ member, user, state }));
     return { ...health, users: this.#users, others: this.#others, setState: this.#setState };
   }
 

@@ -50,9 +50,11 @@ export class Session {
   /** @param {string} channel */
   subscriptionOf(channel) {
     /** @type {SharedSubscription} */
-    const shared = this.#subscriptions.get(channel) ?? new SharedSubscription(this, channel, () => {
-      if (this.#subscriptions.get(channel) === shared) this.#subscriptions.delete(channel);
-    });
+    const shared =
+      this.#subscriptions.get(channel) ??
+      new SharedSubscription(this, channel, () => {
+        if (this.#subscriptions.get(channel) === shared) this.#subscriptions.delete(channel);
+      });
     this.#subscriptions.set(channel, shared);
     return shared;
   }

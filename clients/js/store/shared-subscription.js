@@ -150,7 +150,9 @@ export class SharedSubscription {
 
   /** The subscribers that need a subscription. */
   #active() {
-    return [...this.#subscribers].filter((subscriber) => !subscriber.isClosed && this.#changes.get(subscriber) !== false);
+    return [...this.#subscribers].filter(
+      (subscriber) => !subscriber.isClosed && this.#changes.get(subscriber) !== false,
+    );
   }
 
   #waiting() {
@@ -184,7 +186,10 @@ export class SharedSubscription {
     this.#start = start;
     this.#position = asCursor(start);
     for (const type of EVENTS) {
-      subscription.addEventListener(type, (event) => subscription === this.#subscription && this.#onEvent(event, subscription));
+      subscription.addEventListener(
+        type,
+        (event) => subscription === this.#subscription && this.#onEvent(event, subscription),
+      );
     }
   }
 
@@ -251,7 +256,7 @@ export class SharedSubscription {
       if (cursor === undefined) continue;
       this.#following.add(subscriber);
       this.#verified.add(subscriber);
-      subscriber.follow(cursor, subscription, isRequester ? firstOpen?.evicted ?? 0 : 0);
+      subscriber.follow(cursor, subscription, isRequester ? (firstOpen?.evicted ?? 0) : 0);
       // A wildcard sends its snapshot only once.
       if (isRequester) for (const message of subscription.latest.values()) subscriber.onMessage(message, subscription);
     }

@@ -29,7 +29,8 @@ export class StreamProjection {
   handle(event, subscription) {
     if (this.hasEnded) return;
     this.#reader.handle(event, subscription);
-    this.#wasCutOff = event.type === 'close' && (event.code === CLOSED_BY_CLIENT || this.#reader.view.status === 'failed');
+    this.#wasCutOff =
+      event.type === 'close' && (event.code === CLOSED_BY_CLIENT || this.#reader.view.status === 'failed');
   }
 
   snapshot() {

@@ -57,7 +57,7 @@ export class Subscriber {
 
   /** The `since` of a subscription that gives this subscriber all that it needs. */
   get start() {
-    return this.needsMessages ? this.#cursor ?? this.#since : 'now';
+    return this.needsMessages ? (this.#cursor ?? this.#since) : 'now';
   }
 
   /** Only presence needs no messages. */

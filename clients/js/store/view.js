@@ -37,11 +37,14 @@ export function createView(client, channel, createProjection) {
     observable.update();
   }
 
-  return expose(() => {
-    followSession();
-    return observable.get();
-  }, (listener) => {
-    followSession();
-    return observable.subscribe(listener);
-  });
+  return expose(
+    () => {
+      followSession();
+      return observable.get();
+    },
+    (listener) => {
+      followSession();
+      return observable.subscribe(listener);
+    },
+  );
 }

@@ -88,7 +88,9 @@ export class Outputs {
   }
 
   #evictEarliest() {
-    const [key, { attempt }] = [...this.#outputs].reduce((earliest, entry) => (entry[1].attempt < earliest[1].attempt ? entry : earliest));
+    const [key, { attempt }] = [...this.#outputs].reduce((earliest, entry) =>
+      entry[1].attempt < earliest[1].attempt ? entry : earliest,
+    );
     this.#outputs.delete(key);
     this.#lostUpToAttempt = Math.max(this.#lostUpToAttempt, attempt);
   }

@@ -18,7 +18,15 @@ const UNREADABLE = 'The stream has a message that is not a JSON object with a va
 export const STREAM_EVENTS = ['open', 'message', 'gap', 'close'];
 
 /** @type {StreamView} */
-export const EMPTY_VIEW = Object.freeze({ text: '', events: NO_EVENTS, attempt: 0, progress: null, result: null, error: null, status: 'waiting' });
+export const EMPTY_VIEW = Object.freeze({
+  text: '',
+  events: NO_EVENTS,
+  attempt: 0,
+  progress: null,
+  result: null,
+  error: null,
+  status: 'waiting',
+});
 
 /** @typedef {StreamMessage & { end?: 'done' | 'failed' | null, result: unknown, error: unknown, isFromOutside: boolean }} ParsedMessage */
 
@@ -35,7 +43,12 @@ function parse(event) {
   const sequence = typeof writer === 'string' && Number.isInteger(index) && index >= 0 ? { writer, index } : null;
   const text = fields.text ?? '';
   const events = fields.events ?? [];
-  if (!Number.isInteger(attempt) || typeof text !== 'string' || !Array.isArray(events) || !['done', 'failed', null, undefined].includes(end)) {
+  if (
+    !Number.isInteger(attempt) ||
+    typeof text !== 'string' ||
+    !Array.isArray(events) ||
+    !['done', 'failed', null, undefined].includes(end)
+  ) {
     return null;
   }
   // `closeStream` fails a stream without being one of its writers.
@@ -120,13 +133,16 @@ export class StreamReader {
   #expectMessage(subscription) {
     this.#silentSince ??= performance.now();
     clearTimeout(this.#stallTimer);
-    this.#stallTimer = setTimeout(() => {
-      // Silence says nothing about the writer while the client reconnects. The next `open` checks again.
-      if (subscription.readyState !== OPEN) return;
-      // A vanished stream is not final, because a restart can lose a history in memory, and a job then runs again.
-      this.#phase = this.#hasVanished ? 'incomplete' : 'stalled';
-      this.#update();
-    }, Math.max(this.#silentSince + STALL_MS - performance.now(), CATCH_UP_MS));
+    this.#stallTimer = setTimeout(
+      () => {
+        // Silence says nothing about the writer while the client reconnects. The next `open` checks again.
+        if (subscription.readyState !== OPEN) return;
+        // A vanished stream is not final, because a restart can lose a history in memory, and a job then runs again.
+        this.#phase = this.#hasVanished ? 'incomplete' : 'stalled';
+        this.#update();
+      },
+      Math.max(this.#silentSince + STALL_MS - performance.now(), CATCH_UP_MS),
+    );
   }
 
   /** @param {ParsedMessage | null} message @param {{ readyState: number }} subscription */
@@ -175,7 +191,11 @@ export class StreamReader {
   #update(changes, output = this.#shown) {
     const before = this.#view;
     const isIncomplete = this.#hasUnreadableMessage || output?.isIncomplete;
-    const view = { ...before, ...changes, status: isIncomplete && this.#phase !== 'failed' ? 'incomplete' : this.#phase };
+    const view = {
+      ...before,
+      ...changes,
+      status: isIncomplete && this.#phase !== 'failed' ? 'incomplete' : this.#phase,
+    };
     if (output) {
       const { text, events, progress } = output;
       // Two writers can have the same attempt, and an end can select an earlier one. The view's number rises in any case.
@@ -183,7 +203,10 @@ export class StreamReader {
       Object.assign(view, { text, events, progress, attempt });
     }
     this.#shown = output;
-    if (!this.#hasEnded && Object.entries(view).every(([name, value]) => value === /** @type {Fields} */ (before)[name])) {
+    if (
+      !this.#hasEnded &&
+      Object.entries(view).every(([name, value]) => value === /** @type {Fields} */ (before)[name])
+    ) {
       return;
     }
     this.#view = view;

@@ -74,12 +74,20 @@ describe('a program of version 0.5', { concurrency: 2, timeout: 2 * PATIENCE_MS 
   async function run(setup, hasProxy) {
     const queue = unique('jobs');
     const variables = hasProxy && { HTTP_PROXY: `http://127.0.0.1:${proxy.address().port}`, NODE_USE_ENV_PROXY: '1' };
-    const { stdout } = await runScript(program(setup), { RELAY_URL: server.url, RELAY_TOKEN: server.apiToken, QUEUE: queue, ...variables });
+    const { stdout } = await runScript(program(setup), {
+      RELAY_URL: server.url,
+      RELAY_TOKEN: server.apiToken,
+      QUEUE: queue,
+      ...variables,
+    });
     assert.equal(proxied, 0);
     return { queue, ...JSON.parse(stdout) };
   }
 
-  for (const [name, setup] of [['msw', MSW], ["undici's MockAgent", MOCK_AGENT]]) {
+  for (const [name, setup] of [
+    ['msw', MSW],
+    ["undici's MockAgent", MOCK_AGENT],
+  ]) {
     for (const hasProxy of [false, true]) {
       test(`does not reach the server under ${name}${hasProxy ? ', with a proxy variable' : ''}`, async () => {
         const { queue, ...result } = await run(setup, hasProxy);
@@ -91,12 +99,18 @@ describe('a program of version 0.5', { concurrency: 2, timeout: 2 * PATIENCE_MS 
 
   test("passes undici's interceptors", async () => {
     const { queue, data, seen } = await run(INTERCEPTOR);
-    assert.deepEqual([data, seen[0], seen.at(-1)], ['real', 'POST /messages?keys=strict', `POST /channels/${queue}/leases`]);
+    assert.deepEqual(
+      [data, seen[0], seen.at(-1)],
+      ['real', 'POST /messages?keys=strict', `POST /channels/${queue}/leases`],
+    );
   });
 
   test('is traced by OpenTelemetry', async () => {
     const { queue, data, seen } = await run(OPEN_TELEMETRY);
-    assert.deepEqual([data, seen[0], seen.at(-1)], ['real', 'POST /messages 200', `POST /channels/${queue}/leases 200`]);
+    assert.deepEqual(
+      [data, seen[0], seen.at(-1)],
+      ['real', 'POST /messages 200', `POST /channels/${queue}/leases 200`],
+    );
   });
 
   test('keeps its requests for this machine away from the proxy', async () => {

@@ -20,9 +20,13 @@ process.env.WRS_BIN = resolve(process.env.WRS_BIN || BUILT_SERVER);
 for (const name of Object.keys(process.env)) if (/_proxy$/i.test(name)) delete process.env[name];
 
 /** Runs a module that can import the package by its name. Resolves to its output, or rejects like `execFile`. */
-export const runScript = (script, env) => promisify(execFile)(process.execPath, ['--input-type=module', '-e', script], {
-  cwd: new URL('.', import.meta.url), env: { ...process.env, ...env }, timeout: PATIENCE_MS, killSignal: 'SIGKILL',
-});
+export const runScript = (script, env) =>
+  promisify(execFile)(process.execPath, ['--input-type=module', '-e', script], {
+    cwd: new URL('.', import.meta.url),
+    env: { ...process.env, ...env },
+    timeout: PATIENCE_MS,
+    killSignal: 'SIGKILL',
+  });
 
 export const unique = (namespace) => `${namespace}:${randomUUID()}`;
 

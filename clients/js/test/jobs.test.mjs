@@ -17,7 +17,8 @@ globalThis.WebSocket = class extends WebSocket {
   }
 };
 const warn = mock.method(console, 'warn', () => {});
-const warnings = (text) => warn.mock.calls.map((call) => call.arguments.join(' ')).filter((line) => line.includes(text));
+const warnings = (text) =>
+  warn.mock.calls.map((call) => call.arguments.join(' ')).filter((line) => line.includes(text));
 
 /** A queue with `count` tasks, and a client whose requests are recorded. `intercept` gets each request and its body. */
 async function openQueue(t, server, count, intercept = () => false) {
@@ -32,9 +33,19 @@ async function openQueue(t, server, count, intercept = () => false) {
   await Promise.all(Array.from({ length: count }, (_, index) => server.relay.publish(name, index)));
   const relay = new Relay(gate.origin, server.apiToken);
   const get = async (path = '') => (await server.relay.request('GET', `/channels/${name}${path}`)).data;
-  const emptied = () => until(() => get().then(({ ready, delayed, blocked, leased }) => ready + delayed + blocked + leased), 0);
+  const emptied = () =>
+    until(() => get().then(({ ready, delayed, blocked, leased }) => ready + delayed + blocked + leased), 0);
   const drain = (handler, concurrency) => working(relay, name, handler, { concurrency, lease: 3600 }, emptied);
-  return { name, gate, relay, requests, get, emptied, drain, separateAcks: () => requests.filter(({ route }) => route === 'ack').length };
+  return {
+    name,
+    gate,
+    relay,
+    requests,
+    get,
+    emptied,
+    drain,
+    separateAcks: () => requests.filter(({ route }) => route === 'ack').length,
+  };
 }
 
 /** Declares a test for each client that can publish with `replace`. */
@@ -47,7 +58,9 @@ function onPublishers(title, server, check) {
       preferTransport(0);
       const { token } = await queue.relay.request('PUT', `/channels/${queue.name}`, {});
       const connection = connect(queue.gate.origin);
-      await check(queue, (data, options) => connection.publish(queue.name, data, { ...options, token })).finally(() => connection.close());
+      await check(queue, (data, options) => connection.publish(queue.name, data, { ...options, token })).finally(() =>
+        connection.close(),
+      );
       assert.equal(queue.gate.seen.includes('posts'), client === 'http');
     });
   }
@@ -55,13 +68,23 @@ function onPublishers(title, server, check) {
 
 describe('with the current server', { timeout: 2 * PATIENCE_MS }, () => {
   let server;
-  before(async () => { server = await startServer(); });
+  before(async () => {
+    server = await startServer();
+  });
   after(() => server.stop());
 
   test('one request acknowledges a task and leases the next, and after a stop it only acknowledges', async (t) => {
     const [{ name, relay, requests, get }, stop] = [await openQueue(t, server, 4), new AbortController()];
     await relay.work(name, ({ data }) => data === '2' && stop.abort(), { lease: 30, stop: stop.signal });
-    assert.deepEqual(requests.map(({ acks, limit }) => [acks?.length, limit]), [[undefined, 1], [1, 1], [1, 1], [1, 0]]);
+    assert.deepEqual(
+      requests.map(({ acks, limit }) => [acks?.length, limit]),
+      [
+        [undefined, 1],
+        [1, 1],
+        [1, 1],
+        [1, 0],
+      ],
+    );
     assert.deepEqual(await get().then(({ ready, leased }) => [ready, leased]), [1, 0]);
   });
 
@@ -73,18 +96,31 @@ describe('with the current server', { timeout: 2 * PATIENCE_MS }, () => {
   });
 
   test('results beyond the bytes of a request go into the next', async (t) => {
-    const [{ name, relay, requests, get, emptied, separateAcks }, padding, waiting] = [await openQueue(t, server, 9), 'é'.repeat(6000), []];
-    const endTogether = ({ cursor }) => new Promise((resolve) => {
-      if (waiting.push(() => resolve(cursor + padding)) === 9) for (const end of waiting) end();
-    });
+    const [{ name, relay, requests, get, emptied, separateAcks }, padding, waiting] = [
+      await openQueue(t, server, 9),
+      'é'.repeat(6000),
+      [],
+    ];
+    const endTogether = ({ cursor }) =>
+      new Promise((resolve) => {
+        if (waiting.push(() => resolve(cursor + padding)) === 9) for (const end of waiting) end();
+      });
     await working(relay, name, endTogether, { concurrency: 9, lease: 3600, results: true }, emptied);
     assert.deepEqual([requests.flatMap(({ acks }) => acks?.length ?? []), separateAcks()], [[3, 3, 3], 0]);
-    assert.equal((await get('/tasks?state=finished')).filter(({ cursor, result }) => result === cursor + padding).length, 9);
+    assert.equal(
+      (await get('/tasks?state=finished')).filter(({ cursor, result }) => result === cursor + padding).length,
+      9,
+    );
   });
 
   test('a group advances while a poll is open', async (t) => {
     const polls = [];
-    const { name, relay, emptied } = await openQueue(t, server, 0, (request, { wait }) => wait && polls.push(request) > 1);
+    const { name, relay, emptied } = await openQueue(
+      t,
+      server,
+      0,
+      (request, { wait }) => wait && polls.push(request) > 1,
+    );
     for (const data of 'abc') await relay.publish(name, data, { group: 'g' });
     const stop = new AbortController();
     const worker = relay.work(name, () => until(() => polls.length, 2), { concurrency: 2, stop: stop.signal });
@@ -112,20 +148,30 @@ describe('with the current server', { timeout: 2 * PATIENCE_MS }, () => {
   test('a signal that is first read after the cancel is aborted, also in a copy of the task', async (t) => {
     const [{ name, relay, requests }, stop] = [await openQueue(t, server, 1), new AbortController()];
     let copy;
-    await relay.work(name, async (task) => {
-      stop.abort();
-      await relay.cancel(name, task.cursor);
-      await until(() => warnings(task.cursor).length > 0, true);
-      copy = { ...task };
-    }, { lease: 1, stop: stop.signal });
-    assert.deepEqual([copy.cancelled.aborted, requests.some(({ acks, route }) => acks || route.endsWith('ack'))], [true, false]);
+    await relay.work(
+      name,
+      async (task) => {
+        stop.abort();
+        await relay.cancel(name, task.cursor);
+        await until(() => warnings(task.cursor).length > 0, true);
+        copy = { ...task };
+      },
+      { lease: 1, stop: stop.signal },
+    );
+    assert.deepEqual(
+      [copy.cancelled.aborted, requests.some(({ acks, route }) => acks || route.endsWith('ack'))],
+      [true, false],
+    );
   });
 
   test('a paused queue leases nothing until it is resumed', async (t) => {
     const { name, relay, get, drain } = await openQueue(t, server, 0);
     await relay.pause(name);
     await relay.publish(name, 'task');
-    assert.deepEqual([(await get()).paused, (await relay.request('POST', `/channels/${name}/leases`)).data], [true, []]);
+    assert.deepEqual(
+      [(await get()).paused, (await relay.request('POST', `/channels/${name}/leases`)).data],
+      [true, []],
+    );
     await Promise.all([drain(() => {}), relay.resume(name)]);
   });
 
@@ -135,58 +181,93 @@ describe('with the current server', { timeout: 2 * PATIENCE_MS }, () => {
     const query = () => new RangeError('€'.repeat(5000));
     const cycle = new Error('cycle');
     cycle.cause = cycle;
-    const thrown = [new Error('é'.repeat(5000), { cause: new AggregateError([query(), { code: 7 }]) }), cycle, new Nack('no'), 'text'];
-    await drain((task) => { throw thrown[task.json()]; });
+    const thrown = [
+      new Error('é'.repeat(5000), { cause: new AggregateError([query(), { code: 7 }]) }),
+      cycle,
+      new Nack('no'),
+      'text',
+    ];
+    await drain((task) => {
+      throw thrown[task.json()];
+    });
     const stacks = (await get('/dead')).map(({ stack }) => stack);
-    assert.deepEqual(stacks, requests.filter(({ route }) => route === 'nack').map(({ stack }) => stack));
-    assert.match(stacks[0], /^Error: é+\n +at .*Caused by: AggregateError.*Caused by: RangeError: €+\n +at query .*Caused by: \{ code: 7 \}$/s);
+    assert.deepEqual(
+      stacks,
+      requests.filter(({ route }) => route === 'nack').map(({ stack }) => stack),
+    );
+    assert.match(
+      stacks[0],
+      /^Error: é+\n +at .*Caused by: AggregateError.*Caused by: RangeError: €+\n +at query .*Caused by: \{ code: 7 \}$/s,
+    );
     assert.deepEqual(stacks.slice(1), [cycle.stack, thrown[2].stack, undefined]);
   });
 
   test('a stack that is too large for the server does not lose its nack', async (t) => {
-    const { get, drain } = await openQueue(t, server, 1, (request, { stack }) => stack && request.respond(413, { message: 'Too large.' }));
-    await drain(() => { throw new Nack('no', { dead: true }); });
-    assert.deepEqual((await get('/dead')).map(({ reason, stack }) => [reason, stack]), [['nack', undefined]]);
+    const { get, drain } = await openQueue(
+      t,
+      server,
+      1,
+      (request, { stack }) => stack && request.respond(413, { message: 'Too large.' }),
+    );
+    await drain(() => {
+      throw new Nack('no', { dead: true });
+    });
+    assert.deepEqual(
+      (await get('/dead')).map(({ reason, stack }) => [reason, stack]),
+      [['nack', undefined]],
+    );
   });
 
-  onPublishers('a task replaces the waiting one', () => server, async ({ get }, publish) => {
-    for (const data of 'abb') await publish(data, { group: '7', replace: true, key: data });
-    await publish('c', { group: '7', replace: false });
-    const tasks = async (state) => (await get(`/tasks?state=${state}`)).map(({ data }) => data);
-    assert.deepEqual([await tasks('ready'), await tasks('blocked')], [['b'], ['c']]);
-    await assert.rejects(publish('d', { replace: true }), { status: 400, isUncertain: false });
-  });
+  onPublishers(
+    'a task replaces the waiting one',
+    () => server,
+    async ({ get }, publish) => {
+      for (const data of 'abb') await publish(data, { group: '7', replace: true, key: data });
+      await publish('c', { group: '7', replace: false });
+      const tasks = async (state) => (await get(`/tasks?state=${state}`)).map(({ data }) => data);
+      assert.deepEqual([await tasks('ready'), await tasks('blocked')], [['b'], ['c']]);
+      await assert.rejects(publish('d', { replace: true }), { status: 400, isUncertain: false });
+    },
+  );
 });
 
-describe('with a server of version 0.5', { timeout: 2 * PATIENCE_MS, skip: !process.env.WRS_RELEASED_BIN && 'WRS_RELEASED_BIN is not set' }, () => {
-  let server;
-  before(async () => {
-    process.env.WRS_BIN = process.env.WRS_RELEASED_BIN;
-    server = await startServer();
-  });
-  after(() => server.stop());
+describe(
+  'with a server of version 0.5',
+  { timeout: 2 * PATIENCE_MS, skip: !process.env.WRS_RELEASED_BIN && 'WRS_RELEASED_BIN is not set' },
+  () => {
+    let server;
+    before(async () => {
+      process.env.WRS_BIN = process.env.WRS_RELEASED_BIN;
+      server = await startServer();
+    });
+    after(() => server.stop());
 
-  test('each task runs once, without warnings about acks or stacks', async (t) => {
-    const [{ name, drain, separateAcks }, seen] = [await openQueue(t, server, 20), []];
-    await drain(({ data }) => {
-      if (seen.push(data) === 10) throw new Nack('no', { dead: true });
-    }, 4);
-    assert.deepEqual([seen.length, separateAcks(), warnings(name)], [20, 19, []]);
-  });
+    test('each task runs once, without warnings about acks or stacks', async (t) => {
+      const [{ name, drain, separateAcks }, seen] = [await openQueue(t, server, 20), []];
+      await drain(({ data }) => {
+        if (seen.push(data) === 10) throw new Nack('no', { dead: true });
+      }, 4);
+      assert.deepEqual([seen.length, separateAcks(), warnings(name)], [20, 19, []]);
+    });
 
-  test('a stop acknowledges the last task, and a pause is refused', async (t) => {
-    const [{ name, relay, get }, stop] = [await openQueue(t, server, 2), new AbortController()];
-    await relay.work(name, () => stop.abort(), { stop: stop.signal });
-    assert.deepEqual(await get().then(({ ready, leased }) => [ready, leased]), [1, 0]);
-    await assert.rejects(relay.pause(name), { status: 404 });
-  });
+    test('a stop acknowledges the last task, and a pause is refused', async (t) => {
+      const [{ name, relay, get }, stop] = [await openQueue(t, server, 2), new AbortController()];
+      await relay.work(name, () => stop.abort(), { stop: stop.signal });
+      assert.deepEqual(await get().then(({ ready, leased }) => [ready, leased]), [1, 0]);
+      await assert.rejects(relay.pause(name), { status: 404 });
+    });
 
-  onPublishers('an ignored replace is an error', () => server, async ({ get }, publish) => {
-    // A WebSocket gets only eight warnings.
-    for (let count = 0; count < 10; count += 1) {
-      await assert.rejects(publish('a', { group: '7', replace: true }), { status: 501, isUncertain: true });
-    }
-    await publish('b', { group: '7' });
-    assert.equal((await get()).blocked, 10);
-  });
-});
+    onPublishers(
+      'an ignored replace is an error',
+      () => server,
+      async ({ get }, publish) => {
+        // A WebSocket gets only eight warnings.
+        for (let count = 0; count < 10; count += 1) {
+          await assert.rejects(publish('a', { group: '7', replace: true }), { status: 501, isUncertain: true });
+        }
+        await publish('b', { group: '7' });
+        assert.equal((await get()).blocked, 10);
+      },
+    );
+  },
+);

@@ -27,12 +27,16 @@ await Promise.all([restart(), relay.publish('jobs:shout', 'hello')]);
 
 const working = new AbortController();
 const seen = [];
-await relay.work('jobs:shout', async (task) => {
-  working.abort();
-  mock.timers.tick(MINUTES_MS);
-  await relay.stream('stream:ada:1', (out) => out.write(task.data), { task });
-  seen.push(task.cancelled.aborted);
-}, { stop: working.signal });
+await relay.work(
+  'jobs:shout',
+  async (task) => {
+    working.abort();
+    mock.timers.tick(MINUTES_MS);
+    await relay.stream('stream:ada:1', (out) => out.write(task.data), { task });
+    seen.push(task.cancelled.aborted);
+  },
+  { stop: working.signal },
+);
 assert.deepEqual(seen, [false]);
 
 let text = '';

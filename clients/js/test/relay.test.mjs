@@ -15,7 +15,16 @@ import { after, describe, test } from 'node:test';
 import { isDeepStrictEqual } from 'node:util';
 import { jwtVerify } from 'jose';
 import { Webhook } from 'standardwebhooks';
-import { Nack, Relay, Release, SignatureError, signToken, verifyAuthorize, verifyTask, verifyWebhook } from '../backend/index.js';
+import {
+  Nack,
+  Relay,
+  Release,
+  SignatureError,
+  signToken,
+  verifyAuthorize,
+  verifyTask,
+  verifyWebhook,
+} from '../backend/index.js';
 import { PATIENCE_MS, unique, until, working } from './helpers.mjs';
 
 const RELAY_TOKEN = 'the-api-token-of-the-package-tests';
@@ -33,14 +42,22 @@ const NAMESPACES = {
 async function startWithHooks() {
   const folder = mkdtempSync(join(tmpdir(), 'wrs-test-'));
   const env = {
-    WRS_AUTH: 'true', WRS_AUTH_RESOURCES: 'manage', WRS_AUTH_TOKEN: RELAY_TOKEN, WRS_JWT_SECRET: RELAY_SECRET,
-    WRS_NAMESPACES: JSON.stringify(NAMESPACES), WRS_DATA_DIR: join(folder, 'data'), WRS_HOOKS: 'true', WRS_HOOKS_ALLOW: '127.0.0.1/32',
+    WRS_AUTH: 'true',
+    WRS_AUTH_RESOURCES: 'manage',
+    WRS_AUTH_TOKEN: RELAY_TOKEN,
+    WRS_JWT_SECRET: RELAY_SECRET,
+    WRS_NAMESPACES: JSON.stringify(NAMESPACES),
+    WRS_DATA_DIR: join(folder, 'data'),
+    WRS_HOOKS: 'true',
+    WRS_HOOKS_ALLOW: '127.0.0.1/32',
   };
   const child = spawn(process.env.WRS_BIN, ['--port-api', '0', '--port-node', '0'], { env, cwd: folder });
   const closed = once(child, 'close');
   let log = '';
   for (const output of [child.stdout, child.stderr]) {
-    output.on('data', (text) => { log += text; });
+    output.on('data', (text) => {
+      log += text;
+    });
   }
   const port = () => /listening on http:\/\/127\.0\.0\.1:(\d+)/.exec(log)?.[1];
   await until(() => Boolean(port()) || child.exitCode !== null, true);
@@ -68,7 +85,9 @@ async function take(events, count) {
 
 async function listen(t, server) {
   await once(server.listen(0, '127.0.0.1'), 'listening');
-  t.after(() => { server.close(); });
+  t.after(() => {
+    server.close();
+  });
   return `http://127.0.0.1:${server.address().port}`;
 }
 
@@ -80,16 +99,24 @@ async function openLine(t, { responsesToDrop = 0 } = {}) {
     line.isUp = false;
     for (const client of clients) client.destroy();
   };
-  line.url = await listen(t, net.createServer((client) => {
-    if (!line.isUp) return void client.resetAndDestroy();
-    const server = net.connect(RELAY_PORT, '127.0.0.1');
-    clients.add(client);
-    for (const end of [client, server]) {
-      end.on('error', () => {}).on('close', () => { client.destroy(); server.destroy(); });
-    }
-    client.pipe(server);
-    server.on('data', (chunk) => (line.responsesToDrop-- > 0 ? client.destroy() : client.write(chunk)));
-  }));
+  line.url = await listen(
+    t,
+    net.createServer((client) => {
+      if (!line.isUp) return void client.resetAndDestroy();
+      const server = net.connect(RELAY_PORT, '127.0.0.1');
+      clients.add(client);
+      for (const end of [client, server]) {
+        end
+          .on('error', () => {})
+          .on('close', () => {
+            client.destroy();
+            server.destroy();
+          });
+      }
+      client.pipe(server);
+      server.on('data', (chunk) => (line.responsesToDrop-- > 0 ? client.destroy() : client.write(chunk)));
+    }),
+  );
   t.after(line.cut);
   return line;
 }
@@ -97,10 +124,13 @@ async function openLine(t, { responsesToDrop = 0 } = {}) {
 // A URL, and a function that returns the headers and body of the next request to it.
 async function endpoint(t) {
   const received = [];
-  const url = await listen(t, http.createServer(async (request, response) => {
-    received.push([request.headers, await buffer(request)]);
-    response.writeHead(204, { Connection: 'close' }).end();
-  }));
+  const url = await listen(
+    t,
+    http.createServer(async (request, response) => {
+      received.push([request.headers, await buffer(request)]);
+      response.writeHead(204, { Connection: 'close' }).end();
+    }),
+  );
   return [url, () => until(() => received.length > 0, true).then(() => received.shift())];
 }
 
@@ -111,7 +141,13 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const room = unique('room');
     const token = signToken(RELAY_SECRET, 'ada', { ttl: 60, send: [room], info: { a: 1 }, claims: { org: 'acme' } });
     const { payload } = await jwtVerify(token, Buffer.from(RELAY_SECRET));
-    assert.deepEqual(payload, { sub: 'ada', iat: payload.iat, exp: payload.iat + 60, org: 'acme', wrs: { send: [room], info: { a: 1 } } });
+    assert.deepEqual(payload, {
+      sub: 'ada',
+      iat: payload.iat,
+      exp: payload.iat + 60,
+      org: 'acme',
+      wrs: { send: [room], info: { a: 1 } },
+    });
     const ada = new Relay(ORIGIN, token);
     assert.ok((await ada.publish(room, 'hello')).cursor);
     await assert.rejects(ada.publish('room:other', 'hello'), { status: 403, code: 'may-not-send' });
@@ -127,8 +163,14 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const events = [];
     for await (const event of relay.follow(room, { since: 'all' })) events.push(event);
     assert.equal(events.pop().kind, 'closed');
-    assert.deepEqual(events.map(({ data }) => data), [text, Buffer.from([0, 255]), '{"a":[1]}', 'null']);
-    assert.deepEqual([events[2].kind, events[2].user, events[2].name, events[2].json()], ['message', ' zoë', 'chat', { a: [1] }]);
+    assert.deepEqual(
+      events.map(({ data }) => data),
+      [text, Buffer.from([0, 255]), '{"a":[1]}', 'null'],
+    );
+    assert.deepEqual(
+      [events[2].kind, events[2].user, events[2].name, events[2].json()],
+      ['message', ' zoë', 'chat', { a: [1] }],
+    );
   });
 
   test('a publish moves to the next node, and is stored once', async (t) => {
@@ -136,12 +178,17 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     down.cut();
     const { cursor } = await new Relay([down.url, lossy.url], RELAY_TOKEN).publish(room, 'once');
     assert.ok(lossy.responsesToDrop < 0);
-    assert.deepEqual((await get(room, '/messages')).map((message) => message.cursor), [cursor]);
+    assert.deepEqual(
+      (await get(room, '/messages')).map((message) => message.cursor),
+      [cursor],
+    );
   });
 
   test('a retry is stored once after more than 10,000 messages of others', async (t) => {
     const [room, line] = [unique('room'), await openLine(t, { responsesToDrop: Infinity })];
-    const retried = [undefined, 'own'].map((key) => new Relay(line.url, RELAY_TOKEN, { retryFor: 120 }).publish(room, 'once', { key }));
+    const retried = [undefined, 'own'].map((key) =>
+      new Relay(line.url, RELAY_TOKEN, { retryFor: 120 }).publish(room, 'once', { key }),
+    );
     await until(async () => (await relay.history(room)).length, 2);
     line.cut();
     await Promise.all(Array.from({ length: 10_100 }, () => relay.publish(room, '')));
@@ -151,62 +198,124 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
 
   test('a Blob is binary, and what JSON would lose is refused', async () => {
     const room = unique('room');
-    for (const data of [new Map([[1, 2]]), Promise.resolve(1), new Error('x'), undefined, () => {}, new Blob(['x']).stream(), process.stdin]) {
+    for (const data of [
+      new Map([[1, 2]]),
+      Promise.resolve(1),
+      new Error('x'),
+      undefined,
+      () => {},
+      new Blob(['x']).stream(),
+      process.stdin,
+    ]) {
       await assert.rejects(relay.publish(room, data), TypeError);
     }
     for (const data of [new Blob([new Uint8Array([0, 255])]), new File(['a'], 'a.txt'), {}, new (class Empty {})()]) {
       await relay.publish(room, data);
     }
-    assert.deepEqual((await relay.history(room)).map(({ data }) => data), [Buffer.from([0, 255]), Buffer.from('a'), '{}', '{}']);
+    assert.deepEqual(
+      (await relay.history(room)).map(({ data }) => data),
+      [Buffer.from([0, 255]), Buffer.from('a'), '{}', '{}'],
+    );
   });
 
   test('publishes that are not awaited keep their order despite a lost response, and share requests', async (t) => {
     const [room, line] = [unique('room'), await openLine(t, { responsesToDrop: 1 })];
     const lossy = new Relay(line.url, RELAY_TOKEN);
     const texts = Array.from({ length: 90 }, (_, index) => String(index).repeat(index === 60 ? 20000 : 1));
-    const receipts = texts.map((text, index) => lossy.publish(index === 70 ? [unique('room'), room] : room, index === 30 ? new Blob([text]) : text));
+    const receipts = texts.map((text, index) =>
+      lossy.publish(index === 70 ? [unique('room'), room] : room, index === 30 ? new Blob([text]) : text),
+    );
     await lossy.closeStream(room);
     const stored = await relay.history(room);
-    assert.deepEqual(stored.map(({ data }) => String(data)), texts);
-    assert.deepEqual((await Promise.all(receipts)).map((receipt) => [receipt].flat().at(-1).cursor), stored.map(({ cursor }) => cursor));
+    assert.deepEqual(
+      stored.map(({ data }) => String(data)),
+      texts,
+    );
+    assert.deepEqual(
+      (await Promise.all(receipts)).map((receipt) => [receipt].flat().at(-1).cursor),
+      stored.map(({ cursor }) => cursor),
+    );
     assert.ok(line.responsesToDrop > -20, `${1 - line.responsesToDrop} responses`);
   });
 
   test('a bad message does not fail those that share its request', async () => {
     const [room, other] = [unique('room'), unique('room')];
-    const calls = [[room, 'a'], [room, 'b', { name: 'a b' }], [room, 'c'], [other, 'd'], ['nowhere:1', 'e']];
+    const calls = [
+      [room, 'a'],
+      [room, 'b', { name: 'a b' }],
+      [room, 'c'],
+      [other, 'd'],
+      ['nowhere:1', 'e'],
+    ];
     const results = await Promise.allSettled(calls.map((call) => relay.publish(...call)));
-    assert.deepEqual(results.map(({ reason }) => reason?.status), [undefined, 400, undefined, undefined, 404]);
-    assert.deepEqual((await relay.history(room)).map(({ data }) => data), ['a', 'c']);
-    assert.deepEqual((await relay.history(other)).map(({ data }) => data), ['d']);
+    assert.deepEqual(
+      results.map(({ reason }) => reason?.status),
+      [undefined, 400, undefined, undefined, 404],
+    );
+    assert.deepEqual(
+      (await relay.history(room)).map(({ data }) => data),
+      ['a', 'c'],
+    );
+    assert.deepEqual(
+      (await relay.history(other)).map(({ data }) => data),
+      ['d'],
+    );
   });
 
   test('a publish to a list retries each channel, and names those that fail', async () => {
     const [room, full] = [unique('room'), unique('jobs')];
     await relay.request('PUT', `/channels/${full}`, { queue: { size: 1 } });
     const { cursor } = await relay.publish(full, 'fills the queue');
-    const error = await new Relay(ORIGIN, RELAY_TOKEN, { retryFor: 0 }).publish([room, 'nowhere:1', full], 'one').catch((caught) => caught);
-    assert.deepEqual([...error.failed].map(([channel, { code }]) => [channel, code]), [['nowhere:1', 'no-channel'], [full, 'queue-full']]);
+    const error = await new Relay(ORIGIN, RELAY_TOKEN, { retryFor: 0 })
+      .publish([room, 'nowhere:1', full], 'one')
+      .catch((caught) => caught);
+    assert.deepEqual(
+      [...error.failed].map(([channel, { code }]) => [channel, code]),
+      [
+        ['nowhere:1', 'no-channel'],
+        [full, 'queue-full'],
+      ],
+    );
 
     const published = relay.publish([full, room, full], 'two');
     await until(async () => (await relay.history(room)).length, 2);
     await relay.cancel(full, cursor);
     const [task, message, same] = await published;
     assert.deepEqual([(await get(full, `/tasks/${task.cursor}`)).data, same], ['two', task]);
-    assert.deepEqual((await relay.history(room)).map((event) => [event.data, event.cursor === message.cursor]), [['one', false], ['two', true]]);
+    assert.deepEqual(
+      (await relay.history(room)).map((event) => [event.data, event.cursor === message.cursor]),
+      [
+        ['one', false],
+        ['two', true],
+      ],
+    );
     assert.deepEqual(await relay.publish([], 'nobody'), []);
   });
 
   test('a list can exceed the limits of one request', async () => {
-    for (const [count, size] of [[2500, 1], [40, 500000]]) {
-      assert.equal((await relay.publish(Array.from({ length: count }, () => unique('live')), 'x'.repeat(size))).length, count);
+    for (const [count, size] of [
+      [2500, 1],
+      [40, 500000],
+    ]) {
+      assert.equal(
+        (
+          await relay.publish(
+            Array.from({ length: count }, () => unique('live')),
+            'x'.repeat(size),
+          )
+        ).length,
+        count,
+      );
     }
   });
 
   test('a numeric group causes no warning', async (t) => {
     const [jobs, room, warn] = [unique('jobs'), unique('room'), t.mock.method(console, 'warn')];
     for (const channel of [jobs, room]) await relay.publish(channel, 'task', { group: 42 });
-    assert.deepEqual([jobs, room].map((channel) => warn.mock.calls.some((call) => call.arguments.join().includes(channel))), [false, true]);
+    assert.deepEqual(
+      [jobs, room].map((channel) => warn.mock.calls.some((call) => call.arguments.join().includes(channel))),
+      [false, true],
+    );
   });
 
   test('history reads all pages, and tells of evicted messages and of the end', async () => {
@@ -214,7 +323,10 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     await relay.request('PUT', `/channels/${room}`, { history: { size: 3000 } });
     const texts = Array.from({ length: 2100 }, (_, index) => String(index));
     const receipts = await Promise.all(texts.map((text) => relay.publish(room, text)));
-    const read = (channel, since) => relay.history(channel, { since }).then((history) => [history.map(({ data }) => data), history.hasGap, history.isClosed]);
+    const read = (channel, since) =>
+      relay
+        .history(channel, { since })
+        .then((history) => [history.map(({ data }) => data), history.hasGap, history.isClosed]);
     assert.deepEqual(await read(room), [texts, false, false]);
     await relay.closeStream(room);
     assert.deepEqual(await read(room, receipts.at(-2).cursor), [['2099'], false, true]);
@@ -228,14 +340,21 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const short = unique('short');
     for (const data of 'abcde') await relay.publish(short, data);
     const events = relay.follow(short, { since: 'all' });
-    assert.deepEqual((await take(events, 3)).map(({ lost, data }) => lost ?? data), [3, 'd', 'e']);
+    assert.deepEqual(
+      (await take(events, 3)).map(({ lost, data }) => lost ?? data),
+      [3, 'd', 'e'],
+    );
     await events.return();
   });
 
   test('open subscribes before the first iteration, or fails like a request', async (t) => {
     const [room, name, down] = [unique('room'), unique('feed'), await openLine(t)];
     await relay.createFeed(name, [room]);
-    const [events, unused, feed] = await Promise.all([relay.follow(room).open(), relay.follow(room).open(), relay.followFeed(name, { since: 'now' }).open()]);
+    const [events, unused, feed] = await Promise.all([
+      relay.follow(room).open(),
+      relay.follow(room).open(),
+      relay.followFeed(name, { since: 'now' }).open(),
+    ]);
     await relay.publish(room, 'after open');
     await until(async () => (await relay.history(name)).length, 1);
     for (const source of [events, feed[Symbol.asyncIterator]()]) {
@@ -250,20 +369,31 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
   });
 
   test('a POST is repeated after the 503 of wrs, and not after that of a proxy', async (t) => {
-    for (const [type, body, wanted] of [['text/html', 'Service Unavailable', 1], ['application/problem+json', '{"message":"No leader."}', 2]]) {
+    for (const [type, body, wanted] of [
+      ['text/html', 'Service Unavailable', 1],
+      ['application/problem+json', '{"message":"No leader."}', 2],
+    ]) {
       let requests = 0;
-      const url = await listen(t, http.createServer((_, response) => {
-        if ((requests += 1) === 1) response.writeHead(503, { 'Content-Type': type, Connection: 'close' }).end(body);
-        else response.writeHead(204, { Connection: 'close' }).end();
-      }));
-      const isUncertain = await new Relay(url).request('POST', '/channels').then(() => false, (error) => error.isUncertain);
+      const url = await listen(
+        t,
+        http.createServer((_, response) => {
+          if ((requests += 1) === 1) response.writeHead(503, { 'Content-Type': type, Connection: 'close' }).end(body);
+          else response.writeHead(204, { Connection: 'close' }).end();
+        }),
+      );
+      const isUncertain = await new Relay(url).request('POST', '/channels').then(
+        () => false,
+        (error) => error.isUncertain,
+      );
       assert.deepEqual([requests, isUncertain], [wanted, wanted === 1]);
     }
   });
 
   test('an error tells whether the request may have taken effect', async (t) => {
     // Nothing can listen on the local port of an open connection.
-    const holder = net.connect({ port: RELAY_PORT, host: '127.0.0.1', localAddress: '127.0.0.1' }).on('error', () => {});
+    const holder = net
+      .connect({ port: RELAY_PORT, host: '127.0.0.1', localAddress: '127.0.0.1' })
+      .on('error', () => {});
     await once(holder, 'connect');
     t.after(() => holder.destroy());
     const down = new Relay(`http://127.0.0.1:${holder.localPort}`, RELAY_TOKEN, { retryFor: 0.2 });
@@ -277,11 +407,17 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     await relay.publish(room, '0');
     const events = new Relay(line.url, RELAY_TOKEN).follow(room, { since: 'all' });
     assert.equal((await events.next()).value.data, '0');
-    for (const [missed, wanted] of [['12', ['1', '2']], ['34567', [3, '6', '7']]]) {
+    for (const [missed, wanted] of [
+      ['12', ['1', '2']],
+      ['34567', [3, '6', '7']],
+    ]) {
       line.cut();
       for (const data of missed) await relay.publish(room, data);
       line.isUp = true;
-      assert.deepEqual((await take(events, wanted.length)).map(({ lost, data }) => lost ?? data), wanted);
+      assert.deepEqual(
+        (await take(events, wanted.length)).map(({ lost, data }) => lost ?? data),
+        wanted,
+      );
     }
     await events.return();
     await until(() => state(room, 'clients'), [0]);
@@ -292,7 +428,11 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const [one, two] = [`${site}:1`, `${site}:2`];
     for (const data of ['old', 'latest']) await relay.publish(one, data);
     const events = new Relay(line.url, RELAY_TOKEN).follow(`${site}:*`, { since: '-1' });
-    const expect = async (...wanted) => assert.deepEqual((await take(events, wanted.length)).map(({ kind, channel, data }) => [kind, channel, data]), wanted);
+    const expect = async (...wanted) =>
+      assert.deepEqual(
+        (await take(events, wanted.length)).map(({ kind, channel, data }) => [kind, channel, data]),
+        wanted,
+      );
     await expect(['message', one, 'latest'], ['synced', null, '']);
     await relay.publish(two, 'live');
     await expect(['message', two, 'live']);
@@ -335,7 +475,10 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const [room, feed] = [unique('room'), unique('feed')];
     await relay.publish(room, 'earlier');
     await relay.createFeed(feed, [unique('room')]);
-    for (const [channel, events] of [[room, relay.follow(room)], [feed, relay.followFeed(feed)[Symbol.asyncIterator]()]]) {
+    for (const [channel, events] of [
+      [room, relay.follow(room)],
+      [feed, relay.followFeed(feed)[Symbol.asyncIterator]()],
+    ]) {
       const next = events.next();
       await until(() => state(channel, 'clients'), [1]);
       await events.return();
@@ -348,32 +491,56 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const [jobs, attempts] = [unique('jobs'), []];
     for (const data of ['pair', 'pair', 'flaky', 'broken', 'hopeless']) await relay.publish(jobs, data);
     let leased;
-    await working(relay, jobs, async ({ data, attempt }) => {
-      attempts.push(`${data} ${attempt}`);
-      if (data === 'pair') return leased ??= state(jobs, 'leased');
-      if (data === 'hopeless') throw new Nack('no such user', { dead: true });
-      if (data === 'broken' || attempt === 1) throw new Error('é'.repeat(2000));
-    }, { concurrency: 2 }, () => until(() => state(jobs, 'ready', 'delayed', 'leased', 'dead'), [0, 0, 0, 2]));
-    assert.deepEqual([await leased, attempts.sort()], [[2], ['broken 1', 'broken 2', 'flaky 1', 'flaky 2', 'hopeless 1', 'pair 1', 'pair 1']]);
-    assert.deepEqual((await get(jobs, '/dead')).map(({ error }) => error), [`Error: ${'é'.repeat(508)}`, 'no such user']);
+    await working(
+      relay,
+      jobs,
+      async ({ data, attempt }) => {
+        attempts.push(`${data} ${attempt}`);
+        if (data === 'pair') return (leased ??= state(jobs, 'leased'));
+        if (data === 'hopeless') throw new Nack('no such user', { dead: true });
+        if (data === 'broken' || attempt === 1) throw new Error('é'.repeat(2000));
+      },
+      { concurrency: 2 },
+      () => until(() => state(jobs, 'ready', 'delayed', 'leased', 'dead'), [0, 0, 0, 2]),
+    );
+    assert.deepEqual(
+      [await leased, attempts.sort()],
+      [[2], ['broken 1', 'broken 2', 'flaky 1', 'flaky 2', 'hopeless 1', 'pair 1', 'pair 1']],
+    );
+    assert.deepEqual(
+      (await get(jobs, '/dead')).map(({ error }) => error),
+      [`Error: ${'é'.repeat(508)}`, 'no such user'],
+    );
   });
 
   test('a released task keeps its attempt and its place in the group', async () => {
     const [jobs, attempts] = [unique('jobs'), []];
     for (const data of ['first', 'second']) await relay.publish(jobs, data, { group: 'acme' });
-    await working(relay, jobs, ({ group, data, attempt }) => {
-      if (attempts.push(`${group} ${data} ${attempt}`) === 1) throw new Release({ delay: 0.1 });
-    }, { concurrency: 2 }, () => until(() => attempts, ['acme first 1', 'acme first 1', 'acme second 1']));
+    await working(
+      relay,
+      jobs,
+      ({ group, data, attempt }) => {
+        if (attempts.push(`${group} ${data} ${attempt}`) === 1) throw new Release({ delay: 0.1 });
+      },
+      { concurrency: 2 },
+      () => until(() => attempts, ['acme first 1', 'acme first 1', 'acme second 1']),
+    );
   });
 
   test('a cancel reaches the handler', async () => {
     const jobs = unique('jobs');
     const receipt = await relay.publish(jobs, 'slow');
     let signal;
-    await working(relay, jobs, async ({ cursor, cancelled }) => {
-      signal = cancelled;
-      await Promise.all([once(cancelled, 'abort'), relay.cancel(jobs, cursor)]);
-    }, { lease: 1 }, () => until(() => signal?.aborted, true));
+    await working(
+      relay,
+      jobs,
+      async ({ cursor, cancelled }) => {
+        signal = cancelled;
+        await Promise.all([once(cancelled, 'abort'), relay.cancel(jobs, cursor)]);
+      },
+      { lease: 1 },
+      () => until(() => signal?.aborted, true),
+    );
     assert.deepEqual(await state(jobs, 'ready', 'delayed', 'leased', 'dead'), [0, 0, 0, 0]);
     assert.equal(await relay.cancel(jobs, receipt.cursor), false);
   });
@@ -388,32 +555,54 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const [jobs, [url, next]] = [unique('jobs'), await endpoint(t)];
     const { cursor } = await relay.publish(jobs, { a: 1 }, { group: 'acme' });
     const { secret } = await relay.request('POST', `/channels/${jobs}/hooks`, { url, verify: false });
-    const task = verifyTask(secret, ...await next());
+    const task = verifyTask(secret, ...(await next()));
     assert.deepEqual([task.cursor, task.json(), task.group, task.attempt], [cursor, { a: 1 }, 'acme', 1]);
   });
 
   test('a mistake in the call of work, or in a delay, uses no attempt', async () => {
     const [jobs, attempts] = [unique('jobs'), []];
     await relay.publish(jobs, 'task');
-    for (const rest of [[], [class {}], [function* handle() {}], [() => {}, { lease: '30s' }], [() => {}, { stop: new AbortController() }]]) {
+    for (const rest of [
+      [],
+      [class {}],
+      [function* handle() {}],
+      [() => {}, { lease: '30s' }],
+      [() => {}, { stop: new AbortController() }],
+    ]) {
       await assert.rejects(relay.work(jobs, ...rest), TypeError);
     }
     for (const options of [{ timeLimit: 0 }, { timeLimit: '5m' }, { stopTimeout: -1 }, { stopTimeout: NaN }]) {
-      await assert.rejects(relay.work(jobs, () => {}, options), RangeError);
+      await assert.rejects(
+        relay.work(jobs, () => {}, options),
+        RangeError,
+      );
     }
-    await working(relay, jobs, ({ attempt }) => {
-      if (attempts.push(attempt) === 1) throw new Release({ delay: '5s' });
-    }, {}, () => until(() => attempts, [1, 1]));
+    await working(
+      relay,
+      jobs,
+      ({ attempt }) => {
+        if (attempts.push(attempt) === 1) throw new Release({ delay: '5s' });
+      },
+      {},
+      () => until(() => attempts, [1, 1]),
+    );
   });
 
   for (const [title, setup, wanted] of [
     ['a server in the same process still ends at SIGTERM', '', [null, 'SIGTERM']],
-    ['a program with its own signal handler decides when it ends', 'process.once("SIGTERM", () => setTimeout(() => server.close(), 13000));', [0, null]],
+    [
+      'a program with its own signal handler decides when it ends',
+      'process.once("SIGTERM", () => setTimeout(() => server.close(), 13000));',
+      [0, null],
+    ],
   ]) {
     test(title, async (t) => {
       const jobs = unique('jobs');
       await relay.publish(jobs, 'task');
-      const worker = spawn(process.execPath, ['--input-type=module', '-e', `
+      const worker = spawn(process.execPath, [
+        '--input-type=module',
+        '-e',
+        `
         import { createServer } from 'node:http';
         import { Relay } from '${new URL('../backend/index.js', import.meta.url)}';
         const server = createServer().listen(0, '127.0.0.1');
@@ -421,7 +610,8 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
         new Relay('${ORIGIN}', '${RELAY_TOKEN}').work('${jobs}', () => {
           process.kill(process.pid, 'SIGTERM');
           return new Promise((resolve) => setTimeout(resolve, 200));
-        });`]);
+        });`,
+      ]);
       t.after(() => worker.kill('SIGKILL'));
       assert.deepEqual(await once(worker, 'exit'), wanted);
       assert.deepEqual(await state(jobs, 'ready', 'delayed', 'leased'), [0, 0, 0]);
@@ -432,24 +622,54 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     const [room, [url, next]] = [unique('room'), await endpoint(t)];
     await relay.publish(room, Buffer.from([255]), { user: 'ada' });
     await relay.publish(room, 'two');
-    const { secret } = await relay.request('POST', `/channels/${room}/hooks`, { url, verify: false, since: 'all', batch: { size: 2 } });
-    const events = verifyWebhook(secret, ...await next());
-    assert.deepEqual(events.map(({ kind, user, data }) => [kind, user, data]), [['message', 'ada', Buffer.from([255])], ['message', null, 'two']]);
+    const { secret } = await relay.request('POST', `/channels/${room}/hooks`, {
+      url,
+      verify: false,
+      since: 'all',
+      batch: { size: 2 },
+    });
+    const events = verifyWebhook(secret, ...(await next()));
+    assert.deepEqual(
+      events.map(({ kind, user, data }) => [kind, user, data]),
+      [
+        ['message', 'ada', Buffer.from([255])],
+        ['message', null, 'two'],
+      ],
+    );
     await relay.closeStream(room);
-    assert.deepEqual(verifyWebhook(secret, ...await next()).map(({ kind }) => kind), ['closed']);
+    assert.deepEqual(
+      verifyWebhook(secret, ...(await next())).map(({ kind }) => kind),
+      ['closed'],
+    );
   });
 
   test('only a current request with the right signature and type is accepted', () => {
     const secret = `whsec_${btoa('a secret of at least 24 bytes')}`;
-    const body = JSON.stringify({ type: 'authorize', data: { user: 'ada', claims: {}, channels: ['room:1', 'room:2'] } });
+    const body = JSON.stringify({
+      type: 'authorize',
+      data: { user: 'ada', claims: {}, channels: ['room:1', 'room:2'] },
+    });
     const headers = (age = 0) => {
       const at = Math.floor(Date.now() / 1000) - age;
-      return { 'Webhook-Id': '1', 'Webhook-Timestamp': String(at), 'Webhook-Signature': `v1,old ${new Webhook(secret).sign('1', new Date(at * 1000), body)}` };
+      return {
+        'Webhook-Id': '1',
+        'Webhook-Timestamp': String(at),
+        'Webhook-Signature': `v1,old ${new Webhook(secret).sign('1', new Date(at * 1000), body)}`,
+      };
     };
     const asked = verifyAuthorize(secret, new Headers(headers()), body);
-    assert.deepEqual([asked.user, asked.grant(['room:2', 'room:3'], ['receive'])], ['ada', { may: { 'room:2': ['receive'] } }]);
+    assert.deepEqual(
+      [asked.user, asked.grant(['room:2', 'room:3'], ['receive'])],
+      ['ada', { may: { 'room:2': ['receive'] } }],
+    );
     assert.equal(verifyAuthorize(secret, headers(), Buffer.from(body)).user, 'ada');
-    for (const wrong of [{}, headers(400), headers(-400), { ...headers(), 'Webhook-Id': '2' }, { ...headers(), 'Webhook-Signature': 'v1,é' }]) {
+    for (const wrong of [
+      {},
+      headers(400),
+      headers(-400),
+      { ...headers(), 'Webhook-Id': '2' },
+      { ...headers(), 'Webhook-Signature': 'v1,é' },
+    ]) {
       assert.throws(() => verifyAuthorize(secret, wrong, body), SignatureError);
     }
     assert.throws(() => verifyAuthorize(secret, headers(), body.replace('ada', 'eve')), SignatureError);
@@ -460,21 +680,31 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
   test('a feed keeps its occupancy across a gap', async (t) => {
     const [name, hall, line] = [unique('feed'), unique('hall'), await openLine(t)];
     const [one, two] = [`${hall}:1`, `${hall}:2`];
-    const plain = (occupancy) => Object.fromEntries([...occupancy].map(([channel, users]) => [channel, Object.fromEntries(users)]));
+    const plain = (occupancy) =>
+      Object.fromEntries([...occupancy].map(([channel, users]) => [channel, Object.fromEntries(users)]));
     const subscribe = (user, channel) => {
       const stop = new AbortController();
-      new Relay(ORIGIN, signToken(RELAY_SECRET, user, { receive: ['hall:*'], info: { name: user } })).follow(channel, { since: 'now', stop: stop.signal })
-        .next().catch(assert.ifError);
+      new Relay(ORIGIN, signToken(RELAY_SECRET, user, { receive: ['hall:*'], info: { name: user } }))
+        .follow(channel, { since: 'now', stop: stop.signal })
+        .next()
+        .catch(assert.ifError);
       t.after(() => stop.abort());
       return stop;
     };
-    await relay.createFeed(name, [`${hall}:*`], { events: ['message', 'occupancy', 'presence'], durable: false, history: { size: 4 } });
+    await relay.createFeed(name, [`${hall}:*`], {
+      events: ['message', 'occupancy', 'presence'],
+      durable: false,
+      history: { size: 4 },
+    });
     const ada = subscribe('ada', one);
     await until(() => relay.occupancy(name).then(plain), { [one]: { ada: { name: 'ada' } } });
     const feed = new Relay(line.url, RELAY_TOKEN).followFeed(name, { since: 'now' });
     const events = feed[Symbol.asyncIterator]();
     t.after(() => events.return());
-    assert.deepEqual([(await take(events, 1))[0].kind, plain(feed.occupancy)], ['resync', { [one]: { ada: { name: 'ada' } } }]);
+    assert.deepEqual(
+      [(await take(events, 1))[0].kind, plain(feed.occupancy)],
+      ['resync', { [one]: { ada: { name: 'ada' } } }],
+    );
 
     line.cut();
     subscribe('bob', two);
@@ -483,12 +713,21 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     for (const data of 'abcd') sources.push([`${hall}:3`, (await relay.publish(`${hall}:3`, data)).cursor]);
     await until(async () => (await get(name, '/messages')).map(({ data }) => data), [...'abcd']);
     line.isUp = true;
-    assert.deepEqual((await take(events, 2)).map(({ kind }) => kind), ['gap', 'resync']);
+    assert.deepEqual(
+      (await take(events, 2)).map(({ kind }) => kind),
+      ['gap', 'resync'],
+    );
     assert.deepEqual(plain(feed.occupancy), { [one]: { ada: { name: 'ada' } }, [two]: { bob: { name: 'bob' } } });
-    assert.deepEqual((await take(events, 4)).map(({ source }) => [source.channel, source.cursor]), sources);
+    assert.deepEqual(
+      (await take(events, 4)).map(({ source }) => [source.channel, source.cursor]),
+      sources,
+    );
 
     const eve = subscribe('eve', two);
-    assert.deepEqual([(await take(events, 1))[0].info, [...feed.occupancy.get(two).keys()]], [{ name: 'eve' }, ['bob', 'eve']]);
+    assert.deepEqual(
+      [(await take(events, 1))[0].info, [...feed.occupancy.get(two).keys()]],
+      [{ name: 'eve' }, ['bob', 'eve']],
+    );
     ada.abort();
     eve.abort();
     while (!isDeepStrictEqual(plain(feed.occupancy), { [two]: { bob: { name: 'bob' } } })) await events.next();

@@ -16,9 +16,21 @@ const NUMBERED = /^~([\w-]{22})\.(0|[1-9]\d*)\.(0|[1-9]\d*)$/;
 const SIXTY = [...Array(60).keys()];
 
 const lose = (response) => response.destroy();
-const refuse = (status, code) => (response) => response.writeHead(status, { 'Content-Type': 'application/problem+json' }).end(JSON.stringify({ message: 'No.', code }));
+const refuse = (status, code) => (response) =>
+  response
+    .writeHead(status, { 'Content-Type': 'application/problem+json' })
+    .end(JSON.stringify({ message: 'No.', code }));
 const page = (status) => (response) => response.writeHead(status).end('<html>');
-const results = (result, fields = { keys: 'strict' }) => (response, messages) => response.end(JSON.stringify({ message: 'No.', ...fields, data: messages.flatMap(({ channels }) => channels.map(() => result)) }));
+const results =
+  (result, fields = { keys: 'strict' }) =>
+  (response, messages) =>
+    response.end(
+      JSON.stringify({
+        message: 'No.',
+        ...fields,
+        data: messages.flatMap(({ channels }) => channels.map(() => result)),
+      }),
+    );
 const store = results({ status: 200, cursor: 'a-1' });
 
 async function listen(t, handler) {
@@ -33,7 +45,10 @@ async function scripted(t, script, options) {
   const requests = [];
   const url = await listen(t, async (request, response) => {
     const { messages } = await json(request);
-    requests.push({ query: Object.fromEntries(new URL(request.url, 'http://localhost').searchParams), keys: messages.map(({ key }) => key) });
+    requests.push({
+      query: Object.fromEntries(new URL(request.url, 'http://localhost').searchParams),
+      keys: messages.map(({ key }) => key),
+    });
     (script.shift() ?? store)(response, messages);
   });
   return { relay: new Relay(url, 'token', options), requests };
@@ -45,7 +60,9 @@ const publishersOf = (requests) => requests.flatMap(({ keys }) => keys.map((key)
 function stopWallClock(t) {
   let time = Date.now();
   t.mock.method(Date, 'now', () => time);
-  return (seconds) => { time += seconds * 1000; };
+  return (seconds) => {
+    time += seconds * 1000;
+  };
 }
 
 function mockBuiltin(t, module, name, replacement) {
@@ -64,9 +81,20 @@ test('calls that follow each other share a publisher, and concurrent batches do 
   await relay.publish('b', 'own', { key: 'invoice-1' });
   await relay.publish(['a', 'b'], 'second');
   const [, publisher] = NUMBERED.exec(requests[0].keys[0]);
-  assert.deepEqual(requests, [`~${publisher}.0.0`, 'invoice-1', `~${publisher}.1.1`].map((key) => ({ query: { keys: 'strict' }, keys: [key] })));
+  assert.deepEqual(
+    requests,
+    [`~${publisher}.0.0`, 'invoice-1', `~${publisher}.1.1`].map((key) => ({ query: { keys: 'strict' }, keys: [key] })),
+  );
   await Promise.all([relay.publish('a', 'third'), relay.publish('b', 'third')]);
-  assert.equal(new Set(requests.flatMap(({ keys }) => keys).map((key) => NUMBERED.exec(key)?.[1]).filter(Boolean)).size, 2);
+  assert.equal(
+    new Set(
+      requests
+        .flatMap(({ keys }) => keys)
+        .map((key) => NUMBERED.exec(key)?.[1])
+        .filter(Boolean),
+    ).size,
+    2,
+  );
 });
 
 test('all idle publishers are discarded when the wall clock has moved by over five seconds', async (t) => {
@@ -83,7 +111,12 @@ test('all idle publishers are discarded when the wall clock has moved by over fi
 
 test('a publisher that was borrowed during a snapshot serves only the retries of its call', async (t) => {
   const move = stopWallClock(t);
-  const { relay, requests } = await scripted(t, [(response) => { move(6); lose(response); }]);
+  const { relay, requests } = await scripted(t, [
+    (response) => {
+      move(6);
+      lose(response);
+    },
+  ]);
   for (const text of ['during', 'after']) await relay.publish('a', text);
   const [first, retry, next] = publishersOf(requests);
   assert.deepEqual([retry === first, next === first], [true, false]);
@@ -97,7 +130,7 @@ test('processes whose generators have the same state draw different publishers a
     if (request.method === 'GET') return refuse(403)(response);
     publishers.add(NUMBERED.exec(request.headers['idempotency-key'])[1]);
     writers.add((await json(request)).writer);
-    return response.end(JSON.stringify({ data: { cursor: `q8Zt1LmC-${cursor += 2}` } }));
+    return response.end(JSON.stringify({ data: { cursor: `q8Zt1LmC-${(cursor += 2)}` } }));
   });
   for (const relay of [new Relay(url), new Relay(url)]) await relay.stream('stream:1', () => {});
   assert.deepEqual([publishers.size, writers.size], [2, 2]);
@@ -105,44 +138,72 @@ test('processes whose generators have the same state draw different publishers a
 
 test('publishers are still random without the device of the kernel', async (t) => {
   const { relay, requests } = await scripted(t, []);
-  mockBuiltin(t, fs, 'openSync', () => { throw new Error('no such file'); });
+  mockBuiltin(t, fs, 'openSync', () => {
+    throw new Error('no such file');
+  });
   await Promise.all([relay.publish('a', ''), relay.publish('b', '')]);
   assert.equal(new Set(publishersOf(requests)).size, 2);
 });
 
-for (const [name, calls] of [['namespace', ['news:1', 'room:1']], ['namespace in a list', [['news:1', 'room:1']]], ['id', ['slow-id', 'healthy-id']]]) {
+for (const [name, calls] of [
+  ['namespace', ['news:1', 'room:1']],
+  ['namespace in a list', [['news:1', 'room:1']]],
+  ['id', ['slow-id', 'healthy-id']],
+]) {
   test(`a slow ${name} holds up no other`, { timeout: PATIENCE_MS }, async (t) => {
     const [slow, healthy] = calls.flat();
     let recover;
-    const recovered = new Promise((resolve) => { recover = resolve; });
+    const recovered = new Promise((resolve) => {
+      recover = resolve;
+    });
     const respond = async (response, messages) => {
       if (messages.some(({ channels }) => channels.includes(slow))) await recovered;
       store(response, messages);
     };
     const { relay, requests } = await scripted(t, Array(3).fill(respond), { retryFor: 0 });
-    await Promise.all([...calls.map((channels) => relay.publish(channels, 'one')), setImmediate().then(() => relay.publish(healthy, 'two')).then(recover)]);
+    await Promise.all([
+      ...calls.map((channels) => relay.publish(channels, 'one')),
+      setImmediate()
+        .then(() => relay.publish(healthy, 'two'))
+        .then(recover),
+    ]);
     assert.equal(new Set(requests.flatMap(({ keys }) => keys)).size, 3);
   });
 }
 
 test('many ids take a limited number of requests, and a mixed list keeps the order of its receipts', async (t) => {
-  const echo = (response, messages) => response.end(JSON.stringify({ data: messages.flatMap(({ channels }) => channels.map((cursor) => ({ status: 200, cursor }))) }));
+  const echo = (response, messages) =>
+    response.end(
+      JSON.stringify({ data: messages.flatMap(({ channels }) => channels.map((cursor) => ({ status: 200, cursor }))) }),
+    );
   const { relay, requests } = await scripted(t, Array(100).fill(echo));
   await Promise.all(Array.from({ length: 50 }, (_, index) => relay.publish(`id${index}`, '')));
   assert.equal(requests.splice(0).length, 33);
   const list = ['room:1', 'id1', 'user:1', 'room:2', 'id2'];
-  assert.deepEqual([(await relay.publish(list, new Blob(['text']))).map(({ cursor }) => cursor), requests.length], [list, 3]);
+  assert.deepEqual(
+    [(await relay.publish(list, new Blob(['text']))).map(({ cursor }) => cursor), requests.length],
+    [list, 3],
+  );
 });
 
 test('channels share requests of at most 16 KiB, and each call gets its own receipt', async (t) => {
   const sizes = [];
   const echo = (response, messages) => {
     sizes.push(JSON.stringify(messages).length);
-    response.end(JSON.stringify({ data: messages.map(({ channels, data }) => ({ status: 200, cursor: `${channels[0]}-${data.length}` })) }));
+    response.end(
+      JSON.stringify({
+        data: messages.map(({ channels, data }) => ({ status: 200, cursor: `${channels[0]}-${data.length}` })),
+      }),
+    );
   };
   const { relay } = await scripted(t, Array(100).fill(echo));
-  const receipts = await Promise.all(Array.from({ length: 200 }, (_, index) => relay.publish(`room:${index % 100}`, 'x'.repeat(index))));
-  assert.deepEqual(receipts.map(({ cursor }) => cursor), Array.from({ length: 200 }, (_, index) => `room:${index % 100}-${index}`));
+  const receipts = await Promise.all(
+    Array.from({ length: 200 }, (_, index) => relay.publish(`room:${index % 100}`, 'x'.repeat(index))),
+  );
+  assert.deepEqual(
+    receipts.map(({ cursor }) => cursor),
+    Array.from({ length: 200 }, (_, index) => `room:${index % 100}-${index}`),
+  );
   assert.equal(sizes.length, 3);
   assert.ok(Math.max(...sizes) <= 16 * 1024, String(sizes));
 });
@@ -167,7 +228,10 @@ async function publishLarge(t, fault, { uploadMs = 1, ...options } = {}) {
   const { relay, requests } = await scripted(t, Array(200).fill(respond), options);
   // The calls that have waited for a request after their own.
   const late = [];
-  const publish = (number) => relay.publish('room:a', String(number).padEnd(10_000)).finally(() => lastRequests[number] < requests.length && late.push(number));
+  const publish = (number) =>
+    relay
+      .publish('room:a', String(number).padEnd(10_000))
+      .finally(() => lastRequests[number] < requests.length && late.push(number));
   const settled = await Promise.allSettled(SIXTY.map(publish));
   return { stored, late, errors: settled.map(({ reason }) => reason), counts: requests.map(({ keys }) => keys.length) };
 }
@@ -177,7 +241,10 @@ test('60 messages of 10 kB for one channel take five requests', async (t) => {
   assert.deepEqual([stored, counts], [SIXTY, [1, 6, 18, 25, 10]]);
 });
 
-for (const [uploadMs, countMax] of [[1200, 1], [450, 4]]) {
+for (const [uploadMs, countMax] of [
+  [1200, 1],
+  [450, 4],
+]) {
   test(`requests stay small on a link that takes ${uploadMs} ms per message`, async (t) => {
     const { stored, counts } = await publishLarge(t, () => false, { uploadMs });
     assert.deepEqual([stored, Math.max(...counts)], [SIXTY, countMax]);
@@ -206,14 +273,29 @@ for (const retryFor of [30, 0]) {
   test(`the second half of a batch does not overtake the first, with retryFor ${retryFor}`, async (t) => {
     const faults = [refuse(413), refuse(504)];
     const { stored, errors } = await publishLarge(t, ([first]) => first === 25 && faults.shift(), { retryFor });
-    assert.deepEqual(stored, SIXTY.filter((number) => retryFor || number < 25 || number >= 50));
-    assert.deepEqual([errors[36]?.isUncertain, errors[37]?.isUncertain], retryFor ? [undefined, undefined] : [true, false]);
+    assert.deepEqual(
+      stored,
+      SIXTY.filter((number) => retryFor || number < 25 || number >= 50),
+    );
+    assert.deepEqual(
+      [errors[36]?.isUncertain, errors[37]?.isUncertain],
+      retryFor ? [undefined, undefined] : [true, false],
+    );
   });
 }
 
-const refuseLast = (response, { length }) => response.end(JSON.stringify({ data: Array.from({ length }, (_, index) => ({ status: index < length - 1 ? 200 : 503 })) }));
+const refuseLast = (response, { length }) =>
+  response.end(
+    JSON.stringify({ data: Array.from({ length }, (_, index) => ({ status: index < length - 1 ? 200 : 503 })) }),
+  );
 
-for (const [what, fault, retryFor] of [['succeeds', false], ['is lost', lose], ['is halved', refuse(413)], ['is stored in part', refuseLast], ['fails', refuse(503), 0]]) {
+for (const [what, fault, retryFor] of [
+  ['succeeds', false],
+  ['is lost', lose],
+  ['is halved', refuse(413)],
+  ['is stored in part', refuseLast],
+  ['fails', refuse(503), 0],
+]) {
   test(`no call waits for later messages if a request ${what}`, async (t) => {
     const faults = [fault];
     const { late } = await publishLarge(t, ([first]) => first === 1 && faults.shift(), { retryFor });
@@ -230,20 +312,29 @@ for (const size of [10, 10_000]) {
     t.mock.method(performance, 'now', () => time);
     const calls = [16_250, size, size].map((length) => relay.publish('room:a', 'x'.repeat(length)));
     await calls.at(-1);
-    assert.deepEqual(requests.map(({ keys }) => keys.length), [1, 2, 1]);
+    assert.deepEqual(
+      requests.map(({ keys }) => keys.length),
+      [1, 2, 1],
+    );
   });
 }
 
 test('calls end in order when a retry in several requests skips a stored message', async (t) => {
-  const storeSecond = (response) => response.end(JSON.stringify({ data: [503, 200, 503, 503, 503].map((status) => ({ status })) }));
+  const storeSecond = (response) =>
+    response.end(JSON.stringify({ data: [503, 200, 503, 503, 503].map((status) => ({ status })) }));
   const { relay, requests } = await scripted(t, [store, storeSecond]);
   // A fast first request lets the other messages share the second.
   const time = performance.now();
   t.mock.method(performance, 'now', () => time);
   const ended = [];
   const lengths = [16_000, ...Array(5).fill(7000)];
-  await Promise.all(lengths.map((length, index) => relay.publish('room:a', 'x'.repeat(length)).then(() => ended.push(index))));
-  assert.deepEqual(requests.map(({ keys }) => keys.length), [1, 5, 2, 2]);
+  await Promise.all(
+    lengths.map((length, index) => relay.publish('room:a', 'x'.repeat(length)).then(() => ended.push(index))),
+  );
+  assert.deepEqual(
+    requests.map(({ keys }) => keys.length),
+    [1, 5, 2, 2],
+  );
   assert.deepEqual(ended, [0, 1, 2, 3, 4, 5]);
 });
 
@@ -274,8 +365,15 @@ async function publishDuringOutage(t, nodes, retryFor, stateOf) {
     seconds += state === 'silent' && pathname !== '/healthz' ? 20 : 5;
     throw Object.assign(new Error(state), state === 'down' && { code: 'ECONNREFUSED' });
   }
-  const relay = new Relay(nodes.map((node) => `http://${node}`), 'token', { retryFor, fetch });
-  const error = await relay.publish('room:a', 'x'.repeat(150_000)).then(() => null, (caught) => caught);
+  const relay = new Relay(
+    nodes.map((node) => `http://${node}`),
+    'token',
+    { retryFor, fetch },
+  );
+  const error = await relay.publish('room:a', 'x'.repeat(150_000)).then(
+    () => null,
+    (caught) => caught,
+  );
   return { error, seconds };
 }
 
@@ -286,7 +384,10 @@ test('one timeout of a large publish extends its retries only once', async (t) =
 });
 
 test('the time for an upload and a probe of a silent node does not prevent the retry on another', async (t) => {
-  assert.deepEqual(await publishDuringOutage(t, ['a', 'b'], 20, (node) => (node === 'a' ? 'silent' : 'up')), { error: null, seconds: 25 });
+  assert.deepEqual(await publishDuringOutage(t, ['a', 'b'], 20, (node) => (node === 'a' ? 'silent' : 'up')), {
+    error: null,
+    seconds: 25,
+  });
 });
 
 test('a large publish to a silent node ends after two attempts', async (t) => {
@@ -300,7 +401,11 @@ test('a channel that is retried holds up no other channel of its request, and ke
   const respond = (response, messages) => {
     const accepts = ({ channels }) => !(isFull && channels[0] === 'jobs:full');
     stored.push(...messages.filter(accepts).map(({ data }) => data));
-    response.end(JSON.stringify({ data: messages.map((message) => (accepts(message) ? { status: 200 } : { status: 429, code: 'queue-full' })) }));
+    response.end(
+      JSON.stringify({
+        data: messages.map((message) => (accepts(message) ? { status: 200 } : { status: 429, code: 'queue-full' })),
+      }),
+    );
   };
   const { relay, requests } = await scripted(t, Array(1000).fill(respond), { retryFor: 600 });
   const first = relay.publish('jobs:full', 'first');
@@ -314,15 +419,27 @@ test('a channel that is retried holds up no other channel of its request, and ke
 
 test('a message that a later one of its group has overtaken is not retried', async (t) => {
   const full = { status: 429, code: 'queue-full' };
-  const overtake = (response) => response.end(JSON.stringify({ data: [full, full, full, { status: 200, group: '7' }, { status: 200 }, full] }));
+  const overtake = (response) =>
+    response.end(JSON.stringify({ data: [full, full, full, { status: 200, group: '7' }, { status: 200 }, full] }));
   const { relay, requests } = await scripted(t, [overtake]);
   t.mock.method(console, 'warn', () => {});
-  const settled = await Promise.allSettled([7, 'other', undefined, '7', undefined, 7].map((group) => relay.publish('jobs:a', '', { group })));
-  assert.deepEqual(settled.map(({ reason }) => reason?.code), ['queue-full', ...Array(5).fill(undefined)]);
-  assert.deepEqual(requests[1].keys, [1, 2, 5].map((index) => requests[0].keys[index]));
+  const settled = await Promise.allSettled(
+    [7, 'other', undefined, '7', undefined, 7].map((group) => relay.publish('jobs:a', '', { group })),
+  );
+  assert.deepEqual(
+    settled.map(({ reason }) => reason?.code),
+    ['queue-full', ...Array(5).fill(undefined)],
+  );
+  assert.deepEqual(
+    requests[1].keys,
+    [1, 2, 5].map((index) => requests[0].keys[index]),
+  );
 });
 
-for (const [retryFor, wanted] of [[30, ['other', 'first', 'second']], [0, ['other']]]) {
+for (const [retryFor, wanted] of [
+  [30, ['other', 'first', 'second']],
+  [0, ['other']],
+]) {
   test(`messages that are sent one by one keep the order of their group, with retryFor ${retryFor}`, async (t) => {
     const stored = [];
     const accept = (response, messages) => {
@@ -333,7 +450,10 @@ for (const [retryFor, wanted] of [[30, ['other', 'first', 'second']], [0, ['othe
     const calls = [['bad'], ['first', 'a'], ['second', 'a'], ['other', 'b']];
     const settled = await Promise.allSettled(calls.map(([data, group]) => relay.publish('jobs:a', data, { group })));
     assert.deepEqual(stored, wanted);
-    assert.deepEqual(settled.map(({ reason }) => reason?.isUncertain), retryFor ? [false, undefined, undefined, undefined] : [false, true, false, undefined]);
+    assert.deepEqual(
+      settled.map(({ reason }) => reason?.isUncertain),
+      retryFor ? [false, undefined, undefined, undefined] : [false, true, false, undefined],
+    );
   });
 }
 
@@ -358,7 +478,10 @@ test('a burst never gets more than 255 above its floor', async (t) => {
   const { relay, requests } = await scripted(t, []);
   await Promise.all(Array.from({ length: 700 }, () => relay.publish('a', '')));
   const numbers = requests.flatMap(({ keys }) => keys.map((key) => NUMBERED.exec(key).slice(2).map(Number)));
-  assert.deepEqual(numbers.map(([sequence]) => sequence), [...Array(700).keys()]);
+  assert.deepEqual(
+    numbers.map(([sequence]) => sequence),
+    [...Array(700).keys()],
+  );
   assert.ok(numbers.every(([sequence, floor]) => floor <= sequence && sequence <= floor + 255));
   assert.ok(requests.every(({ keys }) => keys.every((key) => NUMBERED.exec(key)[3] === NUMBERED.exec(keys[0])[2])));
   assert.ok(requests.length < 10);
@@ -380,9 +503,21 @@ for (const [name, script, expected] of [
   ['a refusal', [refuse(403, 'may-not-send')], { status: 403, isUncertain: false }],
   ['a refusal after a 503', [refuse(503), refuse(403, 'may-not-send')], { status: 403, isUncertain: false }],
   ['a refusal after a 408', [refuse(408), refuse(403, 'may-not-send')], { status: 403, isUncertain: false }],
-  ['a refusal after a lost response', [lose, refuse(401, 'token-expired')], { code: 'token-expired', isUncertain: true }],
-  ['a refused message after a 504', [refuse(504), results({ status: 409, code: 'closed' })], { code: 'closed', isUncertain: true }],
-  ['a forgotten key', [lose, results({ status: 409, code: 'outcome-unknown' })], { code: 'outcome-unknown', isUncertain: true, isTemporary: false }],
+  [
+    'a refusal after a lost response',
+    [lose, refuse(401, 'token-expired')],
+    { code: 'token-expired', isUncertain: true },
+  ],
+  [
+    'a refused message after a 504',
+    [refuse(504), results({ status: 409, code: 'closed' })],
+    { code: 'closed', isUncertain: true },
+  ],
+  [
+    'a forgotten key',
+    [lose, results({ status: 409, code: 'outcome-unknown' })],
+    { code: 'outcome-unknown', isUncertain: true, isTemporary: false },
+  ],
   ['the 500 of a proxy', [page(500)], { status: 500, isUncertain: true }],
   ['the 200 of a proxy', [page(200)], { name: 'RelayError', isUncertain: true }],
 ]) {
@@ -402,12 +537,18 @@ test('resending ends after four minutes, also if the machine has slept', async (
   };
   const { relay, requests } = await scripted(t, [sleepAndLose(120), sleepAndLose(121)], { retryFor: 600 });
   await assert.rejects(relay.publish('a', 'text'), { isUncertain: true });
-  assert.deepEqual(requests.map(({ query }) => query.resent >= 120_000), [false, true]);
+  assert.deepEqual(
+    requests.map(({ query }) => query.resent >= 120_000),
+    [false, true],
+  );
 });
 
 test('resending to a server without strict keys warns once', async (t) => {
   const warn = t.mock.method(console, 'warn', () => {});
-  const released = results({ status: 200, cursor: 'a-1' }, { warnings: ['The parameter "keys" is unknown and was ignored.'] });
+  const released = results(
+    { status: 200, cursor: 'a-1' },
+    { warnings: ['The parameter "keys" is unknown and was ignored.'] },
+  );
   const { relay } = await scripted(t, [released, lose, released, lose, released]);
   const counts = [];
   for (const text of 'abc') counts.push(await relay.publish('a', text).then(() => warn.mock.callCount()));

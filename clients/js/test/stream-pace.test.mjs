@@ -8,7 +8,16 @@ import { StreamSender } from '../backend/stream-sender.js';
 /** Returns the number of messages that were sent before any timer, and in all. */
 async function countMessages(write, options = {}) {
   let count = -1;
-  const sender = new StreamSender({ open: async () => {}, check: async () => {}, append: async () => { count += 1; } }, options);
+  const sender = new StreamSender(
+    {
+      open: async () => {},
+      check: async () => {},
+      append: async () => {
+        count += 1;
+      },
+    },
+    options,
+  );
   await sender.start();
   sender.add(write);
   await endOfIteration();

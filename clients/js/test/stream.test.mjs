@@ -23,8 +23,12 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
   after(() => server.stop());
 
   /** The messages of a stream, without `writer` and `index`. `read` depends on those. */
-  const messages = async (channel) => (await relay.history(channel)).map((event) => JSON.parse(JSON.stringify({ ...event.json(), writer: undefined, index: undefined })));
-  const warnings = (channel) => warn.mock.calls.map((call) => call.arguments.join(' ')).filter((line) => line.includes(channel));
+  const messages = async (channel) =>
+    (await relay.history(channel)).map((event) =>
+      JSON.parse(JSON.stringify({ ...event.json(), writer: undefined, index: undefined })),
+    );
+  const warnings = (channel) =>
+    warn.mock.calls.map((call) => call.arguments.join(' ')).filter((line) => line.includes(channel));
   const interrupted = async ({ signal }) => signal.aborted || once(signal, 'abort');
   const isClosed = async (channel) => (await relay.history(channel)).isClosed;
   const unfinished = async (jobs) => {
@@ -44,8 +48,18 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
     const [jobs, channel] = [unique('jobs'), unique('stream')];
     await relay.request('PUT', `/channels/${jobs}`, { queue: { attempts: 2, backoff: '10ms' } });
     await relay.publish(jobs, channel);
-    await working(relay, jobs, (task) => relay.stream(channel, (out) => block(out, task), { task }), {}, () => until(() => unfinished(jobs), 0));
-    return { stored: await messages(channel), closed: await isClosed(channel), dead: (await relay.request('GET', `/channels/${jobs}/dead`)).data.length };
+    await working(
+      relay,
+      jobs,
+      (task) => relay.stream(channel, (out) => block(out, task), { task }),
+      {},
+      () => until(() => unfinished(jobs), 0),
+    );
+    return {
+      stored: await messages(channel),
+      closed: await isClosed(channel),
+      dead: (await relay.request('GET', `/channels/${jobs}/dead`)).data.length,
+    };
   }
 
   test('what is pending is merged, and the result ends the stream', async () => {
@@ -62,7 +76,11 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
       assert.throws(() => out.progress(new Map()), TypeError);
       return { url: '/export.csv' };
     });
-    assert.deepEqual(await messages(channel), [{ attempt: 1 }, { attempt: 1, text: 'some text', progress: { percent: 40 } }, { attempt: 1, end: 'done', result }]);
+    assert.deepEqual(await messages(channel), [
+      { attempt: 1 },
+      { attempt: 1, text: 'some text', progress: { percent: 40 } },
+      { attempt: 1, end: 'done', result },
+    ]);
     assert.deepEqual([result, await isClosed(channel)], [{ url: '/export.csv' }, true]);
     assert.throws(() => writer.write('late'), /has ended/);
   });
@@ -76,7 +94,10 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
     });
     const stored = await messages(channel);
     const parts = stored.flatMap((message) => message.text ?? []);
-    assert.deepEqual([parts.join(''), parts.map((part) => part.length), stored.at(-1).result], [text, [7999, 8000, 4002], 0]);
+    assert.deepEqual(
+      [parts.join(''), parts.map((part) => part.length), stored.at(-1).result],
+      [text, [7999, 8000, 4002], 0],
+    );
   });
 
   test('events keep their order with the text, and share its limits', async () => {
@@ -93,9 +114,21 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
       assert.throws(() => out.event('x'.repeat(8 * 1024 * 1024 - 100)), RangeError);
     });
     const shapes = (await messages(channel)).map(({ text = '', events = [] }) => [text.length, events.length]);
-    assert.deepEqual(shapes, [[0, 0], [2, 2], [8000, 0], [1, 0], [0, 1], [0, 2], [0, 1], [0, 0]]);
+    assert.deepEqual(shapes, [
+      [0, 0],
+      [2, 2],
+      [8000, 0],
+      [1, 0],
+      [0, 1],
+      [0, 2],
+      [0, 1],
+      [0, 0],
+    ]);
     const { status, events } = await read(channel);
-    assert.deepEqual([status, events.map(({ position, data }) => [position, data])], ['done', [[2, { tool: 'search' }], [2, null], ...[large, small, small, small].map((data) => [8003, data])]]);
+    assert.deepEqual(
+      [status, events.map(({ position, data }) => [position, data])],
+      ['done', [[2, { tool: 'search' }], [2, null], ...[large, small, small, small].map((data) => [8003, data])]],
+    );
   });
 
   test('progress alone is sent at most twice per second', async () => {
@@ -104,44 +137,67 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
       for (let step = 1; step <= 100; step += 1) out.progress(await sleep(10, step));
     });
     const steps = (await messages(channel)).flatMap(({ progress }) => progress ?? []);
-    assert.ok(steps.length >= 2 && steps.length <= (performance.now() - start) / 500 + 1 && steps.at(-1) === 100, String(steps));
+    assert.ok(
+      steps.length >= 2 && steps.length <= (performance.now() - start) / 500 + 1 && steps.at(-1) === 100,
+      String(steps),
+    );
   });
 
   test('a quiet writer shows that it is alive', async () => {
     const channel = unique('stream');
-    await relay.stream(channel, () => until(() => sleep(500).then(() => messages(channel)), [{ attempt: 1 }, { attempt: 1 }]));
+    await relay.stream(channel, () =>
+      until(() => sleep(500).then(() => messages(channel)), [{ attempt: 1 }, { attempt: 1 }]),
+    );
   });
 
   test('readers get out.error, and never the exception', async () => {
     for (const error of [undefined, 'Try again later.']) {
       const channel = unique('stream');
-      await assert.rejects(relay.stream(channel, (out) => {
-        out.write('partial');
-        out.error = error;
-        throw new Error('secret');
-      }), /secret/);
-      assert.deepEqual((await messages(channel)).slice(1), [{ attempt: 1, text: 'partial' }, { attempt: 1, end: 'failed', error: error ?? null }]);
+      await assert.rejects(
+        relay.stream(channel, (out) => {
+          out.write('partial');
+          out.error = error;
+          throw new Error('secret');
+        }),
+        /secret/,
+      );
+      assert.deepEqual((await messages(channel)).slice(1), [
+        { attempt: 1, text: 'partial' },
+        { attempt: 1, end: 'failed', error: error ?? null },
+      ]);
     }
   });
 
   test('a refused message or an unusable result is thrown, and fails the stream', async () => {
     const huge = 'x'.repeat(1100000);
-    for (const [block, wanted] of [[(out) => out.progress(huge), { status: 413 }], [() => huge, { status: 413 }], [() => new Set([1]), TypeError]]) {
+    for (const [block, wanted] of [
+      [(out) => out.progress(huge), { status: 413 }],
+      [() => huge, { status: 413 }],
+      [() => new Set([1]), TypeError],
+    ]) {
       const channel = unique('stream');
       await assert.rejects(relay.stream(channel, block), wanted);
       assert.deepEqual(await messages(channel), [{ attempt: 1 }, { attempt: 1, end: 'failed', error: null }]);
     }
     for (const error of [huge, new Set([1])]) {
       const channel = unique('stream');
-      await assert.rejects(relay.stream(channel, async (out) => {
-        out.error = error;
-        out.progress(huge);
-        await interrupted(out);
-      }), { status: 413 });
+      await assert.rejects(
+        relay.stream(channel, async (out) => {
+          out.error = error;
+          out.progress(huge);
+          await interrupted(out);
+        }),
+        { status: 413 },
+      );
       assert.deepEqual((await messages(channel)).at(-1), { attempt: 1, end: 'failed', error: null });
     }
-    await assert.rejects(new Relay(server.url, server.token('ada')).stream('stream:ada:1', assert.fail), { code: 'may-not-send' });
-    await assert.rejects(relay.stream('stream:ada:1', {}, () => {}), TypeError);
+    await assert.rejects(new Relay(server.url, server.token('ada')).stream('stream:ada:1', assert.fail), {
+      code: 'may-not-send',
+    });
+    await assert.rejects(
+      relay.stream('stream:ada:1', {}, () => {}),
+      TypeError,
+    );
   });
 
   test('the stream stays open until the last attempt has failed', async () => {
@@ -149,7 +205,13 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
       out.write(`try ${attempt}`);
       throw new Nack();
     });
-    assert.deepEqual(stored, [{ attempt: 1 }, { attempt: 1, text: 'try 1' }, { attempt: 2 }, { attempt: 2, text: 'try 2' }, { attempt: 2, end: 'failed', error: null }]);
+    assert.deepEqual(stored, [
+      { attempt: 1 },
+      { attempt: 1, text: 'try 1' },
+      { attempt: 2 },
+      { attempt: 2, text: 'try 2' },
+      { attempt: 2, end: 'failed', error: null },
+    ]);
     assert.ok(closed);
   });
 
@@ -159,13 +221,24 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
     const [jobs, failing, cancelled] = [unique('jobs'), unique('stream'), unique('stream')];
     await other.relay.request('PUT', `/channels/${jobs}`, { queue: { attempts: 2, backoff: '10ms' } });
     await Promise.all([failing, cancelled].map((channel) => other.relay.publish(jobs, channel)));
-    const handle = (task) => relay.stream(task.data, async (out) => {
-      if (task.data === failing) throw new Nack();
-      await other.relay.cancel(jobs, task.cursor);
-      await interrupted(out);
-    }, { task: { ...task } });
-    await working(other.relay, jobs, handle, { lease: 3 }, () => until(() => Promise.all([failing, cancelled].map(isClosed)), [true, true]));
-    assert.deepEqual(await messages(failing), [{ attempt: 1 }, { attempt: 2 }, { attempt: 2, end: 'failed', error: null }]);
+    const handle = (task) =>
+      relay.stream(
+        task.data,
+        async (out) => {
+          if (task.data === failing) throw new Nack();
+          await other.relay.cancel(jobs, task.cursor);
+          await interrupted(out);
+        },
+        { task: { ...task } },
+      );
+    await working(other.relay, jobs, handle, { lease: 3 }, () =>
+      until(() => Promise.all([failing, cancelled].map(isClosed)), [true, true]),
+    );
+    assert.deepEqual(await messages(failing), [
+      { attempt: 1 },
+      { attempt: 2 },
+      { attempt: 2, end: 'failed', error: null },
+    ]);
     assert.deepEqual(await messages(cancelled), [{ attempt: 1 }]);
   });
 
@@ -173,8 +246,17 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
     const [jobs, channel] = [unique('jobs'), unique('stream')];
     await relay.request('PUT', `/channels/${jobs}`, { queue: { attempts: 1 } });
     await relay.publish(jobs, channel);
-    const handle = (task) => relay.stream(channel, () => { throw new Nack(); }, { task });
-    await working(new Relay(server.url, server.token('worker', { receive: [jobs] })), jobs, handle, {}, () => until(() => unfinished(jobs), 0));
+    const handle = (task) =>
+      relay.stream(
+        channel,
+        () => {
+          throw new Nack();
+        },
+        { task },
+      );
+    await working(new Relay(server.url, server.token('worker', { receive: [jobs] })), jobs, handle, {}, () =>
+      until(() => unfinished(jobs), 0),
+    );
     assert.deepEqual(await messages(channel), [{ attempt: 1 }, { attempt: 1, end: 'failed', error: null }]);
   });
 
@@ -183,16 +265,26 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
     await relay.request('PUT', `/channels/${jobs}`, { queue: { ownTasks: true } });
     await relay.publish(jobs, channel);
     const stop = new AbortController();
-    const handle = (task) => relay.stream(channel, (out) => {
-      stop.abort();
-      return interrupted(out);
-    }, { task });
-    await new Relay(server.url, server.token('worker', { receive: [jobs] })).work(jobs, handle, { stop: stop.signal, stopTimeout: 0 });
+    const handle = (task) =>
+      relay.stream(
+        channel,
+        (out) => {
+          stop.abort();
+          return interrupted(out);
+        },
+        { task },
+      );
+    await new Relay(server.url, server.token('worker', { receive: [jobs] })).work(jobs, handle, {
+      stop: stop.signal,
+      stopTimeout: 0,
+    });
     assert.equal(await isClosed(channel), false);
   });
 
   test('a dead letter fails the stream at once', async () => {
-    const { stored } = await runTask(() => { throw new Nack('', { dead: true }); });
+    const { stored } = await runTask(() => {
+      throw new Nack('', { dead: true });
+    });
     assert.deepEqual(stored, [{ attempt: 1 }, { attempt: 1, end: 'failed', error: null }]);
   });
 
@@ -202,7 +294,16 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
       out.write('text');
       if ((runs += 1) === 1) throw new Release();
     });
-    assert.deepEqual(stored.map(({ attempt, text, end }) => [attempt, text ?? end]), [[1, undefined], [1, 'text'], [2, undefined], [2, 'text'], [2, 'done']]);
+    assert.deepEqual(
+      stored.map(({ attempt, text, end }) => [attempt, text ?? end]),
+      [
+        [1, undefined],
+        [1, 'text'],
+        [2, undefined],
+        [2, 'text'],
+        [2, 'done'],
+      ],
+    );
   });
 
   test('closing the stream ends the block, and the task is acknowledged', async () => {
@@ -224,24 +325,40 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
     const cases = [
       [waitFor, 0],
       [(signal) => Promise.any([waitFor(signal), waitFor(signal)]), 0],
-      [(signal) => waitFor(signal).catch((cause) => { throw new Error('wrapped', { cause }); }), 0],
-      [(signal) => waitFor(signal).catch(() => { throw new Error('cleanup has failed'); }), 1],
+      [
+        (signal) =>
+          waitFor(signal).catch((cause) => {
+            throw new Error('wrapped', { cause });
+          }),
+        0,
+      ],
+      [
+        (signal) =>
+          waitFor(signal).catch(() => {
+            throw new Error('cleanup has failed');
+          }),
+        1,
+      ],
     ];
-    await Promise.all(cases.map(async ([block, warningCount]) => {
-      const channel = unique('stream');
-      const result = await relay.stream(channel, async (out) => {
-        await relay.closeStream(channel);
-        await block(out.signal);
-      });
-      assert.deepEqual([result, warnings(channel).length], [undefined, warningCount]);
-    }));
+    await Promise.all(
+      cases.map(async ([block, warningCount]) => {
+        const channel = unique('stream');
+        const result = await relay.stream(channel, async (out) => {
+          await relay.closeStream(channel);
+          await block(out.signal);
+        });
+        assert.deepEqual([result, warnings(channel).length], [undefined, warningCount]);
+      }),
+    );
   });
 
   test('Stop reaches a block that waits through a read, and not only through the next heartbeat', async (t) => {
     const channel = unique('stream');
     const requests = t.mock.method(globalThis, 'fetch');
     await relay.stream(channel, (out) => relay.closeStream(channel).then(() => interrupted(out)));
-    const published = requests.mock.calls.filter(({ arguments: [{ method, url }] }) => method === 'POST' && url.includes(`${channel}/messages`));
+    const published = requests.mock.calls.filter(
+      ({ arguments: [{ method, url }] }) => method === 'POST' && url.includes(`${channel}/messages`),
+    );
     assert.equal(published.length, 1);
   });
 
@@ -253,23 +370,47 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
   });
 
   test('a finished stream makes a block throw, and a job run without output', async () => {
-    const ends = { done: (channel) => relay.request('POST', `/channels/${channel}/close`, { end: 'done' }), failed: (channel) => relay.closeStream(channel, { error: undefined }) };
-    await Promise.all(Object.entries(ends).map(async ([reason, end]) => {
-      const [early, late, lateJob] = [unique('stream'), unique('stream'), unique('stream')];
-      await end(early);
-      await assert.rejects(relay.stream(early, assert.fail), { name: 'StreamClosed', reason });
-      await assert.rejects(relay.stream(late, (out) => end(late).then(() => interrupted(out))), { reason });
-      await assert.rejects(relay.stream(early, () => { throw new Error('own'); }, { lastAttempt: true }), /own/);
-      for (const channel of [early, lateJob]) {
-        assert.equal(await relay.stream(channel, async (out) => {
-          if (channel === lateJob) await end(channel);
-          await until(() => /without output/.test(warnings(channel)), true);
-          // This would exceed the limit if it were kept.
-          for (let count = 0; count < 3; count += 1) out.write('x'.repeat(4 * 1024 * 1024));
-          return out.signal.aborted ? 'interrupted' : 'ran';
-        }, { lastAttempt: false }), 'ran');
-      }
-    }));
+    const ends = {
+      done: (channel) => relay.request('POST', `/channels/${channel}/close`, { end: 'done' }),
+      failed: (channel) => relay.closeStream(channel, { error: undefined }),
+    };
+    await Promise.all(
+      Object.entries(ends).map(async ([reason, end]) => {
+        const [early, late, lateJob] = [unique('stream'), unique('stream'), unique('stream')];
+        await end(early);
+        await assert.rejects(relay.stream(early, assert.fail), { name: 'StreamClosed', reason });
+        await assert.rejects(
+          relay.stream(late, (out) => end(late).then(() => interrupted(out))),
+          { reason },
+        );
+        await assert.rejects(
+          relay.stream(
+            early,
+            () => {
+              throw new Error('own');
+            },
+            { lastAttempt: true },
+          ),
+          /own/,
+        );
+        for (const channel of [early, lateJob]) {
+          assert.equal(
+            await relay.stream(
+              channel,
+              async (out) => {
+                if (channel === lateJob) await end(channel);
+                await until(() => /without output/.test(warnings(channel)), true);
+                // This would exceed the limit if it were kept.
+                for (let count = 0; count < 3; count += 1) out.write('x'.repeat(4 * 1024 * 1024));
+                return out.signal.aborted ? 'interrupted' : 'ran';
+              },
+              { lastAttempt: false },
+            ),
+            'ran',
+          );
+        }
+      }),
+    );
   });
 
   test('a dead letter that is retried runs, and its stream stays failed', async () => {
@@ -280,20 +421,34 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
       if ((runs += 1) === 1) throw new Nack('', { dead: true });
     };
     await relay.publish(jobs, channel);
-    await working(relay, jobs, (task) => relay.stream(channel, block, { task }), {}, async () => {
-      await until(async () => (await relay.request('GET', `/channels/${jobs}/dead`)).data.length, 1);
-      await relay.request('POST', `/channels/${jobs}/dead/all/retry`);
-      await until(async () => [runs, await unfinished(jobs)], [2, 0]);
-    });
+    await working(
+      relay,
+      jobs,
+      (task) => relay.stream(channel, block, { task }),
+      {},
+      async () => {
+        await until(async () => (await relay.request('GET', `/channels/${jobs}/dead`)).data.length, 1);
+        await relay.request('POST', `/channels/${jobs}/dead/all/retry`);
+        await until(async () => [runs, await unfinished(jobs)], [2, 0]);
+      },
+    );
     assert.equal((await read(channel)).status, 'failed');
   });
 
   test('a rerun replaces the text, and lastAttempt says whether one follows', async () => {
     const channel = unique('stream');
-    const fail = (text, lastAttempt) => assert.rejects(relay.stream(channel, (out) => {
-      out.write(text);
-      throw new Error(text);
-    }, { lastAttempt }), { message: text });
+    const fail = (text, lastAttempt) =>
+      assert.rejects(
+        relay.stream(
+          channel,
+          (out) => {
+            out.write(text);
+            throw new Error(text);
+          },
+          { lastAttempt },
+        ),
+        { message: text },
+      );
     await fail('one', false);
     assert.equal(await isClosed(channel), false);
     await fail('two', true);
@@ -312,11 +467,16 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
   });
 
   test('a stream that loses its messages throws, whichever request shows it', async () => {
-    await Promise.all([interrupted, (out) => out.write('more'), () => {}].map(async (next) => {
-      const channel = unique('stream');
-      await assert.rejects(relay.stream(channel, (out) => relay.deleteChannel(channel).then(() => next(out)), { lastAttempt: false }), { reason: 'expired' });
-      assert.notEqual((await read(channel)).status, 'done');
-    }));
+    await Promise.all(
+      [interrupted, (out) => out.write('more'), () => {}].map(async (next) => {
+        const channel = unique('stream');
+        await assert.rejects(
+          relay.stream(channel, (out) => relay.deleteChannel(channel).then(() => next(out)), { lastAttempt: false }),
+          { reason: 'expired' },
+        );
+        assert.notEqual((await read(channel)).status, 'done');
+      }),
+    );
   });
 
   test('a close whose end cannot be read is not taken for a Stop', async () => {
@@ -328,7 +488,10 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
 
     const channel = unique('stream');
     const sendOnly = new Relay(server.url, server.token('ada', { send: [channel] }));
-    assert.equal(await sendOnly.stream(channel, (out) => relay.closeStream(channel).then(() => out.write('refused'))), undefined);
+    assert.equal(
+      await sendOnly.stream(channel, (out) => relay.closeStream(channel).then(() => out.write('refused'))),
+      undefined,
+    );
     await assert.rejects(sendOnly.stream(channel, assert.fail), { reason: 'unknown' });
   });
 
@@ -336,18 +499,27 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
     const folder = mkdtempSync(join(tmpdir(), 'wrs-'));
     t.after(() => rmSync(folder, { recursive: true }));
     const config = join(folder, 'wrs.toml');
-    writeFileSync(config, '[namespaces]\nfull = { pattern = "pub-sub", durable = true, closable = true, maxStorage = "16KiB" }');
+    writeFileSync(
+      config,
+      '[namespaces]\nfull = { pattern = "pub-sub", durable = true, closable = true, maxStorage = "16KiB" }',
+    );
     const small = await startServer({ config });
     t.after(() => small.stop());
     const impatient = new Relay(small.url, small.apiToken, { retryFor: 0 });
-    await assert.rejects(impatient.stream('full:1', async (out) => {
-      for (const size of [4000, 200, 1]) {
-        await until(() => impatient.publish('full:other', 'x'.repeat(size)).catch(({ code }) => code), 'storage-full');
-      }
-      // Only a small end is exempt from the limit.
-      out.error = 'x'.repeat(10000);
-      out.write('refused');
-    }), { code: 'storage-full' });
+    await assert.rejects(
+      impatient.stream('full:1', async (out) => {
+        for (const size of [4000, 200, 1]) {
+          await until(
+            () => impatient.publish('full:other', 'x'.repeat(size)).catch(({ code }) => code),
+            'storage-full',
+          );
+        }
+        // Only a small end is exempt from the limit.
+        out.error = 'x'.repeat(10000);
+        out.write('refused');
+      }),
+      { code: 'storage-full' },
+    );
     const { end, error } = (await small.relay.history('full:1')).at(-1).json();
     assert.deepEqual([end, error], ['failed', null]);
   });
@@ -355,11 +527,18 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
   test('a lost task aborts the signal, and leaves the stream to the next attempt', async () => {
     const [channel, lease] = [unique('stream'), new AbortController()];
     const task = { attempt: 1, cancelled: lease.signal };
-    await assert.rejects(relay.stream(channel, (out) => {
-      lease.abort();
-      assert.ok(out.signal.aborted);
-      out.write('late');
-    }, { task }), { name: 'AbortError' });
+    await assert.rejects(
+      relay.stream(
+        channel,
+        (out) => {
+          lease.abort();
+          assert.ok(out.signal.aborted);
+          out.write('late');
+        },
+        { task },
+      ),
+      { name: 'AbortError' },
+    );
     await assert.rejects(relay.stream(channel, assert.fail, { task }), { name: 'AbortError' });
     assert.deepEqual([await messages(channel), await isClosed(channel)], [[{ attempt: 1 }], false]);
   });

@@ -13,12 +13,16 @@ syncBuiltinESMExports();
 
 describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
   let server;
-  before(async () => { server = await startServer(); });
+  before(async () => {
+    server = await startServer();
+  });
   after(() => server.stop());
 
   async function settled(jobs, action, body) {
     const { cursor } = await server.relay.publish(jobs, 'data');
-    const { data: [{ lease }] } = await server.relay.request('POST', `/channels/${jobs}/leases`);
+    const {
+      data: [{ lease }],
+    } = await server.relay.request('POST', `/channels/${jobs}/leases`);
     await server.relay.request('POST', `/channels/${jobs}/leases/${lease}/${action}`, body);
     return cursor;
   }
@@ -54,25 +58,40 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     const [{ relay }, jobs, stop] = [server, unique('jobs'), new AbortController()];
     const { cursor } = await relay.publish(jobs, { n: 1 }, { name: 'count', group: 7 });
     const waiting = relay.result(jobs, cursor);
-    await assert.rejects(relay.result(jobs, cursor, { timeout: 0.1 }), { name: 'TimeoutError', message: /is still ready after 0.1 seconds/ });
-    await relay.work(jobs, async ({ worker }) => stop.abort() ?? { worker, leased: await relay.task(jobs, cursor) }, { results: true, stop: stop.signal });
+    await assert.rejects(relay.result(jobs, cursor, { timeout: 0.1 }), {
+      name: 'TimeoutError',
+      message: /is still ready after 0.1 seconds/,
+    });
+    await relay.work(jobs, async ({ worker }) => stop.abort() ?? { worker, leased: await relay.task(jobs, cursor) }, {
+      results: true,
+      stop: stop.signal,
+    });
     const [{ worker, leased }, record] = [await waiting, await relay.task(jobs, cursor)];
     assert.deepEqual([leased.state, leased.worker, leased.finishedAt], ['leased', worker, null]);
     assert.ok(worker.endsWith(`é:${process.pid}`));
-    assert.deepEqual([record.state, record.json(), record.name, record.group, record.attempts], ['succeeded', { n: 1 }, 'count', '7', 1]);
+    assert.deepEqual(
+      [record.state, record.json(), record.name, record.group, record.attempts],
+      ['succeeded', { n: 1 }, 'count', '7', 1],
+    );
     assert.ok(record.startedAt > 0 && record.startedAt <= record.finishedAt);
   });
 
   test('result says why there is none', async () => {
     const [{ relay }, jobs] = [server, unique('jobs')];
     assert.equal(await relay.result(jobs, await settled(jobs, 'ack')), null);
-    const cursors = { dead: await settled(jobs, 'nack', { dead: true }), omitted: await settled(jobs, 'ack', { resultOmitted: true }) };
+    const cursors = {
+      dead: await settled(jobs, 'nack', { dead: true }),
+      omitted: await settled(jobs, 'ack', { resultOmitted: true }),
+    };
     for (const state of ['replaced', 'cancelled']) {
       cursors[state] = (await relay.publish(jobs, state, { group: 'g', replace: true })).cursor;
     }
     await relay.cancel(jobs, cursors.cancelled);
     for (const [reason, cursor] of Object.entries(cursors)) {
-      await assert.rejects(relay.result(jobs, cursor), (error) => error instanceof NoResult && error.reason === reason && error.task.cursor === cursor);
+      await assert.rejects(
+        relay.result(jobs, cursor),
+        (error) => error instanceof NoResult && error.reason === reason && error.task.cursor === cursor,
+      );
     }
   });
 
@@ -88,7 +107,10 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
 
   test('the error of a proxy is no missing task, and is not retried beyond the timeout', async () => {
     for (const status of [404, 503]) {
-      const relay = new Relay(server.url, server.apiToken, { retryFor: 3600, fetch: async () => new globalThis.Response('', { status }) });
+      const relay = new Relay(server.url, server.apiToken, {
+        retryFor: 3600,
+        fetch: async () => new globalThis.Response('', { status }),
+      });
       await assert.rejects(relay.result('jobs:any', 'a-1', { timeout: 0.2 }), { name: 'RelayError', status });
     }
   });

@@ -38,10 +38,17 @@ async function folderWith(t, files) {
 
 async function namespacesOf(config) {
   const server = await startServer({ config });
-  return server.relay.request('GET', '/namespaces').then(({ data }) => data.map(({ name }) => name).sort()).finally(server.stop);
+  return server.relay
+    .request('GET', '/namespaces')
+    .then(({ data }) => data.map(({ name }) => name).sort())
+    .finally(server.stop);
 }
 
-const isGone = (url) => new Relay(url, undefined, { retryFor: 0 }).request('GET', '/healthz').then(() => false, () => true);
+const isGone = (url) =>
+  new Relay(url, undefined, { retryFor: 0 }).request('GET', '/healthz').then(
+    () => false,
+    () => true,
+  );
 const runWithServer = (script, env) => runScript(`import { startServer } from 'wrs-client/testing'; ${script}`, env);
 
 describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () => {
@@ -49,10 +56,15 @@ describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () 
     const server = await startServer();
     t.after(server.stop);
     await new Relay(server.url, server.token('ada')).publish('room:lobby', 'hello');
-    await assert.rejects(new Relay(server.url, server.token('ada', { send: [] })).publish('room:lobby', 'hello'), { status: 403 });
+    await assert.rejects(new Relay(server.url, server.token('ada', { send: [] })).publish('room:lobby', 'hello'), {
+      status: 403,
+    });
     await assert.rejects(new Relay(server.url).request('GET', '/channels'), { status: 401 });
     await new Relay(server.url, server.apiToken).publish('jobs:mail', 'task');
-    assert.deepEqual((await server.relay.history('room:lobby')).map(({ user }) => user), ['ada']);
+    assert.deepEqual(
+      (await server.relay.history('room:lobby')).map(({ user }) => user),
+      ['ada'],
+    );
     await server.restart();
     const ready = async () => (await server.relay.request('GET', '/channels/jobs:mail')).data.ready;
     assert.deepEqual([await ready(), await server.relay.history('room:lobby')], [1, []]);
@@ -65,7 +77,9 @@ describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () 
   });
 
   test('the package works under the mock timers of node:test', async () => {
-    const { stdout } = await runScript("process.argv = ['', '', 'import', 'before']; await import('./mock-timers.mjs');");
+    const { stdout } = await runScript(
+      "process.argv = ['', '', 'import', 'before']; await import('./mock-timers.mjs');",
+    );
     assert.equal(stdout, 'finished\n');
   });
 
@@ -101,18 +115,31 @@ describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () 
       'field.toml': 'auth = true\n\n[namespaces.a]\nhistroy = true\n',
       old: '#!/bin/sh\n[ "$1" = --version ] || exit 2\necho wrs 0.4.0\n',
     });
-    await assert.rejects(startServer({ config: join(folder, 'field.toml') }), /exited with code 2.*field\.toml:4.*histroy/s);
+    await assert.rejects(
+      startServer({ config: join(folder, 'field.toml') }),
+      /exited with code 2.*field\.toml:4.*histroy/s,
+    );
     await assert.rejects(startServer({ config: join(folder, 'missing.toml') }), /missing\.toml: cannot read/);
     await assert.rejects(startServer('wrs.toml'), TypeError);
-    await assert.rejects(runWithServer('await startServer();', { WRS_BIN: join(folder, 'wrs') }), /Cannot run .*Install the package wrs-server-/);
+    await assert.rejects(
+      runWithServer('await startServer();', { WRS_BIN: join(folder, 'wrs') }),
+      /Cannot run .*Install the package wrs-server-/,
+    );
     await chmod(join(folder, 'old'), 0o700);
-    await assert.rejects(runWithServer('await startServer();', { WRS_BIN: join(folder, 'old') }), /requires wrs 0\.5\.0 or later, but .* is 0\.4\.0/);
+    await assert.rejects(
+      runWithServer('await startServer();', { WRS_BIN: join(folder, 'old') }),
+      /requires wrs 0\.5\.0 or later, but .* is 0\.4\.0/,
+    );
   });
 
   test('settings in variables do not reach the server, which ends with a killed process', async (t) => {
     const folder = await folderWith(t, {});
     const script = "console.log((await startServer()).url); process.kill(process.pid, 'SIGKILL');";
-    const { signal, stdout } = await runWithServer(script, { WRS_SSL: 'true', WRS_CONFIG: 'missing', TMPDIR: folder }).catch((error) => error);
+    const { signal, stdout } = await runWithServer(script, {
+      WRS_SSL: 'true',
+      WRS_CONFIG: 'missing',
+      TMPDIR: folder,
+    }).catch((error) => error);
     assert.equal(signal, 'SIGKILL');
     await until(() => isGone(stdout.trim()), true);
     await until(() => readdir(folder), []);

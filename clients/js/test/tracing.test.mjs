@@ -20,11 +20,14 @@ const tracer = api.trace.getTracer('shop');
 const spans = (wanted) => exporter.getFinishedSpans().filter(({ name }) => name === wanted);
 const idOf = (span) => span.spanContext().spanId;
 const parentOf = (span) => span.parentSpanContext?.spanId;
-const failure = ({ status, attributes }) => (status.code === api.SpanStatusCode.ERROR ? attributes['error.type'] : null);
+const failure = ({ status, attributes }) =>
+  status.code === api.SpanStatusCode.ERROR ? attributes['error.type'] : null;
 
 describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
   let server;
-  before(async () => { server = await startServer(); });
+  before(async () => {
+    server = await startServer();
+  });
   after(() => server.stop());
 
   function workOnce(jobs, handler, options) {
@@ -35,11 +38,17 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
 
   test('each attempt is a child of the publish', async () => {
     const jobs = unique('jobs');
-    const [caller, { cursor }] = await tracer.startActiveSpan('sign up', async (span) => [span, await server.relay.publish(jobs, 'data', { name: 'welcome' })]);
+    const [caller, { cursor }] = await tracer.startActiveSpan('sign up', async (span) => [
+      span,
+      await server.relay.publish(jobs, 'data', { name: 'welcome' }),
+    ]);
     for (const error of [new Release(), new RangeError('no')]) await workOnce(jobs, () => Promise.reject(error));
     await workOnce(jobs, () => Promise.resolve().then(() => tracer.startSpan('query').end()));
     const [[send], attempts, [query]] = [`send ${jobs}`, `process ${jobs}`, 'query'].map(spans);
-    assert.deepEqual([send.kind, parentOf(send), parentOf(query)], [api.SpanKind.PRODUCER, idOf(caller), idOf(attempts[2])]);
+    assert.deepEqual(
+      [send.kind, parentOf(send), parentOf(query)],
+      [api.SpanKind.PRODUCER, idOf(caller), idOf(attempts[2])],
+    );
     assert.deepEqual(send.attributes, {
       'messaging.system': 'wrs',
       'messaging.operation.name': 'send',
@@ -50,22 +59,38 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     });
     assert.equal(attempts[0].attributes['messaging.wrs.name'], 'welcome');
     for (const span of attempts) {
-      assert.deepEqual([span.kind, parentOf(span), span.links[0].context.spanId], [api.SpanKind.CONSUMER, idOf(send), idOf(send)]);
+      assert.deepEqual(
+        [span.kind, parentOf(span), span.links[0].context.spanId],
+        [api.SpanKind.CONSUMER, idOf(send), idOf(send)],
+      );
     }
-    assert.deepEqual(attempts.map((span) => [span.attributes['messaging.wrs.attempt'], failure(span), span.events.length]), [[1, null, 0], [1, 'RangeError', 1], [2, null, 0]]);
+    assert.deepEqual(
+      attempts.map((span) => [span.attributes['messaging.wrs.attempt'], failure(span), span.events.length]),
+      [
+        [1, null, 0],
+        [1, 'RangeError', 1],
+        [2, null, 0],
+      ],
+    );
   });
 
   test('publishes that share a request keep their own traces', async () => {
     const jobs = unique('jobs');
     await Promise.all([1, 2, 3].map((data) => server.relay.publish(jobs, data)));
     const tasks = await lease(jobs);
-    assert.deepEqual([tasks.length, ...tasks.map(({ traceparent }) => traceparent.split('-')[2])], [3, ...spans(`send ${jobs}`).map(idOf)]);
+    assert.deepEqual(
+      [tasks.length, ...tasks.map(({ traceparent }) => traceparent.split('-')[2])],
+      [3, ...spans(`send ${jobs}`).map(idOf)],
+    );
   });
 
   test('a given context reaches the next task with its sampling decision', async () => {
     for (const flags of ['00', '01']) {
       const [first, second] = [unique('jobs'), unique('jobs')];
-      await server.relay.publish(first, 'data', { traceparent: `00-${'1'.repeat(32)}-${'2'.repeat(16)}-${flags}`, tracestate: 'shop=1' });
+      await server.relay.publish(first, 'data', {
+        traceparent: `00-${'1'.repeat(32)}-${'2'.repeat(16)}-${flags}`,
+        tracestate: 'shop=1',
+      });
       await workOnce(first, () => server.relay.publish([second], 'data'));
       const [{ traceparent, tracestate }] = await lease(second);
       assert.match(traceparent, new RegExp(`^00-1{32}-\\w{16}-${flags}$`));
@@ -76,8 +101,13 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
   test('a task without a valid context starts a trace, and a cancellation fails it', async () => {
     const jobs = unique('jobs');
     await server.relay.publish(jobs, 'data', { traceparent: 'invalid' });
-    await tracer.startActiveSpan('main', () => workOnce(jobs, ({ cancelled }) => once(cancelled, 'abort'), { stopTimeout: 0 }));
-    assert.deepEqual(spans(`process ${jobs}`).map((span) => [parentOf(span), span.links, failure(span)]), [[undefined, [], 'cancelled']]);
+    await tracer.startActiveSpan('main', () =>
+      workOnce(jobs, ({ cancelled }) => once(cancelled, 'abort'), { stopTimeout: 0 }),
+    );
+    assert.deepEqual(
+      spans(`process ${jobs}`).map((span) => [parentOf(span), span.links, failure(span)]),
+      [[undefined, [], 'cancelled']],
+    );
   });
 
   test('a refused publish fails its span', async () => {
@@ -87,7 +117,9 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
 
   for (const method of ['onStart', 'onEnd']) {
     test(`a span processor that throws in ${method} fails no task`, async (t) => {
-      t.mock.method(processor, method, () => { throw new Error('broken'); });
+      t.mock.method(processor, method, () => {
+        throw new Error('broken');
+      });
       warn.mock.resetCalls();
       const jobs = unique('jobs');
       const { cursor } = await server.relay.publish(jobs, 'data');

@@ -10,12 +10,15 @@ import { startServer } from '../testing/index.js';
 import { PATIENCE_MS, runScript, unique, until, working } from './helpers.mjs';
 
 const warn = mock.method(console, 'warn', () => {});
-const warnings = (text) => warn.mock.calls.map((call) => call.arguments.join(' ')).filter((line) => line.includes(text));
+const warnings = (text) =>
+  warn.mock.calls.map((call) => call.arguments.join(' ')).filter((line) => line.includes(text));
 const aborted = async (signal) => signal.aborted || once(signal, 'abort');
 
 describe('with a server', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => {
   let server;
-  before(async () => { server = await startServer(); });
+  before(async () => {
+    server = await startServer();
+  });
   after(() => server.stop());
 
   async function openQueue(settings, ...tasks) {
@@ -27,45 +30,79 @@ describe('with a server', { concurrency: true, timeout: 2 * PATIENCE_MS }, () =>
     const emptied = () => until(() => get().then(({ ready, delayed, leased }) => ready + delayed + leased), 0);
     return { name, get, drain: (handler, options) => working(relay, name, handler, options, emptied) };
   }
-  const script = (body) => runScript(`
+  const script = (body) =>
+    runScript(`
     import { setTimeout as sleep } from 'node:timers/promises';
     import { Relay } from 'wrs-client/backend';
     const [relay, stop] = [new Relay('${server.url}', '${server.apiToken}'), new AbortController()];
     ${body}`);
-  const ends = async (channel) => (await server.relay.history(channel)).map((event) => event.json().end).filter(Boolean);
+  const ends = async (channel) =>
+    (await server.relay.history(channel)).map((event) => event.json().end).filter(Boolean);
 
   for (const concurrency of [1, 3]) {
     test(`each task starts in the context of the caller of work, ${concurrency} at a time`, async () => {
       const [{ drain }, storage, seen] = [await openQueue({}, ...'abcdef'), new AsyncLocalStorage(), []];
-      await storage.run('caller', () => drain(async ({ data }) => {
-        seen.push(storage.getStore());
-        storage.enterWith(data);
-        await null;
-        storage.enterWith(`later ${data}`);
-      }, { concurrency }));
+      await storage.run('caller', () =>
+        drain(
+          async ({ data }) => {
+            seen.push(storage.getStore());
+            storage.enterWith(data);
+            await null;
+            storage.enterWith(`later ${data}`);
+          },
+          { concurrency },
+        ),
+      );
       assert.deepEqual(seen, Array(6).fill('caller'));
     });
   }
 
   test('a stream stays open after a time limit, and fails with the last attempt', async () => {
     const [{ get, drain }, channel, reasons] = [await openQueue({ attempts: 2 }, 'task'), unique('stream'), []];
-    await drain((task) => server.relay.stream(channel, async ({ signal }) => {
-      await aborted(signal);
-      reasons.push(signal.reason.name);
-      if (task.attempt === 2) throw new Release();
-    }, { task }), { timeLimit: 3 });
+    await drain(
+      (task) =>
+        server.relay.stream(
+          channel,
+          async ({ signal }) => {
+            await aborted(signal);
+            reasons.push(signal.reason.name);
+            if (task.attempt === 2) throw new Release();
+          },
+          { task },
+        ),
+      { timeLimit: 3 },
+    );
     assert.deepEqual([reasons, await ends(channel)], [['TimeoutError', 'TimeoutError'], ['failed']]);
-    assert.deepEqual((await get('/dead')).map(({ error }) => error), ['The handler exceeded its time limit of 3 seconds']);
+    assert.deepEqual(
+      (await get('/dead')).map(({ error }) => error),
+      ['The handler exceeded its time limit of 3 seconds'],
+    );
   });
 
   test('a stream stays open after a stop timeout, even in the last attempt', async () => {
-    const [{ name, get }, channel, stop] = [await openQueue({ attempts: 1 }, 'task'), unique('stream'), new AbortController()];
-    await server.relay.work(name, (task) => server.relay.stream(channel, ({ signal }) => {
-      stop.abort();
-      return aborted(signal);
-    }, { task }), { stop: stop.signal, stopTimeout: 0 });
+    const [{ name, get }, channel, stop] = [
+      await openQueue({ attempts: 1 }, 'task'),
+      unique('stream'),
+      new AbortController(),
+    ];
+    await server.relay.work(
+      name,
+      (task) =>
+        server.relay.stream(
+          channel,
+          ({ signal }) => {
+            stop.abort();
+            return aborted(signal);
+          },
+          { task },
+        ),
+      { stop: stop.signal, stopTimeout: 0 },
+    );
     const tasks = await get('/tasks?state=ready');
-    assert.deepEqual([tasks.map(({ attempts }) => attempts), (await server.relay.history(channel)).isClosed], [[0], false]);
+    assert.deepEqual(
+      [tasks.map(({ attempts }) => attempts), (await server.relay.history(channel)).isClosed],
+      [[0], false],
+    );
   });
 
   test('a limit can be longer than the timers of Node.js allow', async () => {
@@ -90,7 +127,11 @@ describe('with a server', { concurrency: true, timeout: 2 * PATIENCE_MS }, () =>
 
   for (const [title, setup, wanted] of [
     ['a stuck handler ends a process that catches the error', '', [1, true]],
-    ['a stuck handler does not end a program with its own signal handler', "process.on('SIGTERM', () => {});", [0, false]],
+    [
+      'a stuck handler does not end a program with its own signal handler',
+      "process.on('SIGTERM', () => {});",
+      [0, false],
+    ],
   ]) {
     test(title, async () => {
       const { name } = await openQueue({}, 'task');
@@ -123,7 +164,10 @@ describe('with a server', { concurrency: true, timeout: 2 * PATIENCE_MS }, () =>
         if (cancelled.push(task.cancelled.aborted) === 16) stop.abort();
       }, { concurrency: 16, lease: 6, stop: stop.signal });
       console.log(cancelled.includes(true));`);
-    assert.deepEqual([stdout, await get().then(({ ready, delayed, leased }) => ready + delayed + leased)], ['false\n', 0]);
+    assert.deepEqual(
+      [stdout, await get().then(({ ready, delayed, leased }) => ready + delayed + leased)],
+      ['false\n', 0],
+    );
   });
 });
 
@@ -131,7 +175,10 @@ describe('with a server', { concurrency: true, timeout: 2 * PATIENCE_MS }, () =>
 function scripted(respond, urls = 'http://wrs.invalid') {
   const log = [];
   const fetch = async (request) => {
-    const entry = { route: request.method === 'GET' ? 'GET' : request.url.split('/leases')[1] || 'leases', ...JSON.parse(await request.text() || '{}') };
+    const entry = {
+      route: request.method === 'GET' ? 'GET' : request.url.split('/leases')[1] || 'leases',
+      ...JSON.parse((await request.text()) || '{}'),
+    };
     log.push(entry);
     await sleep(1);
     const result = await respond(entry);
@@ -153,7 +200,13 @@ test('tasks start although other code keeps the event loop busy', { timeout: 2 *
   t.after(() => clearImmediate(immediate));
   const [batches, started] = [[[leased('a'), leased('b')]], []];
   const { relay } = scripted(() => ({ data: batches.shift() ?? [] }));
-  await working(relay, 'jobs:a', ({ cursor }) => started.push(cursor), { concurrency: 2, lease: 3600 }, () => until(() => started, ['a', 'b']));
+  await working(
+    relay,
+    'jobs:a',
+    ({ cursor }) => started.push(cursor),
+    { concurrency: 2, lease: 3600 },
+    () => until(() => started, ['a', 'b']),
+  );
 });
 
 describe('the length of leases', { timeout: PATIENCE_MS }, () => {
@@ -161,7 +214,12 @@ describe('the length of leases', { timeout: PATIENCE_MS }, () => {
   for (const [title, options, responses, wanted] of [
     ["is the queue's", {}, [settings], ['GET', '600000ms 2s', '600000ms 2s']],
     ["is the program's own", { lease: 5 }, [], ['5000ms 2s', '5000ms 2s']],
-    ['is read once the first request has created the queue', {}, [404, settings], ['GET', '30000ms', 'GET', '600000ms 2s']],
+    [
+      'is read once the first request has created the queue',
+      {},
+      [404, settings],
+      ['GET', '30000ms', 'GET', '600000ms 2s'],
+    ],
     ['is read from the next node', {}, [503, settings], ['GET', 'GET', '600000ms 2s', '600000ms 2s']],
     ['is read after an outage', {}, [503, 503, settings], ['GET', 'GET', '30000ms', 'GET', '600000ms 2s']],
     ['is 30 seconds, with a warning, if the token cannot read it', {}, [403], ['GET', '30000ms 2s', '30000ms 2s']],
@@ -169,9 +227,15 @@ describe('the length of leases', { timeout: PATIENCE_MS }, () => {
     test(title, async () => {
       const [queue, stop, script] = [unique('jobs'), new AbortController(), [...responses]];
       let polls = 0;
-      const { relay, log } = scripted(({ route }) => (route === 'GET' ? script.shift() : void (++polls === 2 && stop.abort())), ['http://a.invalid', 'http://b.invalid']);
+      const { relay, log } = scripted(
+        ({ route }) => (route === 'GET' ? script.shift() : void (++polls === 2 && stop.abort())),
+        ['http://a.invalid', 'http://b.invalid'],
+      );
       await relay.work(queue, assert.fail, { ...options, stop: stop.signal });
-      assert.deepEqual(log.map((entry) => (entry.route === 'GET' ? 'GET' : `${entry.for} ${entry.wait ?? ''}`.trim())), wanted);
+      assert.deepEqual(
+        log.map((entry) => (entry.route === 'GET' ? 'GET' : `${entry.for} ${entry.wait ?? ''}`.trim())),
+        wanted,
+      );
       assert.equal(warnings(queue).length, Number(responses[0] === 403));
     });
   }
@@ -181,32 +245,61 @@ describe('tasks whose leases were lost', { timeout: PATIENCE_MS }, () => {
   const suspect = (cursor) => leased(cursor, { attempt: 3, leaseLost: true });
 
   test('run together in their second attempt, like tasks that have failed', async () => {
-    const batches = [[leased('a', { attempt: 2, leaseLost: true }), leased('b', { attempt: 2, leaseLost: true }), leased('c', { attempt: 3 }), leased('d', { attempt: 3 })]];
-    const [{ relay }, started] = [scripted(({ limit }) => limit && { data: batches.shift() ?? [] } || {}), []];
+    const batches = [
+      [
+        leased('a', { attempt: 2, leaseLost: true }),
+        leased('b', { attempt: 2, leaseLost: true }),
+        leased('c', { attempt: 3 }),
+        leased('d', { attempt: 3 }),
+      ],
+    ];
+    const [{ relay }, started] = [scripted(({ limit }) => (limit && { data: batches.shift() ?? [] }) || {}), []];
     const allStarted = () => until(() => started, [...'abcd']);
-    await working(relay, 'jobs:a', ({ cursor }) => started.push(cursor) && allStarted(), { concurrency: 4, lease: 3600 }, allStarted);
+    await working(
+      relay,
+      'jobs:a',
+      ({ cursor }) => started.push(cursor) && allStarted(),
+      { concurrency: 4, lease: 3600 },
+      allStarted,
+    );
   });
 
   test('run one at a time in a process, once no request could lose another, and then let other tasks run', async () => {
     const [events, stop, options] = [[], new AbortController(), { concurrency: 3, lease: 3600 }];
     const batches = [[suspect('a'), suspect('b')], [], [suspect('d'), leased('fresh')]];
-    const respond = (lease) => async ({ route, limit, wait, delay }) => {
-      if (route.endsWith('/release')) {
-        await sleep(50).then(() => events.push(`${route} ${parseInt(delay, 10) >= 1000}`));
-      }
-      return limit ? { data: await lease(wait) } : {};
-    };
+    const respond =
+      (lease) =>
+      async ({ route, limit, wait, delay }) => {
+        if (route.endsWith('/release')) {
+          await sleep(50).then(() => events.push(`${route} ${parseInt(delay, 10) >= 1000}`));
+        }
+        return limit ? { data: await lease(wait) } : {};
+      };
     const first = scripted(respond((wait) => events.push(`poll ${wait}`) && (batches.shift() ?? [])));
     // The poll of another worker is open when the first suspect arrives.
     const late = [[suspect('c')]];
-    const second = scripted(respond(() => until(() => events.includes('/b/release true'), true).then(() => late.shift() ?? [])));
+    const second = scripted(
+      respond(() => until(() => events.includes('/b/release true'), true).then(() => late.shift() ?? [])),
+    );
     const handle = async ({ cursor }) => {
       events.push(`start ${cursor}`);
       await until(() => events.includes('start fresh') && events.includes('/d/release true'), true);
       stop.abort();
     };
-    await Promise.all([second, first].map(({ relay }) => relay.work('jobs:a', handle, { ...options, stop: stop.signal })));
-    assert.deepEqual(events.slice(0, 6), ['poll 2s', '/b/release true', '/c/release true', 'start a', 'poll undefined', 'poll undefined']);
-    assert.deepEqual(events.filter((event) => event.startsWith('start')), ['start a', 'start fresh']);
+    await Promise.all(
+      [second, first].map(({ relay }) => relay.work('jobs:a', handle, { ...options, stop: stop.signal })),
+    );
+    assert.deepEqual(events.slice(0, 6), [
+      'poll 2s',
+      '/b/release true',
+      '/c/release true',
+      'start a',
+      'poll undefined',
+      'poll undefined',
+    ]);
+    assert.deepEqual(
+      events.filter((event) => event.startsWith('start')),
+      ['start a', 'start fresh'],
+    );
   });
 });

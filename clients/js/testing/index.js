@@ -33,15 +33,22 @@ function findBinary() {
 
 /** @param {string} binary @param {NodeJS.ErrnoException} error */
 function cannotRun(binary, error) {
-  const advice = error.code === 'ENOENT' ? `Install the package ${PACKAGE}, put wrs on the PATH, or set WRS_BIN to its path.` : error.message;
+  const advice =
+    error.code === 'ENOENT'
+      ? `Install the package ${PACKAGE}, put wrs on the PATH, or set WRS_BIN to its path.`
+      : error.message;
   return new Error(`Cannot run ${binary}. ${advice}`, { cause: error });
 }
 
 /** Returns an error if the binary is too old. @param {string} binary */
 async function checkVersion(binary) {
-  const { stdout } = await promisify(execFile)(binary, ['--version'], { timeout: START_TIMEOUT_MS }).catch(() => ({ stdout: '' }));
+  const { stdout } = await promisify(execFile)(binary, ['--version'], { timeout: START_TIMEOUT_MS }).catch(() => ({
+    stdout: '',
+  }));
   const version = OLD_VERSION.exec(stdout)?.[1];
-  return version === undefined ? undefined : new Error(`The test server requires wrs 0.5.0 or later, but ${binary} is ${version}.`);
+  return version === undefined
+    ? undefined
+    : new Error(`The test server requires wrs 0.5.0 or later, but ${binary} is ${version}.`);
 }
 
 /** A running `wrs test-server`. It ends with this process at the latest, because that closes its standard input. */
@@ -57,10 +64,14 @@ class ServerProcess {
     this.#binary = binary;
     // In its own process group, it survives Ctrl-C for long enough to delete its directory.
     this.#child = spawn(binary, ['test-server', ...flags], { detached: process.platform !== 'win32' });
-    this.#child.stderr.setEncoding('utf8').on('data', (text) => { this.#log = (this.#log + text).slice(-LOG_CHARS_MAX); });
+    this.#child.stderr.setEncoding('utf8').on('data', (text) => {
+      this.#log = (this.#log + text).slice(-LOG_CHARS_MAX);
+    });
     this.#ended = new Promise((done) => {
       this.#child.on('error', (error) => done(cannotRun(binary, error)));
-      this.#child.on('close', (code, signal) => done(new Error(`wrs has exited with ${signal ?? `code ${code}`}:\n${this.#log}`)));
+      this.#child.on('close', (code, signal) =>
+        done(new Error(`wrs has exited with ${signal ?? `code ${code}`}:\n${this.#log}`)),
+      );
     });
   }
 
@@ -72,14 +83,18 @@ class ServerProcess {
   async ready() {
     let cancelTimeout = () => {};
     try {
-      return JSON.parse(await new Promise((done, fail) => {
-        createInterface(this.#child.stdout).once('line', done);
-        this.#ended.then(fail);
-        cancelTimeout = startTimer(START_TIMEOUT_MS / 1000, () => fail(new Error(`wrs is not ready after ${START_TIMEOUT_MS / 1000} seconds:\n${this.#log}`)));
-      }));
+      return JSON.parse(
+        await new Promise((done, fail) => {
+          createInterface(this.#child.stdout).once('line', done);
+          this.#ended.then(fail);
+          cancelTimeout = startTimer(START_TIMEOUT_MS / 1000, () =>
+            fail(new Error(`wrs is not ready after ${START_TIMEOUT_MS / 1000} seconds:\n${this.#log}`)),
+          );
+        }),
+      );
     } catch (error) {
       await this.kill();
-      throw await checkVersion(this.#binary) ?? error;
+      throw (await checkVersion(this.#binary)) ?? error;
     } finally {
       cancelTimeout();
     }
@@ -99,7 +114,7 @@ export async function startServer(options = {}) {
   }
   const binary = findBinary();
   const config = typeof options.config === 'object' ? fileURLToPath(options.config.href) : options.config;
-  let server = new ServerProcess(binary, ['--port-api', '0', ...config === undefined ? [] : ['--config', config]]);
+  let server = new ServerProcess(binary, ['--port-api', '0', ...(config === undefined ? [] : ['--config', config])]);
   const { url, apiToken, jwtSecret, authorizeSecret, dir } = await server.ready();
   const relay = new Relay(url, apiToken);
   return {
@@ -108,9 +123,13 @@ export async function startServer(options = {}) {
     jwtSecret,
     authorizeSecret,
     relay,
-    get log() { return server.log; },
+    get log() {
+      return server.log;
+    },
     token: (user, tokenOptions) => signToken(jwtSecret, user, tokenOptions),
-    reset: async () => { await relay.request('DELETE', '/reset'); },
+    reset: async () => {
+      await relay.request('DELETE', '/reset');
+    },
     restart: async () => {
       await server.kill();
       server = new ServerProcess(binary, ['--dir', dir]);

@@ -38,7 +38,13 @@ class Process:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("WRS_")}
         self.lines = []
         self.process = subprocess.Popen(
-            command, env=inherited | settings, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True
+            command,
+            env=inherited | settings,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
         )
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
@@ -124,7 +130,10 @@ def until(read, wanted):
 
 def tasks(wrs, queue):
     """The state and the used attempts of each task."""
-    listed = (wrs.relay.request("GET", f"/channels/{queue}/tasks?state={state}")["data"] for state in ("ready", "delayed", "leased", "dead"))
+    listed = (
+        wrs.relay.request("GET", f"/channels/{queue}/tasks?state={state}")["data"]
+        for state in ("ready", "delayed", "leased", "dead")
+    )
     return [(task["state"], task["attempts"]) for page in listed for task in page]
 
 

@@ -9,7 +9,11 @@ from support import PACKAGE, PATIENCE
 
 def test_the_cases_in_a_django_site(binary):
     site = PACKAGE / "tests/django_site"
-    variables = {"WRS_BIN": binary, "DJANGO_SETTINGS_MODULE": "site_settings", "PYTHONPATH": os.pathsep.join(map(str, [PACKAGE, site]))}
+    variables = {
+        "WRS_BIN": binary,
+        "DJANGO_SETTINGS_MODULE": "site_settings",
+        "PYTHONPATH": os.pathsep.join(map(str, [PACKAGE, site])),
+    }
     command = [sys.executable, "-m", "pytest", "-p", "site_fixtures", *sorted(site.glob("*_cases.py"))]
     subprocess.run(command, env=os.environ | variables, check=True, timeout=10 * PATIENCE)
 

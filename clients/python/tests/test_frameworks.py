@@ -56,8 +56,14 @@ def run(wrs, stack, tmp_path):
 
 @both_kinds
 @pytest.mark.parametrize(("max_age", "handles", "left"), [(0, 4, []), (None, 2, [("dead", 1)])])
-def test_a_broken_connection_fails_at_most_one_task_and_a_healthy_one_lasts_as_django_says(run, kind, max_age, handles, left):
-    assert run(kind, "abcd", DJANGO % max_age + """
+def test_a_broken_connection_fails_at_most_one_task_and_a_healthy_one_lasts_as_django_says(
+    run, kind, max_age, handles, left
+):
+    assert run(
+        kind,
+        "abcd",
+        DJANGO % max_age
+        + """
 def handle(task):
     if task.data == "d":
         stop.set()
@@ -66,12 +72,17 @@ def handle(task):
         connection.connection.close()
 work(handle)
 print(len(set(handles)))
-""") == (str(handles), left)
+""",
+    ) == (str(handles), left)
 
 
 @both_kinds
 def test_a_connection_is_not_closed_inside_atomic(run, kind):
-    assert run(kind, "ab", DJANGO % 0 + """
+    assert run(
+        kind,
+        "ab",
+        DJANGO % 0
+        + """
 def handle(task):
     if task.data == "a":
         transaction.atomic().__enter__()
@@ -80,11 +91,16 @@ def handle(task):
     query()
 work(handle)
 print(len(set(handles)))
-""") == ("1", [])
+""",
+    ) == ("1", [])
 
 
 def test_an_asyncio_task_does_not_close_the_cursor_of_another(run):
-    assert run("asyncio", "abc", DJANGO % 0 + """
+    assert run(
+        "asyncio",
+        "abc",
+        DJANGO % 0
+        + """
 async def main():
     opened, other_has_ended = asyncio.Event(), asyncio.Event()
     async def handle(task):
@@ -100,13 +116,17 @@ async def main():
                 other_has_ended.set()
     await AsyncRelay(URL, API).work(os.environ["QUEUE"], handle, concurrency=2, stop=stop)
 asyncio.run(main())
-""") == ("(7,)", [])
+""",
+    ) == ("(7,)", [])
 
 
 @both_kinds
 @pytest.mark.parametrize("has_default_integrations", [True, False])
 def test_sentry_gets_each_exception_once_with_the_scope_of_its_own_task(run, kind, has_default_integrations):
-    events, _ = run(kind, ["a", "nack", "b"], f"""
+    events, _ = run(
+        kind,
+        ["a", "nack", "b"],
+        f"""
 import json, sentry_sdk
 events, stop = [], threading.Event()
 
@@ -127,13 +147,17 @@ def handle(task):
 running = (Relay if os.environ["KIND"] == "threads" else AsyncRelay)(URL, API).work(os.environ["QUEUE"], handle, stop=stop)
 running and asyncio.run(running)
 print(json.dumps(events))
-""")
+""",
+    )
     assert json.loads(events) == [["a", ["a", "service"], 1], ["b", ["b", "service"], 1]]
 
 
 @both_kinds
 def test_each_task_has_its_own_flask_context_with_the_values_of_g(run, kind):
-    assert run(kind, "ab", """
+    assert run(
+        kind,
+        "ab",
+        """
 import flask
 app, stop, seen, closed = flask.Flask("shop"), threading.Event(), [], []
 app.teardown_appcontext(lambda error: closed.append((dict(vars(flask.g)), type(error).__name__)))
@@ -153,12 +177,16 @@ with app.app_context():
     assert seen == [vars(flask.g)] * 2 == [{"tenant": "acme"}] * 2, seen
     assert closed == [({"session": "a"}, "NoneType"), ({"session": "b"}, "Nack")], closed
 print("done")
-""") == ("done", [("dead", 1)])
+""",
+    ) == ("done", [("dead", 1)])
 
 
 @both_kinds
 def test_a_flask_application_can_push_contexts_and_fill_g_itself(run, kind):
-    assert run(kind, "ab", """
+    assert run(
+        kind,
+        "ab",
+        """
 import flask, itertools
 app, stop, numbers, seen = flask.Flask("shop"), threading.Event(), itertools.count(), []
 
@@ -177,12 +205,16 @@ with app.app_context():
     if working:
         asyncio.run(working)
 print(seen)
-""") == ("[1, 2]", [])
+""",
+    ) == ("[1, 2]", [])
 
 
 @both_kinds
 def test_an_uncommitted_change_to_a_row_of_the_callers_flask_session_is_logged_once(run, kind):
-    assert run(kind, ["read", "own", "committed", "changed", "changed", "flushed"], """
+    assert run(
+        kind,
+        ["read", "own", "committed", "changed", "changed", "flushed"],
+        """
 import flask, flask_sqlalchemy, logging
 app, stop, handled, errors = flask.Flask("shop"), threading.Event(), [], []
 app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite:///" + os.environ["DATABASE"]
@@ -216,12 +248,16 @@ with app.app_context():
     if working:
         asyncio.run(working)
 print(errors)
-""") == ("[(4, 'Campaign'), (6, 'Account')]", [])
+""",
+    ) == ("[(4, 'Campaign'), (6, 'Account')]", [])
 
 
 @pytest.mark.parametrize(("before", "count"), [("pass", 3), ("db.session.add(Campaign())", 1)])
 def test_tasks_share_a_session_of_flask_sqlalchemy_lite_only_if_the_caller_has_used_it(run, before, count):
-    assert run("threads", "ab", f"""
+    assert run(
+        "threads",
+        "ab",
+        f"""
 import flask, logging, sqlalchemy.orm as orm
 app, stop, sessions, errors = flask.Flask("shop"), threading.Event(), [], []
 logging.getLogger("wrs_client").addFilter(lambda record: record.levelname != "ERROR" or errors.extend(record.args))
@@ -246,4 +282,5 @@ with app.app_context():
     names = list(flask.g)
     Relay(URL, API).work(os.environ["QUEUE"], handle, stop=stop)
     print(list(flask.g) == names, len(set([*sessions, db.session])), errors)
-""") == (f"True {count} []", [])
+""",
+    ) == (f"True {count} []", [])

@@ -66,7 +66,10 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
     def create(*arguments: str) -> Callable[..., Any]:
         if request.param == "blocking":
             return stack.enter_context(Relay(*arguments, retry_for=0)).request
-        relay, loop = AsyncRelay(*arguments, retry_for=0), stack.enter_context(contextlib.closing(asyncio.new_event_loop()))
+        relay, loop = (
+            AsyncRelay(*arguments, retry_for=0),
+            stack.enter_context(contextlib.closing(asyncio.new_event_loop())),
+        )
         stack.callback(lambda: loop.run_until_complete(relay.close()))
         return lambda *call: loop.run_until_complete(relay.request(*call))
 
@@ -75,7 +78,9 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
 
 
 @pytest.mark.parametrize("end", ["closed", "unrequested response", "expired"])
-def test_a_connection_is_reused_until_it_is_stale(peer: Peer, connect: Connect, end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_connection_is_reused_until_it_is_stale(
+    peer: Peer, connect: Connect, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("wrs_client._connections.IDLE_SECONDS_MAX", PATIENCE)
     request, text = connect(peer.url), "x" * 3 * READ_BYTES
     calls = peer.threads.submit(lambda: [request("POST", "/"), request("POST", "/")])
@@ -95,7 +100,9 @@ def test_a_connection_is_reused_until_it_is_stale(peer: Peer, connect: Connect, 
     assert call.result(PATIENCE) == 3
 
 
-def test_a_silent_server_gives_an_uncertain_error_and_loses_its_connection(peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_silent_server_gives_an_uncertain_error_and_loses_its_connection(
+    peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
     set_timeout(monkeypatch, 0.05)
     with pytest.raises(RelayError, match="ReadTimeout") as raised:
         connect(peer.url)("POST", "/")
@@ -148,7 +155,9 @@ def test_the_time_for_an_upload_grows_after_timeouts_and_shrinks_after_a_quick_s
 
 
 @pytest.mark.parametrize(("health", "expected"), [(200, [47, 143]), (502, [47, 47]), (None, [47, 47])])
-def test_an_upload_that_has_timed_out_gets_more_time_only_if_its_node_responds(health: int | None, expected: list[int]) -> None:
+def test_an_upload_that_has_timed_out_gets_more_time_only_if_its_node_responds(
+    health: int | None, expected: list[int]
+) -> None:
     timeouts = []
 
     class Network:
@@ -213,8 +222,14 @@ def tls_url(binary, stack, tmp_path):
     issued = authority.issue_cert("127.0.0.1")
     issued.private_key_pem.write_to_path(tmp_path / "key.pem")
     issued.cert_chain_pems[0].write_to_path(tmp_path / "cert.pem")
-    settings = {"WRS_SSL": "true", "WRS_SSL_CERT_PATH": str(tmp_path / "cert.pem"), "WRS_SSL_KEY_PATH": str(tmp_path / "key.pem")}
-    return Process(stack, [binary, "--port-api", "0", "--port-node", "0"], settings).logged(r"listening on (https://127\.0\.0\.1:\d+)")[1]
+    settings = {
+        "WRS_SSL": "true",
+        "WRS_SSL_CERT_PATH": str(tmp_path / "cert.pem"),
+        "WRS_SSL_KEY_PATH": str(tmp_path / "key.pem"),
+    }
+    return Process(stack, [binary, "--port-api", "0", "--port-node", "0"], settings).logged(
+        r"listening on (https://127\.0\.0\.1:\d+)"
+    )[1]
 
 
 def test_tls_needs_a_trusted_certificate(tls_url, connect, monkeypatch, tmp_path):

@@ -49,7 +49,13 @@ def test_one_line_lets_wrs_through_a_mock_of_all_httpx(wrs, kind):
         respx.route(host="127.0.0.1").pass_through()
         respx.post("https://mail.invalid/send").respond(202)
         sign_up(kind, wrs, jobs)
-        work(kind, wrs, jobs, lambda _: stop.set() or replies.append(httpx.post("https://mail.invalid/send").status_code), stop=stop)
+        work(
+            kind,
+            wrs,
+            jobs,
+            lambda _: stop.set() or replies.append(httpx.post("https://mail.invalid/send").status_code),
+            stop=stop,
+        )
     assert (replies, tasks(wrs, jobs)) == ([202], [])
 
 

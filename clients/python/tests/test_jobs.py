@@ -69,7 +69,9 @@ class GateHandler(BaseHTTPRequestHandler):
             if "stack" in body and not self.server.accepts_stacks:
                 return 413, {"message": "Too large."}
             with contextlib.closing(http.client.HTTPConnection(self.server.target, timeout=PATIENCE)) as connection:
-                connection.request("POST", self.path, data, {name: self.headers[name] for name in ("Authorization", "Content-Type")})
+                connection.request(
+                    "POST", self.path, data, {name: self.headers[name] for name in ("Authorization", "Content-Type")}
+                )
                 response = connection.getresponse()
                 return response.status, json.load(response)
 
@@ -98,7 +100,9 @@ def never_overdue(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def filled(wrs: Server, count: int) -> str:
     jobs: str = unique("jobs")
-    wrs.relay.request("POST", "/messages", {"messages": [{"channels": [jobs], "data": number} for number in range(count)]})
+    wrs.relay.request(
+        "POST", "/messages", {"messages": [{"channels": [jobs], "data": number} for number in range(count)]}
+    )
     return jobs
 
 
@@ -109,14 +113,18 @@ def waiting(kind: type, event: Callable[[Task], threading.Event]) -> Callable[[T
 
 @both_clients
 @pytest.mark.usefixtures("never_overdue")
-def test_a_job_takes_one_request_and_the_last_one_before_a_stop_leases_nothing(wrs: Server, gate: Gate, kind: type) -> None:
+def test_a_job_takes_one_request_and_the_last_one_before_a_stop_leases_nothing(
+    wrs: Server, gate: Gate, kind: type
+) -> None:
     jobs, stop = filled(wrs, 5), threading.Event()
     work(kind, gate, jobs, lambda task: stop.set() if task.json() == 3 else None, stop=stop)
     assert (gate.batches(), gate.count("ack"), tasks(wrs, jobs)) == ([(1, 1)] * 3, 1, [("ready", 0)])
 
 
 @pytest.mark.usefixtures("never_overdue")
-def test_acks_beyond_the_limit_of_a_request_go_into_the_next(wrs: Server, gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acks_beyond_the_limit_of_a_request_go_into_the_next(
+    wrs: Server, gate: Gate, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("wrs_client._work.worker.EXTENSION_SECONDS", PATIENCE)
     monkeypatch.setattr("wrs_client._work.fetcher.ACKS_MAX", 5)
     count = 16
@@ -138,7 +146,9 @@ def test_acks_beyond_the_limit_of_a_request_go_into_the_next(wrs: Server, gate: 
 
 
 @pytest.mark.usefixtures("never_overdue")
-def test_results_beyond_the_bytes_of_a_request_go_into_the_next(wrs: Server, gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_results_beyond_the_bytes_of_a_request_go_into_the_next(
+    wrs: Server, gate: Gate, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("wrs_client._work.worker.GATHER_SECONDS", PATIENCE)
     jobs, padding = unique("kept"), "é" * 6000
     cursors = [wrs.relay.publish(jobs, number).cursor for number in range(9)]
@@ -161,7 +171,9 @@ FAULTS: dict[str, Callable[[Forward], Reply]] = {
 @both_clients
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.usefixtures("never_overdue")
-def test_an_ack_without_a_result_is_sent_singly_even_after_a_batch_has_worked(wrs: Server, gate: Gate, kind: type, fault: str) -> None:
+def test_an_ack_without_a_result_is_sent_singly_even_after_a_batch_has_worked(
+    wrs: Server, gate: Gate, kind: type, fault: str
+) -> None:
     jobs = filled(wrs, 2)
     gate.on_acks = lambda forward: FAULTS[fault](forward) if len(gate.batches()) == 2 else forward()
     with working(kind, gate, jobs, lambda _: None, lease=3600):
@@ -170,7 +182,9 @@ def test_an_ack_without_a_result_is_sent_singly_even_after_a_batch_has_worked(wr
 
 @both_clients
 @pytest.mark.usefixtures("never_overdue")
-def test_after_a_server_has_ignored_a_batch_the_next_acks_are_sent_singly(wrs: Server, gate: Gate, kind: type, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_after_a_server_has_ignored_a_batch_the_next_acks_are_sent_singly(
+    wrs: Server, gate: Gate, kind: type, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("wrs_client._work.fetcher.UNBATCHED_SECONDS", PATIENCE)
     jobs, gate.on_acks = filled(wrs, 4), FAULTS["no results"]
     with working(kind, gate, jobs, lambda _: None, lease=3600):
@@ -180,7 +194,9 @@ def test_after_a_server_has_ignored_a_batch_the_next_acks_are_sent_singly(wrs: S
 
 @both_clients
 @pytest.mark.usefixtures("never_overdue")
-def test_an_ack_does_not_wait_for_a_long_poll(wrs: Server, gate: Gate, kind: type, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_ack_does_not_wait_for_a_long_poll(
+    wrs: Server, gate: Gate, kind: type, monkeypatch: pytest.MonkeyPatch
+) -> None:
     # A poll must not count towards this limit, or else the idle workers of a client would delay its busy ones.
     monkeypatch.setattr("wrs_client._io_blocking.REQUESTS_MAX", 1)
     monkeypatch.setattr("wrs_client._io_asyncio.REQUESTS_MAX", 1)
@@ -195,7 +211,9 @@ def test_an_ack_does_not_wait_for_a_long_poll(wrs: Server, gate: Gate, kind: typ
 
 
 @both_clients
-def test_an_ack_does_not_wait_for_a_silent_connection(wrs: Server, gate: Gate, kind: type, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_ack_does_not_wait_for_a_silent_connection(
+    wrs: Server, gate: Gate, kind: type, monkeypatch: pytest.MonkeyPatch
+) -> None:
     set_timeout(monkeypatch, 2 * PATIENCE)
     jobs, finish = filled(wrs, 2), [threading.Event(), threading.Event()]
     gate.on_acks = gate.hold
@@ -215,7 +233,9 @@ def test_a_worker_that_is_cancelled_during_a_batch_gives_its_new_tasks_back(wrs:
     gate.on_acks = gate.hold
 
     async def main() -> None:
-        worker = asyncio.create_task(AsyncRelay(gate.url, gate.api_token).work(jobs, lambda _: asyncio.sleep(0), stop=asyncio.Event()))
+        worker = asyncio.create_task(
+            AsyncRelay(gate.url, gate.api_token).work(jobs, lambda _: asyncio.sleep(0), stop=asyncio.Event())
+        )
         await asyncio.to_thread(until, gate.batches, [(1, 1)])
         worker.cancel()
         await asyncio.sleep(0)
@@ -228,7 +248,9 @@ def test_a_worker_that_is_cancelled_during_a_batch_gives_its_new_tasks_back(wrs:
 
 
 @pytest.mark.parametrize("threads", [0, 1, 2])
-def test_a_worker_that_runs_out_of_threads_gives_its_tasks_back(wrs: Server, threads: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_worker_that_runs_out_of_threads_gives_its_tasks_back(
+    wrs: Server, threads: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     jobs, starts = filled(wrs, 2), [threading.Thread.start] * threads
 
     def start(thread: threading.Thread) -> None:
@@ -288,7 +310,9 @@ def descend(depth: int, error: Exception) -> None:
 
 @both_clients
 @pytest.mark.parametrize(("failure", "filler"), [(ValueError, "é\ud800"), (Nack, "\x01")])
-def test_a_long_stack_keeps_the_message_and_innermost_frame_of_each_cause(wrs: Server, kind: type, failure: type[Exception], filler: str) -> None:
+def test_a_long_stack_keeps_the_message_and_innermost_frame_of_each_cause(
+    wrs: Server, kind: type, failure: type[Exception], filler: str
+) -> None:
     def handle(_task: Task) -> None:
         try:
             descend(60, OSError("first " + filler * 5000))

@@ -21,8 +21,20 @@ class Trial:
         return [self._wrs.relay.publish(self.queue, each).cursor for each in data]
 
     def work(self, grace=PATIENCE, start="normal", **options):
-        settings = {"URL": self._wrs.url, "TOKEN": self._wrs.api_token, "FOLDER": str(self._folder), "GRACE": str(grace), "START": start}
-        command = [sys.executable, "-B", PACKAGE / "tests/process_worker.py", self.queue, json.dumps({"processes": 1, "lease": 3600} | options)]
+        settings = {
+            "URL": self._wrs.url,
+            "TOKEN": self._wrs.api_token,
+            "FOLDER": str(self._folder),
+            "GRACE": str(grace),
+            "START": start,
+        }
+        command = [
+            sys.executable,
+            "-B",
+            PACKAGE / "tests/process_worker.py",
+            self.queue,
+            json.dumps({"processes": 1, "lease": 3600} | options),
+        ]
         return Process(self._stack, command, settings | {"PYTHONPATH": str(PACKAGE)})
 
     def signal(self, name):
@@ -49,7 +61,9 @@ def alive(*pids):
     """A zombie has ended, whenever its new parent collects it."""
     if pathlib.Path("/proc/self").exists():
         return [pid for pid in pids if state_of(pid) not in "ZX"]
-    return [pid for pid in pids if subprocess.run(["ps", "-p", str(pid)], capture_output=True, check=False).returncode == 0]
+    return [
+        pid for pid in pids if subprocess.run(["ps", "-p", str(pid)], capture_output=True, check=False).returncode == 0
+    ]
 
 
 def state_of(pid):
@@ -94,7 +108,9 @@ def test_a_child_that_dies_while_it_is_idle_costs_no_attempt(trial):
     until(trial.tasks, [])
 
 
-@pytest.mark.parametrize(("start", "wanted"), [("exit", "exited with status 7"), ("no handler", "AttributeError.*handle_elsewhere")])
+@pytest.mark.parametrize(
+    ("start", "wanted"), [("exit", "exited with status 7"), ("no handler", "AttributeError.*handle_elsewhere")]
+)
 def test_a_child_that_cannot_start_ends_the_worker_and_uses_no_attempt(trial, start, wanted):
     trial.add("one")
     worker = trial.work(start=start)
@@ -131,7 +147,9 @@ def test_children_survive_a_signal_to_all_processes_and_the_parent_stops_them(tr
     until(lambda: trial.listed("leased")[0]["deadline"] > deadline, True)
     os.kill(child, number)
     trial.signal("go")
-    assert (worker.ended(), trial.tasks(), starts(worker), alive(child)) == (0, [("ready", 0)], [child], []), worker.lines
+    assert (worker.ended(), trial.tasks(), starts(worker), alive(child)) == (0, [("ready", 0)], [child], []), (
+        worker.lines
+    )
 
 
 def test_a_stop_does_not_wait_for_a_child_that_is_still_starting(trial):
@@ -154,12 +172,18 @@ def test_a_program_that_is_started_at_import_can_be_terminated_and_ends_with_its
 
 
 def test_gevent_is_refused(wrs, stack):
-    program = script(stack, wrs, "from gevent import monkey; monkey.patch_all(ssl=False); Relay(URL, API).work('jobs:none', print, processes=1)")
+    program = script(
+        stack,
+        wrs,
+        "from gevent import monkey; monkey.patch_all(ssl=False); Relay(URL, API).work('jobs:none', print, processes=1)",
+    )
     assert program.ended() == 1
     program.logged("ValueError: processes does not work with gevent")
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="Elsewhere, the child needs the GIL to notice the end of its parent.")
+@pytest.mark.skipif(
+    sys.platform != "linux", reason="Elsewhere, the child needs the GIL to notice the end of its parent."
+)
 def test_no_child_outlives_a_killed_parent_even_if_it_holds_the_gil(trial):
     trial.add("hold grouped")
     worker = trial.work()

@@ -134,7 +134,13 @@ def test_a_token_has_only_the_given_rights(port):
     room = unique("room")
     token = sign_token(SECRET, "ada", ttl=60, send=[room], info={"a": 1}, claims={"org": "acme"})
     claims = jwt.decode(token, SECRET, ["HS256"])
-    assert claims == {"sub": "ada", "iat": claims["iat"], "exp": claims["iat"] + 60, "org": "acme", "wrs": {"send": [room], "info": {"a": 1}}}
+    assert claims == {
+        "sub": "ada",
+        "iat": claims["iat"],
+        "exp": claims["iat"] + 60,
+        "org": "acme",
+        "wrs": {"send": [room], "info": {"a": 1}},
+    }
     assert jwt.decode(sign_token(SECRET, "ada", receive=[]), SECRET, ["HS256"])["wrs"] == {"receive": []}
     merged = sign_token(SECRET, "ada", receive=["a:1"], claims={"wrs": {"info": 1}})
     assert jwt.decode(merged, SECRET, ["HS256"])["wrs"] == {"info": 1, "receive": ["a:1"]}
@@ -142,7 +148,10 @@ def test_a_token_has_only_the_given_rights(port):
         sign_token(SECRET, "ada", send=["*"], claims={"wrs": {"send": ["a:1"]}})
     with Relay(url(port), token) as ada:
         assert ada.publish(room, "hello").cursor
-        for refused, code in [(lambda: ada.publish("room:other", "hello"), "may-not-send"), (lambda: next(ada.follow(room)), "may-not-receive")]:
+        for refused, code in [
+            (lambda: ada.publish("room:other", "hello"), "may-not-send"),
+            (lambda: next(ada.follow(room)), "may-not-receive"),
+        ]:
             with pytest.raises(RelayError) as raised:
                 refused()
             assert (raised.value.status, raised.value.code) == (403, code)
@@ -154,7 +163,9 @@ def test_messages_keep_their_type_and_the_loop_ends_with_the_stream(relay):
     relay.close_stream(room)
     *messages, end = relay.follow(room, since="all")
     assert [message.data for message in messages] == [text, b"\x00\xff", '{"a":[1]}', "null"]
-    assert [(m.kind, m.cursor, m.user, m.name) for m in messages] == [("message", receipt.cursor, " zoë", "chat") for receipt in receipts]
+    assert [(m.kind, m.cursor, m.user, m.name) for m in messages] == [
+        ("message", receipt.cursor, " zoë", "chat") for receipt in receipts
+    ]
     assert (messages[2].json(), end.kind) == ({"a": [1]}, "closed")
 
 
@@ -163,7 +174,9 @@ def test_a_publish_moves_to_the_next_node_and_is_stored_once(relay, port, closed
     with Relay([url(closed_port), url(line.port)], API_TOKEN) as lossy:
         receipt = lossy.publish(room, "once")
     assert line.has_dropped
-    assert [message["cursor"] for message in relay.request("GET", f"/channels/{room}/messages")["data"]] == [receipt.cursor]
+    assert [message["cursor"] for message in relay.request("GET", f"/channels/{room}/messages")["data"]] == [
+        receipt.cursor
+    ]
 
 
 def test_a_burst_of_publishes_shares_a_few_connections(port):
@@ -257,7 +270,10 @@ def test_a_relay_survives_a_fork(relay):
         finally:
             os._exit(0)
     os.waitpid(child, 0)
-    assert [message["data"] for message in relay.request("GET", f"/channels/{room}/messages")["data"]] == ["parent", "child"]
+    assert [message["data"] for message in relay.request("GET", f"/channels/{room}/messages")["data"]] == [
+        "parent",
+        "child",
+    ]
 
 
 def test_a_worker_acks_nacks_and_keeps_to_its_concurrency(relay):
@@ -278,7 +294,15 @@ def test_a_worker_acks_nacks_and_keeps_to_its_concurrency(relay):
 
     with working(relay, jobs, handle, concurrency=2):
         until(lambda: state(relay, jobs, "ready", "delayed", "leased", "dead"), [0, 0, 0, 2])
-    assert sorted(attempts) == [("broken", 1), ("broken", 2), ("flaky", 1), ("flaky", 2), ("hopeless", 1), ("pair", 1), ("pair", 1)]
+    assert sorted(attempts) == [
+        ("broken", 1),
+        ("broken", 2),
+        ("flaky", 1),
+        ("flaky", 2),
+        ("hopeless", 1),
+        ("pair", 1),
+        ("pair", 1),
+    ]
     assert [letter["error"] for letter in dead_letters(relay, jobs)] == ["ValueError: x" + "é" * 505, "no such user"]
 
 
@@ -375,9 +399,14 @@ def test_a_webhook_is_verified(relay, endpoint):
     room, (address, received) = unique("room"), endpoint
     relay.publish(room, b"\xff", user="ada")
     relay.publish(room, "two")
-    secret = relay.request("POST", f"/channels/{room}/hooks", {"url": address, "verify": False, "since": "all", "batch": {"size": 2}})["secret"]
+    secret = relay.request(
+        "POST", f"/channels/{room}/hooks", {"url": address, "verify": False, "since": "all", "batch": {"size": 2}}
+    )["secret"]
     events = wrs_client.verify_webhook(secret, *received.get(timeout=PATIENCE))
-    assert [(event.kind, event.user, event.data) for event in events] == [("message", "ada", b"\xff"), ("message", None, "two")]
+    assert [(event.kind, event.user, event.data) for event in events] == [
+        ("message", "ada", b"\xff"),
+        ("message", None, "two"),
+    ]
     relay.close_stream(room)
     assert [event.kind for event in wrs_client.verify_webhook(secret, *received.get(timeout=PATIENCE))] == ["closed"]
 
@@ -387,11 +416,21 @@ def test_only_a_current_request_with_the_right_signature_and_type_is_accepted():
 
     def headers(age=0):
         at = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(seconds=age)
-        return {"Webhook-Id": "1", "Webhook-Timestamp": str(int(at.timestamp())), "Webhook-Signature": f"v1,old {Webhook(HOOK_SECRET).sign('1', at, body)}"}
+        return {
+            "Webhook-Id": "1",
+            "Webhook-Timestamp": str(int(at.timestamp())),
+            "Webhook-Signature": f"v1,old {Webhook(HOOK_SECRET).sign('1', at, body)}",
+        }
 
     asked = wrs_client.verify_authorize(HOOK_SECRET, headers(), body.encode())
     assert (asked.user, asked.grant(["room:2", "room:3"], may=["receive"])) == ("ada", {"may": {"room:2": ["receive"]}})
-    for wrong in ({}, headers(400), headers(-400), headers() | {"Webhook-Id": "2"}, headers() | {"Webhook-Signature": "v1,é"}):
+    for wrong in (
+        {},
+        headers(400),
+        headers(-400),
+        headers() | {"Webhook-Id": "2"},
+        headers() | {"Webhook-Signature": "v1,é"},
+    ):
         with pytest.raises(SignatureError):
             wrs_client.verify_authorize(HOOK_SECRET, wrong, body.encode())
     with pytest.raises(SignatureError):
@@ -413,7 +452,9 @@ def test_a_feed_keeps_its_occupancy_across_a_gap(relay, port, stack, monkeypatch
     name, hall, line = unique("feed"), unique("hall"), Line(port)
     one, two = f"{hall}:1", f"{hall}:2"
     for _ in range(2):
-        relay.create_feed(name, [f"{hall}:*"], events=["message", "occupancy", "presence"], durable=False, history={"size": 4})
+        relay.create_feed(
+            name, [f"{hall}:*"], events=["message", "occupancy", "presence"], durable=False, history={"size": 4}
+        )
     ada = subscribe(stack, port, "ada", one)
     until(lambda: relay.occupancy(name), {one: {"ada": {"name": "ada"}}})
     feed = stack.enter_context(Relay(url(line.port), API_TOKEN)).follow_feed(name, since="now")
@@ -429,7 +470,9 @@ def test_a_feed_keeps_its_occupancy_across_a_gap(relay, port, stack, monkeypatch
     line.is_up.set()
     assert [next(events).kind, next(events).kind] == ["gap", "resync"]
     assert feed.occupancy == {one: {"ada": {"name": "ada"}}, two: {"bob": {"name": "bob"}}}
-    assert [(e.source.channel, e.source.cursor) for _, e in zip(receipts, events)] == [(one, receipt.cursor) for receipt in receipts]
+    assert [(e.source.channel, e.source.cursor) for _, e in zip(receipts, events)] == [
+        (one, receipt.cursor) for receipt in receipts
+    ]
 
     eve = subscribe(stack, port, "eve", two)
     assert (next(events).info, list(feed.occupancy[two])) == ({"name": "eve"}, ["bob", "eve"])

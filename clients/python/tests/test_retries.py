@@ -109,7 +109,10 @@ def test_calls_that_follow_each_other_share_a_publisher(server: Scripted, publis
     publish("b", "own", key="invoice-1")
     publish(["a", "b"], "second")
     publisher = publisher_of(server.keys[0])
-    assert (server.keys, server.queries) == ([f"~{publisher}.0.0", "invoice-1", f"~{publisher}.1.1"], [{"keys": "strict"}] * 3)
+    assert (server.keys, server.queries) == (
+        [f"~{publisher}.0.0", "invoice-1", f"~{publisher}.1.1"],
+        [{"keys": "strict"}] * 3,
+    )
 
 
 @pytest.mark.usefixtures("move_clock")
@@ -125,7 +128,9 @@ def test_concurrent_calls_have_their_own_publishers(server: Scripted) -> None:
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 @pytest.mark.usefixtures("move_clock")
-def test_a_forked_child_does_not_use_the_publishers_of_its_parent(server: Scripted, publish: Callable[..., Any]) -> None:
+def test_a_forked_child_does_not_use_the_publishers_of_its_parent(
+    server: Scripted, publish: Callable[..., Any]
+) -> None:
     publish("a", "parent")
     if (child := os.fork()) == 0:
         with contextlib.suppress(BaseException):
@@ -137,7 +142,9 @@ def test_a_forked_child_does_not_use_the_publishers_of_its_parent(server: Script
     assert before == after != in_child
 
 
-def test_all_idle_publishers_are_discarded_when_the_wall_clock_has_moved_by_over_five_seconds(server: Scripted, move_clock: Callable[[int], None]) -> None:
+def test_all_idle_publishers_are_discarded_when_the_wall_clock_has_moved_by_over_five_seconds(
+    server: Scripted, move_clock: Callable[[int], None]
+) -> None:
     async def count_publishers(seconds: int) -> int:
         move_clock(seconds)
         await asyncio.gather(relay.publish("a", ""), relay.publish("b", ""))
@@ -158,7 +165,9 @@ def test_a_publisher_that_was_borrowed_during_a_snapshot_serves_only_the_retries
 
 
 @pytest.mark.parametrize("key", [None, "own"])
-def test_only_the_attempts_after_an_uncertain_one_are_resent(server: Scripted, publish: Callable[..., Any], key: str | None, caplog: pytest.LogCaptureFixture) -> None:
+def test_only_the_attempts_after_an_uncertain_one_are_resent(
+    server: Scripted, publish: Callable[..., Any], key: str | None, caplog: pytest.LogCaptureFixture
+) -> None:
     server.script = [refuse(503), lose, refuse(503)]
     publish("a", "text", key=key)
     first, second, third, fourth = (query.get("resent", "") for query in server.queries)
@@ -185,24 +194,33 @@ def test_channels_that_were_never_sent_are_not_resent(server: Scripted, publish:
         ([page(200)], 200, True),
     ],
 )
-def test_an_error_is_uncertain_if_any_attempt_may_have_been_stored(server: Scripted, publish: Callable[..., Any], script: list[Reply], status: int, is_uncertain: bool) -> None:
+def test_an_error_is_uncertain_if_any_attempt_may_have_been_stored(
+    server: Scripted, publish: Callable[..., Any], script: list[Reply], status: int, is_uncertain: bool
+) -> None:
     server.script = list(script)
     with pytest.raises(RelayError) as raised:
         publish("a", "text")
     assert (raised.value.status, raised.value.is_uncertain) == (status, is_uncertain)
 
 
-def test_resending_ends_after_four_minutes_also_if_the_machine_has_slept(server: Scripted, publish: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_resending_ends_after_four_minutes_also_if_the_machine_has_slept(
+    server: Scripted, publish: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     real_time = time.time
     slept: list[int] = []
     monkeypatch.setattr("time.time", lambda: real_time() + sum(slept))
     server.script = [lambda _: slept.append(120), lambda _: slept.append(121)]
     with pytest.raises(RelayError) as raised:
         publish("a", "text")
-    assert (raised.value.is_uncertain, [int(query.get("resent", 0)) >= 120_000 for query in server.queries]) == (True, [False, True])
+    assert (raised.value.is_uncertain, [int(query.get("resent", 0)) >= 120_000 for query in server.queries]) == (
+        True,
+        [False, True],
+    )
 
 
-def test_resending_to_a_server_without_strict_keys_warns_once(server: Scripted, publish: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> None:
+def test_resending_to_a_server_without_strict_keys_warns_once(
+    server: Scripted, publish: Callable[..., Any], caplog: pytest.LogCaptureFixture
+) -> None:
     def released(_channels: list[str]) -> tuple[int, Any]:
         return 200, {"data": [{"status": 200}], "warnings": ['The parameter "keys" is unknown and was ignored.']}
 
@@ -250,7 +268,9 @@ class Outage:
 
 
 @pytest.mark.parametrize(("later_state", "seconds_min", "seconds_max"), [("down", 29, 35), ("silent", 49, 50)])
-def test_each_timeout_of_a_large_publish_extends_its_retries_only_once(later_state: str, seconds_min: int, seconds_max: int) -> None:
+def test_each_timeout_of_a_large_publish_extends_its_retries_only_once(
+    later_state: str, seconds_min: int, seconds_max: int
+) -> None:
     outage = Outage(lambda _, seconds: later_state if seconds else "silent")
     with pytest.raises(RelayError) as raised:
         outage.publish(["a"], 30)

@@ -51,7 +51,11 @@ async def async_generator(task):
     [
         (Relay, coroutine),
         (Relay, lambda task: coroutine(task)),
-        *((kind, handler) for kind in (Relay, AsyncRelay) for handler in (generator, async_generator, None, lambda: None, lambda task, more: None)),
+        *(
+            (kind, handler)
+            for kind in (Relay, AsyncRelay)
+            for handler in (generator, async_generator, None, lambda: None, lambda task, more: None)
+        ),
     ],
 )
 def test_a_handler_that_cannot_run_ends_the_worker_and_uses_no_attempt(wrs, kind, handler):
@@ -87,7 +91,18 @@ def test_a_task_whose_handler_returns_a_future_waits_for_it(wrs, kind):
 
 
 @both_clients
-@pytest.mark.parametrize("error", [SystemExit(2), StopIteration(), asyncio.CancelledError(), Nack("invalid", delay="soon"), Nack("negative", delay=-1), Incomplete()], ids=repr)
+@pytest.mark.parametrize(
+    "error",
+    [
+        SystemExit(2),
+        StopIteration(),
+        asyncio.CancelledError(),
+        Nack("invalid", delay="soon"),
+        Nack("negative", delay=-1),
+        Incomplete(),
+    ],
+    ids=repr,
+)
 def test_any_exception_fails_only_its_attempt(wrs, kind, error):
     jobs, ran = unique("jobs"), []
 
@@ -121,14 +136,18 @@ def test_handlers_keep_their_threads_and_see_no_event_loop(wrs):
 
 def test_a_worker_continues_after_the_main_thread_has_ended(wrs, stack):
     jobs = unique("jobs")
-    worker = script(stack, wrs, f"""
+    worker = script(
+        stack,
+        wrs,
+        f"""
 stop = threading.Event()
 def run():
     threading.main_thread().join()
     print("alone")
     Relay(URL, API).work("{jobs}", lambda task: (print("ran"), stop.set()), stop=stop)
 threading.Thread(target=run).start()
-""")
+""",
+    )
     worker.logged("alone")
     wrs.relay.publish(jobs, "one")
     assert (worker.process.wait(PATIENCE), tasks(wrs, jobs)) == (0, [])
@@ -167,15 +186,26 @@ def test_a_cancelled_task_is_noticed_long_before_a_third_of_its_lease(wrs, caplo
     jobs, seen = unique("jobs"), []
     caplog.set_level(logging.INFO, "wrs_client")
     cursor = wrs.relay.publish(jobs, "slow").cursor
-    with working(Relay, wrs, jobs, lambda task: seen.append(wrs.relay.cancel(jobs, task.cursor) and task.cancelled.wait(PATIENCE)), lease=3600):
+    with working(
+        Relay,
+        wrs,
+        jobs,
+        lambda task: seen.append(wrs.relay.cancel(jobs, task.cursor) and task.cancelled.wait(PATIENCE)),
+        lease=3600,
+    ):
         until(lambda: seen, [True])
-    assert [record.getMessage() for record in caplog.records if record.name == "wrs_client"] == [f"Task {cursor} was cancelled."]
+    assert [record.getMessage() for record in caplog.records if record.name == "wrs_client"] == [
+        f"Task {cursor} was cancelled."
+    ]
 
 
 def test_a_forked_child_can_be_terminated_and_gets_the_task(wrs, stack):
     jobs = unique("jobs")
     wrs.relay.publish(jobs, "one")
-    worker = script(stack, wrs, f"""
+    worker = script(
+        stack,
+        wrs,
+        f"""
 import multiprocessing
 def handle(task):
     child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[{PATIENCE}])
@@ -185,7 +215,8 @@ def handle(task):
     with multiprocessing.get_context("fork").Pool(1) as pool:
         print("child", child.exitcode, pool.apply(getattr, [task, "data"]))
 Relay(URL, API).work("{jobs}", handle)
-""")
+""",
+    )
     worker.logged(f"child -{signal.SIGTERM:d} one")
 
 
@@ -201,14 +232,18 @@ def test_a_task_can_be_copied():
 def test_the_signal_handler_of_the_program_is_called_too(wrs, stack, tmp_path, body):
     jobs = unique("jobs")
     wrs.relay.publish(jobs, "one")
-    worker = script(stack, wrs, f"""
+    worker = script(
+        stack,
+        wrs,
+        f"""
 signal.signal(signal.SIGTERM, lambda *_: {body})
 def handle(task):
     print("started")
     while not os.path.exists("{tmp_path}/finish"):
         time.sleep(0.02)
 Relay(URL, API).work("{jobs}", handle)
-""")
+""",
+    )
     worker.logged("started")
     worker.process.terminate()
     worker.logged("own handler")
@@ -256,9 +291,16 @@ def test_follow_and_history_report_evicted_messages(wrs):
     for data in "abcde":
         wrs.relay.publish(room, data)
     with wrs.relay.follow(room, since="all") as events:
-        assert [(event.kind, event.lost or event.data) for _, event in zip(range(3), events)] == [("gap", 3), ("message", "d"), ("message", "e")]
+        assert [(event.kind, event.lost or event.data) for _, event in zip(range(3), events)] == [
+            ("gap", 3),
+            ("message", "d"),
+            ("message", "e"),
+        ]
     assert next(wrs.relay.follow(room, since="-1")).data == "e"
-    assert [([m.data for m in history], history.has_gap) for history in (wrs.relay.history(room), wrs.relay.history(room, "-1"))] == [(["d", "e"], True), (["e"], False)]
+    assert [
+        ([m.data for m in history], history.has_gap)
+        for history in (wrs.relay.history(room), wrs.relay.history(room, "-1"))
+    ] == [(["d", "e"], True), (["e"], False)]
 
 
 def test_a_with_block_subscribes_first_and_unsubscribes_last(wrs):
@@ -295,9 +337,17 @@ def test_leaving_the_loop_unsubscribes(wrs):
 def test_history_reads_all_pages_and_a_closed_stream(wrs):
     room = unique("room")
     for start in range(0, 2100, 700):
-        wrs.relay.request("POST", "/messages", {"messages": [{"channels": [room], "data": number} for number in range(start, start + 700)]})
+        wrs.relay.request(
+            "POST",
+            "/messages",
+            {"messages": [{"channels": [room], "data": number} for number in range(start, start + 700)]},
+        )
     history = wrs.relay.history(room)
-    assert ([message.json() for message in history], history.has_gap, history.is_closed) == (list(range(2100)), False, False)
+    assert ([message.json() for message in history], history.has_gap, history.is_closed) == (
+        list(range(2100)),
+        False,
+        False,
+    )
     wrs.relay.close_stream(room)
     rest = wrs.relay.history(room, since=history[-2].cursor)
     assert (rest, rest.is_closed) == (history[-1:], True)
@@ -316,7 +366,11 @@ def waiting(request, wrs, caplog, monkeypatch):
     if request.param == "outage":
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))
-            yield f"http://127.0.0.1:{closed.getsockname()[1]}", lambda relay: relay.follow(name), lambda: bool(caplog.messages)
+            yield (
+                f"http://127.0.0.1:{closed.getsockname()[1]}",
+                lambda relay: relay.follow(name),
+                lambda: bool(caplog.messages),
+            )
         return
 
     def has_client():
@@ -361,7 +415,10 @@ def test_a_publish_to_many_channels_is_split_into_requests(wrs):
     assert len(wrs.relay.publish([f"{name}:{number}" for number in range(1001)], "hello")) == 1001
     rooms = [unique("room") for _ in range(100)]
     receipts = wrs.relay.publish([*rooms, rooms[0]], "x" * 200_000)
-    assert [[message.cursor for message in wrs.relay.history(room)] for room in (rooms[0], rooms[-1])] == [[receipts[-1].cursor], [receipts[-2].cursor]]
+    assert [[message.cursor for message in wrs.relay.history(room)] for room in (rooms[0], rooms[-1])] == [
+        [receipts[-1].cursor],
+        [receipts[-2].cursor],
+    ]
     assert wrs.relay.publish([], "hello") == []
 
 
@@ -371,7 +428,10 @@ def test_a_publish_to_many_channels_retries_each_and_names_those_that_remain(wrs
     wrs.relay.close_stream(closed)
     with pytest.raises(RelayError) as raised:
         Relay(wrs.url, wrs.api_token, retry_for=0).publish([live, full, closed], "first")
-    assert {channel: error.code for channel, error in raised.value.failed.items()} == {full: "queue-full", closed: "closed"}
+    assert {channel: error.code for channel, error in raised.value.failed.items()} == {
+        full: "queue-full",
+        closed: "closed",
+    }
 
     with wrs.relay.follow(live) as events, ThreadPoolExecutor() as threads:
         publishing = threads.submit(wrs.relay.publish, [live, full], "second")
@@ -385,7 +445,10 @@ def test_a_publish_to_many_channels_retries_each_and_names_those_that_remain(wrs
 def test_a_numeric_group_causes_no_warning(wrs, caplog):
     jobs = unique("jobs")
     cursor = wrs.relay.publish(jobs, "one", group=42).cursor
-    assert (wrs.relay.request("GET", f"/channels/{jobs}/tasks/{cursor}")["data"]["group"], caplog.messages) == ("42", [])
+    assert (wrs.relay.request("GET", f"/channels/{jobs}/tasks/{cursor}")["data"]["group"], caplog.messages) == (
+        "42",
+        [],
+    )
 
 
 @pytest.fixture
@@ -459,7 +522,10 @@ def test_the_test_server_has_the_namespaces_of_init_and_leaves_nothing(binary, m
 
 def test_the_test_server_takes_only_the_namespaces_of_a_production_file(binary, monkeypatch, tmp_path):
     monkeypatch.setenv("WRS_BIN", binary)
-    namespaces = {"chat": {"pattern": "pub-sub", "history": True, "shared": True}, "news": {"pattern": "pub-sub", "bridge": "both"}}
+    namespaces = {
+        "chat": {"pattern": "pub-sub", "history": True, "shared": True},
+        "news": {"pattern": "pub-sub", "bridge": "both"},
+    }
     (tmp_path / "namespaces.json").write_text(json.dumps(namespaces))
     with socket.create_server(("127.0.0.1", 0)) as other:
         address = f"127.0.0.1:{other.getsockname()[1]}"
@@ -472,7 +538,10 @@ def test_the_test_server_takes_only_the_namespaces_of_a_production_file(binary, 
             other.accept()
 
 
-@pytest.mark.parametrize(("config", "wanted"), [('[namespaces.room]\npatern = "pub-sub"', "(?s)exited.*patern"), ("[namespaces", "wrs.toml:1: invalid TOML")])
+@pytest.mark.parametrize(
+    ("config", "wanted"),
+    [('[namespaces.room]\npatern = "pub-sub"', "(?s)exited.*patern"), ("[namespaces", "wrs.toml:1: invalid TOML")],
+)
 def test_the_test_server_says_why_it_cannot_start(binary, monkeypatch, tmp_path, config, wanted):
     monkeypatch.setenv("WRS_BIN", binary)
     (tmp_path / "wrs.toml").write_text(config)

@@ -38,7 +38,11 @@ def other(start_server):
 
 def ends(server, channel):
     """The attempt and the kind of each end of a stream."""
-    return [(message["attempt"], message["end"]) for event in server.relay.history(channel) if "end" in (message := event.json())]
+    return [
+        (message["attempt"], message["end"])
+        for event in server.relay.history(channel)
+        if "end" in (message := event.json())
+    ]
 
 
 def closed_url(stack):
@@ -110,7 +114,12 @@ def test_the_writer_asks_with_its_own_token_if_the_worker_may_not_read_the_queue
             raise ValueError
 
     wrs.relay.publish(jobs, "one")
-    with working(AsyncRelay, SimpleNamespace(url=wrs.url, api_token=wrs.token("worker", receive=[jobs])), jobs, lambda task: asyncio.to_thread(fail, task)):
+    with working(
+        AsyncRelay,
+        SimpleNamespace(url=wrs.url, api_token=wrs.token("worker", receive=[jobs])),
+        jobs,
+        lambda task: asyncio.to_thread(fail, task),
+    ):
         until(lambda: tasks(wrs, jobs), [("dead", 2)])
     assert ends(wrs, channel) == [(2, "failed")]
 

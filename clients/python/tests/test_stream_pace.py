@@ -37,4 +37,9 @@ def test_a_write_that_fills_a_message_wakes_the_sender():
     outbox = StreamOutbox()
     assert [outbox.write("x" * 3000) for _ in range(4)] == [True, False, True, False]
     outbox.take()
-    assert [outbox.has_backlog, outbox.add_event("x"), outbox.write("x"), outbox.has_backlog] == [False, False, True, True]
+    assert [outbox.has_backlog, outbox.add_event("x"), outbox.write("x"), outbox.has_backlog] == [
+        False,
+        False,
+        True,
+        True,
+    ]

@@ -30,7 +30,10 @@ if sys.version_info < (3, 11):
 
 def stored(wrs, channel):
     """The messages of a stream, without `writer` and `index`. test_stream_releases.py has a reader that depends on those."""
-    return [{name: value for name, value in message.json().items() if name not in ("writer", "index")} for message in wrs.relay.history(channel)]
+    return [
+        {name: value for name, value in message.json().items() if name not in ("writer", "index")}
+        for message in wrs.relay.history(channel)
+    ]
 
 
 def text_of(messages):
@@ -51,13 +54,19 @@ def write(kind, wrs, channel, block, url=None, token=None, **options):
     asyncio.run(main())
 
 
-
-
 @both_clients
 def test_2000_chunks_take_few_requests_and_arrive_exactly_despite_a_reload_and_a_crash(wrs, kind, monkeypatch):
-    channel, chunks, requests, restarted = unique("stream"), [f"{number} é😀 " for number in range(2000)], [], threading.Event()
+    channel, chunks, requests, restarted = (
+        unique("stream"),
+        [f"{number} é😀 " for number in range(2000)],
+        [],
+        threading.Event(),
+    )
     original = Http._request
-    monkeypatch.setattr("wrs_client._http.Http._request", lambda self, method, *more: requests.append(method) or original(self, method, *more))
+    monkeypatch.setattr(
+        "wrs_client._http.Http._request",
+        lambda self, method, *more: requests.append(method) or original(self, method, *more),
+    )
 
     def read():
         with wrs.relay.follow(channel, since="all") as before_reload:
@@ -118,7 +127,12 @@ def test_requests_keep_their_interval_and_an_idle_writer_sends_heartbeats(wrs, m
             out.progress(number)
             time.sleep(0.01)
         seconds = time.monotonic() - started
-        until(lambda: stored(wrs, channel)[-1] == {"attempt": 1} and {"attempt": 1, "progress": 99} in stored(wrs, channel), True)
+        until(
+            lambda: (
+                stored(wrs, channel)[-1] == {"attempt": 1} and {"attempt": 1, "progress": 99} in stored(wrs, channel)
+            ),
+            True,
+        )
     assert sum("progress" in message for message in stored(wrs, channel)) <= seconds / 0.5 + 1
 
 
@@ -134,7 +148,12 @@ def test_an_exception_fails_the_stream_without_showing_its_text(wrs, kind):
     with pytest.raises(ValueError, match="password"):
         write(kind, wrs, channel, block)
     messages = stored(wrs, channel)
-    assert (text_of(messages), messages[-1]["end"], messages[-1]["error"], "password" in str(messages)) == ("partial", "failed", "Please try again.", False)
+    assert (text_of(messages), messages[-1]["end"], messages[-1]["error"], "password" in str(messages)) == (
+        "partial",
+        "failed",
+        "Please try again.",
+        False,
+    )
 
 
 @pytest.mark.parametrize(
@@ -156,7 +175,10 @@ def test_what_cannot_be_sent_raises_and_still_ends_the_stream(wrs, block, error)
     channel = unique("stream")
     with pytest.raises(error):
         write(Relay, wrs, channel, block)
-    assert (stored(wrs, channel)[-1], wrs.relay.history(channel).is_closed) == ({"attempt": 1, "end": "failed", "error": None}, True)
+    assert (stored(wrs, channel)[-1], wrs.relay.history(channel).is_closed) == (
+        {"attempt": 1, "end": "failed", "error": None},
+        True,
+    )
 
 
 def test_a_writer_works_only_inside_its_block_and_with_the_right_to_send(wrs):
@@ -255,7 +277,10 @@ def test_a_handler_that_has_lost_its_task_does_not_report_done(wrs, action, is_c
     wrs.relay.publish(jobs, "one")
     with working(Relay, wrs, jobs, handle, lease=3):
         assert ended.wait(PATIENCE)
-    assert (any("end" in message for message in stored(wrs, channel)), wrs.relay.history(channel).is_closed) == (False, is_closed)
+    assert (any("end" in message for message in stored(wrs, channel)), wrs.relay.history(channel).is_closed) == (
+        False,
+        is_closed,
+    )
 
 
 def test_events_keep_their_order_with_the_text_and_share_its_limits():
@@ -268,7 +293,14 @@ def test_events_keep_their_order_with_the_text_and_share_its_limits():
     for value in (large, small, small, small):
         outbox.add_event(value)
     contents = [(len(content.get("text", "")), content.get("events", [])) for content in iter(outbox.take, {})]
-    assert contents == [(2, [{"tool": "search"}, None]), (8000, []), (1, []), (0, [large]), (0, [small, small]), (0, [small])]
+    assert contents == [
+        (2, [{"tool": "search"}, None]),
+        (8000, []),
+        (1, []),
+        (0, [large]),
+        (0, [small, small]),
+        (0, [small]),
+    ]
     outbox.write("x" * 8 * 1024 * 1024)
 
 
@@ -353,7 +385,10 @@ def test_an_asyncio_block_is_cancelled_by_a_failure_or_a_lost_task_and_raises_th
             cause(out, task)
             await asyncio.Event().wait()
 
-    for cause, status in [(lambda out, _: out.progress("x" * 100_000), 413), (lambda _, task: task.cancelled.set(), 409)]:
+    for cause, status in [
+        (lambda out, _: out.progress("x" * 100_000), 413),
+        (lambda _, task: task.cancelled.set(), 409),
+    ]:
         with pytest.raises(RelayError) as raised:
             asyncio.run(asyncio.wait_for(main(cause), PATIENCE))
         assert raised.value.status == status
@@ -427,7 +462,9 @@ def test_close_stream_with_an_error_fails_the_stream_and_can_be_repeated(wrs):
     assert stored(wrs, channel) == [{"end": "failed", "error": "The worker has crashed."}]
 
 
-@pytest.mark.parametrize("next_step", [lambda out: out.cancelled.wait(PATIENCE), lambda out: out.write("more"), lambda _: None])
+@pytest.mark.parametrize(
+    "next_step", [lambda out: out.cancelled.wait(PATIENCE), lambda out: out.write("more"), lambda _: None]
+)
 def test_a_stream_that_loses_its_messages_raises_whichever_request_shows_it(wrs, monkeypatch, next_step):
     monkeypatch.setattr("wrs_client._stream_sender.HEARTBEAT_SECONDS", 2 * PATIENCE)
     channel = unique("stream")
@@ -461,7 +498,10 @@ def test_a_stream_whose_namespace_is_full_still_ends(wrs):
         # Only a small end is exempt from the limit.
         out.error = "x" * 10_000
         out.write("refused")
-    assert (raised.value.code, stored(wrs, channel)[-1]) == ("storage-full", {"attempt": 1, "end": "failed", "error": None})
+    assert (raised.value.code, stored(wrs, channel)[-1]) == (
+        "storage-full",
+        {"attempt": 1, "end": "failed", "error": None},
+    )
 
 
 def test_a_writer_recognizes_its_own_end_when_the_retry_is_refused(wrs, monkeypatch):
@@ -478,13 +518,17 @@ def test_a_writer_recognizes_its_own_end_when_the_retry_is_refused(wrs, monkeypa
 
 def test_a_forked_child_cannot_write_and_does_not_end_the_stream(wrs, stack):
     channel = unique("stream")
-    process = script(stack, wrs, f"""
+    process = script(
+        stack,
+        wrs,
+        f"""
 with Relay(URL, API).stream({channel!r}) as out:
     if not os.fork():
         out.write("child")
     os.wait()
     out.write("parent")
-""")
+""",
+    )
     process.logged("RuntimeError: Only the process that has opened a stream")
     assert process.process.wait(PATIENCE) == 0
     assert stored(wrs, channel)[1:] == [{"attempt": 1, "text": "parent"}, {"attempt": 1, "end": "done", "result": None}]

@@ -53,7 +53,13 @@ def queues(monkeypatch):
 
 
 def test_one_crash_and_ordinary_failures_do_not_serialize_the_work(queues):
-    queues.pages["a"] = [task("1", 2, leaseLost=True), task("2", 2, leaseLost=True), task("3", 5), task("4", 5), task("5", 3, leaseLost=True)]
+    queues.pages["a"] = [
+        task("1", 2, leaseLost=True),
+        task("2", 2, leaseLost=True),
+        task("3", 5),
+        task("4", 5),
+        task("5", 3, leaseLost=True),
+    ]
     with working(Relay, queues, "a", queues.handle, concurrency=5, lease=3600):
         until(lambda: sorted(queues.steps), [("start", name) for name in "12345"])
         queues.finish.set()

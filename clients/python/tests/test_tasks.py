@@ -31,12 +31,20 @@ def test_a_task_is_found_from_its_publish_to_its_result(wrs, kind, monkeypatch):
     cursor = wrs.relay.publish(jobs, b"\xff", name="count", group=7, delay=0.3).cursor
     with pytest.raises(TimeoutError, match="is still (delayed|ready) after 0.1 seconds"):
         call(kind, wrs, "result", jobs, cursor, 0.1)
-    with working(kind, wrs, jobs, lambda task: seen.extend([task, wrs.relay.task(jobs, cursor)]) or [2**80], results=True):
+    with working(
+        kind, wrs, jobs, lambda task: seen.extend([task, wrs.relay.task(jobs, cursor)]) or [2**80], results=True
+    ):
         assert call(kind, wrs, "result", jobs, cursor, PATIENCE) == [2**80]
     (task, leased), record = seen, call(kind, wrs, "task", jobs, cursor)
     assert (leased.state, leased.worker, leased.finished_at) == ("leased", task.worker, None)
     assert task.worker.endswith(f"é:{os.getpid()}")
-    assert (record.state, record.data, record.name, record.group, record.attempts) == ("succeeded", b"\xff", "count", "7", 1)
+    assert (record.state, record.data, record.name, record.group, record.attempts) == (
+        "succeeded",
+        b"\xff",
+        "count",
+        "7",
+        1,
+    )
     assert leased.started_at == record.started_at <= record.finished_at
 
 
@@ -44,7 +52,10 @@ def test_a_task_is_found_from_its_publish_to_its_result(wrs, kind, monkeypatch):
 def test_result_says_why_there_is_none(wrs, kind):
     jobs = unique("kept")
     assert call(kind, wrs, "result", jobs, settled(wrs, jobs, "ack", {})) is None
-    cursors = {"dead": settled(wrs, jobs, "nack", {"dead": True, "error": "no"}), "omitted": settled(wrs, jobs, "ack", {"resultOmitted": True})}
+    cursors = {
+        "dead": settled(wrs, jobs, "nack", {"dead": True, "error": "no"}),
+        "omitted": settled(wrs, jobs, "ack", {"resultOmitted": True}),
+    }
     for state in ("replaced", "cancelled"):
         cursors[state] = wrs.relay.publish(jobs, state, group="g", replace=True).cursor
     wrs.relay.cancel(jobs, cursors["cancelled"])
@@ -90,5 +101,11 @@ def test_the_last_task_before_a_stop_stores_the_value_of_its_future(wrs, kind):
 def test_a_result_is_stored_if_keep_was_turned_on_while_its_task_ran(wrs):
     jobs = unique("jobs")
     cursor = wrs.relay.publish(jobs, "data").cursor
-    with working(Relay, wrs, jobs, lambda _: wrs.relay.request("PATCH", f"/channels/{jobs}", {"queue": {"keep": "1h"}}) and "done", results=True):
+    with working(
+        Relay,
+        wrs,
+        jobs,
+        lambda _: wrs.relay.request("PATCH", f"/channels/{jobs}", {"queue": {"keep": "1h"}}) and "done",
+        results=True,
+    ):
         assert wrs.relay.result(jobs, cursor, PATIENCE) == "done"

@@ -29,13 +29,17 @@ sys.stdin.read()
 
 def test_the_server_ends_with_a_killed_process_although_its_forked_child_lives(binary: str, tmp_path: Path) -> None:
     environment = os.environ | {"WRS_BIN": binary, "TMPDIR": str(tmp_path), "PYTHONPATH": str(PACKAGE)}
-    with subprocess.Popen([sys.executable, "-Bc", KILLED_WITH_A_CHILD], env=environment, stdin=subprocess.PIPE) as parent:
+    with subprocess.Popen(
+        [sys.executable, "-Bc", KILLED_WITH_A_CHILD], env=environment, stdin=subprocess.PIPE
+    ) as parent:
         assert parent.wait(PATIENCE) == -9
         # The server deletes its directory last.
         eventually(lambda: not any(tmp_path.iterdir()), lambda: list(tmp_path.iterdir()))
 
 
-def test_the_variables_of_a_namespace_are_expanded(binary: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_variables_of_a_namespace_are_expanded(
+    binary: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("WRS_BIN", binary)
     monkeypatch.setenv("ROOM_SIZE", "1")
     (tmp_path / "wrs.toml").write_text('[namespaces.room]\npattern = "pub-sub"\nhistory = { size = "${ROOM_SIZE}" }\n')
@@ -45,7 +49,9 @@ def test_the_variables_of_a_namespace_are_expanded(binary: str, monkeypatch: pyt
         assert [message.data for message in server.relay.history("room:1")] == ["second"]
 
 
-def test_an_older_server_gets_an_error_with_the_required_version(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_an_older_server_gets_an_error_with_the_required_version(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     old = tmp_path / "wrs"
     old.write_text('#!/bin/sh\n[ "$1" = --version ] || exit 2\necho wrs 0.4.0\n')
     old.chmod(0o700)

@@ -33,7 +33,12 @@ def failure(span):
 
 @both_clients
 def test_each_attempt_is_a_child_of_the_publish(wrs, kind, provider, spans):
-    tracer, jobs, stop, errors = provider.get_tracer("shop"), unique("jobs"), threading.Event(), [Release(), ValueError("no")]
+    tracer, jobs, stop, errors = (
+        provider.get_tracer("shop"),
+        unique("jobs"),
+        threading.Event(),
+        [Release(), ValueError("no")],
+    )
     with tracer.start_as_current_span("sign up") as caller:
         receipt = kind(wrs.url, wrs.api_token).publish(jobs, "data", name="welcome")
         cursor = (receipt if kind is Relay else asyncio.run(receipt)).cursor
@@ -56,8 +61,14 @@ def test_each_attempt_is_a_child_of_the_publish(wrs, kind, provider, spans):
         "messaging.wrs.name": "welcome",
     }
     assert attempts[0].attributes["messaging.wrs.name"] == "welcome"
-    assert {(span.kind, span.parent.span_id, span.links[0].context.span_id) for span in attempts} == {(SpanKind.CONSUMER, *[send.context.span_id] * 2)}
-    assert [(span.attributes["messaging.wrs.attempt"], failure(span), len(span.events)) for span in attempts] == [(1, None, 0), (1, "ValueError", 1), (2, None, 0)]
+    assert {(span.kind, span.parent.span_id, span.links[0].context.span_id) for span in attempts} == {
+        (SpanKind.CONSUMER, *[send.context.span_id] * 2)
+    }
+    assert [(span.attributes["messaging.wrs.attempt"], failure(span), len(span.events)) for span in attempts] == [
+        (1, None, 0),
+        (1, "ValueError", 1),
+        (2, None, 0),
+    ]
 
 
 @pytest.mark.parametrize("flags", ["00", "01"])
@@ -66,7 +77,11 @@ def test_a_given_context_reaches_the_next_task_with_its_sampling_decision(wrs, s
     wrs.relay.publish(first, "data", traceparent=f"00-{'1' * 32}-{'2' * 16}-{flags}", tracestate="shop=1")
     wrs.relay.work(first, lambda _: stop.set() or wrs.relay.publish([second], "data"), stop=stop)
     [task] = wrs.relay.request("POST", f"/channels/{second}/leases")["data"]
-    assert (task["traceparent"].split("-")[1::2], task["tracestate"], len(spans("send"))) == (["1" * 32, flags], "shop=1", int(flags))
+    assert (task["traceparent"].split("-")[1::2], task["tracestate"], len(spans("send"))) == (
+        ["1" * 32, flags],
+        "shop=1",
+        int(flags),
+    )
 
 
 def test_a_task_without_a_valid_context_starts_a_trace_and_a_cancellation_fails_it(wrs, provider, spans):

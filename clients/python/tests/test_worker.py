@@ -38,7 +38,10 @@ def until_cancelled(kind):
 
 
 def seconds_left(wrs, queue):
-    return [task["deadline"] / 1000 - time.time() for task in wrs.relay.request("GET", f"/channels/{queue}/tasks?state=leased")["data"]]
+    return [
+        task["deadline"] / 1000 - time.time()
+        for task in wrs.relay.request("GET", f"/channels/{queue}/tasks?state=leased")["data"]
+    ]
 
 
 @pytest.mark.parametrize(
@@ -131,7 +134,10 @@ def test_a_stream_stays_open_after_a_time_limit_and_fails_with_the_last_attempt(
     with working(kind, wrs, jobs, note, time_limit=2.5):
         until(lambda: tasks(wrs, jobs), [("dead", 2)])
     assert (was_closed, wrs.relay.history(channel)[-1].json()["end"]) == ([False, False], "failed")
-    assert wrs.relay.request("GET", f"/channels/{jobs}/dead")["data"][0]["error"] == "The handler exceeded its time limit of 2.5 seconds"
+    assert (
+        wrs.relay.request("GET", f"/channels/{jobs}/dead")["data"][0]["error"]
+        == "The handler exceeded its time limit of 2.5 seconds"
+    )
 
 
 def test_the_time_limit_does_not_count_while_a_task_waits_for_the_event_loop(wrs):
@@ -181,11 +187,18 @@ def test_a_stuck_worker_ends_its_process(wrs, stack, code):
 
 @pytest.mark.parametrize(
     ("before", "after"),
-    [("signal.signal(signal.SIGTERM, print)", "pass"), ("forced_exit.EXIT_SECONDS = 3", "finish.set()"), ("forced_exit.postponed.acquire()", "pass")],
+    [
+        ("signal.signal(signal.SIGTERM, print)", "pass"),
+        ("forced_exit.EXIT_SECONDS = 3", "finish.set()"),
+        ("forced_exit.postponed.acquire()", "pass"),
+    ],
     ids=["own signal handler", "the handler ends", "other queues still finish"],
 )
 def test_a_stuck_worker_does_not_end_every_program(wrs, stack, before, after):
-    program = script(stack, wrs, f"""{STUCK}
+    program = script(
+        stack,
+        wrs,
+        f"""{STUCK}
 {before}
 try:
     with Relay(URL, API) as relay:
@@ -194,7 +207,9 @@ except RuntimeError:
     {after}
     time.sleep(forced_exit.EXIT_SECONDS + 1)
     print("continued")
-""", QUEUE=filled(wrs, "once", "one"))
+""",
+        QUEUE=filled(wrs, "once", "one"),
+    )
     assert (program.ended(), program.lines[-1]) == (0, "continued\n")
 
 
@@ -228,7 +243,10 @@ def test_a_handler_that_cancels_its_worker_and_returns_is_acknowledged(wrs):
 
     asyncio.run(main())
     # A task that was leased and given back would be behind the last one.
-    assert (ran, [task["data"] for task in wrs.relay.request("POST", f"/channels/{jobs}/leases?limit=5")["data"]]) == (["a"], ["b", "c"])
+    assert (ran, [task["data"] for task in wrs.relay.request("POST", f"/channels/{jobs}/leases?limit=5")["data"]]) == (
+        ["a"],
+        ["b", "c"],
+    )
 
 
 @pytest.mark.parametrize("how", ["repeated", "anyio", "shutdown"])
@@ -286,7 +304,14 @@ def test_a_silent_server_does_not_outlast_the_stop_timeout(kind, stack, monkeypa
     set_timeout(monkeypatch, 2 * PATIENCE)
     listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
     url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-    with working(kind, types.SimpleNamespace(url=url, api_token=None, relay=Relay(url)), "jobs:1", print, lease=30, stop_timeout=0):
+    with working(
+        kind,
+        types.SimpleNamespace(url=url, api_token=None, relay=Relay(url)),
+        "jobs:1",
+        print,
+        lease=30,
+        stop_timeout=0,
+    ):
         stack.enter_context(listener.accept()[0])
     assert "ends without a response" in caplog.text
 
@@ -294,13 +319,17 @@ def test_a_silent_server_does_not_outlast_the_stop_timeout(kind, stack, monkeypa
 @pytest.mark.parametrize("run", ["Relay(URL, API).work({})", "asyncio.run(AsyncRelay(URL, API).work({}))"])
 def test_a_slow_signal_handler_does_not_delay_extensions(wrs, stack, run):
     jobs = filled(wrs, "slow", "one")
-    worker = script(stack, wrs, f"""
+    worker = script(
+        stack,
+        wrs,
+        f"""
 signal.signal(signal.SIGUSR1, lambda *_: print("slow") or time.sleep({2 * PATIENCE}))
 def handle(task):
     print("started")
     return asyncio.sleep({2 * PATIENCE}) if {"asyncio" in run} else time.sleep({2 * PATIENCE})
 {run.format(f"{jobs!r}, handle")}
-""")
+""",
+    )
 
     def deadline():
         return wrs.relay.request("GET", f"/channels/{jobs}/tasks?state=leased")["data"][0]["deadline"]

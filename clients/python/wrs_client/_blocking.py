@@ -120,14 +120,34 @@ class Relay:
 
     @overload
     def publish(
-        self, channel: str, data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ...,
-        delay: float | None = ..., group: str | int | None = ..., replace: bool = ..., traceparent: str | None = ..., tracestate: str | None = ...,
+        self,
+        channel: str,
+        data: Any,
+        *,
+        name: str | None = ...,
+        user: str | None = ...,
+        key: str | None = ...,
+        delay: float | None = ...,
+        group: str | int | None = ...,
+        replace: bool = ...,
+        traceparent: str | None = ...,
+        tracestate: str | None = ...,
     ) -> Receipt: ...
 
     @overload
     def publish(
-        self, channel: list[str] | tuple[str, ...], data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ...,
-        delay: float | None = ..., group: str | int | None = ..., replace: bool = ..., traceparent: str | None = ..., tracestate: str | None = ...,
+        self,
+        channel: list[str] | tuple[str, ...],
+        data: Any,
+        *,
+        name: str | None = ...,
+        user: str | None = ...,
+        key: str | None = ...,
+        delay: float | None = ...,
+        group: str | int | None = ...,
+        replace: bool = ...,
+        traceparent: str | None = ...,
+        tracestate: str | None = ...,
     ) -> list[Receipt]: ...
 
     def publish(self, channel: Any, data: Any, **options: Any) -> Any:
@@ -147,7 +167,9 @@ class Relay:
     delete_channel = _blocking(Client.delete_channel)
     request = _blocking(Client.request)
 
-    def stream(self, channel: str, *, task: Task | None = None, interval: float | None = None, last_attempt: bool | None = None) -> Stream:
+    def stream(
+        self, channel: str, *, task: Task | None = None, interval: float | None = None, last_attempt: bool | None = None
+    ) -> Stream:
         """A writer for a closable channel. Pass the `task` that it belongs to, so that a failed attempt leaves it open for the next.
 
         For a job of another queue, such as Celery, pass `last_attempt` instead.
@@ -180,5 +202,7 @@ class Relay:
 
         A process runs one task at a time, and is replaced after `max_tasks_per_process`. It must be able to import the handler.
         """
-        options = Options(queue, concurrency, lease, time_limit, stop_timeout, results, processes, max_tasks_per_process)
+        options = Options(
+            queue, concurrency, lease, time_limit, stop_timeout, results, processes, max_tasks_per_process
+        )
         work(self._http, self._connections, handler, options, stop)

@@ -24,14 +24,34 @@ class Client:
     # A `str` is also a `Sequence[str]`, so the second overload names the types.
     @overload
     async def publish(
-        self, channel: str, data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ...,
-        delay: float | None = ..., group: str | int | None = ..., replace: bool = ..., traceparent: str | None = ..., tracestate: str | None = ...,
+        self,
+        channel: str,
+        data: Any,
+        *,
+        name: str | None = ...,
+        user: str | None = ...,
+        key: str | None = ...,
+        delay: float | None = ...,
+        group: str | int | None = ...,
+        replace: bool = ...,
+        traceparent: str | None = ...,
+        tracestate: str | None = ...,
     ) -> Receipt: ...
 
     @overload
     async def publish(
-        self, channel: list[str] | tuple[str, ...], data: Any, *, name: str | None = ..., user: str | None = ..., key: str | None = ...,
-        delay: float | None = ..., group: str | int | None = ..., replace: bool = ..., traceparent: str | None = ..., tracestate: str | None = ...,
+        self,
+        channel: list[str] | tuple[str, ...],
+        data: Any,
+        *,
+        name: str | None = ...,
+        user: str | None = ...,
+        key: str | None = ...,
+        delay: float | None = ...,
+        group: str | int | None = ...,
+        replace: bool = ...,
+        traceparent: str | None = ...,
+        tracestate: str | None = ...,
     ) -> list[Receipt]: ...
 
     async def publish(
@@ -62,7 +82,9 @@ class Client:
         message = encode(data, name, user, key, delay, group, replace)
         destination = channel if isinstance(channel, str) else list(channel)
         with tracer().send(destination, name) as span:
-            message |= present({"traceparent": traceparent, "tracestate": tracestate}) if traceparent else span.trace_context()
+            message |= (
+                present({"traceparent": traceparent, "tracestate": tracestate}) if traceparent else span.trace_context()
+            )
             if not isinstance(destination, str):
                 return await publish_many(self._http, destination, message)
             receipt = await publish_one(self._http, destination, message)
@@ -74,7 +96,9 @@ class Client:
         history = History()
         while True:
             try:
-                page = await self._http.request("GET", f"{channel_path(channel, 'messages')}?{urlencode({'since': since, 'limit': HISTORY_PAGE})}")
+                page = await self._http.request(
+                    "GET", f"{channel_path(channel, 'messages')}?{urlencode({'since': since, 'limit': HISTORY_PAGE})}"
+                )
             except RelayError as error:
                 if error.code != "closed":
                     raise
@@ -95,17 +119,23 @@ class Client:
         """Closes a closable channel. For a stream, that means Stop. With `error`, which is any JSON value, the stream ends as `failed` instead."""
         try:
             # A second close changes nothing, so it needs no key.
-            await self._http.request("POST", channel_path(channel, "close"), None if error is NO_ERROR else {"end": "failed", "error": error})
+            await self._http.request(
+                "POST", channel_path(channel, "close"), None if error is NO_ERROR else {"end": "failed", "error": error}
+            )
         except RelayError as refusal:
             if refusal.code != "closed":
                 raise
 
-    async def create_feed(self, /, name: str, channels: Sequence[str], *, events: Sequence[str] = ("message",), **settings: Any) -> None:
+    async def create_feed(
+        self, /, name: str, channels: Sequence[str], *, events: Sequence[str] = ("message",), **settings: Any
+    ) -> None:
         """Creates a feed unless it exists. It is a durable history, unless `settings` say otherwise."""
         body = {"pattern": "pub-sub", "durable": True, **settings, "feed": {"channels": channels, "events": events}}
         response = await self._http.request("PUT", channel_path(name), body)
         if "feed" not in response["data"]:
-            raise RelayError(f"This server has no feeds, so {name} is an ordinary channel. Delete it, and upgrade the server.", 501)
+            raise RelayError(
+                f"This server has no feeds, so {name} is an ordinary channel. Delete it, and upgrade the server.", 501
+            )
 
     async def occupancy(self, feed: str) -> Occupancy:
         """Loads the occupied sources of a feed."""

@@ -53,7 +53,9 @@ class Delivery:
         """Whether the message needs another attempt, and may have one."""
         if not isinstance(self._outcome, RelayError):
             return self._outcome is None
-        return self._outcome.is_temporary and not (self._uncertain_since and self._uncertain_since.elapsed() > RESEND_SECONDS_MAX)
+        return self._outcome.is_temporary and not (
+            self._uncertain_since and self._uncertain_since.elapsed() > RESEND_SECONDS_MAX
+        )
 
     def begin(self) -> int | None:
         """Starts an attempt, and returns its `resent`."""
@@ -70,7 +72,9 @@ class Delivery:
         elif not self._uncertain_since:
             self._outcome = outcome
         elif not outcome.is_temporary:
-            self._outcome = RelayError(f"{outcome} An earlier attempt may have been stored.", outcome.status, outcome.code, is_uncertain=True)
+            self._outcome = RelayError(
+                f"{outcome} An earlier attempt may have been stored.", outcome.status, outcome.code, is_uncertain=True
+            )
 
 
 async def send_attempt(http: Http, path: str, body: Any, deliveries: Sequence[Delivery], key: str | None = None) -> Any:
@@ -83,7 +87,9 @@ async def send_attempt(http: Http, path: str, body: Any, deliveries: Sequence[De
     response = await http.send("POST", path, body, key=key, query=query)
     if any(delivery.is_resent for delivery in deliveries) and not _is_strict(response) and http not in _warned:
         _warned.add(http)
-        log.warning("A message was resent to a server without strict keys, so a busy channel may have stored it twice. Upgrade all nodes.")
+        log.warning(
+            "A message was resent to a server without strict keys, so a busy channel may have stored it twice. Upgrade all nodes."
+        )
     return response
 
 
@@ -92,7 +98,12 @@ def _is_strict(response: dict[str, Any]) -> bool:
     return (data if isinstance(data, dict) else response).get("keys") == "strict"
 
 
-async def retry_pending(http: Http, deliveries: Sequence[Delivery], attempt: Callable[[], Awaitable[None]], stop: Callable[[], bool] = lambda: False) -> None:
+async def retry_pending(
+    http: Http,
+    deliveries: Sequence[Delivery],
+    attempt: Callable[[], Awaitable[None]],
+    stop: Callable[[], bool] = lambda: False,
+) -> None:
     """Calls `attempt` until no delivery is pending or the retries end. Each then has its outcome."""
 
     async def attempt_pending() -> None:
@@ -106,7 +117,9 @@ async def retry_pending(http: Http, deliveries: Sequence[Delivery], attempt: Cal
         await http.retry(attempt_pending)
 
 
-async def publish_once(http: Http, publisher: Publisher, path: str, body: Any, *, stop: Callable[[], bool] = lambda: False) -> Any:
+async def publish_once(
+    http: Http, publisher: Publisher, path: str, body: Any, *, stop: Callable[[], bool] = lambda: False
+) -> Any:
     """Publishes `body` on a channel's route with the next key of `publisher`, and returns the body of the response.
 
     The retries end when `stop` returns true after a failed attempt.

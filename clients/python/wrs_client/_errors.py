@@ -11,7 +11,15 @@ StreamClosedReason = Literal["stopped", "done", "failed", "unknown", "expired"]
 class RelayError(Exception):
     """A request has failed. `status` is 0 if there was no response, and `code` is then `unreachable` or `no-response`."""
 
-    def __init__(self, message: str, status: int = 0, code: str | None = None, retry_after: float = 0, *, is_uncertain: bool = False) -> None:
+    def __init__(
+        self,
+        message: str,
+        status: int = 0,
+        code: str | None = None,
+        retry_after: float = 0,
+        *,
+        is_uncertain: bool = False,
+    ) -> None:
         super().__init__(message)
         self.status = status
         self.code = code

@@ -113,7 +113,9 @@ def parse_task(message: dict[str, Any], **more: Any) -> Task:
 
 
 def parse_task_info(message: dict[str, Any]) -> TaskInfo:
-    optional: dict[str, Any] = {key: message.get(key) for key in ("group", "due", "deadline", "worker", "error", "stack", "reason", "result")}
+    optional: dict[str, Any] = {
+        key: message.get(key) for key in ("group", "due", "deadline", "worker", "error", "stack", "reason", "result")
+    }
     return TaskInfo(
         **_fields(message),
         **optional,

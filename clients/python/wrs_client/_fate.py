@@ -21,7 +21,9 @@ def has_timed_out(task: Task) -> bool:
     return isinstance(task.cancelled, Cancellation) and task.cancelled.is_time_limit
 
 
-async def fate_of_task(http: Http, task: Task, exception: BaseException | None, last_attempt: bool | None = None) -> Fate:
+async def fate_of_task(
+    http: Http, task: Task, exception: BaseException | None, last_attempt: bool | None = None
+) -> Fate:
     """The handler has raised `exception`, or has lost its task. `last_attempt` replaces the queue's `attempts`.
 
     This asks the server that has leased the task, and uses `http` only if the worker's token may not read the queue.

@@ -111,7 +111,11 @@ class Follower:
             await self._disconnect()
 
     async def _connect(self) -> None:
-        query = {"since": self._cursor or self._since, "heartbeat": HEARTBEAT, "channels": self._channel if self._is_wildcard else None}
+        query = {
+            "since": self._cursor or self._since,
+            "heartbeat": HEARTBEAT,
+            "channels": self._channel if self._is_wildcard else None,
+        }
         path = "/stream" if self._is_wildcard else channel_path(self._channel, "stream")
         self._frames = await self._http.open(f"{path}?{urlencode(present(query))}")
 
@@ -154,7 +158,11 @@ class Follower:
 
     def _emit(self, event: Event) -> None:
         if event.kind == "gap":
-            log.warning("Missed %s messages of %s.", event.lost or "some", event.source.channel if event.source else self._channel)
+            log.warning(
+                "Missed %s messages of %s.",
+                event.lost or "some",
+                event.source.channel if event.source else self._channel,
+            )
         self._events.append(event)
 
 

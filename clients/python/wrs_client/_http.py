@@ -29,7 +29,10 @@ BACKOFF_SECONDS_MAX = 5.0
 # An older server warns about the parameters and fields that this client adds, which the application cannot change.
 OWN_WARNINGS = (
     *(f'The parameter "{name}" is unknown' for name in ("keys", "resent")),
-    *(f'The field "{name}" is unknown' for name in ("acks", "stack", "messages[].traceparent", "messages[].tracestate")),
+    *(
+        f'The field "{name}" is unknown'
+        for name in ("acks", "stack", "messages[].traceparent", "messages[].tracestate")
+    ),
 )
 
 log = logging.getLogger("wrs_client")
@@ -92,7 +95,10 @@ class Http:
         self._current = 0
         self._upload_rate = UploadRate()
         self._own_warnings: tuple[str, ...] = OWN_WARNINGS
-        self._headers = {"User-Agent": "wrs-client-python", **({"Authorization": f"Bearer {token.strip()}"} if token else {})}
+        self._headers = {
+            "User-Agent": "wrs-client-python",
+            **({"Authorization": f"Bearer {token.strip()}"} if token else {}),
+        }
 
     @property
     def endpoint(self) -> Endpoint:
@@ -129,7 +135,11 @@ class Http:
         def build() -> httpx.Request:
             nonlocal size, upload_seconds, started_at
             request = self._request(method, url, path + query(), body, key, timeout)
-            size, upload_seconds, started_at = len(request.content), request.extensions["upload_seconds"], time.monotonic()
+            size, upload_seconds, started_at = (
+                len(request.content),
+                request.extensions["upload_seconds"],
+                time.monotonic(),
+            )
             return request
 
         try:
@@ -137,7 +147,12 @@ class Http:
             _check(response)
         except Exception as error:
             is_timeout = isinstance(error, httpx.ReadTimeout | httpx.WriteTimeout)
-            if is_timeout and upload_seconds > 0 and UploadRate.may_cause_timeout(size) and await self._responds(url, timeout):
+            if (
+                is_timeout
+                and upload_seconds > 0
+                and UploadRate.may_cause_timeout(size)
+                and await self._responds(url, timeout)
+            ):
                 self._upload_rate.on_timeout(size, upload_seconds)
             # Entering the context only now keeps its cost out of successful requests.
             with self._node(index):
@@ -146,7 +161,9 @@ class Http:
         try:
             result = json.loads(response.content.decode()) if response.content else {}
         except ValueError:
-            raise RelayError(f"The response to {method} {url}{path} is not JSON.", response.status_code, is_uncertain=True) from None
+            raise RelayError(
+                f"The response to {method} {url}{path} is not JSON.", response.status_code, is_uncertain=True
+            ) from None
         for warning in result.get("warnings", []) if isinstance(result, dict) else []:
             if not warning.startswith(self._own_warnings):
                 log.warning("%s %s: %s", method, path, warning)
@@ -165,7 +182,9 @@ class Http:
     async def _responds(self, url: str, timeout: float) -> bool:
         """Tells a slow link from a silent node. A proxy responds with 5xx for the latter."""
         try:
-            response = await self._send_in_slot(lambda: self._request("GET", url, "/healthz", None, None, min(timeout, CONNECT_SECONDS)))
+            response = await self._send_in_slot(
+                lambda: self._request("GET", url, "/healthz", None, None, min(timeout, CONNECT_SECONDS))
+            )
         except httpx.RequestError:
             return False
         return not response.is_server_error
@@ -173,7 +192,14 @@ class Http:
     async def request(self, method: str, path: str, body: Any = None, *, repeatable: bool = True) -> Any:
         return await self.retry(lambda: self.send(method, path, body), repeatable=repeatable)
 
-    async def retry(self, attempt: Callable[[], Awaitable[T]], *, repeatable: bool = True, since: float | None = None, until: float = math.inf) -> T:
+    async def retry(
+        self,
+        attempt: Callable[[], Awaitable[T]],
+        *,
+        repeatable: bool = True,
+        since: float | None = None,
+        until: float = math.inf,
+    ) -> T:
         """Repeats `attempt` after temporary failures, until `retry_for` after `since`, and not beyond `until`.
 
         After an unknown outcome, it must be `repeatable`.
@@ -201,7 +227,9 @@ class Http:
         """Starts a streaming response."""
         index = self._current
         with self._node(index) as url:
-            lines = await logged_only_at_debug(self.io.open(self._request("GET", url, path, None, None, RESPONSE_SECONDS)))
+            lines = await logged_only_at_debug(
+                self.io.open(self._request("GET", url, path, None, None, RESPONSE_SECONDS))
+            )
             _check(lines.response)
         return Frames(lines, lambda: self._node(index))
 
@@ -209,12 +237,21 @@ class Http:
         headers = self._headers if key is None else self._headers | {"Idempotency-Key": key}
         content = None
         if body is not None:
-            headers, content = headers | {"Content-Type": "application/json"}, body if isinstance(body, Encoded) else to_json(body).encode()
+            headers, content = (
+                headers | {"Content-Type": "application/json"},
+                body if isinstance(body, Encoded) else to_json(body).encode(),
+            )
         timeout = min(timeout, self.timeout_max)
         # The last write returns before the upload has ended, so the wait for the response needs that time too.
         with_upload = min(timeout + self._upload_rate.seconds_for(len(content or b"")), self.timeout_max)
         limits = {"connect": min(timeout, CONNECT_SECONDS), "read": with_upload, "write": with_upload, "pool": timeout}
-        return httpx.Request(method, url + path, headers=headers, content=content, extensions={"timeout": limits, "upload_seconds": with_upload - timeout})
+        return httpx.Request(
+            method,
+            url + path,
+            headers=headers,
+            content=content,
+            extensions={"timeout": limits, "upload_seconds": with_upload - timeout},
+        )
 
     @contextlib.contextmanager
     def _node(self, index: int) -> Iterator[str]:
@@ -269,6 +306,14 @@ def _check(response: httpx.Response) -> None:
     retry_after = response.headers.get("retry-after", "")
     message = problem.get("message", f"The server responded with {response.status_code}.")
     # Only wrs can promise that nothing was changed. A proxy also sends 500 or 503 when wrs has received the request and not responded.
-    is_from_wrs = response.headers.get("content-type", "").startswith("application/problem+json") and "message" in problem
+    is_from_wrs = (
+        response.headers.get("content-type", "").startswith("application/problem+json") and "message" in problem
+    )
     is_uncertain = response.status_code >= 500 and not is_from_wrs
-    raise RelayError(message, response.status_code, problem.get("code"), int(retry_after) if retry_after.isdecimal() else 0, is_uncertain=is_uncertain)
+    raise RelayError(
+        message,
+        response.status_code,
+        problem.get("code"),
+        int(retry_after) if retry_after.isdecimal() else 0,
+        is_uncertain=is_uncertain,
+    )

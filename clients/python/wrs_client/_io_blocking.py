@@ -128,7 +128,9 @@ class BlockingIo:
 
     def _pool(self) -> _Pool:
         self._connections.check_open()
-        return self._pools.get(os.getpid()) or self._pools.setdefault(os.getpid(), _Pool(self._connections, self._is_limited))
+        return self._pools.get(os.getpid()) or self._pools.setdefault(
+            os.getpid(), _Pool(self._connections, self._is_limited)
+        )
 
     def close(self) -> None:
         if pool := self._pools.pop(os.getpid(), None):

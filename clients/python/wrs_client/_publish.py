@@ -21,9 +21,25 @@ class Receipt:
     clients: int
 
 
-def encode(data: Any, name: str | None, user: str | None, key: str | None, delay: float | None, group: str | int | None, replace: bool) -> dict[str, Any]:
+def encode(
+    data: Any,
+    name: str | None,
+    user: str | None,
+    key: str | None,
+    delay: float | None,
+    group: str | int | None,
+    replace: bool,
+) -> dict[str, Any]:
     """A message for `POST /messages`, without its channels."""
-    message = present({"name": name, "user": user, "key": key or None, "delay": duration(delay), "group": None if group is None else str(group)})
+    message = present(
+        {
+            "name": name,
+            "user": user,
+            "key": key or None,
+            "delay": duration(delay),
+            "group": None if group is None else str(group),
+        }
+    )
     if replace:
         message["replace"] = True
     if isinstance(data, bytes | bytearray | memoryview):
@@ -56,7 +72,13 @@ async def publish_many(http: Http, channels: Sequence[str], message: dict[str, A
     if failed := {channel: outcome for channel, outcome in outcomes.items() if isinstance(outcome, RelayError)}:
         channel, first = next(iter(failed.items()))
         text = f"The message was not confirmed for {len(failed)} of {len(outcomes)} channels. The first is {channel}: {first}"
-        summary = RelayError(text, first.status, first.code, first.retry_after, is_uncertain=any(error.is_uncertain for error in failed.values()))
+        summary = RelayError(
+            text,
+            first.status,
+            first.code,
+            first.retry_after,
+            is_uncertain=any(error.is_uncertain for error in failed.values()),
+        )
         summary.failed = failed
         raise summary
     return [receipt for channel in channels if isinstance(receipt := outcomes[channel], Receipt)]
@@ -89,7 +111,11 @@ async def _attempt(http: Http, deliveries: dict[str, Delivery], message: dict[st
             for delivery in batch.values():
                 delivery.record(error)
             for _, delivery in rest:
-                delivery.record(RelayError(f"Not sent: {error}", error.status if not error.is_uncertain else 503, None, error.retry_after))
+                delivery.record(
+                    RelayError(
+                        f"Not sent: {error}", error.status if not error.is_uncertain else 503, None, error.retry_after
+                    )
+                )
             return
         for delivery, result in zip(batch.values(), results, strict=True):
             delivery.record(result)
@@ -97,7 +123,9 @@ async def _attempt(http: Http, deliveries: dict[str, Delivery], message: dict[st
 
 
 async def _send(http: Http, channels: dict[str, Delivery], message: dict[str, Any]) -> list[Receipt | RelayError]:
-    response = await send_attempt(http, "/messages", {"messages": [message | {"channels": list(channels)}]}, list(channels.values()))
+    response = await send_attempt(
+        http, "/messages", {"messages": [message | {"channels": list(channels)}]}, list(channels.values())
+    )
     results: list[Receipt | RelayError] = []
     for channel, result in zip(channels, response["data"], strict=True):
         if result["status"] >= 300:
@@ -107,7 +135,9 @@ async def _send(http: Http, channels: dict[str, Delivery], message: dict[str, An
             results.append(RelayError(text, result["status"], result.get("code"), result.get("retryAfter", 0)))
             continue
         has_ignored_group = "group" in message and result.get("group") != message["group"]
-        if "replace" in message and (has_ignored_group or any(warning.startswith(REPLACE_UNKNOWN) for warning in response.get("warnings", ()))):
+        if "replace" in message and (
+            has_ignored_group or any(warning.startswith(REPLACE_UNKNOWN) for warning in response.get("warnings", ()))
+        ):
             text = f"{channel} has accepted the message, but has ignored `replace`. It is not a work queue, or the server needs an upgrade."
             results.append(RelayError(text, 501, is_uncertain=True))
             continue

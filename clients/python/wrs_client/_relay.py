@@ -97,7 +97,9 @@ class AsyncRelay(Client):
         self._connections.is_closed = True
         await self._io.close()
 
-    def stream(self, channel: str, *, task: Task | None = None, interval: float | None = None, last_attempt: bool | None = None) -> AsyncStream:
+    def stream(
+        self, channel: str, *, task: Task | None = None, interval: float | None = None, last_attempt: bool | None = None
+    ) -> AsyncStream:
         """A writer for a closable channel. Pass the `task` that it belongs to, so that a failed attempt leaves it open for the next.
 
         For a job of another queue, such as Celery, pass `last_attempt` instead.
@@ -135,4 +137,10 @@ class AsyncRelay(Client):
 
         With `results`, a queue with `keep` stores what the handler returns. A value that is not JSON or exceeds 16 KiB is logged and omitted.
         """
-        await work(self._http, self._connections, handler, Options(queue, concurrency, lease, time_limit, stop_timeout, results), stop)
+        await work(
+            self._http,
+            self._connections,
+            handler,
+            Options(queue, concurrency, lease, time_limit, stop_timeout, results),
+            stop,
+        )

@@ -9,7 +9,9 @@ T = TypeVar("T")
 
 _is_own_request = contextvars.ContextVar("wrs_client.is_own_request", default=False)
 _httpx_log = logging.getLogger("httpx")
-_httpx_log.addFilter(lambda record: not _is_own_request.get() or record.levelno > logging.INFO or _httpx_log.isEnabledFor(logging.DEBUG))
+_httpx_log.addFilter(
+    lambda record: not _is_own_request.get() or record.levelno > logging.INFO or _httpx_log.isEnabledFor(logging.DEBUG)
+)
 
 
 async def logged_only_at_debug(request: Awaitable[T]) -> T:

@@ -22,7 +22,11 @@ class Stop(Protocol):
 
 def _belongs_to_program(handler: Any) -> bool:
     """The handlers of Python and of `asyncio.run` would interrupt running tasks."""
-    return callable(handler) and handler is not signal.default_int_handler and getattr(getattr(handler, "func", handler), "__module__", None) != "asyncio.runners"
+    return (
+        callable(handler)
+        and handler is not signal.default_int_handler
+        and getattr(getattr(handler, "func", handler), "__module__", None) != "asyncio.runners"
+    )
 
 
 class Signals:
@@ -46,7 +50,10 @@ class Signals:
     def has_program_handler(self) -> bool:
         """Any thread can call this."""
         installed = {number: signal.getsignal(number) for number in NUMBERS}
-        return any(_belongs_to_program(self._previous[number] if handler == self._receive else handler) for number, handler in installed.items())
+        return any(
+            _belongs_to_program(self._previous[number] if handler == self._receive else handler)
+            for number, handler in installed.items()
+        )
 
     @contextlib.contextmanager
     def unless(self, stop: Stop | None) -> Iterator[Stop]:

@@ -61,7 +61,10 @@ def sign_token(
             if name in rights and name in in_claims:
                 raise ValueError(f"Pass {name} as an argument or in the claim wrs, but not in both.")
         payload["wrs"] = {**in_claims, **rights}
-    signed = ".".join(_base64url(json.dumps(part, separators=(",", ":")).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, payload))
+    signed = ".".join(
+        _base64url(json.dumps(part, separators=(",", ":")).encode())
+        for part in ({"alg": "HS256", "typ": "JWT"}, payload)
+    )
     return f"{signed}.{_base64url(hmac.digest(secret.encode(), signed.encode(), 'sha256'))}"
 
 

@@ -93,7 +93,9 @@ class _Block:
 
     def add(self, change: Callable[[StreamOutbox], bool]) -> None:
         if self.is_forked:
-            raise RuntimeError("Only the process that has opened a stream can write to it. Send the output to that process.")
+            raise RuntimeError(
+                "Only the process that has opened a stream can write to it. Send the output to that process."
+            )
         self._sender.add(change)
 
     async def start(self) -> None:
@@ -130,7 +132,11 @@ class _Block:
 
     def _on_end(self, error: BaseException | None) -> None:
         if error:
-            self._sender.interrupt(error if isinstance(error, Exception) else RelayError("The writer of the stream was interrupted.", code="no-response"))
+            self._sender.interrupt(
+                error
+                if isinstance(error, Exception)
+                else RelayError("The writer of the stream was interrupted.", code="no-response")
+            )
         self._resources.close()
         self._has_finished = True
         self._finished.set()
@@ -173,7 +179,9 @@ class _Block:
 class Writer:
     """The methods of a stream inside its `with` block. They do not wait, and any thread can call them."""
 
-    def __init__(self, http: Http, channel: str, task: Task | None, interval: float | None, last_attempt: bool | None = None) -> None:
+    def __init__(
+        self, http: Http, channel: str, task: Task | None, interval: float | None, last_attempt: bool | None = None
+    ) -> None:
         if interval is not None and not 0 <= interval <= HEARTBEAT_SECONDS:
             raise ValueError(f"interval must be from 0 to {HEARTBEAT_SECONDS} seconds.")
         if last_attempt is not None and not isinstance(last_attempt, bool):
@@ -238,7 +246,9 @@ class Writer:
         await block.finish(failure, result, self._copy_error())
         if block.is_stopped and (failure is None or isinstance(failure, Exception)):
             if failure and not _is_caused_by_stop(failure):
-                log.warning("The block of the stream %s has raised after Stop.", self._options.channel, exc_info=failure)
+                log.warning(
+                    "The block of the stream %s has raised after Stop.", self._options.channel, exc_info=failure
+                )
             return True
         if exception is None:
             if failure:

@@ -138,7 +138,9 @@ class StreamChannel:
         if not self._may_read:
             return None
         try:
-            return dict(await self._http.send("GET", f"{channel_path(self._name, 'messages')}?order=newest&limit={limit}"))
+            return dict(
+                await self._http.send("GET", f"{channel_path(self._name, 'messages')}?order=newest&limit={limit}")
+            )
         except RelayError as error:
             if error.status != 403:
                 raise

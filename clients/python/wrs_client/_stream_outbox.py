@@ -78,7 +78,9 @@ class StreamOutbox:
             was_empty = self._reserve(text)
             if was_empty or self._parts[-1].events:
                 self._parts.append(_Part())
-            self._parts[-1].chunks.extend(text[start : start + CHARACTERS_PER_MESSAGE] for start in range(0, len(text), CHARACTERS_PER_MESSAGE))
+            self._parts[-1].chunks.extend(
+                text[start : start + CHARACTERS_PER_MESSAGE] for start in range(0, len(text), CHARACTERS_PER_MESSAGE)
+            )
             self._parts[-1].characters += len(text)
             return was_empty or self._has_backlog() != had_backlog
 

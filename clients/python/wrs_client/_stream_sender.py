@@ -22,7 +22,9 @@ CHECK_SECONDS = 1
 class StreamSender:
     """Any thread can call the methods that are not coroutines. `cancelled` is set at the first interruption."""
 
-    def __init__(self, io: Io, channel: StreamChannel, cancelled: threading.Event, interval: float | None, is_job: bool) -> None:
+    def __init__(
+        self, io: Io, channel: StreamChannel, cancelled: threading.Event, interval: float | None, is_job: bool
+    ) -> None:
         self._channel = channel
         self._cancelled = cancelled
         self._interval = interval

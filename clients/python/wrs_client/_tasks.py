@@ -23,7 +23,9 @@ async def load_task(http: Http, queue: str, cursor: str, deadline: float = math.
     path = f"{channel_path(queue, 'tasks', cursor)}?finished=true"
 
     async def attempt() -> Any:
-        return await http.send("GET", path, timeout=min(max(deadline - time.monotonic(), RESPONSE_SECONDS_MIN), RESPONSE_SECONDS))
+        return await http.send(
+            "GET", path, timeout=min(max(deadline - time.monotonic(), RESPONSE_SECONDS_MIN), RESPONSE_SECONDS)
+        )
 
     try:
         response = await http.retry(attempt, until=deadline)
@@ -44,7 +46,11 @@ async def wait_for_result(http: Http, queue: str, cursor: str, timeout: float | 
     while task := await load_task(http, queue, cursor, deadline):
         match task.state:
             case "succeeded" if task.is_result_omitted:
-                raise NoResult(f"Task {cursor} has succeeded, but its result was omitted. See the log of its worker.", reason="omitted", task=task)
+                raise NoResult(
+                    f"Task {cursor} has succeeded, but its result was omitted. See the log of its worker.",
+                    reason="omitted",
+                    task=task,
+                )
             case "succeeded":
                 return task.result
             case "dead":
@@ -55,4 +61,6 @@ async def wait_for_result(http: Http, queue: str, cursor: str, timeout: float | 
             raise TimeoutError(f"Task {cursor} is still {task.state} after {timeout:g} seconds.")
         await http.io.sleep(min(pause, remaining))
         pause = min(pause * POLL_GROWTH, POLL_SECONDS_MAX)
-    raise NoResult(f'{queue} has no task {cursor}. A finished task is known only for as long as the queue\'s setting "keep" says.')
+    raise NoResult(
+        f'{queue} has no task {cursor}. A finished task is known only for as long as the queue\'s setting "keep" says.'
+    )

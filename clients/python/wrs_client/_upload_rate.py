@@ -25,7 +25,9 @@ class UploadRate:
 
     def on_timeout(self, size: int, allowed_seconds: float) -> None:
         if allowed_seconds > 0:
-            self._bytes_per_second = max(BYTES_PER_SECOND_MIN, min(self._bytes_per_second, size / allowed_seconds / MARGIN))
+            self._bytes_per_second = max(
+                BYTES_PER_SECOND_MIN, min(self._bytes_per_second, size / allowed_seconds / MARGIN)
+            )
 
     def on_response(self, size: int, seconds: float) -> None:
         if self.may_cause_timeout(size):

@@ -59,15 +59,31 @@ class _Tracer(_tracing.Tracer):
     def send(self, channel: str | Sequence[str], name: str | None) -> contextlib.AbstractContextManager[_tracing.Span]:
         if isinstance(channel, str):
             return self._span("send", channel, {"messaging.wrs.name": name}, kind=trace.SpanKind.PRODUCER)
-        return self._span("send", None, {"messaging.wrs.name": name, "messaging.batch.message_count": len(channel)}, kind=trace.SpanKind.PRODUCER)
+        return self._span(
+            "send",
+            None,
+            {"messaging.wrs.name": name, "messaging.batch.message_count": len(channel)},
+            kind=trace.SpanKind.PRODUCER,
+        )
 
     def process(self, task: Task) -> contextlib.AbstractContextManager[_tracing.Span]:
         carrier = present({"traceparent": task.traceparent, "tracestate": task.tracestate})
         # Without a trace context this span is invalid, so the task starts a trace instead of joining that of `work`'s caller.
         producer = trace.get_current_span(_propagator.extract(carrier))
         links = [trace.Link(producer.get_span_context())] if producer.get_span_context().is_valid else []
-        attributes = {"messaging.message.id": task.cursor, "messaging.wrs.name": task.name, "messaging.wrs.attempt": task.attempt}
-        return self._span("process", task.queue, attributes, kind=trace.SpanKind.CONSUMER, context=trace.set_span_in_context(producer), links=links)
+        attributes = {
+            "messaging.message.id": task.cursor,
+            "messaging.wrs.name": task.name,
+            "messaging.wrs.attempt": task.attempt,
+        }
+        return self._span(
+            "process",
+            task.queue,
+            attributes,
+            kind=trace.SpanKind.CONSUMER,
+            context=trace.set_span_in_context(producer),
+            links=links,
+        )
 
     @contextlib.contextmanager
     def _span(self, operation: str, channel: str | None, attributes: dict[str, Any], **options: Any) -> Iterator[_Span]:
@@ -79,7 +95,9 @@ class _Tracer(_tracing.Tracer):
         }
         started: trace.Span = trace.INVALID_SPAN
         with _logging_errors():
-            started = self._tracer.start_span(f"{operation} {channel}" if channel else operation, attributes=present(common | attributes), **options)
+            started = self._tracer.start_span(
+                f"{operation} {channel}" if channel else operation, attributes=present(common | attributes), **options
+            )
         span = _Span(started)
         try:
             with trace.use_span(started, record_exception=False, set_status_on_exception=False):

@@ -169,7 +169,11 @@ class _Process:
             timer.cancel()
         self._close()
         _check_version(self._binary)
-        cause = f"is not ready after {START_SECONDS} seconds" if time.monotonic() >= deadline else f"has exited with code {code}"
+        cause = (
+            f"is not ready after {START_SECONDS} seconds"
+            if time.monotonic() >= deadline
+            else f"has exited with code {code}"
+        )
         raise ServerError(f"wrs {cause}:\n{self.log}")
 
     def kill(self) -> None:
@@ -201,7 +205,9 @@ if hasattr(os, "register_at_fork"):
 
 def _check_version(binary: str) -> None:
     try:
-        printed = subprocess.run([binary, "--version"], stdin=subprocess.DEVNULL, capture_output=True, timeout=START_SECONDS, check=False).stdout
+        printed = subprocess.run(
+            [binary, "--version"], stdin=subprocess.DEVNULL, capture_output=True, timeout=START_SECONDS, check=False
+        ).stdout
     except (OSError, subprocess.TimeoutExpired):
         return
     if version := OLD_VERSION.search(printed.decode(errors="replace")):

@@ -16,7 +16,12 @@ export class Background {
     this.add(purpose, work);
     return new Promise((resolve) => {
       const cancelTimer = startTimer(ms / 1000, () => resolve(false));
-      work.then(() => resolve(true), () => resolve(false)).then(cancelTimer);
+      work
+        .then(
+          () => resolve(true),
+          () => resolve(false),
+        )
+        .then(cancelTimer);
     });
   }
 

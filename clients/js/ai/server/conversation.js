@@ -12,8 +12,20 @@ import { Refusal } from './refusal.js';
 import { Row } from './row.js';
 import { saveAnswer } from './save-answer.js';
 import {
-  INTERRUPTED, STOPPED, accept, bodyOf, endTurn, failedIdsOf, hasShownAll, isContinuation, mayRetry, saveRebuilt, startTurn,
-  stopBetweenTurns, visibleMessagesOf, waitsForPage,
+  INTERRUPTED,
+  STOPPED,
+  accept,
+  bodyOf,
+  endTurn,
+  failedIdsOf,
+  hasShownAll,
+  isContinuation,
+  mayRetry,
+  saveRebuilt,
+  startTurn,
+  stopBetweenTurns,
+  visibleMessagesOf,
+  waitsForPage,
 } from './state.js';
 import { Writer } from './writer.js';
 
@@ -61,7 +73,16 @@ export class Conversation {
     const { kept, digest } = compareDigest(messages, tabDigest);
     const isRelayDown = !isChecked && !this.#row.hasStartedUpdate;
     /** @type {LoadDetails} */
-    const wrs = { user: this.#user, channel: this.#channel, revision, error: ending?.error ?? null, failedIds: failedIdsOf(state), isRelayDown, kept, digest };
+    const wrs = {
+      user: this.#user,
+      channel: this.#channel,
+      revision,
+      error: ending?.error ?? null,
+      failedIds: failedIdsOf(state),
+      isRelayDown,
+      kept,
+      digest,
+    };
     return { messages: messages.slice(kept), stream, wrs };
   }
 
@@ -75,10 +96,12 @@ export class Conversation {
     const context = await this.#askApplication(loaded, { ...post, body }, request);
     if (context instanceof Response) return context;
     let isTabCurrent = false;
-    const started = /** @type {Running} */ (await this.#row.update((state) => {
-      isTabCurrent = hasShownAll(state, post);
-      return this.#checkSize(this.#withTurn(accept(state, post), { body, context }));
-    }));
+    const started = /** @type {Running} */ (
+      await this.#row.update((state) => {
+        isTabCurrent = hasShownAll(state, post);
+        return this.#checkSize(this.#withTurn(accept(state, post), { body, context }));
+      })
+    );
     await this.#dispatch(started);
     return { stream: started.stream, wrs: { revision: isTabCurrent ? started.revision : undefined } };
   }
@@ -93,7 +116,7 @@ export class Conversation {
   /** @param {boolean} isTabBusy A tab stays busy after a turn while one of its tools runs, and may then start the next turn. */
   async stop(isTabBusy) {
     const { ending } = await this.#stopTurn(await this.#row.load());
-    if (!isTabBusy || ending?.isComplete === false || await this.#row.update(stopBetweenTurns)) return;
+    if (!isTabBusy || ending?.isComplete === false || (await this.#row.update(stopBetweenTurns))) return;
     // Another tab may have been faster with the next turn.
     const state = await this.#row.load();
     if (state.messages.at(-1)?.role === 'assistant') await this.#stopTurn(state);
@@ -102,7 +125,10 @@ export class Conversation {
   /** Runs a turn, unless it has ended or has had a writer. @param {string} turnId @param {AbortSignal} [cancelled] */
   async run(turnId, cancelled) {
     const claimId = randomId(16);
-    const claimed = await this.#updateUnclaimed(turnId, (state) => ({ ...state, turn: { ...state.turn, isClaimed: true, claimId, since: Date.now() } }));
+    const claimed = await this.#updateUnclaimed(turnId, (state) => ({
+      ...state,
+      turn: { ...state.turn, isClaimed: true, claimId, since: Date.now() },
+    }));
     if (isRunning(claimed)) {
       const { body, context = {}, messageId } = claimed.turn;
       const input = { messages: claimed.messages, user: this.#user, id: this.#id, body, context };
@@ -149,18 +175,29 @@ export class Conversation {
   #withTurn(state, { body, context, firstId, attempt = 0 }) {
     const id = randomId(16);
     const messageId = newMessageId(this.#settings.generateMessageId, state.messages);
-    const turn = { id, firstId: firstId ?? id, attempt: attempt + 1, body, context: context ?? {}, messageId, since: Date.now(), isClaimed: false };
+    const turn = {
+      id,
+      firstId: firstId ?? id,
+      attempt: attempt + 1,
+      body,
+      context: context ?? {},
+      messageId,
+      since: Date.now(),
+      isClaimed: false,
+    };
     return startTurn(state, this.#streamOf(id), turn);
   }
 
   /** @param {string} turnId @param {(state: Running) => State} change */
   #updateUnclaimed(turnId, change) {
-    return this.#row.update((state) => (isRunning(state) && state.turn.id === turnId && !state.turn.isClaimed ? change(state) : null));
+    return this.#row.update((state) =>
+      isRunning(state) && state.turn.id === turnId && !state.turn.isClaimed ? change(state) : null,
+    );
   }
 
   /** @param {string} purpose @param {Promise<unknown>} work */
   async #require(purpose, work) {
-    if (!await this.#background.within(REQUIRED_MS_MAX, purpose, work)) throw new Refusal('unavailable');
+    if (!(await this.#background.within(REQUIRED_MS_MAX, purpose, work))) throw new Refusal('unavailable');
   }
 
   /** @param {Running} state */
@@ -172,12 +209,17 @@ export class Conversation {
 
   /** @param {Running} started @param {string} queue */
   async #enqueue(started, queue) {
-    const { cursor } = await this.#settings.relay.publish(queue, { user: this.#user, id: this.#id, turn: started.turn.id }).catch(async (error) => {
-      await this.#end(started, INTERRUPTED);
-      throw error;
-    });
+    const { cursor } = await this.#settings.relay
+      .publish(queue, { user: this.#user, id: this.#id, turn: started.turn.id })
+      .catch(async (error) => {
+        await this.#end(started, INTERRUPTED);
+        throw error;
+      });
     if (!cursor) throw new Error(`${queue} is not a work queue.`);
-    await this.#updateUnclaimed(started.turn.id, (state) => ({ ...state, turn: { ...state.turn, task: { queue, cursor } } }));
+    await this.#updateUnclaimed(started.turn.id, (state) => ({
+      ...state,
+      turn: { ...state.turn, task: { queue, cursor } },
+    }));
   }
 
   /** Loads the conversation, after ending its turn if no writer will. @param {number} ms */
@@ -186,7 +228,7 @@ export class Conversation {
     if (!isRunning(before)) return { state: before, isChecked: true };
     const check = this.#check(before);
     const isChecked = await this.#background.within(ms, `check ${before.stream}`, check);
-    const state = isChecked && await check === 'alive' ? before : await this.#row.load();
+    const state = isChecked && (await check) === 'alive' ? before : await this.#row.load();
     return { state, isChecked: isChecked || !state.turn };
   }
 
@@ -204,7 +246,9 @@ export class Conversation {
 
   /** @param {Running} dead */
   async #retry({ stream, turn }) {
-    const next = await this.#row.update((state) => (state.stream === stream && state.turn?.isClaimed === turn.isClaimed ? this.#withTurn(state, turn) : null));
+    const next = await this.#row.update((state) =>
+      state.stream === stream && state.turn?.isClaimed === turn.isClaimed ? this.#withTurn(state, turn) : null,
+    );
     if (!isRunning(next)) return;
     this.#background.add(`close ${stream}`, closeAs(this.#settings.relay, stream, STOPPED));
     await this.#dispatch(next);

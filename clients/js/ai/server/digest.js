@@ -11,7 +11,9 @@ const HASH_LENGTH = 16;
 /** Returns one hash per message, which also covers the messages before it. @param {UIMessage[]} messages */
 function hashPrefixes(messages) {
   const hash = createHash('sha256');
-  return messages.map((message) => hash.update(JSON.stringify(message)).copy().digest('base64url').slice(0, HASH_LENGTH));
+  return messages.map((message) =>
+    hash.update(JSON.stringify(message)).copy().digest('base64url').slice(0, HASH_LENGTH),
+  );
 }
 
 /**

@@ -27,7 +27,7 @@ export function chatRoute(options) {
   const handler = (respond) => async (request) => {
     const background = new Background();
     try {
-      const user = await settings.user(request) ?? null;
+      const user = (await settings.user(request)) ?? null;
       if (user === null) throw new Refusal('no-user');
       if (typeof user !== 'string' || !USER.test(user)) {
         throw new TypeError('user must return null, or a string of the characters A-Z a-z 0-9 _ - . @ | = + ~');
@@ -48,7 +48,9 @@ export function chatRoute(options) {
   return {
     GET: handler(async ({ url }, open) => {
       const { searchParams } = new URL(url);
-      return Response.json(await open(searchParams.get('id')).load(searchParams.get('wrs-digest')), { headers: { 'Cache-Control': 'no-store' } });
+      return Response.json(await open(searchParams.get('id')).load(searchParams.get('wrs-digest')), {
+        headers: { 'Cache-Control': 'no-store' },
+      });
     }),
 
     POST: handler(async (request, open) => {
@@ -72,14 +74,20 @@ export function chatRoute(options) {
     async work({ concurrency = CONCURRENCY, ...workOptions } = {}) {
       if (!settings.queue) throw new TypeError('work needs the option queue of chatRoute.');
       const hasLimit = workOptions.timeLimit !== undefined || workOptions.stopTimeout !== undefined;
-      await settings.relay.work(settings.queue, async (task) => {
-        const { user, id, turn } = task.json() ?? {};
-        if (![user, id, turn].every((field) => typeof field === 'string')) {
-          throw new Nack('The task is not { user, id, turn }.', { dead: true });
-        }
-        const background = new Background();
-        await new Conversation(settings, background, user, id).run(turn, hasLimit ? task.cancelled : undefined).finally(() => background.finished());
-      }, { ...workOptions, concurrency });
+      await settings.relay.work(
+        settings.queue,
+        async (task) => {
+          const { user, id, turn } = task.json() ?? {};
+          if (![user, id, turn].every((field) => typeof field === 'string')) {
+            throw new Nack('The task is not { user, id, turn }.', { dead: true });
+          }
+          const background = new Background();
+          await new Conversation(settings, background, user, id)
+            .run(turn, hasLimit ? task.cancelled : undefined)
+            .finally(() => background.finished());
+        },
+        { ...workOptions, concurrency },
+      );
     },
   };
 }

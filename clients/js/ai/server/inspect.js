@@ -28,7 +28,9 @@ export async function healthOf(relay, stream, { isClaimed, task, since }) {
   // The time is taken first, so that a slow response does not count as silence.
   const oldestAlive = Date.now() - SILENCE_MS_MAX;
   if (isClaimed) {
-    const tail = await relay.request('GET', `${channelPath(stream, 'messages')}?order=newest&limit=1`).catch(nullIfMissing);
+    const tail = await relay
+      .request('GET', `${channelPath(stream, 'messages')}?order=newest&limit=1`)
+      .catch(nullIfMissing);
     if (tail?.closed) return 'closed';
     return Math.max(since, tail?.data[0]?.time ?? 0) < oldestAlive ? 'dead' : 'alive';
   }
@@ -45,7 +47,9 @@ export function closeAs(relay, stream, { error }) {
 /** Call it only once the saved conversation no longer names the stream, which may be the only copy of an answer. @param {Relay} relay @param {string} stream */
 export function expireSoon(relay, stream) {
   // On relays, a channel cannot have settings of its own.
-  return relay.request('PATCH', channelPath(stream), { timeout: ENDED_STREAM_TIMEOUT }).catch((error) => error.code === 'shared-channel' || nullIfMissing(error));
+  return relay
+    .request('PATCH', channelPath(stream), { timeout: ENDED_STREAM_TIMEOUT })
+    .catch((error) => error.code === 'shared-channel' || nullIfMissing(error));
 }
 
 /** @param {Relay} relay @param {string} stream */

@@ -72,7 +72,9 @@ function removeUndefined(value) {
 
 /** Whether a tab renders after this chunk. It does not show a step that has no content. @param {UIMessageChunk} chunk */
 function isRendered(chunk) {
-  return chunk.type === 'finish' ? chunk.messageMetadata !== undefined : chunk.type !== 'start-step' && chunk.type !== 'finish-step';
+  return chunk.type === 'finish'
+    ? chunk.messageMetadata !== undefined
+    : chunk.type !== 'start-step' && chunk.type !== 'finish-step';
 }
 
 /**
@@ -88,7 +90,9 @@ async function build(continued, chunks) {
   const reader = createUIMessageStream({
     originalMessages: continued ? [continued] : [],
     execute: ({ writer }) => rendered.forEach((chunk) => writer.write(chunk)),
-    onFinish: ({ responseMessage }) => { message = responseMessage; },
+    onFinish: ({ responseMessage }) => {
+      message = responseMessage;
+    },
   }).getReader();
   let applied = 0;
   try {
@@ -120,9 +124,11 @@ function closeCall(call) {
 /** Denies open approvals, fails open calls, and ends text. @param {UIMessage} message @returns {UIMessage} */
 export function closeParts(message) {
   if (message.role !== 'assistant') return message;
-  const parts = message.parts.filter((part) => !isEmptyText(part)).map((part) => {
-    if (isToolCall(part)) return isOpen(part) ? closeCall(part) : part;
-    return 'state' in part && part.state === 'streaming' ? { ...part, state: 'done' } : part;
-  });
+  const parts = message.parts
+    .filter((part) => !isEmptyText(part))
+    .map((part) => {
+      if (isToolCall(part)) return isOpen(part) ? closeCall(part) : part;
+      return 'state' in part && part.state === 'streaming' ? { ...part, state: 'done' } : part;
+    });
   return /** @type {UIMessage} */ ({ ...message, parts });
 }

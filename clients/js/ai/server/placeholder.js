@@ -18,7 +18,9 @@ const STRUCTURAL = /^(start|finish|text-|tool-|reasoning-(start|delta|end))/;
 export function substitutesFor(chunk, bytes, bytesMax) {
   if (!('data' in chunk && chunk.transient)) return [placeholderOf(chunk)];
   if (bytes <= TRANSIENT_BYTES_MAX) return fragmentsOf(chunk, Math.ceil(bytesMax / BYTES_PER_CHARACTER));
-  warn(`Pages do not get a transient chunk of the type ${chunk.type}, because it exceeds both maxChunkBytes and 1 MiB.`);
+  warn(
+    `Pages do not get a transient chunk of the type ${chunk.type}, because it exceeds both maxChunkBytes and 1 MiB.`,
+  );
   return [placeholderOf(chunk)];
 }
 
@@ -27,7 +29,11 @@ function fragmentsOf(chunk, length) {
   const json = JSON.stringify(chunk);
   return Array.from({ length: Math.ceil(json.length / length) }, (unused, index) => {
     const end = (index + 1) * length;
-    return { type: OMITTED, data: { type: chunk.type, fragment: json.slice(end - length, end), isLast: end >= json.length }, transient: true };
+    return {
+      type: OMITTED,
+      data: { type: chunk.type, fragment: json.slice(end - length, end), isLast: end >= json.length },
+      transient: true,
+    };
   });
 }
 
@@ -38,7 +44,10 @@ function placeholderOf(chunk) {
   if (chunk.type === 'tool-output-available') {
     return { type: OMITTED, data: { type: chunk.type, toolCallId: chunk.toolCallId }, transient: true };
   }
-  const fields = Object.entries(chunk).map(([name, value]) => [name, JSON.stringify(value).length > FIELD_LENGTH_MAX ? SUBSTITUTES[name] : value]);
+  const fields = Object.entries(chunk).map(([name, value]) => [
+    name,
+    JSON.stringify(value).length > FIELD_LENGTH_MAX ? SUBSTITUTES[name] : value,
+  ]);
   const placeholder = Object.fromEntries(fields);
   // A page must not run a tool without its input.
   if (chunk.type === 'tool-input-available' && placeholder.input === undefined) placeholder.type = 'tool-input-start';

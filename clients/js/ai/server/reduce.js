@@ -15,13 +15,22 @@ const CALL_IDENTITY = ['type', 'toolCallId', 'toolName', 'state', 'approval', 'p
 const HALF_A_PAIR = /[\ud800-\udbff]$/;
 
 /** @param {unknown} value @param {unknown} saved @param {Limits} limits */
-const mayKeep = (value, saved, { valueLength }) => isDeepStrictEqual(value, saved) || JSON.stringify(value).length <= valueLength;
+const mayKeep = (value, saved, { valueLength }) =>
+  isDeepStrictEqual(value, saved) || JSON.stringify(value).length <= valueLength;
 
 /** The call itself stays, so that the model does not repeat it. @param {ToolCall} call @param {Part | undefined} saved @param {Limits} limits */
 function reduceCall(call, saved, limits) {
-  const kept = Object.fromEntries(Object.entries(call).filter(([name, value]) => CALL_IDENTITY.includes(name) || mayKeep(value, Object(saved)[name], limits)));
+  const kept = Object.fromEntries(
+    Object.entries(call).filter(
+      ([name, value]) => CALL_IDENTITY.includes(name) || mayKeep(value, Object(saved)[name], limits),
+    ),
+  );
   const lacksResult = !isOpen(call) && ['output', 'errorText'].some((name) => name in call && !(name in kept));
-  return /** @type {ToolCall} */ ({ input: {}, ...kept, ...(lacksResult && { state: 'output-error', errorText: RESULT_NOT_SAVED }) });
+  return /** @type {ToolCall} */ ({
+    input: {},
+    ...kept,
+    ...(lacksResult && { state: 'output-error', errorText: RESULT_NOT_SAVED }),
+  });
 }
 
 /** @param {Part} part @param {Part | undefined} saved @param {Limits} limits @returns {Part[]} */
@@ -30,7 +39,16 @@ function reducePart(part, saved, limits) {
   if (isToolCall(part)) return [reduceCall(part, saved, limits)];
   if (saved) return [saved];
   if (part.type !== 'text' || !part.text) return [];
-  return [{ type: 'text', state: 'done', text: part.text.length > limits.textLength ? `${part.text.slice(0, limits.textLength).replace(HALF_A_PAIR, '')}…` : part.text }];
+  return [
+    {
+      type: 'text',
+      state: 'done',
+      text:
+        part.text.length > limits.textLength
+          ? `${part.text.slice(0, limits.textLength).replace(HALF_A_PAIR, '')}…`
+          : part.text,
+    },
+  ];
 }
 
 /** @param {UIMessage | undefined} answer @param {UIMessage[]} messages The saved conversation. @param {Limits | null} limits @returns {UIMessage | undefined} */
@@ -41,6 +59,7 @@ export function reduce(answer, messages, limits) {
   // Providers refuse an answer without content as input.
   if (parts.every(({ type }) => type === 'step-start')) return undefined;
   const { metadata, ...rest } = answer;
-  const keptMetadata = metadata === undefined || mayKeep(metadata, saved?.metadata, limits) ? metadata : saved?.metadata;
+  const keptMetadata =
+    metadata === undefined || mayKeep(metadata, saved?.metadata, limits) ? metadata : saved?.metadata;
   return { ...rest, parts, ...(keptMetadata !== undefined && { metadata: keptMetadata }) };
 }

@@ -21,6 +21,8 @@ export class Refusal extends Error {
   /** @param {boolean} asText The transport of version 0.5 shows the body to the user. */
   toResponse(asText) {
     const init = { status: REFUSALS[this.code][0] };
-    return asText ? new Response(this.message, init) : Response.json({ wrs: { code: this.code, message: this.message } }, init);
+    return asText
+      ? new Response(this.message, init)
+      : Response.json({ wrs: { code: this.code, message: this.message } }, init);
   }
 }

@@ -53,7 +53,7 @@ async function readUnsent(earlier, unsentIds = []) {
   }
   const prompts = [...new Set(unsentIds)].map((id) => earlier.find((message) => message?.id === checkId(id)));
   for (const prompt of prompts) {
-    if (prompt?.role !== 'user' || !await isValid(prompt)) {
+    if (prompt?.role !== 'user' || !(await isValid(prompt))) {
       throw new Refusal('invalid', 'An unsent prompt must be a valid message of the user.');
     }
   }
@@ -64,15 +64,31 @@ async function readUnsent(earlier, unsentIds = []) {
 export async function readPost(request, bytesMax) {
   const { id, messages, trigger, messageId, wrs, ...body } = await readJson(request, bytesMax);
   const message = Array.isArray(messages) ? messages.at(-1) : undefined;
-  if (!await isValid(message)) {
+  if (!(await isValid(message))) {
     throw new Refusal('invalid', 'The last of the messages must be a valid message of the user or the assistant.');
   }
   checkId(message.id);
-  const tab = isObject(wrs) ? { ...wrs, heldIds: checkIds(wrs.heldIds), droppedIds: checkIds(wrs.droppedIds), defaultFields: checkIds(wrs.defaultFields) } : undefined;
+  const tab = isObject(wrs)
+    ? {
+        ...wrs,
+        heldIds: checkIds(wrs.heldIds),
+        droppedIds: checkIds(wrs.droppedIds),
+        defaultFields: checkIds(wrs.defaultFields),
+      }
+    : undefined;
   /** @type {any[]} */
   const earlier = messages.slice(0, -1).filter((/** @type {any} */ each) => each?.id !== message.id);
   const answer = earlier.findLast((each) => each?.role === 'assistant');
-  const previousAnswer = answer && await isValid(answer) ? answer : undefined;
+  const previousAnswer = answer && (await isValid(answer)) ? answer : undefined;
   const unsent = await readUnsent(earlier, checkIds(tab?.unsentIds));
-  return { id: checkId(id), message, previousAnswer, unsent, isRegeneration: trigger === 'regenerate-message', messageId, tab, body };
+  return {
+    id: checkId(id),
+    message,
+    previousAnswer,
+    unsent,
+    isRegeneration: trigger === 'regenerate-message',
+    messageId,
+    tab,
+    body,
+  };
 }

@@ -72,7 +72,10 @@ export class Row {
       if (!storable) throw error;
       const saved = await this.#write(storable, version);
       if (saved) {
-        warn(`The store has refused the chat ${this.#id} of ${this.#user}, so NUL characters and lone surrogates were replaced.`, error);
+        warn(
+          `The store has refused the chat ${this.#id} of ${this.#user}, so NUL characters and lone surrogates were replaced.`,
+          error,
+        );
       }
       return saved;
     }
@@ -83,7 +86,11 @@ export class Row {
   /** Whether a save that has thrown has taken effect, as when only its response was lost. @param {State} state @param {unknown} version */
   async #hasSaved(state, version) {
     const row = await this.#read().catch(() => null);
-    return row !== null && !isDeepStrictEqual(row.version, version) && isDeepStrictEqual(row.state, JSON.parse(JSON.stringify(state)));
+    return (
+      row !== null &&
+      !isDeepStrictEqual(row.version, version) &&
+      isDeepStrictEqual(row.state, JSON.parse(JSON.stringify(state)))
+    );
   }
 
   async #read() {

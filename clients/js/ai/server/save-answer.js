@@ -23,7 +23,9 @@ const REDUCED = failure('The answer could not be saved completely.');
 /** @param {Row} row @param {(state: State) => State | null} change */
 function update(row, change) {
   return new Promise((resolve, reject) => {
-    const cancelTimer = startTimer(UPDATE_SECONDS_MAX, () => reject(new Error(`The store has not responded for ${UPDATE_SECONDS_MAX} seconds.`)));
+    const cancelTimer = startTimer(UPDATE_SECONDS_MAX, () =>
+      reject(new Error(`The store has not responded for ${UPDATE_SECONDS_MAX} seconds.`)),
+    );
     row.update(change).then(resolve, reject).then(cancelTimer);
   });
 }
@@ -41,13 +43,20 @@ export async function saveAnswer(row, rule, { stream, answer, ending }, outageSe
     const change = (state) => {
       if (reduction < 0) return rule(state, stream, answer, ending);
       // An answer that was taken from the stream meanwhile can be more complete than a reduced one.
-      return state.stream === stream ? rule(state, stream, reduce(answer, state.messages, REDUCTIONS[reduction]), REDUCED) : null;
+      return state.stream === stream
+        ? rule(state, stream, reduce(answer, state.messages, REDUCTIONS[reduction]), REDUCED)
+        : null;
     };
     try {
       await update(row, change);
       return reduction < 0 ? ending : REDUCED;
     } catch (error) {
-      const isRefusal = reduction < REDUCTIONS.length - 1 && await update(row, (state) => change(state) && state).then(() => true, () => false);
+      const isRefusal =
+        reduction < REDUCTIONS.length - 1 &&
+        (await update(row, (state) => change(state) && state).then(
+          () => true,
+          () => false,
+        ));
       if (!isRefusal && now() >= deadline) throw error;
       if (isRefusal) refusals++;
       else if (reduction < 0) refusals = 0;

@@ -11,13 +11,30 @@ const CHUNK_BYTES = 60_000;
 /** @param {Omit<ChatRouteOptions, 'run'> & { run(turn: ChatTurn): ReturnType<ChatRouteOptions['run']> }} options */
 export function toSettings(options) {
   const {
-    relay, store, user, run, beforeTurn, generateMessageId = () => randomId(16), waitUntil = () => {}, queue, retry = false,
-    maxBytes = CONVERSATION_BYTES, maxChunkBytes = CHUNK_BYTES, namespaces, ...rest
+    relay,
+    store,
+    user,
+    run,
+    beforeTurn,
+    generateMessageId = () => randomId(16),
+    waitUntil = () => {},
+    queue,
+    retry = false,
+    maxBytes = CONVERSATION_BYTES,
+    maxChunkBytes = CHUNK_BYTES,
+    namespaces,
+    ...rest
   } = options;
   const [unknown] = Object.keys(rest);
   if (unknown) throw new TypeError(`chatRoute has no option ${unknown}.`);
   const functions = {
-    'relay.stream': relay?.stream, 'store.load': store?.load, 'store.save': store?.save, user, run, generateMessageId, waitUntil,
+    'relay.stream': relay?.stream,
+    'store.load': store?.load,
+    'store.save': store?.save,
+    user,
+    run,
+    generateMessageId,
+    waitUntil,
     ...(beforeTurn !== undefined && { beforeTurn }),
   };
   for (const [name, value] of Object.entries(functions)) {
@@ -27,5 +44,18 @@ export function toSettings(options) {
     throw new RangeError('maxBytes and maxChunkBytes must be positive numbers.');
   }
   const { stream = 'stream', conversations = 'conversations' } = namespaces ?? {};
-  return { relay, store, user, run, beforeTurn, generateMessageId, waitUntil, queue, retry, maxBytes, maxChunkBytes, namespaces: { stream, conversations } };
+  return {
+    relay,
+    store,
+    user,
+    run,
+    beforeTurn,
+    generateMessageId,
+    waitUntil,
+    queue,
+    retry,
+    maxBytes,
+    maxChunkBytes,
+    namespaces: { stream, conversations },
+  };
 }

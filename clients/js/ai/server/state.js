@@ -22,8 +22,21 @@ export const INTERRUPTED = failure('The answer was interrupted.');
 export function toState(value = {}) {
   const { messages = [], stream = null } = value;
   const last = messages.at(-1);
-  const turn = stream ? { id: stream, firstId: stream, attempt: ATTEMPTS_MAX, body: {}, since: 0, isClaimed: true } : null;
-  return { revision: last ? `${last.id}/${last.parts.length}` : '', turn, ending: null, rebuilt: [], removedIds: [], failedIds: [], lastBody: {}, ...value, messages, stream };
+  const turn = stream
+    ? { id: stream, firstId: stream, attempt: ATTEMPTS_MAX, body: {}, since: 0, isClaimed: true }
+    : null;
+  return {
+    revision: last ? `${last.id}/${last.parts.length}` : '',
+    turn,
+    ending: null,
+    rebuilt: [],
+    removedIds: [],
+    failedIds: [],
+    lastBody: {},
+    ...value,
+    messages,
+    stream,
+  };
 }
 
 /** A system message in the row is for `run` alone. @param {State} state */
@@ -46,7 +59,7 @@ export function bodyOf({ turn, lastBody }, post) {
   if (!isContinuation(post)) return post.body;
   const defaults = new Set(post.tab?.defaultFields);
   const overrides = Object.entries(post.body).filter(([name]) => !defaults.has(name));
-  return { ...post.body, ...turn?.body ?? lastBody, ...Object.fromEntries(overrides) };
+  return { ...post.body, ...(turn?.body ?? lastBody), ...Object.fromEntries(overrides) };
 }
 
 /** @param {string} revision */
@@ -71,7 +84,11 @@ function removedBy(state, { tab: { droppedIds, heldIds } = {} }) {
   if (droppedIds || !heldIds) return removedByPage(messages, failedIds, droppedIds ?? []);
   // A page of version 0.7 names what it holds, so it also lacks the messages that it has never shown.
   const held = new Set(heldIds);
-  return removedByPage(messages, failedIds, messages.map(({ id }) => id).filter((id) => !held.has(id))).filter(({ id }) => failedIds.includes(id));
+  return removedByPage(
+    messages,
+    failedIds,
+    messages.map(({ id }) => id).filter((id) => !held.has(id)),
+  ).filter(({ id }) => failedIds.includes(id));
 }
 
 /** @param {State} state @param {Post} post @returns {State} */
@@ -84,7 +101,9 @@ function withoutRemovedTurns(state, post) {
     ...state,
     messages: state.messages.filter((message) => !removed.includes(message)),
     rebuilt: state.rebuilt.filter(({ lastId }) => !affectedIds.some((id) => id === lastId)),
-    removedIds: [...state.removedIds, ...removed.filter(({ role }) => role === 'user').map(({ id }) => id)].slice(-REMOVED_IDS_MAX),
+    removedIds: [...state.removedIds, ...removed.filter(({ role }) => role === 'user').map(({ id }) => id)].slice(
+      -REMOVED_IDS_MAX,
+    ),
   };
 }
 
@@ -102,7 +121,10 @@ function withUnsentResponses(messages, { previousAnswer }) {
 /** @param {State} state @param {Post} post @returns {State} */
 function acceptPrompt(state, post) {
   const { message, messageId, isRegeneration } = post;
-  const editedId = !isRegeneration && state.messages.some(({ id, role }) => id === messageId && role === 'user') ? messageId : message.id;
+  const editedId =
+    !isRegeneration && state.messages.some(({ id, role }) => id === messageId && role === 'user')
+      ? messageId
+      : message.id;
   const index = state.messages.findIndex(({ id }) => id === editedId);
   const wasRemoved = state.removedIds.includes(message.id);
   const isEdit = isRegeneration || messageId === editedId;
@@ -110,7 +132,10 @@ function acceptPrompt(state, post) {
   if (state.turn) throw new Refusal('running');
   if (index >= 0) return acceptEdit(state, post, index);
   if (message.role !== 'user' || (wasRemoved && isOutdated(state, post))) throw new Refusal('outdated');
-  return { ...state, messages: [...withUnsentResponses(state.messages, post).map(closeParts), ...newUnsentOf(state, post), message] };
+  return {
+    ...state,
+    messages: [...withUnsentResponses(state.messages, post).map(closeParts), ...newUnsentOf(state, post), message],
+  };
 }
 
 /** A tab that does not say what it has seen is trusted, as in version 0.5. @param {State} state @param {Post} post */
@@ -121,7 +146,9 @@ function isOutdated(state, post) {
 /** A page of version 0.7 hides what the application has added after a failed turn, so its retry must keep that. @param {State} state @param {Post} post @param {UIMessage[]} replaced */
 function hiddenAmong({ ending }, { tab }, replaced) {
   const failedIds = tab?.heldIds && !tab.droppedIds && ending?.error ? ending.messageIds : undefined;
-  return failedIds?.[0] === replaced[0].id ? replaced.filter(({ id, role }) => role === 'assistant' && !failedIds.includes(id)) : [];
+  return failedIds?.[0] === replaced[0].id
+    ? replaced.filter(({ id, role }) => role === 'assistant' && !failedIds.includes(id))
+    : [];
 }
 
 /** @param {State} state @param {Post} post @param {number} index @returns {State} */
@@ -168,7 +195,10 @@ export function startTurn(state, stream, turn) {
 
 /** An approval is for one run of its tool. A task that was cancelled or is a dead letter must stay so. @param {State} state */
 export function mayRetry({ turn, messages }) {
-  const hasApproval = messages.at(-1)?.parts.filter(isToolCall).some(({ state }) => state === 'approval-responded');
+  const hasApproval = messages
+    .at(-1)
+    ?.parts.filter(isToolCall)
+    .some(({ state }) => state === 'approval-responded');
   return turn !== null && turn.attempt < ATTEMPTS_MAX && !hasApproval && (turn.isClaimed || !turn.task);
 }
 
@@ -178,18 +208,29 @@ export function endTurn(state, answer, ending) {
   // A continuation that ends without a writer still has its answer as the last message.
   const messageIds = [...new Set([lastPromptOf(messages), messages.at(-1)].flatMap((message) => message?.id ?? []))];
   const saved = ending.isComplete ? messages : messages.map(closeParts);
-  return { ...state, messages: saved, stream: null, turn: null, ending: { ...ending, messageIds }, lastBody: state.turn?.body ?? {} };
+  return {
+    ...state,
+    messages: saved,
+    stream: null,
+    turn: null,
+    ending: { ...ending, messageIds },
+    lastBody: state.turn?.body ?? {},
+  };
 }
 
 /** Whether the last turn has ended with tool calls, so that a page may run them or ask for the next step. @param {State} state */
 export function waitsForPage({ messages, turn, ending }) {
   const parts = messages.at(-1)?.parts ?? [];
   const lastStep = parts.findLastIndex(({ type }) => type === 'step-start');
-  return !turn && ending?.isComplete !== false && parts.some((part, index) => {
-    // The model reads the result of a provider's tool within the same step.
-    if (!isToolCall(part) || (part.providerExecuted && !isOpen(part))) return false;
-    return index > lastStep || part.state === 'input-available';
-  });
+  return (
+    !turn &&
+    ending?.isComplete !== false &&
+    parts.some((part, index) => {
+      // The model reads the result of a provider's tool within the same step.
+      if (!isToolCall(part) || (part.providerExecuted && !isOpen(part))) return false;
+      return index > lastStep || part.state === 'input-available';
+    })
+  );
 }
 
 /** Stops an agent that waits for a page, so that no tab continues it by itself. @param {State} state @returns {State | null} */
@@ -201,7 +242,10 @@ export function stopBetweenTurns(state) {
 /** Ends a turn with the answer from its stream. @param {State} state @param {string} stream @param {UIMessage | undefined} answer @param {Ending} ending */
 export function saveRebuilt(state, stream, answer, ending) {
   if (state.stream !== stream) return null;
-  return { ...endTurn(state, answer, ending), rebuilt: [...state.rebuilt, { stream, lastId: state.messages.at(-1)?.id }].slice(-REBUILT_MAX) };
+  return {
+    ...endTurn(state, answer, ending),
+    rebuilt: [...state.rebuilt, { stream, lastId: state.messages.at(-1)?.id }].slice(-REBUILT_MAX),
+  };
 }
 
 /**
@@ -215,10 +259,20 @@ export function saveWritten(state, stream, answer, ending) {
   const closed = closeParts(answer);
   const saved = state.messages.find(({ id }) => id === answer.id);
   if (saved) {
-    return isDeepStrictEqual(saved, closed) ? null : { ...state, messages: state.messages.map((each) => (each === saved ? closed : each)) };
+    return isDeepStrictEqual(saved, closed)
+      ? null
+      : { ...state, messages: state.messages.map((each) => (each === saved ? closed : each)) };
   }
   const ownIds = state.ending?.messageIds;
-  const lastEnding = state.ending && ownIds?.some((id) => id === entry.lastId) ? { ...state.ending, messageIds: [...ownIds, answer.id] } : state.ending;
+  const lastEnding =
+    state.ending && ownIds?.some((id) => id === entry.lastId)
+      ? { ...state.ending, messageIds: [...ownIds, answer.id] }
+      : state.ending;
   // No tab may have shown this message, so all are outdated now.
-  return { ...state, ending: lastEnding, messages: state.messages.flatMap((each) => (each.id === entry.lastId ? [each, closed] : each)), revision: `${answer.id}/late` };
+  return {
+    ...state,
+    ending: lastEnding,
+    messages: state.messages.flatMap((each) => (each.id === entry.lastId ? [each, closed] : each)),
+    revision: `${answer.id}/late`,
+  };
 }

@@ -20,7 +20,9 @@ const BOUNDARY = /^(finish|(start|finish|reset)-step)$/;
 /** Identifies the part that a chunk updates. @param {UIMessageChunk} chunk */
 function keyOf(chunk) {
   if ('toolCallId' in chunk) return JSON.stringify(['tool', chunk.toolCallId]);
-  return 'data' in chunk && !chunk.transient && typeof chunk.id === 'string' ? JSON.stringify([chunk.type, chunk.id]) : undefined;
+  return 'data' in chunk && !chunk.transient && typeof chunk.id === 'string'
+    ? JSON.stringify([chunk.type, chunk.id])
+    : undefined;
 }
 
 export class Throttle {
@@ -43,7 +45,8 @@ export class Throttle {
   /** @param {UIMessageChunk} chunk @param {number} bytes */
   add(chunk, bytes) {
     const key = keyOf(chunk);
-    const isDraft = key && ('data' in chunk ? this.#sentKeys.has(key) : chunk.type === 'tool-output-available' && chunk.preliminary);
+    const isDraft =
+      key && ('data' in chunk ? this.#sentKeys.has(key) : chunk.type === 'tool-output-available' && chunk.preliminary);
     if (isDraft) return this.#hold(key, chunk, bytes);
     const isBoundary = BOUNDARY.test(chunk.type);
     if (isBoundary || (key && this.#held.has(key))) this.flush();
@@ -56,9 +59,9 @@ export class Throttle {
   flush() {
     this.#cancelTimer?.();
     this.#cancelTimer = null;
-    this.#dueAt = Math.max(this.#dueAt, now() - 1000 * BURST_BYTES / BYTES_PER_SECOND);
+    this.#dueAt = Math.max(this.#dueAt, now() - (1000 * BURST_BYTES) / BYTES_PER_SECOND);
     for (const { chunk, bytes } of this.#held.values()) {
-      this.#dueAt += 1000 * this.#send(chunk, bytes) / BYTES_PER_SECOND;
+      this.#dueAt += (1000 * this.#send(chunk, bytes)) / BYTES_PER_SECOND;
     }
     this.#dueAt = Math.min(this.#dueAt, now() + PAUSE_MS_MAX);
     this.#held.clear();

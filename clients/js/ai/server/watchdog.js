@@ -47,7 +47,11 @@ export class Watchdog {
 
   #check() {
     if (this.#hasEnded || this.#sender.silenceMs < SILENCE_MS_MAX) return;
-    this.#sender.interrupt(new Error(`No heartbeat has reached wrs for ${SILENCE_MS_MAX / 1000} seconds, so the turn may have been ended elsewhere.`));
+    this.#sender.interrupt(
+      new Error(
+        `No heartbeat has reached wrs for ${SILENCE_MS_MAX / 1000} seconds, so the turn may have been ended elsewhere.`,
+      ),
+    );
   }
 
   #checkRegularly() {

@@ -61,7 +61,9 @@ export class Writer {
     const sender = Reflect.get(out, SENDER);
     /** A tool can ignore its signal, so the writer does not wait for it. @type {Promise<Ending>} */
     const interrupted = new Promise((resolve) => {
-      out.signal.addEventListener('abort', () => resolve(out.signal.reason?.reason === 'stopped' ? STOPPED : INTERRUPTED));
+      out.signal.addEventListener('abort', () =>
+        resolve(out.signal.reason?.reason === 'stopped' ? STOPPED : INTERRUPTED),
+      );
     });
     const watchdog = new Watchdog(sender);
     const interrupt = () => sender.interrupt(cancelled?.reason);
@@ -69,10 +71,12 @@ export class Writer {
     else cancelled?.addEventListener('abort', interrupt);
     const throttle = new Throttle((chunk, bytes) => this.#send(out, sender, chunk, bytes));
     let cause;
-    const wanted = await Promise.race([interrupted, this.#copyChunks(throttle, sender, watchdog.signal)]).catch((error) => {
-      cause = error;
-      return failure();
-    });
+    const wanted = await Promise.race([interrupted, this.#copyChunks(throttle, sender, watchdog.signal)]).catch(
+      (error) => {
+        cause = error;
+        return failure();
+      },
+    );
     throttle.flush();
     cancelled?.removeEventListener('abort', interrupt);
     watchdog.end(wanted.isComplete);
@@ -128,7 +132,12 @@ export class Writer {
   async #save(ending) {
     try {
       const answer = await this.#draft.toMessage();
-      return await saveAnswer(this.#row, saveWritten, { stream: this.#stream, answer, ending }, STORE_OUTAGE_SECONDS_MAX);
+      return await saveAnswer(
+        this.#row,
+        saveWritten,
+        { stream: this.#stream, answer, ending },
+        STORE_OUTAGE_SECONDS_MAX,
+      );
     } catch (error) {
       warn(`Cannot save the answer in ${this.#stream}.`, error);
       return NOT_SAVED;

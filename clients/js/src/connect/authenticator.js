@@ -114,11 +114,13 @@ export class Authenticator {
 
   /** Gets a new token after a 401, for example because the user has logged in meanwhile. Returns whether a retry may succeed. */
   logIn() {
-    return this.#login ??= this.#logIn().finally(() => { this.#login = null; });
+    return (this.#login ??= this.#logIn().finally(() => {
+      this.#login = null;
+    }));
   }
 
   async #logIn() {
-    if (!await this.#tryFetch()) return false;
+    if (!(await this.#tryFetch())) return false;
     const transport = this.#session.transport();
     // Each HTTP request has the latest token, so an event stream needs it only to get a user.
     if (!transport || (transport.isHttp && transport.user) || !this.#token || this.#token === transport.token) {
@@ -130,10 +132,13 @@ export class Authenticator {
   }
 
   #tryFetch() {
-    return this.fetchToken().then(() => true, (error) => {
-      fireUnlessClosed(this.#session.target, 'error', { message: messageOf(error), code: 0 });
-      return false;
-    });
+    return this.fetchToken().then(
+      () => true,
+      (error) => {
+        fireUnlessClosed(this.#session.target, 'error', { message: messageOf(error), code: 0 });
+        return false;
+      },
+    );
   }
 
   /** Sends the latest token. @param {import('./transports.js').Multiplexer} transport @returns {Promise<Fields>} */

@@ -50,7 +50,12 @@ export class Connection extends Emitter {
       mayUpgrade: () => true,
       isIdle: () => this.#producer.isIdle,
     });
-    this.#session = { target: this, link: this.#link, transport: () => this.#transport, reopen: this.#reopen.bind(this) };
+    this.#session = {
+      target: this,
+      link: this.#link,
+      transport: () => this.#transport,
+      reopen: this.#reopen.bind(this),
+    };
     // The previous token may not have allowed a state.
     const resendStates = () => subscriptions().forEach((subscription) => subscription.resendState());
     this.#auth = new Authenticator(this.#session, token ?? endpoints[0].token, resendStates);
@@ -70,7 +75,11 @@ export class Connection extends Emitter {
     if (this.#subscriptions.get(channel) || channel.includes(',')) {
       throw new Error(`The channel ${channel} is invalid or already subscribed.`);
     }
-    const owner = { session: this.#session, publish: this.publish.bind(this), onClose: () => this.#subscriptions.remove(channel) };
+    const owner = {
+      session: this.#session,
+      publish: this.publish.bind(this),
+      onClose: () => this.#subscriptions.remove(channel),
+    };
     const subscription = new (channel.includes('*') ? Wildcard : Subscription)(owner, channel, options);
     this.#subscriptions.add(subscription);
     return subscription;
@@ -108,7 +117,7 @@ export class Connection extends Emitter {
   #handle(name, fields) {
     if (name === 'open') {
       if (!this.#auth.acceptUser(fields)) return;
-      const transport = this.#transport = /** @type {Multiplexer} */ (fields);
+      const transport = (this.#transport = /** @type {Multiplexer} */ (fields));
       this.#subscriptions.onOpen(transport, () => markOpen(this));
     } else if (name === 'lost' || name === 'close') {
       this.#transport = null;

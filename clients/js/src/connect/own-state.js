@@ -44,7 +44,9 @@ export class OwnState {
     for (let failures = 0; this.#isUnsent && isOpen();) {
       this.#isUnsent = false;
       /** @type {Fields} */
-      const result = await new Promise((onResult) => transport.send({ op: 'state', channel: subscription.channel, state: this.#value }, onResult));
+      const result = await new Promise((onResult) =>
+        transport.send({ op: 'state', channel: subscription.channel, state: this.#value }, onResult),
+      );
       if (!isFailure(result)) failures = 0;
       if (!isFailure(result) || !isOpen()) continue;
       const { status = 0, code, message = code } = result;

@@ -44,7 +44,16 @@ export class Producer {
     try {
       const encodeNext = () => encode(payload);
       const encoded = await (this.#encoding = this.#encoding.then(encodeNext, encodeNext));
-      const content = { channel, ...encoded, name, key, token: cleanToken(token) ?? undefined, delay, group, replace: replace || undefined };
+      const content = {
+        channel,
+        ...encoded,
+        name,
+        key,
+        token: cleanToken(token) ?? undefined,
+        delay,
+        group,
+        replace: replace || undefined,
+      };
       const result = await this.#enqueue(channel, { content, size, deadline, key });
       // An older server adds the task anyway, and only warns.
       if (replace && (!result.group || /replace" is unknown/.test(result.warnings))) {

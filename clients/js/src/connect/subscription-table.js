@@ -81,7 +81,9 @@ export class SubscriptionTable {
     const { requested, isHttp, send } = transport;
     const wanted = this.all();
     const removed = [...requested].filter(({ readyState }) => readyState >= CLOSING);
-    const added = wanted.slice(0, isHttp ? STREAM_CHANNELS_MAX : Infinity).filter((subscription) => !requested.has(subscription));
+    const added = wanted
+      .slice(0, isHttp ? STREAM_CHANNELS_MAX : Infinity)
+      .filter((subscription) => !requested.has(subscription));
     if (!isHttp) {
       for (const subscription of removed) {
         requested.delete(subscription);
@@ -90,7 +92,9 @@ export class SubscriptionTable {
       for (const subscription of added) {
         const { channel, token, echo } = subscription;
         requested.add(subscription);
-        send({ op: 'subscribe', channel, since: subscription.since(), token, echo }, (result) => this.#onResult(transport, subscription, result));
+        send({ op: 'subscribe', channel, since: subscription.since(), token, echo }, (result) =>
+          this.#onResult(transport, subscription, result),
+        );
       }
     } else if (removed.length || added.length) {
       // A user's stream announces the expiry of its token, so that token is still valid.
@@ -98,7 +102,10 @@ export class SubscriptionTable {
     } else {
       for (const subscription of wanted.slice(STREAM_CHANNELS_MAX)) {
         subscription.readyState = CONNECTING;
-        fireErrorLater(subscription, { message: `An event stream has at most ${STREAM_CHANNELS_MAX} channels.`, code: 429 });
+        fireErrorLater(subscription, {
+          message: `An event stream has at most ${STREAM_CHANNELS_MAX} channels.`,
+          code: 429,
+        });
       }
     }
   }

@@ -45,8 +45,14 @@ export class Subscription extends Emitter {
     this.echo = echo !== false;
     this.#owner = owner;
     /** @type {EchoFilter<Fields>} */
-    const echoes = new EchoFilter(({ content: sent, mayReturn }, { user, type, data, name }) => (
-      mayReturn && (!user || user === owner.session.target.user) && sent.data === data && (sent.type ?? 'text') === type && sent.name === name));
+    const echoes = new EchoFilter(
+      ({ content: sent, mayReturn }, { user, type, data, name }) =>
+        mayReturn &&
+        (!user || user === owner.session.target.user) &&
+        sent.data === data &&
+        (sent.type ?? 'text') === type &&
+        sent.name === name,
+    );
     this.#echoes = echoes;
     this.#inbox = new Inbox(this, since, echoes, false);
     this.#ownState = new OwnState(owner.session, this);

@@ -43,65 +43,75 @@ const maxInFlight = (isRetrying) => (isRetrying ? 1 : IN_FLIGHT_MAX);
 const withToken = (run) => (endpoint, context, emit) => {
   const controller = new AbortController();
   const start = () => (controller.signal.aborted ? {} : run(endpoint, context, emit, controller.signal));
-  Promise.resolve(context.keepsToken || context.auth.fetchToken()).then(start, (error) => ({ code: 0, reason: messageOf(error) })).then(
-    (closeEvent) => closeEvent && emit('close', closeEvent),
-    (error) => emit('close', closeEventOf(error)),
-  );
+  Promise.resolve(context.keepsToken || context.auth.fetchToken())
+    .then(start, (error) => ({ code: 0, reason: messageOf(error) }))
+    .then(
+      (closeEvent) => closeEvent && emit('close', closeEvent),
+      (error) => emit('close', closeEventOf(error)),
+    );
   return { stop: () => controller.abort() };
 };
 
-const webSocket = withToken((endpoint, { auth: { token } }, emit, signal) => new Promise((resolve) => {
-  const socket = openSocket(urlOf(endpoint, 'connect', { beat: 'true', keys: 'strict' }), token, emit);
-  /** The callbacks of pending operations, by id. @type {Map<number, (result: Fields) => void>} */
-  const pending = new Map();
-  let lastId = 0;
-  let largestId = 0;
-  let largestSize = 0;
-  let lastError = '';
-  // The server sends only a few warnings per connection, so each later receipt needs them too.
-  let warnings = '';
-  /** @type {Multiplexer['send']} */
-  const send = (operation, onResult) => {
-    const text = JSON.stringify({ ...operation, id: ++lastId });
-    if (text.length > largestSize) {
-      largestId = lastId;
-      largestSize = text.length;
-    }
-    pending.set(lastId, onResult);
-    socket.send(text);
-  };
-  /** @type {Multiplexer['publish']} */
-  const publish = (messages, stamp, pipeline) => messages.map((message) => (
-    new Promise((onResult) => send({ op: 'publish', ...message.content, ...stamp(message), pipeline }, onResult))));
-  socket.onmessage = ({ data }) => {
-    const fields = JSON.parse(data);
-    const { event = '', id } = fields;
-    const onResult = pending.get(id);
-    if (event === 'warning') warnings += fields.message;
-    if (pending.delete(id)) {
-      onResult?.({ warnings, ...fields });
-    } else if (event === 'hello') {
-      emit('open', { ...fields, isHttp: false, maxInFlight, send, publish, token, requested: new Set() });
-    }
-    // The server explains a refused token before it closes the connection.
-    else if (event === 'error') {
-      lastError = fields.message;
-    } else {
-      emit(event, fields);
-    }
-  };
-  /** @param {Fields} closeEvent */
-  const onClose = ({ code, reason }) => {
-    socket.close();
-    resolve({ code, reason: lastError || reason });
-    // A frame that is too large must not be retried, because it would close the next connection too.
-    for (const [id, onResult] of pending) {
-      onResult({ message: reason || LOST, status: code === 1009 && id === largestId ? 413 : 0 });
-    }
-    pending.clear();
-  };
-  socket.onclose = signal.onabort = onClose;
-}));
+const webSocket = withToken(
+  (endpoint, { auth: { token } }, emit, signal) =>
+    new Promise((resolve) => {
+      const socket = openSocket(urlOf(endpoint, 'connect', { beat: 'true', keys: 'strict' }), token, emit);
+      /** The callbacks of pending operations, by id. @type {Map<number, (result: Fields) => void>} */
+      const pending = new Map();
+      let lastId = 0;
+      let largestId = 0;
+      let largestSize = 0;
+      let lastError = '';
+      // The server sends only a few warnings per connection, so each later receipt needs them too.
+      let warnings = '';
+      /** @type {Multiplexer['send']} */
+      const send = (operation, onResult) => {
+        const text = JSON.stringify({ ...operation, id: ++lastId });
+        if (text.length > largestSize) {
+          largestId = lastId;
+          largestSize = text.length;
+        }
+        pending.set(lastId, onResult);
+        socket.send(text);
+      };
+      /** @type {Multiplexer['publish']} */
+      const publish = (messages, stamp, pipeline) =>
+        messages.map(
+          (message) =>
+            new Promise((onResult) =>
+              send({ op: 'publish', ...message.content, ...stamp(message), pipeline }, onResult),
+            ),
+        );
+      socket.onmessage = ({ data }) => {
+        const fields = JSON.parse(data);
+        const { event = '', id } = fields;
+        const onResult = pending.get(id);
+        if (event === 'warning') warnings += fields.message;
+        if (pending.delete(id)) {
+          onResult?.({ warnings, ...fields });
+        } else if (event === 'hello') {
+          emit('open', { ...fields, isHttp: false, maxInFlight, send, publish, token, requested: new Set() });
+        }
+        // The server explains a refused token before it closes the connection.
+        else if (event === 'error') {
+          lastError = fields.message;
+        } else {
+          emit(event, fields);
+        }
+      };
+      /** @param {Fields} closeEvent */
+      const onClose = ({ code, reason }) => {
+        socket.close();
+        resolve({ code, reason: lastError || reason });
+        // A frame that is too large must not be retried, because it would close the next connection too.
+        for (const [id, onResult] of pending) {
+          onResult({ message: reason || LOST, status: code === 1009 && id === largestId ? 413 : 0 });
+        }
+        pending.clear();
+      };
+      socket.onclose = signal.onabort = onClose;
+    }),
+);
 
 /**
  * The operations of an event stream, as HTTP requests.
@@ -113,8 +123,12 @@ const httpOperations = (endpoint, auth, emit, client) => ({
     if (!client) return onResult({});
     const body = channel && JSON.stringify({ channel, state });
     // A refresh must not wait behind publishes for one of the browser's six connections.
-    request(urlOf(endpoint, `connections/${client}/${op}`), token, { method: 'PUT', body, priority: 'high', signal: responseTimeout(0) })
-      .then(() => onResult({}), onResult);
+    request(urlOf(endpoint, `connections/${client}/${op}`), token, {
+      method: 'PUT',
+      body,
+      priority: 'high',
+      signal: responseTimeout(0),
+    }).then(() => onResult({}), onResult);
   },
   publish(outgoing, stamp) {
     const messages = outgoing.map((message) => {
@@ -122,13 +136,28 @@ const httpOperations = (endpoint, auth, emit, client) => ({
       return { channels: [channel], ...fields, ...stamp(message) };
     });
     const body = JSON.stringify({ messages });
-    const results = request(urlOf(endpoint, 'messages', { keys: 'strict' }), auth.token, { method: 'POST', body, signal: responseTimeout(body.length) })
-      .then((response) => response.json());
+    const results = request(urlOf(endpoint, 'messages', { keys: 'strict' }), auth.token, {
+      method: 'POST',
+      body,
+      signal: responseTimeout(body.length),
+    }).then((response) => response.json());
     // Without a stream, only a failed request shows that the node is gone.
     results.catch((error) => client || isRefusal(error.status ?? 0) || emit('close', { reason: error.message }));
-    return messages.map((_, index) => results
-      .then(({ message, data, keys, warnings }) => ({ message: data[index].code && message, keys, warnings, ...data[index] }))
-      .catch(({ message, status, code }) => ({ message, status, code, mustSplit: messages.length > 1 && (status === 400 || status === 413) })));
+    return messages.map((_, index) =>
+      results
+        .then(({ message, data, keys, warnings }) => ({
+          message: data[index].code && message,
+          keys,
+          warnings,
+          ...data[index],
+        }))
+        .catch(({ message, status, code }) => ({
+          message,
+          status,
+          code,
+          mustSplit: messages.length > 1 && (status === 400 || status === 413),
+        })),
+    );
   },
 });
 
@@ -137,9 +166,16 @@ const eventStream = withToken(async (endpoint, { auth, subscriptions }, emit, si
   const { token } = auth;
   let hasStream = false;
   /** @param {Fields} fields Without `client` there is no stream. */
-  const open = (fields) => emit('open', {
-    ...fields, ...httpOperations(endpoint, auth, emit, fields.client), isHttp: true, isPassive: !fields.client, maxInFlight, token, requested: new Set(requested),
-  });
+  const open = (fields) =>
+    emit('open', {
+      ...fields,
+      ...httpOperations(endpoint, auth, emit, fields.client),
+      isHttp: true,
+      isPassive: !fields.client,
+      maxInFlight,
+      token,
+      requested: new Set(requested),
+    });
   const openWithoutStream = async () => {
     await request(urlOf(endpoint, 'healthz'), null, { signal });
     if (!hasStream) open({});
@@ -147,7 +183,10 @@ const eventStream = withToken(async (endpoint, { auth, subscriptions }, emit, si
   // Only a user can have a stream without channels. It reports who the user is, and when the token expires or is revoked.
   if (!requested.length && !token) return openWithoutStream();
   // If this request fails too, the link's own timeout reports that.
-  const timer = setTimeout(() => requested.length || hasStream || openWithoutStream().catch(() => {}), EMPTY_STREAM_WAIT_MS);
+  const timer = setTimeout(
+    () => requested.length || hasStream || openWithoutStream().catch(() => {}),
+    EMPTY_STREAM_WAIT_MS,
+  );
   const url = urlOf(endpoint, 'events', {
     channels: requested.map(({ channel }) => channel).join(),
     since: requested.map((subscription) => subscription.since()).join(),
@@ -159,12 +198,16 @@ const eventStream = withToken(async (endpoint, { auth, subscriptions }, emit, si
   /** @type {Fields} */
   let closeEvent = {};
   try {
-    await readEvents(await request(url, token, { signal }), (name, fields) => {
-      hasStream = true;
-      if (name === 'open') open(fields);
-      else if (name === 'close') closeEvent = fields;
-      else emit(name, fields);
-    }, () => emit('bytes'));
+    await readEvents(
+      await request(url, token, { signal }),
+      (name, fields) => {
+        hasStream = true;
+        if (name === 'open') open(fields);
+        else if (name === 'close') closeEvent = fields;
+        else emit(name, fields);
+      },
+      () => emit('bytes'),
+    );
   } catch (error) {
     const { isFinal, status = 0, code = '' } = /** @type {Failure} */ (error);
     if (TOKEN_ERRORS.includes(code)) throw error;

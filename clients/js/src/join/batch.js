@@ -26,9 +26,10 @@ export class Batch {
   /** Returns the body of the response. @param {import('../internal.js').Endpoint} endpoint @param {{ key: string, resent?: number }} stamp */
   async post(endpoint, { key, resent }) {
     const [first] = this.messages;
-    const [body, type] = this.messages.length > 1
-      ? [this.messages.join('\n'), 'application/x-ndjson']
-      : [first, typeof first === 'string' ? 'text/plain' : 'application/octet-stream'];
+    const [body, type] =
+      this.messages.length > 1
+        ? [this.messages.join('\n'), 'application/x-ndjson']
+        : [first, typeof first === 'string' ? 'text/plain' : 'application/octet-stream'];
     const size = sizeOf(body);
     // A retry does without `keepalive`, because the page's other requests may have used up the quota.
     const keepalive = !this.#isRetry && keepaliveSize + size < KEEPALIVE_SIZE_MAX;
@@ -37,7 +38,13 @@ export class Batch {
     if (keepalive) keepaliveSize += size;
     try {
       const url = urlOf(endpoint, 'messages', { keys: 'strict', resent: resent ?? [] });
-      const response = await request(url, endpoint.token, { method: 'POST', body, headers, keepalive, signal: responseTimeout(size) });
+      const response = await request(url, endpoint.token, {
+        method: 'POST',
+        body,
+        headers,
+        keepalive,
+        signal: responseTimeout(size),
+      });
       // The browser counts a request towards the quota until its response has been read.
       return await response.text();
     } finally {

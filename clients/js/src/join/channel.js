@@ -26,8 +26,8 @@ export class Channel extends Emitter {
     const skipsOwn = endpoints.some(({ query }) => /(^|&)echo=(false|no|off|0)(&|$)/i.test(query));
     /** @type {EchoFilter<string | Blob>} */
     const echoes = new EchoFilter(({ size }, { cursor, data }) => cursor && sizeOf(data) === size);
-    const inbox = this.#inbox = new Inbox(this, since, echoes, true);
-    const link = this.#link = new Link({
+    const inbox = (this.#inbox = new Inbox(this, since, echoes, true));
+    const link = (this.#link = new Link({
       target: this,
       endpoints,
       transports,
@@ -38,8 +38,15 @@ export class Channel extends Emitter {
       // Without a history, switching could lose messages.
       mayUpgrade: () => inbox.position,
       isIdle: /** @returns {boolean} */ () => this.#sender.isIdle,
+    }));
+    this.#sender = new Sender({
+      target: this,
+      link,
+      inbox,
+      echoes: skipsOwn ? echoes : null,
+      hasHistory: () => this.#hasHistory,
+      confirm,
     });
-    this.#sender = new Sender({ target: this, link, inbox, echoes: skipsOwn ? echoes : null, hasHistory: () => this.#hasHistory, confirm });
     link.connect();
   }
 

@@ -30,14 +30,23 @@ export class Sender {
 
   /** @param {SenderOwner} owner */
   constructor(owner) {
-    const { target, link, hasHistory } = this.#owner = owner;
+    const { target, link, hasHistory } = (this.#owner = owner);
     /** @type {Publisher<string | Blob>} */
-    const publisher = { isHttp: true, maxInFlight: () => BATCH_MESSAGES_MAX, publish: (messages, stamp) => this.#publish(messages, stamp) };
+    const publisher = {
+      isHttp: true,
+      maxInFlight: () => BATCH_MESSAGES_MAX,
+      publish: (messages, stamp) => this.#publish(messages, stamp),
+    };
     const endIfClosing = () => {
       if (target.readyState === CLOSING) link.end();
     };
     this.#outbox = new Outbox({
-      sequencer: newSequencer(), link, publisher: () => link.active && publisher, isDeduplicated: hasHistory, onRetry: endIfClosing, onEmpty: endIfClosing,
+      sequencer: newSequencer(),
+      link,
+      publisher: () => link.active && publisher,
+      isDeduplicated: hasHistory,
+      onRetry: endIfClosing,
+      onEmpty: endIfClosing,
     });
   }
 
@@ -117,7 +126,12 @@ export class Sender {
     const data = this.#pending.batch.messages;
     this.#finishBatch();
     if (isFailure(result)) {
-      fire(this.#owner.target, 'error', { message: result.message, code: result.status, data, isUncertain: !!message.isUncertain });
+      fire(this.#owner.target, 'error', {
+        message: result.message,
+        code: result.status,
+        data,
+        isUncertain: !!message.isUncertain,
+      });
     }
   }
 

@@ -14,7 +14,12 @@ const POLL_MS = 25_000;
 
 /** @type {ChannelTransport} */
 function webSocket(endpoint, inbox, emit) {
-  const socket = openSocket(urlOf(endpoint, 'connect', { since: inbox.position ?? inbox.start }), endpoint.token, emit, 'wrs.cursor');
+  const socket = openSocket(
+    urlOf(endpoint, 'connect', { since: inbox.position ?? inbox.start }),
+    endpoint.token,
+    emit,
+    'wrs.cursor',
+  );
   socket.binaryType = 'arraybuffer';
   socket.onmessage = ({ data }) => {
     if (typeof data !== 'string') {
@@ -36,23 +41,33 @@ function webSocket(endpoint, inbox, emit) {
 const overHttp = (run) => (endpoint, inbox, emit) => {
   const controller = new AbortController();
   /** @type {Get} */
-  const get = (path, parameters) => request(urlOf(endpoint, path, { since: inbox.start, ...parameters }), endpoint.token, {
-    // Passing the cursor in a header keeps the URL constant, so the browser needs only one CORS preflight.
-    headers: inbox.position ? { 'Last-Event-ID': inbox.position } : {},
-    signal: controller.signal,
-  });
-  run(get, emit).then(() => emit('close'), (error) => {
-    // A send-only token cannot subscribe, but it can publish over HTTP, so the channel counts as open.
-    if (error.code === 'may-not-receive') emit('open', { cursor: inbox.position, isPassive: true });
-    else emit('close', closeEventOf(error));
-  });
+  const get = (path, parameters) =>
+    request(urlOf(endpoint, path, { since: inbox.start, ...parameters }), endpoint.token, {
+      // Passing the cursor in a header keeps the URL constant, so the browser needs only one CORS preflight.
+      headers: inbox.position ? { 'Last-Event-ID': inbox.position } : {},
+      signal: controller.signal,
+    });
+  run(get, emit).then(
+    () => emit('close'),
+    (error) => {
+      // A send-only token cannot subscribe, but it can publish over HTTP, so the channel counts as open.
+      if (error.code === 'may-not-receive') emit('open', { cursor: inbox.position, isPassive: true });
+      else emit('close', closeEventOf(error));
+    },
+  );
   return { stop: () => controller.abort() };
 };
 
-const eventStream = overHttp(async (get, emit) => readEvents(await get('events', { format: 'json', beat: 'true' }), (name, fields, id) => {
-  if (name === 'json') emit('message', decode(fields));
-  else emit(name, { cursor: id || null, ...fields });
-}, () => emit('bytes')));
+const eventStream = overHttp(async (get, emit) =>
+  readEvents(
+    await get('events', { format: 'json', beat: 'true' }),
+    (name, fields, id) => {
+      if (name === 'json') emit('message', decode(fields));
+      else emit(name, { cursor: id || null, ...fields });
+    },
+    () => emit('bytes'),
+  ),
+);
 
 const longPolling = overHttp(async (get, emit) => {
   // The first poll returns immediately and confirms that this transport works.

@@ -61,7 +61,10 @@ def test_a_task_from_its_enqueue_to_its_result(server, signalled):
 def test_a_task_is_named_after_its_function(server, caplog):
     long = site_tasks.größe_of_a_function_whose_path_is_longer_than_the_name_of_a_message
     stored = [server.relay.task("jobs:default", cursor(result)) for result in (long.enqueue(), fail.enqueue("own"))]
-    assert [task.name for task in stored] == ["_e_of_a_function_whose_path_is_longer_than_the_name_of_a_message", "site_tasks.fail"]
+    assert [task.name for task in stored] == [
+        "_e_of_a_function_whose_path_is_longer_than_the_name_of_a_message",
+        "site_tasks.fail",
+    ]
     with pytest.raises(Refused):
         run_tasks()
     assert f"Task {stored[1].cursor} (site_tasks.fail) failed" in caplog.text
@@ -75,7 +78,11 @@ def test_retry_for_limits_the_wait_for_a_server(is_hung, monkeypatch):
     monkeypatch.setattr("wrs_client.django._backend.RETRY_SECONDS", 3600)
     monkeypatch.setattr("wrs_client.django._backend.TIMEOUT_SECONDS_MIN", 0)
     timeouts, send = [], httpx.Client.send
-    monkeypatch.setattr(httpx.Client, "send", lambda client, request: timeouts.extend(request.extensions["timeout"].values()) or send(client, request))
+    monkeypatch.setattr(
+        httpx.Client,
+        "send",
+        lambda client, request: timeouts.extend(request.extensions["timeout"].values()) or send(client, request),
+    )
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         if is_hung:
@@ -89,7 +96,11 @@ def test_retry_for_limits_the_wait_for_a_server(is_hung, monkeypatch):
 
 def test_retry_for_does_not_apply_in_a_worker(monkeypatch):
     limits, publish = [], Relay.publish
-    monkeypatch.setattr(Relay, "publish", lambda relay, *args, **kwargs: limits.append(relay._http.retry_for) or publish(relay, *args, **kwargs))
+    monkeypatch.setattr(
+        Relay,
+        "publish",
+        lambda relay, *args, **kwargs: limits.append(relay._http.retry_for) or publish(relay, *args, **kwargs),
+    )
     with with_options(RETRY_FOR=29):
         count_down.enqueue(1)
         run_tasks()
@@ -99,13 +110,30 @@ def test_retry_for_does_not_apply_in_a_worker(monkeypatch):
 
 def test_an_id_finds_its_result_after_a_restore(server, stack, tmp_path):
     result, binary, backup, data = echo.enqueue(7), os.environ["WRS_BIN"], tmp_path / "backup", tmp_path / "data"
-    backup.write_bytes(httpx.get(f"{server.url}/backup", headers={"Authorization": f"Bearer {server.api_token}"}, timeout=PATIENCE, trust_env=False).content)
+    backup.write_bytes(
+        httpx.get(
+            f"{server.url}/backup",
+            headers={"Authorization": f"Bearer {server.api_token}"},
+            timeout=PATIENCE,
+            trust_env=False,
+        ).content
+    )
     subprocess.run([binary, "restore", backup, "--data-dir", data], check=True, timeout=PATIENCE)
-    node = Process(stack, [binary, "--data-dir", data, "--port-api", "0", "--port-node", "0", "--shards", "1"], {"WRS_AUTH_TOKEN": server.api_token})
+    node = Process(
+        stack,
+        [binary, "--data-dir", data, "--port-api", "0", "--port-node", "0", "--shards", "1"],
+        {"WRS_AUTH_TOKEN": server.api_token},
+    )
     url = node.logged(r"listening on (http://127\.0\.0\.1:\d+)")[1]
     with with_options(URL=url):
         assert echo.get_result(result.id) == result
-        with working(Relay, SimpleNamespace(relay=echo.get_backend().relay), "jobs:default", Handler("default", "default"), results=True):
+        with working(
+            Relay,
+            SimpleNamespace(relay=echo.get_backend().relay),
+            "jobs:default",
+            Handler("default", "default"),
+            results=True,
+        ):
             until(lambda: refreshed(result).status, "SUCCESSFUL")
         assert result.return_value == [[7], {}]
 
@@ -131,7 +159,11 @@ def test_a_deferred_task_waits(server, use_tz):
 @pytest.mark.parametrize(
     ("enqueue", "error", "text"),
     [
-        (lambda: echo.using(run_after=timezone.now() + timedelta(days=30, hours=1)).enqueue(), InvalidTask, "at most 30 days"),
+        (
+            lambda: echo.using(run_after=timezone.now() + timedelta(days=30, hours=1)).enqueue(),
+            InvalidTask,
+            "at most 30 days",
+        ),
         (lambda: echo.using(priority=1).enqueue(), InvalidTask, "priority"),
         (lambda: site_tasks.task(site_tasks.undecorated).enqueue(), InvalidTask, "not decorated"),
         (lambda: echo.enqueue({1}), TypeError, "Unsupported type"),
@@ -152,11 +184,17 @@ def test_a_task_has_failed_only_after_its_last_attempt(kind, error, signalled):
             run_tasks(deferred=True)
         assert signalled[-1] == ("finished", refreshed(result).status, result.attempts) == ("finished", status, attempt)
         [failure] = result.errors
-        assert (failure.exception_class, "in fail" in failure.traceback, bool(result.finished_at)) == (error, True, status == "FAILED")
+        assert (failure.exception_class, "in fail" in failure.traceback, bool(result.finished_at)) == (
+            error,
+            True,
+            status == "FAILED",
+        )
         assert run_tasks() == 0
 
 
-@pytest.mark.parametrize(("enqueue", "text"), [(lambda: fail.enqueue("dead"), "hopeless"), (return_a_set.enqueue, "return value")])
+@pytest.mark.parametrize(
+    ("enqueue", "text"), [(lambda: fail.enqueue("dead"), "hopeless"), (return_a_set.enqueue, "return value")]
+)
 def test_a_hopeless_task_is_not_retried(enqueue, text, signalled):
     result = enqueue()
     with pytest.raises(Nack, match=text):
@@ -210,7 +248,17 @@ def test_an_omitted_return_value_is_not_none():
 def test_only_the_whole_id_finds_a_result():
     result = echo.enqueue()
     prefix = f"default:{cursor(result)}"
-    for wrong in (prefix, f"{prefix}:{'a' * 16}", result.id.replace("default", "ocr"), f"x{result.id}", "default:all", "default:..", "", "é", 7):
+    for wrong in (
+        prefix,
+        f"{prefix}:{'a' * 16}",
+        result.id.replace("default", "ocr"),
+        f"x{result.id}",
+        "default:all",
+        "default:..",
+        "",
+        "é",
+        7,
+    ):
         with pytest.raises(TaskResultDoesNotExist):
             echo.get_result(wrong)
     with with_options(TOKEN="a-wrong-token"), pytest.raises(RelayError):

@@ -44,7 +44,10 @@ def start(stack, server):
         ({"QUEUES": ["jobs:ocr"]}, {}, "E002) The queue name 'jobs:ocr'"),
         *(({}, {"URL": url}, "E003) The option URL") for url in (None, [], [7], "wrs", "http://", "http://wrs:port")),
         *(({}, {"TOKEN": token}, "E003) The option TOKEN") for token in (None, " ", b"x")),
-        *(({}, {"RETRY_FOR": seconds}, "E003) The option RETRY_FOR") for seconds in (None, "5", -1, True, float("nan"))),
+        *(
+            ({}, {"RETRY_FOR": seconds}, "E003) The option RETRY_FOR")
+            for seconds in (None, "5", -1, True, float("nan"))
+        ),
         ({}, {"SCHEDULES": ["nightly"]}, "E004) The option SCHEDULES"),
         ({}, {"SCHEDULES": {"nightly": "site_tasks.missing"}}, "E004) Cannot import"),
         ({}, {"SCHEDULES": {"nightly": "site_tasks.undecorated"}}, "not decorated with @task"),
@@ -91,7 +94,11 @@ def test_processes_start_django_and_a_stop_gives_their_task_back(start, server):
     worker = start("default --processes 1 --stop-timeout 0")
     worker.logged("waiting")
     worker.process.terminate()
-    assert (worker.ended(), tasks(server, "jobs:default"), tasks(server, "jobs:ocr")) == (0, [("ready", 0)], [("ready", 0)]), worker.lines
+    assert (worker.ended(), tasks(server, "jobs:default"), tasks(server, "jobs:ocr")) == (
+        0,
+        [("ready", 0)],
+        [("ready", 0)],
+    ), worker.lines
     described.refresh()
     assert described.return_value["is_ready"] and described.return_value["pid"] not in (os.getpid(), worker.process.pid)
     assert described.worker_ids[0].endswith(f":{worker.process.pid}")
@@ -129,7 +136,11 @@ def test_a_stuck_thread_ends_the_workers_of_all_queues(start):
 
 def test_a_failed_worker_exits_despite_the_threads_and_signal_handlers_of_libraries(stack, server):
     library = "import signal, threading; signal.signal(signal.SIGTERM, print); threading.Thread(target=threading.Event().wait).start()"
-    worker = Process(stack, [sys.executable, "-c", library + MANAGE, "wrs_worker"], {"RELAY_URL": server.url, "RELAY_TOKEN": "a-wrong-token"})
+    worker = Process(
+        stack,
+        [sys.executable, "-c", library + MANAGE, "wrs_worker"],
+        {"RELAY_URL": server.url, "RELAY_TOKEN": "a-wrong-token"},
+    )
     assert worker.ended() == 1
     worker.logged("(?s)CommandError: .*The process exits, because")
 

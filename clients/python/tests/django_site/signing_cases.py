@@ -28,7 +28,9 @@ RUN = {"due": 1798768800000}
         ("default", lambda _: [], {"name": "nightly", "group": "schedule:nightly"}, "no due time"),
     ],
 )
-def test_any_other_message_is_a_dead_letter_and_imports_nothing(server, monkeypatch, caplog, queue, change, options, reason):
+def test_any_other_message_is_a_dead_letter_and_imports_nothing(
+    server, monkeypatch, caplog, queue, change, options, reason
+):
     cursor = echo.enqueue(7).id.split(":")[1]
     server.relay.publish(f"jobs:{queue}", change(server.relay.task("jobs:default", cursor).data), **options)
     server.relay.cancel("jobs:default", cursor)

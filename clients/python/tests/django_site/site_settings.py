@@ -10,6 +10,10 @@ TASKS = {
     "default": {
         "BACKEND": "wrs_client.django.Backend",
         "QUEUES": ["default", "ocr"],
-        "OPTIONS": {"URL": os.environ.get("RELAY_URL"), "TOKEN": os.environ.get("RELAY_TOKEN"), "SCHEDULES": {"nightly": "site_tasks.describe"}},
+        "OPTIONS": {
+            "URL": os.environ.get("RELAY_URL"),
+            "TOKEN": os.environ.get("RELAY_TOKEN"),
+            "SCHEDULES": {"nightly": "site_tasks.describe"},
+        },
     }
 }

@@ -38,7 +38,12 @@ def describe(context):
 
 @task
 def fail(kind):
-    raise {"builtin": KeyError("x"), "own": Refused("no\nValueError: a line"), "dead": Nack("hopeless", dead=True), "release": Release()}[kind]
+    raise {
+        "builtin": KeyError("x"),
+        "own": Refused("no\nValueError: a line"),
+        "dead": Nack("hopeless", dead=True),
+        "release": Release(),
+    }[kind]
 
 
 @task

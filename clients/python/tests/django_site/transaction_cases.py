@@ -23,7 +23,9 @@ def states(server):
     return lambda: [state for state, _ in tasks(server, "jobs:default")]
 
 
-@pytest.mark.parametrize("aliases", [["default"], ["other"], ["default", "default"], ["default", "other"], ["other", "default"]])
+@pytest.mark.parametrize(
+    "aliases", [["default"], ["other"], ["default", "default"], ["default", "other"], ["other", "default"]]
+)
 def test_tasks_start_in_order_at_the_last_commit(server, states, aliases):
     with transaction.atomic(aliases[0]):
         with transaction.atomic(aliases[-1]) if aliases[1:] else contextlib.nullcontext():
@@ -37,7 +39,10 @@ def test_tasks_start_in_order_at_the_last_commit(server, states, aliases):
 def test_a_token_that_may_only_send_holds_no_task(server, states, caplog, kind):
     echo.enqueue()
     scoped = server.relay.request("POST", "/channels/jobs:default/tokens", {"may": ["send"]})["token"]
-    with with_options(TOKEN=scoped if kind == "scoped" else server.token("site", send=["jobs:*"])), transaction.atomic():
+    with (
+        with_options(TOKEN=scoped if kind == "scoped" else server.token("site", send=["jobs:*"])),
+        transaction.atomic(),
+    ):
         echo.enqueue()
         echo.enqueue()
         assert states() == ["ready"] * 3

@@ -33,7 +33,11 @@ class Attempt:
         on_end: Callable[["Attempt", Outcome], None],
     ) -> None:
         cancellation = Cancellation(leased_from)
-        self.call = Call(parse_task(message, queue=options.queue, worker=options.worker, cancelled=cancellation), cancellation, functools.partial(on_end, self))
+        self.call = Call(
+            parse_task(message, queue=options.queue, worker=options.worker, cancelled=cancellation),
+            cancellation,
+            functools.partial(on_end, self),
+        )
         self.lease: str = message["lease"]
         self.cursor = self.call.task.cursor
         self.is_suspect = is_suspect(message)
@@ -69,15 +73,25 @@ class Attempt:
     def check(self, now: float, stop_deadline: float) -> str | None:
         """Cancels the handler if that is due. If the handler is stuck, this returns the name of the limit that it has ignored."""
         if now >= self._expires_at and not self._is_lost:
-            log.warning("The lease of task %s has expired, because it could not be extended. Its handler is cancelled.", self.cursor)
+            log.warning(
+                "The lease of task %s has expired, because it could not be extended. Its handler is cancelled.",
+                self.cursor,
+            )
             self._lose(now)
         began_at = self.call.began_at
         deadline = math.inf if began_at is None or self._time_limit is None else began_at + self._time_limit
         if not self._cause and now >= deadline:
-            log.warning("Task %s has exceeded its time limit of %g seconds. Its handler is cancelled.", task_label(self.call.task), self._time_limit)
+            log.warning(
+                "Task %s has exceeded its time limit of %g seconds. Its handler is cancelled.",
+                task_label(self.call.task),
+                self._time_limit,
+            )
             self.cancel("time-limit", now)
         elif not self._cause and now >= stop_deadline:
-            log.warning("Task %s has not finished within the stop timeout. Its handler is cancelled.", task_label(self.call.task))
+            log.warning(
+                "Task %s has not finished within the stop timeout. Its handler is cancelled.",
+                task_label(self.call.task),
+            )
             self.cancel("stop", now)
         if self._handlers.can_kill:
             return None
@@ -86,7 +100,9 @@ class Attempt:
             return "its time limit" if deadline <= stop_deadline else "the stop timeout"
         if now >= self._grace_ends_at and not self._has_warned:
             self._has_warned = True
-            log.warning("The handler of task %s still runs %g seconds after its cancellation.", self.cursor, GRACE_SECONDS)
+            log.warning(
+                "The handler of task %s still runs %g seconds after its cancellation.", self.cursor, GRACE_SECONDS
+            )
         return None
 
     def begin_extension(self, now: float, interval: float) -> float | None:
@@ -124,7 +140,9 @@ class Attempt:
         if self._is_lost:
             return None
         if self._cause == "time-limit":
-            return Outcome("nack", f"The handler exceeded its time limit of {self._time_limit:g} seconds", outcome.stack)
+            return Outcome(
+                "nack", f"The handler exceeded its time limit of {self._time_limit:g} seconds", outcome.stack
+            )
         return RELEASE
 
     def _lose(self, now: float) -> None:

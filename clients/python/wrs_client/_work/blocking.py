@@ -47,7 +47,9 @@ def _handlers(handler: Handler, options: Options) -> Handlers:
     if options.processes is None:
         return ThreadHandlers(handler, options)
     if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("socket"):
-        raise ValueError("processes does not work with gevent's monkey patching. Use concurrency, or do not patch this program.")
+        raise ValueError(
+            "processes does not work with gevent's monkey patching. Use concurrency, or do not patch this program."
+        )
     # Most programs do not need `multiprocessing`, which takes time to import.
     from .processes import ProcessHandlers
 

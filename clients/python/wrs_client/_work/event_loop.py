@@ -227,7 +227,11 @@ class TaskHandlers:
         self._end(running)
 
     def _end(self, running: _Running) -> None:
-        if self._running.pop(running.call, None) and running.call.began_at is not None and not self._loop.has_abandoned_handlers:
+        if (
+            self._running.pop(running.call, None)
+            and running.call.began_at is not None
+            and not self._loop.has_abandoned_handlers
+        ):
             running.call.end(running.outcome or INTERRUPTED)
 
     async def _run(self, running: _Running) -> None:
@@ -236,7 +240,11 @@ class TaskHandlers:
         # After a cancellation, the worker withdraws this call.
         if self._loop.is_cancelled or not running.call.begin():
             return
-        await (_until_abandoned(self._call(running), lambda: self._loop.has_abandoned_handlers) if self._options.has_limit else self._call(running))
+        await (
+            _until_abandoned(self._call(running), lambda: self._loop.has_abandoned_handlers)
+            if self._options.has_limit
+            else self._call(running)
+        )
         # The callback would wait for the other tasks of this iteration, which may block the loop.
         self._end(running)
 
@@ -248,16 +256,22 @@ class TaskHandlers:
                 with frameworks.task_state():
                     result = self._handler(task)
                     # A decorator may return the handler's coroutine without awaiting it.
-                    while result is not None and (inspect.isawaitable(result) or isinstance(result, concurrent.futures.Future)):
+                    while result is not None and (
+                        inspect.isawaitable(result) or isinstance(result, concurrent.futures.Future)
+                    ):
                         result = await (result if inspect.isawaitable(result) else asyncio.wrap_future(result))
                 check_not_generator(result)
             except (KeyboardInterrupt, GeneratorExit):
                 raise
             except BaseException as error:  # noqa: BLE001
-                running.outcome = record_exception(task, cancellation, span, error, was_interrupted=self._was_interrupted(running))
+                running.outcome = record_exception(
+                    task, cancellation, span, error, was_interrupted=self._was_interrupted(running)
+                )
             else:
                 stored = result if self._options.results else None
-                running.outcome = record_return(task, cancellation, span, stored, was_interrupted=self._was_interrupted(running))
+                running.outcome = record_return(
+                    task, cancellation, span, stored, was_interrupted=self._was_interrupted(running)
+                )
             await frameworks.close_stale_connections_in_orm_thread()
 
     def _was_interrupted(self, running: _Running) -> bool:

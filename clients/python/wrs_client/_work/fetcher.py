@@ -124,7 +124,9 @@ class Fetcher:
 
     def _send(self, limit: int, batch: Batch, on_result: Callable[[Batch, Leased | Exception], None]) -> bool:
         acks = {attempt.lease: ack for attempt, ack in batch.items()}
-        request = functools.partial(self._requests.lease, min(limit, LEASES_MAX), self.lease_seconds, acks, not suspects.has_chosen)
+        request = functools.partial(
+            self._requests.lease, min(limit, LEASES_MAX), self.lease_seconds, acks, not suspects.has_chosen
+        )
         try:
             self._sender.send(request, functools.partial(on_result, batch))
         except RuntimeError as error:
@@ -139,7 +141,9 @@ class Fetcher:
             self._lease_seconds = result
         # A named queue may not exist before the first request for tasks, so the worker asks again after that.
         elif not (isinstance(result, RelayError) and (result.is_temporary or result.status == 404)):
-            log.info("Cannot read the lease of %s, so it is %d seconds: %r", self._queue, FALLBACK_LEASE_SECONDS, result)
+            log.info(
+                "Cannot read the lease of %s, so it is %d seconds: %r", self._queue, FALLBACK_LEASE_SECONDS, result
+            )
             self._lease_seconds = FALLBACK_LEASE_SECONDS
 
     def _on_fetched(self, batch: Batch, result: Leased | Exception) -> None:
@@ -152,7 +156,9 @@ class Fetcher:
                     self._paused_until = time.monotonic() + RECHECK_SECONDS
                 if self._expects_records and result.messages and not result.keeps_records:
                     self._expects_records = False
-                    log.warning('%s stores no results. Set "queue.keep" in its settings, and upgrade all nodes.', self._queue)
+                    log.warning(
+                        '%s stores no results. Set "queue.keep" in its settings, and upgrade all nodes.', self._queue
+                    )
                 self._listener.on_leased(result, self.lease_seconds)
             elif isinstance(result, RelayError) and result.is_temporary:
                 log.warning("Cannot lease from %s: %s", self._queue, result)

@@ -28,7 +28,11 @@ def if_still_stuck(stuck: Sequence[Call]) -> None:
 
     def reason() -> str | None:
         cursors = [call.task.cursor for call in stuck if not call.has_ended]
-        return f"the handler of task {cursors[0]} is still stuck" if cursors and not signals.has_program_handler() else None
+        return (
+            f"the handler of task {cursors[0]} is still stuck"
+            if cursors and not signals.has_program_handler()
+            else None
+        )
 
     if not signals.has_program_handler():
         schedule(reason)

@@ -56,7 +56,9 @@ class _FlaskContext:
         vars(self._context.g).update(self._inherited)
         self._context.push()
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
         if self._caller_session is not None:
             # Another task can change the session during the check, which then runs again at the end of that task.
             with contextlib.suppress(RuntimeError):
@@ -76,7 +78,11 @@ def _report_uncommitted(session: Any) -> None:
     """Logs each model once, because its changes stay in the session and would be reported after every later task."""
     models = {type(row) for row in (*session.new, *session.dirty, *session.deleted)}
     # A lazy load flushes the session. SQLAlchemy has no public list of the flushed changes.
-    models |= {state.class_ for name in ("_new", "_dirty", "_deleted") for state in getattr(session.get_transaction(), name, ())}
+    models |= {
+        state.class_
+        for name in ("_new", "_dirty", "_deleted")
+        for state in getattr(session.get_transaction(), name, ())
+    }
     for model in models - (reported := session.info.setdefault("wrs_reported_models", set())):
         reported.add(model)
         log.error(
@@ -88,7 +94,10 @@ def _report_uncommitted(session: Any) -> None:
 
 def _uses_django() -> bool:
     # Another thread may still be importing the module.
-    return hasattr(sys.modules.get("django.db"), "close_old_connections") and sys.modules["django.conf"].settings.configured
+    return (
+        hasattr(sys.modules.get("django.db"), "close_old_connections")
+        and sys.modules["django.conf"].settings.configured
+    )
 
 
 def close_stale_connections(*, is_shared: bool = False) -> None:
@@ -103,7 +112,9 @@ def close_stale_connections(*, is_shared: bool = False) -> None:
             # Closing would abort the transaction, such as that of a test.
             if connection.in_atomic_block:
                 continue
-            if is_shared and not (connection.errors_occurred and connection.connection is not None and not connection.is_usable()):
+            if is_shared and not (
+                connection.errors_occurred and connection.connection is not None and not connection.is_usable()
+            ):
                 connection.health_check_done = False
             else:
                 connection.close_if_unusable_or_obsolete()
@@ -126,4 +137,6 @@ def sharing_orm_thread() -> Iterator[None]:
 
 async def close_stale_connections_in_orm_thread() -> None:
     if _uses_django():
-        await sys.modules["asgiref.sync"].sync_to_async(lambda: close_stale_connections(is_shared=len(_async_handlers) > 1))()
+        await sys.modules["asgiref.sync"].sync_to_async(
+            lambda: close_stale_connections(is_shared=len(_async_handlers) > 1)
+        )()

@@ -16,7 +16,10 @@ WORKER_NAME_BYTES_MAX = 64
 def _worker_name() -> str:
     """The host and the process id. A long host name is truncated."""
     suffix = f":{os.getpid()}"
-    return socket.gethostname().encode(errors="replace")[: WORKER_NAME_BYTES_MAX - len(suffix)].decode(errors="ignore") + suffix
+    return (
+        socket.gethostname().encode(errors="replace")[: WORKER_NAME_BYTES_MAX - len(suffix)].decode(errors="ignore")
+        + suffix
+    )
 
 
 @dataclass(frozen=True)

@@ -42,7 +42,9 @@ def check_not_generator(result: object) -> None:
         raise HandlerNotRun("The handler has returned a generator, so its code has not run. Remove its `yield`.")
 
 
-def record_return(task: Task, cancellation: Cancellation, span: Span, result: object, *, was_interrupted: bool = False) -> Outcome:
+def record_return(
+    task: Task, cancellation: Cancellation, span: Span, result: object, *, was_interrupted: bool = False
+) -> Outcome:
     """`result` is the value to store, or `None`. `was_interrupted` says that the handler has received asyncio's cancellation."""
     if was_interrupted or (cancellation.was_used and cancellation.peek()):
         span.fail(None)
@@ -52,7 +54,9 @@ def record_return(task: Task, cancellation: Cancellation, span: Span, result: ob
     return Outcome("ack", result=encoded) if (encoded := encode_result(task, result)) else ACK_WITHOUT_RESULT
 
 
-def record_exception(task: Task, cancellation: Cancellation, span: Span, error: BaseException, *, was_interrupted: bool = False) -> Outcome:
+def record_exception(
+    task: Task, cancellation: Cancellation, span: Span, error: BaseException, *, was_interrupted: bool = False
+) -> Outcome:
     if not isinstance(error, Release):
         span.fail(error)
     if isinstance(error, HandlerNotRun):

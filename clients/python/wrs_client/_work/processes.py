@@ -46,7 +46,11 @@ class _Child:
         # A fork would copy the locks of the other threads, and the application's connections.
         context = multiprocessing.get_context("spawn")
         self._connection, other_end = context.Pipe()
-        self._process = context.Process(target=child.main, args=[other_end, pickled_handler, stores_results], name=_SessionLeaderName("wrs_client-task"))
+        self._process = context.Process(
+            target=child.main,
+            args=[other_end, pickled_handler, stores_results],
+            name=_SessionLeaderName("wrs_client-task"),
+        )
         self._has_ended = False
         with other_end:
             self._process.start()
@@ -82,7 +86,11 @@ class _Child:
                     kill_at = time.monotonic() + GRACE_SECONDS
                     self._connection.send(child.Cancel(call.cancellation.is_time_limit))
                 elif time.monotonic() >= kill_at:
-                    log.error("The handler of task %s still runs %g seconds after its cancellation. Its process is killed.", task_label(call.task), GRACE_SECONDS)
+                    log.error(
+                        "The handler of task %s still runs %g seconds after its cancellation. Its process is killed.",
+                        task_label(call.task),
+                        GRACE_SECONDS,
+                    )
                     self.kill()
                     return INTERRUPTED
             outcome: Outcome = self._connection.recv()
@@ -144,7 +152,9 @@ def _descendants(root: int) -> list[int]:
     children: dict[int, list[int]] = {}
     for folder in pathlib.Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError, IndexError):
-            children.setdefault(int((folder / "stat").read_bytes().rpartition(b")")[2].split()[1]), []).append(int(folder.name))
+            children.setdefault(int((folder / "stat").read_bytes().rpartition(b")")[2].split()[1]), []).append(
+                int(folder.name)
+            )
     found = [root]
     for pid in found:
         found += children.pop(pid, [])
@@ -158,7 +168,9 @@ class ProcessHandlers:
         try:
             self._pickled_handler = pickle.dumps(handler)
         except Exception as error:
-            raise TypeError(f"With processes, the handler must be importable, such as a function at the top level of a module: {error}") from error
+            raise TypeError(
+                f"With processes, the handler must be importable, such as a function at the top level of a module: {error}"
+            ) from error
         self._tasks_max = tasks_max or math.inf
         self._stores_results = stores_results
         self._unstarted = count

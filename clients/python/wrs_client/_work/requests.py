@@ -60,11 +60,15 @@ class Requests:
     def lease(self, limit: int, seconds: float, acks: dict[str, Outcome], may_wait: bool) -> Leased:
         """A request with acks has no `wait`, because a server that ignores the acks would obey it."""
         # The name is not in the query, which would no longer match an application's mock of this route.
-        body: dict[str, Any] = {"limit": limit, "for": duration(seconds), "worker": self._worker} if limit else {"limit": 0}
+        body: dict[str, Any] = (
+            {"limit": limit, "for": duration(seconds), "worker": self._worker} if limit else {"limit": 0}
+        )
         if may_wait and not acks:
             body["wait"] = WAIT
         try:
-            response = run(self._http.send("POST", channel_path(self._queue, "leases"), _with_acks(body, acks) if acks else body))
+            response = run(
+                self._http.send("POST", channel_path(self._queue, "leases"), _with_acks(body, acks) if acks else body)
+            )
         except RelayError as error:
             if error.is_temporary or not acks:
                 raise
@@ -86,7 +90,11 @@ class Requests:
         fields = present({"error": outcome.error, "stack": outcome.stack, "delay": outcome.delay, **flags})
         body = _with_encoded_field(fields, "result", outcome.result) if outcome.result else fields
         try:
-            run(self._http.retry(lambda: self._http.send("POST", self._path(lease, outcome.kind), body), since=retry_since))
+            run(
+                self._http.retry(
+                    lambda: self._http.send("POST", self._path(lease, outcome.kind), body), since=retry_since
+                )
+            )
         except RelayError as error:
             if outcome.result:
                 # Any error counts, because a proxy can refuse a body with any status, or by closing the connection.

@@ -15,6 +15,11 @@ def encode_result(task: Task, value: object) -> bytes | None:
         log.warning("The result of task %s is omitted, because it is not JSON: %s", task.cursor, error_text(error))
         return None
     if len(encoded) > RESULT_BYTES_MAX:
-        log.warning("The result of task %s is omitted, because it has %d bytes. The limit is %d.", task.cursor, len(encoded), RESULT_BYTES_MAX)
+        log.warning(
+            "The result of task %s is omitted, because it has %d bytes. The limit is %d.",
+            task.cursor,
+            len(encoded),
+            RESULT_BYTES_MAX,
+        )
         return None
     return encoded

@@ -81,4 +81,7 @@ class ThreadHandlers:
     def _run(self, call: Call) -> Callable[[], None] | None:
         if not call.begin():
             return None
-        return functools.partial(call.end, self._context.copy().run(call_handler, self._handler, call.task, call.cancellation, self._stores_results))
+        return functools.partial(
+            call.end,
+            self._context.copy().run(call_handler, self._handler, call.task, call.cancellation, self._stores_results),
+        )

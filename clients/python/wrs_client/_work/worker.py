@@ -135,7 +135,11 @@ class Worker:
             self._give_up_at = min(self._give_up_at, now + HURRIED_SECONDS)
         if now < self._give_up_at:
             return False
-        log.warning("The worker of %s ends without a response from the server. %d results are not confirmed.", self._options.queue, len(unreported))
+        log.warning(
+            "The worker of %s ends without a response from the server. %d results are not confirmed.",
+            self._options.queue,
+            len(unreported),
+        )
         return True
 
     def _close(self) -> None:
@@ -200,7 +204,10 @@ class Worker:
     def on_leased(self, leased: Leased, seconds: float) -> None:
         on_end = functools.partial(self._inbox.post, self._on_handler_end)
         endpoint = self._requests.endpoint
-        attempts = [Attempt(message, endpoint, self._options, self._handlers, leased.received_at, seconds, on_end) for message in leased.messages]
+        attempts = [
+            Attempt(message, endpoint, self._options, self._handlers, leased.received_at, seconds, on_end)
+            for message in leased.messages
+        ]
         self._held.update(attempts)
         if self._must_stop() or (attempts and not self._capacity()):
             for attempt in attempts:
@@ -235,7 +242,11 @@ class Worker:
         # An idle worker does not wake the loop.
         self._is_loop_hung = bool(self._running or was_hung) and self._handlers.silent_seconds(now) >= seconds_max
         if self._is_loop_hung and not was_hung:
-            log.error("The event loop has been blocked for %g seconds. The worker of %s no longer takes or extends leases.", seconds_max, self._options.queue)
+            log.error(
+                "The event loop has been blocked for %g seconds. The worker of %s no longer takes or extends leases.",
+                seconds_max,
+                self._options.queue,
+            )
             for attempt in self._running:
                 attempt.withdraw()
 
@@ -245,7 +256,9 @@ class Worker:
         for attempt in self._running:
             if (limit := attempt.check(now, self._stop_deadline)) and attempt not in self._stuck:
                 self._stuck.add(attempt)
-                error = RuntimeError(f"The handler of task {attempt.cursor} is stuck: it still runs {GRACE_SECONDS:g} seconds after {limit}.")
+                error = RuntimeError(
+                    f"The handler of task {attempt.cursor} is stuck: it still runs {GRACE_SECONDS:g} seconds after {limit}."
+                )
                 log.error("%s", error)
                 self.fail(error)
             if not self._is_loop_hung and (timeout := attempt.begin_extension(now, interval)):
@@ -253,7 +266,10 @@ class Worker:
 
     def _extend(self, attempt: Attempt, seconds: float, timeout: float) -> None:
         try:
-            self._extensions.send(functools.partial(self._requests.extend, attempt.lease, seconds, timeout), functools.partial(self._on_extended, attempt))
+            self._extensions.send(
+                functools.partial(self._requests.extend, attempt.lease, seconds, timeout),
+                functools.partial(self._on_extended, attempt),
+            )
         except RuntimeError as error:
             # No thread could be started.
             self.fail(error)

@@ -15,7 +15,9 @@ if TYPE_CHECKING or not IS_BUILT_IN:
         # Importing `checks` registers them, so the backport need not be in INSTALLED_APPS.
         from django_tasks import checks, exceptions, signals, task_backends  # noqa: F401
     except ImportError as error:
-        raise ImproperlyConfigured("Before Django 6, wrs_client.django needs the package django-tasks, version 0.12 or later.") from error
+        raise ImproperlyConfigured(
+            "Before Django 6, wrs_client.django needs the package django-tasks, version 0.12 or later."
+        ) from error
     from django_tasks.backends.base import BaseTaskBackend
     from django_tasks.base import (
         Task,

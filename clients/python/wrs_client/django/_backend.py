@@ -134,7 +134,9 @@ class Backend(BaseTaskBackend):
 
     def get_result(self, result_id: str) -> Result:
         """A task that has succeeded or was cancelled can be found for as long as its queue's `keep`."""
-        missing = TaskResultDoesNotExist(f"There is no task {result_id!r}. wrs remembers a finished task only for its queue's `keep`.")
+        missing = TaskResultDoesNotExist(
+            f"There is no task {result_id!r}. wrs remembers a finished task only for its queue's `keep`."
+        )
         _transactions.start_if_awaited(str(result_id))
         parts = RESULT_ID.fullmatch(str(result_id))
         if not parts or not (stored := self._find(parts["queue"], parts["cursor"])):
@@ -171,7 +173,9 @@ def get_backend(alias: str) -> Backend:
 
 def load_result(alias: str, invocation: Invocation, cursor: str | None) -> Result:
     """Imports the task, and gives it the options with which it was enqueued."""
-    task = import_task(invocation.path).using(backend=alias, queue_name=invocation.queue, run_after=to_datetime(invocation.run_after))
+    task = import_task(invocation.path).using(
+        backend=alias, queue_name=invocation.queue, run_after=to_datetime(invocation.run_after)
+    )
     return new_result(task, alias, invocation, cursor)
 
 

@@ -29,7 +29,9 @@ def check_backend(alias: str, params: Mapping[str, Any]) -> Iterator[checks.Chec
         for text in texts:
             yield checks.Error(text, obj=where, id=f"wrs.{code}")
     if not apps.is_installed("wrs_client.django"):
-        yield checks.Warning("The command wrs_worker needs 'wrs_client.django' in INSTALLED_APPS.", obj=where, id="wrs.W001")
+        yield checks.Warning(
+            "The command wrs_worker needs 'wrs_client.django' in INSTALLED_APPS.", obj=where, id="wrs.W001"
+        )
     if IS_BUILT_IN and "django_tasks" in sys.modules:
         text = "Import django.tasks instead of django_tasks. The backend uses Django's own signals and exceptions."
         yield checks.Warning(text, obj=where, id="wrs.W002")
@@ -57,13 +59,21 @@ def _are_urls(value: Any) -> bool:
 def _key_problems(params: Mapping[str, Any], options: Any) -> Iterator[str]:
     for key in params:
         if key not in KEYS:
-            yield f"{key} belongs in OPTIONS." if key in OPTIONS else f"The key {key!r} is unknown. The keys are {', '.join(KEYS)}."
+            yield (
+                f"{key} belongs in OPTIONS."
+                if key in OPTIONS
+                else f"The key {key!r} is unknown. The keys are {', '.join(KEYS)}."
+            )
     if not isinstance(options, Mapping):
         yield "OPTIONS must be a dictionary."
         return
     for key in options:
         if key not in OPTIONS:
-            yield f"{key} belongs outside OPTIONS." if key in KEYS else f"The option {key!r} is unknown. The options are {', '.join(OPTIONS)}."
+            yield (
+                f"{key} belongs outside OPTIONS."
+                if key in KEYS
+                else f"The option {key!r} is unknown. The options are {', '.join(OPTIONS)}."
+            )
 
 
 def _queue_problems(queues: Any) -> Iterator[str]:
@@ -80,7 +90,9 @@ def queue_name_problem(name: Any) -> str | None:
 
 
 def _schedule_problems(schedules: Any) -> Iterator[str]:
-    if not isinstance(schedules, Mapping) or not all(isinstance(each, str) for pair in schedules.items() for each in pair):
+    if not isinstance(schedules, Mapping) or not all(
+        isinstance(each, str) for pair in schedules.items() for each in pair
+    ):
         yield "The option SCHEDULES must map the names of schedules to the dotted paths of tasks."
         return
     for name, path in schedules.items():

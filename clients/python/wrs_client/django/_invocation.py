@@ -65,12 +65,22 @@ def read_invocation(message: WrsTask | TaskInfo, queue: str, schedules: Mapping[
     if message.name and message.group == f"schedule:{message.name}":
         if message.name not in schedules:
             raise UntrustedMessage(f"The schedule {message.name} is not in the option SCHEDULES.")
-        return Invocation(path=schedules[message.name], args=[], kwargs={}, queue=queue, enqueued_at=message.time, run_after=_due(message), nonce=None)
+        return Invocation(
+            path=schedules[message.name],
+            args=[],
+            kwargs={},
+            queue=queue,
+            enqueued_at=message.time,
+            run_after=_due(message),
+            nonce=None,
+        )
     try:
         # The signer also tries SECRET_KEY_FALLBACKS.
         text = signing.Signer(salt=SALT).unsign(message.data if isinstance(message.data, str) else "")
     except signing.BadSignature:
-        raise UntrustedMessage("The task is not signed with this application's SECRET_KEY or SECRET_KEY_FALLBACKS.") from None
+        raise UntrustedMessage(
+            "The task is not signed with this application's SECRET_KEY or SECRET_KEY_FALLBACKS."
+        ) from None
     invocation = Invocation(**json.loads(text))
     if invocation.queue != queue:
         raise UntrustedMessage(f"The task was signed for the queue {invocation.queue}.")

@@ -44,7 +44,9 @@ class Result(_Base):
     @property
     def return_value(self) -> Any:
         if (value := super().return_value) is _ReturnValue.OMITTED:
-            raise ValueError("The task has succeeded, but its return value was not stored. The worker's log has the reason.")
+            raise ValueError(
+                "The task has succeeded, but its return value was not stored. The worker's log has the reason."
+            )
         return value
 
 
@@ -93,7 +95,11 @@ def set_stored_state(result: Result, stored: TaskInfo) -> None:
 
 
 def to_datetime(milliseconds: int | None) -> datetime | None:
-    return None if milliseconds is None else datetime.fromtimestamp(milliseconds / 1000, timezone.utc if settings.USE_TZ else None)
+    return (
+        None
+        if milliseconds is None
+        else datetime.fromtimestamp(milliseconds / 1000, timezone.utc if settings.USE_TZ else None)
+    )
 
 
 def plain_error(text: str) -> TaskError:

@@ -73,7 +73,9 @@ def may_hold(relay: Relay, channel: str) -> bool:
         # The task could not be stored either, and the cause may be gone at the next call.
         if error.is_temporary or error.status == 401:
             raise
-        log.warning("The tasks of %s start before their transactions have ended. Use the API token as TOKEN: %s", channel, error)
+        log.warning(
+            "The tasks of %s start before their transactions have ended. Use the API token as TOKEN: %s", channel, error
+        )
         return False
     return True
 
@@ -110,7 +112,12 @@ def _start(tasks: dict[str, HeldTask]) -> None:
             _run(task.relay, task.channel, task.cursor)
             del tasks[result_id]
     except RelayError as error:
-        log.warning("Cannot start %d tasks after their transaction. They are stored, and start within %g seconds: %s", len(tasks), HOLD_SECONDS, error)
+        log.warning(
+            "Cannot start %d tasks after their transaction. They are stored, and start within %g seconds: %s",
+            len(tasks),
+            HOLD_SECONDS,
+            error,
+        )
         tasks.clear()
 
 

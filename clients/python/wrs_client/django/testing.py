@@ -81,7 +81,9 @@ def _redirect_tasks(config: str | os.PathLike[str] | None) -> Iterator[Server]:
     with Server(config) as server:
         address = {"URL": server.url, "TOKEN": server.api_token}
         redirected = {
-            alias: {**params, "OPTIONS": {**params.get("OPTIONS", {}), **address}} if isinstance(task_backends[alias], Backend) else params
+            alias: {**params, "OPTIONS": {**params.get("OPTIONS", {}), **address}}
+            if isinstance(task_backends[alias], Backend)
+            else params
             for alias, params in settings.TASKS.items()
         }
         _server_urls.append(server.url)
@@ -131,9 +133,13 @@ def _end_delays(backend: Backend, channel: str) -> None:
 
 
 def _run_next(backend: Backend, channel: str) -> None:
-    leased = backend.relay.request("POST", f"{channel_path(channel, 'leases')}?worker={WORKER}", {"for": LEASE, "wait": WAIT})["data"]
+    leased = backend.relay.request(
+        "POST", f"{channel_path(channel, 'leases')}?worker={WORKER}", {"for": LEASE, "wait": WAIT}
+    )["data"]
     if not leased:
-        raise RuntimeError(f"{channel} has a ready task, but has not leased it within {WAIT}. Check the queue's rate and concurrency.")
+        raise RuntimeError(
+            f"{channel} has a ready task, but has not leased it within {WAIT}. Check the queue's rate and concurrency."
+        )
     cancellation = Cancellation()
     task = parse_task(leased[0], queue=channel, worker=WORKER, cancelled=cancellation)
     raised: list[BaseException] = []

@@ -29,11 +29,23 @@ class Command(BaseCommand):
         parser.add_argument("queues", nargs="*", metavar="QUEUE", help="Default: all QUEUES of the backend.")
         parser.add_argument("--backend", default="default", metavar="ALIAS", help="The entry of TASKS to use.")
         slots = parser.add_mutually_exclusive_group()
-        slots.add_argument("--concurrency", type=int, default=1, metavar="N", help="Run tasks in N threads for each queue. Default: 1.")
-        slots.add_argument("--processes", type=int, metavar="N", help="Run tasks in N processes for each queue, which isolates crashes and hangs.")
+        slots.add_argument(
+            "--concurrency", type=int, default=1, metavar="N", help="Run tasks in N threads for each queue. Default: 1."
+        )
+        slots.add_argument(
+            "--processes",
+            type=int,
+            metavar="N",
+            help="Run tasks in N processes for each queue, which isolates crashes and hangs.",
+        )
         parser.add_argument("--max-tasks-per-process", type=int, metavar="N", help="Replace a process after N tasks.")
         parser.add_argument("--time-limit", type=float, metavar="SECONDS", help="Fail an attempt that runs for longer.")
-        parser.add_argument("--stop-timeout", type=float, metavar="SECONDS", help="Give back the tasks that still run this long after SIGTERM.")
+        parser.add_argument(
+            "--stop-timeout",
+            type=float,
+            metavar="SECONDS",
+            help="Give back the tasks that still run this long after SIGTERM.",
+        )
 
     def run_from_argv(self, argv: list[str]) -> None:
         try:
@@ -46,16 +58,29 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         try:
             backend = get_backend(options["backend"])
-            self._work(backend, _select_queues(backend, options["queues"]), {name: options[name] for name in WORK_OPTIONS})
+            self._work(
+                backend, _select_queues(backend, options["queues"]), {name: options[name] for name in WORK_OPTIONS}
+            )
         except (ImproperlyConfigured, RelayError, RuntimeError, ValueError) as error:
             raise CommandError(str(error)) from error
 
     def _work(self, backend: Backend, queues: list[str], options: dict[str, Any]) -> None:
         relay, stop = backend.relay, threading.Event()
-        with forced_exit.postponed, signals.unless(None) as signalled, ThreadPoolExecutor(len(queues), "wrs_client-queue") as threads:
+        with (
+            forced_exit.postponed,
+            signals.unless(None) as signalled,
+            ThreadPoolExecutor(len(queues), "wrs_client-queue") as threads,
+        ):
             try:
                 workers = [
-                    threads.submit(relay.work, CHANNEL_PREFIX + queue, Handler(backend.alias, queue), stop=stop, results=True, **options)
+                    threads.submit(
+                        relay.work,
+                        CHANNEL_PREFIX + queue,
+                        Handler(backend.alias, queue),
+                        stop=stop,
+                        results=True,
+                        **options,
+                    )
                     for queue in queues
                 ]
                 self._print(f"Waiting for tasks in {', '.join(CHANNEL_PREFIX + queue for queue in queues)}.")
