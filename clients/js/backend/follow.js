@@ -47,7 +47,7 @@ export function follow(http, channel, options) {
       ending.end();
       await source.return();
     }
-  }());
+  })();
   const end = events.return.bind(events);
   const subscription = Object.assign(events, {
     open: async () => {
@@ -110,7 +110,10 @@ async function* receive(http, channel, { since, stop, resync }, openBy) {
           yield createEvent('closed', { cursor });
           return;
         } else if (frame.event === 'close') {
-          throw new RelayError(`The server closed the subscription with code ${frame.code}.`, frame.code >= FINAL_CODES_FROM ? frame.code - 4000 : 503);
+          throw new RelayError(
+            `The server closed the subscription with code ${frame.code}.`,
+            frame.code >= FINAL_CODES_FROM ? frame.code - 4000 : 503,
+          );
         }
         if (isGap) yield logged(channel, createEvent('gap', { cursor, lost }));
         if (resync && (isFirst || isGap)) yield createEvent('resync', { cursor });
@@ -154,7 +157,11 @@ export async function loadHistory(http, channel, since) {
     }
     messages.push(...page.data.map(parseEvent));
     // Not enumerable, so that the result still equals a plain array.
-    if (!page.more) return /** @type {History} */ (Object.defineProperties(messages, { hasGap: { value: hasGap }, isClosed: { value: Boolean(page.closed) } }));
+    if (!page.more) {
+      return /** @type {History} */ (
+        Object.defineProperties(messages, { hasGap: { value: hasGap }, isClosed: { value: Boolean(page.closed) } })
+      );
+    }
     query.set('since', page.cursor);
   }
 }
@@ -216,11 +223,11 @@ export class Feed {
   }
 
   /** @param {ReturnType<typeof follow>} events @param {Ending} ending @returns {AsyncGenerator<Event, void>} */
-  async* #iterate(events, ending) {
+  async *#iterate(events, ending) {
     try {
       for await (const event of events) {
         if (event.kind !== 'resync') this.#apply(event);
-        else if (!await this.#reload(ending.signal)) continue;
+        else if (!(await this.#reload(ending.signal))) continue;
         yield event;
       }
     } finally {
@@ -253,9 +260,14 @@ export class Feed {
   #apply({ kind, source, user, info }) {
     if (!source) return;
     const users = this.#occupancy.get(source.channel);
-    if (kind === 'occupied') this.#occupancy.set(source.channel, users ?? new Map());
-    else if (kind === 'vacated') this.#occupancy.delete(source.channel);
-    else if (kind === 'join' && user !== null) this.#occupancy.set(source.channel, (users ?? new Map()).set(user, info));
-    else if (kind === 'leave' && user !== null) users?.delete(user);
+    if (kind === 'occupied') {
+      this.#occupancy.set(source.channel, users ?? new Map());
+    } else if (kind === 'vacated') {
+      this.#occupancy.delete(source.channel);
+    } else if (kind === 'join' && user !== null) {
+      this.#occupancy.set(source.channel, (users ?? new Map()).set(user, info));
+    } else if (kind === 'leave' && user !== null) {
+      users?.delete(user);
+    }
   }
 }

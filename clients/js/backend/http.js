@@ -13,16 +13,19 @@ const PROBE_SECONDS = 5;
 const BACKOFF_SECONDS_MIN = 0.1;
 const BACKOFF_SECONDS_MAX = 5;
 // An older server warns about the options that this client adds, which the application cannot change.
-const OWN_OPTION_WARNING = /^The (parameter "(keys|resent)"|field "(acks|stack|messages\[\]\.trace(parent|state))") is unknown/;
+const OWN_OPTION_WARNING =
+  /^The (parameter "(keys|resent)"|field "(acks|stack|messages\[\]\.trace(parent|state))") is unknown/;
 
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
-export const channelPath = (/** @type {string[]} */ ...segments) => (
-  `/channels/${segments.map((segment) => encodeURIComponent(segment).replaceAll('%3A', ':')).join('/')}`);
+export const channelPath = (/** @type {string[]} */ ...segments) =>
+  `/channels/${segments.map((segment) => encodeURIComponent(segment).replaceAll('%3A', ':')).join('/')}`;
 
 /** @param {number | undefined} seconds */
 export function duration(seconds) {
   if (seconds === undefined) return undefined;
-  if (!Number.isFinite(Number(seconds))) throw new TypeError(`Expected a number of seconds, but got ${JSON.stringify(String(seconds))}.`);
+  if (!Number.isFinite(Number(seconds))) {
+    throw new TypeError(`Expected a number of seconds, but got ${JSON.stringify(String(seconds))}.`);
+  }
   return `${Math.round(seconds * 1000)}ms`;
 }
 
@@ -63,7 +66,7 @@ export class Backoff {
 
   /** @param {RelayError} error */
   after(error) {
-    const delay = this.#ceiling * (1 + Math.random()) / 2;
+    const delay = (this.#ceiling * (1 + Math.random())) / 2;
     this.#ceiling = Math.min(this.#ceiling * 2, BACKOFF_SECONDS_MAX);
     return Math.max(delay, error.retryAfter);
   }
@@ -78,15 +81,24 @@ function refusal(exchange, body) {
     // The error page of a proxy is not JSON.
   }
   const { status } = exchange;
-  const error = new RelayError(problem?.message ?? `The server responded with ${status}.`, status, problem?.code, Number(exchange.header('retry-after')) || 0);
+  const error = new RelayError(
+    problem?.message ?? `The server responded with ${status}.`,
+    status,
+    problem?.code,
+    Number(exchange.header('retry-after')) || 0,
+  );
   // Only wrs itself can promise that nothing has changed. A proxy also sends 500 or 503 after it has forwarded the request.
-  if (status >= 500 && !(exchange.header('content-type')?.startsWith('application/problem+json') && problem?.message)) error.isUncertain = true;
+  if (status >= 500 && !(exchange.header('content-type')?.startsWith('application/problem+json') && problem?.message)) {
+    error.isUncertain = true;
+  }
   return error;
 }
 
 /** @param {Exchange} exchange @param {string} url @param {any} cause */
 function networkError({ isUnsent }, url, { code, message }) {
-  return isUnsent ? new RelayError(`Cannot connect to ${url}: ${code ?? message}`, 0, 'unreachable') : new RelayError(`No response from ${url}: ${message}`, 0, 'no-response');
+  return isUnsent
+    ? new RelayError(`Cannot connect to ${url}: ${code ?? message}`, 0, 'unreachable')
+    : new RelayError(`No response from ${url}: ${message}`, 0, 'no-response');
 }
 
 /** Returns a function that closes `exchange`. `stop` closes it earlier. @param {Exchange} exchange @param {AbortSignal} [stop] */
@@ -116,7 +128,9 @@ export class Http {
     if (!urls.length || !urls.every((each) => /^https?:\/\//.test(each) && URL.canParse(each))) {
       throw new TypeError('Expected one or more URLs that start with http:// or https://.');
     }
-    if (token && /[^\t -~]/.test(token.trim())) throw new TypeError('The token can have only printable ASCII characters.');
+    if (token && /[^\t -~]/.test(token.trim())) {
+      throw new TypeError('The token can have only printable ASCII characters.');
+    }
     if (fetch !== undefined && typeof fetch !== 'function') throw new TypeError('fetch must be a function.');
     this.#endpoints = urls.map((each) => new Endpoint(each, fetch));
     if (token) this.#headers.authorization = `Bearer ${token.trim()}`;
@@ -169,7 +183,9 @@ export class Http {
       const isTimeout = now() - startedAt > silenceSeconds * 1000 + uploadSeconds * 900;
       if (isTimeout && mayCauseTimeout(size) && !stop?.aborted) {
         close();
-        if (await this.#responds(index, Math.min(silenceSeconds, PROBE_SECONDS), stop)) this.#uploadRate.onTimeout(size, uploadSeconds);
+        if (await this.#responds(index, Math.min(silenceSeconds, PROBE_SECONDS), stop)) {
+          this.#uploadRate.onTimeout(size, uploadSeconds);
+        }
       }
       throw error;
     } finally {
@@ -183,7 +199,9 @@ export class Http {
     } catch {
       throw Object.assign(new RelayError(`The response to ${method} ${path} is not JSON.`, 200), { isUncertain: true });
     }
-    for (const warning of result.warnings ?? []) if (!OWN_OPTION_WARNING.test(warning) && !expected?.test(warning)) warn(`${method} ${path}: ${warning}`);
+    for (const warning of result.warnings ?? []) {
+      if (!OWN_OPTION_WARNING.test(warning) && !expected?.test(warning)) warn(`${method} ${path}: ${warning}`);
+    }
     return result;
   }
 
@@ -219,7 +237,7 @@ export class Http {
   }
 
   /** The lines of a streaming response. @param {string} path @param {AbortSignal} [stop] */
-  async* stream(path, stop) {
+  async *stream(path, stop) {
     const index = this.#current;
     const exchange = this.#endpoints[index].open({ method: 'GET', path, headers: this.#headers });
     const close = closerOf(exchange, stop);
@@ -246,7 +264,8 @@ export class Http {
    * @param {number} index @param {Exchange} exchange @param {string} body @param {unknown} [cause]
    */
   #failed(index, exchange, body, cause) {
-    const error = exchange.status >= 300 ? refusal(exchange, body) : networkError(exchange, this.#endpoints[index].url, cause);
+    const error =
+      exchange.status >= 300 ? refusal(exchange, body) : networkError(exchange, this.#endpoints[index].url, cause);
     if (error.isTemporary) this.#current = (index + 1) % this.#endpoints.length;
     return error;
   }

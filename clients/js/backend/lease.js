@@ -66,7 +66,12 @@ export class Lease {
     // A silent node must leave time to ask another one.
     const timeout = Math.max((this.#deadline - now()) / 2000, CONFIRM_SECONDS_MIN);
     try {
-      await http.send('POST', channelPath(queue, 'leases', this.#id, 'extend'), { for: duration(this.#seconds) }, { stop, timeout });
+      await http.send(
+        'POST',
+        channelPath(queue, 'leases', this.#id, 'extend'),
+        { for: duration(this.#seconds) },
+        { stop, timeout },
+      );
       if (!stop.aborted) this.#expireAt(now() + this.#seconds * 1000);
       this.#hasWarned = false;
     } catch (error) {
@@ -77,9 +82,13 @@ export class Lease {
 
   /** @param {RelayError} error */
   #onRefused({ message, code, status }) {
-    if (code === 'lease-lost' && now() < this.#deadline) this.#lose(`Task ${this.#cursor} was cancelled.`);
-    else if (code === 'lease-lost' || status === 404) this.#lose(`The lease of task ${this.#cursor} is lost, and its handler is cancelled: ${message}`);
-    else if (!this.#hasWarned) warn(`Cannot extend the lease of task ${this.#cursor}: ${message}`);
+    if (code === 'lease-lost' && now() < this.#deadline) {
+      this.#lose(`Task ${this.#cursor} was cancelled.`);
+    } else if (code === 'lease-lost' || status === 404) {
+      this.#lose(`The lease of task ${this.#cursor} is lost, and its handler is cancelled: ${message}`);
+    } else if (!this.#hasWarned) {
+      warn(`Cannot extend the lease of task ${this.#cursor}: ${message}`);
+    }
     this.#hasWarned = true;
   }
 

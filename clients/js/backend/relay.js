@@ -18,13 +18,20 @@ import { Worker } from './worker.js';
 function summarize(failed, total) {
   const errors = [...failed.values()];
   const [[channel, { message, status, code, retryAfter }]] = failed;
-  const error = new RelayError(`The message was not confirmed for ${failed.size} of ${total} channels. The first is ${channel}: ${message}`, status, code, retryAfter);
+  const error = new RelayError(
+    `The message was not confirmed for ${failed.size} of ${total} channels. The first is ${channel}: ${message}`,
+    status,
+    code,
+    retryAfter,
+  );
   return Object.assign(error, { failed, isUncertain: errors.some(({ isUncertain }) => isUncertain) });
 }
 
 /** Ignoring `group` would affect the tasks of all groups. @param {'pause' | 'resume'} method @param {object} options */
 function refuseGroup(method, options) {
-  if ('group' in Object(options)) throw new TypeError(`${method} applies to the whole queue, and cannot be limited to a group.`);
+  if ('group' in Object(options)) {
+    throw new TypeError(`${method} applies to the whole queue, and cannot be limited to a group.`);
+  }
   checkOptions(method, options);
 }
 
@@ -61,7 +68,18 @@ export class Relay {
     const trace = traceparent ? { traceparent, tracestate: tracestate ?? undefined } : span?.traceContext();
     const wait = duration(delay);
     /** @param {{ type?: string, data: string }} content */
-    const toMessage = (content) => encodeMessage({ type: content.type, data: content.data, name, user, key: key ?? undefined, delay: wait, group, replace: replace || undefined, ...trace });
+    const toMessage = (content) =>
+      encodeMessage({
+        type: content.type,
+        data: content.data,
+        name,
+        user,
+        key: key ?? undefined,
+        delay: wait,
+        group,
+        replace: replace || undefined,
+        ...trace,
+      });
     const content = payload(data);
     const message = 'then' in content ? content.then(toMessage) : toMessage(content);
     if (!Array.isArray(channel)) {
@@ -71,7 +89,9 @@ export class Relay {
     }
     const listed = [...channel];
     const results = await this.#publisher.publish([...new Set(listed)], message);
-    const failed = /** @type {Map<string, RelayError>} */ (new Map([...results].filter(([, outcome]) => outcome instanceof RelayError)));
+    const failed = /** @type {Map<string, RelayError>} */ (
+      new Map([...results].filter(([, outcome]) => outcome instanceof RelayError))
+    );
     if (failed.size) throw summarize(failed, results.size);
     return listed.map((each) => results.get(each));
   }
@@ -102,8 +122,18 @@ export class Relay {
 
   /** @param {string} name @param {string[]} channels */
   async createFeed(name, channels, { events = ['message'], ...settings } = {}) {
-    const response = await this.#http.request('PUT', channelPath(name), { pattern: 'pub-sub', durable: true, ...settings, feed: { channels, events } });
-    if (!response.data.feed) throw new RelayError(`This server has no feeds, so ${name} is an ordinary channel. Delete it, and upgrade the server.`, 501);
+    const response = await this.#http.request('PUT', channelPath(name), {
+      pattern: 'pub-sub',
+      durable: true,
+      ...settings,
+      feed: { channels, events },
+    });
+    if (!response.data.feed) {
+      throw new RelayError(
+        `This server has no feeds, so ${name} is an ordinary channel. Delete it, and upgrade the server.`,
+        501,
+      );
+    }
   }
 
   /** @param {string} name @param {FollowOptions} options */
@@ -126,8 +156,18 @@ export class Relay {
   /** @param {string} queue @param {(task: Task) => unknown} handler @param {WorkOptions} options */
   async work(queue, handler, options = {}) {
     const { concurrency = 1, lease, timeLimit, stopTimeout, results = false, stop } = checkOptions('work', options);
-    if (stop && typeof stop.aborted !== 'boolean') throw new TypeError('stop must be an AbortSignal, such as controller.signal.');
-    const run = (/** @type {AbortSignal} */ signal) => new Worker(this.#http, queue, handler, { concurrency, lease, timeLimit, stopTimeout, results, stop: signal }).run();
+    if (stop && typeof stop.aborted !== 'boolean') {
+      throw new TypeError('stop must be an AbortSignal, such as controller.signal.');
+    }
+    const run = (/** @type {AbortSignal} */ signal) =>
+      new Worker(this.#http, queue, handler, {
+        concurrency,
+        lease,
+        timeLimit,
+        stopTimeout,
+        results,
+        stop: signal,
+      }).run();
     await (stop ? run(stop) : untilSignal(run));
   }
 
@@ -182,7 +222,9 @@ export class Relay {
     if (!path.startsWith('/')) throw new TypeError('The path must start with a slash.');
     const verb = method.toUpperCase();
     if (!/^[A-Z]+$/.test(verb)) throw new TypeError('Expected a method such as GET or POST.');
-    if (body !== undefined && ['GET', 'HEAD'].includes(verb)) throw new TypeError(`A ${verb} request cannot have a body.`);
+    if (body !== undefined && ['GET', 'HEAD'].includes(verb)) {
+      throw new TypeError(`A ${verb} request cannot have a body.`);
+    }
     return this.#http.request(verb, path, body, { repeatable: ['GET', 'PUT'].includes(verb) });
   }
 }

@@ -18,8 +18,9 @@ const CAUSES_MAX = 8;
 // If the first message fails in one of these ways, so would an end: no response, no right to send, or no such channel.
 const HOPELESS_STATUSES = [0, 401, 403, 404];
 const FORBIDDEN_STATUSES = [401, 403];
-const NO_QUEUE_WARNING = "The worker's token may not read its queue, and the stream's server does not have it. Write the stream through the worker's server, "
-  + 'as in "Relays beside a cluster" in the manual.';
+const NO_QUEUE_WARNING =
+  "The worker's token may not read its queue, and the stream's server does not have it. Write the stream through the worker's server, " +
+  'as in "Relays beside a cluster" in the manual.';
 
 const snapshot = (/** @type {unknown} */ value) => JSON.parse(toJson(value ?? null));
 
@@ -28,9 +29,15 @@ const snapshot = (/** @type {unknown} */ value) => JSON.parse(toJson(value ?? nu
  * @returns {Promise<T | undefined>}
  */
 export async function writeStream(http, name, block, { task, interval, lastAttempt }) {
-  if (typeof block !== 'function') throw new TypeError('Expected stream(channel, block, options), where block is a function.');
-  if (interval !== undefined && !(interval >= 0 && interval <= HEARTBEAT_SECONDS)) throw new RangeError(`interval must be 0 to ${HEARTBEAT_SECONDS} seconds.`);
-  if (lastAttempt !== undefined && typeof lastAttempt !== 'boolean') throw new TypeError('lastAttempt must be true or false.');
+  if (typeof block !== 'function') {
+    throw new TypeError('Expected stream(channel, block, options), where block is a function.');
+  }
+  if (interval !== undefined && !(interval >= 0 && interval <= HEARTBEAT_SECONDS)) {
+    throw new RangeError(`interval must be 0 to ${HEARTBEAT_SECONDS} seconds.`);
+  }
+  if (lastAttempt !== undefined && typeof lastAttempt !== 'boolean') {
+    throw new TypeError('lastAttempt must be true or false.');
+  }
   const channel = new StreamChannel(http, name, task?.cancelled);
   const sender = new StreamSender(channel, { task, interval, lastAttempt });
   /** @type {StreamWriter} */
@@ -52,7 +59,9 @@ export async function writeStream(http, name, block, { task, interval, lastAttem
       if (fate === 'cancelled') await channel.closeAsStopped();
       if (fate === 'failed') await endAsFailed(channel, out.error);
     } catch (failure) {
-      if (!(failure instanceof StreamClosed)) warn(`The stream ${name} stays open: ${/** @type {Error} */ (failure).message}`);
+      if (!(failure instanceof StreamClosed)) {
+        warn(`The stream ${name} stays open: ${/** @type {Error} */ (failure).message}`);
+      }
     }
   }
 
@@ -72,7 +81,9 @@ export async function writeStream(http, name, block, { task, interval, lastAttem
     return result;
   } catch (error) {
     await sender.drain();
-    if (hasStarted || !(error instanceof RelayError && HOPELESS_STATUSES.includes(error.status))) await endUnfinished(error);
+    if (hasStarted || !(error instanceof RelayError && HOPELESS_STATUSES.includes(error.status))) {
+      await endUnfinished(error);
+    }
     if (channel.closedAs !== 'stopped') throw error;
     if (!hasStarted) warn(`The stream ${name} was stopped before its block started.`);
     else if (!isCausedByStop(error)) warn(`The block of the stream ${name} has thrown after Stop.`, error);
@@ -88,7 +99,10 @@ async function endAsFailed(channel, value) {
   try {
     await channel.append({ end: 'failed', error: snapshot(value) });
   } catch (error) {
-    const isValueAtFault = error instanceof RelayError ? error.status === 413 || error.code === 'storage-full' : !(error instanceof StreamClosed);
+    const isValueAtFault =
+      error instanceof RelayError
+        ? error.status === 413 || error.code === 'storage-full'
+        : !(error instanceof StreamClosed);
     if (!isValueAtFault || (value ?? null) === null) throw error;
     warn(`Cannot send out.error, so readers get null: ${/** @type {Error} */ (error).message}`);
     await channel.append({ end: 'failed', error: null });
@@ -134,7 +148,7 @@ async function fateOfTask(http, task, lastAttempt, error) {
   if (task.cancelled.aborted) {
     if (!hasTimedOut(task.cancelled)) return fateOfLostTask(http, task);
     // The worker fails this attempt whatever the block has thrown, unless someone has cancelled the task meanwhile.
-    if (await fateOfLostTask(http, task).catch(relayError) === 'cancelled') return 'cancelled';
+    if ((await fateOfLostTask(http, task).catch(relayError)) === 'cancelled') return 'cancelled';
   } else if (isNack(error) && error.dead) {
     return 'failed';
   } else if (isRelease(error)) {

@@ -52,9 +52,13 @@ export class LiveProjection {
 
   /** @param {ProjectionHost} host @param {LiveOptions<any, any>} options */
   constructor(host, options) {
-    if (typeof options?.load !== 'function') throw new TypeError('A live view needs the option `load`, which is a function.');
+    if (typeof options?.load !== 'function') {
+      throw new TypeError('A live view needs the option `load`, which is a function.');
+    }
     const interval = options.interval ?? 0;
-    if (!(interval >= 0 && interval <= INTERVAL_SECONDS_MAX)) throw new RangeError(`The option \`interval\` is in seconds, from 0 to ${INTERVAL_SECONDS_MAX}.`);
+    if (!(interval >= 0 && interval <= INTERVAL_SECONDS_MAX)) {
+      throw new RangeError(`The option \`interval\` is in seconds, from 0 to ${INTERVAL_SECONDS_MAX}.`);
+    }
     this.#host = host;
     this.#options = options;
   }
@@ -89,7 +93,14 @@ export class LiveProjection {
   /** @param {Health} health */
   snapshot({ status, error }) {
     const isStale = !this.#isCurrent || this.#hasNewMessage || status !== 'open';
-    return { data: this.#data, isStale, status, error: this.#error ?? error, reload: this.#reload, update: this.#update };
+    return {
+      data: this.#data,
+      isStale,
+      status,
+      error: this.#error ?? error,
+      reload: this.#reload,
+      update: this.#update,
+    };
   }
 
   #waitForOpen() {
@@ -212,7 +223,10 @@ export class LiveProjection {
   async #run() {
     const load = { controller: new AbortController(), changes: [], isOutdated: false };
     this.#load = load;
-    this.#loadTimer = setTimeout(() => this.#onFailure(new Error(`The load has not finished within ${LOAD_TIMEOUT_MS / 1000} seconds.`)), LOAD_TIMEOUT_MS);
+    this.#loadTimer = setTimeout(
+      () => this.#onFailure(new Error(`The load has not finished within ${LOAD_TIMEOUT_MS / 1000} seconds.`)),
+      LOAD_TIMEOUT_MS,
+    );
     // Events that arrive together, such as an `open` and its `gap`, cause one load.
     await null;
     if (load !== this.#load) return;

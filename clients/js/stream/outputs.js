@@ -57,7 +57,9 @@ export class Outputs {
       output.nextIndex = sequence.index + 1;
     }
     output.text += text;
-    if (events.length) output.events = output.events.concat(events.map((data) => ({ position: output.text.length, data })));
+    if (events.length) {
+      output.events = output.events.concat(events.map((data) => ({ position: output.text.length, data })));
+    }
     if (progress !== undefined) output.progress = progress;
     return output;
   }
@@ -86,7 +88,9 @@ export class Outputs {
   }
 
   #evictEarliest() {
-    const [key, { attempt }] = [...this.#outputs].reduce((earliest, entry) => (entry[1].attempt < earliest[1].attempt ? entry : earliest));
+    const [key, { attempt }] = [...this.#outputs].reduce((earliest, entry) =>
+      entry[1].attempt < earliest[1].attempt ? entry : earliest,
+    );
     this.#outputs.delete(key);
     this.#lostUpToAttempt = Math.max(this.#lostUpToAttempt, attempt);
   }

@@ -12,15 +12,21 @@ import { isDeepStrictEqual, promisify } from 'node:util';
 export const PATIENCE_MS = 60000;
 
 const BUILT_SERVER = fileURLToPath(new URL('../../../target/debug/wrs', import.meta.url));
-if (!process.env.WRS_BIN && !existsSync(BUILT_SERVER)) throw new Error('The tests need a server. Run `cargo build`, or set WRS_BIN to its path.');
+if (!process.env.WRS_BIN && !existsSync(BUILT_SERVER)) {
+  throw new Error('The tests need a server. Run `cargo build`, or set WRS_BIN to its path.');
+}
 process.env.WRS_BIN = resolve(process.env.WRS_BIN || BUILT_SERVER);
 // A proxy variable changes which HTTP client the package uses.
 for (const name of Object.keys(process.env)) if (/_proxy$/i.test(name)) delete process.env[name];
 
 /** Runs a module that can import the package by its name. Resolves to its output, or rejects like `execFile`. */
-export const runScript = (script, env) => promisify(execFile)(process.execPath, ['--input-type=module', '-e', script], {
-  cwd: new URL('.', import.meta.url), env: { ...process.env, ...env }, timeout: PATIENCE_MS, killSignal: 'SIGKILL',
-});
+export const runScript = (script, env) =>
+  promisify(execFile)(process.execPath, ['--input-type=module', '-e', script], {
+    cwd: new URL('.', import.meta.url),
+    env: { ...process.env, ...env },
+    timeout: PATIENCE_MS,
+    killSignal: 'SIGKILL',
+  });
 
 export const unique = (namespace) => `${namespace}:${randomUUID()}`;
 

@@ -50,7 +50,12 @@ export class Connection extends Emitter {
       mayUpgrade: () => true,
       isIdle: () => this.#producer.isIdle,
     });
-    this.#session = { target: this, link: this.#link, transport: () => this.#transport, reopen: this.#reopen.bind(this) };
+    this.#session = {
+      target: this,
+      link: this.#link,
+      transport: () => this.#transport,
+      reopen: this.#reopen.bind(this),
+    };
     // The previous token may not have allowed a state.
     const resendStates = () => subscriptions().forEach((subscription) => subscription.resendState());
     this.#auth = new Authenticator(this.#session, token ?? endpoints[0].token, resendStates);
@@ -67,8 +72,14 @@ export class Connection extends Emitter {
   /** @param {string} channel @param {SubscribeOptions} [options] */
   subscribe(channel, options = {}) {
     if (this.readyState >= CLOSING) throw new Error(CLOSED);
-    if (this.#subscriptions.get(channel) || channel.includes(',')) throw new Error(`The channel ${channel} is invalid or already subscribed.`);
-    const owner = { session: this.#session, publish: this.publish.bind(this), onClose: () => this.#subscriptions.remove(channel) };
+    if (this.#subscriptions.get(channel) || channel.includes(',')) {
+      throw new Error(`The channel ${channel} is invalid or already subscribed.`);
+    }
+    const owner = {
+      session: this.#session,
+      publish: this.publish.bind(this),
+      onClose: () => this.#subscriptions.remove(channel),
+    };
     const subscription = new (channel.includes('*') ? Wildcard : Subscription)(owner, channel, options);
     this.#subscriptions.add(subscription);
     return subscription;
@@ -106,7 +117,7 @@ export class Connection extends Emitter {
   #handle(name, fields) {
     if (name === 'open') {
       if (!this.#auth.acceptUser(fields)) return;
-      const transport = this.#transport = /** @type {Multiplexer} */ (fields);
+      const transport = (this.#transport = /** @type {Multiplexer} */ (fields));
       this.#subscriptions.onOpen(transport, () => markOpen(this));
     } else if (name === 'lost' || name === 'close') {
       this.#transport = null;
@@ -115,7 +126,9 @@ export class Connection extends Emitter {
         else subscription.readyState = CONNECTING;
       }
     } else if (name === 'expiring') {
-      if (this.#auth.canRenew) this.refresh().catch(({ message, status }) => fireUnlessClosed(this, 'error', { message, code: status }));
+      if (this.#auth.canRenew) {
+        this.refresh().catch(({ message, status }) => fireUnlessClosed(this, 'error', { message, code: status }));
+      }
     } else {
       this.#subscriptions.route(name, fields);
     }

@@ -26,7 +26,9 @@ export class OwnState {
   /** @param {unknown} state */
   set(state) {
     const text = JSON.stringify(state ?? null);
-    if (new TextEncoder().encode(text).length > STATE_SIZE_MAX) throw new RangeError(`A state has at most ${STATE_SIZE_MAX} bytes of JSON.`);
+    if (new TextEncoder().encode(text).length > STATE_SIZE_MAX) {
+      throw new RangeError(`A state has at most ${STATE_SIZE_MAX} bytes of JSON.`);
+    }
     this.#value = JSON.parse(text);
     this.send();
   }
@@ -42,7 +44,9 @@ export class OwnState {
     for (let failures = 0; this.#isUnsent && isOpen();) {
       this.#isUnsent = false;
       /** @type {Fields} */
-      const result = await new Promise((onResult) => transport.send({ op: 'state', channel: subscription.channel, state: this.#value }, onResult));
+      const result = await new Promise((onResult) =>
+        transport.send({ op: 'state', channel: subscription.channel, state: this.#value }, onResult),
+      );
       if (!isFailure(result)) failures = 0;
       if (!isFailure(result) || !isOpen()) continue;
       const { status = 0, code, message = code } = result;
