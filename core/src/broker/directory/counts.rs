@@ -80,9 +80,10 @@ pub(in crate::broker) fn on_node_change(bus: &mut Bus, channel: ChannelId) {
 
 /// At the directory: tells the other nodes of a use, after at most `delay_max`.
 #[inline]
-pub(super) fn report_use(bus: &mut Bus, channel: ChannelId, delay_max: impl FnOnce(Time) -> Duration) {
+pub(super) fn report_use(bus: &mut Bus, channel: ChannelId, delay_max: impl FnOnce(&Bus) -> Duration) {
     if !is_alone(bus) {
-        report(bus, channel, false, REPORT_DELAY.min(delay_max(bus.now)));
+        let delay = REPORT_DELAY.min(delay_max(bus));
+        report(bus, channel, false, delay);
     }
 }
 

@@ -99,8 +99,17 @@ pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
     if let Some(lifetime) = lifetime(&entry.channel)
         && !(mutant!(SweepsByOwnNode) && entry.channel.timeout_ms.is_none())
     {
-        counts::report_use(bus, channel, |now| (previous + lifetime).since(now) / REPORT_DIVISOR);
+        counts::report_use(bus, channel, |bus| time_left(bus, previous, lifetime) / REPORT_DIVISOR);
     }
+}
+
+/// The least time for which the other nodes keep a channel that this node has last used at `used`.
+fn time_left(bus: &Bus, used: Time, lifetime: Duration) -> Duration {
+    // A node that has started counts the loading of a channel as its use. The others do not, and may be about to delete it.
+    if used <= bus.last_outage() && !mutant!(DelaysFirstReport) {
+        return Duration::ZERO;
+    }
+    (used + lifetime).since(bus.now)
 }
 
 /// The countdown of a named channel starts when its subscribers are gone. Returns the time if they have stopped it.

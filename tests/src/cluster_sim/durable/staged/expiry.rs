@@ -142,6 +142,23 @@ pub(super) fn a_node_keeps_crashing(stage: &mut Stage) -> Result<(), String> {
     channels.iter().try_for_each(|channel| stage.expect_absent(channel))
 }
 
+/// By then, a further crash no longer delays the expiry.
+pub(super) fn a_node_that_keeps_crashing_confirms_a_late_publish(stage: &mut Stage) -> Result<(), String> {
+    let mut channels = stage.create(&history(TIMEOUT))?;
+    channels.extend(stage.create(&with_flag(history(TIMEOUT), "durable"))?);
+    channels.extend(stage.create(&json!({"pattern": "work-queue", "timeout": TIMEOUT / MILLI}))?);
+    let until = stage.now() + 2 * TIMEOUT + TIMEOUT / 4;
+    while stage.now() < until {
+        stage.crash();
+        stage.driver.step(TIMEOUT / 4)?;
+        stage.heal()?;
+    }
+    let (used, target) = (stage.now(), stage.victim_shard());
+    stage.publish(target, &channels)?;
+    stage.crash();
+    expect_whole_timeout(stage, &channels, used, TIMEOUT)
+}
+
 fn expect_messages(stage: &mut Stage, channels: &[String]) -> Result<(), String> {
     for channel in channels {
         let page = stage.request(&format!("GET {channel}/messages"), "")?;
