@@ -119,7 +119,7 @@ impl Channel {
             }
             409 | 410 => response.body["code"] == "closed" && self.spec.has(Feature::Stream),
             // Permitted by docs/errors.md#status-codes: requests can fail while a server or its store does.
-            _ => response.has_failed() && app.timeline.failure_during(&response.span).is_some(),
+            _ => response.has_failed() && app.timeline.has_failure(&response.span),
         };
         ensure!(is_expected, "{:?} on server {server} got {response:?}", request.lines().next().unwrap());
         Ok(response)

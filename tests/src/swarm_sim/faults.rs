@@ -125,14 +125,16 @@ async fn suffer(app: &App, servers: &[usize], failure: Failure, span: u64) -> Ch
     for server in servers {
         fail(app, *server, failure, span);
     }
-    app.stage.sleep(span).await;
+    let end = app.stage.now() + span;
     if failure == Failure::Stop {
         let have_exited = async || {
             let running = servers.iter().find(|server| !app.stage.servers().has_exited(**server));
             Ok(running.map_or(Ok(()), |server| Err(format!("server {server} has not stopped"))))
         };
         app.eventually(app.stage.now() + RECOVERY_MAX, have_exited).await?;
+        app.timeline.record_exit(app.stage.now());
     }
+    app.stage.sleep_until(end).await;
     heal(app);
     Ok(())
 }

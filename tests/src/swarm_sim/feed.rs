@@ -69,20 +69,24 @@ impl Feed {
         let name = text(&frame["source"]["channel"]);
         let source = app.channels.iter().find(|channel| channel.spec.name == name && channel.spec.has(Feature::Feed));
         let source = source.ok_or_else(|| format!("{frame} is not from a source"))?;
-        let so_far = 0..app.stage.now();
+        let now = app.stage.now();
         let mut occupancy = self.occupancy.borrow_mut();
         match frame["name"].as_str() {
             Some("wrs.feed.occupied" | "wrs.feed.join") => _ = occupancy.insert((name, text(&frame["user"]))),
             Some("wrs.feed.leave") => _ = occupancy.remove(&(name, text(&frame["user"]))),
             Some("wrs.feed.vacated") => occupancy.retain(|(channel, _)| *channel != name),
             Some("wrs.feed.closed") => ensure!(source.spec.has(Feature::Stream), "{frame} is not from a stream"),
-            // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed gets a gap for a source.
-            Some(_) => ensure!(app.timeline.may_reset(source.spec.store, &so_far), "the feed has {frame}"),
+            Some(_) => {
+                let span = source.ledger().newest_delivered_sent_at(Consumer::Feed)..now;
+                // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed gets a gap for a source.
+                let may_have_gap = source.spec.has(Feature::Shared) && app.timeline.may_reset(Feature::Shared, &span);
+                ensure!(may_have_gap, "the feed has {frame}");
+            }
             None => {
                 // Permitted by docs/feeds.md#messages: a message can be repeated when a node starts, stops or fails.
-                let may_repeat = app.timeline.failure_during(&so_far).is_some();
+                let may_repeat = |sent| app.timeline.has_failure(&(sent..now));
                 // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed continues where it was.
-                let may_start_late = app.timeline.may_reset(self.channel.spec.store, &so_far);
+                let may_start_late = app.timeline.may_reset(self.channel.spec.store, &(0..now));
                 let message = json!({"data": frame["data"], "cursor": frame["source"]["cursor"]});
                 source.ledger().deliver_in_order(Consumer::Feed, &message, may_repeat, may_start_late)?;
             }

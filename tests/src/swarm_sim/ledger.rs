@@ -90,6 +90,12 @@ impl Ledger {
         self.sent[message]
     }
 
+    /// When the newest message that a consumer has received was first sent, or zero.
+    pub(super) fn newest_delivered_sent_at(&self, consumer: Consumer) -> u64 {
+        let newest = self.delivered.range((consumer, 0)..=(consumer, usize::MAX)).next_back();
+        newest.map_or(0, |(_, message)| self.sent[*message])
+    }
+
     pub(super) fn receipts(&self) -> &[Receipt] {
         &self.receipts
     }
@@ -137,20 +143,21 @@ impl Ledger {
         self.delivered_on_connection.remove(&consumer);
     }
 
-    /// Like [`Ledger::deliver`]. Invariant: a webhook or a feed skips no message, and repeats one only if `may_repeat` is set.
-    /// It starts each generation at its first message, unless `may_start_late` is set.
+    /// Like [`Ledger::deliver`]. Invariant: a webhook or a feed skips no message, and repeats one only if `may_repeat`
+    /// accepts the time at which it was first sent. It starts each generation at its first message, unless `may_start_late` is set.
     pub(super) fn deliver_in_order(
         &mut self,
         consumer: Consumer,
         object: &Value,
-        may_repeat: bool,
+        may_repeat: impl FnOnce(u64) -> bool,
         may_start_late: bool,
     ) -> Check {
         let Cursor { generation, offset } =
             Cursor::parse(&object["cursor"]).ok_or(format!("{object} has no cursor"))?;
+        let message = self.see(object)?;
         let position =
             self.positions.entry((consumer, generation)).or_insert(if may_start_late { offset - 1 } else { 0 });
-        let is_in_order = offset == *position + 1 || (may_repeat && offset <= *position);
+        let is_in_order = offset == *position + 1 || (offset <= *position && may_repeat(self.sent[message]));
         ensure!(is_in_order, "{consumer:?} has received {object} after offset {position}");
         *position = offset.max(*position);
         self.deliver(consumer, object)

@@ -42,7 +42,7 @@ impl Names {
         let name = format!("new:{time}");
         let body = r#"{"pattern":"pub-sub","timeout":-1}"#;
         let response = app.manage(app.any_node(), &format!("PUT /channels/{name}"), body, RECOVERY_MAX).await;
-        if response.has_failed() && app.timeline.failure_during(&response.span).is_some() {
+        if response.has_failed() && app.timeline.has_failure(&response.span) {
             return Ok(());
         }
         let id = &response.body["data"]["id"];

@@ -48,8 +48,12 @@ impl Drop for Session<'_> {
     fn drop(&mut self) {
         if self.channel.spec.is_kept_by_consumers() && !std::thread::panicking() {
             let now = self.app.stage.now();
-            // Permitted by docs/expiry.md#expiry-after-a-failure: after a failure, a countdown can start before the client has noticed it.
-            let ended = self.app.timeline.failure_during(&(now..now)).unwrap_or(now - 100 * MILLI);
+            let mut ended = now - 100 * MILLI;
+            // Permitted by docs/expiry.md#expiry-after-a-failure: the countdown starts 7 seconds after a node has become silent, even if
+            // it is still frozen then. For a waiting request, the delay is limited by the timeout.
+            if let Some(start) = self.app.timeline.silence_at(now) {
+                ended = ended.min(start + self.channel.spec.timeout.min(7 * SECOND));
+            }
             self.channel.lifetime().record_use(self.opened, ended.max(self.requested));
         }
     }
@@ -63,7 +67,7 @@ pub(super) async fn back_off(app: &App, channel: &Channel, requested: u64, code:
         STREAM_END if channel.spec.has(Feature::Stream) => {}
         404 | 4408 => channel.lifetime().record_absence(span),
         // Permitted by docs/subscribe.md#close-codes: a server that fails or stops closes its clients, and refuses new ones.
-        503 | 504 | 1001 | ABORTED | 1012 | 1013 if app.timeline.failure_during(&(span.end..span.end)).is_some() => {}
+        503 | 504 | 1001 | ABORTED | 1012 | 1013 if app.timeline.has_failure(&(span.end..span.end)) => {}
         _ => return Err(format!("a connection has ended with {code}: {:?}", channel.spec)),
     }
     app.stage.sleep(app.stage.below(2 * SECOND)).await;

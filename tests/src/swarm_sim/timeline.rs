@@ -30,6 +30,8 @@ pub(super) struct Round {
 struct Episode {
     round: Round,
     deployment: Deployment,
+    /// When the servers that were stopped had exited.
+    exited: Option<u64>,
     /// When the servers had recovered.
     end: u64,
     failures: Vec<(usize, Failure)>,
@@ -38,6 +40,10 @@ struct Episode {
 impl Episode {
     fn overlaps(&self, span: &Range<u64>) -> bool {
         self.round.start <= span.end && span.start <= self.end.saturating_add(NOTICE_MAX)
+    }
+
+    fn is_silent(&self) -> bool {
+        self.failures.iter().any(|(_, failure)| matches!(failure, Failure::Freeze | Failure::Isolate))
     }
 
     fn may_reset(&self, store: Feature) -> bool {
@@ -70,11 +76,15 @@ impl Timeline {
     }
 
     pub(super) fn begin(&self, round: Round, deployment: Deployment) {
-        self.0.borrow_mut().push(Episode { round, deployment, end: u64::MAX, failures: Vec::new() });
+        self.0.borrow_mut().push(Episode { round, deployment, exited: None, end: u64::MAX, failures: Vec::new() });
     }
 
     pub(super) fn record_failure(&self, server: usize, failure: Failure) {
         self.0.borrow_mut().last_mut().unwrap().failures.push((server, failure));
+    }
+
+    pub(super) fn record_exit(&self, now: u64) {
+        self.0.borrow_mut().last_mut().unwrap().exited = Some(now);
     }
 
     pub(super) fn end(&self, now: u64) {
@@ -93,15 +103,16 @@ impl Timeline {
         self.any(|episode| episode.round.fault == Fault::Endpoint && episode.end == u64::MAX)
     }
 
-    /// The start of the first failure of a server or the engine that can have had an effect in this span.
-    pub(super) fn failure_during(&self, span: &Range<u64>) -> Option<u64> {
-        let is_failure = |episode: &&Episode| !matches!(episode.round.fault, Fault::Reload | Fault::Endpoint);
-        self.0
-            .borrow()
-            .iter()
-            .filter(is_failure)
-            .find(|episode| episode.overlaps(span))
-            .map(|episode| episode.round.start)
+    /// Whether the failure of a server or the engine can have had an effect in this span.
+    pub(super) fn has_failure(&self, span: &Range<u64>) -> bool {
+        self.any(|episode| !matches!(episode.round.fault, Fault::Reload | Fault::Endpoint) && episode.overlaps(span))
+    }
+
+    /// The start of the first fault that has frozen or cut off a server, and that can still have an effect at this time.
+    pub(super) fn silence_at(&self, now: u64) -> Option<u64> {
+        let episodes = self.0.borrow();
+        let episode = episodes.iter().find(|episode| episode.is_silent() && episode.overlaps(&(now..now)))?;
+        Some(episode.round.start)
     }
 
     /// Whether a history in this store may have got new cursors in this span.
@@ -121,24 +132,21 @@ impl Timeline {
 
     /// Whether a relay that still runs may recently have lost its lease.
     pub(super) fn may_evict_relay(&self, now: u64) -> bool {
-        use Failure::{Freeze, Isolate};
         self.any(|episode| {
-            let is_stall = matches!(
-                episode.round.fault,
-                Fault::One(Freeze | Isolate) | Fault::All(Freeze | Isolate) | Fault::Each(Isolate) | Fault::Storm
-            );
-            is_stall && episode.overlaps(&(now..now))
+            (episode.is_silent() || episode.round.fault == Fault::Storm) && episode.overlaps(&(now..now))
         })
     }
 
     /// The times in which no client could use any channel, and after which all countdowns start again. Each comes with the longest
     /// delay that it guarantees for a channel with this timeout.
     pub(super) fn outages(&self, timeout: u64) -> Vec<(Range<u64>, u64)> {
-        let outage = |Episode { round, deployment, .. }: &Episode| {
+        let outage = |Episode { round, deployment, exited, .. }: &Episode| {
             // Permitted by docs/expiry.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen, and a
             // short pause of a cluster delays an expiry for a limited time.
             let delay_max = match round.fault {
                 Fault::All(Failure::Kill) => u64::MAX,
+                // A channel can still expire while the servers drain.
+                Fault::All(Failure::Stop) => return Some(((*exited)?..round.start + round.span, u64::MAX)),
                 _ if !deployment.has_cluster() => return None,
                 Fault::All(Failure::Freeze | Failure::Isolate) if round.span > OUTAGE_MIN => u64::MAX,
                 Fault::All(Failure::Freeze) if round.span > LAPSE_MIN => timeout,

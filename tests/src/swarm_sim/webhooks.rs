@@ -53,17 +53,20 @@ fn on_request(app: &App, request: &UrlRequest) -> Check {
     let body: Value = serde_json::from_slice(&request.bytes[1..].concat()).unwrap();
     app.stage.trace(|| format!("webhook {number} of {name} < {body}"));
     channel.webhooks.record_call(number);
-    let so_far = 0..app.stage.now();
+    let now = app.stage.now();
     match body["type"].as_str() {
-        // Permitted by docs/webhooks.md#falling-behind: a webhook gets a gap for messages that its history has lost.
-        Some("gap") => ensure!(app.timeline.may_reset(channel.spec.store, &so_far), "a webhook of {name} got {body}"),
+        Some("gap") => {
+            let span = channel.ledger().newest_delivered_sent_at(Consumer::Webhook(number))..now;
+            // Permitted by docs/webhooks.md#falling-behind: a webhook gets a gap for messages that its history has lost.
+            ensure!(app.timeline.may_reset(channel.spec.store, &span), "a webhook of {name} got {body}");
+        }
         Some("closed") => channel.ledger().record_end(Cursor::parse(&body["data"]["cursor"]).unwrap()),
         _ if channel.spec.has(Feature::Queue) => channel.ledger().deliver(Consumer::Workers, &body["data"])?,
         _ => {
             // Permitted by docs/webhooks.md#retries: a successful request can be repeated when a node starts, stops or fails.
-            let may_repeat = app.timeline.failure_during(&so_far).is_some();
+            let may_repeat = |sent| app.timeline.has_failure(&(sent..now));
             // Permitted by docs/shared.md#webhooks-on-relays: the messages that survive a failover keep their old cursors.
-            let may_start_late = app.timeline.may_reset(Feature::Shared, &so_far);
+            let may_start_late = app.timeline.may_reset(Feature::Shared, &(0..now));
             channel.ledger().deliver_in_order(Consumer::Webhook(number), &body["data"], may_repeat, may_start_late)?
         }
     }

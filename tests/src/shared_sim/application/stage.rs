@@ -208,7 +208,7 @@ impl Request {
     pub fn poll(&mut self, stage: &mut Stage) -> Result<Option<(u16, Value)>, String> {
         let (relay, target) = (self.connection.relay, &self.target);
         let Some(response) = self.connection.response(stage.relays()) else {
-            // Permitted by docs/cluster.md#when-a-node-pauses: a stalled node does not serve its own clients.
+            // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: the users of a stalled relay stay connected, and wait.
             if stage.is_isolated(relay) {
                 self.waits_since = stage.now();
             }
