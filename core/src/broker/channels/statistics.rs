@@ -14,7 +14,7 @@ use crate::base::time::Time;
 use crate::broker::bus::interface::{Description, Notification, Tag};
 use crate::broker::bus::{Bus, Deferred};
 use crate::broker::consumers::readers::{Reader, Readers};
-use crate::broker::directory::usage::{is_live, is_used_by_departure, local_tally};
+use crate::broker::directory::usage::{is_live, local_tally};
 use crate::broker::history::event::HistorySummary;
 use crate::broker::history::request::position_of;
 use crate::broker::store;
@@ -184,14 +184,11 @@ impl Statistics {
             |peer: &PeerId| matches!(peer, PeerId::Node(node) if all || bus.members().node_of(*node).is_none());
         let asked = self.queries.iter().flat_map(|(ticket, query)| query.missing.keys().map(|peer| (*ticket, *peer)));
         for (ticket, peer) in asked.filter(|(_, peer)| is_gone(peer)).collect::<Vec<_>>() {
-            // The node was asked because it had subscribers.
-            let count = |channel: &ChannelId| Tally {
-                clients: 0,
-                active: if is_used_by_departure(bus, *channel) { bus.now } else { Time::ZERO },
-            };
             let Some(query) = self.queries.get(&ticket) else { continue };
             let indexes = query.missing.get(&peer).into_iter().flatten();
-            let counts: Vec<_> = indexes.filter_map(|index| query.channels.get(*index)).map(count).collect();
+            let channels = indexes.filter_map(|index| query.channels.get(*index));
+            // The node was asked because it had subscribers, so its departure counts as a use.
+            let counts: Vec<_> = channels.map(|_| Tally { clients: 0, active: bus.now }).collect();
             self.on_response(bus, readers, peer, ticket, &counts);
         }
     }

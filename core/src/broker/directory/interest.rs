@@ -5,7 +5,7 @@
 //! shards with a route know whether any is, and send it one copy for all of them.
 
 use super::counts;
-use super::usage::{is_used_by_departure, restart_countdown};
+use super::usage::restart_countdown;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -270,7 +270,8 @@ pub(in crate::broker) fn on_remote_interest_acknowledged(bus: &mut Bus, channel:
 pub(in crate::broker) fn remove_node(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
     let Some(entry) = bus.entry(channel) else { return };
     entry.update_registrations(|registrations| registrations.set_node(node, 0));
-    let is_use = entry.nodes().interested.contains(&node) && is_used_by_departure(bus, channel);
+    // A node with subscribers reports no uses, so its departure counts as one.
+    let is_use = entry.nodes().interested.contains(&node);
     on_node_acknowledged(bus, node, channel);
     on_disinterest(bus, PeerId::Node(node), channel, if is_use { bus.now } else { Time::ZERO });
 }

@@ -96,9 +96,7 @@ pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
     let Some(table_entry) = bus.router.table.at(slot) else { return };
     let previous = table_entry.active;
     table_entry.active = previous.max(at);
-    if let Some(lifetime) = lifetime(&entry.channel)
-        && !(mutant!(SweepsByOwnNode) && entry.channel.timeout_ms.is_none())
-    {
+    if let Some(lifetime) = lifetime(&entry.channel) {
         counts::report_use(bus, channel, |bus| time_left(bus, previous, lifetime) / REPORT_DIVISOR);
     }
 }
@@ -106,7 +104,7 @@ pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
 /// The least time for which the other nodes keep a channel that this node has last used at `used`.
 fn time_left(bus: &Bus, used: Time, lifetime: Duration) -> Duration {
     // A node that has started counts the loading of a channel as its use. The others do not, and may be about to delete it.
-    if used <= bus.last_outage() && !mutant!(DelaysFirstReport) {
+    if used <= bus.last_outage() {
         return Duration::ZERO;
     }
     (used + lifetime).since(bus.now)
@@ -133,30 +131,19 @@ fn has_departure(bus: &Bus, entry: &ChannelEntry) -> bool {
 
 /// Whether a client of this shard waits on a channel, or one of a node that has just left.
 pub(in crate::broker) fn has_waiters(bus: &Bus, channel: ChannelId) -> bool {
-    bus.router.table.get(channel).is_some_and(|entry| {
-        entry.is_announced()
-            || entry.has_pending_requests() && !mutant!(IgnoresWaitingRequests)
-            || has_departure(bus, entry)
-    })
-}
-
-/// Whether it is a use of a channel that a node with subscribers leaves. Such a node reports no uses, because it expects to be asked.
-pub(in crate::broker) fn is_used_by_departure(bus: &Bus, channel: ChannelId) -> bool {
-    !mutant!(ForgetsUseOnFailedNode) || is_kept_by_readers(bus, channel)
+    bus.router
+        .table
+        .get(channel)
+        .is_some_and(|entry| entry.is_announced() || entry.has_pending_requests() || has_departure(bus, entry))
 }
 
 /// Any node that leaves can take its latest uses with it, and a node without a lease learns of none. Such a failure therefore counts
 /// as a use of every channel. It counts as at most two lifetimes after the `known` use, or a node that keeps crashing would stop all
 /// expiry. One would not be enough, because reports are late, and a node that is cut off confirms publishes while an expiry waits for it.
 fn with_unreported_uses(bus: &Bus, channel: ChannelId, known: Time) -> Time {
-    let lapse = if mutant!(ExpiresAfterOutage) { Time::ZERO } else { bus.authority().last_lapse(bus.now) };
+    let lapse = bus.authority().last_lapse(bus.now);
     let failure = bus.common.last_departure.min(bus.now).max(lapse);
-    // The delay would hide the last two mutants on all but very old channels.
-    if failure <= known
-        || mutant!(ForgetsUseOnFailedNode)
-        || mutant!(CountsFromCreation) && bus.catalogue.get(channel).is_some_and(|entry| known <= entry.since)
-        || mutant!(StartsHistoryBetweenEpochs) && !bus.is_current(bus.epoch())
-    {
+    if failure <= known {
         return known;
     }
     let Some(lifetime) = bus.catalogue.channel(channel).and_then(lifetime) else { return known };
@@ -165,10 +152,9 @@ fn with_unreported_uses(bus: &Bus, channel: ChannelId, known: Time) -> Time {
 
 /// The last time at which a channel may have been used, as far as this shard knows.
 pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time> {
-    let has_departure = || bus.router.table.get(channel).is_some_and(|entry| has_departure(bus, entry));
-    if has_waiters(bus, channel)
-        && (is_kept_by_readers(bus, channel) || has_departure() && is_used_by_departure(bus, channel))
-    {
+    // A node with subscribers reports no uses, because it expects to be asked. Its departure therefore counts as one.
+    let is_departing = || bus.router.table.get(channel).is_some_and(|entry| has_departure(bus, entry));
+    if has_waiters(bus, channel) && (is_kept_by_readers(bus, channel) || is_departing()) {
         return Some(bus.now);
     }
     bus.router.table.last_use(channel).map(|known| with_unreported_uses(bus, channel, known))
@@ -178,9 +164,7 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
 pub(in crate::broker) fn local_tally(bus: &Bus, channel: ChannelId) -> Tally {
     let changed = bus.catalogue.get(channel).map_or(Time::ZERO, |entry| entry.since);
     // The clients that an outage has closed need time to reconnect, and an evicted node has forgotten all uses.
-    let ignores_outage =
-        mutant!(ExpiresAfterOutage) || (mutant!(StartsHistoryBetweenEpochs) && !bus.is_current(bus.epoch()));
-    let start = if ignores_outage { changed } else { changed.max(bus.last_outage()) };
+    let start = changed.max(bus.last_outage());
     let active = last_use(bus, channel).unwrap_or(Time::ZERO).max(with_unreported_uses(bus, channel, start));
     Tally { clients: bus.subscriber_count(channel) as u64, active }
 }
