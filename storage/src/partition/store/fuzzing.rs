@@ -74,7 +74,7 @@ pub fn check_table(disk: impl Disk + 'static, changes: &[Change<'_>], damage: im
     }
 
     // Checksums are varints in the parent blocks, so repairing one would move other bytes. Accepting all has the same effect.
-    // The switch works only in the copy that `scripts/mutants` makes. Elsewhere, these reads end at the first wrong checksum.
+    // `scripts/fuzz` builds the copy with mutants for this. Elsewhere, these reads end at the first wrong checksum.
     mutants::set(Some(Mutant::IgnoresChecksums));
     info.root.length = (bytes.len() as u64).saturating_sub(info.root.offset);
     if let Ok(table) = open(info) {
