@@ -77,7 +77,7 @@ fn poll_until(mut is_done: impl FnMut() -> bool) -> bool {
 }
 
 /// Runs a test, and fails it if it takes too long. This is the deadline of its loops, joins and barriers.
-pub fn with_deadline(test: fn()) {
+pub fn with_deadline(test: impl FnOnce() + Send + 'static) {
     let (running, ended) = channel::<()>();
     let name = thread::current().name().unwrap_or_default().to_owned();
     let run = move || {

@@ -44,7 +44,7 @@ impl Kind {
     }
 
     /// The environment variable that overrides the path of the binary.
-    const fn variable(self) -> &'static str {
+    pub(super) const fn variable(self) -> &'static str {
         match self {
             Kind::Smol => "WRS_BIN_SMOL",
             Kind::Glommio => "WRS_BIN_GLOMMIO",

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use wrs_tests::real::{Channel, Cluster, PATIENCE, Received, Runtime, Server, Stream, Ws, attempt, until};
+use wrs_tests::real::{Channel, Cluster, PATIENCE, Received, Server, Stream, Ws, attempt, scenario, until};
 
 use crate::load::{Creator, DEFAULT_TIMES, Load, ids};
 
@@ -167,47 +167,51 @@ fn creates(port: u16, since: Instant) -> Duration {
 /// Channel creation must resume within `WRS_NODE_MAX_ELECTION_TIMEOUT` + 500 ms in 19 cases, and within twice that in
 /// all. The same bounds apply to channels that the killed node owned. Pub-sub and echo traffic on the other nodes must
 /// not stall, and no acknowledged channel may be lost.
-pub fn twenty_leaders_are_killed(runtime: &Runtime) {
-    let mut cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
-    let mut acknowledged = BTreeSet::new();
-    let mut kills = Vec::new();
-    for number in 0..KILLS {
-        let kill = kill_leader(&mut cluster, &mut acknowledged);
-        let Kill { created, echo, pub_sub, push_pull, senders_closed } = kill;
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn twenty_leaders_are_killed_load_test() {
+    scenario(|runtime| {
+        let mut cluster = Cluster::of(runtime, 3, &DEFAULT_TIMES);
+        let mut acknowledged = BTreeSet::new();
+        let mut kills = Vec::new();
+        for number in 0..KILLS {
+            let kill = kill_leader(&mut cluster, &mut acknowledged);
+            let Kill { created, echo, pub_sub, push_pull, senders_closed } = kill;
+            println!(
+                "kill {number}: created again after {created:?}, gaps: echo {echo:?}, pub-sub {pub_sub:?}, push-pull {push_pull:?}; \
+                 {senders_closed} of 6 push-pull senders closed"
+            );
+            kills.push(kill);
+        }
+        for server in cluster.running() {
+            let known = ids(server);
+            assert!(acknowledged.is_subset(&known), "lost: {:?}", acknowledged.difference(&known));
+        }
+        let limit = ELECTION_MAX + MARGIN;
+        let late = |of: fn(&Kill) -> Duration| kills.iter().filter(|kill| of(kill) > limit).count();
+        let most = |of: fn(&Kill) -> Duration| kills.iter().map(of).max().unwrap();
         println!(
-            "kill {number}: created again after {created:?}, gaps: echo {echo:?}, pub-sub {pub_sub:?}, push-pull {push_pull:?}; \
-             {senders_closed} of 6 push-pull senders closed"
+            "{KILLS} kills: creation resumed within {:?}, {} later than {limit:?}; largest gaps: echo {:?}, pub-sub {:?}, push-pull {:?} \
+             ({} later); {} channels acknowledged, none lost",
+            most(|kill| kill.created),
+            late(|kill| kill.created),
+            most(|kill| kill.echo),
+            most(|kill| kill.pub_sub),
+            most(|kill| kill.push_pull),
+            late(|kill| kill.push_pull),
+            acknowledged.len(),
         );
-        kills.push(kill);
-    }
-    for server in cluster.running() {
-        let known = ids(server);
-        assert!(acknowledged.is_subset(&known), "lost: {:?}", acknowledged.difference(&known));
-    }
-    let limit = ELECTION_MAX + MARGIN;
-    let late = |of: fn(&Kill) -> Duration| kills.iter().filter(|kill| of(kill) > limit).count();
-    let most = |of: fn(&Kill) -> Duration| kills.iter().map(of).max().unwrap();
-    println!(
-        "{KILLS} kills: creation resumed within {:?}, {} later than {limit:?}; largest gaps: echo {:?}, pub-sub {:?}, push-pull {:?} \
-         ({} later); {} channels acknowledged, none lost",
-        most(|kill| kill.created),
-        late(|kill| kill.created),
-        most(|kill| kill.echo),
-        most(|kill| kill.pub_sub),
-        most(|kill| kill.push_pull),
-        late(|kill| kill.push_pull),
-        acknowledged.len(),
-    );
-    assert!(
-        late(|kill| kill.created) <= KILLS / 20 && most(|kill| kill.created) <= 2 * limit,
-        "creation resumed too late"
-    );
-    assert!(
-        late(|kill| kill.push_pull) <= KILLS / 20 && most(|kill| kill.push_pull) <= 2 * limit,
-        "owners moved too late"
-    );
-    // This bound tolerates scheduling delays, but not a wait for an election.
-    assert!(most(|kill| kill.echo).max(most(|kill| kill.pub_sub)) < ELECTION_MIN, "survivors' messages stopped");
+        assert!(
+            late(|kill| kill.created) <= KILLS / 20 && most(|kill| kill.created) <= 2 * limit,
+            "creation resumed too late"
+        );
+        assert!(
+            late(|kill| kill.push_pull) <= KILLS / 20 && most(|kill| kill.push_pull) <= 2 * limit,
+            "owners moved too late"
+        );
+        // This bound tolerates scheduling delays, but not a wait for an election.
+        assert!(most(|kill| kill.echo).max(most(|kill| kill.pub_sub)) < ELECTION_MIN, "survivors' messages stopped");
+    });
 }
 
 /// The number of racing clients on the surviving nodes. `CLIENT_LIMIT` is the client limit, and `RACES` the total number of
@@ -222,43 +226,51 @@ const HOLD: Duration = Duration::from_millis(2);
 ///
 /// A client increments the counter after its 101 and decrements it before closing, so the counter never exceeds the
 /// number of admitted clients.
-pub fn ten_thousand_joins_race_for_a_client_limit_of_ten(runtime: &Runtime) {
-    let mut cluster = Cluster::of(runtime, 3, &[]);
-    let channel = cluster.node(0).create(&format!(r#"{{"pattern":"pub-sub","clientLimit":{CLIENT_LIMIT}}}"#));
-    let victim = cluster.follower();
-    let stays: Vec<usize> = (0..3).filter(|index| *index != victim).collect();
-    let (tried, admitted) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let connected = Arc::new(AtomicU64::new(0));
-    let race = |index: usize| {
-        let (port, path) = (cluster.node(index).port, channel.path(""));
-        let (tried, admitted, connected) = (tried.clone(), admitted.clone(), connected.clone());
-        thread::spawn(move || race(port, &path, &tried, &admitted, &connected))
-    };
-    let racers: Vec<_> = (0..RACERS).map(|number| race(stays[number % 2])).collect();
-    let doomed: Vec<_> = (0..RACERS / 2).map(|_| race(victim)).collect();
-    until("the race has started", || (tried.load(Ordering::Relaxed) > RACES / 4).then_some(()));
-    cluster.kill(victim);
-    let mut statuses = BTreeMap::new();
-    for racer in racers.into_iter().chain(doomed) {
-        for (what, count) in racer.join().unwrap() {
-            *statuses.entry(what).or_insert(0_u64) += count;
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn ten_thousand_joins_race_for_a_client_limit_of_ten_load_test() {
+    scenario(|runtime| {
+        let mut cluster = Cluster::of(runtime, 3, &[]);
+        let channel = cluster.node(0).create(&format!(r#"{{"pattern":"pub-sub","clientLimit":{CLIENT_LIMIT}}}"#));
+        let victim = cluster.follower();
+        let stays: Vec<usize> = (0..3).filter(|index| *index != victim).collect();
+        let (tried, admitted) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        let connected = Arc::new(AtomicU64::new(0));
+        let race = |index: usize| {
+            let (port, path) = (cluster.node(index).port, channel.path(""));
+            let (tried, admitted, connected) = (tried.clone(), admitted.clone(), connected.clone());
+            thread::spawn(move || race(port, &path, &tried, &admitted, &connected))
+        };
+        let racers: Vec<_> = (0..RACERS).map(|number| race(stays[number % 2])).collect();
+        let doomed: Vec<_> = (0..RACERS / 2).map(|_| race(victim)).collect();
+        until("the race has started", || (tried.load(Ordering::Relaxed) > RACES / 4).then_some(()));
+        cluster.kill(victim);
+        let mut statuses = BTreeMap::new();
+        for racer in racers.into_iter().chain(doomed) {
+            for (what, count) in racer.join().unwrap() {
+                *statuses.entry(what).or_insert(0_u64) += count;
+            }
         }
-    }
-    cluster.ready();
-    println!("{} joins: {statuses:?}, {} admitted", tried.load(Ordering::Relaxed), admitted.load(Ordering::Relaxed));
-    assert!(admitted.load(Ordering::Relaxed) > RACES / 100, "the clients did not race for the limit");
-    // No slot has leaked: the channel still admits exactly as many clients as its limit.
-    let mut clients: Vec<Ws> = Vec::new();
-    until("every client slot is free", || {
-        let response = cluster.node(stays[0]).channel_data(&channel)?;
-        (response["clients"] == 0).then_some(())
+        cluster.ready();
+        println!(
+            "{} joins: {statuses:?}, {} admitted",
+            tried.load(Ordering::Relaxed),
+            admitted.load(Ordering::Relaxed)
+        );
+        assert!(admitted.load(Ordering::Relaxed) > RACES / 100, "the clients did not race for the limit");
+        // No slot has leaked: the channel still admits exactly as many clients as its limit.
+        let mut clients: Vec<Ws> = Vec::new();
+        until("every client slot is free", || {
+            let response = cluster.node(stays[0]).channel_data(&channel)?;
+            (response["clients"] == 0).then_some(())
+        });
+        for slot in 0..CLIENT_LIMIT {
+            let server = cluster.node(stays[slot as usize % 2]);
+            let path = channel.path("");
+            clients.push(until("a client is admitted", || Ws::try_connect(server.stream(), server.port, &path).ok()));
+        }
+        assert_eq!(cluster.node(stays[0]).ask(&channel.path(""), &[]).status, 429);
     });
-    for slot in 0..CLIENT_LIMIT {
-        let server = cluster.node(stays[slot as usize % 2]);
-        let path = channel.path("");
-        clients.push(until("a client is admitted", || Ws::try_connect(server.stream(), server.port, &path).ok()));
-    }
-    assert_eq!(cluster.node(stays[0]).ask(&channel.path(""), &[]).status, 429);
 }
 
 /// Connects and disconnects until all attempts are used up. Returns the number of responses by status, with 0 for no
@@ -295,49 +307,58 @@ fn race(port: u16, path: &str, tried: &AtomicU64, admitted: &AtomicU64, connecte
 
 /// A rolling restart under load loses no channel. The clients of the stopping node are closed with 1001, and all others
 /// stay connected.
-pub fn a_rolling_restart_under_load_notifies_every_client(runtime: &Runtime) {
-    let mut cluster = Cluster::of(runtime, 3, &[]);
-    let mut acknowledged = BTreeSet::new();
-    for index in 0..3 {
-        let channels: Vec<Channel> = (0..3).map(|number| cluster.node(number).channel("pub-sub")).collect();
-        let mut clients: Vec<Vec<Ws>> = channels.iter().map(|channel| cluster.spread(channel, 12, "")).collect();
-        let creator = Creator::start(cluster.node((index + 1) % 3));
-        thread::sleep(WHILE);
-        let mut stopped = cluster.take(index);
-        stopped.signal("TERM");
-        let mut codes: BTreeMap<u16, u32> = BTreeMap::new();
-        for clients in &mut clients {
-            // Clients are spread round-robin, so every third one is on the stopping node.
-            for client in clients.iter_mut().skip(index).step_by(3) {
-                match client.recv() {
-                    Received::Closed(code, _) => *codes.entry(code).or_default() += 1,
-                    other => panic!("{other:?} is not a close frame"),
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_rolling_restart_under_load_notifies_every_client() {
+    scenario(|runtime| {
+        let mut cluster = Cluster::of(runtime, 3, &[]);
+        let mut acknowledged = BTreeSet::new();
+        for index in 0..3 {
+            let channels: Vec<Channel> = (0..3).map(|number| cluster.node(number).channel("pub-sub")).collect();
+            let mut clients: Vec<Vec<Ws>> = channels.iter().map(|channel| cluster.spread(channel, 12, "")).collect();
+            let creator = Creator::start(cluster.node((index + 1) % 3));
+            thread::sleep(WHILE);
+            let mut stopped = cluster.take(index);
+            stopped.signal("TERM");
+            let mut codes: BTreeMap<u16, u32> = BTreeMap::new();
+            for clients in &mut clients {
+                // Clients are spread round-robin, so every third one is on the stopping node.
+                for client in clients.iter_mut().skip(index).step_by(3) {
+                    match client.recv() {
+                        Received::Closed(code, _) => *codes.entry(code).or_default() += 1,
+                        other => panic!("{other:?} is not a close frame"),
+                    }
                 }
             }
-        }
-        assert_eq!(codes, BTreeMap::from([(1001, 12)]));
-        assert_eq!(stopped.wait().code(), Some(0), "{:#?}", stopped.log());
-        cluster.start(index);
-        cluster.ready();
-        for (number, clients) in clients.iter_mut().enumerate() {
-            let sender = (index + 1) % 3;
-            clients[sender].send(&number.to_string());
-            for (place, client) in clients.iter_mut().enumerate().filter(|(place, _)| place % 3 != index) {
-                assert_eq!(client.recv(), Received::Text(number.to_string()), "client {place} of node {}", place % 3);
+            assert_eq!(codes, BTreeMap::from([(1001, 12)]));
+            assert_eq!(stopped.wait().code(), Some(0), "{:#?}", stopped.log());
+            cluster.start(index);
+            cluster.ready();
+            for (number, clients) in clients.iter_mut().enumerate() {
+                let sender = (index + 1) % 3;
+                clients[sender].send(&number.to_string());
+                for (place, client) in clients.iter_mut().enumerate().filter(|(place, _)| place % 3 != index) {
+                    assert_eq!(
+                        client.recv(),
+                        Received::Text(number.to_string()),
+                        "client {place} of node {}",
+                        place % 3
+                    );
+                }
             }
+            let created = creator.end();
+            println!(
+                "node {index} restarted: close codes {codes:?}, {} channels created, refused {:?}",
+                created.ids.len(),
+                created.refused
+            );
+            acknowledged.extend(created.ids);
+            acknowledged.extend(channels.into_iter().map(|channel| channel.id));
         }
-        let created = creator.end();
-        println!(
-            "node {index} restarted: close codes {codes:?}, {} channels created, refused {:?}",
-            created.ids.len(),
-            created.refused
-        );
-        acknowledged.extend(created.ids);
-        acknowledged.extend(channels.into_iter().map(|channel| channel.id));
-    }
-    let running: Vec<&Server> = cluster.running().collect();
-    for server in running {
-        let known = ids(server);
-        assert!(acknowledged.is_subset(&known), "lost: {:?}", acknowledged.difference(&known));
-    }
+        let running: Vec<&Server> = cluster.running().collect();
+        for server in running {
+            let known = ids(server);
+            assert!(acknowledged.is_subset(&known), "lost: {:?}", acknowledged.difference(&known));
+        }
+    });
 }

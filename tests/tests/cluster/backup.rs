@@ -9,7 +9,7 @@ use std::thread;
 
 use serde_json::{Value, json};
 use wrs_tests::real::{
-    API_TOKEN, Channel, Cluster, Kind, PATIENCE, Receiver, Runtime, Scratch, Server, exit_of, until, view,
+    API_TOKEN, Channel, Cluster, Kind, PATIENCE, Receiver, Runtime, Scratch, Server, exit_of, scenario, until, view,
 };
 
 use crate::durable::{await_voters, publish, texts, with_disks};
@@ -83,300 +83,331 @@ fn lease(server: &Server, queue: &Channel) -> Vec<Value> {
     server.post(&queue.below("leases", "&limit=10&wait=20s"), "").json()["data"].as_array().unwrap().clone()
 }
 
-pub fn a_backup_under_load_restores_everything(runtime: &Runtime) {
-    let (scratch, (_dirs, cluster)) = (Scratch::new(), with_disks(runtime, "backup-alone", 1, &SETTINGS));
-    let (server, file) = (cluster.node(0), scratch.path().join("wrs.backup"));
-    let (calls, received) = std::sync::mpsc::channel();
-    let receiver = Receiver::start(move |call| {
-        _ = calls.send(String::from_utf8_lossy(&call.raw_body).into_owned());
-        Some("204 No Content")
+#[test]
+fn a_backup_under_load_restores_everything() {
+    scenario(|runtime| {
+        let (scratch, (_dirs, cluster)) = (Scratch::new(), with_disks(runtime, "backup-alone", 1, &SETTINGS));
+        let (server, file) = (cluster.node(0), scratch.path().join("wrs.backup"));
+        let (calls, received) = std::sync::mpsc::channel();
+        let receiver = Receiver::start(move |call| {
+            _ = calls.send(String::from_utf8_lossy(&call.raw_body).into_owned());
+            Some("204 No Content")
+        });
+        let [history, hooked] = [DURABLE; 2].map(|settings| server.create(settings));
+        let queue = server.create(r#"{"pattern":"work-queue","queue":{"lease":"1h","backoff":0}}"#);
+        let plain = server.channel("pub-sub");
+        let token = server.post(&plain.below("tokens", ""), r#"{"may":["send"]}"#).json()["token"].take();
+        let hook = server.post(&hooked.below("hooks", ""), &json!({"url": receiver.url, "format": "raw"}).to_string());
+        let hook = hooked.below(&format!("hooks/{}", hook.json()["id"].as_str().unwrap()), "");
+        let revocations = format!("/revocations?auth={API_TOKEN}");
+        assert_eq!(server.post(&revocations, r#"{"user":"mallory"}"#).status, 200);
+        publish(server, &queue, "leased");
+        let old_lease = lease(server, &queue)[0]["lease"].as_str().unwrap().to_owned();
+        publish(server, &queue, "ready");
+
+        let mut summary = String::new();
+        let confirmed = while_publishing(server, &history, || summary = back_up(runtime, server, &file).unwrap());
+        let lost = publish(server, &history, "after the backup");
+        for line in ["channels      4 (3 durable)", "tokens        1", "webhooks      1", "revocations   1"] {
+            assert!(summary.contains(line), "{summary}");
+        }
+        assert_eq!(wrs(runtime, &["backup", "--check", text(&file)]), Ok(summary));
+        assert_eq!(names(scratch.path()), ["wrs.backup"]);
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+
+        let mut logs = vec![lost.split('-').next().unwrap().to_owned()];
+        for flags in [&["--disable-hooks"][..], &[]] {
+            let target = scratch.path().join(format!("restored-{}", flags.len()));
+            restore(runtime, &file, &target, flags).unwrap();
+            let restored = start_on(runtime, &target);
+            // Even the first request gets a new cursor.
+            let log = publish(&restored, &history, "first").split('-').next().unwrap().to_owned();
+            assert!(!logs.contains(&log), "{log} is in {logs:?}");
+            logs.push(log);
+            assert_eq!(texts(&restored, &history)[..confirmed.len()], confirmed);
+            assert_eq!(restored.get(&history.below("messages", &format!("&since={lost}"))).json()["resume"], "gap");
+            assert_ne!(view(&restored)["cluster"], view(server)["cluster"]);
+            assert_eq!(view(&restored)["nodes"].as_array().unwrap().len(), 1);
+
+            assert_eq!(
+                restored.post(&queue.below(&format!("leases/{old_lease}/ack"), ""), "").json()["code"],
+                "lease-lost"
+            );
+            let mut tasks = Vec::new();
+            while tasks.len() < 2 {
+                tasks.extend(lease(&restored, &queue).iter().map(|task| task["data"].as_str().unwrap().to_owned()));
+            }
+            tasks.sort();
+            assert_eq!(tasks, ["leased", "ready"]);
+            let scoped = Channel { token: token.as_str().unwrap().to_owned(), ..plain.clone() };
+            assert_eq!(
+                [restored.publish(&scoped, "a").status, restored.get(&scoped.below("messages", "")).status],
+                [200, 403]
+            );
+            assert_eq!(restored.get(&revocations).json()["data"], server.get(&revocations).json()["data"]);
+
+            assert_eq!(restored.get(&hook).json()["data"]["state"] == "disabled", !flags.is_empty());
+            publish(&restored, &hooked, &format!("with {flags:?}"));
+            if flags.is_empty() {
+                let mut messages = std::iter::repeat_with(|| received.recv_timeout(PATIENCE).unwrap());
+                assert_eq!(messages.find(|body| body.starts_with("with")).unwrap(), "with []");
+            }
+            drop(restored);
+            assert_eq!(texts(&start_on(runtime, &target), &history).last().unwrap(), "first", "it survives a kill");
+        }
     });
-    let [history, hooked] = [DURABLE; 2].map(|settings| server.create(settings));
-    let queue = server.create(r#"{"pattern":"work-queue","queue":{"lease":"1h","backoff":0}}"#);
-    let plain = server.channel("pub-sub");
-    let token = server.post(&plain.below("tokens", ""), r#"{"may":["send"]}"#).json()["token"].take();
-    let hook = server.post(&hooked.below("hooks", ""), &json!({"url": receiver.url, "format": "raw"}).to_string());
-    let hook = hooked.below(&format!("hooks/{}", hook.json()["id"].as_str().unwrap()), "");
-    let revocations = format!("/revocations?auth={API_TOKEN}");
-    assert_eq!(server.post(&revocations, r#"{"user":"mallory"}"#).status, 200);
-    publish(server, &queue, "leased");
-    let old_lease = lease(server, &queue)[0]["lease"].as_str().unwrap().to_owned();
-    publish(server, &queue, "ready");
-
-    let mut summary = String::new();
-    let confirmed = while_publishing(server, &history, || summary = back_up(runtime, server, &file).unwrap());
-    let lost = publish(server, &history, "after the backup");
-    for line in ["channels      4 (3 durable)", "tokens        1", "webhooks      1", "revocations   1"] {
-        assert!(summary.contains(line), "{summary}");
-    }
-    assert_eq!(wrs(runtime, &["backup", "--check", text(&file)]), Ok(summary));
-    assert_eq!(names(scratch.path()), ["wrs.backup"]);
-    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-
-    let mut logs = vec![lost.split('-').next().unwrap().to_owned()];
-    for flags in [&["--disable-hooks"][..], &[]] {
-        let target = scratch.path().join(format!("restored-{}", flags.len()));
-        restore(runtime, &file, &target, flags).unwrap();
-        let restored = start_on(runtime, &target);
-        // Even the first request gets a new cursor.
-        let log = publish(&restored, &history, "first").split('-').next().unwrap().to_owned();
-        assert!(!logs.contains(&log), "{log} is in {logs:?}");
-        logs.push(log);
-        assert_eq!(texts(&restored, &history)[..confirmed.len()], confirmed);
-        assert_eq!(restored.get(&history.below("messages", &format!("&since={lost}"))).json()["resume"], "gap");
-        assert_ne!(view(&restored)["cluster"], view(server)["cluster"]);
-        assert_eq!(view(&restored)["nodes"].as_array().unwrap().len(), 1);
-
-        assert_eq!(
-            restored.post(&queue.below(&format!("leases/{old_lease}/ack"), ""), "").json()["code"],
-            "lease-lost"
-        );
-        let mut tasks = Vec::new();
-        while tasks.len() < 2 {
-            tasks.extend(lease(&restored, &queue).iter().map(|task| task["data"].as_str().unwrap().to_owned()));
-        }
-        tasks.sort();
-        assert_eq!(tasks, ["leased", "ready"]);
-        let scoped = Channel { token: token.as_str().unwrap().to_owned(), ..plain.clone() };
-        assert_eq!(
-            [restored.publish(&scoped, "a").status, restored.get(&scoped.below("messages", "")).status],
-            [200, 403]
-        );
-        assert_eq!(restored.get(&revocations).json()["data"], server.get(&revocations).json()["data"]);
-
-        assert_eq!(restored.get(&hook).json()["data"]["state"] == "disabled", !flags.is_empty());
-        publish(&restored, &hooked, &format!("with {flags:?}"));
-        if flags.is_empty() {
-            let mut messages = std::iter::repeat_with(|| received.recv_timeout(PATIENCE).unwrap());
-            assert_eq!(messages.find(|body| body.starts_with("with")).unwrap(), "with []");
-        }
-        drop(restored);
-        assert_eq!(texts(&start_on(runtime, &target), &history).last().unwrap(), "first", "it survives a kill");
-    }
 }
 
-pub fn bad_sources_and_targets_are_refused_and_nothing_is_left(runtime: &Runtime) {
-    let (scratch, (dirs, cluster)) = (Scratch::new(), with_disks(runtime, "backup-bad", 1, &SETTINGS));
-    let [file, bad, target] = ["wrs.backup", "bad", "target"].map(|name| scratch.path().join(name));
-    let channel = cluster.node(0).create(DURABLE);
-    publish(cluster.node(0), &channel, "saved");
-    back_up(runtime, cluster.node(0), &file).unwrap();
-    let whole = fs::read(&file).unwrap();
-    let mut altered = whole.clone();
-    altered[whole.windows(5).position(|bytes| bytes == b"saved").unwrap()] ^= 1;
-    // The last nine bytes are the record that ends the file.
-    let cut = &whole[..whole.len() - 9];
-    for (bytes, reason) in [(cut, "incomplete"), (&altered, "damaged"), (b"data-dir = 1\n", "not a wrs backup")] {
-        fs::write(&bad, bytes).unwrap();
-        for refusal in [wrs(runtime, &["backup", "--check", text(&bad)]), restore(runtime, &bad, &target, &[])] {
-            assert!(refusal.as_ref().is_err_and(|why| why.contains(reason)), "{refusal:?}");
+#[test]
+fn bad_sources_and_targets_are_refused_and_nothing_is_left() {
+    scenario(|runtime| {
+        let (scratch, (dirs, cluster)) = (Scratch::new(), with_disks(runtime, "backup-bad", 1, &SETTINGS));
+        let [file, bad, target] = ["wrs.backup", "bad", "target"].map(|name| scratch.path().join(name));
+        let channel = cluster.node(0).create(DURABLE);
+        publish(cluster.node(0), &channel, "saved");
+        back_up(runtime, cluster.node(0), &file).unwrap();
+        let whole = fs::read(&file).unwrap();
+        let mut altered = whole.clone();
+        altered[whole.windows(5).position(|bytes| bytes == b"saved").unwrap()] ^= 1;
+        // The last nine bytes are the record that ends the file.
+        let cut = &whole[..whole.len() - 9];
+        for (bytes, reason) in [(cut, "incomplete"), (&altered, "damaged"), (b"data-dir = 1\n", "not a wrs backup")] {
+            fs::write(&bad, bytes).unwrap();
+            for refusal in [wrs(runtime, &["backup", "--check", text(&bad)]), restore(runtime, &bad, &target, &[])] {
+                assert!(refusal.as_ref().is_err_and(|why| why.contains(reason)), "{refusal:?}");
+            }
+            assert_eq!(names(scratch.path()), ["bad", "wrs.backup"]);
         }
+        assert!(back_up(runtime, cluster.node(0), &bad).unwrap_err().contains("exists and is not a backup"));
+        assert!(restore(runtime, &file, scratch.path(), &[]).unwrap_err().contains("is not empty"));
+        assert!(restore(runtime, &dirs.0[0], &target, &[]).unwrap_err().contains("a node is using"));
+        assert!(restore(runtime, Scratch::new().path(), &target, &[]).unwrap_err().contains("not the data directory"));
+        assert!(back_up(runtime, &runtime.start(&[]), &file).unwrap_err().contains("403"));
+        assert_eq!(fs::read(&file).unwrap(), whole, "a failed backup has replaced the last one");
         assert_eq!(names(scratch.path()), ["bad", "wrs.backup"]);
-    }
-    assert!(back_up(runtime, cluster.node(0), &bad).unwrap_err().contains("exists and is not a backup"));
-    assert!(restore(runtime, &file, scratch.path(), &[]).unwrap_err().contains("is not empty"));
-    assert!(restore(runtime, &dirs.0[0], &target, &[]).unwrap_err().contains("a node is using"));
-    assert!(restore(runtime, Scratch::new().path(), &target, &[]).unwrap_err().contains("not the data directory"));
-    assert!(back_up(runtime, &runtime.start(&[]), &file).unwrap_err().contains("403"));
-    assert_eq!(fs::read(&file).unwrap(), whole, "a failed backup has replaced the last one");
-    assert_eq!(names(scratch.path()), ["bad", "wrs.backup"]);
+    });
 }
 
-pub fn a_backup_through_a_symbolic_link_replaces_its_target(runtime: &Runtime) {
-    let (scratch, server) = (Scratch::new(), runtime.start(&SETTINGS));
-    let [link, next, real, circle] =
-        ["link", "volume/next", "volume/real", "circle"].map(|name| scratch.path().join(name));
-    fs::create_dir(scratch.path().join("volume")).unwrap();
-    for (target, link) in [(text(&next), &link), ("real", &next), ("circle", &circle)] {
-        std::os::unix::fs::symlink(target, link).unwrap();
-    }
-    // The target is missing at first.
-    for count in 1..=2 {
-        server.channel("pub-sub");
-        back_up(runtime, &server, &link).unwrap();
-        assert!(wrs(runtime, &["backup", "--check", text(&real)]).unwrap().contains(&format!("channels      {count}")));
-        assert!(link.is_symlink() && next.is_symlink());
-    }
-    assert!(back_up(runtime, &server, &circle).unwrap_err().contains("symbolic links"));
-    assert_eq!(names(&scratch.path().join("volume")), ["next", "real"]);
+#[test]
+fn a_backup_through_a_symbolic_link_replaces_its_target() {
+    scenario(|runtime| {
+        let (scratch, server) = (Scratch::new(), runtime.start(&SETTINGS));
+        let [link, next, real, circle] =
+            ["link", "volume/next", "volume/real", "circle"].map(|name| scratch.path().join(name));
+        fs::create_dir(scratch.path().join("volume")).unwrap();
+        for (target, link) in [(text(&next), &link), ("real", &next), ("circle", &circle)] {
+            std::os::unix::fs::symlink(target, link).unwrap();
+        }
+        // The target is missing at first.
+        for count in 1..=2 {
+            server.channel("pub-sub");
+            back_up(runtime, &server, &link).unwrap();
+            assert!(
+                wrs(runtime, &["backup", "--check", text(&real)]).unwrap().contains(&format!("channels      {count}"))
+            );
+            assert!(link.is_symlink() && next.is_symlink());
+        }
+        assert!(back_up(runtime, &server, &circle).unwrap_err().contains("symbolic links"));
+        assert_eq!(names(&scratch.path().join("volume")), ["next", "real"]);
+    });
 }
 
-pub fn a_restore_keeps_the_cursors_of_tasks_and_feeds(runtime: &Runtime) {
-    let (scratch, (_dirs, cluster)) = (Scratch::new(), with_disks(runtime, "backup-cursors", 1, &SETTINGS));
-    let (server, [file, target]) = (cluster.node(0), ["wrs.backup", "target"].map(|name| scratch.path().join(name)));
-    let call = |server: &Server, method: &str, path: &str, text: &str| {
-        let path = format!("/channels/{path}{}auth={API_TOKEN}", if path.contains('?') { '&' } else { '?' });
-        let response = server.send(method, &path, &[], text);
-        assert!(response.status < 300, "{path}: {}", response.text());
-        response.json()["data"].take()
-    };
-    // The feed is full, so the last two messages wait.
-    call(server, "PUT", "room:1", DURABLE);
-    call(server, "PUT", "feed:all", r#"{"pattern":"work-queue","queue":{"size":1},"feed":{"channels":["room:*"]}}"#);
-    let mut cursors =
-        Vec::from(["a", "b", "c"].map(|text| call(server, "POST", "room:1/messages", text)["cursor"].take()));
-    let queue = server.create(r#"{"pattern":"work-queue"}"#);
-    let task = format!("tasks/{}", publish(server, &queue, "reminder"));
-    back_up(runtime, server, &file).unwrap();
-    let lost = format!("tasks/{}/cancel", publish(server, &queue, "after the backup"));
+#[test]
+fn a_restore_keeps_the_cursors_of_tasks_and_feeds() {
+    scenario(|runtime| {
+        let (scratch, (_dirs, cluster)) = (Scratch::new(), with_disks(runtime, "backup-cursors", 1, &SETTINGS));
+        let (server, [file, target]) =
+            (cluster.node(0), ["wrs.backup", "target"].map(|name| scratch.path().join(name)));
+        let call = |server: &Server, method: &str, path: &str, text: &str| {
+            let path = format!("/channels/{path}{}auth={API_TOKEN}", if path.contains('?') { '&' } else { '?' });
+            let response = server.send(method, &path, &[], text);
+            assert!(response.status < 300, "{path}: {}", response.text());
+            response.json()["data"].take()
+        };
+        // The feed is full, so the last two messages wait.
+        call(server, "PUT", "room:1", DURABLE);
+        call(
+            server,
+            "PUT",
+            "feed:all",
+            r#"{"pattern":"work-queue","queue":{"size":1},"feed":{"channels":["room:*"]}}"#,
+        );
+        let mut cursors =
+            Vec::from(["a", "b", "c"].map(|text| call(server, "POST", "room:1/messages", text)["cursor"].take()));
+        let queue = server.create(r#"{"pattern":"work-queue"}"#);
+        let task = format!("tasks/{}", publish(server, &queue, "reminder"));
+        back_up(runtime, server, &file).unwrap();
+        let lost = format!("tasks/{}/cancel", publish(server, &queue, "after the backup"));
 
-    restore(runtime, &file, &target, &[]).unwrap();
-    let restored = start_on(runtime, &target);
-    assert_eq!(
-        until("the task is read", || restored.get(&queue.below(&task, "")).json()["data"]["data"]
-            .as_str()
-            .map(str::to_owned)),
-        "reminder"
-    );
-    cursors.push(call(&restored, "POST", "room:1/messages", "d")["cursor"].take());
-    let mut copied = Vec::new();
-    while copied.last() != cursors.last() {
-        let record = call(&restored, "POST", "feed:all/leases?wait=20s", "")[0].take();
-        call(&restored, "POST", &format!("feed:all/leases/{}/ack", record["lease"].as_str().unwrap()), "");
-        copied.push(record["source"]["cursor"].clone());
-    }
-    copied.dedup();
-    assert_eq!(copied, cursors);
+        restore(runtime, &file, &target, &[]).unwrap();
+        let restored = start_on(runtime, &target);
+        assert_eq!(
+            until("the task is read", || restored.get(&queue.below(&task, "")).json()["data"]["data"]
+                .as_str()
+                .map(str::to_owned)),
+            "reminder"
+        );
+        cursors.push(call(&restored, "POST", "room:1/messages", "d")["cursor"].take());
+        let mut copied = Vec::new();
+        while copied.last() != cursors.last() {
+            let record = call(&restored, "POST", "feed:all/leases?wait=20s", "")[0].take();
+            call(&restored, "POST", &format!("feed:all/leases/{}/ack", record["lease"].as_str().unwrap()), "");
+            copied.push(record["source"]["cursor"].clone());
+        }
+        copied.dedup();
+        assert_eq!(copied, cursors);
 
-    assert_eq!(restored.post(&queue.below(&lost, ""), "").json()["code"], "no-task");
-    publish(&restored, &queue, "has the offset of the lost task");
-    assert_eq!(restored.post(&queue.below(&lost, ""), "").json()["code"], "unknown-task");
-    assert_eq!(restored.post(&queue.below(&format!("{task}/cancel"), ""), "").json()["data"]["count"], 1);
-    assert_eq!(restored.get(&queue.resource()).json()["data"]["ready"], 1);
+        assert_eq!(restored.post(&queue.below(&lost, ""), "").json()["code"], "no-task");
+        publish(&restored, &queue, "has the offset of the lost task");
+        assert_eq!(restored.post(&queue.below(&lost, ""), "").json()["code"], "unknown-task");
+        assert_eq!(restored.post(&queue.below(&format!("{task}/cancel"), ""), "").json()["data"]["count"], 1);
+        assert_eq!(restored.get(&queue.resource()).json()["data"]["ready"], 1);
+    });
 }
 
 /// The catalogue is newer than the stored rows, as when a channel is deleted just after a backup has taken its
 /// checkpoint.
-pub fn a_restore_deletes_the_data_of_unlisted_channels(runtime: &Runtime) {
-    let scratch = Scratch::new();
-    let [source, store, target] = ["source", "store", "target"].map(|name| scratch.path().join(name));
-    let stop = |mut server: Server| {
-        server.signal("TERM");
-        assert!(server.wait().success());
-    };
-    let server = start_on(runtime, &source);
-    until("it serves", || (server.get("/readyz").status == 200).then_some(()));
-    let [kept, deleted] = [DURABLE; 2].map(|settings| server.create(settings));
-    publish(&server, &kept, "kept");
-    publish(&server, &deleted, "deleted");
-    stop(server);
-    assert!(
-        std::process::Command::new("cp")
-            .arg("-r")
-            .args([source.join("partition-0"), store.clone()])
-            .status()
-            .unwrap()
-            .success()
-    );
-    let server = start_on(runtime, &source);
-    let bytes = |server: &Server| view(server)["storage"]["bytes"].as_u64().filter(|bytes| *bytes > 0);
-    let before = until("the storage is open", || bytes(&server));
-    until("the channel is deleted", || (server.delete(&deleted.resource()).status != 503).then_some(()));
-    let after = until("its data is deleted", || bytes(&server).filter(|bytes| *bytes < before));
-    // This change follows the removal of the tombstone in the control log.
-    server.channel("pub-sub");
-    stop(server);
-    fs::remove_dir_all(source.join("partition-0")).unwrap();
-    fs::rename(store, source.join("partition-0")).unwrap();
+#[test]
+fn a_restore_deletes_the_data_of_unlisted_channels() {
+    scenario(|runtime| {
+        let scratch = Scratch::new();
+        let [source, store, target] = ["source", "store", "target"].map(|name| scratch.path().join(name));
+        let stop = |mut server: Server| {
+            server.signal("TERM");
+            assert!(server.wait().success());
+        };
+        let server = start_on(runtime, &source);
+        until("it serves", || (server.get("/readyz").status == 200).then_some(()));
+        let [kept, deleted] = [DURABLE; 2].map(|settings| server.create(settings));
+        publish(&server, &kept, "kept");
+        publish(&server, &deleted, "deleted");
+        stop(server);
+        assert!(
+            std::process::Command::new("cp")
+                .arg("-r")
+                .args([source.join("partition-0"), store.clone()])
+                .status()
+                .unwrap()
+                .success()
+        );
+        let server = start_on(runtime, &source);
+        let bytes = |server: &Server| view(server)["storage"]["bytes"].as_u64().filter(|bytes| *bytes > 0);
+        let before = until("the storage is open", || bytes(&server));
+        until("the channel is deleted", || (server.delete(&deleted.resource()).status != 503).then_some(()));
+        let after = until("its data is deleted", || bytes(&server).filter(|bytes| *bytes < before));
+        // This change follows the removal of the tombstone in the control log.
+        server.channel("pub-sub");
+        stop(server);
+        fs::remove_dir_all(source.join("partition-0")).unwrap();
+        fs::rename(store, source.join("partition-0")).unwrap();
 
-    let summary = restore(runtime, &source, &target, &[]).unwrap();
-    let restored = start_on(runtime, &target);
-    assert_eq!(texts(&restored, &kept), ["kept"]);
-    until("the data is deleted again", || bytes(&restored).filter(|bytes| *bytes == after));
-    assert!(summary.contains("orphans       1 "), "{summary}");
+        let summary = restore(runtime, &source, &target, &[]).unwrap();
+        let restored = start_on(runtime, &target);
+        assert_eq!(texts(&restored, &kept), ["kept"]);
+        until("the data is deleted again", || bytes(&restored).filter(|bytes| *bytes == after));
+        assert!(summary.contains("orphans       1 "), "{summary}");
+    });
 }
 
-pub fn any_replica_is_backed_up_and_the_restored_cluster_grows(runtime: &Runtime) {
-    let (scratch, (dirs, mut cluster)) = (Scratch::new(), with_disks(runtime, "backup-four", 4, &SETTINGS));
-    let channel = cluster.node(0).create(DURABLE);
-    publish(cluster.node(0), &channel, "start");
-    let (replicas, others): (Vec<usize>, _) = until("three nodes vote", || {
-        let storage = view(cluster.node(0))["storage"].take();
-        let votes = |id: &Value| {
-            storage["replicas"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .any(|replica| replica["node"] == *id && replica["voter"] == true)
-        };
-        let found: (Vec<usize>, Vec<usize>) = (0..4).partition(|index| votes(&view(cluster.node(*index))["id"]));
-        (found.0.len() == 3).then_some(found)
-    });
-    let file = scratch.path().join("wrs.backup");
-    let refusal = back_up(runtime, cluster.node(others[0]), &file).unwrap_err();
-    assert!(refusal.contains(view(cluster.node(replicas[0]))["id"].as_str().unwrap()), "{refusal}");
-    let mut confirmed = vec!["start".to_owned()];
-    for &index in &replicas {
-        confirmed.push(format!("before {index}"));
-        publish(cluster.node(others[0]), &channel, &format!("before {index}"));
-        back_up(runtime, cluster.node(index), &file).unwrap();
-        let target = scratch.path().join(index.to_string());
-        restore(runtime, &file, &target, &[]).unwrap();
-        assert_eq!(texts(&start_on(runtime, &target), &channel), confirmed);
-    }
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn any_replica_is_backed_up_and_the_restored_cluster_grows() {
+    scenario(|runtime| {
+        let (scratch, (dirs, mut cluster)) = (Scratch::new(), with_disks(runtime, "backup-four", 4, &SETTINGS));
+        let channel = cluster.node(0).create(DURABLE);
+        publish(cluster.node(0), &channel, "start");
+        let (replicas, others): (Vec<usize>, _) = until("three nodes vote", || {
+            let storage = view(cluster.node(0))["storage"].take();
+            let votes = |id: &Value| {
+                storage["replicas"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .any(|replica| replica["node"] == *id && replica["voter"] == true)
+            };
+            let found: (Vec<usize>, Vec<usize>) = (0..4).partition(|index| votes(&view(cluster.node(*index))["id"]));
+            (found.0.len() == 3).then_some(found)
+        });
+        let file = scratch.path().join("wrs.backup");
+        let refusal = back_up(runtime, cluster.node(others[0]), &file).unwrap_err();
+        assert!(refusal.contains(view(cluster.node(replicas[0]))["id"].as_str().unwrap()), "{refusal}");
+        let mut confirmed = vec!["start".to_owned()];
+        for &index in &replicas {
+            confirmed.push(format!("before {index}"));
+            publish(cluster.node(others[0]), &channel, &format!("before {index}"));
+            back_up(runtime, cluster.node(index), &file).unwrap();
+            let target = scratch.path().join(index.to_string());
+            restore(runtime, &file, &target, &[]).unwrap();
+            assert_eq!(texts(&start_on(runtime, &target), &channel), confirmed);
+        }
 
-    for index in 0..4 {
-        cluster.kill(index);
-    }
-    drop(cluster);
-    let target = |index: usize| scratch.path().join(format!("new-{index}"));
-    assert!(restore(runtime, &dirs.0[others[0]], &target(0), &[]).unwrap_err().contains("has a replica"));
-    restore(runtime, &dirs.0[replicas[2]], &target(0), &[]).unwrap();
-    let mut cluster = Cluster::places(runtime, 3, &SETTINGS);
-    cluster.seed(3);
-    for index in 0..3 {
-        cluster.set(index, &format!("WRS_DATA_DIR={}", target(index).display()));
-        cluster.start(index);
-    }
-    cluster.ready();
-    await_voters(&cluster, 3);
-    cluster.kill(0);
-    assert_eq!(texts(cluster.node(1), &channel), confirmed);
+        for index in 0..4 {
+            cluster.kill(index);
+        }
+        drop(cluster);
+        let target = |index: usize| scratch.path().join(format!("new-{index}"));
+        assert!(restore(runtime, &dirs.0[others[0]], &target(0), &[]).unwrap_err().contains("has a replica"));
+        restore(runtime, &dirs.0[replicas[2]], &target(0), &[]).unwrap();
+        let mut cluster = Cluster::places(runtime, 3, &SETTINGS);
+        cluster.seed(3);
+        for index in 0..3 {
+            cluster.set(index, &format!("WRS_DATA_DIR={}", target(index).display()));
+            cluster.start(index);
+        }
+        cluster.ready();
+        await_voters(&cluster, 3);
+        cluster.kill(0);
+        assert_eq!(texts(cluster.node(1), &channel), confirmed);
+    });
 }
 
 /// Backs up an upgraded node while a node of the released version leads the storage.
-pub fn a_node_among_released_ones_is_backed_up(runtime: &Runtime) {
-    let scratch = Scratch::new();
-    let mut cluster = Cluster::places(&Runtime { kind: Kind::Released, ..*runtime }, 3, &SETTINGS);
-    cluster.seed(3);
-    for index in 0..3 {
-        cluster.set(index, &format!("WRS_DATA_DIR={}", scratch.path().join(index.to_string()).display()));
-        cluster.start(index);
-    }
-    cluster.ready();
-    // Releases before `c2d0500` have no durable channels.
-    let has_storage = view(cluster.node(0))["version"].as_u64().unwrap() >= 6;
-    let channel = cluster.node(0).create(if has_storage { DURABLE } else { r#"{"pattern":"pub-sub"}"# });
-    if has_storage {
-        publish(cluster.node(0), &channel, "old");
-        await_voters(&cluster, 3);
-    }
-    let is_follower = |view: Value| view["storage"]["leader"] != view["id"];
-    let upgraded = (0..3).find(|index| is_follower(view(cluster.node(*index)))).unwrap();
-    cluster.kill(upgraded);
-    cluster.run_as(upgraded, *runtime);
-    cluster.start(upgraded);
-    cluster.ready();
-    let (released, file, target) =
-        (cluster.node((upgraded + 1) % 3), scratch.path().join("b"), scratch.path().join("r"));
-    let get = |node: &Server, path: &str| node.get(&format!("{path}auth={API_TOKEN}")).status;
-    // Releases before `09994aa` have no backups.
-    if view(released)["version"].as_u64().unwrap() >= 7 {
-        back_up(runtime, released, &file).unwrap();
-        assert_eq!(get(cluster.node(upgraded), "/channels?largest=true&"), 200);
-    } else {
-        assert!(back_up(runtime, released, &file).unwrap_err().contains("older version"));
-        assert_eq!([cluster.node(upgraded), released].map(|node| get(node, "/namespaces?")), [200, 404]);
-        assert_eq!(get(cluster.node(upgraded), "/channels?largest=true&"), 503);
-    }
-    if has_storage {
-        publish(released, &channel, "mixed");
-    }
-    back_up(runtime, cluster.node(upgraded), &file).unwrap();
-    restore(runtime, &file, &target, &[]).unwrap();
-    let restored = start_on(runtime, &target);
-    until("the channel is restored", || (restored.get(&channel.resource()).status == 200).then_some(()));
-    if has_storage {
-        assert_eq!(texts(&restored, &channel), ["old", "mixed"]);
-    }
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn a_node_among_released_ones_is_backed_up_needs_released() {
+    scenario(|runtime| {
+        let scratch = Scratch::new();
+        let mut cluster = Cluster::places(&Runtime { kind: Kind::Released, ..*runtime }, 3, &SETTINGS);
+        cluster.seed(3);
+        for index in 0..3 {
+            cluster.set(index, &format!("WRS_DATA_DIR={}", scratch.path().join(index.to_string()).display()));
+            cluster.start(index);
+        }
+        cluster.ready();
+        // Releases before `c2d0500` have no durable channels.
+        let has_storage = view(cluster.node(0))["version"].as_u64().unwrap() >= 6;
+        let channel = cluster.node(0).create(if has_storage { DURABLE } else { r#"{"pattern":"pub-sub"}"# });
+        if has_storage {
+            publish(cluster.node(0), &channel, "old");
+            await_voters(&cluster, 3);
+        }
+        let is_follower = |view: Value| view["storage"]["leader"] != view["id"];
+        let upgraded = (0..3).find(|index| is_follower(view(cluster.node(*index)))).unwrap();
+        cluster.kill(upgraded);
+        cluster.run_as(upgraded, *runtime);
+        cluster.start(upgraded);
+        cluster.ready();
+        let (released, file, target) =
+            (cluster.node((upgraded + 1) % 3), scratch.path().join("b"), scratch.path().join("r"));
+        let get = |node: &Server, path: &str| node.get(&format!("{path}auth={API_TOKEN}")).status;
+        // Releases before `09994aa` have no backups.
+        if view(released)["version"].as_u64().unwrap() >= 7 {
+            back_up(runtime, released, &file).unwrap();
+            assert_eq!(get(cluster.node(upgraded), "/channels?largest=true&"), 200);
+        } else {
+            assert!(back_up(runtime, released, &file).unwrap_err().contains("older version"));
+            assert_eq!([cluster.node(upgraded), released].map(|node| get(node, "/namespaces?")), [200, 404]);
+            assert_eq!(get(cluster.node(upgraded), "/channels?largest=true&"), 503);
+        }
+        if has_storage {
+            publish(released, &channel, "mixed");
+        }
+        back_up(runtime, cluster.node(upgraded), &file).unwrap();
+        restore(runtime, &file, &target, &[]).unwrap();
+        let restored = start_on(runtime, &target);
+        until("the channel is restored", || (restored.get(&channel.resource()).status == 200).then_some(()));
+        if has_storage {
+            assert_eq!(texts(&restored, &channel), ["old", "mixed"]);
+        }
+    });
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use wrs_tests::real::{BrokenDisk, Cluster, Runtime, Server, attempt, until, view};
+use wrs_tests::real::{BrokenDisk, Cluster, Runtime, Server, attempt, scenario, until, view};
 
 use crate::catalogue::{Dirs, dir, start};
 use crate::load::{Creator, DEFAULT_TIMES, ids};
@@ -76,12 +76,16 @@ fn full_disk(runtime: &Runtime, name: &str, leads: bool) {
     disk_pauses(place, leads, |server, _| server.fill_disk(), |server, _| server.empty_disk(), "is full");
 }
 
-pub fn a_full_disk_deposes_the_leader_and_affects_no_other_node(runtime: &Runtime) {
-    full_disk(runtime, "full-leader", true);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_full_disk_deposes_the_leader_and_affects_no_other_node() {
+    scenario(|runtime| full_disk(runtime, "full-leader", true));
 }
 
-pub fn a_follower_with_a_full_disk_is_evicted_until_it_has_space(runtime: &Runtime) {
-    full_disk(runtime, "full-follower", false);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_follower_with_a_full_disk_is_evicted_until_it_has_space() {
+    scenario(|runtime| full_disk(runtime, "full-follower", false));
 }
 
 /// Starts three nodes whose disk system calls can be made to fail or hang, and passes them to `run`.
@@ -105,16 +109,22 @@ fn pausing_call(runtime: &Runtime, call: &str, leads: bool, expected: &str) {
     });
 }
 
-pub fn a_hanging_disk_deposes_the_leader_and_affects_no_other_node(runtime: &Runtime) {
-    pausing_call(runtime, "hang", true, "is not responding");
+#[test]
+#[ignore = "needs a C compiler: scripts/test-long"]
+fn a_hanging_disk_deposes_the_leader_and_affects_no_other_node_needs_cc() {
+    scenario(|runtime| pausing_call(runtime, "hang", true, "is not responding"));
 }
 
-pub fn a_follower_with_a_hanging_disk_is_evicted_until_it_responds(runtime: &Runtime) {
-    pausing_call(runtime, "hang", false, "is not responding");
+#[test]
+#[ignore = "needs a C compiler: scripts/test-long"]
+fn a_follower_with_a_hanging_disk_is_evicted_until_it_responds_needs_cc() {
+    scenario(|runtime| pausing_call(runtime, "hang", false, "is not responding"));
 }
 
-pub fn a_failed_snapshot_rename_is_retried(runtime: &Runtime) {
-    pausing_call(runtime, "rename", false, "rejects writes");
+#[test]
+#[ignore = "needs a C compiler: scripts/test-long"]
+fn a_failed_snapshot_rename_is_retried_needs_cc() {
+    scenario(|runtime| pausing_call(runtime, "rename", false, "rejects writes"));
 }
 
 /// Checks a failed sync. The node no longer knows what its disk holds, so it reports the error, closes its clients with
@@ -174,84 +184,101 @@ fn failing_call(runtime: &Runtime, call: &str, leads: bool) {
     with_broken_disks(runtime, &format!("failing-{call}-{leads}"), |place, disk| disk_fails(place, leads, disk, call));
 }
 
-pub fn a_failed_log_sync_stops_the_leader_and_the_others_continue(runtime: &Runtime) {
-    failing_call(runtime, "fdatasync", true);
+#[test]
+#[ignore = "needs a C compiler: scripts/test-long"]
+fn a_failed_log_sync_stops_the_leader_and_the_others_continue_needs_cc() {
+    scenario(|runtime| failing_call(runtime, "fdatasync", true));
 }
 
-pub fn a_failed_log_sync_stops_a_follower_and_the_others_continue(runtime: &Runtime) {
-    failing_call(runtime, "fdatasync", false);
+#[test]
+#[ignore = "needs a C compiler: scripts/test-long"]
+fn a_failed_log_sync_stops_a_follower_and_the_others_continue_needs_cc() {
+    scenario(|runtime| failing_call(runtime, "fdatasync", false));
 }
 
-pub fn a_failed_snapshot_sync_stops_its_node_and_the_others_continue(runtime: &Runtime) {
-    failing_call(runtime, "fsync", false);
+#[test]
+#[ignore = "needs a C compiler: scripts/test-long"]
+fn a_failed_snapshot_sync_stops_its_node_and_the_others_continue_needs_cc() {
+    scenario(|runtime| failing_call(runtime, "fsync", false));
 }
 
 /// Relaying needs no disk, so clients are still served. Changes are refused with the reason until there is space again.
-pub fn a_single_node_relays_while_its_disk_is_full(runtime: &Runtime) {
-    let dirs = Dirs(vec![dir(runtime, "full-alone", 0)]);
-    let data = format!("WRS_DATA_DIR={}", dirs.0[0].display());
-    let node = runtime.start(&[&data, "sh:trap '' XFSZ", "WRS_NODE_PORT=0"]);
-    until("it serves", || (node.get("/readyz").status == 200).then_some(()));
-    let channel = node.channel("pub-sub");
-    let mut clients = [node.join(&channel), node.join(&channel)];
-    node.fill_disk();
-    let refused = until("the node refuses changes", || {
-        attempt(node.port, "POST", "/channels", CREATE).filter(|response| response.status == 503)
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_single_node_relays_while_its_disk_is_full() {
+    scenario(|runtime| {
+        let dirs = Dirs(vec![dir(runtime, "full-alone", 0)]);
+        let data = format!("WRS_DATA_DIR={}", dirs.0[0].display());
+        let node = runtime.start(&[&data, "sh:trap '' XFSZ", "WRS_NODE_PORT=0"]);
+        until("it serves", || (node.get("/readyz").status == 200).then_some(()));
+        let channel = node.channel("pub-sub");
+        let mut clients = [node.join(&channel), node.join(&channel)];
+        node.fill_disk();
+        let refused = until("the node refuses changes", || {
+            attempt(node.port, "POST", "/channels", CREATE).filter(|response| response.status == 503)
+        });
+        assert!(refused.text.contains("This node's disk is full, so nothing was changed."), "{refused:?}");
+        assert_eq!(node.delete(&channel.resource()).status, 503);
+        for round in 0..10 {
+            clients[round % 2].send("as ever");
+            assert!(clients.iter_mut().all(|client| client.text() == "as ever"));
+        }
+        clients[0] = node.join(&channel);
+        assert_eq!((node.get("/readyz").status, node.metric("wrs_disk_paused")), (200, 1));
+        node.empty_disk();
+        let created = until("the node accepts changes again", || {
+            attempt(node.port, "POST", "/channels", CREATE).filter(|response| response.status == 201)
+        });
+        assert!(created.text.contains("token") && view(&node)["disk"].is_null());
+        clients[0].send("still there");
+        assert!(clients.iter_mut().all(|client| client.text() == "still there"));
     });
-    assert!(refused.text.contains("This node's disk is full, so nothing was changed."), "{refused:?}");
-    assert_eq!(node.delete(&channel.resource()).status, 503);
-    for round in 0..10 {
-        clients[round % 2].send("as ever");
-        assert!(clients.iter_mut().all(|client| client.text() == "as ever"));
-    }
-    clients[0] = node.join(&channel);
-    assert_eq!((node.get("/readyz").status, node.metric("wrs_disk_paused")), (200, 1));
-    node.empty_disk();
-    let created = until("the node accepts changes again", || {
-        attempt(node.port, "POST", "/channels", CREATE).filter(|response| response.status == 201)
-    });
-    assert!(created.text.contains("token") && view(&node)["disk"].is_null());
-    clients[0].send("still there");
-    assert!(clients.iter_mut().all(|client| client.text() == "still there"));
 }
 
 /// A shard learns of a full disk after the control plane does, and forwards changes until then.
-pub fn changes_that_race_with_a_full_disk_are_refused_with_that_reason(runtime: &Runtime) {
-    const ROUNDS: usize = 6;
-    const WRITERS: usize = 8;
-    let dirs = Dirs(vec![dir(runtime, "full-race", 0)]);
-    let data = format!("WRS_DATA_DIR={}", dirs.0[0].display());
-    let node = runtime.start(&[&data, "sh:trap '' XFSZ"]);
-    let await_change =
-        || until("the node accepts changes", || (node.post("/channels", CREATE).status == 201).then_some(()));
-    await_change();
-    let refusals: Vec<String> = thread::scope(|scope| {
-        let disk = scope.spawn(|| {
-            for _ in 0..ROUNDS {
-                node.fill_disk();
-                until("the disk is reported as full", || (node.metric("wrs_disk_paused") == 1).then_some(()));
-                until("the node refuses changes", || (node.post("/channels", CREATE).status == 503).then_some(()));
-                node.empty_disk();
-                await_change();
-            }
-        });
-        let disk = Arc::new(disk);
-        let writers = [(); WRITERS].map(|()| {
-            let (disk, mut http) = (disk.clone(), node.http());
-            scope.spawn(move || {
-                let mut refusals = Vec::new();
-                while !disk.is_finished() {
-                    let response = http.call("POST", "/channels", CREATE);
-                    if response.status == 503 {
-                        refusals.push(response.text());
-                        thread::sleep(Duration::from_millis(5));
-                    }
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn changes_that_race_with_a_full_disk_are_refused_with_that_reason() {
+    scenario(|runtime| {
+        const ROUNDS: usize = 6;
+        const WRITERS: usize = 8;
+        let dirs = Dirs(vec![dir(runtime, "full-race", 0)]);
+        let data = format!("WRS_DATA_DIR={}", dirs.0[0].display());
+        let node = runtime.start(&[&data, "sh:trap '' XFSZ"]);
+        let await_change =
+            || until("the node accepts changes", || (node.post("/channels", CREATE).status == 201).then_some(()));
+        await_change();
+        let refusals: Vec<String> = thread::scope(|scope| {
+            let disk = scope.spawn(|| {
+                for _ in 0..ROUNDS {
+                    node.fill_disk();
+                    until("the disk is reported as full", || (node.metric("wrs_disk_paused") == 1).then_some(()));
+                    until("the node refuses changes", || (node.post("/channels", CREATE).status == 503).then_some(()));
+                    node.empty_disk();
+                    await_change();
                 }
-                refusals
-            })
+            });
+            let disk = Arc::new(disk);
+            let writers = [(); WRITERS].map(|()| {
+                let (disk, mut http) = (disk.clone(), node.http());
+                scope.spawn(move || {
+                    let mut refusals = Vec::new();
+                    while !disk.is_finished() {
+                        let response = http.call("POST", "/channels", CREATE);
+                        if response.status == 503 {
+                            refusals.push(response.text());
+                            thread::sleep(Duration::from_millis(5));
+                        }
+                    }
+                    refusals
+                })
+            });
+            writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
         });
-        writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
+        assert!(!refusals.is_empty());
+        assert_eq!(
+            refusals.iter().find(|text| !text.contains("This node's disk is full, so nothing was changed.")),
+            None
+        );
     });
-    assert!(!refusals.is_empty());
-    assert_eq!(refusals.iter().find(|text| !text.contains("This node's disk is full, so nothing was changed.")), None);
 }

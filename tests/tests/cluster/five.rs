@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use wrs_tests::real::{Channel, Cluster, Runtime};
+use wrs_tests::real::{Channel, Cluster, scenario};
 
 fn works(cluster: &Cluster, pattern: &str) -> Channel {
     let up = cluster.up();
@@ -28,24 +28,28 @@ fn works(cluster: &Cluster, pattern: &str) -> Channel {
     channel
 }
 
-pub fn five_nodes_survive_the_loss_of_two(runtime: &Runtime) {
-    let mut cluster = Cluster::of(runtime, 5, &[]);
-    let channels = [works(&cluster, "pub-sub"), works(&cluster, "push-pull")];
-    let mut staying = cluster.spread(&channels[0], 5, "");
-    let (leader, follower) = (cluster.leader(), cluster.follower());
-    cluster.kill(leader);
-    cluster.kill(follower);
-    cluster.ready();
-    works(&cluster, "pub-sub");
-    works(&cluster, "push-pull");
-    assert!(cluster.running().all(|server| channels.iter().all(|channel| server.channel_data(channel).is_some())));
-    let up = cluster.up();
-    staying[up[0]].send("still here");
-    for index in &up {
-        assert_eq!(staying[*index].text(), "still here");
-    }
-    cluster.start(leader);
-    cluster.start(follower);
-    cluster.ready();
-    works(&cluster, "push-pull");
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn five_nodes_survive_the_loss_of_two() {
+    scenario(|runtime| {
+        let mut cluster = Cluster::of(runtime, 5, &[]);
+        let channels = [works(&cluster, "pub-sub"), works(&cluster, "push-pull")];
+        let mut staying = cluster.spread(&channels[0], 5, "");
+        let (leader, follower) = (cluster.leader(), cluster.follower());
+        cluster.kill(leader);
+        cluster.kill(follower);
+        cluster.ready();
+        works(&cluster, "pub-sub");
+        works(&cluster, "push-pull");
+        assert!(cluster.running().all(|server| channels.iter().all(|channel| server.channel_data(channel).is_some())));
+        let up = cluster.up();
+        staying[up[0]].send("still here");
+        for index in &up {
+            assert_eq!(staying[*index].text(), "still here");
+        }
+        cluster.start(leader);
+        cluster.start(follower);
+        cluster.ready();
+        works(&cluster, "push-pull");
+    });
 }

@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::Duration;
 
-use wrs_tests::real::{Channel, Cluster, Runtime, until, view};
+use wrs_tests::real::{Channel, Cluster, Runtime, scenario, until, view};
 
 use crate::load::DEFAULT_TIMES;
 use crate::resume::{CHANNEL, Ports, Random, THE_END, post, reader};
@@ -82,46 +82,54 @@ fn without_a_gap(mut cluster: Cluster, operate: impl FnOnce(&mut Cluster, &Ports
     println!("{CHANNELS} histories of {} messages, read without a gap", published[0].len());
 }
 
-pub fn readers_see_no_gap_through_a_pause_a_rolling_restart_and_a_scale_down(runtime: &Runtime) {
-    without_a_gap(three_of_five(runtime), |cluster, ports| {
-        // Longer than a lease, and shorter than an election timeout.
-        let leader = cluster.leader();
-        cluster.node(leader).signal("STOP");
-        thread::sleep(Duration::from_millis(1_850));
-        cluster.node(leader).signal("CONT");
-        cluster.node(leader).logged("node-stalled");
-        thread::sleep(Duration::from_secs(2));
-        cluster.ready();
-        for index in 0..3 {
-            stop(cluster, ports, &[index]);
-            start(cluster, ports, index);
-        }
-        for index in 3..5 {
-            start(cluster, ports, index);
-        }
-        stop(cluster, ports, &[3, 4]);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn readers_see_no_gap_through_a_pause_a_rolling_restart_and_a_scale_down() {
+    scenario(|runtime| {
+        without_a_gap(three_of_five(runtime), |cluster, ports| {
+            // Longer than a lease, and shorter than an election timeout.
+            let leader = cluster.leader();
+            cluster.node(leader).signal("STOP");
+            thread::sleep(Duration::from_millis(1_850));
+            cluster.node(leader).signal("CONT");
+            cluster.node(leader).logged("node-stalled");
+            thread::sleep(Duration::from_secs(2));
+            cluster.ready();
+            for index in 0..3 {
+                stop(cluster, ports, &[index]);
+                start(cluster, ports, index);
+            }
+            for index in 3..5 {
+                start(cluster, ports, index);
+            }
+            stop(cluster, ports, &[3, 4]);
+        });
     });
 }
 
-pub fn readers_see_no_gap_when_two_nodes_are_removed_at_once(runtime: &Runtime) {
-    let mut cluster = three_of_five(runtime);
-    for index in 3..5 {
-        cluster.start(index);
-    }
-    cluster.ready();
-    without_a_gap(cluster, |cluster, ports| {
-        thread::scope(|scope| {
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn readers_see_no_gap_when_two_nodes_are_removed_at_once() {
+    scenario(|runtime| {
+        let mut cluster = three_of_five(runtime);
+        for index in 3..5 {
+            cluster.start(index);
+        }
+        cluster.ready();
+        without_a_gap(cluster, |cluster, ports| {
+            thread::scope(|scope| {
+                for index in 3..5 {
+                    ports.set(index, 0);
+                    let path = format!("/cluster/{}", view(cluster.node(index))["id"].as_str().unwrap());
+                    let port = cluster.node(0).port;
+                    scope.spawn(move || {
+                        assert_eq!(wrs_tests::real::attempt(port, "DELETE", &path, "").unwrap().status, 200)
+                    });
+                }
+            });
             for index in 3..5 {
-                ports.set(index, 0);
-                let path = format!("/cluster/{}", view(cluster.node(index))["id"].as_str().unwrap());
-                let port = cluster.node(0).port;
-                scope.spawn(move || {
-                    assert_eq!(wrs_tests::real::attempt(port, "DELETE", &path, "").unwrap().status, 200)
-                });
+                cluster.kill(index);
             }
         });
-        for index in 3..5 {
-            cluster.kill(index);
-        }
     });
 }

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
-use wrs_tests::real::{Call, Channel, Cluster, Receiver, Runtime, attempt, until};
+use wrs_tests::real::{Call, Channel, Cluster, Receiver, Runtime, attempt, scenario, until};
 
 use crate::resume::primary_of;
 
@@ -40,13 +40,21 @@ fn numbers(call: &Call) -> Vec<u64> {
 
 /// Every message arrives at least once and in order, although nodes die and the receiver fails one request in ten. A
 /// duplicate is always an exact repeat of the previous request.
-pub fn a_webhook_skips_nothing_while_primaries_die(runtime: &Runtime) {
-    skips_nothing(runtime, &Run { deaths: 4, messages: 1, pause: Duration::from_millis(5), batch: 50 });
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_webhook_skips_nothing_while_primaries_die() {
+    scenario(|runtime| {
+        skips_nothing(runtime, &Run { deaths: 4, messages: 1, pause: Duration::from_millis(5), batch: 50 })
+    });
 }
 
-pub fn a_hundred_thousand_messages_and_ten_deaths(runtime: &Runtime) {
-    let messages = 100_000_u64.div_ceil(CHANNELS as u64);
-    skips_nothing(runtime, &Run { deaths: 10, messages, pause: Duration::ZERO, batch: 200 });
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn a_hundred_thousand_messages_and_ten_deaths_load_test() {
+    scenario(|runtime| {
+        let messages = 100_000_u64.div_ceil(CHANNELS as u64);
+        skips_nothing(runtime, &Run { deaths: 10, messages, pause: Duration::ZERO, batch: 200 });
+    });
 }
 
 /// The requests that the receiver has processed, by path.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Channel, PATIENCE, Runtime, until};
+use wrs_tests::real::{Channel, PATIENCE, Runtime, scenario, until};
 
 use crate::durable::with_disks;
 
@@ -279,18 +279,26 @@ fn run_jobs(runtime: &Runtime, nodes: usize, total: u64, kills: u64) {
     println!("{total} jobs on {nodes} nodes in {seconds} s: {} dead, {kills} kills, {deaths} workers died", dead.len());
 }
 
-pub fn no_job_is_lost_on_one_node(runtime: &Runtime) {
-    run_jobs(runtime, 1, 1_500, 2);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn no_job_is_lost_on_one_node() {
+    scenario(|runtime| run_jobs(runtime, 1, 1_500, 2));
 }
 
-pub fn no_job_is_lost_on_three_nodes(runtime: &Runtime) {
-    run_jobs(runtime, 3, 1_500, 2);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn no_job_is_lost_on_three_nodes() {
+    scenario(|runtime| run_jobs(runtime, 3, 1_500, 2));
 }
 
-pub fn a_hundred_thousand_jobs_on_one_node(runtime: &Runtime) {
-    run_jobs(runtime, 1, 100_000, 12);
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn a_hundred_thousand_jobs_on_one_node_load_test() {
+    scenario(|runtime| run_jobs(runtime, 1, 100_000, 12));
 }
 
-pub fn a_hundred_thousand_jobs_on_three_nodes(runtime: &Runtime) {
-    run_jobs(runtime, 3, 100_000, 12);
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn a_hundred_thousand_jobs_on_three_nodes_load_test() {
+    scenario(|runtime| run_jobs(runtime, 3, 100_000, 12));
 }

@@ -3,7 +3,7 @@
 use std::thread;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Response, Runtime, Server};
+use wrs_tests::real::{API_TOKEN, Cluster, Response, Server, scenario};
 
 use crate::catalogue::Dirs;
 
@@ -37,35 +37,40 @@ fn put_everywhere(cluster: &Cluster, name: &str) -> Value {
     id
 }
 
-pub fn names_and_revocations_are_replicated_and_recovered_from_disk(runtime: &Runtime) {
-    let (_dirs, mut cluster) = Dirs::cluster(runtime, "names", &SETTINGS);
-    for round in 0..10 {
-        let path = format!("/channels/room:{round}");
-        let mut clients = race(&cluster, |server| server.connect(&format!("{path}/connect?auth={API_TOKEN}"), &[]));
-        for server in cluster.running() {
-            // Other nodes may not have reported their second client yet.
-            let count = manage(server, "POST", &format!("{path}/messages"), "hi").json()["data"]["clients"].as_u64();
-            assert!(matches!(count, Some(4..=6)), "{path}: {count:?}");
-            for client in &mut clients {
-                assert_eq!(client.text(), "hi");
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn names_and_revocations_are_replicated_and_recovered_from_disk() {
+    scenario(|runtime| {
+        let (_dirs, mut cluster) = Dirs::cluster(runtime, "names", &SETTINGS);
+        for round in 0..10 {
+            let path = format!("/channels/room:{round}");
+            let mut clients = race(&cluster, |server| server.connect(&format!("{path}/connect?auth={API_TOKEN}"), &[]));
+            for server in cluster.running() {
+                // Other nodes may not have reported their second client yet.
+                let count =
+                    manage(server, "POST", &format!("{path}/messages"), "hi").json()["data"]["clients"].as_u64();
+                assert!(matches!(count, Some(4..=6)), "{path}: {count:?}");
+                for client in &mut clients {
+                    assert_eq!(client.text(), "hi");
+                }
             }
         }
-    }
-    let revocation =
-        manage(cluster.node(1), "POST", "/revocations", r#"{"user":"ada","ban":"1h"}"#).json()["data"].clone();
-    let ids: Vec<Value> = (0..10).map(|number| put_everywhere(&cluster, &format!("game:{number}"))).collect();
-    for index in 0..3 {
-        cluster.kill(index);
-    }
-    for index in 0..3 {
-        cluster.start(index);
-    }
-    cluster.ready();
-    for server in cluster.running() {
-        for (number, id) in ids.iter().enumerate() {
-            let channel = manage(server, "GET", &format!("/channels/game:{number}"), "").json();
-            assert_eq!((&channel["data"]["id"], &channel["data"]["presence"]), (id, &json!(true)));
+        let revocation =
+            manage(cluster.node(1), "POST", "/revocations", r#"{"user":"ada","ban":"1h"}"#).json()["data"].clone();
+        let ids: Vec<Value> = (0..10).map(|number| put_everywhere(&cluster, &format!("game:{number}"))).collect();
+        for index in 0..3 {
+            cluster.kill(index);
         }
-        assert_eq!(manage(server, "GET", "/revocations", "").json()["data"], json!([revocation]));
-    }
+        for index in 0..3 {
+            cluster.start(index);
+        }
+        cluster.ready();
+        for server in cluster.running() {
+            for (number, id) in ids.iter().enumerate() {
+                let channel = manage(server, "GET", &format!("/channels/game:{number}"), "").json();
+                assert_eq!((&channel["data"]["id"], &channel["data"]["presence"]), (id, &json!(true)));
+            }
+            assert_eq!(manage(server, "GET", "/revocations", "").json()["data"], json!([revocation]));
+        }
+    });
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 use wrs_tests::kit::jwt;
-use wrs_tests::real::{API_TOKEN, Cluster, Runtime, Ws, attempt, until};
+use wrs_tests::real::{API_TOKEN, Cluster, Ws, attempt, scenario, until};
 
 const SECRET: &str = "a secret of at least thirty-two bytes";
 const NAMESPACES: &str =
@@ -41,34 +41,38 @@ fn all_nodes_list(cluster: &Cluster, users: &[&str]) {
     }
 }
 
-pub fn users_stay_through_a_reload_on_another_node_and_leave_with_their_node(runtime: &Runtime) {
-    let settings = [
-        "WRS_AUTH=true".to_owned(),
-        "WRS_AUTH_RESOURCES=manage".to_owned(),
-        format!("WRS_AUTH_TOKEN={API_TOKEN}"),
-        format!("WRS_JWT_SECRET={SECRET}"),
-        format!("WRS_NAMESPACES={NAMESPACES}"),
-    ];
-    let mut cluster = Cluster::of(runtime, 3, &settings.each_ref().map(String::as_str));
-    let (bob, cy) = (join(&cluster, 1, "bob"), join(&cluster, 1, "cy"));
-    let mut ada = cluster.node(0).connect(&format!("/connect?channels=room:1&token={}", token("ada")), &[]);
-    assert_eq!([ada.json()["event"].take(), ada.json()["event"].take()], ["hello", "open"]);
-    assert_eq!(names(&ada.json()["users"]), ["ada", "bob", "cy"]);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn users_stay_through_a_reload_on_another_node_and_leave_with_their_node() {
+    scenario(|runtime| {
+        let settings = [
+            "WRS_AUTH=true".to_owned(),
+            "WRS_AUTH_RESOURCES=manage".to_owned(),
+            format!("WRS_AUTH_TOKEN={API_TOKEN}"),
+            format!("WRS_JWT_SECRET={SECRET}"),
+            format!("WRS_NAMESPACES={NAMESPACES}"),
+        ];
+        let mut cluster = Cluster::of(runtime, 3, &settings.each_ref().map(String::as_str));
+        let (bob, cy) = (join(&cluster, 1, "bob"), join(&cluster, 1, "cy"));
+        let mut ada = cluster.node(0).connect(&format!("/connect?channels=room:1&token={}", token("ada")), &[]);
+        assert_eq!([ada.json()["event"].take(), ada.json()["event"].take()], ["hello", "open"]);
+        assert_eq!(names(&ada.json()["users"]), ["ada", "bob", "cy"]);
 
-    // Bob reloads, and then Cy leaves. If the reload had caused a leave, that would arrive first.
-    bob.leave(1000);
-    let _bob = join(&cluster, 2, "bob");
-    all_nodes_list(&cluster, &["ada", "bob", "cy"]);
-    let left = Instant::now();
-    cy.leave(1000);
-    expect(&mut ada, "leave", "cy");
-    assert!(left.elapsed() >= LINGER_MIN, "{:?}", left.elapsed());
+        // Bob reloads, and then Cy leaves. If the reload had caused a leave, that would arrive first.
+        bob.leave(1000);
+        let _bob = join(&cluster, 2, "bob");
+        all_nodes_list(&cluster, &["ada", "bob", "cy"]);
+        let left = Instant::now();
+        cy.leave(1000);
+        expect(&mut ada, "leave", "cy");
+        assert!(left.elapsed() >= LINGER_MIN, "{:?}", left.elapsed());
 
-    let _dee = join(&cluster, 1, "dee");
-    expect(&mut ada, "join", "dee");
-    cluster.kill(2);
-    let killed = Instant::now();
-    expect(&mut ada, "leave", "bob");
-    println!("The dead node's user left after {:?}.", killed.elapsed());
-    all_nodes_list(&cluster, &["ada", "dee"]);
+        let _dee = join(&cluster, 1, "dee");
+        expect(&mut ada, "join", "dee");
+        cluster.kill(2);
+        let killed = Instant::now();
+        expect(&mut ada, "leave", "bob");
+        println!("The dead node's user left after {:?}.", killed.elapsed());
+        all_nodes_list(&cluster, &["ada", "dee"]);
+    });
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Value, json};
 use wrs_core::config::PusherApp;
 use wrs_core::unstable::pusher::sign;
-use wrs_tests::real::{Cluster, ELECTION_MAX, Received, Receiver, Runtime, Server, Stream, attempt, until};
+use wrs_tests::real::{Cluster, ELECTION_MAX, Received, Receiver, Runtime, Server, Stream, attempt, scenario, until};
 
 const APP: &str = "shop:key:secret";
 const ROOM: &str = "presence-room";
@@ -102,12 +102,16 @@ impl Backend {
     }
 }
 
-pub fn clients_and_the_backend_agree_on_the_members_after_a_node_dies(runtime: &Runtime) {
-    survives_node_loss(runtime, 45);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn clients_and_the_backend_agree_on_the_members_after_a_node_dies() {
+    scenario(|runtime| survives_node_loss(runtime, 45));
 }
 
-pub fn a_thousand_members_and_a_death(runtime: &Runtime) {
-    survives_node_loss(runtime, 1_000);
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn a_thousand_members_and_a_death_load_test() {
+    scenario(|runtime| survives_node_loss(runtime, 1_000));
 }
 
 fn survives_node_loss(runtime: &Runtime, count: usize) {

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 use wrs_tests::kit::jwt;
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Received, Runtime, Ws, until, view};
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Received, Runtime, Ws, scenario, until, view};
 
 use crate::catalogue::Dirs;
 
@@ -39,105 +39,126 @@ fn next_state(watcher: &mut Ws) -> Value {
     json!([frame["user"], frame["state"]])
 }
 
-pub fn states_reach_every_node_and_end_with_their_node(runtime: &Runtime) {
-    let mut cluster = Cluster::of(runtime, 3, &settings().each_ref().map(String::as_str));
-    assert_eq!(cluster.node(0).send("PUT", &managed("room:1"), &[], ROOM).status, 201);
-    let (mut ada, mut bob) = (watch(&cluster, 0, "ada"), watch(&cluster, 1, "bob"));
-    for number in 0..1_000 {
-        bob.send(&json!({"op": "state", "channel": "room:1", "state": number}).to_string());
-    }
-    let mut numbers = Vec::new();
-    while numbers.last() != Some(&999) {
-        numbers.push(next_state(&mut ada)[1].as_u64().unwrap());
-    }
-    assert!(numbers.is_sorted() && numbers.len() < 500, "{numbers:?}");
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn states_reach_every_node_and_end_with_their_node() {
+    scenario(|runtime| {
+        let mut cluster = Cluster::of(runtime, 3, &settings().each_ref().map(String::as_str));
+        assert_eq!(cluster.node(0).send("PUT", &managed("room:1"), &[], ROOM).status, 201);
+        let (mut ada, mut bob) = (watch(&cluster, 0, "ada"), watch(&cluster, 1, "bob"));
+        for number in 0..1_000 {
+            bob.send(&json!({"op": "state", "channel": "room:1", "state": number}).to_string());
+        }
+        let mut numbers = Vec::new();
+        while numbers.last() != Some(&999) {
+            numbers.push(next_state(&mut ada)[1].as_u64().unwrap());
+        }
+        assert!(numbers.is_sorted() && numbers.len() < 500, "{numbers:?}");
 
-    let mut cy = watch(&cluster, 2, "cy");
-    assert_eq!(next_state(&mut cy), json!(["bob", 999]));
-    let route = format!("/connections/{}/state?token={}", cy.id(), token("cy"));
-    assert_eq!(cluster.node(1).send("PUT", &route, &[], r#"{"channel":"room:1","state":"away"}"#).status, 200);
-    assert_eq!(next_state(&mut ada), json!(["cy", "away"]));
-    let listed = cluster.node(0).get(&format!("/channels/room:1/presence?token={}", token("ada"))).json();
-    let counts = listed["data"].as_array().unwrap().iter().map(|user| user["states"].as_object().unwrap().len());
-    assert_eq!(counts.collect::<Vec<_>>(), [0, 1, 1]);
+        let mut cy = watch(&cluster, 2, "cy");
+        assert_eq!(next_state(&mut cy), json!(["bob", 999]));
+        let route = format!("/connections/{}/state?token={}", cy.id(), token("cy"));
+        assert_eq!(cluster.node(1).send("PUT", &route, &[], r#"{"channel":"room:1","state":"away"}"#).status, 200);
+        assert_eq!(next_state(&mut ada), json!(["cy", "away"]));
+        let listed = cluster.node(0).get(&format!("/channels/room:1/presence?token={}", token("ada"))).json();
+        let counts = listed["data"].as_array().unwrap().iter().map(|user| user["states"].as_object().unwrap().len());
+        assert_eq!(counts.collect::<Vec<_>>(), [0, 1, 1]);
 
-    cluster.kill(2);
-    assert_eq!(next_state(&mut ada), json!(["cy", null]));
+        cluster.kill(2);
+        assert_eq!(next_state(&mut ada), json!(["cy", null]));
+    });
 }
 
-pub fn the_setting_is_recovered_from_the_log_and_from_a_snapshot(runtime: &Runtime) {
-    for snapshots in ["WRS_NODE_SNAPSHOT_LENGTH=", "WRS_NODE_SNAPSHOT_LENGTH=2"] {
-        let (_dirs, mut cluster) = Dirs::cluster(runtime, "presence-state", &[snapshots]);
-        assert_eq!(cluster.node(0).send("PUT", "/channels/room:1", &[], ROOM).status, 201);
-        for _ in 0..30 {
-            drop(cluster.node(0).channel("pub-sub"));
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn the_setting_is_recovered_from_the_log_and_from_a_snapshot() {
+    scenario(|runtime| {
+        for snapshots in ["WRS_NODE_SNAPSHOT_LENGTH=", "WRS_NODE_SNAPSHOT_LENGTH=2"] {
+            let (_dirs, mut cluster) = Dirs::cluster(runtime, "presence-state", &[snapshots]);
+            assert_eq!(cluster.node(0).send("PUT", "/channels/room:1", &[], ROOM).status, 201);
+            for _ in 0..30 {
+                drop(cluster.node(0).channel("pub-sub"));
+            }
+            for index in 0..3 {
+                cluster.kill(index);
+            }
+            for index in 0..3 {
+                cluster.start(index);
+            }
+            cluster.ready();
+            // Other settings would get 409.
+            let again = cluster.node(2).send("PUT", "/channels/room:1", &[], ROOM);
+            assert_eq!((again.status, &again.json()["data"]["presenceState"]), (200, &json!(true)), "{snapshots}");
         }
-        for index in 0..3 {
-            cluster.kill(index);
-        }
+    });
+}
+
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn presence_is_enabled_in_place_once_every_node_supports_that_needs_released_0_4() {
+    scenario(|runtime| {
+        let settings = settings();
+        let mut cluster = Cluster::places(runtime, 3, &settings.each_ref().map(String::as_str));
+        cluster.run_as(2, Runtime { kind: Kind::Released, ..*runtime });
+        cluster.seed(3);
         for index in 0..3 {
             cluster.start(index);
         }
         cluster.ready();
-        // Other settings would get 409.
-        let again = cluster.node(2).send("PUT", "/channels/room:1", &[], ROOM);
-        assert_eq!((again.status, &again.json()["data"]["presenceState"]), (200, &json!(true)), "{snapshots}");
-    }
+        assert_eq!(cluster.node(0).send("PUT", &managed("room:1"), &[], r#"{"pattern":"pub-sub"}"#).status, 201);
+        let patch = |cluster: &Cluster, settings| cluster.node(0).send("PATCH", &managed("room:1"), &[], settings);
+        assert!(patch(&cluster, ROOM).problem(503).contains("older version"));
+        assert_eq!(patch(&cluster, r#"{"clientLimit":9}"#).status, 200);
+
+        let mut older = cluster.take(2);
+        older.signal("TERM");
+        older.wait();
+        cluster.run_as(2, *runtime);
+        cluster.start(2);
+        cluster.ready();
+        let mut before = watch(&cluster, 1, "bob");
+        assert_eq!([(); 2].map(|()| before.json()["event"].take()), ["hello", "open"]);
+        until("all nodes are upgraded", || (patch(&cluster, ROOM).status == 200).then_some(()));
+        assert!(matches!(before.recv(), Received::Closed(1012, _)));
+        let (mut ada, mut bob) = (watch(&cluster, 2, "ada"), watch(&cluster, 1, "bob"));
+        bob.send(r#"{"op":"state","channel":"room:1","state":1}"#);
+        assert_eq!(next_state(&mut ada), json!(["bob", 1]));
+    });
 }
 
-pub fn presence_is_enabled_in_place_once_every_node_supports_that(runtime: &Runtime) {
-    let settings = settings();
-    let mut cluster = Cluster::places(runtime, 3, &settings.each_ref().map(String::as_str));
-    cluster.run_as(2, Runtime { kind: Kind::Released, ..*runtime });
-    cluster.seed(3);
-    for index in 0..3 {
-        cluster.start(index);
-    }
-    cluster.ready();
-    assert_eq!(cluster.node(0).send("PUT", &managed("room:1"), &[], r#"{"pattern":"pub-sub"}"#).status, 201);
-    let patch = |cluster: &Cluster, settings| cluster.node(0).send("PATCH", &managed("room:1"), &[], settings);
-    assert!(patch(&cluster, ROOM).problem(503).contains("older version"));
-    assert_eq!(patch(&cluster, r#"{"clientLimit":9}"#).status, 200);
-
-    let mut older = cluster.take(2);
-    older.signal("TERM");
-    older.wait();
-    cluster.run_as(2, *runtime);
-    cluster.start(2);
-    cluster.ready();
-    let mut before = watch(&cluster, 1, "bob");
-    assert_eq!([(); 2].map(|()| before.json()["event"].take()), ["hello", "open"]);
-    until("all nodes are upgraded", || (patch(&cluster, ROOM).status == 200).then_some(()));
-    assert!(matches!(before.recv(), Received::Closed(1012, _)));
-    let (mut ada, mut bob) = (watch(&cluster, 2, "ada"), watch(&cluster, 1, "bob"));
-    bob.send(r#"{"op":"state","channel":"room:1","state":1}"#);
-    assert_eq!(next_state(&mut ada), json!(["bob", 1]));
-}
-
-pub fn no_state_is_set_beside_a_released_node(runtime: &Runtime) {
-    let settings = settings();
-    let mut cluster = Cluster::places(runtime, 2, &[]);
-    cluster.run_as(0, Runtime { kind: Kind::Released, ..*runtime });
-    // The first releases know neither the rule `manage` nor JWTs.
-    for setting in &settings {
-        cluster.set(1, setting);
-    }
-    cluster.seed(2);
-    for index in 0..2 {
-        cluster.start(index);
-    }
-    cluster.ready();
-    let node = cluster.node(1);
-    assert!(node.send("PUT", &managed("room:1"), &[], ROOM).problem(503).contains("presence state"));
-    let client = node.connect(&format!("/connect?token={}", token("ada")), &[]);
-    let route = format!("/connections/{}/state?token={}", client.id(), token("ada"));
-    assert!(node.send("PUT", &route, &[], r#"{"channel":"room:1","state":1}"#).problem(503).contains("older version"));
-    // Presence itself works as before with a release that has it.
-    if view(cluster.node(0))["version"].as_u64().unwrap() >= 5 {
-        assert_eq!(node.send("PUT", &managed("room:1"), &[], r#"{"pattern":"pub-sub","presence":true}"#).status, 201);
-        let mut ada = watch(&cluster, 1, "ada");
-        assert_eq!([(); 3].map(|()| ada.json()["event"].take()), ["hello", "open", "presence"]);
-        ada.send(r#"{"op":"state","channel":"room:1","state":1}"#);
-        assert_eq!(ada.json()["code"], "needs-presence");
-    }
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn no_state_is_set_beside_a_released_node_needs_released_before_0_4() {
+    scenario(|runtime| {
+        let settings = settings();
+        let mut cluster = Cluster::places(runtime, 2, &[]);
+        cluster.run_as(0, Runtime { kind: Kind::Released, ..*runtime });
+        // The first releases know neither the rule `manage` nor JWTs.
+        for setting in &settings {
+            cluster.set(1, setting);
+        }
+        cluster.seed(2);
+        for index in 0..2 {
+            cluster.start(index);
+        }
+        cluster.ready();
+        let node = cluster.node(1);
+        assert!(node.send("PUT", &managed("room:1"), &[], ROOM).problem(503).contains("presence state"));
+        let client = node.connect(&format!("/connect?token={}", token("ada")), &[]);
+        let route = format!("/connections/{}/state?token={}", client.id(), token("ada"));
+        assert!(
+            node.send("PUT", &route, &[], r#"{"channel":"room:1","state":1}"#).problem(503).contains("older version")
+        );
+        // Presence itself works as before with a release that has it.
+        if view(cluster.node(0))["version"].as_u64().unwrap() >= 5 {
+            assert_eq!(
+                node.send("PUT", &managed("room:1"), &[], r#"{"pattern":"pub-sub","presence":true}"#).status,
+                201
+            );
+            let mut ada = watch(&cluster, 1, "ada");
+            assert_eq!([(); 3].map(|()| ada.json()["event"].take()), ["hello", "open", "presence"]);
+            ada.send(r#"{"op":"state","channel":"room:1","state":1}"#);
+            assert_eq!(ada.json()["code"], "needs-presence");
+        }
+    });
 }

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, attempt, exit_of, until};
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, attempt, exit_of, scenario, until};
 
 use crate::backup::{back_up, restore};
 use crate::catalogue::{Dirs, dir};
@@ -73,152 +73,172 @@ fn work_at_rate(cluster: &Cluster, count: u64) -> f64 {
     seconds
 }
 
-pub fn workers_get_the_whole_rate(runtime: &Runtime) {
-    let (_dirs, cluster) = with_disks(runtime, "controls-rate", 3, &SETTINGS);
-    assert!((14.8..17.0).contains(&work_at_rate(&cluster, 300)));
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn workers_get_the_whole_rate_load_test() {
+    scenario(|runtime| {
+        let (_dirs, cluster) = with_disks(runtime, "controls-rate", 3, &SETTINGS);
+        assert!((14.8..17.0).contains(&work_at_rate(&cluster, 300)));
+    });
 }
 
-pub fn limits_and_a_pause_apply_to_all_nodes_and_survive_a_failover_and_a_restore(runtime: &Runtime) {
-    let (_dirs, mut cluster) =
-        with_disks(runtime, "controls-pause", 3, &[&SETTINGS[..], &["WRS_NODE_SNAPSHOT_LENGTH=2"]].concat());
-    assert!(work_at_rate(&cluster, 30) >= 1.35);
-    let leader = storage_leader(&cluster);
-    let (other, port) = ((leader + 1) % 3, cluster.node((leader + 2) % 3).port);
-    call(port, "PATCH", "", r#"{"queue":{"concurrency":2}}"#);
-    add(cluster.node(other), "group=g&replace=true", 2);
-    let task = call(port, "POST", "/leases?wait=5s", "")["data"][0].take();
-    call(port, "POST", &format!("/leases/{}/nack?dead=true&stack=here", task["lease"].as_str().unwrap()), "");
-    call(port, "POST", "/pause", "");
-    add(cluster.node(other), "", 5);
-    let workers: Vec<_> = (0..100).map(|worker| cluster.node(worker % 3).connect(&target("/connect"), &[])).collect();
-    until("all workers wait", || (queue(cluster.node(other))["waitingWorkers"] == 100).then_some(()));
-    drop(workers);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn limits_and_a_pause_apply_to_all_nodes_and_survive_a_failover_and_a_restore() {
+    scenario(|runtime| {
+        let (_dirs, mut cluster) =
+            with_disks(runtime, "controls-pause", 3, &[&SETTINGS[..], &["WRS_NODE_SNAPSHOT_LENGTH=2"]].concat());
+        assert!(work_at_rate(&cluster, 30) >= 1.35);
+        let leader = storage_leader(&cluster);
+        let (other, port) = ((leader + 1) % 3, cluster.node((leader + 2) % 3).port);
+        call(port, "PATCH", "", r#"{"queue":{"concurrency":2}}"#);
+        add(cluster.node(other), "group=g&replace=true", 2);
+        let task = call(port, "POST", "/leases?wait=5s", "")["data"][0].take();
+        call(port, "POST", &format!("/leases/{}/nack?dead=true&stack=here", task["lease"].as_str().unwrap()), "");
+        call(port, "POST", "/pause", "");
+        add(cluster.node(other), "", 5);
+        let workers: Vec<_> =
+            (0..100).map(|worker| cluster.node(worker % 3).connect(&target("/connect"), &[])).collect();
+        until("all workers wait", || (queue(cluster.node(other))["waitingWorkers"] == 100).then_some(()));
+        drop(workers);
 
-    cluster.kill(leader);
-    let scratch = Scratch::new();
-    let (file, data) = (scratch.path().join("wrs.backup"), scratch.path().join("data"));
-    until("the backup is taken", || back_up(runtime, cluster.node(other), &file).ok());
-    restore(runtime, &file, &data, &[]).unwrap();
-    let restored = runtime.start(&[&SETTINGS[..], &[&format!("WRS_DATA_DIR={}", data.display())]].concat());
-    for server in [cluster.node(other), &restored] {
-        let shown = queue(server);
-        assert_eq!(json!([shown["paused"], shown["ready"], shown["queue"]["rate"]]), json!([true, 5, "20/1s"]));
-        assert_eq!([&shown["totals"]["added"], &shown["totals"]["dead"]], [37, 1]);
-        assert_eq!(call(server.port, "GET", "/dead", "")["data"][0]["stack"], "here");
-        assert_eq!(call(server.port, "POST", "/leases", "")["data"], json!([]));
-        call(server.port, "PATCH", "", r#"{"queue":{"rate":false}}"#);
-        call(server.port, "POST", "/resume", "");
-        call(server.port, "POST", "/leases?limit=5", "");
-        assert_eq!(queue(server)["leased"], 2);
-    }
+        cluster.kill(leader);
+        let scratch = Scratch::new();
+        let (file, data) = (scratch.path().join("wrs.backup"), scratch.path().join("data"));
+        until("the backup is taken", || back_up(runtime, cluster.node(other), &file).ok());
+        restore(runtime, &file, &data, &[]).unwrap();
+        let restored = runtime.start(&[&SETTINGS[..], &[&format!("WRS_DATA_DIR={}", data.display())]].concat());
+        for server in [cluster.node(other), &restored] {
+            let shown = queue(server);
+            assert_eq!(json!([shown["paused"], shown["ready"], shown["queue"]["rate"]]), json!([true, 5, "20/1s"]));
+            assert_eq!([&shown["totals"]["added"], &shown["totals"]["dead"]], [37, 1]);
+            assert_eq!(call(server.port, "GET", "/dead", "")["data"][0]["stack"], "here");
+            assert_eq!(call(server.port, "POST", "/leases", "")["data"], json!([]));
+            call(server.port, "PATCH", "", r#"{"queue":{"rate":false}}"#);
+            call(server.port, "POST", "/resume", "");
+            call(server.port, "POST", "/leases?limit=5", "");
+            assert_eq!(queue(server)["leased"], 2);
+        }
+    });
 }
 
 #[cfg(target_os = "linux")]
-pub fn a_schedule_adds_one_task_through_a_kill_at_its_due_time_and_after_an_outage(runtime: &Runtime) {
-    use std::time::{Duration, UNIX_EPOCH};
+#[test]
+#[ignore = "needs a C compiler: scripts/test-long"]
+fn a_schedule_adds_one_task_through_a_kill_at_its_due_time_and_after_an_outage_needs_cc() {
+    scenario(|runtime| {
+        use std::time::{Duration, UNIX_EPOCH};
 
-    let hour = |number: u64| 1_800_000_000 + 3_600 * number;
-    let clock = wrs_tests::real::ShiftedClock::new(&dir(runtime, "controls-clock", 0), hour(0) + 1);
-    let further = [r#"WRS_SCHEDULES={"hourly":{"queue":"jobs:a","cron":"@hourly"}}"#, &clock.setting()];
-    let (_dirs, mut cluster) = with_disks(runtime, "controls-schedule", 3, &[&SETTINGS[..], &further].concat());
-    let expect_run = |server: &Server, due: u64, added: u64| {
-        let last = || server.get(&format!("/schedules?auth={API_TOKEN}")).json()["data"][0]["last"].take();
-        until("the run is added", || (last() == due * 1_000).then_some(()));
-        assert_eq!(call(server.port, "GET", "/tasks", "")["data"][0]["data"], json!({"due": due * 1_000}).to_string());
-        assert_eq!(queue(server)["totals"]["added"], added);
-    };
-    let has_totals = || cluster.node(0).get(&target("")).json()["data"]["totals"].is_object();
-    until("the schedule has created its queue", || has_totals().then_some(()));
-    await_voters(&cluster, 3);
+        let hour = |number: u64| 1_800_000_000 + 3_600 * number;
+        let clock = wrs_tests::real::ShiftedClock::new(&dir(runtime, "controls-clock", 0), hour(0) + 1);
+        let further = [r#"WRS_SCHEDULES={"hourly":{"queue":"jobs:a","cron":"@hourly"}}"#, &clock.setting()];
+        let (_dirs, mut cluster) = with_disks(runtime, "controls-schedule", 3, &[&SETTINGS[..], &further].concat());
+        let expect_run = |server: &Server, due: u64, added: u64| {
+            let last = || server.get(&format!("/schedules?auth={API_TOKEN}")).json()["data"][0]["last"].take();
+            until("the run is added", || (last() == due * 1_000).then_some(()));
+            assert_eq!(
+                call(server.port, "GET", "/tasks", "")["data"][0]["data"],
+                json!({"due": due * 1_000}).to_string()
+            );
+            assert_eq!(queue(server)["totals"]["added"], added);
+        };
+        let has_totals = || cluster.node(0).get(&target("")).json()["data"]["totals"].is_object();
+        until("the schedule has created its queue", || has_totals().then_some(()));
+        await_voters(&cluster, 3);
 
-    let leader = storage_leader(&cluster);
-    clock.set(hour(1) - 2);
-    thread::sleep(Duration::from_millis(2_002 - u64::from(UNIX_EPOCH.elapsed().unwrap().subsec_millis())));
-    cluster.kill(leader);
-    expect_run(cluster.node((leader + 1) % 3), hour(1), 1);
+        let leader = storage_leader(&cluster);
+        clock.set(hour(1) - 2);
+        thread::sleep(Duration::from_millis(2_002 - u64::from(UNIX_EPOCH.elapsed().unwrap().subsec_millis())));
+        cluster.kill(leader);
+        expect_run(cluster.node((leader + 1) % 3), hour(1), 1);
 
-    for index in cluster.up() {
-        cluster.kill(index);
-    }
-    clock.set(hour(5) + 60);
-    cluster.set(
-        leader,
-        r#"WRS_SCHEDULES={"hourly":{"queue":"jobs:a","cron":"@hourly"},"new":{"queue":"jobs:a","cron":"@hourly"}}"#,
-    );
-    for index in 0..3 {
-        cluster.start(index);
-    }
-    cluster.ready();
-    expect_run(cluster.node(leader), hour(5), 2);
-    assert!(cluster.node(leader).logged("node-settings-differ").contains("schedules"));
+        for index in cluster.up() {
+            cluster.kill(index);
+        }
+        clock.set(hour(5) + 60);
+        cluster.set(
+            leader,
+            r#"WRS_SCHEDULES={"hourly":{"queue":"jobs:a","cron":"@hourly"},"new":{"queue":"jobs:a","cron":"@hourly"}}"#,
+        );
+        for index in 0..3 {
+            cluster.start(index);
+        }
+        cluster.ready();
+        expect_run(cluster.node(leader), hour(5), 2);
+        assert!(cluster.node(leader).logged("node-settings-differ").contains("schedules"));
+    });
 }
 
-pub fn the_controls_wait_for_released_nodes_and_then_keep_them_out(runtime: &Runtime) {
-    let released = Runtime { kind: Kind::Released, ..*runtime };
-    let mut cluster = Cluster::places(runtime, 3, &SETTINGS);
-    let dirs = Dirs((0..3).map(|index| dir(runtime, "controls-mixed", index)).collect());
-    cluster.seed(3);
-    cluster.run_as(2, released);
-    for (index, dir) in dirs.0.iter().enumerate() {
-        cluster.set(index, &format!("WRS_DATA_DIR={}", dir.display()));
-        cluster.start(index);
-    }
-    cluster.ready();
-    let port = cluster.node(0).port;
-    add(cluster.node(2), "group=g", 40);
-    let first = call(port, "POST", "/leases", "")["data"][0].take();
-    let next = call(port, "POST", "/leases", &json!({"acks": [first["lease"], "0a1B2c3D-1_1"]}).to_string());
-    assert_eq!([&next["acks"][0]["type"], &next["acks"][1]["code"]], ["ok", "unknown-task"]);
-    let [lease, cursor] = ["lease", "cursor"].map(|field| next["data"][0][field].as_str().unwrap());
-    call(port, "POST", &format!("/leases/{lease}/nack?delay=1h&error=kept&stack=dropped"), "");
-    let failed = call(port, "GET", &format!("/tasks/{cursor}"), "")["data"].take();
-    assert_eq!(
-        json!([failed["error"], failed["stack"], queue(cluster.node(0))["totals"]]),
-        json!(["kept", null, null])
-    );
-    // Each has whether a released version can restore a backup that is taken after it.
-    let requests = [
-        ("POST", "/pause", "", false),
-        ("POST", "/resume", "", true),
-        ("PATCH", "", r#"{"queue":{"concurrency":2}}"#, false),
-        ("POST", &format!("/tasks/{cursor}/run"), "", false),
-        ("POST", "/messages?group=g&replace=true", "x", false),
-    ];
-    for (method, rest, body, _) in requests {
-        let response = cluster.node(0).send(method, &target(rest), &[], body);
-        assert!(response.status == 503 && response.text().contains("older version"), "{rest}: {}", response.text());
-    }
-
-    cluster.kill(2);
-    cluster.run_as(2, *runtime);
-    cluster.start(2);
-    cluster.ready();
-    let scratch = Scratch::new();
-    let restore_as_released = |name: &str| {
-        let (file, data) = (scratch.path().join(format!("{name}.backup")), scratch.path().join(name));
-        back_up(runtime, cluster.node(0), &file).unwrap();
-        restore(&released, &file, &data, &[]).map(|_| data).inspect_err(|error| println!("{error}"))
-    };
-    for (index, (method, rest, body, is_restorable)) in requests.into_iter().enumerate() {
-        call(port, method, rest, body);
-        assert_eq!(restore_as_released(&index.to_string()).is_ok(), is_restorable, "{method} {rest}");
-    }
-    call(port, "PATCH", "", r#"{"queue":{"concurrency":-1}}"#);
-    let task = call(port, "POST", "/leases", "")["data"][0].take();
-    call(port, "POST", &format!("/leases/{}/nack?dead=true&error=e&stack=s", task["lease"].as_str().unwrap()), "");
-    let data = restore_as_released("last").unwrap();
-    let old = released.start(&[&SETTINGS[..], &[&format!("WRS_DATA_DIR={}", data.display())]].concat());
-    for port in [port, old.port] {
-        assert_eq!(call(port, "GET", "/dead", "")["data"][0]["error"], "e");
-        for offset in 3..=41 {
-            let task = call(port, "POST", "/leases", "")["data"][0].take();
-            assert!(task["cursor"].as_str().unwrap().ends_with(&format!("-{offset}")), "{task}");
-            call(port, "POST", &format!("/leases/{}/ack", task["lease"].as_str().unwrap()), "");
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn the_controls_wait_for_released_nodes_and_then_keep_them_out_needs_released_0_5() {
+    scenario(|runtime| {
+        let released = Runtime { kind: Kind::Released, ..*runtime };
+        let mut cluster = Cluster::places(runtime, 3, &SETTINGS);
+        let dirs = Dirs((0..3).map(|index| dir(runtime, "controls-mixed", index)).collect());
+        cluster.seed(3);
+        cluster.run_as(2, released);
+        for (index, dir) in dirs.0.iter().enumerate() {
+            cluster.set(index, &format!("WRS_DATA_DIR={}", dir.display()));
+            cluster.start(index);
         }
-    }
-    assert_eq!(queue(cluster.node(2))["totals"], json!({"added": 1, "succeeded": 39, "failed": 1, "dead": 1}));
+        cluster.ready();
+        let port = cluster.node(0).port;
+        add(cluster.node(2), "group=g", 40);
+        let first = call(port, "POST", "/leases", "")["data"][0].take();
+        let next = call(port, "POST", "/leases", &json!({"acks": [first["lease"], "0a1B2c3D-1_1"]}).to_string());
+        assert_eq!([&next["acks"][0]["type"], &next["acks"][1]["code"]], ["ok", "unknown-task"]);
+        let [lease, cursor] = ["lease", "cursor"].map(|field| next["data"][0][field].as_str().unwrap());
+        call(port, "POST", &format!("/leases/{lease}/nack?delay=1h&error=kept&stack=dropped"), "");
+        let failed = call(port, "GET", &format!("/tasks/{cursor}"), "")["data"].take();
+        assert_eq!(
+            json!([failed["error"], failed["stack"], queue(cluster.node(0))["totals"]]),
+            json!(["kept", null, null])
+        );
+        // Each has whether a released version can restore a backup that is taken after it.
+        let requests = [
+            ("POST", "/pause", "", false),
+            ("POST", "/resume", "", true),
+            ("PATCH", "", r#"{"queue":{"concurrency":2}}"#, false),
+            ("POST", &format!("/tasks/{cursor}/run"), "", false),
+            ("POST", "/messages?group=g&replace=true", "x", false),
+        ];
+        for (method, rest, body, _) in requests {
+            let response = cluster.node(0).send(method, &target(rest), &[], body);
+            assert!(response.status == 503 && response.text().contains("older version"), "{rest}: {}", response.text());
+        }
 
-    cluster.kill(2);
-    let (code, _, error) = exit_of(released, &["-p", "0", "-n", "0", "--data-dir", dirs.0[2].to_str().unwrap()]);
-    assert!(code != Some(0) && error.contains("version"), "{code:?}: {error}");
+        cluster.kill(2);
+        cluster.run_as(2, *runtime);
+        cluster.start(2);
+        cluster.ready();
+        let scratch = Scratch::new();
+        let restore_as_released = |name: &str| {
+            let (file, data) = (scratch.path().join(format!("{name}.backup")), scratch.path().join(name));
+            back_up(runtime, cluster.node(0), &file).unwrap();
+            restore(&released, &file, &data, &[]).map(|_| data).inspect_err(|error| println!("{error}"))
+        };
+        for (index, (method, rest, body, is_restorable)) in requests.into_iter().enumerate() {
+            call(port, method, rest, body);
+            assert_eq!(restore_as_released(&index.to_string()).is_ok(), is_restorable, "{method} {rest}");
+        }
+        call(port, "PATCH", "", r#"{"queue":{"concurrency":-1}}"#);
+        let task = call(port, "POST", "/leases", "")["data"][0].take();
+        call(port, "POST", &format!("/leases/{}/nack?dead=true&error=e&stack=s", task["lease"].as_str().unwrap()), "");
+        let data = restore_as_released("last").unwrap();
+        let old = released.start(&[&SETTINGS[..], &[&format!("WRS_DATA_DIR={}", data.display())]].concat());
+        for port in [port, old.port] {
+            assert_eq!(call(port, "GET", "/dead", "")["data"][0]["error"], "e");
+            for offset in 3..=41 {
+                let task = call(port, "POST", "/leases", "")["data"][0].take();
+                assert!(task["cursor"].as_str().unwrap().ends_with(&format!("-{offset}")), "{task}");
+                call(port, "POST", &format!("/leases/{}/ack", task["lease"].as_str().unwrap()), "");
+            }
+        }
+        assert_eq!(queue(cluster.node(2))["totals"], json!({"added": 1, "succeeded": 39, "failed": 1, "dead": 1}));
+
+        cluster.kill(2);
+        let (code, _, error) = exit_of(released, &["-p", "0", "-n", "0", "--data-dir", dirs.0[2].to_str().unwrap()]);
+        assert!(code != Some(0) && error.contains("version"), "{code:?}: {error}");
+    });
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use wrs_core::config::NodeAddress;
 use wrs_core::unstable::id::{ChannelId, ClientId, NodeId};
 use wrs_core::unstable::members::{Member, Members, NodeChange};
-use wrs_tests::real::{Channel, Cluster, PATIENCE, Runtime, Stream, Ws, until};
+use wrs_tests::real::{Channel, Cluster, PATIENCE, Runtime, Stream, Ws, scenario, until};
 
 /// The last message of a run. A reader stops when it receives it.
 pub const THE_END: &str = "the end";
@@ -450,12 +450,16 @@ fn primaries_are_killed(runtime: &Runtime, readers: u64, kills: usize) {
     assert_eq!(texts.len(), receipts.len() + 2 * kills + 1, "everything has a receipt");
 }
 
-pub fn readers_miss_nothing_while_primaries_are_killed(runtime: &Runtime) {
-    primaries_are_killed(runtime, 32, 3);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn readers_miss_nothing_while_primaries_are_killed() {
+    scenario(|runtime| primaries_are_killed(runtime, 32, 3));
 }
 
-pub fn three_hundred_readers_and_twenty_kills(runtime: &Runtime) {
-    primaries_are_killed(runtime, 300, 20);
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn three_hundred_readers_and_twenty_kills_load_test() {
+    scenario(|runtime| primaries_are_killed(runtime, 300, 20));
 }
 
 /// One client that behaves as a browser's `EventSource`.
@@ -578,10 +582,14 @@ fn nodes_are_restarted(runtime: &Runtime, browsers: u64, restarts: usize) {
     assert!(most <= returns / 2, "the browsers reconnect all at once: {seconds:?}");
 }
 
-pub fn browsers_reconnect_gradually_when_a_node_is_restarted(runtime: &Runtime) {
-    nodes_are_restarted(runtime, 60, 1);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn browsers_reconnect_gradually_when_a_node_is_restarted() {
+    scenario(|runtime| nodes_are_restarted(runtime, 60, 1));
 }
 
-pub fn a_thousand_browsers_and_a_rolling_restart(runtime: &Runtime) {
-    nodes_are_restarted(runtime, 1_000, 3);
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn a_thousand_browsers_and_a_rolling_restart_load_test() {
+    scenario(|runtime| nodes_are_restarted(runtime, 1_000, 3));
 }

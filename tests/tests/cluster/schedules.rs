@@ -2,7 +2,7 @@
 #![cfg(target_os = "linux")]
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, ShiftedClock, exit_of, until};
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, ShiftedClock, exit_of, scenario, until};
 
 use crate::backup::{back_up, restore};
 use crate::catalogue::{Dirs, dir};
@@ -32,91 +32,99 @@ fn await_queue(server: &Server) {
     until("the schedule has created its queue", || has_totals().then_some(()));
 }
 
-pub fn a_move_or_an_edit_during_a_restart_neither_repeats_nor_loses_a_run(runtime: &Runtime) {
-    let (scratch, clock) = (Scratch::new(), ShiftedClock::new(&dir(runtime, "schedules-clock", 0), hour(0) + 1));
-    let data = format!("WRS_DATA_DIR={}", scratch.path().display());
-    let start = |number: u64, queue: &str, cron: &str| {
-        clock.set(hour(number) + 60);
-        runtime.start(&[&SETTINGS[..], &[&data, &clock.setting(), &schedule(queue, cron)]].concat())
-    };
-    let server = start(0, "jobs:a", "@hourly");
-    await_queue(&server);
-    clock.set(hour(1));
-    await_run(&server, 1);
-    drop(server);
-    await_run(&start(2, "jobs:b", "@hourly"), 2);
+#[test]
+#[ignore = "needs a C compiler: scripts/test-long"]
+fn a_move_or_an_edit_during_a_restart_neither_repeats_nor_loses_a_run_needs_cc() {
+    scenario(|runtime| {
+        let (scratch, clock) = (Scratch::new(), ShiftedClock::new(&dir(runtime, "schedules-clock", 0), hour(0) + 1));
+        let data = format!("WRS_DATA_DIR={}", scratch.path().display());
+        let start = |number: u64, queue: &str, cron: &str| {
+            clock.set(hour(number) + 60);
+            runtime.start(&[&SETTINGS[..], &[&data, &clock.setting(), &schedule(queue, cron)]].concat())
+        };
+        let server = start(0, "jobs:a", "@hourly");
+        await_queue(&server);
+        clock.set(hour(1));
+        await_run(&server, 1);
+        drop(server);
+        await_run(&start(2, "jobs:b", "@hourly"), 2);
 
-    // The move is undone. A repeated run of hour 2 would show in the total.
-    let server = start(2, "jobs:a", "@hourly");
-    await_run(&server, 2);
-    drop(server);
-    let server = start(3, "jobs:a", "0 0-23 * * *");
-    assert_eq!((await_run(&server, 3), queue(&server)["totals"]["added"].take()), (json!("ready"), json!(2)));
-    drop(server);
+        // The move is undone. A repeated run of hour 2 would show in the total.
+        let server = start(2, "jobs:a", "@hourly");
+        await_run(&server, 2);
+        drop(server);
+        let server = start(3, "jobs:a", "0 0-23 * * *");
+        assert_eq!((await_run(&server, 3), queue(&server)["totals"]["added"].take()), (json!("ready"), json!(2)));
+        drop(server);
 
-    let server = start(4, "jobs:a", "0 13 * * *");
-    assert!(server.logged("schedule-missed").contains("no longer matches"));
-    clock.set(hour(5));
-    await_run(&server, 5);
-    assert_eq!(queue(&server)["totals"]["added"], 3);
+        let server = start(4, "jobs:a", "0 13 * * *");
+        assert!(server.logged("schedule-missed").contains("no longer matches"));
+        clock.set(hour(5));
+        await_run(&server, 5);
+        assert_eq!(queue(&server)["totals"]["added"], 3);
+    });
 }
 
-pub fn a_rolling_upgrade_adds_each_run_once_and_then_reports_lost_leases(runtime: &Runtime) {
-    let released = Runtime { kind: Kind::Released, ..*runtime };
-    let clock = ShiftedClock::new(&dir(runtime, "schedules-upgrade-clock", 0), hour(0) + 1);
-    let further = [&*schedule("jobs:a", "@hourly"), &clock.setting()];
-    let settings = [&SETTINGS[..], &further].concat();
-    let mut cluster = Cluster::places(&released, 3, &settings);
-    let dirs = Dirs((0..3).map(|index| dir(runtime, "schedules-upgrade", index)).collect());
-    cluster.seed(3);
-    for (index, dir) in dirs.0.iter().enumerate() {
-        cluster.set(index, &format!("WRS_DATA_DIR={}", dir.display()));
-        cluster.start(index);
-    }
-    cluster.ready();
-    await_queue(cluster.node(0));
-    await_voters(&cluster, 3);
-    clock.set(hour(1));
-    await_run(cluster.node(0), 1);
-    call(cluster.node(0).port, "PATCH", "", r#"{"queue":{"attempts":-1,"backoff":0}}"#);
-    // The first run's lease expires each time. Later runs wait behind it.
-    let lose_lease = |server: &Server| {
-        let task = until("a task is leased", || {
-            call(server.port, "POST", "/leases?wait=1s&for=1s", "")["data"].get(0).cloned()
-        });
-        task["leaseLost"] == true
-    };
-
-    for index in 0..3 {
-        assert!(!lose_lease(cluster.node(0)) && !lose_lease(cluster.node(2)), "a released node is left");
-        cluster.kill(index);
-        clock.set(hour(2 + index as u64));
-        cluster.run_as(index, *runtime);
-        cluster.start(index);
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn a_rolling_upgrade_adds_each_run_once_and_then_reports_lost_leases_needs_released_0_6() {
+    scenario(|runtime| {
+        let released = Runtime { kind: Kind::Released, ..*runtime };
+        let clock = ShiftedClock::new(&dir(runtime, "schedules-upgrade-clock", 0), hour(0) + 1);
+        let further = [&*schedule("jobs:a", "@hourly"), &clock.setting()];
+        let settings = [&SETTINGS[..], &further].concat();
+        let mut cluster = Cluster::places(&released, 3, &settings);
+        let dirs = Dirs((0..3).map(|index| dir(runtime, "schedules-upgrade", index)).collect());
+        cluster.seed(3);
+        for (index, dir) in dirs.0.iter().enumerate() {
+            cluster.set(index, &format!("WRS_DATA_DIR={}", dir.display()));
+            cluster.start(index);
+        }
         cluster.ready();
+        await_queue(cluster.node(0));
         await_voters(&cluster, 3);
-        await_run(cluster.node(index), 2 + index as u64);
-    }
-    until("all nodes know of the upgrade", || lose_lease(cluster.node(2)).then_some(()));
-    assert!(cluster.running().all(lose_lease));
-    clock.set(hour(5));
-    assert_eq!(await_run(cluster.node(1), 5), "blocked");
-    assert_eq!(queue(cluster.node(0))["totals"]["added"], 5);
+        clock.set(hour(1));
+        await_run(cluster.node(0), 1);
+        call(cluster.node(0).port, "PATCH", "", r#"{"queue":{"attempts":-1,"backoff":0}}"#);
+        // The first run's lease expires each time. Later runs wait behind it.
+        let lose_lease = |server: &Server| {
+            let task = until("a task is leased", || {
+                call(server.port, "POST", "/leases?wait=1s&for=1s", "")["data"].get(0).cloned()
+            });
+            task["leaseLost"] == true
+        };
 
-    // The way back is a backup. The released version continues from it, and can be upgraded again.
-    let scratch = Scratch::new();
-    let (file, data) = (scratch.path().join("wrs.backup"), scratch.path().join("data"));
-    back_up(runtime, cluster.node(0), &file).unwrap();
-    restore(&released, &file, &data, &[]).unwrap();
-    let data = format!("WRS_DATA_DIR={}", data.display());
-    for (runtime, number) in [(&released, 5), (&released, 6), (runtime, 6), (runtime, 7)] {
-        clock.set(hour(number) + 60);
-        let server = runtime.start(&[&settings[..], &[&data]].concat());
-        await_run(&server, number);
-        assert_eq!(queue(&server)["totals"]["added"], number);
-    }
+        for index in 0..3 {
+            assert!(!lose_lease(cluster.node(0)) && !lose_lease(cluster.node(2)), "a released node is left");
+            cluster.kill(index);
+            clock.set(hour(2 + index as u64));
+            cluster.run_as(index, *runtime);
+            cluster.start(index);
+            cluster.ready();
+            await_voters(&cluster, 3);
+            await_run(cluster.node(index), 2 + index as u64);
+        }
+        until("all nodes know of the upgrade", || lose_lease(cluster.node(2)).then_some(()));
+        assert!(cluster.running().all(lose_lease));
+        clock.set(hour(5));
+        assert_eq!(await_run(cluster.node(1), 5), "blocked");
+        assert_eq!(queue(cluster.node(0))["totals"]["added"], 5);
 
-    cluster.kill(2);
-    let (code, _, error) = exit_of(released, &["-p", "0", "-n", "0", "--data-dir", dirs.0[2].to_str().unwrap()]);
-    assert!(code != Some(0) && error.contains("version"), "{code:?}: {error}");
+        // The way back is a backup. The released version continues from it, and can be upgraded again.
+        let scratch = Scratch::new();
+        let (file, data) = (scratch.path().join("wrs.backup"), scratch.path().join("data"));
+        back_up(runtime, cluster.node(0), &file).unwrap();
+        restore(&released, &file, &data, &[]).unwrap();
+        let data = format!("WRS_DATA_DIR={}", data.display());
+        for (runtime, number) in [(&released, 5), (&released, 6), (runtime, 6), (runtime, 7)] {
+            clock.set(hour(number) + 60);
+            let server = runtime.start(&[&settings[..], &[&data]].concat());
+            await_run(&server, number);
+            assert_eq!(queue(&server)["totals"]["added"], number);
+        }
+
+        cluster.kill(2);
+        let (code, _, error) = exit_of(released, &["-p", "0", "-n", "0", "--data-dir", dirs.0[2].to_str().unwrap()]);
+        assert!(code != Some(0) && error.contains("version"), "{code:?}: {error}");
+    });
 }

@@ -1,7 +1,7 @@
 //! The records of tasks on three nodes, in backups, and beside nodes of version 0.6.
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, until};
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, scenario, until};
 
 use crate::backup::{back_up, restore};
 use crate::catalogue::{Dirs, dir};
@@ -55,78 +55,89 @@ fn restored(runtime: &Runtime, server: &Server, restorer: &Runtime, scratch: &Sc
     restorer.start(&[&SETTINGS[..], &[&format!("WRS_DATA_DIR={}", data.display())]].concat())
 }
 
-pub fn a_result_survives_a_kill_of_the_leader_but_is_in_no_backup(runtime: &Runtime) {
-    let (_dirs, mut cluster) = with_disks(runtime, "records-kill", 3, &SETTINGS);
-    call(cluster.node(0).port, "PUT", "", KEEP);
-    cluster.running().for_each(add);
-    await_voters(&cluster, 3);
-    let leader = storage_leader(&cluster);
-    let other = (leader + 1) % 3;
-    let [finished, running] = [other, leader].map(|index| lease(cluster.node(index)));
-    let started = find(cluster.node(other), &running);
-    ack(cluster.node(other), &finished);
-    cluster.kill(leader);
-    for server in cluster.running() {
-        let record = find(server, &finished);
-        assert_eq!(json!([record["state"], record["result"], record["worker"]]), json!(["succeeded", [7], "w"]));
-    }
-    ack(cluster.node(other), &running);
-    let record = find(cluster.node(other), &running);
-    assert_eq!(record["startedAt"], started["startedAt"]);
-    assert!(record["finishedAt"].as_u64().unwrap() > started["startedAt"].as_u64().unwrap());
-    cluster.start(leader);
-    cluster.ready();
-    until("every replica has both", || {
-        cluster.running().all(|server| has_metric(server, "wrs_task_records 2")).then_some(())
-    });
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_result_survives_a_kill_of_the_leader_but_is_in_no_backup() {
+    scenario(|runtime| {
+        let (_dirs, mut cluster) = with_disks(runtime, "records-kill", 3, &SETTINGS);
+        call(cluster.node(0).port, "PUT", "", KEEP);
+        cluster.running().for_each(add);
+        await_voters(&cluster, 3);
+        let leader = storage_leader(&cluster);
+        let other = (leader + 1) % 3;
+        let [finished, running] = [other, leader].map(|index| lease(cluster.node(index)));
+        let started = find(cluster.node(other), &running);
+        ack(cluster.node(other), &finished);
+        cluster.kill(leader);
+        for server in cluster.running() {
+            let record = find(server, &finished);
+            assert_eq!(json!([record["state"], record["result"], record["worker"]]), json!(["succeeded", [7], "w"]));
+        }
+        ack(cluster.node(other), &running);
+        let record = find(cluster.node(other), &running);
+        assert_eq!(record["startedAt"], started["startedAt"]);
+        assert!(record["finishedAt"].as_u64().unwrap() > started["startedAt"].as_u64().unwrap());
+        cluster.start(leader);
+        cluster.ready();
+        until("every replica has both", || {
+            cluster.running().all(|server| has_metric(server, "wrs_task_records 2")).then_some(())
+        });
 
-    let scratch = Scratch::new();
-    let server = restored(runtime, cluster.node(other), runtime, &scratch);
-    assert_eq!(records(&server), json!([]));
-    assert_eq!(lease(&server)["traceparent"], PARENT);
-    await_record(&server);
+        let scratch = Scratch::new();
+        let server = restored(runtime, cluster.node(other), runtime, &scratch);
+        assert_eq!(records(&server), json!([]));
+        assert_eq!(lease(&server)["traceparent"], PARENT);
+        await_record(&server);
+    });
 }
 
-pub fn records_and_traces_wait_for_released_nodes(runtime: &Runtime) {
-    let released = Runtime { kind: Kind::Released, ..*runtime };
-    let mut cluster = Cluster::places(runtime, 3, &SETTINGS);
-    let dirs = Dirs((0..3).map(|index| dir(runtime, "records-mixed", index)).collect());
-    cluster.seed(3);
-    cluster.run_as(2, released);
-    for (index, dir) in dirs.0.iter().enumerate() {
-        cluster.set(index, &format!("WRS_DATA_DIR={}", dir.display()));
-        cluster.start(index);
-    }
-    cluster.ready();
-    let new = cluster.node(0);
-    call(new.port, "PUT", "", KEEP);
-    add(new);
-    add(new);
-    await_voters(&cluster, 3);
-    let [first, second] = [lease(new), lease(new)];
-    for task in cluster.running().map(|server| find(server, &first)) {
-        assert_eq!(["worker", "startedAt", "traceparent"].map(|field| task.get(field)), [None; 3]);
-    }
-    assert!(ack(new, &first)["warnings"].to_string().contains("not upgraded"));
-    let second = second["lease"].as_str().unwrap();
-    let response = call(new.port, "POST", "/leases", &json!({"acks": [second], "results": {second: 1}}).to_string());
-    assert_eq!(json!([response["keep"], records(new), queue(new)["stalledFor"]]), json!([null, [], null]));
-    assert_eq!(queue(cluster.node(2))["totals"]["succeeded"], 2);
-    for server in cluster.running() {
-        assert!(has_metric(server, "wrs_storage_undecodable_total 0") && has_metric(server, "wrs_storage_faulty 0"));
-    }
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn records_and_traces_wait_for_released_nodes_needs_released_0_6() {
+    scenario(|runtime| {
+        let released = Runtime { kind: Kind::Released, ..*runtime };
+        let mut cluster = Cluster::places(runtime, 3, &SETTINGS);
+        let dirs = Dirs((0..3).map(|index| dir(runtime, "records-mixed", index)).collect());
+        cluster.seed(3);
+        cluster.run_as(2, released);
+        for (index, dir) in dirs.0.iter().enumerate() {
+            cluster.set(index, &format!("WRS_DATA_DIR={}", dir.display()));
+            cluster.start(index);
+        }
+        cluster.ready();
+        let new = cluster.node(0);
+        call(new.port, "PUT", "", KEEP);
+        add(new);
+        add(new);
+        await_voters(&cluster, 3);
+        let [first, second] = [lease(new), lease(new)];
+        for task in cluster.running().map(|server| find(server, &first)) {
+            assert_eq!(["worker", "startedAt", "traceparent"].map(|field| task.get(field)), [None; 3]);
+        }
+        assert!(ack(new, &first)["warnings"].to_string().contains("not upgraded"));
+        let second = second["lease"].as_str().unwrap();
+        let response =
+            call(new.port, "POST", "/leases", &json!({"acks": [second], "results": {second: 1}}).to_string());
+        assert_eq!(json!([response["keep"], records(new), queue(new)["stalledFor"]]), json!([null, [], null]));
+        assert_eq!(queue(cluster.node(2))["totals"]["succeeded"], 2);
+        for server in cluster.running() {
+            assert!(
+                has_metric(server, "wrs_storage_undecodable_total 0") && has_metric(server, "wrs_storage_faulty 0")
+            );
+        }
 
-    cluster.kill(2);
-    cluster.run_as(2, *runtime);
-    cluster.start(2);
-    cluster.ready();
-    cluster.running().for_each(await_record);
+        cluster.kill(2);
+        cluster.run_as(2, *runtime);
+        cluster.start(2);
+        cluster.ready();
+        cluster.running().for_each(await_record);
 
-    // The released version restores a leased task with a trace, from a queue with records.
-    add(cluster.node(0));
-    lease(cluster.node(0));
-    let scratch = Scratch::new();
-    let old = restored(runtime, cluster.node(0), &released, &scratch);
-    let task = lease(&old);
-    assert_eq!(json!([task["data"], task["attempt"]]), json!(["task", 2]));
+        // The released version restores a leased task with a trace, from a queue with records.
+        add(cluster.node(0));
+        lease(cluster.node(0));
+        let scratch = Scratch::new();
+        let old = restored(runtime, cluster.node(0), &released, &scratch);
+        let task = lease(&old);
+        assert_eq!(json!([task["data"], task["attempt"]]), json!(["task", 2]));
+    });
 }

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use wrs_tests::real::{
-    Channel, Cluster, Kind, Received, Receiver, Response, Runtime, Scratch, Server, attempt, until, view,
+    Channel, Cluster, Kind, Received, Receiver, Response, Runtime, Scratch, Server, attempt, scenario, until, view,
 };
 
 use crate::load::{Creator, DEFAULT_TIMES, Load, ids};
@@ -98,15 +98,21 @@ fn newer_is_created(cluster: &Cluster) {
     assert!(cluster.running().all(|server| server.get("/healthz").status == 200), "no node stops because of it");
 }
 
-pub fn released_nodes_in_memory_are_replaced_one_by_one(runtime: &Runtime) {
-    released_nodes_are_replaced(runtime, &[]);
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn released_nodes_in_memory_are_replaced_one_by_one_needs_released() {
+    scenario(|runtime| released_nodes_are_replaced(runtime, &[]));
 }
 
-pub fn released_nodes_with_data_directories_are_replaced_one_by_one(runtime: &Runtime) {
-    let scratch = Scratch::new();
-    let directories: Vec<String> =
-        (0..3).map(|index| format!("WRS_DATA_DIR={}", scratch.path().join(index.to_string()).display())).collect();
-    released_nodes_are_replaced(runtime, &directories);
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn released_nodes_with_data_directories_are_replaced_one_by_one_needs_released() {
+    scenario(|runtime| {
+        let scratch = Scratch::new();
+        let directories: Vec<String> =
+            (0..3).map(|index| format!("WRS_DATA_DIR={}", scratch.path().join(index.to_string()).display())).collect();
+        released_nodes_are_replaced(runtime, &directories);
+    });
 }
 
 /// Upgrades a cluster of released nodes. `own` is empty, or has the data directory setting of each node.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Server, Ws};
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Server, Ws, scenario};
 
 use crate::catalogue::Dirs;
 
@@ -43,65 +43,74 @@ fn snapshot(socket: &mut Ws) -> BTreeMap<String, Value> {
     }
 }
 
-pub fn a_mirror_follows_all_nodes_through_a_failure(runtime: &Runtime) {
-    let (_dirs, mut cluster) = Dirs::cluster(runtime, "wildcards", &SETTINGS);
-    let names = |namespace: &'static str| (0..CHANNELS).map(move |number| format!("{namespace}:{number}"));
-    let all = |namespace, data| names(namespace).map(|name| (name, json!(data))).collect::<BTreeMap<_, _>>();
-    let mut sockets = Vec::new();
-    for namespace in ["memory", "disk", "live"] {
-        for (name, number) in names(namespace).zip(0..) {
-            publish(cluster.node(number % 3), &name, "old");
+#[test]
+fn a_mirror_follows_all_nodes_through_a_failure() {
+    scenario(|runtime| {
+        let (_dirs, mut cluster) = Dirs::cluster(runtime, "wildcards", &SETTINGS);
+        let names = |namespace: &'static str| (0..CHANNELS).map(move |number| format!("{namespace}:{number}"));
+        let all = |namespace, data| names(namespace).map(|name| (name, json!(data))).collect::<BTreeMap<_, _>>();
+        let mut sockets = Vec::new();
+        for namespace in ["memory", "disk", "live"] {
+            for (name, number) in names(namespace).zip(0..) {
+                publish(cluster.node(number % 3), &name, "old");
+            }
+            let since = if namespace == "live" { "now" } else { "-1" };
+            let (mut socket, response) = subscribe(cluster.node(0), &format!("{namespace}:*"), since);
+            assert_eq!(response["event"], "open");
+            if namespace != "live" {
+                assert_eq!(snapshot(&mut socket), all(namespace, "old"));
+            }
+            for (name, number) in names(namespace).zip(1..) {
+                publish(cluster.node(number % 3), &name, "new");
+                let message = socket.json();
+                assert_eq!([&message["channel"], &message["data"]], [&json!(name), &json!("new")]);
+            }
+            sockets.push((namespace, socket));
         }
-        let since = if namespace == "live" { "now" } else { "-1" };
-        let (mut socket, response) = subscribe(cluster.node(0), &format!("{namespace}:*"), since);
-        assert_eq!(response["event"], "open");
-        if namespace != "live" {
-            assert_eq!(snapshot(&mut socket), all(namespace, "old"));
+        cluster.kill(2);
+        for (namespace, socket) in &mut sockets {
+            assert_eq!(socket.json()["event"], "gap");
+            if *namespace != "live" {
+                assert_eq!(snapshot(socket), all(namespace, "new"));
+            }
         }
-        for (name, number) in names(namespace).zip(1..) {
-            publish(cluster.node(number % 3), &name, "new");
-            let message = socket.json();
-            assert_eq!([&message["channel"], &message["data"]], [&json!(name), &json!("new")]);
-        }
-        sockets.push((namespace, socket));
-    }
-    cluster.kill(2);
-    for (namespace, socket) in &mut sockets {
-        assert_eq!(socket.json()["event"], "gap");
-        if *namespace != "live" {
-            assert_eq!(snapshot(socket), all(namespace, "new"));
-        }
-    }
-    let (_, socket) = &mut sockets[0];
-    assert_eq!(cluster.node(1).delete(&format!("/channels/memory:3?auth={API_TOKEN}")).status, 200);
-    assert_eq!(socket.json(), json!({"event": "removed", "channel": "memory:3", "match": "memory:*"}));
+        let (_, socket) = &mut sockets[0];
+        assert_eq!(cluster.node(1).delete(&format!("/channels/memory:3?auth={API_TOKEN}")).status, 200);
+        assert_eq!(socket.json(), json!({"event": "removed", "channel": "memory:3", "match": "memory:*"}));
+    });
 }
 
-pub fn wildcards_are_refused_beside_a_released_node(runtime: &Runtime) {
-    // The first release does not support the rule `manage`.
-    let rules =
-        "WRS_AUTH_RESOURCES=POST:/channels$ GET:/channels$ DELETE:/channels(/[^/]*)?$ *:/reset *:/cluster *:/metrics";
-    let mut cluster = Cluster::places(runtime, 3, &[SETTINGS[0], SETTINGS[1], rules]);
-    for index in 0..2 {
-        cluster.set(index, r#"WRS_NAMESPACES={"live":{"pattern":"pub-sub","wildcards":true}}"#);
-    }
-    cluster.run_as(2, Runtime { kind: Kind::Released, ..*runtime });
-    cluster.seed(3);
-    for index in 0..3 {
-        cluster.start(index);
-    }
-    cluster.ready();
-    let (_, refusal) = subscribe(cluster.node(0), "live:*", "now");
-    assert!(refusal["status"] == 503 && refusal["message"].as_str().unwrap().contains("older version"), "{refusal}");
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn wildcards_are_refused_beside_a_released_node_needs_released_before_0_4() {
+    scenario(|runtime| {
+        // The first release does not support the rule `manage`.
+        let rules = "WRS_AUTH_RESOURCES=POST:/channels$ GET:/channels$ DELETE:/channels(/[^/]*)?$ *:/reset *:/cluster *:/metrics";
+        let mut cluster = Cluster::places(runtime, 3, &[SETTINGS[0], SETTINGS[1], rules]);
+        for index in 0..2 {
+            cluster.set(index, r#"WRS_NAMESPACES={"live":{"pattern":"pub-sub","wildcards":true}}"#);
+        }
+        cluster.run_as(2, Runtime { kind: Kind::Released, ..*runtime });
+        cluster.seed(3);
+        for index in 0..3 {
+            cluster.start(index);
+        }
+        cluster.ready();
+        let (_, refusal) = subscribe(cluster.node(0), "live:*", "now");
+        assert!(
+            refusal["status"] == 503 && refusal["message"].as_str().unwrap().contains("older version"),
+            "{refusal}"
+        );
 
-    let mut older = cluster.take(2);
-    older.signal("TERM");
-    older.wait();
-    cluster.run_as(2, *runtime);
-    cluster.start(2);
-    cluster.ready();
-    let (mut socket, response) = subscribe(cluster.node(0), "live:*", "now");
-    assert_eq!(response["event"], "open");
-    publish(cluster.node(1), "live:1", "hello");
-    assert_eq!(socket.json()["data"], "hello");
+        let mut older = cluster.take(2);
+        older.signal("TERM");
+        older.wait();
+        cluster.run_as(2, *runtime);
+        cluster.start(2);
+        cluster.ready();
+        let (mut socket, response) = subscribe(cluster.node(0), "live:*", "now");
+        assert_eq!(response["event"], "open");
+        publish(cluster.node(1), "live:1", "hello");
+        assert_eq!(socket.json()["data"], "hello");
+    });
 }

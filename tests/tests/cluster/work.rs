@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use wrs_tests::real::{Channel, Cluster, Received, Runtime, Server, Ws, attempt, until};
+use wrs_tests::real::{Channel, Cluster, Received, Runtime, Server, Ws, attempt, scenario, until};
 
 use crate::load::Load;
 
@@ -50,44 +50,64 @@ enum Change {
     Comes,
 }
 
-pub fn push_pull_continues_while_a_node_leaves(runtime: &Runtime) {
-    push_pull(runtime, Change::Leaves);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn push_pull_continues_while_a_node_leaves() {
+    scenario(|runtime| push_pull(runtime, Change::Leaves));
 }
 
-pub fn push_pull_continues_while_the_leader_leaves(runtime: &Runtime) {
-    push_pull(runtime, Change::LeaderLeaves);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn push_pull_continues_while_the_leader_leaves() {
+    scenario(|runtime| push_pull(runtime, Change::LeaderLeaves));
 }
 
-pub fn push_pull_continues_while_a_node_dies(runtime: &Runtime) {
-    push_pull(runtime, Change::Dies);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn push_pull_continues_while_a_node_dies() {
+    scenario(|runtime| push_pull(runtime, Change::Dies));
 }
 
-pub fn push_pull_continues_while_a_node_dies_with_its_clients(runtime: &Runtime) {
-    push_pull(runtime, Change::DiesWithClients);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn push_pull_continues_while_a_node_dies_with_its_clients() {
+    scenario(|runtime| push_pull(runtime, Change::DiesWithClients));
 }
 
-pub fn push_pull_continues_while_a_node_joins(runtime: &Runtime) {
-    push_pull(runtime, Change::Comes);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn push_pull_continues_while_a_node_joins() {
+    scenario(|runtime| push_pull(runtime, Change::Comes));
 }
 
-pub fn fan_in_out_continues_while_a_node_leaves(runtime: &Runtime) {
-    fan_in_out(runtime, Change::Leaves);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn fan_in_out_continues_while_a_node_leaves() {
+    scenario(|runtime| fan_in_out(runtime, Change::Leaves));
 }
 
-pub fn fan_in_out_continues_while_the_leader_leaves(runtime: &Runtime) {
-    fan_in_out(runtime, Change::LeaderLeaves);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn fan_in_out_continues_while_the_leader_leaves() {
+    scenario(|runtime| fan_in_out(runtime, Change::LeaderLeaves));
 }
 
-pub fn fan_in_out_continues_while_a_node_dies(runtime: &Runtime) {
-    fan_in_out(runtime, Change::Dies);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn fan_in_out_continues_while_a_node_dies() {
+    scenario(|runtime| fan_in_out(runtime, Change::Dies));
 }
 
-pub fn fan_in_out_continues_while_a_node_dies_with_its_clients(runtime: &Runtime) {
-    fan_in_out(runtime, Change::DiesWithClients);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn fan_in_out_continues_while_a_node_dies_with_its_clients() {
+    scenario(|runtime| fan_in_out(runtime, Change::DiesWithClients));
 }
 
-pub fn fan_in_out_continues_while_a_node_joins(runtime: &Runtime) {
-    fan_in_out(runtime, Change::Comes);
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn fan_in_out_continues_while_a_node_joins() {
+    scenario(|runtime| fan_in_out(runtime, Change::Comes));
 }
 
 impl Change {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver as Inbox, channel};
 use std::time::{Duration, Instant};
 
-use wrs_tests::real::{Channel, PATIENCE, Receiver, Runtime, Server, until};
+use wrs_tests::real::{Channel, PATIENCE, Receiver, Server, scenario, until};
 
 /// The number of webhooks whose receiver never responds.
 const DEAD: usize = 1_000;
@@ -41,33 +41,37 @@ fn times(server: &Server, channel: &Channel, calls: &Inbox<()>) -> [Duration; 2]
     })
 }
 
-pub fn dead_receivers_slow_neither_messages_nor_other_hooks(runtime: &Runtime) {
-    let server = runtime.start(&["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1"]);
-    let [alive, dead] = [0, 1].map(|_| server.create(r#"{"pattern":"pub-sub","history":true}"#));
-    let (sender, calls) = channel();
-    let sender = Mutex::new(sender);
-    let called = std::sync::Arc::new(AtomicUsize::new(0));
-    let count = called.clone();
-    let receiver = Receiver::start(move |call| match &call.path[..] {
-        "/alive" => {
-            sender.lock().unwrap().send(()).unwrap();
-            Some("204 No Content")
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn dead_receivers_slow_neither_messages_nor_other_hooks() {
+    scenario(|runtime| {
+        let server = runtime.start(&["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1"]);
+        let [alive, dead] = [0, 1].map(|_| server.create(r#"{"pattern":"pub-sub","history":true}"#));
+        let (sender, calls) = channel();
+        let sender = Mutex::new(sender);
+        let called = std::sync::Arc::new(AtomicUsize::new(0));
+        let count = called.clone();
+        let receiver = Receiver::start(move |call| match &call.path[..] {
+            "/alive" => {
+                sender.lock().unwrap().send(()).unwrap();
+                Some("204 No Content")
+            }
+            _ => {
+                count.fetch_add(1, Ordering::Relaxed);
+                None
+            }
+        });
+        hook(&server, &alive, &format!("{}/alive", receiver.url));
+        for _ in 0..DEAD {
+            hook(&server, &dead, &format!("{}/dead", receiver.url));
         }
-        _ => {
-            count.fetch_add(1, Ordering::Relaxed);
-            None
+        let before = times(&server, &alive, &calls);
+        send(&server, &dead);
+        until("all dead receivers are called", || (called.load(Ordering::Relaxed) == DEAD).then_some(()));
+        let meanwhile = times(&server, &alive, &calls);
+        println!("latency of receipt and webhook: {before:?} before, {meanwhile:?} with {DEAD} unresponsive receivers");
+        for (before, meanwhile) in before.into_iter().zip(meanwhile) {
+            assert!(meanwhile < RATIO_MAX * before + SLACK, "{before:?} became {meanwhile:?}");
         }
     });
-    hook(&server, &alive, &format!("{}/alive", receiver.url));
-    for _ in 0..DEAD {
-        hook(&server, &dead, &format!("{}/dead", receiver.url));
-    }
-    let before = times(&server, &alive, &calls);
-    send(&server, &dead);
-    until("all dead receivers are called", || (called.load(Ordering::Relaxed) == DEAD).then_some(()));
-    let meanwhile = times(&server, &alive, &calls);
-    println!("latency of receipt and webhook: {before:?} before, {meanwhile:?} with {DEAD} unresponsive receivers");
-    for (before, meanwhile) in before.into_iter().zip(meanwhile) {
-        assert!(meanwhile < RATIO_MAX * before + SLACK, "{before:?} became {meanwhile:?}");
-    }
 }

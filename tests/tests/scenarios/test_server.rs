@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Http, Response, Runtime, Scratch, Stream, process, until};
+use wrs_tests::real::{API_TOKEN, Http, Response, Runtime, Scratch, Stream, process, scenario, until};
 
 /// A production configuration. The first three settings would prevent a start if they were used.
 const PRODUCTION: &str = r#"
@@ -73,99 +73,118 @@ impl TestServer {
     }
 }
 
-pub fn it_takes_only_namespaces_and_size_limits_and_restarts_from_its_directory(runtime: &Runtime) {
-    let project = Scratch::new();
-    let temporary = Scratch::new();
-    let config = project.path().join("wrs.toml");
-    fs::write(&config, PRODUCTION).unwrap();
-    let mut first = TestServer::start(
-        command(runtime, &temporary, &["--config", config.to_str().unwrap()]).env("WRS_LOG_SIZE", "2"),
-    );
-    for channel in ["chat:1", "news:1", "log:1"] {
-        for text in ["a", "b", "c"] {
-            assert!(first.request("POST", &format!("/channels/{channel}/messages"), text).status < 300, "{channel}");
-        }
-    }
-    assert_eq!(first.history("chat:1"), json!(["a", "b", "c"]));
-    let large = "x".repeat(3 << 19);
-    assert!(first.request("POST", "/channels/news:1/messages", &large).status < 300);
-
-    let directory = first.field("dir").to_owned();
-    let second = process::output(&mut command(runtime, &temporary, &["--dir", &directory])).unwrap();
-    assert!(!second.status.success() && Path::new(&directory).exists(), "the directory is in use: {second:?}");
-
-    // A restart needs neither the file nor its variable.
-    first.child.kill().unwrap();
-    let log = String::from_utf8(process::finish(&mut first.child).stderr).unwrap();
-    assert!(!log.contains("bridge") && !log.contains("WRS_SHARDS"), "{log}");
-    assert!(log.contains("UNSET_STORAGE"), "{log}");
-    fs::remove_file(config).unwrap();
-    let restarted = TestServer::start(&mut command(runtime, &temporary, &["--dir", &directory]));
-    assert_eq!(restarted.printed, first.printed);
-    assert_eq!(restarted.history("log:1"), json!(["b", "c"]));
-    assert!(restarted.request("POST", "/channels/chat:2/messages", "a").status < 300);
-    assert!(restarted.request("POST", "/channels/news:1/messages", &large).status < 300);
-
-    assert!(restarted.close().contains("listening on"));
-    assert!(is_empty(&temporary));
-}
-
-pub fn it_says_why_it_stops_without_input(runtime: &Runtime) {
-    let temporary = Scratch::new();
-    let output = process::output(command(runtime, &temporary, &[]).stdin(Stdio::null())).unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("standard input was closed"), "{output:?}");
-    assert!(output.status.success() && is_empty(&temporary), "{output:?}");
-}
-
-pub fn it_refuses_foreign_directories_and_leaves_nothing_after_an_error(runtime: &Runtime) {
-    let temporary = Scratch::new();
-    let error_of = |arguments: &[&str]| {
-        let output = process::output(&mut command(runtime, &temporary, arguments)).unwrap();
-        assert!(output.status.code() == Some(2) && output.stdout.is_empty(), "{output:?}");
-        String::from_utf8(output.stderr).unwrap()
-    };
-    let project = Scratch::new();
-    let config = project.path().join("wrs.toml");
-    fs::write(&config, "auth = true\n\n[namespaces.room]\nhistroy = true\n").unwrap();
-    assert!(error_of(&["--config", config.to_str().unwrap()]).contains("wrs.toml:4"));
-    assert!(is_empty(&temporary));
-
-    let server = TestServer::start(&mut command(runtime, &temporary, &[]));
-    let state = PathBuf::from(server.field("dir")).join("test-server.json");
-    let foreign = ["--dir", project.path().to_str().unwrap()];
-    assert!(error_of(&foreign).contains("was not created by test-server"));
-    fs::copy(state, project.path().join("test-server.json")).unwrap();
-    assert!(error_of(&foreign).contains("belongs to another directory"));
-    assert!(config.exists());
-    server.close();
-
-    // Here the parent is gone before the server is ready.
-    let output = process::output(&mut command(runtime, &temporary, &[])).unwrap();
-    assert!(output.status.success() && is_empty(&temporary), "{output:?}");
-}
-
-pub fn only_its_reset_lifts_revocations(runtime: &Runtime) {
-    let temporary = Scratch::new();
-    let test_server = TestServer::start(&mut command(runtime, &temporary, &[]));
-    let revocations_after_reset = |request: &(dyn Fn(&str, &str, &str) -> Response + Sync)| {
-        // Each revocation responds at the next whole second.
-        std::thread::scope(|scope| {
-            for user in ["ada", "bob"] {
-                let body = json!({ "user": user }).to_string();
-                scope.spawn(move || assert_eq!(request("POST", "/revocations", &body).status, 200));
+#[test]
+fn it_takes_only_namespaces_and_size_limits_and_restarts_from_its_directory() {
+    scenario(|runtime| {
+        let project = Scratch::new();
+        let temporary = Scratch::new();
+        let config = project.path().join("wrs.toml");
+        fs::write(&config, PRODUCTION).unwrap();
+        let mut first = TestServer::start(
+            command(runtime, &temporary, &["--config", config.to_str().unwrap()]).env("WRS_LOG_SIZE", "2"),
+        );
+        for channel in ["chat:1", "news:1", "log:1"] {
+            for text in ["a", "b", "c"] {
+                assert!(
+                    first.request("POST", &format!("/channels/{channel}/messages"), text).status < 300,
+                    "{channel}"
+                );
             }
-        });
-        assert_eq!(request("DELETE", "/reset", "").status, 200);
-        request("GET", "/revocations", "").json()["data"].as_array().unwrap().len()
-    };
-    assert_eq!(revocations_after_reset(&|method, path, body| test_server.request(method, path, body)), 0);
+        }
+        assert_eq!(first.history("chat:1"), json!(["a", "b", "c"]));
+        let large = "x".repeat(3 << 19);
+        assert!(first.request("POST", "/channels/news:1/messages", &large).status < 300);
 
-    let secret = format!("WRS_JWT_SECRET={}", test_server.field("jwtSecret"));
-    let server =
-        runtime.start(&["WRS_AUTH=true", &format!("WRS_AUTH_TOKEN={API_TOKEN}"), "WRS_AUTH_RESOURCES=manage", &secret]);
-    until("the server is ready", || (server.get("/readyz").status == 200).then_some(()));
-    let request =
-        |method: &str, path: &str, body: &str| server.send(method, &format!("{path}?auth={API_TOKEN}"), &[], body);
-    assert_eq!(revocations_after_reset(&request), 2);
-    test_server.close();
+        let directory = first.field("dir").to_owned();
+        let second = process::output(&mut command(runtime, &temporary, &["--dir", &directory])).unwrap();
+        assert!(!second.status.success() && Path::new(&directory).exists(), "the directory is in use: {second:?}");
+
+        // A restart needs neither the file nor its variable.
+        first.child.kill().unwrap();
+        let log = String::from_utf8(process::finish(&mut first.child).stderr).unwrap();
+        assert!(!log.contains("bridge") && !log.contains("WRS_SHARDS"), "{log}");
+        assert!(log.contains("UNSET_STORAGE"), "{log}");
+        fs::remove_file(config).unwrap();
+        let restarted = TestServer::start(&mut command(runtime, &temporary, &["--dir", &directory]));
+        assert_eq!(restarted.printed, first.printed);
+        assert_eq!(restarted.history("log:1"), json!(["b", "c"]));
+        assert!(restarted.request("POST", "/channels/chat:2/messages", "a").status < 300);
+        assert!(restarted.request("POST", "/channels/news:1/messages", &large).status < 300);
+
+        assert!(restarted.close().contains("listening on"));
+        assert!(is_empty(&temporary));
+    });
+}
+
+#[test]
+fn it_says_why_it_stops_without_input() {
+    scenario(|runtime| {
+        let temporary = Scratch::new();
+        let output = process::output(command(runtime, &temporary, &[]).stdin(Stdio::null())).unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("standard input was closed"), "{output:?}");
+        assert!(output.status.success() && is_empty(&temporary), "{output:?}");
+    });
+}
+
+#[test]
+fn it_refuses_foreign_directories_and_leaves_nothing_after_an_error() {
+    scenario(|runtime| {
+        let temporary = Scratch::new();
+        let error_of = |arguments: &[&str]| {
+            let output = process::output(&mut command(runtime, &temporary, arguments)).unwrap();
+            assert!(output.status.code() == Some(2) && output.stdout.is_empty(), "{output:?}");
+            String::from_utf8(output.stderr).unwrap()
+        };
+        let project = Scratch::new();
+        let config = project.path().join("wrs.toml");
+        fs::write(&config, "auth = true\n\n[namespaces.room]\nhistroy = true\n").unwrap();
+        assert!(error_of(&["--config", config.to_str().unwrap()]).contains("wrs.toml:4"));
+        assert!(is_empty(&temporary));
+
+        let server = TestServer::start(&mut command(runtime, &temporary, &[]));
+        let state = PathBuf::from(server.field("dir")).join("test-server.json");
+        let foreign = ["--dir", project.path().to_str().unwrap()];
+        assert!(error_of(&foreign).contains("was not created by test-server"));
+        fs::copy(state, project.path().join("test-server.json")).unwrap();
+        assert!(error_of(&foreign).contains("belongs to another directory"));
+        assert!(config.exists());
+        server.close();
+
+        // Here the parent is gone before the server is ready.
+        let output = process::output(&mut command(runtime, &temporary, &[])).unwrap();
+        assert!(output.status.success() && is_empty(&temporary), "{output:?}");
+    });
+}
+
+#[test]
+fn only_its_reset_lifts_revocations() {
+    scenario(|runtime| {
+        let temporary = Scratch::new();
+        let test_server = TestServer::start(&mut command(runtime, &temporary, &[]));
+        let revocations_after_reset = |request: &(dyn Fn(&str, &str, &str) -> Response + Sync)| {
+            // Each revocation responds at the next whole second.
+            std::thread::scope(|scope| {
+                for user in ["ada", "bob"] {
+                    let body = json!({ "user": user }).to_string();
+                    scope.spawn(move || assert_eq!(request("POST", "/revocations", &body).status, 200));
+                }
+            });
+            assert_eq!(request("DELETE", "/reset", "").status, 200);
+            request("GET", "/revocations", "").json()["data"].as_array().unwrap().len()
+        };
+        assert_eq!(revocations_after_reset(&|method, path, body| test_server.request(method, path, body)), 0);
+
+        let secret = format!("WRS_JWT_SECRET={}", test_server.field("jwtSecret"));
+        let server = runtime.start(&[
+            "WRS_AUTH=true",
+            &format!("WRS_AUTH_TOKEN={API_TOKEN}"),
+            "WRS_AUTH_RESOURCES=manage",
+            &secret,
+        ]);
+        until("the server is ready", || (server.get("/readyz").status == 200).then_some(()));
+        let request =
+            |method: &str, path: &str, body: &str| server.send(method, &format!("{path}?auth={API_TOKEN}"), &[], body);
+        assert_eq!(revocations_after_reset(&request), 2);
+        test_server.close();
+    });
 }

@@ -25,7 +25,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use wrs_tests::real::{Kind, PATIENCE, Runtime};
+use wrs_tests::real::{Kind, PATIENCE, Runtime, scenario};
 
 use consumer::Consumer;
 use deployment::{Deployment, Endpoints, Nodes, Relays};
@@ -180,24 +180,30 @@ fn run<D: Deployment>(size: Size, deploy: impl FnOnce(Endpoints) -> D) {
 /// A run takes about three CPU-minutes in a debug build, so CI has time for only this one of the full size.
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn ten_thousand_users_on_nodes_of_one_and_of_four_shards() {
+fn ten_thousand_users_on_nodes_of_one_and_of_four_shards_smol_only() {
     run(Size::FULL, |endpoints| Nodes::deploy(&Runtime { kind: Kind::Smol, shards: 1 }, [1, 4, 1], endpoints));
 }
 
 #[test]
 #[ignore = "needs redis-server: scripts/test-long"]
-fn five_hundred_users_on_relays_needs_redis() {
+fn five_hundred_users_on_relays_needs_redis_smol_only() {
     run(Size::SMALL, |endpoints| Relays::deploy(Kind::Smol, endpoints));
 }
 
-pub fn ten_thousand_users_on_relays_needs_redis(runtime: &Runtime) {
-    run(Size::FULL, |endpoints| Relays::deploy(runtime.kind, endpoints));
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn ten_thousand_users_on_relays_needs_redis_load_test() {
+    scenario(|runtime| run(Size::FULL, |endpoints| Relays::deploy(runtime.kind, endpoints)));
 }
 
-pub fn ten_thousand_users_on_nodes_of_one_shard(runtime: &Runtime) {
-    run(Size::FULL, |endpoints| Nodes::deploy(runtime, [1; 3], endpoints));
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn ten_thousand_users_on_nodes_of_one_shard_load_test() {
+    scenario(|runtime| run(Size::FULL, |endpoints| Nodes::deploy(runtime, [1; 3], endpoints)));
 }
 
-pub fn ten_thousand_users_on_nodes_of_four_shards(runtime: &Runtime) {
-    run(Size::FULL, |endpoints| Nodes::deploy(runtime, [4; 3], endpoints));
+#[test]
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn ten_thousand_users_on_nodes_of_four_shards_load_test() {
+    scenario(|runtime| run(Size::FULL, |endpoints| Nodes::deploy(runtime, [4; 3], endpoints)));
 }

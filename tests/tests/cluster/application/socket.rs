@@ -83,7 +83,8 @@ pub fn is_temporary(status: u16) -> bool {
 pub fn ready<'a>(sockets: impl Iterator<Item = (usize, &'a Socket)>) -> Vec<usize> {
     let interest =
         |socket: &Socket| if socket.wants_to_write() { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
-    let (keys, mut fds): (Vec<_>, Vec<_>) = sockets.map(|(key, socket)| (key, PollFd::new(&socket.tcp, interest(socket)))).unzip();
+    let (keys, mut fds): (Vec<_>, Vec<_>) =
+        sockets.map(|(key, socket)| (key, PollFd::new(&socket.tcp, interest(socket)))).unzip();
     rustix::io::retry_on_intr(|| poll(&mut fds, Some(&POLL_TIMEOUT))).unwrap();
     keys.into_iter().zip(&fds).filter(|(_, fd)| !fd.revents().is_empty()).map(|(key, _)| key).collect()
 }

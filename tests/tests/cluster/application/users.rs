@@ -93,7 +93,8 @@ impl User {
     /// Returns whether the connection can continue.
     fn exchange(&mut self, inflate: &mut Inflate) -> bool {
         let frames = self.socket.as_mut().map(|socket| socket.exchange(inflate)).unwrap_or_default();
-        frames.iter().all(|frame| self.on_frame(frame)) && self.socket.as_ref().is_some_and(|socket| !socket.has_ended())
+        frames.iter().all(|frame| self.on_frame(frame))
+            && self.socket.as_ref().is_some_and(|socket| !socket.has_ended())
     }
 
     fn on_frame(&mut self, frame: &Value) -> bool {
