@@ -14,8 +14,8 @@
 //! public API and does everything a runtime does except system calls, so machine load does not affect the results. Instruction
 //! counts need valgrind; without it that column is empty.
 //! ```sh
-//! cargo run --release -p wrs-benches --bin micro                         # all cases
-//! cargo run --release -p wrs-benches --bin micro -- --cases publish      # cases with this prefix
+//! cargo run --release -p wrs-benches --features programs --bin micro                         # all cases
+//! cargo run --release -p wrs-benches --features programs --bin micro -- --cases publish      # cases with this prefix
 //! ```
 //! It prints a Markdown table and exits with 1 if a budget is exceeded. Budgets cover allocations per unit, idle memory, and the
 //! instructions of a request with 100,000 channels relative to one channel. They are defined with the cases in [`micro`].
@@ -28,7 +28,7 @@
 //! core 1. Other processes are not charged to the server, but they still disturb its caches and wake-ups, so check the spread.
 //! It needs Linux (epoll, `/proc`).
 //! ```sh
-//! cargo build --release -p wrs -p wrs-benches
+//! cargo build --release -p wrs -p wrs-benches --features programs
 //! target/release/socket_bench                                 # fan-out and echo, five rounds
 //! target/release/socket_bench --cells fanout-100x64           # all cells with this prefix
 //! target/release/socket_bench --cells idle,handshake,rest     # memory, connections, requests
@@ -70,7 +70,7 @@
 //! # `compression`
 //! Compresses generated JSON of five sizes, or your own messages, for one subscriber and for 100, and prints the mean sizes.
 //! ```sh
-//! cargo run --release -p wrs-benches --bin compression -- --file messages.jsonl   # one message per line
+//! cargo run --release -p wrs-benches --features programs --bin compression -- --file messages.jsonl   # one message per line
 //! ```
 //!
 //! # `durable`
@@ -118,7 +118,7 @@
 //! time and alternate in each round. All shards and nodes share one core, so 64 shards need no large machine. It needs `chrt` and a
 //! file limit above 9,100, and fails if a message is lost.
 //! ```sh
-//! cargo build --release -p wrs -p wrs-glommio -p wrs-benches
+//! cargo build --release -p wrs -p wrs-glommio -p wrs-benches --features programs
 //! old=$(scripts/extract-released 81942de) && (cd "$old" && cargo build --release -p wrs -p wrs-glommio)
 //! target/release/scale --valkey valkey-server \
 //!   --server wrs=target/release/wrs --baseline wrs="$old/target/release/wrs" \

@@ -65,7 +65,9 @@ fn idle_state_stays_within_its_memory_budget() {
 #[ignore = "needs valgrind and an optimized build: scripts/test-long load"]
 fn a_request_takes_no_more_instructions_with_many_channels() {
     assert!(instructions::are_countable(), "valgrind is not installed");
-    let program = std::path::Path::new(env!("CARGO_BIN_EXE_micro"));
+    // Cargo names the program even if it has not built it, and a file from an earlier build may be there.
+    let program = cfg!(feature = "programs").then_some(env!("CARGO_BIN_EXE_micro"));
+    let program = std::path::Path::new(program.expect("this test needs --features programs"));
     let row = |name: &str| {
         let case = micro::cases().find(|case| case.name == name).unwrap();
         let instructions = instructions::per_unit(program, case).unwrap();

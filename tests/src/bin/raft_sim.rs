@@ -40,7 +40,7 @@ fn run(arguments: &[String]) -> ExitCode {
     let summary = run_seeds(&RaftCluster, &plan, &|spec, outcome| {
         if let Some(violation) = &outcome.violation {
             println!(
-                "FAIL {violation}\n  replay with: cargo run --profile sim -p wrs-tests --bin raft_sim -- replay {spec}"
+                "FAIL {violation}\n  replay with: cargo run --profile sim -p wrs-tests --features programs --bin raft_sim -- replay {spec}"
             );
         }
     });

@@ -30,7 +30,9 @@ fn invariants_hold_for_every_seed() {
     println!("{} seeds, {} events, {} replayed identically", summary.seeds, summary.events, summary.compared);
     println!("{}", summary.coverage);
     for (spec, violation) in &summary.failures {
-        println!("{violation}\n  cargo run --profile sim -p wrs-tests --bin raft_sim -- replay {spec}");
+        println!(
+            "{violation}\n  cargo run --profile sim -p wrs-tests --features programs --bin raft_sim -- replay {spec}"
+        );
     }
     assert!(summary.failures.is_empty(), "{} seeds violated an invariant", summary.failures.len());
     let shallow = missing_coverage(&summary.coverage);

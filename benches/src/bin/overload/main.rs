@@ -1,7 +1,7 @@
 //! Overloads a server in several ways. Reports its peak memory and the longest stall of an unrelated client.
 //!
 //! ```sh
-//! cargo build --release -p wrs -p wrs-benches
+//! cargo build --release -p wrs -p wrs-benches --features programs
 //! target/release/overload --server target/release/wrs [--loads NAME,…] [--shards 2] [--percent 100]
 //! ```
 //!
