@@ -390,7 +390,7 @@ fn a_node_among_released_ones_is_backed_up_needs_released() {
         let (released, file, target) =
             (cluster.node((upgraded + 1) % 3), scratch.path().join("b"), scratch.path().join("r"));
         let get = |node: &Server, path: &str| node.get(&format!("{path}auth={API_TOKEN}")).status;
-        // Releases before `09994aa` have no backups.
+        // Releases before 0.4 have no backups.
         if view(released)["version"].as_u64().unwrap() >= 7 {
             back_up(runtime, released, &file).unwrap();
             assert_eq!(get(cluster.node(upgraded), "/channels?largest=true&"), 200);

@@ -23,7 +23,7 @@ const PATTERNS: [&str; 2] = ["pub-sub", "push-pull"];
 const CHANNELS: usize = 6;
 /// The version of the cluster protocol of `c2d0500`, the first release with names, durable channels and the options of webhooks.
 const DURABLE_SINCE: u64 = 6;
-/// The version of the cluster protocol of `cf99715`, the first release that reads the current format of the store.
+/// The version of the cluster protocol of 0.8, the first release that reads the current format of the store.
 const STORE_FORMAT_SINCE: u64 = 12;
 
 /// Creates a channel with a history, which the first release (`d8e5f08`) does not support.

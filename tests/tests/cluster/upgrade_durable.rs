@@ -10,7 +10,7 @@ use wrs_tests::real::{Channel, Cluster, Server, attempt, until, view};
 
 use crate::durable::{await_voters, texts};
 
-/// The version of the cluster protocol of `09994aa`, the first release that changes the settings of channels.
+/// The version of the cluster protocol of 0.4, the first release that changes the settings of channels.
 const UPDATES_SINCE: u64 = 7;
 /// The version of the cluster protocol of `12afee6`, the first release that makes an existing channel closable.
 const CLOSABLE_UPDATES_SINCE: u64 = 8;

@@ -1,4 +1,4 @@
-//! The checks for what `4a74399` was the first to record: the pauses, limits and totals of queues, replacements, and schedules.
+//! The checks for what 0.6 was the first to record: the pauses, limits and totals of queues, replacements, and schedules.
 
 use std::collections::BTreeMap;
 

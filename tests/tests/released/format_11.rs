@@ -1,4 +1,4 @@
-//! The checks for what `ecce06d` was the first to record: the records of finished tasks, with their results, workers and traces.
+//! The checks for what 0.7 was the first to record: the records of finished tasks, with their results, workers and traces.
 
 use serde_json::{Value, json};
 use wrs_tests::real::{API_TOKEN, Channel, Server, until};

@@ -1,4 +1,4 @@
-//! The checks for what `cf99715` was the first to record: series of failures, records by their group, and records that exceed their room.
+//! The checks for what 0.8 was the first to record: series of failures, records by their group, and records that exceed their room.
 
 use std::collections::BTreeSet;
 

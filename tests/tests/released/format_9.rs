@@ -1,4 +1,4 @@
-//! The checks for what `6f57215` was the first to record: numbered keys, histories that span tables, and generations in Redis.
+//! The checks for what 0.5 was the first to record: numbered keys, histories that span tables, and generations in Redis.
 
 use serde_json::{Value, json};
 use wrs_tests::real::{Channel, Server};

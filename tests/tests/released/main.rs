@@ -4,7 +4,7 @@
 //! `tests/released` has a folder for each supported release. In it, `data/` holds directories that its servers wrote,
 //! `channels.json` describes their contents, and `embed.rs` is a program that embeds the core. These files never change, except
 //! for lints. A new format gets its own folder, which a run with `WRS_WRITE_RELEASED=COMMIT` creates. `RELEASES` lists the
-//! released commits in order.
+//! released commits in order. The folders are named by commit, and the tests by version where the release has one.
 #![cfg(unix)]
 #![allow(
     clippy::unwrap_used,
@@ -24,16 +24,16 @@ mod data_tasks;
 mod duplicates;
 #[path = "../../released/09994aa/embed.rs"]
 #[rustfmt::skip]
-mod embed_09994aa;
+mod embed_0_4;
 #[path = "../../released/12afee6/embed.rs"]
 #[rustfmt::skip]
 mod embed_12afee6;
 #[path = "../../released/4a74399/embed.rs"]
 #[rustfmt::skip]
-mod embed_4a74399;
+mod embed_0_6;
 #[path = "../../released/6f57215/embed.rs"]
 #[rustfmt::skip]
-mod embed_6f57215;
+mod embed_0_5;
 #[path = "../../released/81942de/embed.rs"]
 #[expect(deprecated, reason = "a released program may get deprecation warnings")]
 #[rustfmt::skip]
@@ -44,7 +44,7 @@ mod embed_81942de;
 mod embed_c2d0500;
 #[path = "../../released/cf99715/embed.rs"]
 #[rustfmt::skip]
-mod embed_cf99715;
+mod embed_0_8;
 #[path = "../../released/d8e5f08/embed.rs"]
 #[expect(deprecated, reason = "a released program may get deprecation warnings")]
 mod embed_d8e5f08;
@@ -64,17 +64,17 @@ use wrs_tests::real::{Channel, Cluster, Kind, Receiver, Runtime, Scratch, Server
 const SETTINGS: [&str; 1] = ["WRS_HOOKS=true"];
 
 // Feeds, groups of tasks, pushed queues, changed settings and quotas.
-release::release_tests!(data_09994aa, folder: "09994aa", namespaces: "jobs, room, user");
+release::release_tests!(data_0_4, folder: "09994aa", namespaces: "jobs, room, user");
 // Keyed batches, feed records that were appended with their messages, changes by group, and feeds, webhooks and presence in Redis.
 release::release_tests!(data_12afee6, folder: "12afee6", namespaces: "jobs, room, stream, user");
 // Tables and their manifest, an interrupted merge and migration, numbered keys, and generations in Redis.
-release::release_tests!(data_6f57215, folder: "6f57215", namespaces: "jobs, room, stream, user");
+release::release_tests!(data_0_5, folder: "6f57215", namespaces: "jobs, room, stream, user");
 // The pauses, limits and totals of queues, replacements, schedules, and a store that was killed just after its upgrade.
-release::release_tests!(data_4a74399, folder: "4a74399", namespaces: "jobs, room, stream, user");
+release::release_tests!(data_0_6, folder: "4a74399", namespaces: "jobs, room, stream, user");
 // The records of tasks, traces, schedules by their names, and a backup of a history that is being trimmed.
-release::release_tests!(data_ecce06d, folder: "ecce06d", namespaces: "jobs, room, stream, user");
+release::release_tests!(data_0_7, folder: "ecce06d", namespaces: "jobs, room, stream, user");
 // Series of failures, records by their group, batches of differing tasks, and a store whose records exceed their room.
-release::release_tests!(data_cf99715, folder: "cf99715", namespaces: "jobs, room, stream, user");
+release::release_tests!(data_0_8, folder: "cf99715", namespaces: "jobs, room, stream, user");
 
 #[test]
 fn a_program_written_against_d8e5f08_builds_and_runs() {
@@ -92,8 +92,8 @@ fn a_program_written_against_c2d0500_builds_and_runs() {
 }
 
 #[test]
-fn a_program_written_against_09994aa_builds_and_runs() {
-    embed_09994aa::main();
+fn a_program_written_against_0_4_builds_and_runs() {
+    embed_0_4::main();
 }
 
 #[test]
@@ -102,18 +102,18 @@ fn a_program_written_against_12afee6_builds_and_runs() {
 }
 
 #[test]
-fn a_program_written_against_6f57215_builds_and_runs() {
-    embed_6f57215::main();
+fn a_program_written_against_0_5_builds_and_runs() {
+    embed_0_5::main();
 }
 
 #[test]
-fn a_program_written_against_4a74399_builds_and_runs() {
-    embed_4a74399::main();
+fn a_program_written_against_0_6_builds_and_runs() {
+    embed_0_6::main();
 }
 
 #[test]
-fn a_program_written_against_cf99715_builds_and_runs() {
-    embed_cf99715::main();
+fn a_program_written_against_0_8_builds_and_runs() {
+    embed_0_8::main();
 }
 
 #[test]
@@ -133,14 +133,14 @@ fn every_folder_opens(kind: Kind) {
         let folder = folder.unwrap().path();
         let checked_elsewhere = [
             backup::FOLDER,
-            data_09994aa::FOLDER,
+            data_0_4::FOLDER,
             data_12afee6::FOLDER,
-            data_4a74399::FOLDER,
-            data_6f57215::FOLDER,
+            data_0_6::FOLDER,
+            data_0_5::FOLDER,
             data_81942de::FOLDER,
             data_c2d0500::FOLDER,
-            data_cf99715::FOLDER,
-            data_ecce06d::FOLDER,
+            data_0_8::FOLDER,
+            data_0_7::FOLDER,
             data_names::FOLDER,
             data_durable::FOLDER,
             data_tasks::FOLDER,

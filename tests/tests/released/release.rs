@@ -1,4 +1,4 @@
-//! The checks that the releases since `09994aa` share. Each has recorded data directories, backups of the same contents, the keys of
+//! The checks that the releases since 0.4 share. Each has recorded data directories, backups of the same contents, the keys of
 //! shared channels in Redis, and the file of `wrs init`. Its `channels.json` says what they hold, and so selects the checks.
 //!
 //! The stored webhooks and cluster members have the same fixed ports as those of `81942de`.
