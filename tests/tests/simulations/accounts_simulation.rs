@@ -26,7 +26,7 @@ fn deliveries_wait_until_all_connections_of_a_banned_user_are_closed() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_simulator_notices_each_mutant() {
     for (mutant, _) in OF_ACCOUNTS {
         switch_on(Some(*mutant));

@@ -24,7 +24,7 @@ fn service_returns_and_nothing_stays_beyond_the_limits() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_simulator_notices_each_mutant() {
     for (mutant, _) in OF_CAPACITY {
         switch_on(Some(*mutant));

@@ -174,7 +174,7 @@ fn blips_close_no_client_and_failed_nodes_are_evicted_in_time() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_eviction_checks_notice_each_mutant() {
     for (mutant, _) in OF_EVICTIONS {
         switch_on(Some(*mutant));

@@ -53,7 +53,7 @@ fn the_manual_lists_only_differences_that_exist() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn fixed_seeds_notice_each_mutant() {
     let mutants =
         [(Mutation::OpensWithoutEngine, 0), (Mutation::TrimsMarkedRows, 0), (Mutation::DeletesBeforeLastMessages, 17)];

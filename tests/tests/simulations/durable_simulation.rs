@@ -70,7 +70,7 @@ fn a_staged_failure_loses_no_use_and_refuses_nothing_that_was_sent() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_staged_failures_notice_each_mutant() {
     for (mutant, _) in OF_SWARM {
         switch_on(Some(*mutant));

@@ -31,7 +31,7 @@ fn a_relay_that_started_since_the_last_renewal_keeps_its_messages() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_simulator_notices_each_mutant() {
     for (mutant, _) in OF_RELAY_LIMITS {
         switch_on(Some(*mutant));

@@ -48,7 +48,7 @@ fn pruning_does_not_change_the_results_of_the_search() {
 
 /// Checks that the search detects injected bugs. `raft_sim exhaust-mutants` tries all mutants.
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_search_detects_mutants() {
     use wrs_raft::mutant::{Mutant, switch_on};
     for mutant in [

@@ -108,7 +108,7 @@ fn assert_noticed_in_a_situation(mutant: Mutation) {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_property_notices_each_mutant() {
     for (mutant, _) in mutation::OF_RECOVERY {
         if matches!(
@@ -137,7 +137,7 @@ const DISTANT_STORES: [(Deployment, bool); 3] =
     [(Deployment::Relays, false), (Deployment::Cluster, false), (Deployment::Cluster, true)];
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_mutant_of_gaps_fails_on_every_store() {
     for store in DISTANT_STORES {
         assert_noticed(Mutation::ResumesAtOldestMessage, |plan| {
@@ -150,7 +150,7 @@ fn the_mutant_of_gaps_fails_on_every_store() {
 
 /// The seeds with small pages cover the disk.
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_mutant_of_pages_fails_with_real_sizes_in_memory_and_on_redis() {
     for store in DISTANT_STORES.into_iter().filter(|(_, is_durable)| !is_durable) {
         assert_noticed(Mutation::CatchesUpInFixedPages, |plan| {

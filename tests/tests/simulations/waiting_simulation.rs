@@ -17,7 +17,7 @@ fn waiting_changes_nothing() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_simulator_notices_each_mutant() {
     for (mutant, _) in OF_WAITING {
         switch_on(Some(*mutant));

@@ -386,7 +386,7 @@ fn durable_sources_and_feeds_behave_the_same() {
 
 /// The simulator rarely has a source that expires while its messages wait.
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant_of_expiry() {
     use wrs_core::unstable::mutation::{Mutation::*, switch_on};
     let scenarios: [(_, _, fn()); _] = [

@@ -311,7 +311,8 @@ fn each_document_ends_on_its_last_edit_in_a_full_queue() {
 }
 
 #[test]
-fn overtaking_is_noticed() {
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_mutant_that_overtakes_refused_tasks_is_noticed() {
     mutation::switch_on(Some(Mutation::OvertakesRefusedTasks));
     assert!((0..24).any(|seed| edit_documents(seed).is_err()));
 }

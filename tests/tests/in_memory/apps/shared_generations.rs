@@ -374,7 +374,7 @@ fn a_header_of_an_older_relay_is_read_and_gets_generations() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation::*, OF_GENERATIONS, switch_on};
     for (fault, what) in OF_GENERATIONS {

@@ -295,7 +295,7 @@ fn the_history_of_an_idle_feed_does_not_expire() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation, OF_OPENING, switch_on};
     for (mutant, _) in OF_OPENING {

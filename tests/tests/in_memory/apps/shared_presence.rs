@@ -708,7 +708,7 @@ fn lists_converge_and_no_older_state_follows_a_newer_one() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::Mutation::*;
     use wrs_core::unstable::mutation::{OF_ROW_SETS, switch_on};

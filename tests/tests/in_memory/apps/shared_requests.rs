@@ -360,7 +360,7 @@ fn a_deletion_everywhere_erases_the_history_and_closes_all_subscribers() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
     use wrs_core::unstable::mutation::{Mutation, OF_RELAYS, switch_on};
     for (mutant, _) in OF_RELAYS {
