@@ -7,6 +7,7 @@ pub mod cluster_sim;
 pub mod dropped;
 pub mod kit;
 pub mod memory_disk;
+pub mod mutants;
 pub mod patterns;
 pub mod raft_sim;
 pub mod real;

@@ -1,6 +1,6 @@
 //! Enables each mutant of the core in turn, and reports how many seeds its simulator needs to catch it.
 //!
-//! Usage: `cluster_mutants [maximum seeds] [first seed] [mutant…]`. It must be built with the feature `mutants`. With `WRS_SIM_SWARM=1`,
+//! Usage: `cluster_mutants [maximum seeds] [first seed] [mutant…]`. It must be built in the copy with mutants. With `WRS_SIM_SWARM=1`,
 //! the simulation of the whole application runs instead of each mutant's own, which shows whether it can replace that one.
 
 // This command-line tool prints its results, and reports errors by panicking.
@@ -96,6 +96,7 @@ fn mutants() -> Vec<Mutant> {
 }
 
 fn main() {
+    wrs_tests::mutants::exit_unless_in_copy();
     let number = |index: usize, default: u64| {
         std::env::args().nth(index).map_or(default, |n| n.parse().expect("the argument is a number"))
     };

@@ -109,6 +109,7 @@ fn exhaust_compare(arguments: &[String]) -> ExitCode {
 fn exhaust_mutants(arguments: &[String]) -> ExitCode {
     use wrs_raft::mutant::{MUTANTS, switch_on};
 
+    wrs_tests::mutants::exit_unless_in_copy();
     let bounds = bounds(arguments, 2, 200_000);
     let mut found = 0;
     std::panic::set_hook(Box::new(|_| {}));
@@ -137,6 +138,7 @@ fn mutants(arguments: &[String]) -> ExitCode {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use wrs_raft::mutant::{MUTANTS, switch_on};
 
+    wrs_tests::mutants::exit_unless_in_copy();
     let (seeds, events) = (number(arguments.first(), 2_000), number(arguments.get(1), 20_000));
     let names = arguments.get(3..).unwrap_or_default();
     std::panic::set_hook(Box::new(|_| {}));

@@ -111,7 +111,7 @@ pub fn run_all(
             }
             Err(reason) => {
                 let description = format!(
-                    "{reason}\n  again: WRS_SIM_SEED={seed} cargo test -p wrs-tests --test simulations {test} -- --include-ignored"
+                    "{reason}\n  again: WRS_SIM_SEED={seed} cargo test -p wrs-tests --test simulations {test} -- --include-ignored --skip mutant"
                 );
                 eprintln!("{description}");
                 failures.push(description);

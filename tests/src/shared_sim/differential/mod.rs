@@ -42,7 +42,7 @@ pub fn run(seed: u64) -> Result<Report, String> {
     while let Some(step) = generator.next_step() {
         let observations = pair.compare(&step).map_err(|difference| {
             let replay = format!(
-                "WRS_SIM_SEED={seed} cargo test -p wrs-tests --test simulations differential -- --include-ignored"
+                "WRS_SIM_SEED={seed} cargo test -p wrs-tests --test simulations differential -- --include-ignored --skip mutant"
             );
             format!("seed {seed} on {kind:?}:\n{}\n{difference}\nagain: {replay}\n", pair.trace())
         })?;
