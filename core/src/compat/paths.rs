@@ -93,7 +93,7 @@ released! {
             pub use crate::control_plane::wire::*;
             pub use crate::model::operator::JoinRefusal;
         }
-        pub use crate::base::versions::SCOPED_TOKENS_SINCE as PASSES_SINCE;
+        pub use crate::base::versions::{SCOPED_TOKENS_SINCE, SCOPED_TOKENS_SINCE as PASSES_SINCE};
         pub use crate::control_plane::UnsupportedChange as Unspoken;
     };
     links = broker::router::flow_control {
