@@ -6,7 +6,7 @@
 pub(crate) const HISTORIES_SINCE: u8 = 2;
 /// Webhooks.
 pub(crate) const WEBHOOKS_SINCE: u8 = 2;
-/// The version that introduced scoped tokens.
+/// The version of the cluster protocol that scoped tokens need.
 pub const SCOPED_TOKENS_SINCE: u8 = 2;
 
 /// The messages about ephemeral channels.

@@ -583,7 +583,7 @@ impl Raft {
             (Body::HeartbeatEcho { round }, Role::Leader) => self.on_heartbeat_response(from, session, round),
             (Body::Appended { .. } | Body::Rejected { .. } | Body::HeartbeatEcho { .. }, _) => Err(Ignored::NotNow),
 
-            // A node may grant its pre-vote to several candidates, so a late one must not count as a vote.
+            // A node may grant its pre-vote to several candidates, so a late pre-vote must not count as a vote.
             (Body::VoteReply { granted }, Role::Candidate) | (Body::PreVoteReply { granted }, Role::PreCandidate) => {
                 self.on_vote_response(from, granted);
                 Ok(())

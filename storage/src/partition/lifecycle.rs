@@ -343,7 +343,7 @@ impl Lifecycle {
         Ok(())
     }
 
-    /// A founder does not create its files again, because an empty store would hide the loss of the data.
+    /// Fails if this node is the founder and the only member. It must not create its files again, because an empty store would hide the loss of the data.
     fn check_missing_files(cx: &Context<'_>) -> Result<(), StoreError> {
         let is_founder = cx.view.founding.is_some_and(|founding| founding.node == cx.view.node);
         if is_founder && cx.view.members.len() == 1 {

@@ -93,7 +93,7 @@ impl Quotas {
             return;
         }
         if may_be_queued {
-            // The queued batch must still count towards the client's quotas.
+            // The queued batch must still count towards the account's share of the engine.
             self.departed.extend(self.accounts.contains_key(&serial).then_some(serial));
         } else {
             self.accounts.remove(&serial);

@@ -185,10 +185,9 @@ impl Statistics {
         let asked = self.queries.iter().flat_map(|(ticket, query)| query.missing.keys().map(|peer| (*ticket, *peer)));
         for (ticket, peer) in asked.filter(|(_, peer)| is_gone(peer)).collect::<Vec<_>>() {
             let Some(query) = self.queries.get(&ticket) else { continue };
-            let indexes = query.missing.get(&peer).into_iter().flatten();
-            let channels = indexes.filter_map(|index| query.channels.get(*index));
+            let channel_count = query.missing.get(&peer).map_or(0, Vec::len);
             // The node was asked because it had subscribers, so its departure counts as a use.
-            let counts: Vec<_> = channels.map(|_| Tally { clients: 0, active: bus.now }).collect();
+            let counts = vec![Tally { clients: 0, active: bus.now }; channel_count];
             self.on_response(bus, readers, peer, ticket, &counts);
         }
     }

@@ -153,8 +153,8 @@ fn with_unreported_uses(bus: &Bus, channel: ChannelId, known: Time) -> Time {
 /// The last time at which a channel may have been used, as far as this shard knows.
 pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time> {
     // A node with subscribers reports no uses, because it expects to be asked. Its departure therefore counts as one.
-    let is_departing = || bus.router.table.get(channel).is_some_and(|entry| has_departure(bus, entry));
-    if has_waiters(bus, channel) && (is_kept_by_readers(bus, channel) || is_departing()) {
+    let has_lost_subscribers = || bus.router.table.get(channel).is_some_and(|entry| has_departure(bus, entry));
+    if has_waiters(bus, channel) && (is_kept_by_readers(bus, channel) || has_lost_subscribers()) {
         return Some(bus.now);
     }
     bus.router.table.last_use(channel).map(|known| with_unreported_uses(bus, channel, known))

@@ -64,7 +64,7 @@ impl Limits {
     /// Returns whether one of the highest limits is lower than before.
     fn set_others(&mut self, others: impl Iterator<Item = Retention>, engine_millis: u64) -> bool {
         let highest = others.fold(self.own, higher);
-        // While another relay has higher limits, the own ones remove nothing, so they must not apply after they are raised again.
+        // A limit that only some relays have lowered is not remembered. Otherwise it would still remove messages after it was raised again.
         if highest == self.own {
             self.confirm_own(engine_millis);
         }

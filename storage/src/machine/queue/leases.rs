@@ -208,7 +208,7 @@ impl Queue {
                 self.tracking.failures = FailureStreak::default();
                 self.controls.totals.succeeded += u64::from(update.has_format_4);
             }
-            // A repeated ack succeeds, but is not counted again.
+            // The ack of a task that is gone succeeds, but is not counted.
             Lookup::Deleted => {}
             Lookup::Refused(refusal) => return Ok(Err(refusal)),
         }

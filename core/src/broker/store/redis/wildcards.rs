@@ -74,7 +74,7 @@ impl Watches {
         }
     }
 
-    /// A wildcard that opened before Redis has confirmed the topic of its namespace would miss messages.
+    /// Returns false while Redis has not confirmed the topic of a namespace. A wildcard that opened then would miss messages.
     pub(in crate::broker::store) fn is_watching(&self, namespace: &str) -> bool {
         self.watched.get(namespace).is_none_or(|watch| matches!(watch, Watch::Started(_)))
     }

@@ -48,8 +48,8 @@ impl ScheduleRow {
             Some(row) if row.definition == definition => row,
             _ => ScheduleRow { last: stored.and_then(|row| row.last), definition, since },
         };
-        // The stored time is far ahead of the clock, and would suppress all runs until then.
         if resets == Some(row.after()) {
+            // The stored time is far ahead of the clock, and would suppress all runs until then.
             row.last = row.last.map(|last| last.min(now));
             row.since = now;
         }
