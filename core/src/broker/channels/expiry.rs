@@ -11,10 +11,10 @@ use crate::broker::bus::{Bus, Timer};
 use crate::broker::directory::usage;
 use crate::broker::store;
 
-/// The pause before an idle channel is checked again that the cluster has failed to delete.
+/// If the cluster has failed to delete an idle channel, it is checked again after this pause.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The most expiries that the shards of a node have in progress together. Every shard of the cluster applies each deletion, and
-/// all deletions that are committed together in one iteration.
+/// The most expiries that a node has in progress. It limits the work of one iteration, in which every shard of the cluster applies
+/// all deletions that were committed together.
 pub(in crate::broker) const IN_PROGRESS_MAX: usize = 512;
 /// An expiry that takes longer, for example because a node does not respond, no longer holds up others.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -101,7 +101,7 @@ pub(in crate::broker) fn start(bus: &mut Bus, channel: ChannelId) {
     }
 }
 
-/// When a channel times out that other shards have last used at `active`.
+/// When a channel times out. `active` is its last use on other shards.
 pub(in crate::broker) fn deadline(bus: &Bus, channel: ChannelId, active: Time) -> Option<Time> {
     let timeout = bus.catalogue.channel(channel).and_then(usage::timeout)?;
     let is_kept = store::is_kept_by_webhooks(bus.catalogue, channel);
@@ -118,7 +118,7 @@ pub(in crate::broker) fn check(bus: &mut Bus, channel: ChannelId, at: Time, acti
     deadline <= at
 }
 
-/// Returns whether the channel has timed out as far as this shard knows.
+/// Returns whether the channel has timed out as far as this shard knows. Otherwise its timer is armed again.
 fn has_timed_out(bus: &mut Bus, channel: ChannelId) -> bool {
     check(bus, channel, bus.now, Time::ZERO)
 }

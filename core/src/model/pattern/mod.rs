@@ -53,7 +53,7 @@ impl Messages {
 pub struct Rules {
     /// The name in the REST API.
     pub name: &'static str,
-    /// The code in the Raft log and in snapshots. It must never change or be reused.
+    /// The code in the Raft log and in snapshots. It must never change. Only a work queue shares one, with pub-sub.
     pub code: u8,
     /// The cluster protocol version that introduced the pattern. Use [`PROTOCOL`](crate::settings::PROTOCOL) for a new
     /// one.

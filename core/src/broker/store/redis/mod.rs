@@ -39,10 +39,10 @@ use crate::webhook::HookId;
 
 /// The most writes of one shard that may wait. The same limit applies to reads.
 const PENDING_MAX: usize = 1 << 16;
-/// An engine that has opened nothing for this long is unavailable rather than busy.
-const OPEN_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The most of those reads that one account may have. A read stays after its client has left, so connections do not limit them.
 const READS_PER_ACCOUNT: usize = PENDING_MAX / 8;
+/// An engine that has opened nothing for this long is unavailable rather than busy.
+const OPEN_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Whom a page is for.
 #[derive(Debug)]
