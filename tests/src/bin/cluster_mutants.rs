@@ -80,7 +80,9 @@ fn mutants() -> Vec<Mutant> {
                 Mutation::TranslatesBeyondGeneration | Mutation::TranslatesToEndOfGeneration => {
                     |seed| histories::run(seed).err()
                 }
-                Mutation::DelaysFirstReport => |seed| durable::staged::run(seed).err(),
+                Mutation::DelaysFirstReport | Mutation::DelaysPublisherReport => {
+                    |seed| durable::staged::run(seed).err()
+                }
                 Mutation::ReadyEarly => |seed| races::a_shard_opens_late(seed).err(),
                 Mutation::TakesOldLifeForNew => |seed| races::an_evicted_node_returns(seed).err(),
                 Mutation::AnswersForTheDead => |seed| races::a_decision_is_for_a_failed_node(seed).err(),

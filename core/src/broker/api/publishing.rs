@@ -33,6 +33,7 @@ impl Broker {
         kind: Kind,
         payload: Payload,
     ) -> bool {
+        self.report_overdue_use(cx, sender, only);
         let result = match only {
             Some(Only::Receives) => Err(PublishError::MayNotSend),
             _ if self.shared.common.quotas.limits_messages() => self.publish_within_quotas(cx, sender, kind, payload),
@@ -42,6 +43,13 @@ impl Broker {
             self.shared.bus(cx).report_in_order(sender.client, result);
         }
         result.is_ok()
+    }
+
+    #[inline(always)]
+    fn report_overdue_use(&mut self, cx: &mut Cx, sender: &Sender, only: Option<Only>) {
+        if self.publisher_reports.awaits_messages() && !matches!(only, Some(Only::Receives)) {
+            self.publisher_reports.on_message(&mut self.shared.bus(cx), sender.channel);
+        }
     }
 
     #[inline(never)]
@@ -64,6 +72,7 @@ impl Broker {
         only: Option<Only>,
         message: NewMessage,
     ) -> bool {
+        self.report_overdue_use(cx, sender, only);
         let result = match only {
             Some(Only::Receives) => Err(PublishError::MayNotSend),
             _ => quotas::check_subscriber(&mut self.shared.bus(cx), sender, message.payload.len())

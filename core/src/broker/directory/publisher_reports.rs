@@ -1,9 +1,10 @@
 //! Reports the use of a channel by publish-only clients, and by requests that wait for longer than its timeout.
 //!
 //! Such clients are not announced to other nodes, so a shard that has some reports a use twice per [`usage::lifetime`]. The channel
-//! then outlives a crash of their node for long enough that they can reconnect.
+//! then outlives a crash of their node for long enough that they can reconnect. If the channel is close to its expiry, their next
+//! message is reported at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{counts, usage};
@@ -25,6 +26,8 @@ fn has_long_wait(bus: &Bus, channel: ChannelId) -> bool {
 #[derive(Debug, Default)]
 pub(in crate::broker) struct PublisherReports {
     timers: BTreeMap<ChannelId, Option<Time>>,
+    /// The channels in `timers` whose next message cannot wait for the timer.
+    overdue: BTreeSet<ChannelId>,
 }
 
 impl PublisherReports {
@@ -36,9 +39,28 @@ impl PublisherReports {
         let lifetime = bus.catalogue.channel(channel).and_then(usage::lifetime).filter(|_| is_due);
         let at = lifetime.map(|lifetime| bus.now + lifetime.max(usage::NAMED_TIMEOUT_MIN) / 2);
         bus.set_timer(&mut timer, Timer::PublisherReport(channel), at);
+
+        self.overdue.remove(&channel);
         if timer.is_some() {
             self.timers.insert(channel, timer);
             usage::record_unannounced(bus, channel);
+            if usage::is_overdue(bus, channel) {
+                self.overdue.insert(channel);
+            }
+        }
+    }
+
+    /// Whether [`PublisherReports::on_message`] has anything to do.
+    #[inline]
+    pub(in crate::broker) fn awaits_messages(&self) -> bool {
+        !self.overdue.is_empty()
+    }
+
+    /// Call this before a message without a receipt is routed, which replaces the channel's last use.
+    #[inline(never)]
+    pub(in crate::broker) fn on_message(&mut self, bus: &mut Bus, channel: ChannelId) {
+        if self.overdue.remove(&channel) {
+            usage::record(bus, channel);
         }
     }
 
@@ -56,6 +78,7 @@ impl PublisherReports {
 
     pub(in crate::broker) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
         if let Some(mut timer) = self.timers.remove(&channel) {
+            self.overdue.remove(&channel);
             bus.set_timer(&mut timer, Timer::PublisherReport(channel), None);
         }
     }

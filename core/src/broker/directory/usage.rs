@@ -110,6 +110,15 @@ fn time_left(bus: &Bus, used: Time, lifetime: Duration) -> Duration {
     (used + lifetime).since(bus.now)
 }
 
+/// Whether the other nodes may be about to delete a channel without a name, as far as this shard knows. Connected clients do not keep it.
+pub(super) fn is_overdue(bus: &Bus, channel: ChannelId) -> bool {
+    if counts::is_alone(bus) || bus.catalogue.name_of(channel).is_some() {
+        return false;
+    }
+    let Some(lifetime) = bus.catalogue.channel(channel).and_then(lifetime) else { return false };
+    bus.router.table.last_use(channel).is_some_and(|used| time_left(bus, used, lifetime).is_zero())
+}
+
 /// The countdown of a named channel starts when its subscribers are gone. Returns the time if they have stopped it.
 pub(in crate::broker) fn restart_countdown(bus: &mut Bus, channel: ChannelId) -> Option<Time> {
     if !is_kept_by_readers(bus, channel) {

@@ -142,19 +142,38 @@ pub(super) fn a_node_keeps_crashing(stage: &mut Stage) -> Result<(), String> {
     channels.iter().try_for_each(|channel| stage.expect_absent(channel))
 }
 
-/// By then, a further crash no longer delays the expiry.
-pub(super) fn a_node_that_keeps_crashing_confirms_a_late_publish(stage: &mut Stage) -> Result<(), String> {
-    let mut channels = stage.create(&history(TIMEOUT))?;
-    channels.extend(stage.create(&with_flag(history(TIMEOUT), "durable"))?);
-    channels.extend(stage.create(&json!({"pattern": "work-queue", "timeout": TIMEOUT / MILLI}))?);
+/// Crashes the victim until a further crash no longer delays the expiry of the existing channels.
+fn use_up_delay(stage: &mut Stage) -> Result<(), String> {
     let until = stage.now() + 2 * TIMEOUT + TIMEOUT / 4;
     while stage.now() < until {
         stage.crash();
         stage.driver.step(TIMEOUT / 4)?;
         stage.heal()?;
     }
+    Ok(())
+}
+
+pub(super) fn a_node_that_keeps_crashing_confirms_a_late_publish(stage: &mut Stage) -> Result<(), String> {
+    let mut channels = stage.create(&history(TIMEOUT))?;
+    channels.extend(stage.create(&with_flag(history(TIMEOUT), "durable"))?);
+    channels.extend(stage.create(&json!({"pattern": "work-queue", "timeout": TIMEOUT / MILLI}))?);
+    use_up_delay(stage)?;
     let (used, target) = (stage.now(), stage.victim_shard());
     stage.publish(target, &channels)?;
+    stage.crash();
+    expect_whole_timeout(stage, &channels, used, TIMEOUT)
+}
+
+/// Its node has not failed before, and crashes long before its next regular report.
+pub(super) fn the_node_of_a_late_publisher_crashes(stage: &mut Stage) -> Result<(), String> {
+    let channels = stage.create_unnamed(&history(TIMEOUT))?;
+    use_up_delay(stage)?;
+    stage.victim = (stage.victim + 2) % NODES;
+    let mut clients = connect(stage, &channels, &["send"])?;
+    stage.driver.step(100 * MILLI)?;
+    publish_on_each(stage, &mut clients)?;
+    let used = stage.now();
+    stage.driver.step(50 * MILLI)?;
     stage.crash();
     expect_whole_timeout(stage, &channels, used, TIMEOUT)
 }

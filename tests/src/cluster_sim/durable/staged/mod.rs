@@ -29,7 +29,7 @@ const HEALING_TIMEOUT: u64 = 30 * SECOND;
 
 type Scenario = fn(&mut Stage) -> Result<(), String>;
 
-const ALL: [Scenario; 14] = [
+const ALL: [Scenario; 15] = [
     expiry::sources_time_out_between_epochs,
     expiry::each_node_is_evicted,
     expiry::the_node_of_all_clients_crashes,
@@ -44,6 +44,7 @@ const ALL: [Scenario; 14] = [
     expiry::all_nodes_freeze_briefly,
     expiry::the_node_of_subscribers_is_cut_off,
     expiry::a_node_that_keeps_crashing_confirms_a_late_publish,
+    expiry::the_node_of_a_late_publisher_crashes,
 ];
 
 /// This many consecutive seeds run every scenario once.
