@@ -76,12 +76,13 @@ impl Feed {
             Some("wrs.feed.leave") => _ = occupancy.remove(&(name, text(&frame["user"]))),
             Some("wrs.feed.vacated") => occupancy.retain(|(channel, _)| *channel != name),
             Some("wrs.feed.closed") => ensure!(source.spec.has(Feature::Stream), "{frame} is not from a stream"),
-            Some(_) => {
+            Some("wrs.feed.gap") => {
                 let span = source.ledger().newest_delivered_sent_at(Consumer::Feed)..now;
                 // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed gets a gap for a source.
                 let may_have_gap = source.spec.has(Feature::Shared) && app.timeline.may_reset(Feature::Shared, &span);
                 ensure!(may_have_gap, "the feed has {frame}");
             }
+            Some(_) => return Err(format!("the feed has {frame}")),
             None => {
                 // Permitted by docs/feeds.md#messages: a message can be repeated when a node starts, stops or fails.
                 let may_repeat = |sent| app.timeline.has_failure(&(sent..now));

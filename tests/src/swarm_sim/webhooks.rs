@@ -66,7 +66,8 @@ fn on_request(app: &App, request: &UrlRequest) -> Check {
             // Permitted by docs/webhooks.md#retries: a successful request can be repeated when a node starts, stops or fails.
             let may_repeat = |sent| app.timeline.has_failure(&(sent..now));
             // Permitted by docs/shared.md#webhooks-on-relays: the messages that survive a failover keep their old cursors.
-            let may_start_late = app.timeline.may_reset(Feature::Shared, &(0..now));
+            let may_start_late =
+                channel.spec.has(Feature::Shared) && app.timeline.may_reset(Feature::Shared, &(0..now));
             channel.ledger().deliver_in_order(Consumer::Webhook(number), &body["data"], may_repeat, may_start_late)?
         }
     }
