@@ -200,6 +200,7 @@ fn main() -> ExitCode {
             let trace = arguments.iter().any(|argument| argument == "trace");
             for (mutant, _, _) in wrs_raft::mutant::MUTANTS {
                 if arguments.iter().any(|argument| *argument == format!("{mutant:?}")) {
+                    wrs_tests::mutants::exit_unless_in_copy();
                     wrs_raft::mutant::switch_on(Some(*mutant));
                 }
             }
