@@ -111,7 +111,10 @@ impl Timeline {
     /// The start of the first fault that has frozen or cut off a server, and that can still have an effect at this time.
     pub(super) fn silence_at(&self, now: u64) -> Option<u64> {
         let episodes = self.0.borrow();
-        let episode = episodes.iter().find(|episode| episode.is_silent() && episode.overlaps(&(now..now)))?;
+        // A node is silent too while its first shard hangs, because that one has the links.
+        let may_be_silent =
+            |episode: &Episode| episode.is_silent() || episode.round.fault == Fault::One(Failure::HangShard);
+        let episode = episodes.iter().find(|episode| may_be_silent(episode) && episode.overlaps(&(now..now)))?;
         Some(episode.round.start)
     }
 
