@@ -33,11 +33,13 @@ impl Broker {
         kind: Kind,
         payload: Payload,
     ) -> bool {
-        self.report_overdue_use(cx, sender, only);
         let result = match only {
             Some(Only::Receives) => Err(PublishError::MayNotSend),
             _ if self.shared.common.quotas.limits_messages() => self.publish_within_quotas(cx, sender, kind, payload),
-            _ => self.shared.router.publish_payload(cx.now, sender, kind, payload, cx.out),
+            _ => {
+                self.report_overdue_use(cx, sender);
+                self.shared.router.publish_payload(cx.now, sender, kind, payload, cx.out)
+            }
         };
         if result.is_err() || !self.shared.router.refused.is_empty() {
             self.shared.bus(cx).report_in_order(sender.client, result);
@@ -46,8 +48,8 @@ impl Broker {
     }
 
     #[inline(always)]
-    fn report_overdue_use(&mut self, cx: &mut Cx, sender: &Sender, only: Option<Only>) {
-        if self.publisher_reports.awaits_messages() && !matches!(only, Some(Only::Receives)) {
+    fn report_overdue_use(&mut self, cx: &mut Cx, sender: &Sender) {
+        if self.publisher_reports.awaits_messages() {
             self.publisher_reports.on_message(&mut self.shared.bus(cx), sender.channel);
         }
     }
@@ -61,6 +63,7 @@ impl Broker {
         payload: Payload,
     ) -> Result<(), PublishError> {
         quotas::check_subscriber(&mut self.shared.bus(cx), sender, payload.len())?;
+        self.report_overdue_use(cx, sender);
         self.shared.router.publish_payload(cx.now, sender, kind, payload, cx.out)
     }
 
@@ -72,11 +75,12 @@ impl Broker {
         only: Option<Only>,
         message: NewMessage,
     ) -> bool {
-        self.report_overdue_use(cx, sender, only);
         let result = match only {
             Some(Only::Receives) => Err(PublishError::MayNotSend),
-            _ => quotas::check_subscriber(&mut self.shared.bus(cx), sender, message.payload.len())
-                .and_then(|()| self.shared.router.publish_message(cx.now, sender, message, cx.out)),
+            _ => quotas::check_subscriber(&mut self.shared.bus(cx), sender, message.payload.len()).and_then(|()| {
+                self.report_overdue_use(cx, sender);
+                self.shared.router.publish_message(cx.now, sender, message, cx.out)
+            }),
         };
         self.shared.bus(cx).report_in_order(sender.client, result);
         result.is_ok()
