@@ -36,8 +36,12 @@ impl<'a> Connection<'a> {
     }
 
     pub(crate) fn send(&self, message: &Value) {
-        self.stage.trace(|| format!("{} > {message}", self.number));
-        self.write_frame(0x81, message.to_string().as_bytes());
+        self.send_text(&message.to_string());
+    }
+
+    pub(crate) fn send_text(&self, text: &str) {
+        self.stage.trace(|| format!("{} > {text}", self.number));
+        self.write_frame(0x81, text.as_bytes());
     }
 
     fn write_frame(&self, first: u8, payload: &[u8]) {

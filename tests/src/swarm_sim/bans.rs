@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use serde_json::json;
 
 use super::channel::Channel;
+use super::incident::Needs;
 use super::plan::Transport;
 use super::readers::sign;
 use super::subscription::Subscription;
@@ -24,17 +25,23 @@ struct Ban {
 #[derive(Default)]
 pub(super) struct Bans(RefCell<Vec<Ban>>);
 
+fn needs(app: &App) -> Needs {
+    if app.plan.deployment.has_engine() { Needs::Engine } else { Needs::Disks }
+}
+
 impl Bans {
     pub(super) fn race<'a>(&'a self, app: &'a App, scheduler: &mut Scheduler<'a>, channel: &'a Channel, round: Round) {
         let number = self.0.borrow().len();
         let user = format!("guest-{number}");
-        self.0.borrow_mut().push(Ban { token: sign(&user, channel), response: None });
+        self.0.borrow_mut().push(Ban { token: sign(&user, "receive", channel), response: None });
         scheduler.spawn(self.subscribe(app, channel, number, round));
         scheduler.spawn(async move {
             app.stage.sleep_until(round.racing_time(app)).await;
             let body = json!({"user": user, "ban": -1}).to_string();
-            let response = app.manage(app.stage.any_server(), "POST /revocations", &body, RECOVERY_MAX).await;
-            ensure!(matches!(response.status, 200 | 201) || response.has_failed(), "a ban got {response:?}");
+            let server = app.stage.any_server();
+            let response = app.manage(server, "POST /revocations", &body, RECOVERY_MAX).await;
+            let is_expected = matches!(response.status, 200 | 201) || app.is_excused(server, needs(app), &response);
+            ensure!(is_expected, "a ban on server {server} got {response:?}");
             self.0.borrow_mut()[number].response = Some(response);
             Ok(())
         });
@@ -86,9 +93,10 @@ impl Bans {
             let request = http_request("GET /channels/other:room/messages", &self.0.borrow()[number].token, "", "");
             let attempt = async || {
                 let response = app.exchange(server, request.clone(), PATIENCE).await;
-                if response.has_failed() {
+                if app.is_excused(server, needs(app), &response) {
                     return Ok(Err(format!("guest-{number} gets {response:?}")));
                 }
+                ensure!(!response.has_failed(), "guest-{number} gets {response:?} on server {server}");
                 let is_right = if response.body["code"] == "token-revoked" { !is_refused } else { !is_confirmed };
                 ensure!(
                     is_right,

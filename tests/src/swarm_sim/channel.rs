@@ -5,13 +5,14 @@ use std::ops::Range;
 
 use serde_json::Value;
 
+use super::incident::Needs;
 use super::ledger::{Cursor, Ledger, Receipt};
 use super::lifetime::Lifetime;
 use super::members::Members;
 use super::plan::{Feature, HISTORY_SIZE, HISTORY_TTL, Spec, Usage};
 use super::timeline::Timeline;
 use super::webhook_records::Webhooks;
-use super::{App, PATIENCE, Response};
+use super::{App, PATIENCE, Response, TRANSIT_MAX};
 use crate::shared_sim::connection::API_TOKEN;
 use crate::sim::MILLI;
 use crate::stage::{Check, RESPONSE_TIME_MAX, ensure, http_request, text};
@@ -58,6 +59,22 @@ impl Channel {
 
     pub(super) fn any_server(&self, app: &App) -> usize {
         app.stage.below(self.servers(app).len() as u64) as usize
+    }
+
+    /// What its requests need.
+    pub(super) fn needs(&self) -> Needs {
+        if self.spec.has(Feature::Shared) { Needs::Engine } else { Needs::Disks }
+    }
+
+    /// What a publish needs that is sent now.
+    pub(super) fn publish_needs(&self, app: &App) -> Needs {
+        // Permitted by docs/expiry.md#when-named-channels-expire: a request waits for an expiry, and then creates the channel again.
+        let exists = self.lifetime().confirmed_until() > app.stage.now() + TRANSIT_MAX;
+        match self.spec.store {
+            Feature::Live if exists => Needs::Leader,
+            Feature::Memory if exists => Needs::Nodes,
+            _ => self.needs(),
+        }
     }
 
     /// The server for the next connection of its regular clients.
@@ -110,7 +127,13 @@ impl Channel {
     }
 
     pub(super) async fn exchange(&self, app: &App, server: usize, request: String, patience: u64) -> Check<Response> {
-        let response = app.exchange(server, request.clone(), patience).await;
+        let line = request.lines().next().unwrap().to_owned();
+        let needs = match self.spec.store {
+            Feature::Shared if line.contains("/hooks") => Needs::AllRelays,
+            _ if line.starts_with("POST") && line.contains("/messages") => self.publish_needs(app),
+            _ => self.needs(),
+        };
+        let response = app.exchange(server, request, patience).await;
         let is_expected = match response.status {
             200 | 201 => true,
             404 => {
@@ -118,10 +141,9 @@ impl Channel {
                 true
             }
             409 | 410 => response.body["code"] == "closed" && self.spec.has(Feature::Stream),
-            // Permitted by docs/errors.md#status-codes: requests can fail while a server or its store does.
-            _ => response.has_failed() && app.timeline.has_failure(&response.span),
+            _ => app.is_excused(server, needs, &response),
         };
-        ensure!(is_expected, "{:?} on server {server} got {response:?}", request.lines().next().unwrap());
+        ensure!(is_expected, "{line:?} on server {server} got {response:?}: {:?}", self.spec);
         Ok(response)
     }
 

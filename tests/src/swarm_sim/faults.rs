@@ -1,6 +1,7 @@
 //! The faults. Each round causes one, heals it, and waits until the servers report that they have recovered.
 
 use super::channel::Channel;
+use super::incident::{Incident, TAKEOVER_MAX};
 use super::plan::{Fault, HISTORY_SIZE, Usage};
 use super::timeline::Round;
 use super::{App, PATIENCE, RECOVERY_MAX};
@@ -9,8 +10,6 @@ use crate::sim::{MILLI, SECOND};
 use crate::stage::Check;
 use crate::stage::servers::Failure;
 
-/// The survivors of one server's failure serve all channels after this time, which allows for an eviction and two tied elections.
-pub(super) const TAKEOVER_MAX: u64 = 15 * SECOND;
 /// They lie around the times after which a node is evicted, and after which it closes its clients.
 const SPANS: [u64; 6] = [10 * MILLI, SECOND, 3 * SECOND, 6 * SECOND, 11 * SECOND, TAKEOVER_MAX + PATIENCE];
 /// A node's lease, with the leader's margin.
@@ -49,14 +48,16 @@ impl Round {
     }
 
     /// Whether one server of several is away for long enough that the others must have taken over.
-    pub(super) fn must_survivors_serve(self) -> bool {
-        matches!(self.fault, Fault::One(Failure::Kill | Failure::Freeze | Failure::Isolate)) && self.span > TAKEOVER_MAX
+    pub(super) fn must_survivors_serve(self, app: &App) -> bool {
+        use Failure::*;
+        let is_away = matches!(self.fault, Fault::One(Kill | Freeze | Isolate | HangShard));
+        is_away && app.plan.servers > 1 && self.span > TAKEOVER_MAX
     }
 
     pub(super) async fn run(self, app: &App) -> Check {
         let stage = &app.stage;
         stage.sleep_until(self.start).await;
-        app.timeline.begin(self, app.plan.deployment);
+        app.timeline.begin(self);
         match self.fault {
             Fault::One(failure) => suffer(app, &[self.victim], failure, self.span).await?,
             Fault::All(failure) => suffer(app, &app.servers().collect::<Vec<_>>(), failure, self.span).await?,
@@ -67,6 +68,7 @@ impl Round {
                     if failure != Failure::Stop {
                         await_evictions(app).await?;
                     }
+                    app.timeline.record(Incident::on_recovered, stage.now());
                 }
             }
             Fault::CrashLoop => {
@@ -105,6 +107,7 @@ impl Round {
         }
         await_recovery(app).await?;
         await_evictions(app).await?;
+        app.timeline.record(Incident::on_recovered, stage.now());
         app.timeline.end(stage.now());
         Ok(())
     }
@@ -112,12 +115,14 @@ impl Round {
 
 fn fail(app: &App, server: usize, failure: Failure, span: u64) {
     app.stage.trace(|| format!("fault: {failure:?} of server {server} for {} ms", span / MILLI));
-    app.timeline.record_failure(server, failure);
+    let now = app.stage.now();
+    app.timeline.record_failure(server, failure, now..now + span);
     app.stage.servers().fail(server, failure, span);
 }
 
 fn heal(app: &App) {
     app.stage.trace(|| "fault: healed".to_owned());
+    app.timeline.record(Incident::on_healed, app.stage.now());
     app.stage.servers().heal();
 }
 
@@ -132,7 +137,7 @@ async fn suffer(app: &App, servers: &[usize], failure: Failure, span: u64) -> Ch
             Ok(running.map_or(Ok(()), |server| Err(format!("server {server} has not stopped"))))
         };
         app.eventually(app.stage.now() + RECOVERY_MAX, have_exited).await?;
-        app.timeline.record_exit(app.stage.now());
+        app.timeline.record(Incident::on_exited, app.stage.now());
     }
     app.stage.sleep_until(end).await;
     heal(app);

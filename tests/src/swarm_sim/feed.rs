@@ -27,7 +27,7 @@ impl Feed {
             _ if plan.has_data_dir => Feature::Disk,
             _ => Feature::Memory,
         };
-        let (options, consumers, home) = Default::default();
+        let (options, consumers, home, has_send_only_socket) = Default::default();
         let spec = Spec {
             name: "feed:app".to_owned(),
             store,
@@ -36,6 +36,7 @@ impl Feed {
             usage: Usage::Occupied,
             consumers,
             home,
+            has_send_only_socket,
         };
         Some(Feed { channel: Channel::new(spec), occupancy: RefCell::default() })
     }
@@ -55,12 +56,17 @@ impl Feed {
     pub(super) async fn follow(&self, app: &App) -> Check {
         let mut reader = Reader::new(app, &self.channel, Transport::Lines, self.channel.token().to_owned());
         loop {
-            reader.connect(async |frame: &Value| self.on_frame(app, frame).await).await?;
+            reader.connect(self.channel.server(app), async |frame: &Value| self.on_frame(app, frame).await).await?;
         }
     }
 
     async fn on_frame(&self, app: &App, frame: &Value) -> Check {
-        if frame["name"] == "wrs.feed.resync" || frame["event"] == "gap" || frame["resume"] == "gap" {
+        let is_reset = frame["event"] == "gap" || frame["resume"] == "gap";
+        if is_reset {
+            // The backend reads the feed's records again.
+            app.channels.iter().for_each(|source| source.ledger().forget_gaps(Consumer::Feed));
+        }
+        if is_reset || frame["name"] == "wrs.feed.resync" {
             return self.resync(app).await;
         }
         if !frame["event"].is_null() {
@@ -80,16 +86,15 @@ impl Feed {
                 let span = source.ledger().newest_delivered_sent_at(Consumer::Feed)..now;
                 // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed gets a gap for a source.
                 let may_have_gap = source.spec.has(Feature::Shared) && app.timeline.may_reset(Feature::Shared, &span);
-                ensure!(may_have_gap, "the feed has {frame}");
+                let gaps = source.ledger().record_gap(Consumer::Feed);
+                ensure!(may_have_gap && gaps <= app.timeline.engine_gaps_max(), "the feed's gap {gaps} is {frame}");
             }
             Some(_) => return Err(format!("the feed has {frame}")),
             None => {
-                // Permitted by docs/feeds.md#messages: a message can be repeated when a node starts, stops or fails.
-                let may_repeat = |sent| app.timeline.has_failure(&(sent..now));
-                // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed continues where it was.
-                let may_start_late = app.timeline.may_reset(self.channel.spec.store, &(0..now));
+                let may_repeat = |sent| app.timeline.may_repeat(source.spec.store, &(sent..now));
+                let continues = source.spec.has(Feature::Shared);
                 let message = json!({"data": frame["data"], "cursor": frame["source"]["cursor"]});
-                source.ledger().deliver_in_order(Consumer::Feed, &message, may_repeat, may_start_late)?;
+                source.ledger().deliver_in_order(Consumer::Feed, &message, may_repeat, continues)?;
             }
         }
         Ok(())

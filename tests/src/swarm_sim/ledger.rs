@@ -70,6 +70,8 @@ pub(super) struct Ledger {
     delivered_on_connection: BTreeMap<Consumer, BTreeSet<usize>>,
     /// The highest offset that each consumer has received in each generation.
     positions: BTreeMap<(Consumer, String), u64>,
+    /// How many gaps each consumer has received.
+    gaps: BTreeMap<Consumer, usize>,
     /// When the ack of each task was confirmed.
     acks: BTreeMap<Cursor, u64>,
 }
@@ -144,23 +146,36 @@ impl Ledger {
     }
 
     /// Like [`Ledger::deliver`]. Invariant: a webhook or a feed skips no message, and repeats one only if `may_repeat`
-    /// accepts the time at which it was first sent. It starts each generation at its first message, unless `may_start_late` is set.
+    /// accepts the time at which it was first sent. It starts each generation at its first message, or where it was if it `continues`.
     pub(super) fn deliver_in_order(
         &mut self,
         consumer: Consumer,
         object: &Value,
         may_repeat: impl FnOnce(u64) -> bool,
-        may_start_late: bool,
+        continues: bool,
     ) -> Check {
         let Cursor { generation, offset } =
             Cursor::parse(&object["cursor"]).ok_or(format!("{object} has no cursor"))?;
         let message = self.see(object)?;
-        let position =
-            self.positions.entry((consumer, generation)).or_insert(if may_start_late { offset - 1 } else { 0 });
+        let earlier = self.positions.iter().filter(|((other, _), _)| *other == consumer).map(|(_, position)| *position);
+        // Permitted by docs/shared.md#webhooks-on-relays: after a failover, it gets only the surviving messages that it lacks.
+        let skipped_max = if continues { earlier.max().unwrap_or(0) } else { 0 };
+        let position = self.positions.entry((consumer, generation)).or_insert(skipped_max.min(offset - 1));
         let is_in_order = offset == *position + 1 || (offset <= *position && may_repeat(self.sent[message]));
         ensure!(is_in_order, "{consumer:?} has received {object} after offset {position}");
         *position = offset.max(*position);
         self.deliver(consumer, object)
+    }
+
+    /// Returns how many gaps the consumer has received, including this one.
+    pub(super) fn record_gap(&mut self, consumer: Consumer) -> usize {
+        let gaps = self.gaps.entry(consumer).or_default();
+        *gaps += 1;
+        *gaps
+    }
+
+    pub(super) fn forget_gaps(&mut self, consumer: Consumer) {
+        self.gaps.remove(&consumer);
     }
 
     /// Invariant: a task gets no lease that was requested after its confirmed ack.

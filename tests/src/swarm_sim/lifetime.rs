@@ -6,8 +6,12 @@
 use std::ops::Range;
 
 use super::plan::Feature;
-use super::timeline::{Timeline, seconds};
+use super::timeline::{Restart, Timeline, seconds};
+use crate::sim::MILLI;
 use crate::stage::{Check, ensure};
+
+/// A healthy node has read a message, and reported the use to the others, after this time.
+const REPORT_TIME_MAX: u64 = 200 * MILLI;
 
 /// The successive values of something that changes when it is lost: a channel's id, or the prefix of its cursors.
 #[derive(Default)]
@@ -39,6 +43,8 @@ pub(super) struct Lifetime {
     timeout: u64,
     /// From the confirmation of each use until the end of the countdown that it has started.
     kept: Vec<Range<u64>>,
+    /// The messages without a receipt: the server of each, and when it was sent.
+    unconfirmed: Vec<(usize, u64)>,
     ids: Identities,
     generations: Identities,
     /// The channel was absent at some time in each of these spans.
@@ -49,13 +55,18 @@ pub(super) struct Lifetime {
 
 impl Lifetime {
     pub(super) fn new(timeout: u64) -> Self {
-        let (kept, ids, generations, absences, losses) = Default::default();
-        Lifetime { timeout, kept, ids, generations, absences, losses }
+        let (kept, unconfirmed, ids, generations, absences, losses) = Default::default();
+        Lifetime { timeout, kept, unconfirmed, ids, generations, absences, losses }
     }
 
     /// The channel existed at `confirmed`, and its countdown started at `used` or later.
     pub(super) fn record_use(&mut self, confirmed: u64, used: u64) {
         self.kept.push(confirmed..used + self.timeout);
+    }
+
+    /// A message without a receipt was sent to this server.
+    pub(super) fn record_message(&mut self, server: usize, sent: u64) {
+        self.unconfirmed.push((server, sent));
     }
 
     pub(super) fn record_id(&mut self, id: &str, span: &Range<u64>) {
@@ -74,7 +85,14 @@ impl Lifetime {
         self.losses.push(span);
     }
 
+    /// When the countdown ends, if no failure has restarted it, and every message has arrived in time.
     pub(super) fn kept_until(&self) -> u64 {
+        let after_message = self.unconfirmed.last().map(|(_, sent)| sent + self.timeout);
+        self.confirmed_until().max(after_message.unwrap_or(0))
+    }
+
+    /// When the countdown ends that the last confirmed use has started.
+    pub(super) fn confirmed_until(&self) -> u64 {
         self.kept.iter().map(|kept| kept.end).max().unwrap_or(0)
     }
 
@@ -92,14 +110,40 @@ impl Lifetime {
         self.ids.0.len() > 1 || !self.absences.is_empty()
     }
 
-    pub(super) fn check(&self, store: Feature, timeline: &Timeline) -> Check {
-        let mut kept = self.kept.clone();
-        kept.sort_by_key(|kept| kept.start);
-        for (outage, delay_max) in timeline.outages(self.timeout) {
-            for kept in kept.iter_mut().filter(|kept| kept.contains(&outage.start)) {
-                kept.end = (outage.end + self.timeout).clamp(kept.end, kept.end.saturating_add(delay_max));
+    /// Extends the time for which a use keeps the channel by the restarts of its countdown.
+    fn extend(&self, mut kept: Range<u64>, timeline: &Timeline) -> Range<u64> {
+        // Permitted by docs/expiry.md#expiry-after-a-failure: these failures delay an expiry by at most two timeouts in total. They
+        // count from the last reported use, which can be one timeout older than a use that has met a failure.
+        let used = kept.end - self.timeout;
+        let may_be_unreported = timeline.has_node_failure(&(used..used + REPORT_TIME_MAX));
+        let mut limit = kept.end + if may_be_unreported { self.timeout } else { 2 * self.timeout };
+        for Restart { onset, at, is_limited } in timeline.restarts() {
+            if kept.contains(&onset.start) && kept.contains(&onset.end) {
+                limit = if is_limited { limit } else { limit.max(at + self.timeout) };
+                kept.end = kept.end.max(limit.min(at + self.timeout));
             }
         }
+        kept
+    }
+
+    /// The times in which the channel had to exist, in the order of their starts.
+    fn required(&self, timeline: &Timeline) -> Vec<Range<u64>> {
+        let mut kept: Vec<_> = self.kept.iter().map(|kept| self.extend(kept.clone(), timeline)).collect();
+        for (server, sent) in self.unconfirmed.iter().copied() {
+            let reported = sent + REPORT_TIME_MAX;
+            // Permitted by docs/expiry.md#when-channels-expire: a message without a receipt can arrive too late to stop an expiry.
+            let is_in_time = kept.iter().any(|kept| kept.contains(&sent) && kept.contains(&reported));
+            // Permitted by docs/expiry.md#expiry-after-a-failure: a use is missed if its node fails before it has reported it.
+            if is_in_time && !timeline.may_miss_use(server, &(sent..reported)) {
+                kept.push(self.extend(sent..sent + self.timeout, timeline));
+            }
+        }
+        kept.sort_by_key(|kept| kept.start);
+        kept
+    }
+
+    pub(super) fn check(&self, store: Feature, timeline: &Timeline) -> Check {
+        let kept = self.required(timeline);
         // Permitted by docs/expiry.md#when-channels-expire: a channel is deleted after its timeout without a use.
         let may_expire = |span: &Range<u64>| {
             kept.iter().fold(span.start, |time, kept| if kept.contains(&time) { kept.end } else { time }) <= span.end

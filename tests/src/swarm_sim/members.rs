@@ -11,6 +11,7 @@ use crate::stage::{Check, ensure, text};
 
 #[derive(Default)]
 struct Member {
+    server: usize,
     is_connected: bool,
     was_disconnected: bool,
     was_reported_absent: bool,
@@ -31,6 +32,10 @@ impl Members {
         self.0.borrow().values().filter_map(|member| member.list.clone()).collect()
     }
 
+    pub(super) fn record_server(&self, user: &str, server: usize) {
+        self.0.borrow_mut().entry(user.to_owned()).or_default().server = server;
+    }
+
     pub(super) fn on_frame(&self, user: &str, frame: &Value) {
         let mut members = self.0.borrow_mut();
         let member = members.entry(user.to_owned()).or_default();
@@ -45,11 +50,11 @@ impl Members {
     }
 
     pub(super) fn record_leave(&self, app: &App, spec: &Spec, user: &Value) {
+        let mut members = self.0.borrow_mut();
+        let Some(member) = members.get_mut(&text(user)) else { return };
         // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: the users of a stalled relay leave and join again.
-        let may_leave = spec.has(Feature::Shared) && app.timeline.may_evict_relay(app.stage.now());
-        if let Some(member) = self.0.borrow_mut().get_mut(&text(user)).filter(|_| !may_leave) {
-            member.was_reported_absent = true;
-        }
+        let may_leave = spec.has(Feature::Shared) && app.timeline.may_evict_relay(member.server, app.stage.now());
+        member.was_reported_absent |= !may_leave;
     }
 
     /// Invariant: a user who stays connected never leaves.

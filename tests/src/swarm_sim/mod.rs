@@ -7,10 +7,10 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `plan`, `coverage` | What a seed picks, and which features have met which faults |
-//! | `faults`, `timeline` | The faults, and what the manual permits after each |
+//! | `faults`, `incident`, `timeline` | The faults, and what the manual permits after each |
 //! | `ledger`, `lifetime`, `members`, `webhook_records` | The checks of a channel's messages, expiry, presence and webhooks |
-//! | `channel`, `subscription` | Requests and subscriptions, whose results go to those checks |
-//! | `publishers`, `readers`, `workers`, `webhooks`, `feed`, `wildcards`, `bans`, `names` | The users |
+//! | `channel`, `session`, `subscription` | Requests and connections, whose results go to those checks |
+//! | `publishers`, `senders`, `readers`, `workers`, `webhooks`, `feed`, `wildcards`, `bans`, `names` | The users |
 //! | `ending` | The checks after the last fault |
 
 mod bans;
@@ -19,6 +19,7 @@ pub mod coverage;
 mod ending;
 mod faults;
 mod feed;
+mod incident;
 mod ledger;
 mod lifetime;
 mod members;
@@ -26,6 +27,8 @@ mod names;
 mod plan;
 mod publishers;
 mod readers;
+mod senders;
+mod session;
 mod subscription;
 mod timeline;
 mod webhook_records;
@@ -41,6 +44,7 @@ use crate::sim::{MILLI, Random, SECOND};
 use crate::stage::{Check, Received, Scheduler, Stage, ensure, http_request};
 use channel::Channel;
 use coverage::Pair;
+use incident::Needs;
 use plan::{Feature, Plan, Usage};
 use timeline::{Round, Timeline};
 
@@ -48,6 +52,8 @@ use timeline::{Round, Timeline};
 const RECOVERY_MAX: u64 = 60 * SECOND;
 /// How long a user waits for a response before trying again.
 const PATIENCE: u64 = 3 * SECOND;
+/// A request or an event takes at most this long between a client and its server.
+const TRANSIT_MAX: u64 = 100 * MILLI;
 /// The status of a request that has got no response.
 const NO_RESPONSE: u16 = 0;
 /// The status of a request whose connection was refused.
@@ -91,7 +97,8 @@ impl App {
         stage.trace(|| format!("{plan:?}"));
         let channels = plan.channels.iter().cloned().map(Channel::new).collect();
         let feed = feed::Feed::of(&plan);
-        let (timeline, bans, names) = Default::default();
+        let timeline = Timeline::new(&plan);
+        let (bans, names) = Default::default();
         Ok(App { stage, plan, timeline, channels, feed, bans, names })
     }
 
@@ -121,6 +128,11 @@ impl App {
         self.exchange(server, http_request(line, crate::shared_sim::connection::API_TOKEN, "", body), patience).await
     }
 
+    /// Whether a request has failed, and the manual permits that.
+    fn is_excused(&self, server: usize, needs: Needs, response: &Response) -> bool {
+        response.has_failed() && self.timeline.may_fail(server, needs, response.status, &response.span)
+    }
+
     /// Repeats an attempt until it returns `Ok(Ok(()))`. The inner error says what is still missing, and the outer one ends the run.
     async fn eventually(&self, deadline: u64, mut attempt: impl AsyncFnMut() -> Check<Check>) -> Check {
         while let Err(missing) = attempt().await? {
@@ -142,7 +154,11 @@ impl App {
 
     fn start_users<'a>(&'a self, scheduler: &mut Scheduler<'a>) {
         for channel in &self.channels {
-            scheduler.spawn(publishers::publish_regularly(self, channel));
+            if channel.spec.has_send_only_socket {
+                scheduler.spawn(senders::send_regularly(self, channel));
+            } else {
+                scheduler.spawn(publishers::publish_regularly(self, channel));
+            }
             scheduler.spawn(channel.audit(self));
             for (number, transport) in channel.spec.consumers.iter().enumerate() {
                 if channel.spec.has(Feature::Queue) {
@@ -163,7 +179,7 @@ impl App {
     /// Starts the requests that race with a fault.
     fn start_races<'a>(&'a self, scheduler: &mut Scheduler<'a>, round: Round) {
         for channel in &self.channels {
-            if round.must_survivors_serve() && channel.spec.home.is_none() && self.stage.below(2) == 0 {
+            if round.must_survivors_serve(self) && channel.spec.home.is_none() && self.stage.below(2) == 0 {
                 scheduler.spawn(publishers::publish_on_survivors(self, channel, round));
             }
             if channel.spec.usage != Usage::Busy {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::incident::Needs;
 use super::plan::Deployment;
 use super::timeline::Round;
 use super::{App, PATIENCE, RECOVERY_MAX};
@@ -41,8 +42,9 @@ impl Names {
         stage.sleep_until(time + stage.below(stage.pick(&[MILLI, 30 * MILLI]))).await;
         let name = format!("new:{time}");
         let body = r#"{"pattern":"pub-sub","timeout":-1}"#;
-        let response = app.manage(app.any_node(), &format!("PUT /channels/{name}"), body, RECOVERY_MAX).await;
-        if response.has_failed() && app.timeline.has_failure(&response.span) {
+        let server = app.any_node();
+        let response = app.manage(server, &format!("PUT /channels/{name}"), body, RECOVERY_MAX).await;
+        if app.is_excused(server, Needs::Disks, &response) {
             return Ok(());
         }
         let id = &response.body["data"]["id"];
@@ -58,7 +60,7 @@ impl Names {
     async fn look_up(&self, app: &App, server: usize, name: &str) -> Check<Check> {
         let response = app.manage(server, &format!("GET /channels/{name}"), "", PATIENCE).await;
         let description = format!("{name} exists, but server {server} responds with {response:?}");
-        if response.has_failed() {
+        if app.is_excused(server, Needs::Disks, &response) {
             return Ok(Err(description));
         }
         ensure!(response.body["data"]["id"] == self.0.borrow()[name].id, "{description}");

@@ -169,6 +169,8 @@ pub(super) struct Spec {
     pub(super) consumers: Vec<Transport>,
     /// The only server that its clients use, even while that is down.
     pub(super) home: Option<usize>,
+    /// Whether its regular publisher uses a WebSocket with a send-only token, which gets no receipts.
+    pub(super) has_send_only_socket: bool,
 }
 
 impl Spec {
@@ -268,7 +270,9 @@ impl Plan {
                 let name = format!("n{namespace}:{number}");
                 let usage = pick(random, &[Usage::Busy, Usage::Occupied, Usage::Expiring]);
                 let home = (random.below(3) == 0).then(|| random.below(plan.servers_with(store) as u64) as usize);
-                let spec = Spec { name, store, options: options.clone(), timeout, usage, consumers: Vec::new(), home };
+                let (consumers, has_send_only_socket) = Default::default();
+                let options = options.clone();
+                let spec = Spec { name, store, options, timeout, usage, consumers, home, has_send_only_socket };
                 plan.channels.push(with_users(spec, &transports, random));
             }
         }
@@ -325,6 +329,9 @@ fn with_users(mut spec: Spec, transports: &[Transport], random: &mut Random) -> 
         Usage::Expiring => 0,
     };
     spec.consumers = (0..count).map(|_| pick(random, transports).for_channel(&spec)).collect();
+    // A connected publisher keeps a named channel from expiring, and a WebSocket on a queue is a worker.
+    let can_use_socket = (spec.usage == Usage::Busy || spec.has(Feature::Unnamed)) && !spec.has(Feature::Queue);
+    spec.has_send_only_socket = can_use_socket && random.below(3) == 0;
     // Only this transport has the events of presence.
     if spec.has(Feature::Presence) && count > 0 {
         spec.consumers.push(Transport::Multiplexed);

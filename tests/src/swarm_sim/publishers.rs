@@ -1,7 +1,7 @@
 //! The users who publish, and who close streams.
 
 use super::channel::Channel;
-use super::faults::TAKEOVER_MAX;
+use super::incident::TAKEOVER_MAX;
 use super::plan::{Feature, Usage};
 use super::timeline::Round;
 use super::{App, PATIENCE, RECOVERY_MAX, Response};
@@ -46,17 +46,23 @@ pub(super) async fn close(app: &App, channel: &Channel, server: usize) -> Check<
     Ok(response)
 }
 
-pub(super) async fn publish_regularly(app: &App, channel: &Channel) -> Check {
+/// When a channel's regular publisher sends its next message, if it has one.
+pub(super) fn next_time(app: &App, channel: &Channel) -> Option<u64> {
     let (stage, timeout) = (&app.stage, channel.spec.timeout);
-    while !channel.is_gone() {
-        let next = match channel.spec.usage {
-            Usage::Busy => stage.now() + stage.below(timeout / 2),
-            Usage::Occupied => break,
-            Usage::Expiring if channel.kept_until() <= stage.now() => stage.now() + timeout / 2,
-            Usage::Expiring if stage.below(4) == 0 => channel.kept_until() + stage.below(5 * SECOND),
-            Usage::Expiring => stage.around(channel.kept_until()) - stage.pick(&[0, 0, 50 * MILLI, SECOND]),
-        };
-        stage.sleep_until(next).await;
+    Some(match channel.spec.usage {
+        Usage::Busy => stage.now() + stage.below(timeout / 2),
+        Usage::Occupied => return None,
+        Usage::Expiring if channel.kept_until() <= stage.now() => stage.now() + timeout / 2,
+        Usage::Expiring if stage.below(4) == 0 => channel.kept_until() + stage.below(5 * SECOND),
+        Usage::Expiring => stage.around(channel.kept_until()) - stage.pick(&[0, 0, 50 * MILLI, SECOND]),
+    })
+}
+
+pub(super) async fn publish_regularly(app: &App, channel: &Channel) -> Check {
+    while !channel.is_gone()
+        && let Some(next) = next_time(app, channel)
+    {
+        app.stage.sleep_until(next).await;
         publish(app, channel, channel.server(app), PATIENCE).await?;
     }
     Ok(())

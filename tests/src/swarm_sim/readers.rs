@@ -7,71 +7,18 @@ use serde_json::{Value, json};
 use super::channel::Channel;
 use super::ledger::{Consumer, Cursor};
 use super::plan::{Feature, Transport};
-use super::subscription::{PAGE_END, STREAM_END, Subscription};
+use super::session::{Kind, Session, back_off};
+use super::subscription::{STREAM_END, Subscription};
 use super::{App, PATIENCE};
 use crate::kit::jwt;
 use crate::kit::node::START;
 use crate::shared_sim::connection::SECRET;
-use crate::sim::{MILLI, SECOND};
-use crate::stage::{ABORTED, Check, ensure};
+use crate::sim::SECOND;
+use crate::stage::{Check, ensure};
 
-/// A token that lets a user receive one channel.
-pub(super) fn sign(user: &str, channel: &Channel) -> String {
-    jwt::sign(
-        SECRET,
-        &json!({"sub": user, "iat": START, "exp": START + 86_400, "wrs": {"receive": [channel.address()]}}),
-    )
-}
-
-/// A connection that the server has accepted. Dropping it records for how long it has kept its channel.
-pub(super) struct Session<'a> {
-    app: &'a App,
-    channel: &'a Channel,
-    requested: u64,
-    opened: u64,
-}
-
-impl<'a> Session<'a> {
-    pub(super) fn open(app: &'a App, channel: &'a Channel, requested: u64) -> Self {
-        Session { app, channel, requested, opened: app.stage.now() }
-    }
-
-    /// Invariant: a channel never expires under a client that keeps it. An evicted node closes its clients with another code.
-    pub(super) fn end(self, code: u16) -> Check {
-        let spec = &self.channel.spec;
-        ensure!(code != 4408 || !spec.is_kept_by_consumers(), "it has expired under a connected client: {spec:?}");
-        Ok(())
-    }
-}
-
-impl Drop for Session<'_> {
-    fn drop(&mut self) {
-        if self.channel.spec.is_kept_by_consumers() && !std::thread::panicking() {
-            let now = self.app.stage.now();
-            let mut ended = now - 100 * MILLI;
-            // Permitted by docs/expiry.md#expiry-after-a-failure: the countdown starts 7 seconds after a node has become silent, even if
-            // it is still frozen then. For a waiting request, the delay is limited by the timeout.
-            if let Some(start) = self.app.timeline.silence_at(now) {
-                ended = ended.min(start + self.channel.spec.timeout.min(7 * SECOND));
-            }
-            self.channel.lifetime().record_use(self.opened, ended.max(self.requested));
-        }
-    }
-}
-
-/// Checks the code with which a connection has ended that was requested at this time, and waits before the next one.
-pub(super) async fn back_off(app: &App, channel: &Channel, requested: u64, code: u16) -> Check {
-    let span = requested..app.stage.now();
-    match code {
-        PAGE_END => return Ok(()),
-        STREAM_END if channel.spec.has(Feature::Stream) => {}
-        404 | 4408 => channel.lifetime().record_absence(span),
-        // Permitted by docs/subscribe.md#close-codes: a server that fails or stops closes its clients, and refuses new ones.
-        503 | 504 | 1001 | ABORTED | 1012 | 1013 if app.timeline.has_failure(&(span.end..span.end)) => {}
-        _ => return Err(format!("a connection has ended with {code}: {:?}", channel.spec)),
-    }
-    app.stage.sleep(app.stage.below(2 * SECOND)).await;
-    Ok(())
+/// A token that gives a user one right on one channel.
+pub(super) fn sign(user: &str, right: &str, channel: &Channel) -> String {
+    jwt::sign(SECRET, &json!({"sub": user, "iat": START, "exp": START + 86_400, "wrs": {right: [channel.address()]}}))
 }
 
 pub(super) struct Reader<'a> {
@@ -88,21 +35,22 @@ impl<'a> Reader<'a> {
     }
 
     /// Passes on the frames of one connection until it ends, and then the frame `{"event":"close"}`.
-    pub(super) async fn connect(&mut self, mut on_frame: impl AsyncFnMut(&Value) -> Check) -> Check {
+    pub(super) async fn connect(&mut self, server: usize, mut on_frame: impl AsyncFnMut(&Value) -> Check) -> Check {
         let Reader { app, channel, transport, .. } = *self;
+        let kind = if transport == Transport::Poll { Kind::Poll } else { Kind::Subscriber };
+        let mut session = Session::request(app, channel, server, kind);
         let requested = app.stage.now();
         let since = self.position.as_ref().map_or("all".to_owned(), Cursor::to_string);
         let since = channel.spec.has_history().then_some(since.as_str());
         let mut subscription =
-            Subscription::start(&app.stage, channel.server(app), transport, channel.address(), &self.token, since);
-        let mut session = None;
+            Subscription::start(&app.stage, server, transport, channel.address(), &self.token, since);
         let code = loop {
             let frame =
-                match subscription.next(if session.is_some() { u64::MAX } else { requested + 2 * PATIENCE }).await {
+                match subscription.next(if session.is_open() { u64::MAX } else { requested + 2 * PATIENCE }).await {
                     Ok(frame) => frame,
                     Err(code) => break code,
                 };
-            session.get_or_insert_with(|| Session::open(app, channel, requested));
+            session.open();
             if channel.spec.has_history() {
                 self.advance(&frame, requested)
                     .map_err(|reason| format!("{transport:?} {reason}: {:?}", channel.spec))?;
@@ -110,7 +58,7 @@ impl<'a> Reader<'a> {
             on_frame(&frame).await?;
         };
         drop(subscription);
-        session.map_or(Ok(()), |session| session.end(code))?;
+        session.end(code)?;
         on_frame(&json!({"event": "close"})).await?;
         if let Some(last) = self.position.as_ref().filter(|_| code == STREAM_END) {
             channel.ledger().record_end(Cursor { offset: last.offset + 1, ..last.clone() });
@@ -119,7 +67,8 @@ impl<'a> Reader<'a> {
                 app.stage.sleep(2 * SECOND).await;
             }
         }
-        back_off(app, channel, requested, code).await
+        back_off(app, code).await;
+        Ok(())
     }
 
     fn advance(&mut self, frame: &Value, requested: u64) -> Check {
@@ -153,7 +102,8 @@ impl<'a> Reader<'a> {
 
 pub(super) async fn follow(app: &App, channel: &Channel, number: usize, transport: Transport) -> Check {
     let user = format!("{}.{number}", channel.spec.name);
-    let token = if channel.spec.has(Feature::Unnamed) { channel.token().to_owned() } else { sign(&user, channel) };
+    let token =
+        if channel.spec.has(Feature::Unnamed) { channel.token().to_owned() } else { sign(&user, "receive", channel) };
     let mut reader = Reader::new(app, channel, transport, token);
     let on_frame = async |frame: &Value| {
         if frame["event"].is_null() {
@@ -169,7 +119,9 @@ pub(super) async fn follow(app: &App, channel: &Channel, number: usize, transpor
         Ok(())
     };
     while !channel.is_gone() {
-        reader.connect(on_frame).await?;
+        let server = channel.server(app);
+        channel.members.record_server(&user, server);
+        reader.connect(server, on_frame).await?;
         channel.ledger().record_disconnect(Consumer::Reader(number));
     }
     Ok(())

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
-use super::plan::{Deployment, Fault, Feature};
+use super::incident::{CLUSTER_LOST, Incident, Needs, Part, overlap};
+use super::plan::{Deployment, Fault, Feature, Plan};
 use crate::sim::SECOND;
 use crate::stage::servers::Failure;
 
@@ -15,8 +16,8 @@ const OUTAGE_MIN: u64 = 9 * SECOND;
 const LAPSE_MIN: u64 = 2 * SECOND;
 /// It keeps its histories for this long.
 const OUTAGE_MAX: u64 = 300 * SECOND;
-/// A server can report that it is ready before it has noticed a short fault.
-const NOTICE_MAX: u64 = 10 * SECOND;
+/// The countdowns start again this long after a node has become silent.
+pub(super) const SILENCE_DELAY: u64 = 7 * SECOND;
 
 /// One occurrence of a fault.
 #[derive(Clone, Copy, Debug)]
@@ -27,37 +28,45 @@ pub(super) struct Round {
     pub(super) span: u64,
 }
 
+/// A failure after which the countdowns start again.
+pub(super) struct Restart {
+    /// It applies to the channels that must be kept throughout this span.
+    pub(super) onset: Range<u64>,
+    /// The countdowns start at this time or later.
+    pub(super) at: u64,
+    /// Whether it counts towards the limit on the total delay of an expiry.
+    pub(super) is_limited: bool,
+}
+
 struct Episode {
     round: Round,
-    deployment: Deployment,
-    /// When the servers that were stopped had exited.
-    exited: Option<u64>,
     /// When the servers had recovered.
     end: u64,
-    failures: Vec<(usize, Failure)>,
+    incidents: Vec<Incident>,
 }
 
 impl Episode {
     fn overlaps(&self, span: &Range<u64>) -> bool {
-        self.round.start <= span.end && span.start <= self.end.saturating_add(NOTICE_MAX)
+        self.incidents.iter().any(|incident| overlap(&incident.effect(), span))
     }
 
-    fn is_silent(&self) -> bool {
-        self.failures.iter().any(|(_, failure)| matches!(failure, Failure::Freeze | Failure::Isolate))
+    /// Whether several nodes fail without time to recover in between, so that the cluster can lose its majority.
+    fn has_overlapping_failures(&self) -> bool {
+        let failures = self.incidents.iter().filter(|incident| incident.part == Part::Node);
+        let nodes: BTreeSet<_> =
+            failures.filter(|incident| !incident.is_of_link()).map(|incident| incident.server).collect();
+        matches!(self.round.fault, Fault::All(_) | Fault::Storm) && nodes.len() > 1
     }
 
-    fn may_reset(&self, store: Feature) -> bool {
+    fn may_reset(&self, deployment: Deployment, store: Feature) -> bool {
         match (store, self.round.fault) {
             // Permitted by docs/durability.md#what-survives-a-restart: a restart of all nodes loses the histories in memory.
             (Feature::Memory, Fault::All(Failure::Kill | Failure::Stop)) => true,
-            (Feature::Memory, _) if self.deployment == Deployment::Node => {
-                self.failures.iter().any(|(_, failure)| *failure == Failure::Kill)
+            (Feature::Memory, _) if deployment == Deployment::Node => {
+                self.incidents.iter().any(|incident| incident.failure == Failure::Kill)
             }
             // Permitted by docs/durability.md#histories-in-memory: a second node fails before the copy is complete.
-            (Feature::Memory, Fault::Storm) => {
-                let failures = self.failures.iter().filter(|(_, failure)| *failure != Failure::BreakLink);
-                failures.map(|(server, _)| server).collect::<BTreeSet<_>>().len() > 1
-            }
+            (Feature::Memory, Fault::Storm) => self.has_overlapping_failures(),
             // Permitted by docs/cluster.md#when-the-network-fails: a node without a leader keeps its histories for five minutes.
             (Feature::Memory, Fault::All(_)) => self.round.span > OUTAGE_MAX,
             // Permitted by docs/shared.md#after-a-failure: every failover resets the cursors.
@@ -65,34 +74,82 @@ impl Episode {
             _ => false,
         }
     }
+
+    // Permitted by docs/expiry.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen, and a short
+    // pause of a cluster delays an expiry for a limited time.
+    fn restart_of_all(&self, deployment: Deployment) -> Option<Restart> {
+        let Round { fault, start, span, .. } = self.round;
+        let (onset, is_limited) = match fault {
+            Fault::All(Failure::Kill) => (start, false),
+            // A channel can still expire while the servers drain.
+            Fault::All(Failure::Stop) => (self.incidents.first()?.exited()?, false),
+            _ if !deployment.has_cluster() => return None,
+            Fault::All(Failure::Freeze | Failure::Isolate) if span > OUTAGE_MIN => (start, false),
+            Fault::All(Failure::Freeze) if span > LAPSE_MIN => (start, true),
+            _ => return None,
+        };
+        Some(Restart { onset: onset..onset, at: start + span, is_limited })
+    }
+
+    /// The restarts that the departures of single nodes cause.
+    fn restarts_of_one(&self) -> impl Iterator<Item = Restart> {
+        // A later failure in a storm or a crash loop may hit a node that has not joined the cluster again.
+        let count = if matches!(self.round.fault, Fault::Each(_)) { usize::MAX } else { 1 };
+        let is_evicted = matches!(self.round.fault, Fault::One(_) | Fault::Each(_)) && self.round.span > OUTAGE_MIN;
+        self.incidents.iter().take(count).filter(|incident| incident.part == Part::Node).filter_map(move |incident| {
+            let start = incident.start;
+            let (onset, at) = match incident.failure {
+                Failure::Kill => (start..start, start),
+                Failure::Stop => (start..incident.exited()?, start),
+                Failure::Freeze | Failure::Isolate if is_evicted => (start..start, start + SILENCE_DELAY),
+                _ => return None,
+            };
+            Some(Restart { onset, at, is_limited: true })
+        })
+    }
 }
 
-#[derive(Default)]
-pub(super) struct Timeline(RefCell<Vec<Episode>>);
+pub(super) struct Timeline {
+    deployment: Deployment,
+    /// How many of the servers are not relays.
+    nodes: usize,
+    episodes: RefCell<Vec<Episode>>,
+}
 
 impl Timeline {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Timeline { deployment: plan.deployment, nodes: plan.nodes, episodes: RefCell::default() }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.0.borrow().is_empty()
+        self.episodes.borrow().is_empty()
     }
 
-    pub(super) fn begin(&self, round: Round, deployment: Deployment) {
-        self.0.borrow_mut().push(Episode { round, deployment, exited: None, end: u64::MAX, failures: Vec::new() });
+    pub(super) fn begin(&self, round: Round) {
+        self.episodes.borrow_mut().push(Episode { round, end: u64::MAX, incidents: Vec::new() });
     }
 
-    pub(super) fn record_failure(&self, server: usize, failure: Failure) {
-        self.0.borrow_mut().last_mut().unwrap().failures.push((server, failure));
+    /// `span` matters only for a failure that ends by itself.
+    pub(super) fn record_failure(&self, server: usize, failure: Failure, span: Range<u64>) {
+        let incident = Incident::new(server, failure, span, self.nodes);
+        self.episodes.borrow_mut().last_mut().unwrap().incidents.push(incident);
     }
 
-    pub(super) fn record_exit(&self, now: u64) {
-        self.0.borrow_mut().last_mut().unwrap().exited = Some(now);
+    /// Records a step of the recovery in the incidents of the present round.
+    pub(super) fn record(&self, step: fn(&mut Incident, u64), now: u64) {
+        self.episodes.borrow_mut().last_mut().unwrap().incidents.iter_mut().for_each(|incident| step(incident, now));
     }
 
     pub(super) fn end(&self, now: u64) {
-        self.0.borrow_mut().last_mut().unwrap().end = now;
+        self.episodes.borrow_mut().last_mut().unwrap().end = now;
     }
 
     fn any(&self, condition: impl Fn(&Episode) -> bool) -> bool {
-        self.0.borrow().iter().any(condition)
+        self.episodes.borrow().iter().any(condition)
+    }
+
+    fn any_incident(&self, condition: impl Fn(&Incident) -> bool) -> bool {
+        self.any(|episode| episode.incidents.iter().any(&condition))
     }
 
     pub(super) fn is_fault_active(&self) -> bool {
@@ -103,61 +160,89 @@ impl Timeline {
         self.any(|episode| episode.round.fault == Fault::Endpoint && episode.end == u64::MAX)
     }
 
-    /// Whether the failure of a server or the engine can have had an effect in this span.
-    pub(super) fn has_failure(&self, span: &Range<u64>) -> bool {
-        self.any(|episode| !matches!(episode.round.fault, Fault::Reload | Fault::Endpoint) && episode.overlaps(span))
+    /// The start of the first fault in which a node may be without a leader, because several nodes have failed.
+    fn outage_in(&self, server: usize, span: &Range<u64>) -> Option<u64> {
+        let episodes = self.episodes.borrow();
+        let episode = episodes.iter().find(|episode| episode.has_overlapping_failures() && episode.overlaps(span))?;
+        (server < self.nodes).then_some(episode.round.start)
     }
 
-    /// The start of the first fault that has frozen or cut off a server, and that can still have an effect at this time.
-    pub(super) fn silence_at(&self, now: u64) -> Option<u64> {
-        let episodes = self.0.borrow();
-        // A node is silent too while its first shard hangs, because that one has the links.
-        let may_be_silent =
-            |episode: &Episode| episode.is_silent() || episode.round.fault == Fault::One(Failure::HangShard);
-        let episode = episodes.iter().find(|episode| may_be_silent(episode) && episode.overlaps(&(now..now)))?;
-        Some(episode.round.start)
+    /// Whether a request to this server may get a 503, a 504 or no response.
+    pub(super) fn may_fail(&self, server: usize, needs: Needs, status: u16, span: &Range<u64>) -> bool {
+        // Permitted by docs/cluster.md#when-the-network-fails: a node that cannot reach a leader returns 503.
+        self.outage_in(server, span).is_some()
+            || self.any_incident(|incident| incident.may_fail(server, needs, status, span))
+    }
+
+    /// Whether this server may end a connection of this span with this code.
+    pub(super) fn may_close(&self, server: usize, code: u16, span: &Range<u64>) -> bool {
+        // Permitted by docs/cluster.md#when-the-network-fails: a node that cannot reach a leader closes its clients with 1012.
+        (code == CLUSTER_LOST && self.outage_in(server, &(span.end..span.end)).is_some())
+            || self.any_incident(|incident| incident.may_close(server, code, span))
+    }
+
+    /// Whether a failure can keep this server from reading a message in this span, or from reporting it to the others.
+    pub(super) fn may_miss_use(&self, server: usize, span: &Range<u64>) -> bool {
+        self.outage_in(server, span).is_some()
+            || self.any_incident(|incident| incident.hits(server) && overlap(&incident.effect(), span))
+    }
+
+    /// Whether any node can have failed to report a use in this span.
+    pub(super) fn has_node_failure(&self, span: &Range<u64>) -> bool {
+        self.any_incident(|incident| incident.part == Part::Node && overlap(&incident.effect(), span))
+    }
+
+    /// Whether a webhook or a feed may get a message of this store again that was first delivered in this span.
+    pub(super) fn may_repeat(&self, store: Feature, span: &Range<u64>) -> bool {
+        self.any_incident(|incident| incident.may_repeat(store) && overlap(&incident.effect(), span))
+    }
+
+    /// When this node has become silent, if the others may have evicted it by now.
+    pub(super) fn silence_at(&self, server: usize, now: u64) -> Option<u64> {
+        let episodes = self.episodes.borrow();
+        let mut incidents = episodes.iter().flat_map(|episode| &episode.incidents);
+        let own = incidents.find(|incident| incident.may_cut_off(server) && incident.effect().contains(&now));
+        own.map(|incident| incident.start).into_iter().chain(self.outage_in(server, &(now..now))).min()
     }
 
     /// Whether a history in this store may have got new cursors in this span.
     pub(super) fn may_reset(&self, store: Feature, span: &Range<u64>) -> bool {
-        self.any(|episode| episode.may_reset(store) && episode.overlaps(span))
+        self.any(|episode| episode.may_reset(self.deployment, store) && episode.overlaps(span))
+    }
+
+    /// How many gaps a webhook, or a feed for one source, may have got from the engine so far.
+    pub(super) fn engine_gaps_max(&self) -> usize {
+        let episodes = self.episodes.borrow();
+        let incidents = episodes.iter().flat_map(|episode| &episode.incidents);
+        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: each failover causes one gap, which a takeover can repeat.
+        let since_failover = incidents.skip_while(|incident| incident.failure != Failure::Failover);
+        since_failover.filter(|incident| incident.may_repeat(Feature::Shared)).count()
     }
 
     /// Whether the engine may have lost a write that it had confirmed in this span.
     pub(super) fn may_roll_back(&self, span: &Range<u64>) -> bool {
         // Permitted by docs/shared.md#after-a-failure: a failover can lose the newest writes.
         self.any(|Episode { round, .. }| {
-            round.fault == Fault::LossyFailover
-                && round.start <= span.end
-                && span.start <= round.start + round.span + SECOND
+            round.fault == Fault::LossyFailover && overlap(&(round.start..round.start + round.span + SECOND), span)
         })
     }
 
-    /// Whether a relay that still runs may recently have lost its lease.
-    pub(super) fn may_evict_relay(&self, now: u64) -> bool {
-        self.any(|episode| {
-            (episode.is_silent() || episode.round.fault == Fault::Storm) && episode.overlaps(&(now..now))
-        })
+    /// Whether this server may recently have lost its lease in the engine, although it still runs.
+    pub(super) fn may_evict_relay(&self, server: usize, now: u64) -> bool {
+        self.any_incident(|incident| incident.may_lose_lease(server) && incident.effect().contains(&now))
     }
 
-    /// The times in which no client could use any channel, and after which all countdowns start again. Each comes with the longest
-    /// delay that it guarantees for a channel with this timeout.
-    pub(super) fn outages(&self, timeout: u64) -> Vec<(Range<u64>, u64)> {
-        let outage = |Episode { round, deployment, exited, .. }: &Episode| {
-            // Permitted by docs/expiry.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen, and a
-            // short pause of a cluster delays an expiry for a limited time.
-            let delay_max = match round.fault {
-                Fault::All(Failure::Kill) => u64::MAX,
-                // A channel can still expire while the servers drain.
-                Fault::All(Failure::Stop) => return Some(((*exited)?..round.start + round.span, u64::MAX)),
-                _ if !deployment.has_cluster() => return None,
-                Fault::All(Failure::Freeze | Failure::Isolate) if round.span > OUTAGE_MIN => u64::MAX,
-                Fault::All(Failure::Freeze) if round.span > LAPSE_MIN => timeout,
-                _ => return None,
-            };
-            Some((round.start..round.start + round.span, delay_max))
-        };
-        self.0.borrow().iter().filter_map(outage).collect()
+    /// The failures after which the countdowns start again, in the order of their times.
+    pub(super) fn restarts(&self) -> Vec<Restart> {
+        let mut restarts = Vec::new();
+        for episode in self.episodes.borrow().iter() {
+            match episode.round.fault {
+                Fault::All(_) => restarts.extend(episode.restart_of_all(self.deployment)),
+                _ if self.deployment.has_cluster() => restarts.extend(episode.restarts_of_one()),
+                _ => {}
+            }
+        }
+        restarts
     }
 }
 
@@ -166,7 +251,7 @@ impl fmt::Display for Timeline {
         let describe = |Episode { round, .. }: &Episode| {
             format!("{:?} of {} {}", round.fault, round.victim, seconds(&(round.start..round.start + round.span)))
         };
-        formatter.write_str(&self.0.borrow().iter().map(describe).collect::<Vec<_>>().join(", "))
+        formatter.write_str(&self.episodes.borrow().iter().map(describe).collect::<Vec<_>>().join(", "))
     }
 }
 

@@ -59,16 +59,16 @@ fn on_request(app: &App, request: &UrlRequest) -> Check {
             let span = channel.ledger().newest_delivered_sent_at(Consumer::Webhook(number))..now;
             // Permitted by docs/webhooks.md#falling-behind: a webhook gets a gap for messages that its history has lost.
             ensure!(app.timeline.may_reset(channel.spec.store, &span), "a webhook of {name} got {body}");
+            let gaps = channel.ledger().record_gap(Consumer::Webhook(number));
+            let is_extra = channel.spec.has(Feature::Shared) && gaps > app.timeline.engine_gaps_max();
+            ensure!(!is_extra, "a webhook of {name} got {gaps} gaps: {body}");
         }
         Some("closed") => channel.ledger().record_end(Cursor::parse(&body["data"]["cursor"]).unwrap()),
         _ if channel.spec.has(Feature::Queue) => channel.ledger().deliver(Consumer::Workers, &body["data"])?,
         _ => {
-            // Permitted by docs/webhooks.md#retries: a successful request can be repeated when a node starts, stops or fails.
-            let may_repeat = |sent| app.timeline.has_failure(&(sent..now));
-            // Permitted by docs/shared.md#webhooks-on-relays: the messages that survive a failover keep their old cursors.
-            let may_start_late =
-                channel.spec.has(Feature::Shared) && app.timeline.may_reset(Feature::Shared, &(0..now));
-            channel.ledger().deliver_in_order(Consumer::Webhook(number), &body["data"], may_repeat, may_start_late)?
+            let may_repeat = |sent| app.timeline.may_repeat(channel.spec.store, &(sent..now));
+            let continues = channel.spec.has(Feature::Shared);
+            channel.ledger().deliver_in_order(Consumer::Webhook(number), &body["data"], may_repeat, continues)?
         }
     }
     Ok(())

@@ -6,17 +6,15 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::App;
 use super::channel::Channel;
 use super::ledger::{Consumer, Cursor};
 use super::plan::Transport;
-use super::readers::back_off;
+use super::session::{Kind, Session, back_off};
 use super::subscription::Subscription;
+use super::{App, TRANSIT_MAX};
 use crate::sim::MILLI;
 use crate::stage::{Check, ensure, text};
 
-/// An event takes at most this long from its server to the client.
-const TRANSIT_MAX: u64 = 100 * MILLI;
 /// Healthy servers report a loss within this time.
 const GAP_DELAY_MAX: u64 = 5_000 * MILLI;
 
@@ -91,26 +89,25 @@ pub(super) async fn follow(app: &App, namespace: &str) -> Check {
     let since = channels[0].spec.has_history().then_some("-1");
     let pattern = format!("{namespace}:*");
     loop {
-        let requested = stage.now();
-        let mut subscription = Subscription::start(
-            stage,
-            stage.any_server(),
-            Transport::Multiplexed,
-            &pattern,
-            channels[0].token(),
-            since,
-        );
+        let server = stage.any_server();
+        let mut session = Session::request(app, channels[0], server, Kind::Wildcard);
+        let mut subscription =
+            Subscription::start(stage, server, Transport::Multiplexed, &pattern, channels[0].token(), since);
         let mut mirror =
             Mirror { channels: &channels, latest: BTreeMap::new(), syncing_since: None, skipped: BTreeMap::new() };
         let code = loop {
             match subscription.next(u64::MAX).await {
-                Ok(frame) => mirror.on_frame(&frame, stage.now(), app.timeline.is_fault_active())?,
+                Ok(frame) => {
+                    session.open();
+                    mirror.on_frame(&frame, stage.now(), app.timeline.is_fault_active())?
+                }
                 Err(code) => break code,
             }
         };
         for channel in &channels {
             channel.ledger().record_disconnect(Consumer::Wildcard);
         }
-        back_off(app, channels[0], requested, code).await?;
+        session.end(code)?;
+        back_off(app, code).await;
     }
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::channel::Channel;
 use super::ledger::Consumer;
 use super::plan::Transport;
-use super::readers::{Session, back_off};
+use super::session::{Kind, Session, back_off};
 use super::{App, PATIENCE, Response};
 use crate::kit::client::upgrade;
 use crate::sim::{MILLI, SECOND};
@@ -14,9 +14,11 @@ use crate::stage::{ABORTED, Check, Received};
 pub(super) async fn work(app: &App, channel: &Channel, transport: Transport) -> Check {
     while !channel.is_gone() {
         if matches!(transport, Transport::Socket | Transport::Multiplexed) {
-            let requested = app.stage.now();
-            let code = work_on_socket(app, channel).await?;
-            back_off(app, channel, requested, code).await?;
+            let server = channel.server(app);
+            let mut session = Session::request(app, channel, server, Kind::Subscriber);
+            let code = work_on_socket(app, channel, server, &mut session).await?;
+            session.end(code)?;
+            back_off(app, code).await;
         } else if lease_and_ack(app, channel, channel.server(app), 3 * SECOND).await?.status != 200 {
             app.stage.sleep(app.stage.below(2 * SECOND)).await;
         }
@@ -54,19 +56,16 @@ pub(super) async fn lease_and_ack(app: &App, channel: &Channel, server: usize, w
 }
 
 /// Returns the code with which the connection has ended.
-async fn work_on_socket(app: &App, channel: &Channel) -> Check<u16> {
+async fn work_on_socket(app: &App, channel: &Channel, server: usize, session: &mut Session<'_>) -> Check<u16> {
     let requested = app.stage.now();
-    let Some(mut socket) = app.stage.connect(channel.server(app)) else { return Ok(ABORTED) };
+    let Some(mut socket) = app.stage.connect(server) else { return Ok(ABORTED) };
     let header = format!("Authorization: Bearer {}\r\n", channel.token());
     socket.write(upgrade(&format!("/channels/{}/connect", channel.address()), &header));
-    let mut session = None;
     loop {
-        match socket.next(if session.is_some() { u64::MAX } else { requested + PATIENCE }).await {
+        match socket.next(if session.is_open() { u64::MAX } else { requested + PATIENCE }).await {
             None => return Ok(ABORTED),
-            Some(Received::Response(101, _)) => session = Some(Session::open(app, channel, requested)),
-            Some(Received::Response(code, _) | Received::Close(code)) => {
-                return session.map_or(Ok(()), |session| session.end(code)).map(|()| code);
-            }
+            Some(Received::Response(101, _)) => session.open(),
+            Some(Received::Response(code, _) | Received::Close(code)) => return Ok(code),
             Some(Received::Message(task)) if task["lease"].is_string() => {
                 channel.ledger().lease(&task, requested)?;
                 channel.ledger().deliver(Consumer::Workers, &task)?;

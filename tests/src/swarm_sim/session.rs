@@ -1,0 +1,97 @@
+//! One connection of a client, from its request until its end.
+//!
+//! Invariants: a channel never expires under a client that keeps it. A server refuses or closes a client only as the manual permits.
+
+use super::channel::Channel;
+use super::incident::GOING_AWAY;
+use super::plan::Feature;
+use super::subscription::{PAGE_END, STREAM_END};
+use super::timeline::SILENCE_DELAY;
+use super::{App, TRANSIT_MAX};
+use crate::sim::SECOND;
+use crate::stage::{ABORTED, Check, ensure};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    /// A reader or a worker, of which the other nodes know.
+    Subscriber,
+    Poll,
+    /// A WebSocket with a send-only token.
+    Sender,
+    /// It keeps no channel. Its session has any channel of its namespace.
+    Wildcard,
+}
+
+/// Dropping it records for how long it has kept its channel.
+pub(super) struct Session<'a> {
+    app: &'a App,
+    channel: &'a Channel,
+    server: usize,
+    kind: Kind,
+    requested: u64,
+    /// When the server had accepted it.
+    opened: Option<u64>,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn request(app: &'a App, channel: &'a Channel, server: usize, kind: Kind) -> Self {
+        Session { app, channel, server, kind, requested: app.stage.now(), opened: None }
+    }
+
+    pub(super) fn open(&mut self) {
+        self.opened.get_or_insert(self.app.stage.now());
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.opened.is_some()
+    }
+
+    fn keeps_channel(&self) -> bool {
+        self.kind != Kind::Wildcard && self.channel.spec.is_kept_by_consumers()
+    }
+
+    /// Checks the close code or the status with which it has ended.
+    pub(super) fn end(self, code: u16) -> Check {
+        let Session { app, channel, server, kind, .. } = self;
+        let span = self.requested..app.stage.now();
+
+        let is_expected = match code {
+            PAGE_END => true,
+            STREAM_END => channel.spec.has(Feature::Stream),
+            // An evicted node closes its clients with another code.
+            4408 if self.is_open() && self.keeps_channel() => false,
+            404 | 4408 => {
+                channel.lifetime().record_absence(span);
+                true
+            }
+            _ if self.is_open() => app.timeline.may_close(server, code, &span),
+            // Permitted by docs/subscribe.md#server-sent-events-sse: in place of a 503, an event stream has only a close code.
+            503 | 504 | ABORTED | GOING_AWAY => app.timeline.may_fail(server, channel.needs(), code, &span),
+            _ => app.timeline.may_close(server, code, &span),
+        };
+        ensure!(is_expected, "a {kind:?} on server {server} has ended with {code}: {:?}", channel.spec);
+        Ok(())
+    }
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        let Some(opened) = self.opened.filter(|_| self.keeps_channel() && !std::thread::panicking()) else { return };
+        let now = self.app.stage.now();
+        let mut ended = now - TRANSIT_MAX;
+        // Permitted by docs/expiry.md#expiry-after-a-failure: the countdown starts 7 seconds after a node has become silent, even if it
+        // is still frozen then. Unless the channel had subscribers on that node, its timeout limits the delay.
+        if let Some(start) = self.app.timeline.silence_at(self.server, now) {
+            let delay_max = if self.kind == Kind::Subscriber { u64::MAX } else { self.channel.spec.timeout };
+            ended = ended.min(start + SILENCE_DELAY.min(delay_max));
+        }
+        self.channel.lifetime().record_use(opened, ended.max(self.requested));
+    }
+}
+
+/// Waits before the connection that follows one with this code.
+pub(super) async fn back_off(app: &App, code: u16) {
+    if code != PAGE_END {
+        app.stage.sleep(app.stage.below(2 * SECOND)).await;
+    }
+}
