@@ -103,8 +103,9 @@ faults! {
         RefusesSentPublishes, "an evicted node responds with 503 to publishes and requests that other nodes may have";
     }
 
-    /// Faults that show after a node has returned from its eviction or a crash, with their descriptions.
+    /// Faults in the eviction of a node, and in its return from that or from a crash, with their descriptions.
     OF_REJOINING {
+        KeepsStalledNode, "a node keeps its lease while one of its shards stands still";
         WritesBeforeAdmission, "a new node session writes to durable channels before the other nodes know it";
         DelaysFirstReport, "a restarted node delays the report of a use, although the others are about to delete the channel";
         DelaysPublisherReport, "a publish-only client's message waits for the next report, although its channel is about to be deleted";

@@ -1,22 +1,16 @@
 //! Handles a failing disk: one that is full, rejects writes or does not respond. It affects only its own node.
 //!
-//! Messages need no disk, so the node keeps relaying them. It rejects its own clients' changes and gives the reason. It
-//! also notifies the leader, which stops renewing its lease and evicts it like a silent node. A leader with a failing
-//! disk transfers leadership. Both happen only if the nodes with healthy disks form a majority. If all nodes share one
-//! full disk, none is evicted and only changes wait. When the disk recovers, the node becomes live again automatically.
+//! Messages need no disk, so the node keeps relaying them. It rejects its own clients' changes and gives the reason. The
+//! cluster continues without it, as `health` describes. If all nodes share one full disk, none is evicted and only changes wait.
 //!
 //! Invariant: nothing is reported as stored unless it is. A change that was in flight when the failure started is
 //! either made or reported as unknown. Later changes are rejected and definitely not made.
 
 use std::time::Duration;
 
-use wrs_raft::quorum::{self, VoteResult};
-
-use super::convert::raft_id;
 use super::schedule::TICK_INTERVAL;
 use super::wire::Refusal;
 use super::{Cluster, Directive};
-use crate::base::id::NodeId;
 use crate::base::time::Time;
 use crate::model::members::NodeChange;
 use crate::model::operator::DiskTrouble;
@@ -52,6 +46,11 @@ pub(super) struct DiskHealth {
 impl DiskHealth {
     pub(super) fn failure(&self) -> Option<DiskTrouble> {
         self.failure.as_ref().map(|failure| failure.what)
+    }
+
+    /// The last log index when the present failure started.
+    pub(super) fn failed_at_entry(&self) -> Option<u64> {
+        self.failure.as_ref().map(|failure| failure.entry)
     }
 }
 
@@ -165,40 +164,6 @@ impl Cluster {
         let at = self.lease.session_deadline(&self.timeouts)?;
         let denied = self.disk_health.failure.as_ref().filter(|_| self.leadership.is_none() && self.can_send());
         Some(denied.map_or(at, |failure| at.min((failure.since + self.timeouts.lease).max(self.lease.until()))))
-    }
-
-    // As the leader.
-
-    /// Whether the voters that have healthy disks and satisfy `counts` form a majority.
-    pub(super) fn has_healthy_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
-        let (Some(group), Some(leadership)) = (&self.group, &self.leadership) else { return false };
-        let works = |node: NodeId| match self.links.session_of(node) {
-            _ if node == self.me.node => self.disk_health.failure.is_none(),
-            Some(session) => leadership.has_healthy_disk(session),
-            None => false,
-        };
-        let vote = |node: wrs_raft::NodeId| Some(works(NodeId(node.0)) && counts(NodeId(node.0)));
-        let conf = group.raft.conf();
-        quorum::joint_vote(&conf.voters, &conf.outgoing, vote) == VoteResult::Won
-    }
-
-    /// Transfers leadership if this leader's disk is failing, once a majority has shown that their disks are healthy.
-    pub(super) fn step_down_if_disk_fails(&mut self) {
-        let (Some(group), Some(leadership)) = (&self.group, &self.leadership) else { return };
-        let shown = self.disk_health.failure.as_ref().is_some_and(|failure| {
-            let entry = failure.entry.max(leadership.start);
-            let progress = group.raft.progress();
-            self.has_healthy_majority(|node| progress.get(raft_id(node)).is_some_and(|peer| peer.matched >= entry))
-        });
-        // Continue a started transfer: this leader has given up its lease for it, and gets no new one while it leads.
-        let begun = leadership.is_stepping_down && group.raft.lease_until().is_none();
-        if !(shown || begun) {
-            return;
-        }
-        if let Some(leadership) = &mut self.leadership {
-            leadership.is_stepping_down = true;
-        }
-        self.transfer_leadership();
     }
 
     /// Returns the refusal for new changes if they would have to wait for this leader's failing disk.

@@ -31,7 +31,7 @@ impl Cluster {
             ControlMessage::Complaint(about) => {
                 if let Some(leadership) = &mut self.leadership {
                     match about == session {
-                        true => leadership.report_disk_failure(session),
+                        true => leadership.report_unhealthy(session),
                         false => leadership.report_unreachable(self.now, session, about),
                     }
                 }
@@ -75,7 +75,7 @@ impl Cluster {
         let may_serve = self.are_shards_known() && !self.departures.is_leaving() && !self.handover.is_wanted();
         // If this node became live without a link to every live node, those nodes would report it as unreachable.
         let linked = may_serve && self.links.reaches_all_live(&self.members, self.me.node);
-        if self.disk_health.failure().is_some() {
+        if !self.is_healthy() {
             self.post(session, &ControlMessage::Complaint(self.me.life));
         }
         self.post(session, &ControlMessage::Alive { round, applied, linked });
@@ -123,9 +123,9 @@ impl Cluster {
         let own = self.group.as_ref().and_then(|group| group.raft.lease_until());
         let own = own.map(|until| Time::from_nanos(until.as_nanos()));
         let commit = self.group.as_ref().map_or(0, |group| group.raft.log().committed());
-        // A node with a failing disk gets no lease if the nodes with healthy disks form a majority.
-        let disk_fails = self.leadership.as_mut().is_some_and(|leadership| leadership.take_disk_report(session));
-        let deny_lease = disk_fails && self.has_healthy_majority(|_| true);
+        // An unhealthy node gets no lease if the healthy ones form a majority.
+        let is_unhealthy = self.leadership.as_mut().is_some_and(|leadership| leadership.take_unhealthy_report(session));
+        let deny_lease = is_unhealthy && self.has_healthy_majority(|_| true);
 
         let Some(leadership) = &mut self.leadership else { return };
         if self.members.node_of(session) == Some(node) {

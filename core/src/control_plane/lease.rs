@@ -231,10 +231,10 @@ pub(super) struct Leadership {
     proposed: BTreeSet<NodeSession>,
     /// Reports of unreachable nodes: the time of the last report for each pair of reporter and subject.
     unreachable: BTreeMap<(NodeSession, NodeSession), Time>,
-    /// Sessions with failing disks. A node repeats this report before each `Alive`, and the value is whether it has
+    /// Sessions with a failing disk or a stalled shard. A node repeats this report before each `Alive`, and the value is whether it has
     /// done so since the last one.
-    failing_disks: BoxedMap<NodeSession, bool>,
-    /// Whether this leader has started to transfer leadership because of its disk.
+    unhealthy: BoxedMap<NodeSession, bool>,
+    /// Whether this leader has started to transfer leadership because it is unhealthy.
     pub(super) is_stepping_down: bool,
     /// The index that all live nodes have applied, as last broadcast.
     confirmed: u64,
@@ -259,7 +259,7 @@ impl Leadership {
             applicants: BoxedMap::new(),
             proposed: BTreeSet::new(),
             unreachable: BTreeMap::new(),
-            failing_disks: BoxedMap::new(),
+            unhealthy: BoxedMap::new(),
             is_stepping_down: false,
             confirmed: 0,
             last_eviction: 0,
@@ -308,23 +308,23 @@ impl Leadership {
         record
     }
 
-    /// Records that a node's disk is failing. The report applies to the node's next `Alive`.
-    pub(super) fn report_disk_failure(&mut self, session: NodeSession) {
-        self.failing_disks.insert(session, true);
+    /// Records that a node is unhealthy. The report applies to the node's next `Alive`.
+    pub(super) fn report_unhealthy(&mut self, session: NodeSession) {
+        self.unhealthy.insert(session, true);
     }
 
-    /// Handles an `Alive`. Returns whether the node reported a failing disk just before it.
-    pub(super) fn take_disk_report(&mut self, session: NodeSession) -> bool {
-        let was_reported = self.failing_disks.get_mut(&session).is_some_and(std::mem::take);
+    /// Handles an `Alive`. Returns whether the node reported just before it that it is unhealthy.
+    pub(super) fn take_unhealthy_report(&mut self, session: NodeSession) -> bool {
+        let was_reported = self.unhealthy.get_mut(&session).is_some_and(std::mem::take);
         if !was_reported {
-            self.failing_disks.remove(&session);
+            self.unhealthy.remove(&session);
         }
         was_reported
     }
 
-    /// Whether a node's disk is healthy, according to its reports.
-    pub(super) fn has_healthy_disk(&self, session: NodeSession) -> bool {
-        !self.failing_disks.contains_key(&session)
+    /// Whether a node is healthy, according to its reports.
+    pub(super) fn is_healthy(&self, session: NodeSession) -> bool {
+        !self.unhealthy.contains_key(&session)
     }
 
     /// Returns the applied index that a live node last reported.
@@ -370,7 +370,7 @@ impl Leadership {
         if let Some(record) = self.sessions.remove(&session).filter(|record| record.is_ending) {
             self.membership.lingering.backdate(session, record.until);
         }
-        self.failing_disks.remove(&session);
+        self.unhealthy.remove(&session);
         self.unreachable.retain(|(from, about), _| *from != session && *about != session);
         if let Some(node) = node {
             self.applicants.remove(&node);
@@ -397,7 +397,7 @@ impl Leadership {
     /// Whether a session may still get a lease, and has asked for one recently enough to be waited for.
     fn expects_request(&self, now: Time, session: NodeSession, timeouts: &Timeouts) -> bool {
         let requested_at = self.sessions.get(&session).map_or(self.since, |record| record.requested_at);
-        now < requested_at + timeouts.silence_max && !self.is_revoked(session) && self.has_healthy_disk(session)
+        now < requested_at + timeouts.silence_max && !self.is_revoked(session) && self.is_healthy(session)
     }
 
     /// Whether this leader is so new that a node's first request may just be late. After a transfer of leadership, the

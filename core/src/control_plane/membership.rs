@@ -342,7 +342,7 @@ impl Cluster {
         let (Some(group), Some(leadership)) = (&self.group, &self.leadership) else { return };
         let own = raft_id(self.me.node);
         let is_healthy =
-            |node: NodeId| self.links.session_of(node).is_some_and(|session| leadership.has_healthy_disk(session));
+            |node: NodeId| self.links.session_of(node).is_some_and(|session| leadership.is_healthy(session));
         let out = |node: NodeId| self.is_departing(node) || !self.links.reaches(node);
         let best = group
             .raft

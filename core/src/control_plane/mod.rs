@@ -38,6 +38,7 @@ mod disk_health;
 mod ended_sessions;
 mod group;
 mod handover;
+mod health;
 mod indexes;
 mod joining;
 mod leader;
@@ -186,6 +187,7 @@ pub struct Cluster {
     transfers: Transfers,
     disk: Option<Disk>,
     disk_health: DiskHealth,
+    has_stalled_shard: bool,
     leadership: Option<Leadership>,
     /// The current leader, as far as this node knows.
     leader: Option<NodeId>,
@@ -257,6 +259,7 @@ impl Cluster {
             transfers: Transfers::default(),
             disk: None,
             disk_health: DiskHealth::default(),
+            has_stalled_shard: false,
             leadership: None,
             leader: None,
             links: Links::new(now),
@@ -569,7 +572,7 @@ impl Cluster {
             self.proposals.resend();
         }
         self.check_disk();
-        self.step_down_if_disk_fails();
+        self.step_down_if_unhealthy();
         self.dial_members();
         self.report_unreachable();
         self.tick_transfers();

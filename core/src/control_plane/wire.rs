@@ -107,8 +107,8 @@ pub enum ControlMessage {
         /// The reason.
         why: Refusal,
     },
-    /// To the leader: the sender cannot reach this live session. The sender's own session means that its disk is
-    /// failing. The leader may then deny the lease for the next [`ControlMessage::Alive`], if the other nodes can
+    /// To the leader: the sender cannot reach this live session. The sender's own session means that it is
+    /// unhealthy. The leader may then deny the lease for the next [`ControlMessage::Alive`], if the other nodes can
     /// continue without the sender.
     Complaint(NodeSession),
     /// To any node of another cluster: a summary of the sender's cluster.

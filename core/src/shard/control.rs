@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::operator;
 use super::operator::{Operators, Requester};
+use super::stalls::StallWatch;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{DialId, FIRST_SHARD};
 use crate::base::random::Random;
@@ -35,6 +36,7 @@ pub(super) struct Control {
     cluster: Cluster,
     links: PeerLinks,
     operators: Operators,
+    stalls: StallWatch,
     /// The number of the last change that each sibling has applied.
     applied: Vec<u64>,
     /// The number of the last change that this shard has applied.
@@ -70,6 +72,7 @@ pub(super) fn fail(io: &mut Io, why: String) {
 
 impl Control {
     pub(super) fn new(config: &Arc<Config>, boot: &Boot) -> Result<Self, String> {
+        let siblings = usize::from(config.shards.max(1)) - 1;
         let start = Start {
             random: Random::stream(boot.key, CONTROL_STREAM),
             address: config.node_address.clone(),
@@ -87,7 +90,8 @@ impl Control {
             ),
             cluster,
             operators: Operators::default(),
-            applied: vec![0; usize::from(config.shards.max(1)) - 1],
+            stalls: StallWatch::new(siblings),
+            applied: vec![0; siblings],
             applied_here: 0,
             dials: BoxedMap::new(),
             probe: None,
@@ -264,6 +268,10 @@ impl Control {
             ControlRequest::Replicated(epoch) => self.cluster.replicated(epoch),
             ControlRequest::EvictionsHandled(count) => self.cluster.fallen(now, count),
             ControlRequest::SiblingDrained => self.drained += 1,
+            ControlRequest::SiblingResponded(shard) => {
+                self.stalls.on_response(shard);
+                return self.report_stall(io);
+            }
             ControlRequest::DropLink(node) => self.links.forget(now, node, io.cx.out),
             ControlRequest::SendUrgently(node, link_message) => {
                 self.has_work = true;
@@ -277,6 +285,23 @@ impl Control {
 
     fn report_applied(&mut self, now: Time) {
         self.cluster.applied(now, self.applied.iter().copied().fold(self.applied_here, u64::min));
+    }
+
+    /// A node that is alone has nobody who could take over from a stalled shard.
+    fn ping_siblings(&mut self, io: &mut Io) {
+        if !self.cluster.is_alone() && self.stalls.take_ping(io.cx.now, io.cx.config.out_after()) {
+            io.broker.send_command_to_siblings(&mut io.cx, || NodeCommand::Ping);
+            self.report_stall(io);
+        }
+    }
+
+    /// The control plane acts on it with its next heartbeat.
+    fn report_stall(&mut self, io: &mut Io) {
+        let is_stalled = self.stalls.has_stalled_sibling();
+        if self.cluster.set_has_stalled_shard(is_stalled) && is_stalled {
+            let ms = u64::try_from(io.cx.config.out_after().as_millis()).unwrap_or(u64::MAX);
+            io.cx.out.log(Event::NodeStalled { ms });
+        }
     }
 
     /// Does one thing that the links or the control plane have ready. Returns false if neither has anything.
@@ -429,7 +454,10 @@ impl Control {
                 let address = NodeAddress { host: cx.config.domain.clone(), port: Some(self.public_port) };
                 cx.out.emit(Effect::Dial { dial, address, over: Over::Api });
             }
-            Directive::Lease(until) => broker.send_command_to_all(cx, || NodeCommand::Lease(until)),
+            Directive::Lease(until) => {
+                broker.send_command_to_all(cx, || NodeCommand::Lease(until));
+                self.ping_siblings(io);
+            }
             // The siblings are notified once this shard has handled it.
             Directive::Out => broker.send_command(cx, FIRST_SHARD, NodeCommand::Out(broker.evictions() + 1)),
             Directive::NodeSession(node_session) => broker.send_command_to_all(cx, || NodeCommand::Life(node_session)),

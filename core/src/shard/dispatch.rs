@@ -220,6 +220,7 @@ impl Dispatcher<'_> {
                 | ControlRequest::Replicated(_)
                 | ControlRequest::EvictionsHandled(_)
                 | ControlRequest::SiblingDrained
+                | ControlRequest::SiblingResponded(_)
                 | ControlRequest::StorageFailed(_)
                 | ControlRequest::DropLink(_)
                 | ControlRequest::SendUrgently(..),

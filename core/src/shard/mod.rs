@@ -11,6 +11,7 @@ mod dispatch;
 mod drain;
 mod operator;
 mod shutdown;
+mod stalls;
 
 use std::sync::Arc;
 

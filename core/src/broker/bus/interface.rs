@@ -502,6 +502,8 @@ pub(crate) enum ControlRequest {
     /// Every shard has processed this many evictions of the node.
     EvictionsHandled(u64),
     SiblingDrained,
+    /// A sibling has responded to a ping.
+    SiblingResponded(ShardId),
     /// Nothing more is sent to a node that has left.
     DropLink(NodeSession),
     /// A heartbeat or a similar message, which must not wait behind other messages and may be lost.

@@ -108,6 +108,8 @@ impl Broker {
             }
             NodeCommand::RemoteInterestAcknowledged(channel) => interest::on_remote_interest_acknowledged(bus, channel),
             NodeCommand::Lease(until) => self.on_lease(cx, until),
+            NodeCommand::Ping => bus.send_to_shard(from, NodeCommand::Pong),
+            NodeCommand::Pong => bus.request_control(ControlRequest::SiblingResponded(from)),
             NodeCommand::Out(evictions) => self.on_evicted(cx, from, evictions),
             NodeCommand::Life(node_session) => {
                 bus.router.membership.start_session(node_session);

@@ -237,7 +237,7 @@ events! {
     Warn "feed-exceeds-engine" FeedExceedsEngine { channel: String, bytes: u64, maxmemory: u64 }
     /// This node cannot apply the shared feed or the webhooks of a channel. While it owns them, they wait.
     Warn "definition-blocked" DefinitionBlocked { channel: String, reason: String }
-    /// This node did not run for `ms` milliseconds.
+    /// This node, or one of its threads, did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// A node has not said whether some channels are in use, so unused channels stay until it does.
     Warn "expiry-stalled" ExpiryStalled { node: NodeId }
