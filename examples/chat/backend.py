@@ -181,7 +181,7 @@ class Handler(BaseHTTPRequestHandler):
 
 def main() -> None:
     relay.create_feed("feed:chat", ["room:*", "user:*"], events=["message", "occupancy"])
-    feed = relay.follow_feed("feed:chat", since=store.create())
+    feed = relay.follow_feed("feed:chat", since=store.feed_position())
     server = ThreadingHTTPServer(("127.0.0.1", PORT), Handler)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     print(f"Open the chat at http://127.0.0.1:{PORT}/ in two tabs. Log in as admin to remove and ban users.")
@@ -194,5 +194,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    with contextlib.suppress(KeyboardInterrupt):
+    with contextlib.suppress(KeyboardInterrupt), store.open_database():
         main()

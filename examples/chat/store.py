@@ -19,6 +19,20 @@ MESSAGES_SHOWN = 50
 
 
 @contextlib.contextmanager
+def open_database() -> Iterator[None]:
+    """Creates the tables, and keeps writes from blocking reads while the backend runs.
+
+    wrs asks for a user's rooms at each reconnect, and waits only 2 seconds. Without a write-ahead log, each commit locks readers out
+    until the disk has synced, so a stream of messages on a slow disk would keep users from reconnecting.
+    """
+    # This connection stays open, because the last one to close locks the database while it removes the log.
+    with contextlib.closing(sqlite3.connect(os.environ["CHAT_DATABASE"])) as db:
+        db.execute("PRAGMA journal_mode = WAL")
+        db.executescript(SCHEMA)
+        yield
+
+
+@contextlib.contextmanager
 def transaction() -> Iterator[sqlite3.Connection]:
     with contextlib.closing(sqlite3.connect(os.environ["CHAT_DATABASE"])) as db, db:
         db.row_factory = sqlite3.Row
@@ -30,11 +44,8 @@ def query(statement: str, *values: object) -> list[dict[str, Any]]:
         return [dict(row) for row in db.execute(statement, values)]
 
 
-def create() -> str:
-    """Creates the tables, and returns the position in the feed."""
-    with transaction() as db:
-        db.executescript(SCHEMA)
-        return str(db.execute("SELECT cursor FROM position").fetchone()[0])
+def feed_position() -> str:
+    return str(query("SELECT cursor FROM position")[0]["cursor"])
 
 
 def rooms_of(user: str) -> list[str]:
