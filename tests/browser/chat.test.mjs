@@ -8,6 +8,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as pause } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
+import { isDeepStrictEqual } from 'node:util';
 import { eventually, noSidewaysScroll, startBrowser, withoutChromium } from './browser.mjs';
 import { ON_RELAYS, assertOnlyStorageDiffers, startExample } from './example.mjs';
 import { startNode } from './node_of_wrs.mjs';
@@ -19,8 +20,11 @@ const root = fileURLToPath(new URL('../../', import.meta.url));
 const PORT_COUNT = 6;
 // The manual promises that the users of a killed relay leave within this time.
 const LEAVE_MS = 15_000;
+// Relays renew their leases every second, and 2.7 seconds without any renewal count as an outage. A shorter stall cannot cause that.
+const STALL_MS = 1_500;
 const MESSAGES_BEFORE_KILL = 10;
 const PUBLISH_INTERVAL_MS = 500;
+const POLL_INTERVAL_MS = 100;
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const read = (path) => readFileSync(join(root, path), 'utf8');
 const chatGuide = () => read('examples/README.md').split(/^## /m).find((part) => part.startsWith('A team chat\n'));
@@ -43,7 +47,7 @@ async function startChat(t, browser, heading, env = {}) {
     const type = (label, text) => page.getByLabel(label, { exact: true }).fill(text).then(() => page.keyboard.press('Enter'));
     await type('Name', name);
     const list = (id) => page.locator(`#${id} li > span`).allTextContents();
-    return { page, type, list, shows: (id, wanted) => soon(() => list(id), wanted) };
+    return { name, page, type, list, shows: (id, wanted) => soon(() => list(id), wanted) };
   }
   // The backend's route returns only the newest messages, so this reads its database.
   function archive() {
@@ -140,10 +144,48 @@ async function recoverAndOverflow({ address, port, uncaught, logIn, archive }) {
   assert.deepEqual(uncaught, []);
 }
 
-async function killRelaysInTurn({ address, port, printed, uncaught, logIn, archive }) {
+// Waits until a page lists exactly these users. It waits beyond LEAVE_MS, so that a failure can say how late the page was, and why.
+// Returns the last wrong list, its time, and what the page has said about its connection.
+async function waitForOnline({ name, page, list }, wanted) {
+  const deadline = Date.now() + PATIENCE_MS;
+  const result = { name, users: [], wrongAt: Date.now(), notices: new Set() };
+  while (Date.now() < deadline) {
+    // The time is taken first, because a read that ends late may have seen the page in time.
+    const readAt = Date.now();
+    const users = await list('online');
+    if (isDeepStrictEqual(users, wanted)) break;
+    Object.assign(result, { users, wrongAt: readAt });
+    // A page keeps its last list while it has no connection or no subscription.
+    for (const text of await page.locator('#status, #messages i').allTextContents()) result.notices.add(text);
+    await pause(POLL_INTERVAL_MS);
+  }
+  return result;
+}
+
+// Call this right after a kill. Requires that each page lists exactly these users within LEAVE_MS.
+async function assertLeavesInTime(t, pages, wanted) {
+  const killedAt = Date.now();
+  // A stall of the whole machine is an outage of the engine, after which LEAVE_MS starts again (docs/scaling.md).
+  let startedAt = killedAt;
+  let tickedAt = killedAt;
+  const ticker = setInterval(() => {
+    if (Date.now() - tickedAt > STALL_MS) startedAt = Date.now();
+    tickedAt = Date.now();
+  }, POLL_INTERVAL_MS);
+  const results = await Promise.all(pages.map((page) => waitForOnline(page, wanted))).finally(() => clearInterval(ticker));
+
+  const lines = results.map(({ name, users, wrongAt, notices }) => (
+    `${name} still listed [${users}] ${wrongAt - killedAt} ms after the kill (${[...notices].join(' | ')})`));
+  if (startedAt > killedAt) lines.push(`the machine stalled until ${startedAt - killedAt} ms after the kill`);
+  const report = lines.join('; ');
+  t.diagnostic(report);
+  assert.ok(results.every(({ wrongAt }) => wrongAt - startedAt <= LEAVE_MS), report);
+}
+
+async function killRelaysInTurn(t, { address, port, printed, uncaught, logIn, archive }) {
   const pages = await Promise.all([logIn('ada'), logIn('cleo', { withoutWebSocket: true })]);
   const [ada, cleo] = pages;
-  const allShow = (read, wanted, withinMs = PATIENCE_MS) => Promise.all(pages.map((page) => eventually(() => read(page), wanted, withinMs)));
+  const allShow = (read, wanted) => Promise.all(pages.map((page) => soon(() => read(page), wanted)));
   const online = ({ list }) => list('online');
   async function tokenOf(name) {
     const { session } = await (await fetch(`${address}login`, { method: 'POST', body: name })).json();
@@ -173,7 +215,7 @@ async function killRelaysInTurn({ address, port, printed, uncaught, logIn, archi
     for (let number = 0; number < MESSAGES_BEFORE_KILL; number += 1) assert.ok(await publish(relay, `${number} before kill ${relay}`));
     process.kill(Number(pid), 'SIGKILL');
     let hasLeft = false;
-    const leaving = allShow(online, ['ada', 'cleo'], LEAVE_MS).finally(() => { hasLeft = true; });
+    const leaving = assertLeavesInTime(t, pages, ['ada', 'cleo']).finally(() => { hasLeft = true; });
     const publishing = async () => {
       for (let number = 0; !hasLeft; number += 1) await publish(0, `${number} after kill ${relay}`).then(() => pause(PUBLISH_INTERVAL_MS));
     };
@@ -225,10 +267,26 @@ describe('applications with users', { skip: withoutChromium }, () => {
     assert.deepEqual([status, stderr.match(/Cannot notify/g)?.length], [0, 2], stderr);
   });
 
+  test('the backend of the chat reads the rooms of a user during a commit', (t) => {
+    const folder = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
+    t.after(() => rmSync(folder, { recursive: true }));
+    const env = { ...process.env, CHAT_DATABASE: join(folder, 'chat.db') };
+    // The log must outlast a transaction, because its removal blocks readers too.
+    const program = `import os, store
+with store.open_database():
+    store.add_member("general", "ada")
+    has_log = os.path.exists(os.environ["CHAT_DATABASE"] + "-wal")
+    with store.transaction() as db:
+        db.execute("BEGIN EXCLUSIVE")
+        print(store.rooms_of("ada"), has_log)`;
+    const { stdout, stderr } = spawnSync('../run-python', ['', '-c', program], { cwd: join(root, 'examples/chat'), env, encoding: 'utf8' });
+    assert.equal(stdout, "['general'] True\n", stderr);
+  });
+
   test('the same chat runs on three relays behind a load balancer', async (t) => {
     assertOnlyStorageDiffers('chat');
     const chat = await startChat(t, browser, ON_RELAYS, { WRS_SHARDS: '2' });
     await t.test('it has every feature', () => useEveryFeature(chat));
-    await t.test('while relays are killed in turn, members are right and the archive has every confirmed message', () => killRelaysInTurn(chat));
+    await t.test('while relays are killed in turn, members are right and the archive has every confirmed message', (t) => killRelaysInTurn(t, chat));
   });
 });
