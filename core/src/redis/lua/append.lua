@@ -32,14 +32,14 @@ local function append(arguments, at, last_argument, first_key, last_key)
   at = at + 1
   while at <= last_argument do
     local key_position, kind, count, strict_at = struct.unpack(BATCH, arguments[at])
-    local keys, result
+    local result
     if key_position > 0 then
       if not has_keys then
         keys_module, has_keys = keys_module or load_module('keys'), true
         keys_module.open_keys()
       end
-      keys = keys_module.read_keys(first_key + key_position, kind == KEYED and count or 1, string.sub(arguments[at], strict_at))
-      result = keys_module.check_keys(keys)
+      local key_count, end_offset = kind == KEYED and count or 1, closed == 0 and last + count
+      result = keys_module.claim_keys(first_key + key_position, key_count, arguments[at], strict_at, end_offset)
     end
     if result then
       result = kind == KEYED and REFUSED or result
@@ -52,9 +52,6 @@ local function append(arguments, at, last_argument, first_key, last_key)
       end
       last, last_time, closed = last + count, now, kind == CLOSES and 1 or 0
       result = last
-      if keys then
-        keys_module.add_keys(keys)
-      end
     end
     results[#results + 1] = result
     at = at + 1 + count

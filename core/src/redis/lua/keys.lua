@@ -1,66 +1,39 @@
 -- Part of the append script: idempotency keys and the records of publishers, by the rules of `strict_keys.rs` in the storage crate.
 --
 -- Each is a string that expires. It has the history's creation id, a key's offset or a record's floor, and the times of its last use
--- and of its listing. A record continues with its runs: sequence, count and offset. Older relays write only the first two numbers.
+-- and of its listing. A record continues with its runs, in the order of their offsets: sequence, count and offset. Older relays write
+-- only the first two numbers.
 --
 -- Each kind has a list that limits its number. A listing has its time, the latest use of anything that has been evicted (only in the
 -- first listing), and the end of the name. A record is listed again at most once a minute, and a replaced listing is skipped.
-local UNKNOWN = -2
-local KEY_AGE, RELIST, KEYS_MAX, LISTINGS_STEP = 300000, 60000, 10000, 64
-local KEY_AGE_TEXT, LIST_AGE_TEXT = '300000', '360000'
+--
+-- Keys and records stay encoded, because creating a table costs the engine more than decoding a few numbers again.
 local ENTRY, ENTRY_BYTES, RUN, LISTING = '>dddd', 32, '>ddd', '>dd'
--- What this call has changed for the loaded history, by name and in order.
-local new_offsets, new_keys, records, changed_records
+local KEY_AGE, RELIST = 300000, 60000
+
+-- What this call will store for the loaded history: the strings by name, and for each list the names to add, or nil.
+local changes, unlisted_keys, unlisted_records
 local function open_keys()
-  new_offsets, new_keys, records, changed_records = {}, {}, {}, {}
+  changes, unlisted_keys, unlisted_records = {}, nil, nil
 end
 
--- The strict keys of a batch are empty, or doubles: the age of the first attempt or -1, and for numbered keys the use of their
--- ordinary key, the floor and the sequences. The names in KEYS are the record, if any, and then the ordinary keys.
-local UNUSED, STORED = 0, 2
-local function read_keys(index, count, strict)
-  if #strict <= 8 then
-    return {first = index, last = index + count - 1, age = #strict > 0 and struct.unpack('>d', strict) or -1}
-  end
-  local age, ordinary, floor = struct.unpack('>ddd', strict)
-  local sequences = {}
-  for at = 25, #strict, 8 do
-    sequences[#sequences + 1] = struct.unpack('>d', strict, at)
-  end
-  return {
-    first = index + 1, last = ordinary == UNUSED and index or index + 1, age = age,
-    record = KEYS[index], ordinary = ordinary, floor = floor, sequences = sequences,
-  }
-end
-
-local function find_key(name)
-  local stored = not new_offsets[name] and redis.call('GET', name)
-  if stored then
-    local stored_creation, offset = struct.unpack('>dd', stored)
-    return stored_creation == creation and offset <= last and offset
-  end
-  return new_offsets[name]
-end
-
--- A record's runs stay encoded, and are in the order of their offsets.
+-- Returns a record, its floor and the time of its listing. A new record is empty.
 local function load_record(name)
-  if not records[name] then
-    local stored, record = redis.call('GET', name), {floor = 0, listed = 0, runs = ''}
-    if stored then
-      local stored_creation, floor, _, listed = struct.unpack(ENTRY, stored)
-      if stored_creation == creation then
-        record.floor, record.listed, record.runs = floor, listed, string.sub(stored, ENTRY_BYTES + 1)
-      end
+  local record = changes[name] or redis.call('GET', name)
+  if record then
+    local stored_creation, floor, _, listed = struct.unpack(ENTRY, record)
+    if stored_creation == creation then
+      return record, floor, listed
     end
-    records[name] = record
   end
-  return records[name]
+  return '', 0, 0
 end
 
+-- Returns the offset of any of the ascending sequences that a record has.
 local function find_sequences(record, sequences)
   local lowest, highest = sequences[1], sequences[#sequences]
-  for at = 1, #record.runs, 24 do
-    local first, count, offset = struct.unpack(RUN, record.runs, at)
+  for at = ENTRY_BYTES + 1, #record, 24 do
+    local first, count, offset = struct.unpack(RUN, record, at)
     if first <= highest and lowest < first + count then
       for _, sequence in ipairs(sequences) do
         if first <= sequence and sequence < first + count then
@@ -69,70 +42,98 @@ local function find_sequences(record, sequences)
       end
     end
   end
-  return lowest < record.floor and UNKNOWN
 end
 
--- Returns the offset of any key that is known, UNKNOWN, or nothing if all are new.
-local function check_keys(keys)
-  local result = keys.record and find_sequences(load_record(keys.record), keys.sequences)
-  for index = keys.first, keys.last do
-    result = result or find_key(KEYS[index])
-  end
-  if result or keys.age < 0 then
-    return result
-  end
-  local listing = redis.call('LINDEX', key .. (keys.record and ':publishers' or ':keys'), '0')
-  local evicted_use = listing and select(2, struct.unpack(LISTING, listing)) or 0
-  return keys.age >= math.min(KEY_AGE, now - evicted_use) and UNKNOWN
-end
-
-local function end_run(runs, floor, first, count, offset)
+local function end_run(parts, floor, first, count, offset)
   if count > 0 and first + count > floor then
-    runs[#runs + 1] = struct.pack(RUN, first, count, offset)
+    parts[#parts + 1] = struct.pack(RUN, first, count, offset)
   end
 end
 
-local function add_to_record(record, keys)
-  local runs, first, count, offset = {}, 0, 0, 0
-  record.floor = math.max(record.floor, keys.floor)
-  for at = 1, #record.runs, 24 do
-    end_run(runs, record.floor, first, count, offset)
-    first, count, offset = struct.unpack(RUN, record.runs, at)
+-- Returns a record with further sequences, the last of which has `end_offset`, and without the runs below the floor.
+local function extend_record(record, floor, listed, sequences, end_offset)
+  local parts, first, count, offset = {struct.pack(ENTRY, creation, floor, now, listed), nil}, 0, 0, 0
+  for at = ENTRY_BYTES + 1, #record, 24 do
+    end_run(parts, floor, first, count, offset)
+    first, count, offset = struct.unpack(RUN, record, at)
   end
-  for index, sequence in ipairs(keys.sequences) do
-    local own_offset = last - #keys.sequences + index
+  for index = 1, #sequences do
+    local sequence, own_offset = sequences[index], end_offset - #sequences + index
     if sequence == first + count and own_offset == offset + count then
       count = count + 1
     else
-      end_run(runs, record.floor, first, count, offset)
+      end_run(parts, floor, first, count, offset)
       first, count, offset = sequence, 1, own_offset
     end
   end
-  end_run(runs, record.floor, first, count, offset)
-  record.runs = table.concat(runs)
+  end_run(parts, floor, first, count, offset)
+  return table.concat(parts)
 end
 
--- Adds the keys of the batch that ends at `last`.
-local function add_keys(keys)
-  if keys.record then
-    local record = records[keys.record]
-    add_to_record(record, keys)
-    if not record.is_changed then
-      record.is_changed, changed_records[#changed_records + 1] = true, keys.record
+-- Returns the offset of any of a batch's keys that is known, or UNKNOWN. If all are new, it returns nothing and adds them to the
+-- changes. `end_offset` is the offset that the batch's last message then gets, or false if the batch will not be stored.
+--
+-- The description ends with the strict keys. They are empty, or doubles: the age of the first attempt or -1, and for numbered keys the
+-- use of their ordinary key, the floor and the sequences. The names in KEYS are the record, if any, and then the ordinary keys.
+local function claim_keys(first_key, key_count, description, strict_at, end_offset)
+  local UNKNOWN, UNUSED, STORED = -2, 0, 2
+  local age, ordinary, last_key = -1, STORED, first_key + key_count - 1
+  local record_name, batch_floor, sequences
+  if #description >= strict_at + 8 then
+    local lowest, others_at
+    age, ordinary, batch_floor, lowest, others_at = struct.unpack('>dddd', description, strict_at)
+    sequences = {lowest}
+    for at = others_at, #description, 8 do
+      sequences[#sequences + 1] = struct.unpack('>d', description, at)
     end
-    if keys.ordinary ~= STORED then
-      return
+    record_name, first_key, last_key = KEYS[first_key], first_key + 1, ordinary == UNUSED and first_key or first_key + 1
+  elseif #description >= strict_at then
+    age = struct.unpack('>d', description, strict_at)
+  end
+
+  local record, floor, listed, result
+  if record_name then
+    record, floor, listed = load_record(record_name)
+    result = find_sequences(record, sequences) or sequences[1] < floor and UNKNOWN
+  end
+  for index = first_key, last_key do
+    local stored = not result and (changes[KEYS[index]] or redis.call('GET', KEYS[index]))
+    if stored then
+      local stored_creation, offset = struct.unpack('>dd', stored)
+      result = stored_creation == creation and offset <= last and offset
     end
   end
-  for index = keys.first, keys.last do
-    new_offsets[KEYS[index]], new_keys[#new_keys + 1] = last - keys.last + index, KEYS[index]
+  -- A retry is not new if its first attempt may have expired or been evicted.
+  if not result and age >= 0 then
+    local listing = redis.call('LINDEX', key .. (record_name and ':publishers' or ':keys'), '0')
+    local evicted_use = listing and select(2, struct.unpack(LISTING, listing)) or 0
+    result = age >= math.min(KEY_AGE, now - evicted_use) and UNKNOWN
+  end
+  if result or not end_offset then
+    return result
+  end
+
+  if record_name then
+    if now >= listed + RELIST then
+      listed, unlisted_records = now, unlisted_records or {nil}
+      unlisted_records[#unlisted_records + 1] = record_name
+    end
+    changes[record_name] = extend_record(record, batch_floor > floor and batch_floor or floor, listed, sequences, end_offset)
+  end
+  if ordinary == STORED then
+    unlisted_keys = unlisted_keys or {nil}
+    for index = first_key, last_key do
+      changes[KEYS[index]] = struct.pack(ENTRY, creation, end_offset - last_key + index, now, now)
+      unlisted_keys[#unlisted_keys + 1] = KEYS[index]
+    end
   end
 end
 
 -- Removes the listings that have expired or exceed the limit, and evicts what the latter name.
-local function trim_listings(list, length)
+local function trim_listings(list, length, step)
+  local KEYS_MAX = 10000
   local excess = math.max(0, length - KEYS_MAX)
-  local oldest = redis.call('LRANGE', list, '0', excess + 2 * LISTINGS_STEP)
+  local oldest = redis.call('LRANGE', list, '0', excess + 2 * step)
   local removed, evicted_use = 0, select(2, struct.unpack(LISTING, oldest[1]))
   while removed < #oldest - 1 do
     local listed, _, name_at = struct.unpack(LISTING, oldest[removed + 1])
@@ -160,38 +161,33 @@ local function trim_listings(list, length)
   end
 end
 
+-- Replaces the names with their listings, and appends those to a list.
 local function add_listings(list, names)
-  local prefix, listings, length = struct.pack(LISTING, now, 0), {}, 0
-  for index, name in ipairs(names) do
-    listings[#listings + 1] = prefix .. string.sub(name, #key + 1)
-    if #listings == 1000 or index == #names then
-      length, listings = redis.call('RPUSH', list, unpack(listings)), {}
-    end
+  local LIST_AGE_TEXT, STEP = '360000', 64
+  local prefix, count, length = struct.pack(LISTING, now, 0), #names, 0
+  for index = 1, count do
+    names[index] = prefix .. string.sub(names[index], #key + 1)
+  end
+  for from = 1, count, 1000 do
+    length = redis.call('RPUSH', list, unpack(names, from, from + 999 < count and from + 999 or count))
   end
   redis.call('PEXPIRE', list, LIST_AGE_TEXT)
   -- Trimming in steps spares most appends its cost.
-  if math.floor(length / LISTINGS_STEP) > math.floor((length - #names) / LISTINGS_STEP) then
-    trim_listings(list, length)
+  if length % STEP < count then
+    trim_listings(list, length, STEP)
   end
 end
 
 local function store_keys()
-  for _, name in ipairs(new_keys) do
-    redis.call('SET', name, struct.pack(ENTRY, creation, new_offsets[name], now, now), 'PX', KEY_AGE_TEXT)
+  local KEY_AGE_TEXT = '300000'
+  for name, value in next, changes do
+    redis.call('SET', name, value, 'PX', KEY_AGE_TEXT)
   end
-  if #new_keys > 0 then
-    add_listings(key .. ':keys', new_keys)
+  if unlisted_keys then
+    add_listings(key .. ':keys', unlisted_keys)
   end
-  local unlisted = {}
-  for _, name in ipairs(changed_records) do
-    local record = records[name]
-    if now >= record.listed + RELIST then
-      record.listed, unlisted[#unlisted + 1] = now, name
-    end
-    redis.call('SET', name, struct.pack(ENTRY, creation, record.floor, now, record.listed) .. record.runs, 'PX', KEY_AGE_TEXT)
-  end
-  if #unlisted > 0 then
-    add_listings(key .. ':publishers', unlisted)
+  if unlisted_records then
+    add_listings(key .. ':publishers', unlisted_records)
   end
 end
 

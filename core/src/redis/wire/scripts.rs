@@ -46,7 +46,7 @@ macro_rules! append_source {
             include_str!("../lua/history.lua"),
             include_str!("../lua/further_keys.lua"),
             "local function load_module(module_name)\n",
-            lua_module!("keys", ["keys.lua"], ["open_keys", "read_keys", "check_keys", "add_keys", "store_keys"]),
+            lua_module!("keys", ["keys.lua"], ["open_keys", "claim_keys", "store_keys"]),
             lua_module!("watch", ["watch.lua"], ["open_wildcards", "notify_wildcards"]),
             lua_module!("marks", ["retention.lua", "marks.lua"], ["locate", "trim"]),
             "end\n",
