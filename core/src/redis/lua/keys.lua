@@ -171,9 +171,13 @@ local function add_listings(list, names)
   for from = 1, count, 1000 do
     length = redis.call('RPUSH', list, unpack(names, from, from + 999 < count and from + 999 or count))
   end
-  redis.call('PEXPIRE', list, LIST_AGE_TEXT)
-  -- Trimming in steps spares most appends its cost.
-  if length % STEP < count then
+  -- Renewing and trimming the list in steps spares most appends their cost. It can therefore expire with less than a step of live
+  -- listings, whose strings then expire uncounted. Only a trim records an eviction, so the list always outlasts what was evicted.
+  local is_next_step = length % STEP < count
+  if is_next_step or length == count then
+    redis.call('PEXPIRE', list, LIST_AGE_TEXT)
+  end
+  if is_next_step then
     trim_listings(list, length, STEP)
   end
 end
