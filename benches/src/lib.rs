@@ -146,12 +146,13 @@
 //! | `stateless-death` | 5,000 users on 4 relays are in 20 rooms of ten each, with presence and a feed of it. One relay is killed, and half of its users reconnect. Other clients ping and publish every 5 ms. |
 //! | `centrifugo-node` | wrs and Centrifugo get the load of `post`, on channels with a history. Then 400 users per round connect, and subscribe to five new channels each. Then a backend sends one message without a key to 1,000 new channels at a time. Last, `RssAnon` for 4,000 idle users. |
 //! | `centrifugo-relays` | The first three of those on three nodes that share a Valkey, whose CPU time is also reported separately. |
+//! | `centrifugo-redis-cluster` | The same with a Redis Cluster of one primary. |
 //!
 //! | Option | Default | Meaning |
 //! |---|---|---|
 //! | `--server NAME=COMMAND` | `wrs=target/release/wrs` | a wrs server; repeatable |
 //! | `--baseline NAME=COMMAND` | none | an older build of the server with this name, for `single` |
-//! | `--valkey COMMAND` | none | for `post` and `catch-up`, and the engine of `shared-…`, `stateless-…` and `centrifugo-relays`; `redis-server` works too |
+//! | `--valkey COMMAND` | none | for `post` and `catch-up`, and the engine of `shared-…`, `stateless-…` and `centrifugo-…`; `redis-server` works too |
 //! | `--centrifugo COMMAND` | none | Centrifugo 6, for `centrifugo-…` |
 //! | `--shared-channels COUNT` | 1,000 | scales all channel counts of `shared-…`, `stateless-costs` and `stateless-growth` |
 //! | `--members COUNT` | 100,000 | the members of `stateless-death` |

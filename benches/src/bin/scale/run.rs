@@ -21,7 +21,7 @@ const OPTIONS: [&str; 12] = [
     "server-core",
     "load-core",
 ];
-const CELLS: [&str; 19] = [
+const CELLS: [&str; 20] = [
     "memory",
     "subscribe",
     "wildcard",
@@ -41,6 +41,7 @@ const CELLS: [&str; 19] = [
     "stateless-death",
     "centrifugo-node",
     "centrifugo-relays",
+    "centrifugo-redis-cluster",
 ];
 const SHARED_CHANNELS: NonZeroUsize = NonZeroUsize::new(1_000).unwrap();
 const MEMBERS: NonZeroUsize = NonZeroUsize::new(100_000).unwrap();

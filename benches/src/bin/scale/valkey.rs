@@ -1,7 +1,11 @@
 //! Valkey without persistence: `PUBLISH`, streams as histories, and the engine of shared channels.
 
 use std::io::{self, Write};
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::PathBuf;
 use std::rc::Rc;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use wrs_benches::load::driver::{self, Connection};
 use wrs_benches::load::resp;
@@ -12,8 +16,24 @@ use crate::relay::{CHANNELS, messages, scattered};
 use crate::run::Run;
 use crate::workload::{self, SUBSCRIBERS, Workload};
 
+/// A new primary of a Redis Cluster refuses commands for two seconds.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(20);
+const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 pub struct Valkey {
     server: Server,
+    /// It is dropped after the server, which could otherwise write it again.
+    _cluster_file: Option<ClusterFile>,
+}
+
+/// The file in which a node of a Redis Cluster stores its slots. It is removed when this is dropped.
+struct ClusterFile(PathBuf);
+
+impl Drop for ClusterFile {
+    fn drop(&mut self) {
+        // Nothing depends on the removal.
+        let _ = std::fs::remove_file(&self.0);
+    }
 }
 
 fn command(words: &[&str]) -> Vec<u8> {
@@ -25,7 +45,30 @@ fn command(words: &[&str]) -> Vec<u8> {
 impl Valkey {
     pub fn start(run: &Run, program: &str) -> io::Result<Valkey> {
         let command = format!("{program} --bind 127.0.0.1 --port {{port}} --save ''");
-        Ok(Valkey { server: Server::start(&command, run.server_core(), false, &[])? })
+        Ok(Valkey { server: Server::start(&command, run.server_core(), false, &[])?, _cluster_file: None })
+    }
+
+    /// Starts a Redis Cluster with one primary. Clients must keep the slots apart just as with many primaries.
+    pub fn start_cluster(run: &Run, program: &str) -> io::Result<Valkey> {
+        // The default port of the cluster's bus is 10,000 above the clients' port, which can be out of range.
+        let bus_port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+        let file = ClusterFile(std::env::temp_dir().join(format!("wrs-scale-{}-{bus_port}.conf", std::process::id())));
+        let options = format!("--cluster-enabled yes --cluster-announce-ip 127.0.0.1 --cluster-port {bus_port}");
+        let started = Valkey::start(run, &format!("{program} {options} --cluster-config-file '{}'", file.0.display()))?;
+        let valkey = Valkey { _cluster_file: Some(file), ..started };
+
+        let assignment = valkey.request(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
+        if !assignment.starts_with("+OK") {
+            return Err(driver::unexpected(assignment.as_bytes()));
+        }
+        let start = Instant::now();
+        while !valkey.request(&["CLUSTER", "INFO"])?.contains("cluster_state:ok") {
+            if start.elapsed() > CLUSTER_TIMEOUT {
+                return Err(io::Error::other("the Redis Cluster does not become ready"));
+            }
+            sleep(CLUSTER_POLL_INTERVAL);
+        }
+        Ok(valkey)
     }
 
     pub fn url(&self) -> String {
@@ -36,9 +79,10 @@ impl Valkey {
         self.server.process()
     }
 
-    fn info_section(&self, section: &str) -> io::Result<String> {
+    /// Runs a command on a new connection. The result starts with its encoded reply.
+    fn request(&self, words: &[&str]) -> io::Result<String> {
         let mut stream = driver::connect(self.server.address)?;
-        stream.write_all(&[command(&["INFO", section]), command(&["PING"])].concat())?;
+        stream.write_all(&[command(words), command(&["PING"])].concat())?;
         Ok(String::from_utf8_lossy(&driver::read_until(&mut stream, Vec::new(), "+PONG")?).into_owned())
     }
 
@@ -48,12 +92,12 @@ impl Valkey {
             let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
             Some((name.to_owned(), rest.split(',').next()?.parse().ok()?))
         };
-        Ok(self.info_section("commandstats")?.lines().filter_map(parse).collect())
+        Ok(self.request(&["INFO", "commandstats"])?.lines().filter_map(parse).collect())
     }
 
     /// The number after `label` in the reply to `INFO`.
     pub fn info(&self, label: &str) -> io::Result<u64> {
-        let text = self.info_section("default")?;
+        let text = self.request(&["INFO", "default"])?;
         let digits = text.split_once(label).and_then(|(_, rest)| rest.split(|c: char| !c.is_ascii_digit()).next());
         digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| io::Error::other(format!("INFO has no {label}")))
     }

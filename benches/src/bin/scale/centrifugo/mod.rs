@@ -1,4 +1,4 @@
-//! Cells that give wrs and Centrifugo the same work, on one node and on three nodes that share a Valkey.
+//! Cells that give wrs and Centrifugo the same work, on one node and on three nodes that share a Valkey or a Redis Cluster.
 //!
 //! Every row starts new servers, and all channels have a history. A ratio above 1 favors wrs.
 //!
@@ -14,7 +14,7 @@ mod service;
 
 use std::io;
 
-use self::service::Service;
+use self::service::{Engine, Service};
 use crate::requests::print_efficiency;
 use crate::run::{Run, print_ratio};
 use crate::workload::Sample;
@@ -31,8 +31,14 @@ pub fn run(run: &Run) -> io::Result<()> {
         let sizes = (theirs.bytes_per_idle_user()? / 1e3, ours.bytes_per_idle_user()? / 1e3);
         print_ratio("Memory of an idle user with a channel, Centrifugo ÷ wrs", "", "kB", [sizes].into_iter())?;
     }
-    if let Some(engine) = run.valkey().filter(|_| run.wants("centrifugo-relays")) {
+    let Some(valkey) = run.valkey() else { return Ok(()) };
+    if run.wants("centrifugo-relays") {
+        let engine = Engine { program: valkey, is_cluster: false };
         compare(run, "three relays and their engine", || start(Some(engine), RELAYS))?;
+    }
+    if run.wants("centrifugo-redis-cluster") {
+        let engine = Engine { program: valkey, is_cluster: true };
+        compare(run, "three relays and their Redis Cluster", || start(Some(engine), RELAYS))?;
     }
     Ok(())
 }
@@ -60,7 +66,7 @@ fn print(work: &str, layout: &str, rounds: &[(Sample, Sample)]) -> io::Result<()
     print_efficiency(&format!("{work}, {layout} ÷ Centrifugo"), "", rounds)?;
     if rounds.iter().any(|(ours, _)| ours.engine_micros > 0.0) {
         let rates = rounds.iter().map(|(ours, theirs)| (1e3 / ours.engine_micros, 1e3 / theirs.engine_micros));
-        print_ratio(&format!("{work}, only the engine ÷ Centrifugo"), "", "k per CPU-second", rates)?;
+        print_ratio(&format!("{work}, {layout}, only the engine ÷ Centrifugo"), "", "k per CPU-second", rates)?;
     }
     Ok(())
 }

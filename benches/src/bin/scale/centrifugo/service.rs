@@ -36,20 +36,30 @@ pub struct Service {
     channels: usize,
 }
 
-/// The engine has a memory limit, as in production, because relays do some work to stay below it.
-fn start_engine(run: &Run, program: Option<&str>) -> io::Result<Option<Valkey>> {
-    program.map(|program| Valkey::start(run, &format!("{program} --maxmemory 8gb"))).transpose()
+/// The engine that the nodes of a service share.
+#[derive(Clone, Copy)]
+pub struct Engine<'a> {
+    pub program: &'a str,
+    pub is_cluster: bool,
+}
+
+impl Engine<'_> {
+    /// The engine has a memory limit, as in production, because relays do some work to stay below it.
+    fn start(self, run: &Run) -> io::Result<Valkey> {
+        let program = format!("{} --maxmemory 8gb", self.program);
+        if self.is_cluster { Valkey::start_cluster(run, &program) } else { Valkey::start(run, &program) }
+    }
 }
 
 impl Service {
-    pub fn wrs(run: &Run, engine: Option<&str>, count: usize) -> io::Result<Service> {
-        let engine = start_engine(run, engine)?;
+    pub fn wrs(run: &Run, engine: Option<Engine<'_>>, count: usize) -> io::Result<Service> {
+        let engine = engine.map(|engine| engine.start(run)).transpose()?;
         let nodes = shared::start_relays(run, engine.as_ref(), count)?;
         Ok(Service { product: Product::Wrs, nodes, engine, users: Vec::new(), channels: 0 })
     }
 
-    pub fn centrifugo(run: &Run, program: &str, engine: Option<&str>, count: usize) -> io::Result<Service> {
-        let engine = start_engine(run, engine)?;
+    pub fn centrifugo(run: &Run, program: &str, engine: Option<Engine<'_>>, count: usize) -> io::Result<Service> {
+        let engine = engine.map(|engine| engine.start(run)).transpose()?;
         let nodes = (0..count).map(|_| node::start(run, program, engine.as_ref())).collect::<io::Result<_>>()?;
         Ok(Service {
             product: Product::Centrifugo,
