@@ -106,6 +106,7 @@ faults! {
     /// Faults in the eviction of a node, and in its return from that or from a crash, with their descriptions.
     OF_REJOINING {
         KeepsStalledNode, "a node keeps its lease while one of its shards stands still";
+        EvictsLastCopy, "a node with a stalled shard is evicted although another node has just left";
         WritesBeforeAdmission, "a new node session writes to durable channels before the other nodes know it";
         DelaysFirstReport, "a restarted node delays the report of a use, although the others are about to delete the channel";
         DelaysPublisherReport, "a publish-only client's message waits for the next report, although its channel is about to be deleted";

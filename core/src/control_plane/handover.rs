@@ -95,8 +95,12 @@ impl Cluster {
         }
 
         // Marking the node only starts the copying. It must stay until the copies of the new epoch are complete.
-        let is_replicated = self.handover.replicated == Some(self.members.epoch());
-        self.can_be_marked(session) || (!is_replicated && self.config.protocol >= HANDOVER_SINCE)
+        self.can_be_marked(session) || (!self.are_histories_replicated() && self.config.protocol >= HANDOVER_SINCE)
+    }
+
+    /// Whether every history has its copies in the current epoch.
+    pub(super) fn are_histories_replicated(&self) -> bool {
+        self.handover.replicated == Some(self.members.epoch())
     }
 
     /// Whether the session has yet to be marked as stopping, and every member can read that log entry.

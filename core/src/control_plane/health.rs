@@ -7,7 +7,15 @@ use wrs_raft::quorum::{self, VoteResult};
 
 use super::Cluster;
 use super::convert::raft_id;
+use super::group::Group;
 use crate::base::id::NodeId;
+
+/// Whether the voters that satisfy `counts` form a majority.
+fn is_majority(group: &Group, counts: impl Fn(NodeId) -> bool) -> bool {
+    let conf = group.raft.conf();
+    let vote = |node: wrs_raft::NodeId| Some(counts(NodeId(node.0)));
+    quorum::joint_vote(&conf.voters, &conf.outgoing, vote) == VoteResult::Won
+}
 
 impl Cluster {
     /// Records whether a shard of this node has stopped responding. Returns whether that has changed.
@@ -15,8 +23,18 @@ impl Cluster {
         std::mem::replace(&mut self.has_stalled_shard, has_stalled_shard) != has_stalled_shard
     }
 
+    /// Whether this node has no reason to ask for its eviction.
     pub(super) fn is_healthy(&self) -> bool {
-        self.disk_health.failure().is_none() && !self.has_stalled_shard
+        self.disk_health.failure().is_none() && !(self.has_stalled_shard && self.is_dispensable())
+    }
+
+    /// Whether the other nodes can continue without this one, and lose nothing. A stalled shard copies no histories, so after another
+    /// node's departure it may have the only copy of some. The cluster must then wait for it.
+    fn is_dispensable(&self) -> bool {
+        let Some(group) = &self.group else { return false };
+        let stays =
+            |node: NodeId| node != self.me.node && self.members.get(node).is_some_and(|member| member.life.is_some());
+        self.are_histories_replicated() && is_majority(group, stays)
     }
 
     /// As leader: whether the voters that are healthy and satisfy `counts` form a majority.
@@ -27,9 +45,7 @@ impl Cluster {
             Some(session) => leadership.is_healthy(session),
             None => false,
         };
-        let vote = |node: wrs_raft::NodeId| Some(works(NodeId(node.0)) && counts(NodeId(node.0)));
-        let conf = group.raft.conf();
-        quorum::joint_vote(&conf.voters, &conf.outgoing, vote) == VoteResult::Won
+        is_majority(group, |node| works(node) && counts(node))
     }
 
     /// Transfers leadership if this leader is unhealthy, once a majority has shown that they are not.

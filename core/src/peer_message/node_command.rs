@@ -77,9 +77,8 @@ pub(crate) enum NodeCommand {
 
     /// From shard 0: when this node's lease expires.
     Lease(Time),
-    /// From shard 0: a shard that runs responds with `Pong`.
-    Ping,
-    Pong,
+    /// To shard 0: a sibling has received a `Lease`, so it is running.
+    LeaseAcknowledged,
     /// From shard 0, and from each shard to its siblings: the node has now been evicted this many times, and its
     /// clients are closed. Later messages from the sender belong to the next node session.
     Out(u64),

@@ -1,6 +1,7 @@
 //! Connects the control plane and the links to other nodes with the broker of shard 0. It contains no rules of its own.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::operator;
 use super::operator::{Operators, Requester};
@@ -68,6 +69,10 @@ pub(super) struct Control {
 pub(super) fn fail(io: &mut Io, why: String) {
     io.cx.out.emit(Effect::Fail { why });
     io.broker.send_command_to_all(&mut io.cx, || NodeCommand::Fail);
+}
+
+fn stall_event(stall: Duration) -> Event {
+    Event::NodeStalled { ms: u64::try_from(stall.as_millis()).unwrap_or(u64::MAX) }
 }
 
 impl Control {
@@ -224,7 +229,7 @@ impl Control {
             self.cluster.timeout(now);
         }
         if let Some(stall) = self.cluster.take_stall() {
-            out.log(Event::NodeStalled { ms: u64::try_from(stall.as_millis()).unwrap_or(u64::MAX) });
+            out.log(stall_event(stall));
         }
         if let Some(probe) = self.probe.take_if(|probe| probe.deadline() <= now) {
             self.end_probe(now);
@@ -269,7 +274,7 @@ impl Control {
             ControlRequest::EvictionsHandled(count) => self.cluster.fallen(now, count),
             ControlRequest::SiblingDrained => self.drained += 1,
             ControlRequest::SiblingResponded(shard) => {
-                self.stalls.on_response(shard);
+                self.stalls.on_acknowledged(shard);
                 return self.report_stall(io);
             }
             ControlRequest::DropLink(node) => self.links.forget(now, node, io.cx.out),
@@ -287,20 +292,12 @@ impl Control {
         self.cluster.applied(now, self.applied.iter().copied().fold(self.applied_here, u64::min));
     }
 
-    /// A node that is alone has nobody who could take over from a stalled shard.
-    fn ping_siblings(&mut self, io: &mut Io) {
-        if !self.cluster.is_alone() && self.stalls.take_ping(io.cx.now, io.cx.config.out_after()) {
-            io.broker.send_command_to_siblings(&mut io.cx, || NodeCommand::Ping);
-            self.report_stall(io);
-        }
-    }
-
     /// The control plane acts on it with its next heartbeat.
     fn report_stall(&mut self, io: &mut Io) {
-        let is_stalled = self.stalls.has_stalled_sibling();
-        if self.cluster.set_has_stalled_shard(is_stalled) && is_stalled {
-            let ms = u64::try_from(io.cx.config.out_after().as_millis()).unwrap_or(u64::MAX);
-            io.cx.out.log(Event::NodeStalled { ms });
+        let stall = self.stalls.stall(io.cx.config.out_after());
+        let has_changed = self.cluster.set_has_stalled_shard(stall.is_some());
+        if has_changed && let Some(stall) = stall {
+            io.cx.out.log(stall_event(stall));
         }
     }
 
@@ -456,7 +453,8 @@ impl Control {
             }
             Directive::Lease(until) => {
                 broker.send_command_to_all(cx, || NodeCommand::Lease(until));
-                self.ping_siblings(io);
+                self.stalls.on_renewal(now, cx.config.out_after());
+                self.report_stall(io);
             }
             // The siblings are notified once this shard has handled it.
             Directive::Out => broker.send_command(cx, FIRST_SHARD, NodeCommand::Out(broker.evictions() + 1)),

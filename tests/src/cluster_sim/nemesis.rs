@@ -27,7 +27,7 @@ impl World {
                     || node.draining
                     || node.failed.is_some()
                     || now < node.started_at + SETTLING_TIME
-                    || now < node.disk_faulty_until
+                    || now < node.unhealthy_until
             }
         }
     }
@@ -153,15 +153,21 @@ impl World {
     fn hang(&mut self, slot: usize) {
         let shards = self.state.nodes[slot].workers.len();
         let shard = self.state.random.below(shards as u64) as usize;
-        if shards < 2 || shard == 0 && !self.can_spare_one() {
+        let max_ms = *self.state.random.pick(&[50, 1_000, 8_000]).unwrap_or(&50);
+        // The first shard has the links, and a long stall of another one causes an eviction.
+        let is_long = max_ms > 1_000;
+        if shards < 2 || ((shard == 0 || is_long) && !self.can_spare_one()) {
             return;
         }
         self.record_fault(&[slot]);
-        let max_ms = *self.state.random.pick(&[50, 1_000, 8_000]).unwrap_or(&50);
         self.state.schedule_burst_at_eviction();
         let until = self.state.now() + self.state.random.below(max_ms * MILLI);
         self.state.print_trace(|| format!("shard {shard} of node {slot} hangs until {:.3}", until as f64 / 1e9));
         self.hang_until(slot, shard, until);
+        if is_long {
+            let node = &mut self.state.nodes[slot];
+            node.unhealthy_until = node.unhealthy_until.max(until + SETTLING_TIME);
+        }
     }
 
     /// Stalls a shard's thread until the given true time.
@@ -344,7 +350,7 @@ impl World {
         self.record_fault(&slots);
         for slot in slots {
             self.state.print_trace(|| format!("the disk of node {slot}: {health:?} for {} ms", after / MILLI));
-            self.state.nodes[slot].disk_faulty_until = u64::MAX;
+            self.state.nodes[slot].unhealthy_until = u64::MAX;
             self.set_disk_health(slot, health);
             self.state.agenda.after(after, Event::HealDisk { slot });
             if breaks {
@@ -370,7 +376,7 @@ impl World {
     pub(super) fn heal_disk(&mut self, slot: usize) {
         if self.state.nodes[slot].directory.as_ref().is_some_and(|directory| directory.health != DiskHealth::Works) {
             self.record_fault(&[slot]);
-            self.state.nodes[slot].disk_faulty_until = self.state.now() + SETTLING_TIME;
+            self.state.nodes[slot].unhealthy_until = self.state.now() + SETTLING_TIME;
             self.set_disk_health(slot, DiskHealth::Works);
         }
     }

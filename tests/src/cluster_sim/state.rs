@@ -311,8 +311,8 @@ pub struct Node {
     pub last_fault_at: u64,
     /// When its process started.
     pub started_at: u64,
-    /// The true time until which it counts as unavailable because of a disk fault.
-    pub disk_faulty_until: u64,
+    /// The true time until which it counts as unavailable because of a disk fault or a stalled shard.
+    pub unhealthy_until: u64,
     /// How often a process in this slot was evicted from its cluster.
     pub evictions: u64,
     /// The node session that shard 0 last announced to its siblings.

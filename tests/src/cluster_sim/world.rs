@@ -80,7 +80,7 @@ impl World {
                 failed: None,
                 last_fault_at: 0,
                 started_at: 0,
-                disk_faulty_until: 0,
+                unhealthy_until: 0,
                 evictions: 0,
                 session: None,
                 engine_requests: Vec::new(),

@@ -63,7 +63,7 @@ pub struct Cluster {
     /// The commands for the bridge of each node.
     bridge_commands: BTreeMap<usize, Vec<Command>>,
     last_conn: u32,
-    lease_renewals: u64,
+    lease_messages: u64,
 }
 
 /// The Pusher app of every cluster.
@@ -128,7 +128,7 @@ impl Cluster {
             writes: Vec::new(),
             bridge_commands: BTreeMap::new(),
             last_conn: 0,
-            lease_renewals: 0,
+            lease_messages: 0,
         };
         for at in cluster.shards() {
             cluster.handle(at, Input::Clock { since_epoch: Duration::from_secs(START) });
@@ -154,7 +154,7 @@ impl Cluster {
             .iter()
             .flat_map(|shards| shards.iter())
             .map(|shard| shard.metrics().counter(Counter::PeerMessages));
-        sent.sum::<u64>() - self.lease_renewals
+        sent.sum::<u64>() - self.lease_messages
     }
 
     /// Moves the clock forward, and runs the timers on the way.
@@ -337,7 +337,8 @@ impl Cluster {
                     }
                 }
                 Effect::Forward { peer, message } => {
-                    self.lease_renewals += u64::from(matches!(message, PeerMessage::Order(Order::Lease(_))));
+                    // Each renewal is acknowledged.
+                    self.lease_messages += 2 * u64::from(matches!(message, PeerMessage::Order(Order::Lease(_))));
                     self.events.push_back(((at.0, peer.0.into()), Event::Peer(ShardId(at.1 as u16), message)));
                 }
                 Effect::Dial { dial, address: to, over: Over::Link } => {

@@ -502,7 +502,7 @@ pub(crate) enum ControlRequest {
     /// Every shard has processed this many evictions of the node.
     EvictionsHandled(u64),
     SiblingDrained,
-    /// A sibling has responded to a ping.
+    /// A sibling has acknowledged a lease.
     SiblingResponded(ShardId),
     /// Nothing more is sent to a node that has left.
     DropLink(NodeSession),

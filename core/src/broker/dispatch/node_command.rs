@@ -107,9 +107,13 @@ impl Broker {
                 interest::on_remote_interest(bus, channel, is_interested)
             }
             NodeCommand::RemoteInterestAcknowledged(channel) => interest::on_remote_interest_acknowledged(bus, channel),
-            NodeCommand::Lease(until) => self.on_lease(cx, until),
-            NodeCommand::Ping => bus.send_to_shard(from, NodeCommand::Pong),
-            NodeCommand::Pong => bus.request_control(ControlRequest::SiblingResponded(from)),
+            NodeCommand::Lease(until) => {
+                if !bus.is_first_shard() {
+                    bus.send_to_shard(from, NodeCommand::LeaseAcknowledged);
+                }
+                self.on_lease(cx, until);
+            }
+            NodeCommand::LeaseAcknowledged => bus.request_control(ControlRequest::SiblingResponded(from)),
             NodeCommand::Out(evictions) => self.on_evicted(cx, from, evictions),
             NodeCommand::Life(node_session) => {
                 bus.router.membership.start_session(node_session);
