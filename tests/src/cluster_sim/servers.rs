@@ -136,9 +136,11 @@ impl Servers for World {
                 self.state.network.partition(self.state.random.pick(&kinds).unwrap());
             }
             Failure::BreakLink => self.drop_link(slot),
-            Failure::HangShard => {
-                let shard = self.state.random.below(self.state.plan.shards[slot].into()) as usize;
-                self.hang_until(slot, shard, until);
+            Failure::HangShard => self.hang_until(slot, 0, until),
+            Failure::HangSibling if self.state.plan.shards[slot] == 1 => {}
+            Failure::HangSibling => {
+                let shard = self.state.random.between(1, u64::from(self.state.plan.shards[slot]) - 1);
+                self.hang_until(slot, shard as usize, until);
             }
             Failure::HangStorage => self.state.storage[slot].hang_until(until),
             Failure::Fill => self.set_disk_health(slot, DiskHealth::Full(0)),

@@ -204,7 +204,9 @@ impl Servers for Relays {
             Failure::Isolate if self.random.coin() => relay.faults().is_cut_off = true,
             Failure::Isolate => relay.faults().is_stalled = true,
             Failure::BreakLink => relay.break_connection(engine),
-            Failure::Partition | Failure::HangShard | Failure::HangStorage => panic!("relays have no {failure:?}"),
+            Failure::Partition | Failure::HangShard | Failure::HangSibling | Failure::HangStorage => {
+                panic!("relays have no {failure:?}")
+            }
         }
     }
 

@@ -18,7 +18,10 @@ pub(crate) enum Failure {
     Partition,
     /// One of its connections to other nodes or to the engine is lost.
     BreakLink,
+    /// A node's first shard, which has its links, stands still.
     HangShard,
+    /// Another of its shards stands still, if it has one.
+    HangSibling,
     /// A node's storage thread stands still.
     HangStorage,
     /// A node's data directory, or the engine, refuses writes.

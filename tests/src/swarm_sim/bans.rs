@@ -11,6 +11,7 @@ use super::channel::Channel;
 use super::incident::Needs;
 use super::plan::Transport;
 use super::readers::sign;
+use super::session::{Kind, Session};
 use super::subscription::Subscription;
 use super::timeline::Round;
 use super::{App, PATIENCE, RECOVERY_MAX, Response};
@@ -19,6 +20,7 @@ use crate::stage::{Check, Scheduler, ensure, http_request};
 
 struct Ban {
     token: String,
+    is_requested: bool,
     response: Option<Response>,
 }
 
@@ -33,11 +35,12 @@ impl Bans {
     pub(super) fn race<'a>(&'a self, app: &'a App, scheduler: &mut Scheduler<'a>, channel: &'a Channel, round: Round) {
         let number = self.0.borrow().len();
         let user = format!("guest-{number}");
-        self.0.borrow_mut().push(Ban { token: sign(&user, "receive", channel), response: None });
+        self.0.borrow_mut().push(Ban { token: sign(&user, "receive", channel), is_requested: false, response: None });
         scheduler.spawn(self.subscribe(app, channel, number, round));
         scheduler.spawn(async move {
             app.stage.sleep_until(round.racing_time(app)).await;
             let body = json!({"user": user, "ban": -1}).to_string();
+            self.0.borrow_mut()[number].is_requested = true;
             let server = app.stage.any_server();
             let response = app.manage(server, "POST /revocations", &body, RECOVERY_MAX).await;
             let is_expected = matches!(response.status, 200 | 201) || app.is_excused(server, needs(app), &response);
@@ -67,7 +70,13 @@ impl Bans {
             let transport = stage.pick(&[Transport::Multiplexed, Transport::Lines, Transport::Events]);
             let server = channel.spec.home.unwrap_or_else(|| round.racing_server(app, channel));
             let mut subscription = Subscription::start(stage, server, transport, channel.address(), &token, None);
-            while let Ok(frame) = subscription.next(until).await {
+            let mut session = Session::request(app, channel, server, Kind::Observer);
+            let code = loop {
+                let frame = match subscription.next(until).await {
+                    Ok(frame) => frame,
+                    Err(code) => break code,
+                };
+                session.open();
                 if frame["event"].is_null() {
                     let message = channel.ledger().see(&frame)?;
                     let sent = channel.ledger().sent_at(message);
@@ -76,8 +85,12 @@ impl Bans {
                         "guest-{number} is banned, but got {frame}"
                     );
                 }
-            }
+            };
             drop(subscription);
+            let is_banned = matches!(code, 401 | 4401) && self.0.borrow()[number].is_requested;
+            if !is_banned && stage.now() < until {
+                session.end(code)?;
+            }
             stage.sleep(stage.below(4 * SECOND)).await;
         }
         Ok(())

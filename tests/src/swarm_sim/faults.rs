@@ -14,6 +14,8 @@ use crate::stage::servers::Failure;
 const SPANS: [u64; 6] = [10 * MILLI, SECOND, 3 * SECOND, 6 * SECOND, 11 * SECOND, TAKEOVER_MAX + PATIENCE];
 /// A node's lease, with the leader's margin.
 const LEASE: u64 = 2 * SECOND;
+/// Nodes whose shards stall within a shorter time can be evicted together, like two nodes that fail at once.
+const STALL_INTERVAL_MIN: u64 = 3 * SECOND;
 const LONG_SPAN: u64 = 11 * 60 * SECOND;
 
 impl Round {
@@ -50,14 +52,24 @@ impl Round {
     /// Whether one server of several is away for long enough that the others must have taken over.
     pub(super) fn must_survivors_serve(self, app: &App) -> bool {
         use Failure::*;
-        let is_away = matches!(self.fault, Fault::One(Kill | Freeze | Isolate | HangShard));
+        let is_away = matches!(self.fault, Fault::One(Kill | Freeze | Isolate | HangShard | HangSibling));
         is_away && app.plan.servers > 1 && self.span > TAKEOVER_MAX
+    }
+
+    /// Whether it affects only a follower of the cluster.
+    async fn spares_leader(self, app: &App) -> bool {
+        let is_of_one_node =
+            matches!(self.fault, Fault::One(failure) if !matches!(failure, Failure::Partition | Failure::BreakLink));
+        is_of_one_node
+            && self.victim < app.plan.nodes
+            && app.manage(self.victim, "GET /cluster", "", PATIENCE).await.body["data"]["role"] == "follower"
     }
 
     pub(super) async fn run(self, app: &App) -> Check {
         let stage = &app.stage;
+        let spares_leader = self.spares_leader(app).await;
         stage.sleep_until(self.start).await;
-        app.timeline.begin(self);
+        app.timeline.begin(self, spares_leader);
         match self.fault {
             Fault::One(failure) => suffer(app, &[self.victim], failure, self.span).await?,
             Fault::All(failure) => suffer(app, &app.servers().collect::<Vec<_>>(), failure, self.span).await?,
@@ -87,6 +99,15 @@ impl Round {
                     }
                 }
                 heal(app);
+            }
+            Fault::Stalls => {
+                let interval = STALL_INTERVAL_MIN + stage.below(self.span);
+                let end = stage.now() + app.plan.nodes as u64 * interval + self.span;
+                for node in 0..app.plan.nodes {
+                    fail(app, (self.victim + node) % app.plan.nodes, Failure::HangSibling, end - stage.now());
+                    stage.sleep(interval).await;
+                }
+                stage.sleep_until(end).await;
             }
             Fault::LossyFailover => {
                 fail(app, self.victim, Failure::PauseReplication, 0);

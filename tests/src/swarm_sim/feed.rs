@@ -87,12 +87,15 @@ impl Feed {
                 // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed gets a gap for a source.
                 let may_have_gap = source.spec.has(Feature::Shared) && app.timeline.may_reset(Feature::Shared, &span);
                 let gaps = source.ledger().record_gap(Consumer::Feed);
-                ensure!(may_have_gap && gaps <= app.timeline.engine_gaps_max(), "the feed's gap {gaps} is {frame}");
+                ensure!(
+                    may_have_gap && gaps <= app.timeline.gaps_max(Feature::Shared),
+                    "the feed's gap {gaps} is {frame}"
+                );
             }
             Some(_) => return Err(format!("the feed has {frame}")),
             None => {
                 let may_repeat = |sent| app.timeline.may_repeat(source.spec.store, &(sent..now));
-                let continues = source.spec.has(Feature::Shared);
+                let continues = app.timeline.may_keep_offsets(source.spec.store);
                 let message = json!({"data": frame["data"], "cursor": frame["source"]["cursor"]});
                 source.ledger().deliver_in_order(Consumer::Feed, &message, may_repeat, continues)?;
             }

@@ -10,7 +10,12 @@ use crate::stage::servers::Failure;
 /// The survivors of one server's failure serve all channels after this time, which allows for an eviction and two tied elections.
 pub(super) const TAKEOVER_MAX: u64 = 15 * SECOND;
 /// A server can report that it is ready before it has noticed a short fault.
+// Permitted by docs/shared.md#after-a-failure: a relay gives up on a silent primary after 5 seconds, and its next attempt may be silent too.
 const NOTICE_MAX: u64 = 10 * SECOND;
+/// After a harmless failure, a silent link times out, and a leader may have to be elected.
+const RECONNECT_MAX: u64 = 6 * SECOND;
+/// A node keeps its clients if one of its other shards stalls for this long.
+const HARMLESS_STALL: u64 = 8 * SECOND;
 /// A node keeps its clients through a pause of this length.
 const HARMLESS_PAUSE: u64 = 1_500 * MILLI;
 
@@ -51,6 +56,10 @@ pub(super) struct Incident {
     pub(super) failure: Failure,
     pub(super) part: Part,
     pub(super) start: u64,
+    /// When its server first failed without having recovered since.
+    troubled_since: u64,
+    /// Whether it is known to leave the cluster's leader in place.
+    spares_leader: bool,
     /// How many of the servers are not relays.
     nodes: usize,
     /// When a server that was stopped had exited.
@@ -69,8 +78,29 @@ impl Incident {
             Failure::Fill => Part::Engine,
             _ => Part::Relay,
         };
-        let healed = matches!(failure, Failure::Freeze | Failure::HangShard | Failure::HangStorage).then_some(span.end);
-        Incident { server, failure, part, start: span.start, nodes, exited: None, healed, recovered: None }
+        let healed = match failure {
+            Failure::Freeze | Failure::HangShard | Failure::HangSibling | Failure::HangStorage => Some(span.end),
+            Failure::BreakLink => Some(span.start),
+            _ => None,
+        };
+        let start = span.start;
+        Incident {
+            server,
+            failure,
+            part,
+            start,
+            troubled_since: start,
+            spares_leader: false,
+            nodes,
+            exited: None,
+            healed,
+            recovered: None,
+        }
+    }
+
+    /// Adds what is known about its round.
+    pub(super) fn within(self, troubled_since: u64, spares_leader: bool) -> Self {
+        Incident { troubled_since, spares_leader, ..self }
     }
 
     pub(super) fn on_exited(&mut self, now: u64) {
@@ -89,18 +119,33 @@ impl Incident {
         self.exited
     }
 
+    pub(super) fn has_recovered(&self) -> bool {
+        self.recovered.is_some()
+    }
+
     /// The time in which it can have any effect.
     pub(super) fn effect(&self) -> Range<u64> {
-        self.start..self.recovered.map_or(u64::MAX, |recovered| recovered + NOTICE_MAX)
+        match self.healed.filter(|_| self.part == Part::Node && self.is_harmless()) {
+            Some(healed) => self.start..healed + RECONNECT_MAX,
+            None => self.start..self.recovered.map_or(u64::MAX, |recovered| recovered + NOTICE_MAX),
+        }
     }
 
     fn lasts_longer_than(&self, span: u64) -> bool {
-        self.healed.is_none_or(|healed| healed > self.start + span)
+        self.healed.is_none_or(|healed| healed > self.troubled_since + span)
     }
 
-    /// Whether only a connection has failed, which its server opens again.
-    pub(super) fn is_of_link(&self) -> bool {
-        self.failure == Failure::BreakLink
+    /// Whether it only delays its server, which keeps its clients and its data.
+    pub(super) fn is_harmless(&self) -> bool {
+        use Failure::*;
+        // Permitted by docs/cluster.md#when-the-network-fails: a node keeps its clients only through a short pause or a lost link.
+        match self.failure {
+            BreakLink => true,
+            Freeze | Isolate | Partition | HangShard => !self.lasts_longer_than(HARMLESS_PAUSE),
+            // Permitted by docs/cluster.md#when-a-node-pauses: a node is evicted if a thread stalls for longer.
+            HangSibling => !self.lasts_longer_than(HARMLESS_STALL),
+            Kill | Stop | HangStorage | Fill | PauseReplication | Failover => false,
+        }
     }
 
     /// Whether it is a failure of this server. A partition can also be one of the node at the other end of its link.
@@ -113,9 +158,9 @@ impl Incident {
     pub(super) fn may_cut_off(&self, server: usize) -> bool {
         use Failure::*;
         // Permitted by docs/disks.md#disk-failures: a cluster continues without a node whose disk is full.
-        let is_silent = matches!(self.failure, Freeze | Isolate | Partition | HangShard | Fill);
+        let is_silent = matches!(self.failure, Freeze | Isolate | Partition | HangShard | HangSibling | Fill);
         let is_member = self.part == Part::Node && self.nodes > 1;
-        is_member && self.hits(server) && is_silent && self.lasts_longer_than(HARMLESS_PAUSE)
+        is_member && self.hits(server) && is_silent && !self.is_harmless()
     }
 
     /// Whether this server may lose its lease in the engine, although it still runs.
@@ -123,7 +168,7 @@ impl Incident {
         let is_silent = match self.failure {
             Failure::Freeze | Failure::HangShard => self.lasts_longer_than(RELAY_STALL_MIN),
             // A connection can stay silent for longer than the network does.
-            Failure::Isolate | Failure::Partition => true,
+            Failure::Isolate | Failure::Partition => !self.is_harmless(),
             _ => false,
         };
         is_silent && server == self.server
@@ -140,9 +185,13 @@ impl Incident {
             _ if self.hits(server) => self.effect(),
             // Permitted by docs/shared.md#after-a-failure: publishers get an error while the engine is unreachable or full.
             Part::Engine if needs >= Needs::Engine && self.failure != Failure::PauseReplication => self.effect(),
+            // A node hands over its channels before it stops.
+            Part::Node | Part::Relay if self.failure == Failure::Stop => return false,
             // Permitted by docs/cluster.md#when-a-node-fails: the other nodes pause until the eviction or an election.
             // Permitted by docs/cluster.md#when-the-network-fails: without a leader, they return 503 also for live messages.
-            Part::Node if server < self.nodes && (needs > Needs::Leader || status == 503) => takeover,
+            Part::Node if server < self.nodes && (needs > Needs::Leader || (status == 503 && !self.spares_leader)) => {
+                takeover
+            }
             // Permitted by docs/shared.md#requests-reach-every-relay: such a request waits for a relay until its eviction.
             Part::Node | Part::Relay if needs == Needs::AllRelays => takeover,
             _ => return false,
@@ -166,7 +215,8 @@ impl Incident {
     /// Whether a webhook or a feed may get a message of this store again.
     pub(super) fn may_repeat(&self, store: Feature) -> bool {
         match self.failure {
-            Failure::BreakLink | Failure::HangStorage | Failure::PauseReplication => false,
+            Failure::HangStorage | Failure::PauseReplication => false,
+            _ if self.is_harmless() => false,
             // A full disk makes a node fail only in a cluster.
             Failure::Fill => self.may_cut_off(self.server),
             // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: messages can be repeated after a takeover or a failover.

@@ -69,6 +69,11 @@ impl Lifetime {
         self.unconfirmed.push((server, sent));
     }
 
+    /// One of those messages has got an error, so it may not count as a use.
+    pub(super) fn record_failed_message(&mut self) {
+        self.unconfirmed.pop();
+    }
+
     pub(super) fn record_id(&mut self, id: &str, span: &Range<u64>) {
         self.ids.record(id, span);
     }

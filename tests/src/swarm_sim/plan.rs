@@ -98,6 +98,8 @@ pub(super) enum Fault {
     CrashLoop,
     /// Any failures of any servers, without time to recover.
     Storm,
+    /// A shard of each node stalls, while those of the previous nodes still do.
+    Stalls,
     /// The engine fails over to replicas that lack the newest writes.
     LossyFailover,
     /// The servers load edited namespaces.
@@ -111,20 +113,23 @@ impl Fault {
         use Failure::*;
         use Fault::*;
         let common = [All(Kill), All(Stop), All(Freeze), One(Fill), CrashLoop, Storm, Reload, Endpoint];
-        let nodes = [One(HangShard), One(HangStorage)];
+        let nodes = [One(HangShard), One(HangSibling), One(HangStorage)];
         let several = [One(Kill), One(Freeze), One(Isolate), One(BreakLink), All(Isolate), Each(Isolate), Each(Stop)];
         match deployment {
             Deployment::Node => [&common[..], &nodes].concat(),
-            Deployment::Cluster => [&common[..], &nodes, &several, &[One(Partition)]].concat(),
+            Deployment::Cluster => [&common[..], &nodes, &several, &[One(Partition), Stalls]].concat(),
             Deployment::Relays => [&common[..], &several, &[One(Failover), LossyFailover]].concat(),
             Deployment::ClusterAndRelays => {
-                [&common[..], &nodes, &several, &[One(Partition), One(Failover), LossyFailover]].concat()
+                [&common[..], &nodes, &several, &[One(Partition), Stalls, One(Failover), LossyFailover]].concat()
             }
         }
     }
 
     pub(super) fn needs_node(self) -> bool {
-        matches!(self, Fault::One(Failure::Partition | Failure::HangShard | Failure::HangStorage))
+        matches!(
+            self,
+            Fault::One(Failure::Partition | Failure::HangShard | Failure::HangSibling | Failure::HangStorage)
+        )
     }
 
     /// Whether it affects a node's disk, or a cluster without disks would lose its channels in it.

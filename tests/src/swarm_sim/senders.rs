@@ -64,6 +64,7 @@ async fn send_on_socket(
             Some(Received::Response(code, _) | Received::Close(code)) => return Ok(code),
             Some(Received::Message(error)) => {
                 check_error(app, channel, server, &error)?;
+                channel.lifetime().record_failed_message();
                 continue;
             }
         }
@@ -76,7 +77,11 @@ fn check_error(app: &App, channel: &Channel, server: usize, error: &Value) -> Ch
     let now = app.stage.now();
     let is_expected = match error["code"].as_str() {
         Some("closed") => channel.spec.has(Feature::Stream),
-        _ => app.timeline.may_fail(server, channel.needs(), 503, &(now.saturating_sub(CONFIRMATION_MAX)..now)),
+        // Permitted by docs/errors.md#error-codes: a store that is full or unavailable refuses messages, or does not confirm them.
+        Some("storage-full" | "storage-unavailable" | "not-confirmed" | "unavailable") => {
+            app.timeline.may_fail(server, channel.needs(), 503, &(now.saturating_sub(CONFIRMATION_MAX)..now))
+        }
+        _ => false,
     };
     ensure!(is_expected, "a sender on server {server} got {error}: {:?}", channel.spec);
     Ok(())

@@ -3,7 +3,7 @@
 //! Invariants: a channel never expires under a client that keeps it. A server refuses or closes a client only as the manual permits.
 
 use super::channel::Channel;
-use super::incident::GOING_AWAY;
+use super::incident::{CLUSTER_LOST, GOING_AWAY};
 use super::plan::Feature;
 use super::subscription::{PAGE_END, STREAM_END};
 use super::timeline::SILENCE_DELAY;
@@ -18,8 +18,8 @@ pub(super) enum Kind {
     Poll,
     /// A WebSocket with a send-only token.
     Sender,
-    /// It keeps no channel. Its session has any channel of its namespace.
-    Wildcard,
+    /// A wildcard or a banned user, which need not keep the channel.
+    Observer,
 }
 
 /// Dropping it records for how long it has kept its channel.
@@ -31,11 +31,13 @@ pub(super) struct Session<'a> {
     requested: u64,
     /// When the server had accepted it.
     opened: Option<u64>,
+    /// Whether it has ended as it would on an evicted node.
+    may_be_evicted: bool,
 }
 
 impl<'a> Session<'a> {
     pub(super) fn request(app: &'a App, channel: &'a Channel, server: usize, kind: Kind) -> Self {
-        Session { app, channel, server, kind, requested: app.stage.now(), opened: None }
+        Session { app, channel, server, kind, requested: app.stage.now(), opened: None, may_be_evicted: false }
     }
 
     pub(super) fn open(&mut self) {
@@ -47,11 +49,12 @@ impl<'a> Session<'a> {
     }
 
     fn keeps_channel(&self) -> bool {
-        self.kind != Kind::Wildcard && self.channel.spec.is_kept_by_consumers()
+        self.kind != Kind::Observer && self.channel.spec.is_kept_by_consumers()
     }
 
     /// Checks the close code or the status with which it has ended.
-    pub(super) fn end(self, code: u16) -> Check {
+    pub(super) fn end(mut self, code: u16) -> Check {
+        self.may_be_evicted = self.kind == Kind::Poll || matches!(code, CLUSTER_LOST | ABORTED);
         let Session { app, channel, server, kind, .. } = self;
         let span = self.requested..app.stage.now();
 
@@ -81,7 +84,7 @@ impl Drop for Session<'_> {
         let mut ended = now - TRANSIT_MAX;
         // Permitted by docs/expiry.md#expiry-after-a-failure: the countdown starts 7 seconds after a node has become silent, even if it
         // is still frozen then. Unless the channel had subscribers on that node, its timeout limits the delay.
-        if let Some(start) = self.app.timeline.silence_at(self.server, now) {
+        if let Some(start) = self.app.timeline.silence_at(self.server, now).filter(|_| self.may_be_evicted) {
             let delay_max = if self.kind == Kind::Subscriber { u64::MAX } else { self.channel.spec.timeout };
             ended = ended.min(start + SILENCE_DELAY.min(delay_max));
         }

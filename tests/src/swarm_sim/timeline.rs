@@ -40,6 +40,7 @@ pub(super) struct Restart {
 
 struct Episode {
     round: Round,
+    spares_leader: bool,
     /// When the servers had recovered.
     end: u64,
     incidents: Vec<Incident>,
@@ -50,12 +51,16 @@ impl Episode {
         self.incidents.iter().any(|incident| overlap(&incident.effect(), span))
     }
 
-    /// Whether several nodes fail without time to recover in between, so that the cluster can lose its majority.
-    fn has_overlapping_failures(&self) -> bool {
-        let failures = self.incidents.iter().filter(|incident| incident.part == Part::Node);
-        let nodes: BTreeSet<_> =
-            failures.filter(|incident| !incident.is_of_link()).map(|incident| incident.server).collect();
-        matches!(self.round.fault, Fault::All(_) | Fault::Storm) && nodes.len() > 1
+    /// Whether such incidents hit several nodes without time to recover in between, so that the cluster can lose its majority.
+    fn hits_several_nodes(&self, counts: impl Fn(&Incident) -> bool) -> bool {
+        let incidents = self.incidents.iter().filter(|incident| incident.part == Part::Node && counts(incident));
+        let nodes: BTreeSet<_> = incidents.map(|incident| incident.server).collect();
+        matches!(self.round.fault, Fault::All(_) | Fault::Storm | Fault::Stalls) && nodes.len() > 1
+    }
+
+    fn has_several_failed_nodes(&self) -> bool {
+        // A node with a stalled shard still votes, and is evicted only if the others can continue without it.
+        self.hits_several_nodes(|incident| !incident.is_harmless() && incident.failure != Failure::HangSibling)
     }
 
     fn may_reset(&self, deployment: Deployment, store: Feature) -> bool {
@@ -66,7 +71,7 @@ impl Episode {
                 self.incidents.iter().any(|incident| incident.failure == Failure::Kill)
             }
             // Permitted by docs/durability.md#histories-in-memory: a second node fails before the copy is complete.
-            (Feature::Memory, Fault::Storm) => self.has_overlapping_failures(),
+            (Feature::Memory, Fault::Storm) => self.has_several_failed_nodes(),
             // Permitted by docs/cluster.md#when-the-network-fails: a node without a leader keeps its histories for five minutes.
             (Feature::Memory, Fault::All(_)) => self.round.span > OUTAGE_MAX,
             // Permitted by docs/shared.md#after-a-failure: every failover resets the cursors.
@@ -86,6 +91,8 @@ impl Episode {
             _ if !deployment.has_cluster() => return None,
             Fault::All(Failure::Freeze | Failure::Isolate) if span > OUTAGE_MIN => (start, false),
             Fault::All(Failure::Freeze) if span > LAPSE_MIN => (start, true),
+            // The leader first uses up its own lease.
+            Fault::All(Failure::Isolate) if span > 2 * LAPSE_MIN => (start, true),
             _ => return None,
         };
         Some(Restart { onset: onset..onset, at: start + span, is_limited })
@@ -101,7 +108,9 @@ impl Episode {
             let (onset, at) = match incident.failure {
                 Failure::Kill => (start..start, start),
                 Failure::Stop => (start..incident.exited()?, start),
-                Failure::Freeze | Failure::Isolate if is_evicted => (start..start, start + SILENCE_DELAY),
+                Failure::Freeze | Failure::Isolate | Failure::HangShard if is_evicted => {
+                    (start..start, start + SILENCE_DELAY)
+                }
                 _ => return None,
             };
             Some(Restart { onset, at, is_limited: true })
@@ -125,14 +134,19 @@ impl Timeline {
         self.episodes.borrow().is_empty()
     }
 
-    pub(super) fn begin(&self, round: Round) {
-        self.episodes.borrow_mut().push(Episode { round, end: u64::MAX, incidents: Vec::new() });
+    pub(super) fn begin(&self, round: Round, spares_leader: bool) {
+        self.episodes.borrow_mut().push(Episode { round, spares_leader, end: u64::MAX, incidents: Vec::new() });
     }
 
     /// `span` matters only for a failure that ends by itself.
     pub(super) fn record_failure(&self, server: usize, failure: Failure, span: Range<u64>) {
-        let incident = Incident::new(server, failure, span, self.nodes);
-        self.episodes.borrow_mut().last_mut().unwrap().incidents.push(incident);
+        let mut episodes = self.episodes.borrow_mut();
+        let episode = episodes.last_mut().unwrap();
+        let earlier = episode.incidents.iter().find(|earlier| earlier.server == server && !earlier.has_recovered());
+        let troubled_since = earlier.map_or(span.start, |earlier| earlier.start);
+        episode
+            .incidents
+            .push(Incident::new(server, failure, span, self.nodes).within(troubled_since, episode.spares_leader));
     }
 
     /// Records a step of the recovery in the incidents of the present round.
@@ -152,8 +166,9 @@ impl Timeline {
         self.any(|episode| episode.incidents.iter().any(&condition))
     }
 
-    pub(super) fn is_fault_active(&self) -> bool {
-        self.any(|episode| episode.end == u64::MAX)
+    /// Whether a server or the engine has failed, and has not recovered yet.
+    pub(super) fn is_failing(&self) -> bool {
+        self.any_incident(|incident| !incident.has_recovered())
     }
 
     pub(super) fn is_endpoint_down(&self) -> bool {
@@ -163,14 +178,15 @@ impl Timeline {
     /// The start of the first fault in which a node may be without a leader, because several nodes have failed.
     fn outage_in(&self, server: usize, span: &Range<u64>) -> Option<u64> {
         let episodes = self.episodes.borrow();
-        let episode = episodes.iter().find(|episode| episode.has_overlapping_failures() && episode.overlaps(span))?;
+        let episode = episodes.iter().find(|episode| episode.has_several_failed_nodes() && episode.overlaps(span))?;
         (server < self.nodes).then_some(episode.round.start)
     }
 
     /// Whether a request to this server may get a 503, a 504 or no response.
     pub(super) fn may_fail(&self, server: usize, needs: Needs, status: u16, span: &Range<u64>) -> bool {
         // Permitted by docs/cluster.md#when-the-network-fails: a node that cannot reach a leader returns 503.
-        self.outage_in(server, span).is_some()
+        let has_outage = |episode: &Episode| episode.hits_several_nodes(|_| true) && episode.overlaps(span);
+        (server < self.nodes && self.any(has_outage))
             || self.any_incident(|incident| incident.may_fail(server, needs, status, span))
     }
 
@@ -210,13 +226,17 @@ impl Timeline {
         self.any(|episode| episode.may_reset(self.deployment, store) && episode.overlaps(span))
     }
 
-    /// How many gaps a webhook, or a feed for one source, may have got from the engine so far.
-    pub(super) fn engine_gaps_max(&self) -> usize {
+    /// How many gaps a webhook, or a feed for one source, may have got so far for a history in this store.
+    pub(super) fn gaps_max(&self, store: Feature) -> usize {
         let episodes = self.episodes.borrow();
-        let incidents = episodes.iter().flat_map(|episode| &episode.incidents);
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: each failover causes one gap, which a takeover can repeat.
-        let since_failover = incidents.skip_while(|incident| incident.failure != Failure::Failover);
-        since_failover.filter(|incident| incident.may_repeat(Feature::Shared)).count()
+        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: each reset causes one gap, which a takeover can repeat.
+        let since_reset = episodes.iter().skip_while(|episode| !episode.may_reset(self.deployment, store));
+        since_reset.flat_map(|episode| &episode.incidents).filter(|incident| incident.may_repeat(store)).count()
+    }
+
+    /// Whether a consumer of this store may continue in a new generation at the offset that it had reached.
+    pub(super) fn may_keep_offsets(&self, store: Feature) -> bool {
+        store == Feature::Shared && self.any_incident(|incident| incident.failure == Failure::Failover)
     }
 
     /// Whether the engine may have lost a write that it had confirmed in this span.

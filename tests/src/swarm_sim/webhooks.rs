@@ -60,14 +60,13 @@ fn on_request(app: &App, request: &UrlRequest) -> Check {
             // Permitted by docs/webhooks.md#falling-behind: a webhook gets a gap for messages that its history has lost.
             ensure!(app.timeline.may_reset(channel.spec.store, &span), "a webhook of {name} got {body}");
             let gaps = channel.ledger().record_gap(Consumer::Webhook(number));
-            let is_extra = channel.spec.has(Feature::Shared) && gaps > app.timeline.engine_gaps_max();
-            ensure!(!is_extra, "a webhook of {name} got {gaps} gaps: {body}");
+            ensure!(gaps <= app.timeline.gaps_max(channel.spec.store), "a webhook of {name} got {gaps} gaps: {body}");
         }
         Some("closed") => channel.ledger().record_end(Cursor::parse(&body["data"]["cursor"]).unwrap()),
         _ if channel.spec.has(Feature::Queue) => channel.ledger().deliver(Consumer::Workers, &body["data"])?,
         _ => {
             let may_repeat = |sent| app.timeline.may_repeat(channel.spec.store, &(sent..now));
-            let continues = channel.spec.has(Feature::Shared);
+            let continues = app.timeline.may_keep_offsets(channel.spec.store);
             channel.ledger().deliver_in_order(Consumer::Webhook(number), &body["data"], may_repeat, continues)?
         }
     }

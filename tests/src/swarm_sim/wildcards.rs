@@ -90,7 +90,7 @@ pub(super) async fn follow(app: &App, namespace: &str) -> Check {
     let pattern = format!("{namespace}:*");
     loop {
         let server = stage.any_server();
-        let mut session = Session::request(app, channels[0], server, Kind::Wildcard);
+        let mut session = Session::request(app, channels[0], server, Kind::Observer);
         let mut subscription =
             Subscription::start(stage, server, Transport::Multiplexed, &pattern, channels[0].token(), since);
         let mut mirror =
@@ -99,7 +99,7 @@ pub(super) async fn follow(app: &App, namespace: &str) -> Check {
             match subscription.next(u64::MAX).await {
                 Ok(frame) => {
                     session.open();
-                    mirror.on_frame(&frame, stage.now(), app.timeline.is_fault_active())?
+                    mirror.on_frame(&frame, stage.now(), app.timeline.is_failing())?
                 }
                 Err(code) => break code,
             }
