@@ -1,14 +1,18 @@
-//! A hash map for pending work that every message looks up several times.
+//! The core's hash maps. Neither reveals its order, so a seed still replays a run.
 //!
-//! The hash function is fixed and the map never reveals its order, so a seed still replays a run. Growing takes one step, and
-//! anyone can compute collisions. Use it only where a limit keeps the map small, or for random keys of work in flight.
+//! [`LookupMap`] is for pending work that every message looks up several times. Its hash function is fixed, so anyone can compute
+//! collisions, and growing takes one step. Use it only where a limit keeps the map small, or for random keys of work in flight.
+//! Otherwise use [`KeyedMap`].
 #![expect(clippy::disallowed_types, reason = "the hash function is fixed, and iteration is sorted")]
+
+mod keyed;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 use super::hint::hash;
+pub(crate) use keyed::{HashKey, KeyedMap};
 
 /// The most entries for which an empty map keeps memory.
 const IDLE_CAPACITY: usize = 128;

@@ -29,6 +29,8 @@ use crate::telemetry::metrics::{Counter, Gauge};
 pub(super) const CONTROL_STREAM: u64 = u64::MAX;
 /// The one for the links.
 const LINKS_STREAM: u64 = u64::MAX - 1;
+/// The one for the key of the hash maps.
+pub(super) const HASH_STREAM: u64 = u64::MAX - 2;
 /// The most messages to other nodes that wait for the end of an iteration.
 const BATCH_MAX: usize = 256;
 

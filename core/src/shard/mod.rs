@@ -16,6 +16,7 @@ mod stalls;
 use std::sync::Arc;
 
 use crate::base::id::{ConnId, FIRST_SHARD, ShardId};
+use crate::base::lookup_map::HashKey;
 use crate::base::random::Random;
 use crate::base::time::{Time, earlier};
 use crate::boot::Boot;
@@ -23,6 +24,7 @@ use crate::broker::Broker;
 use crate::broker::router::Router;
 use crate::broker::router::authority::Authority;
 use crate::broker::router::membership::Membership;
+use crate::broker::router::table::SubscriptionTable;
 use crate::client_memory::ClientMemory;
 use crate::context::{Cx, Env};
 use crate::control_plane::{Founders, VERSION, first_names};
@@ -73,11 +75,13 @@ impl Shard {
         };
         let Boot { pages, key, public_port, founders, .. } = boot;
         let memory = ClientMemory::for_one_shard(&config);
+        let hash_key = HashKey::draw(&mut Random::stream(key, control::HASH_STREAM));
+        let router = first_router(here, key, &hash_key, &config, founders);
         Shard {
             transport: Transport::new(&config, &memory),
             adapters: Adapters::new(&config, pages, public_port),
             services: Services::new(&config, &memory),
-            broker: Broker::new(first_router(here, key, &config, founders), &config, Adapters::capabilities(&config)),
+            broker: Broker::new(router, &config, Adapters::capabilities(&config)),
             env: Env::new(Random::stream(key, u64::from(here.0)), memory),
             control,
             failed_start,
@@ -238,10 +242,17 @@ impl Shard {
 }
 
 /// The router of a node that has just started. A node that bootstraps a cluster on its own is live at once.
-fn first_router(here: ShardId, key: [u8; 32], config: &Config, founders: Option<Founders>) -> Router {
+fn first_router(
+    here: ShardId,
+    key: [u8; 32],
+    hash_key: &HashKey,
+    config: &Config,
+    founders: Option<Founders>,
+) -> Router {
     let (node, node_session) = first_names(&mut Random::stream(key, CONTROL_STREAM));
     let members = founders.as_ref().map(Founders::table).unwrap_or_default();
     let mut router = Router::new(Membership::new(here, config.shards, node_session, members), config);
+    router.table = SubscriptionTable::with_key(hash_key);
     if here == FIRST_SHARD {
         router.metrics.set_gauge(Gauge::HistoryLimitBytes, config.history_bytes_max as u64);
     }

@@ -89,7 +89,7 @@ impl Broker {
         self.retired.add(std::mem::take(&mut bus.common.unreported).into_iter().map(drop));
         let router = &mut *bus.router;
         router.outbox.clear();
-        self.retired.add(std::mem::take(&mut router.table).into_entries());
+        self.retired.add(router.table.take_entries());
         self.retired.add(router.encoder.take_labels());
         router.authority = Default::default();
         self.departures = Default::default();

@@ -4,12 +4,13 @@
 //! shard that routes the channel's messages knows of it. A client therefore receives every message published on any shard after
 //! its subscription is confirmed. The table sends no messages. Its return values tell the caller what to send.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
 use crate::base::dense::DenseMap;
-use crate::base::hint::Hints;
+use crate::base::hint::Hint;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
+use crate::base::lookup_map::{HashKey, KeyedMap};
 use crate::base::time::Time;
 use crate::broker::history::Reading;
 use crate::broker::router::registrations::Registrations;
@@ -263,23 +264,40 @@ pub enum Entry {
 }
 
 /// The subscription table: the channels that this shard uses, or whose route it tracks.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct SubscriptionTable {
     slots: Vec<Option<ChannelEntry>>,
     free: Vec<SlotIndex>,
-    index: BTreeMap<ChannelId, SlotIndex>,
-    /// For `index`. A publish looks its channel up several times.
-    hints: Hints,
+    index: KeyedMap<ChannelId, SlotIndex>,
+    /// The slot that was found last. A publish looks its channel up several times.
+    recent: Hint,
     /// The slot of each local subscriber, by serial number.
     by_client: DenseMap<u64, SlotIndex>,
     /// The last use of each channel whose entry was [freed](SubscriptionTable::free_if_unused).
-    last_uses: DenseMap<ChannelId, Time>,
+    last_uses: KeyedMap<ChannelId, Time>,
+}
+
+impl Default for SubscriptionTable {
+    fn default() -> Self {
+        Self::with_key(&HashKey::fixed())
+    }
 }
 
 impl SubscriptionTable {
     /// Creates an empty table.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    pub(crate) fn with_key(hash_key: &HashKey) -> Self {
+        SubscriptionTable {
+            slots: Vec::new(),
+            free: Vec::new(),
+            index: KeyedMap::new(hash_key),
+            recent: Hint::default(),
+            by_client: DenseMap::default(),
+            last_uses: KeyedMap::new(hash_key),
+        }
     }
 
     /// Returns the channel in a slot.
@@ -296,9 +314,14 @@ impl SubscriptionTable {
         self.slots.len()
     }
 
-    /// Turns the table into an iterator that frees one entry at a time.
-    pub(crate) fn into_entries(self) -> impl Iterator<Item = ()> {
-        self.slots.into_iter().map(drop).chain(self.index.into_iter().map(drop))
+    /// Empties the table. Returns an iterator that frees one entry at a time.
+    pub(crate) fn take_entries(&mut self) -> impl Iterator<Item = ()> + use<> {
+        let SubscriptionTable { slots, free, index, recent: _, by_client, last_uses } = self;
+        *free = Vec::new();
+        *by_client = DenseMap::default();
+        index.clear();
+        last_uses.clear();
+        std::mem::take(slots).into_iter().map(drop)
     }
 
     /// Returns the number of entries.
@@ -323,12 +346,11 @@ impl SubscriptionTable {
 
     /// Returns a channel's slot.
     pub fn find(&self, id: ChannelId) -> Option<SlotIndex> {
-        let hint = self.hints.of(self.index.len(), &id.bits().to_le_bytes());
-        let recent = hint.get() as SlotIndex;
+        let recent = self.recent.get() as SlotIndex;
         if self.in_slot(recent).is_some_and(|entry| entry.id == id) {
             return Some(recent);
         }
-        self.index.get(&id).copied().inspect(|slot| hint.set(*slot as u32))
+        self.index.get(&id).copied().inspect(|slot| self.recent.set(*slot as u32))
     }
 
     /// Looks up a channel by id.
@@ -561,5 +583,22 @@ mod tests {
         assert!(table.remove(a).is_none());
         assert_eq!(table.find_or_insert(b, &channel(Pattern::Echo), Time::ZERO), slot);
         assert!(table.get(a).is_none());
+    }
+
+    #[test]
+    fn an_emptied_table_has_neither_entries_nor_last_uses() {
+        let mut table = SubscriptionTable::new();
+        let [freed, open] = [1, 2].map(|bits| ChannelId::from_bits(bits, 4));
+        let mut settings = channel(Pattern::PubSub);
+        settings.history = Some(Default::default());
+        let used = Time::from_millis(5);
+        for id in [freed, open] {
+            table.find_or_insert(id, &settings, used);
+        }
+        assert!(table.free_if_unused(freed));
+        assert_eq!((table.len(), table.last_use(freed), table.last_use(open)), (1, Some(used), Some(used)));
+        assert_eq!(table.take_entries().count(), 2);
+        assert_eq!((table.len(), table.last_use(freed), table.last_use(open)), (0, None, None));
+        assert_eq!(table.find_or_insert(open, &settings, used), 0);
     }
 }
