@@ -1,5 +1,6 @@
 //! What every layer of a shard needs while it handles an input.
 
+use crate::base::lookup_map::HashKey;
 use crate::base::random::Random;
 use crate::base::time::Time;
 use crate::client_memory::ClientMemory;
@@ -22,6 +23,7 @@ pub(crate) enum Phase {
 /// State of a shard that belongs to no single layer.
 pub(crate) struct Env {
     pub(crate) random: Random,
+    pub(crate) hash_key: HashKey,
     /// The node's budget for memory that is held for clients.
     pub(crate) memory: ClientMemory,
     pub(crate) phase: Phase,
@@ -32,9 +34,9 @@ pub(crate) struct Env {
 }
 
 impl Env {
-    pub(crate) fn new(random: Random, memory: ClientMemory) -> Self {
+    pub(crate) fn new(random: Random, hash_key: HashKey, memory: ClientMemory) -> Self {
         let (limit_log, undecodable_log) = Default::default();
-        Env { random, memory, phase: Phase::Serving, has_large_backlog: false, limit_log, undecodable_log }
+        Env { random, hash_key, memory, phase: Phase::Serving, has_large_backlog: false, limit_log, undecodable_log }
     }
 }
 

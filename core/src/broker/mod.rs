@@ -27,6 +27,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::base::id::{ChannelId, ClientId};
+use crate::base::lookup_map::HashKey;
 use crate::base::time::Time;
 use crate::codec::encoding::Encoder;
 use crate::context::Cx;
@@ -169,7 +170,7 @@ pub(crate) struct Broker {
 
 impl Broker {
     /// A router whose epoch is open belongs to a node that is alone from the start.
-    pub(crate) fn new(router: Router, config: &Config, capabilities: Capabilities) -> Self {
+    pub(crate) fn new(router: Router, config: &Config, hash_key: &HashKey, capabilities: Capabilities) -> Self {
         let is_alone = router.authority.opened() > 0;
         Broker {
             subscriptions: Subscriptions::new(router.membership.shard(), config),
@@ -196,9 +197,9 @@ impl Broker {
             ephemeral: EphemeralChannels::new(capabilities.occupancy),
             presence: Presence::default(),
             statistics: Statistics::default(),
-            control: ControlRequests::new(config),
+            control: ControlRequests::new(config, hash_key),
             relays: RelayRequests::default(),
-            openings: Openings::default(),
+            openings: Openings::new(hash_key),
             defines: DefineRequests::default(),
             deletes: DeleteRequests::default(),
             entry_updates: EntryUpdates::default(),

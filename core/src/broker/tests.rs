@@ -20,6 +20,7 @@ use crate::auth::identity::Identity;
 use crate::auth::tokens::{Only, Permissions};
 use crate::base::cursor::Since;
 use crate::base::id::{ConnId, NodeId, NodeSession, ShardId};
+use crate::base::lookup_map::HashKey;
 use crate::base::random::Random;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Replay, Sink, Subscribe, Subscribing, Tag};
 use crate::broker::clients::publishes::Publisher;
@@ -88,9 +89,9 @@ impl Rig {
             router.membership.apply(&NodeChange::Live { node: NodeId(n), life: NodeSession(n) });
         }
         router.authority = Authority::unlimited(router.membership.epoch());
-        let env = Env::new(Random::stream([7; 32], 0), ClientMemory::new(1 << 20));
+        let env = Env::new(Random::stream([7; 32], 0), HashKey::fixed(), ClientMemory::new(1 << 20));
         Rig {
-            broker: Broker::new(router, &config, Capabilities::default()),
+            broker: Broker::new(router, &config, &env.hash_key, Capabilities::default()),
             config,
             env,
             out: Actions::new(),

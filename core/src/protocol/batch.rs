@@ -77,7 +77,8 @@ impl Batches {
         let delay = io.delay_publish(conn, || pairs);
         io.defer(request.stream, tag, ChannelId::named([0; 12]), delay.unwrap_or(io.cx.now + BATCH_TIMEOUT));
         let client = Client { conn, from: request.from, principal };
-        self.batches.insert(tag.key, Box::new(Batch::new(client, content, delay.is_some(), charge)));
+        let batch = Batch::new(client, content, delay.is_some(), charge, &io.cx.env.hash_key);
+        self.batches.insert(tag.key, Box::new(batch));
         if delay.is_none() {
             self.begin(io, tag.key);
         }

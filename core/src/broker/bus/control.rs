@@ -10,6 +10,7 @@ use super::reservations::{Reservations, Resource};
 use crate::auth::admission::CreateRates;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
+use crate::base::lookup_map::{HashKey, KeyedMap};
 use crate::effect::Effect;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::definition::{DefinitionError, Edit};
@@ -81,13 +82,13 @@ pub(in crate::broker) struct ControlRequests {
     /// On shard 0: how fast each address creates channels.
     create_rates: CreateRates,
     /// On shard 0: the proposals that wait for each [`Proposer::Shared`]. The first is the one that was passed on.
-    shared: BoxedMap<ChannelName, Vec<(ShardId, Ticket)>>,
+    shared: KeyedMap<ChannelName, Vec<(ShardId, Ticket)>>,
     channel_reservations: Reservations<Proposal>,
     token_reservations: Reservations<Proposal>,
 }
 
 impl ControlRequests {
-    pub(in crate::broker) fn new(config: &Config) -> Self {
+    pub(in crate::broker) fn new(config: &Config, hash_key: &HashKey) -> Self {
         let (proposals, operations, metrics) = Default::default();
         ControlRequests {
             proposals,
@@ -96,7 +97,7 @@ impl ControlRequests {
             edits: BoxedMap::new(),
             metrics,
             create_rates: CreateRates::new(config.create_rate_max, config.addresses_max),
-            shared: BoxedMap::new(),
+            shared: KeyedMap::new(hash_key),
             channel_reservations: Reservations::new(),
             token_reservations: Reservations::new(),
         }

@@ -17,6 +17,7 @@ use crate::auth::grant::Denied;
 use crate::base::allowance::{Allowance, next_iteration};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
+use crate::base::lookup_map::{HashKey, KeyedMap};
 use crate::base::time::Time;
 use crate::base::versions::UPDATES_SINCE;
 use crate::broker::bus::control::{ControlRequests, Proposer};
@@ -134,9 +135,9 @@ struct Pending {
     timeout: Time,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::broker) struct Openings {
-    pending: BoxedMap<ChannelName, Pending>,
+    pending: KeyedMap<ChannelName, Pending>,
     queued: BTreeSet<(Time, ChannelName)>,
     /// The requests that the store has, by their numbers. The store limits them.
     asked: BoxedMap<u64, ChannelName>,
@@ -191,6 +192,21 @@ fn creates_freely(bus: &Bus, namespaces: &Namespaces, name: &ChannelName, opener
 }
 
 impl Openings {
+    pub(in crate::broker) fn new(hash_key: &HashKey) -> Self {
+        Openings {
+            pending: KeyedMap::new(hash_key),
+            queued: BTreeSet::new(),
+            asked: BoxedMap::new(),
+            proposals: 0,
+            unconfirmed: BTreeSet::new(),
+            timeouts: BTreeSet::new(),
+            progress: Time::ZERO,
+            results: VecDeque::new(),
+            allowance: Allowance::default(),
+            timer: None,
+        }
+    }
+
     /// Call [`Openings::advance`] after this and the following methods.
     pub(in crate::broker) fn add(&mut self, bus: &Bus, tag: Tag, name: &ChannelName, opener: Opener) {
         let deadline = bus.now + if opener.is_patient { PATIENT_WAIT_MAX } else { WAIT_MAX };

@@ -16,9 +16,9 @@ use crate::api::reason::Reason;
 use crate::api::{RETRY_AFTER, check_reply, is_guarded};
 use crate::auth::backend_response::BackendResponses;
 use crate::auth::grant::{Denied, Grant, Intent};
-use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
+use crate::base::lookup_map::{HashKey, KeyedMap};
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::channels::open::Opener;
 use crate::broker::clients::publishes::Publisher;
@@ -101,7 +101,7 @@ pub(super) struct Batch {
     /// The indices of the pairs that start before `unstarted`, because they have waited for their channel.
     resumed: VecDeque<usize>,
     /// The pairs that wait for each channel that is being created, or the failure to create it.
-    absent: BoxedMap<ChannelName, Result<Vec<usize>, Problem>>,
+    absent: KeyedMap<ChannelName, Result<Vec<usize>, Problem>>,
     /// `None` unless there are several pairs, and a group.
     order: Option<Box<GroupOrder>>,
     /// The number of pairs without a result.
@@ -113,7 +113,13 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    pub(super) fn new(client: Client, request: BatchRequest, is_delayed: bool, charge: Charge) -> Self {
+    pub(super) fn new(
+        client: Client,
+        request: BatchRequest,
+        is_delayed: bool,
+        charge: Charge,
+        hash_key: &HashKey,
+    ) -> Self {
         let pairs = request.pairs.len();
         let has_groups = pairs > 1 && request.entries.iter().any(|entry| entry.group.is_some());
         Batch {
@@ -122,7 +128,7 @@ impl Batch {
             states: (0..pairs).map(|_| State::Unsent).collect(),
             unstarted: 0..pairs,
             resumed: VecDeque::new(),
-            absent: BoxedMap::new(),
+            absent: KeyedMap::new(hash_key),
             order: has_groups.then(Box::default),
             open: pairs,
             is_delayed,
@@ -254,7 +260,7 @@ impl Batch {
         let mut append = Append { first: index, followers: Vec::new(), has_group: false };
         let grant = match (access, target) {
             // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
-            (_, ChannelRef::Name(name)) if self.absent.contains_key(&name) => return Ok(Started::Absent(name)),
+            (_, ChannelRef::Name(name)) if self.absent.get(&name).is_some() => return Ok(Started::Absent(name)),
             (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => {
                 let message = std::iter::once((entry.kind, &entry.payload[..]));
                 let pending =
