@@ -137,6 +137,15 @@ impl Histories {
         self.idle_primaries += 1;
     }
 
+    /// Serves a log that was just inserted, as an idle primary. No other shard may have or need a copy.
+    pub(crate) fn serve_as_idle(&mut self, channel: ChannelId) {
+        debug_assert!(!self.keepers.contains_key(&channel) && self.idle_log(channel).is_none());
+        if let Some(log) = self.copies.get_mut(&channel) {
+            log.idle_in = self.generation;
+            self.idle_primaries += 1;
+        }
+    }
+
     pub(crate) fn end_lingering(&mut self, channel: ChannelId) {
         if let Some(log) = self.copies.get_mut(&channel).filter(|log| log.idle_in == LINGERING) {
             log.idle_in = 0;
@@ -201,17 +210,23 @@ impl Histories {
 
     /// Inserts a complete log, replacing any existing one.
     pub fn insert(&mut self, channel: ChannelId, log: HistoryLog) {
-        self.remove(channel);
-        self.usage.update(channel, Footprint::default(), log.footprint());
-        self.copies.insert(channel, log);
+        let footprint = log.footprint();
+        if let Some(replaced) = self.copies.insert(channel, log) {
+            self.on_removed(channel, &replaced);
+        }
+        self.usage.update(channel, Footprint::default(), footprint);
     }
 
     /// Removes a channel's log.
     pub fn remove(&mut self, channel: ChannelId) -> Option<HistoryLog> {
         let log = self.copies.remove(&channel)?;
+        self.on_removed(channel, &log);
+        Some(log)
+    }
+
+    fn on_removed(&mut self, channel: ChannelId, log: &HistoryLog) {
         self.idle_primaries -= usize::from(log.idle_in == self.generation);
         self.usage.update(channel, log.footprint(), Footprint::default());
-        Some(log)
     }
 
     /// Removes all logs.
@@ -316,6 +331,21 @@ mod tests {
     use crate::base::cursor::LogId;
     use crate::base::id::ClientId;
     use crate::codec::frame::{self, OpCode};
+
+    #[test]
+    fn a_history_that_starts_idle_can_be_woken_and_replaced() {
+        let mut histories = Histories::new(20_000);
+        let [woken, replaced] = [1, 2].map(|bits| ChannelId::from_bits(bits, 4));
+        for channel in [woken, replaced] {
+            histories.insert(channel, HistoryLog::new(LogId::of_bits(1)));
+            histories.serve_as_idle(channel);
+        }
+        assert!(histories.keepers.is_empty() && histories.idle_log(woken).is_some() && histories.primaries() == 2);
+        histories.wake(woken, None);
+        assert!(histories.keepers[&woken].is_idle() && histories.primaries() == 2);
+        histories.insert(replaced, HistoryLog::new(LogId::of_bits(2)));
+        assert!(histories.idle_log(replaced).is_none() && histories.primaries() == 1);
+    }
 
     #[test]
     fn oldest_messages_of_the_largest_history_are_evicted_first() {

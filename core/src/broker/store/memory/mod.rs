@@ -141,8 +141,8 @@ impl Memory {
     fn insert_log(&mut self, bus: &mut Bus, channel: ChannelId, mut log: HistoryLog) {
         self.remove_log(bus, channel);
         log.keep_senders(bus.now);
+        limits::arm_log_expiry(bus, channel, &mut log, bus.retention(channel), Time::ZERO);
         self.histories.insert(channel, log);
-        self.arm_expiry(bus, channel, Time::ZERO);
     }
 
     fn remove_log(&mut self, bus: &mut Bus, channel: ChannelId) {
