@@ -10,7 +10,7 @@ use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::channel::Channel;
+use super::channel::{Channel, Properties};
 use super::durable_names::DurableNames;
 use super::feed::Feed;
 use super::feed_index::Feeds;
@@ -208,6 +208,8 @@ pub(crate) struct Catalogue {
     durable_names: DurableNames,
     shared: SharedMap<ChannelId, ()>,
     feeds: Feeds,
+    /// The properties of the last channel that first use has created. The next one usually has the same.
+    recent_properties: Option<Arc<Properties>>,
     /// Every live node has applied the changes up to this number.
     confirmed: u64,
     /// The number of the last change that has deleted an expired channel.
@@ -286,7 +288,11 @@ impl Catalogue {
             self.feeds.insert(id, feed, channel.shared);
         }
         let created = if channel.is_basic() { 0 } else { number };
-        self.channels.insert(id, Entry { channel: self.deduplicated(channel), since: now, created });
+        let stored = self.deduplicated(channel);
+        if name.is_some() && channel.is_created_on_use() {
+            self.recent_properties = Some(Arc::clone(&stored.properties));
+        }
+        self.channels.insert(id, Entry { channel: stored, since: now, created });
         if let Some(name) = name {
             // The requests that have waited for the channel look its name up next.
             self.set_hints(id, self.name_hint(name.as_str()));
@@ -294,8 +300,12 @@ impl Catalogue {
         Outcome::Created
     }
 
-    /// Clones a channel. If it has the properties of one of the first in its namespace, both share their memory.
+    /// Clones a channel. If it has the properties of the previous one, or of one of the first in its namespace, both share their
+    /// memory.
     fn deduplicated(&self, channel: &Channel) -> Channel {
+        if let Some(recent) = self.recent_properties.as_ref().filter(|recent| **recent == channel.properties) {
+            return Channel { name: channel.name.clone(), properties: Arc::clone(recent) };
+        }
         let namespace = channel.name.as_ref().filter(|_| channel.is_created_on_use()).map(ChannelName::namespace);
         let others = namespace.into_iter().flat_map(|namespace| self.names(Some(namespace), None).take(SIMILAR_MAX));
         let mut others = others.filter_map(|(_, id)| self.channel(id));
@@ -558,7 +568,7 @@ impl DeletedChannels {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::channel::{Properties, Storage};
+    use crate::model::channel::Storage;
     use crate::model::pattern::Pattern;
 
     fn id(n: u64) -> ChannelId {
@@ -643,13 +653,16 @@ mod tests {
     #[test]
     fn equal_channels_of_a_namespace_share_their_properties() {
         let mut catalogue = Catalogue::new();
-        for (n, name, limit) in [(1, "a:1", Some(1)), (2, "a:2", None), (3, "a:0", None)] {
+        for (n, name, limit) in
+            [(1, "a:1", Some(1)), (2, "a:2", None), (3, "b:1", Some(2)), (4, "a:0", None), (5, "c:1", None)]
+        {
             let mut channel = Channel { name: ChannelName::parse(name).ok(), ..Channel::new(Pattern::PubSub) };
             channel.client_limit = limit;
             catalogue.apply(Time::ZERO, n, &Command::create(id(n), channel));
         }
-        let [custom, first, second] = [1, 2, 3].map(|n| &catalogue.channel(id(n)).unwrap().properties);
+        let [custom, first, second, next] = [1, 2, 4, 5].map(|n| &catalogue.channel(id(n)).unwrap().properties);
         assert!(Arc::ptr_eq(first, second) && (custom.client_limit, second.client_limit) == (Some(1), None));
+        assert!(Arc::ptr_eq(second, next));
     }
 
     #[test]

@@ -84,6 +84,8 @@ impl WildcardSettings {
 pub(crate) struct Namespace {
     /// The defaults of its channels. With a pattern, they are created on first use.
     pub(crate) settings: PartialSettings,
+    /// The channel that first use creates, without a name.
+    on_use: Option<Channel>,
     pub(crate) max_channels: u64,
     pub(crate) limits: NamespaceLimits,
     pub(super) rules: Rules,
@@ -186,6 +188,7 @@ impl Namespace {
                 .filter(|_| !config.is_test_server)
                 .unwrap_or_default(),
             settings,
+            on_use: PartialSettings::default().complete(Some(&settings)).ok(),
             max_channels: max_channels.map_or(Ok(MAX_CHANNELS_DEFAULT), count)?,
             rules: allow.map_or(Ok(Rules::default()), |allow| Rules::parse(name, &allow))?,
             authorize: authorize.as_ref().map(Endpoint::parse).transpose()?,
@@ -261,7 +264,7 @@ impl Namespaces {
     /// The settings with which first use creates a channel, and the limit of its namespace.
     pub(crate) fn settings_on_use(&self, name: &ChannelName) -> Option<(Channel, u64)> {
         let namespace = self.get(name.namespace())?;
-        Some((PartialSettings::default().complete(Some(&namespace.settings)).ok()?, namespace.max_channels))
+        Some((namespace.on_use.clone()?, namespace.max_channels))
     }
 
     /// Why a name has no channel.

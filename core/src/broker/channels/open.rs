@@ -410,7 +410,10 @@ impl Openings {
             return self.refuse(bus, &name, CreateError::UserFull, |_| true);
         };
         let address = opener.address.filter(|_| is_creation);
-        channel.creator = creator(opener);
+        // Any assignment would copy the properties, which are shared with the namespace.
+        if let Some(creator) = creator(opener) {
+            channel.creator = Some(creator);
+        }
         pending.stage = Stage::Proposed;
         pending.attempts += 1;
         self.proposals += 1;
