@@ -26,6 +26,7 @@ const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const PIPELINED: u64 = 16;
 const PUBLISHERS: u64 = 64;
 const SUBSCRIBERS: u64 = 2;
+const NEW_CHANNELS: u64 = 500;
 /// The start of each key. The sequence and the floor after it are replaced in every iteration.
 const KEY_PREFIX: &str = "~k3Jx9QpL2mZa0123456789.";
 const FIRST_SEQUENCE: u64 = 1_000_000;
@@ -40,6 +41,7 @@ pub const CASES: &[Case] = &[
     Case { turns: 10, ..case(CONCURRENT_POSTS, PUBLISHERS, 14.0, concurrent_posts) },
     Case { turns: 10, ..case("POST /messages 200 B, durable, 64 publishers", PUBLISHERS, 16.0, durable_package_posts) },
     case("POST /messages 200 B to 2 subscribers", 1, 16.0, live_package_post),
+    Case { turns: 2, ..case("POST /messages 200 B to 500 new channels", NEW_CHANNELS, 26.0, new_channels) },
     case("publish 200 B, durable, as wrs.js, 16 per read", PIPELINED, 8.0, || as_wrs_js(true, 1)),
     case("publish 200 B, durable, as wrs.js, 16 channels per read", PIPELINED, 14.0, || as_wrs_js(true, PIPELINED)),
     case("publish 200 B, durable, as wrs.js without keys, 16 per read", PIPELINED, 8.0, || as_wrs_js(false, 1)),
@@ -297,6 +299,29 @@ fn live_package_post() -> Result<Turn, Failure> {
         rig.node.turn(conn, &request);
         u64::from(rig.node.sends() - before == SUBSCRIBERS + 1)
     }))
+}
+
+/// One message to many offline users, each of whom gets a channel with a history. It includes the cleanup seconds later.
+fn new_channels() -> Result<Turn, Failure> {
+    /// Enough for the shard to free the state of idle channels, as a busy one does.
+    const WARM_UP_TURNS: usize = 3;
+    let mut rig = Rig::start("durable")?;
+    let conn = rig.node.open(0);
+    let data = json!(message());
+    let mut users = (0u64..).map(|number| number * 7_919 % 1_000_003);
+    let mut turn = move || {
+        let channels: Vec<_> =
+            users.by_ref().take(NEW_CHANNELS as usize).map(|user| format!("device:u{user}")).collect();
+        let body = format!(r#"{{"messages":[{{"data":{data},"channels":["{}"]}}]}}"#, channels.join(r#"",""#));
+        rig.node.record();
+        rig.node.turn(conn, &backend::request("POST", "/messages", Some(API_TOKEN), &body));
+        rig.wait();
+        String::from_utf8_lossy(&rig.node.take_recording()).matches(r#""status":200"#).count() as u64
+    };
+    for _ in 0..WARM_UP_TURNS {
+        turn();
+    }
+    Ok(Box::new(turn))
 }
 
 /// Connects like `wrs.js`, and returns the frames of one read.
