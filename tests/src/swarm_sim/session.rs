@@ -83,10 +83,9 @@ impl Drop for Session<'_> {
         let now = self.app.stage.now();
         let mut ended = now - TRANSIT_MAX;
         // Permitted by docs/expiry.md#expiry-after-a-failure: the countdown starts 7 seconds after a node has become silent, even if it
-        // is still frozen then. Unless the channel had subscribers on that node, its timeout limits the delay.
+        // is still frozen then. Unless the channel had subscribers on that node, this is a limited delay, which `Lifetime` adds.
         if let Some(start) = self.app.timeline.silence_at(self.server, now).filter(|_| self.may_be_evicted) {
-            let delay_max = if self.kind == Kind::Subscriber { u64::MAX } else { self.channel.spec.timeout };
-            ended = ended.min(start + SILENCE_DELAY.min(delay_max));
+            ended = ended.min(start + if self.kind == Kind::Subscriber { SILENCE_DELAY } else { 0 });
         }
         self.channel.lifetime().record_use(opened, ended.max(self.requested));
     }
