@@ -103,8 +103,9 @@ faults! {
         RefusesSentPublishes, "an evicted node responds with 503 to publishes and requests that other nodes may have";
     }
 
-    /// Faults in the eviction of a node, and in its return from that or from a crash, with their descriptions.
+    /// Faults in the pause or eviction of a node, and in its return from that or from a crash, with their descriptions.
     OF_REJOINING {
+        ExpiresUnderPublisher, "after a pause, a named channel expires although a publish-only client is connected";
         KeepsStalledNode, "a node keeps its lease while one of its shards stands still";
         EvictsLastCopy, "a node with a stalled shard is evicted although another node has just left";
         WritesBeforeAdmission, "a new node session writes to durable channels before the other nodes know it";

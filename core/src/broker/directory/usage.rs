@@ -146,6 +146,12 @@ pub(in crate::broker) fn has_waiters(bus: &Bus, channel: ChannelId) -> bool {
         .is_some_and(|entry| entry.is_announced() || entry.has_pending_requests() || has_departure(bus, entry))
 }
 
+/// Whether publish-only clients of this shard stop the countdown of a named channel.
+fn is_kept_by_publishers(bus: &Bus, channel: ChannelId) -> bool {
+    bus.router.table.get(channel).is_some_and(|entry| entry.guests.is_some())
+        && bus.catalogue.is(channel, |settings| settings.name.is_some() && timeout(settings).is_some())
+}
+
 /// Any node that leaves can take its latest uses with it, and a node without a lease learns of none. Such a failure therefore counts
 /// as a use of every channel. It counts as at most two lifetimes after the `known` use, or a node that keeps crashing would stop all
 /// expiry. One would not be enough, because reports are late, and a node that is cut off confirms publishes while an expiry waits for it.
@@ -164,6 +170,10 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
     // A node with subscribers reports no uses, because it expects to be asked. Its departure therefore counts as one.
     let has_lost_subscribers = || bus.router.table.get(channel).is_some_and(|entry| has_departure(bus, entry));
     if has_waiters(bus, channel) && (is_kept_by_readers(bus, channel) || has_lost_subscribers()) {
+        return Some(bus.now);
+    }
+    // Their regular reports are not enough, because the channel's timer can fire first after a pause of the process.
+    if is_kept_by_publishers(bus, channel) {
         return Some(bus.now);
     }
     bus.router.table.last_use(channel).map(|known| with_unreported_uses(bus, channel, known))
