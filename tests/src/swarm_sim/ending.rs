@@ -14,6 +14,8 @@ use crate::stage::{Check, Scheduler, ensure, text};
 
 /// An unused channel is deleted at most this long after its timeout.
 const EXPIRY_TIME_MAX: u64 = 5 * SECOND;
+/// A webhook that is added late in a long run needs this much longer, because the endpoint takes about six requests per second from it.
+const LONG_BACKLOG_TIME: u64 = 300 * SECOND;
 
 /// Ends an attempt of [`App::eventually`] unless the condition holds.
 macro_rules! retry_unless {
@@ -44,6 +46,7 @@ async fn check_channel(app: &App, channel: &Channel, deadline: u64) -> Check {
         app.eventually(deadline, async || unless_gone(channel, deliver(app, channel, server).await)).await?;
     }
     let before = app.stage.now();
+    let deadline = deadline + if app.plan.is_long { LONG_BACKLOG_TIME } else { 0 };
     app.eventually(deadline, async || unless_gone(channel, catch_up(app, channel, before).await)).await
 }
 
