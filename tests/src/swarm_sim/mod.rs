@@ -236,8 +236,12 @@ impl App {
 pub fn run(seed: u64) -> Result<Vec<Pair>, String> {
     let app = App::start(seed).map_err(|reason| format!("seed {seed}: {reason}"))?;
     let result = app.play();
-    // A loss in the records is usually the cause of a script's failure.
-    app.check_records().and(result).map_err(|reason| {
+    // A loss in the records is usually the cause of a script's failure, but an early end can also leave them incomplete.
+    let result = match (app.check_records(), result) {
+        (Err(loss), Err(failure)) => Err(format!("{loss}; the run ended with: {failure}")),
+        (records, result) => records.and(result),
+    };
+    result.map_err(|reason| {
         let (deployment, seconds) = (app.plan.deployment, app.stage.now() as f64 / 1e9);
         format!("seed {seed} on {deployment:?} at {seconds:.3} s: {reason} (faults: {})", app.timeline)
     })

@@ -77,6 +77,11 @@ fn check_error(app: &App, channel: &Channel, server: usize, error: &Value) -> Ch
     let now = app.stage.now();
     let is_expected = match error["code"].as_str() {
         Some("closed") => channel.spec.has(Feature::Stream),
+        // Permitted by docs/expiry.md#when-channels-expire: a message without a receipt can arrive too late to stop an expiry.
+        Some("no-channel") => {
+            channel.lifetime().record_absence(now.saturating_sub(CONFIRMATION_MAX)..now);
+            true
+        }
         // Permitted by docs/errors.md#error-codes: a store that is full or unavailable refuses messages, or does not confirm them.
         Some("storage-full" | "storage-unavailable" | "not-confirmed" | "unavailable") => {
             app.timeline.may_fail(server, channel.needs(), 503, &(now.saturating_sub(CONFIRMATION_MAX)..now))
