@@ -137,15 +137,6 @@ impl Histories {
         self.idle_primaries += 1;
     }
 
-    /// Serves a log that was just inserted, as an idle primary. No other shard may have or need a copy.
-    pub(crate) fn serve_as_idle(&mut self, channel: ChannelId) {
-        debug_assert!(!self.keepers.contains_key(&channel) && self.idle_log(channel).is_none());
-        if let Some(log) = self.copies.get_mut(&channel) {
-            log.idle_in = self.generation;
-            self.idle_primaries += 1;
-        }
-    }
-
     pub(crate) fn end_lingering(&mut self, channel: ChannelId) {
         if let Some(log) = self.copies.get_mut(&channel).filter(|log| log.idle_in == LINGERING) {
             log.idle_in = 0;
@@ -331,21 +322,6 @@ mod tests {
     use crate::base::cursor::LogId;
     use crate::base::id::ClientId;
     use crate::codec::frame::{self, OpCode};
-
-    #[test]
-    fn a_history_that_starts_idle_can_be_woken_and_replaced() {
-        let mut histories = Histories::new(20_000);
-        let [woken, replaced] = [1, 2].map(|bits| ChannelId::from_bits(bits, 4));
-        for channel in [woken, replaced] {
-            histories.insert(channel, HistoryLog::new(LogId::of_bits(1)));
-            histories.serve_as_idle(channel);
-        }
-        assert!(histories.keepers.is_empty() && histories.idle_log(woken).is_some() && histories.primaries() == 2);
-        histories.wake(woken, None);
-        assert!(histories.keepers[&woken].is_idle() && histories.primaries() == 2);
-        histories.insert(replaced, HistoryLog::new(LogId::of_bits(2)));
-        assert!(histories.idle_log(replaced).is_none() && histories.primaries() == 1);
-    }
 
     #[test]
     fn oldest_messages_of_the_largest_history_are_evicted_first() {

@@ -42,15 +42,6 @@ impl Memory {
         };
 
         let logs = self.shard.log_ends(channel);
-        // Without another log or a replica there is nothing to hand over. A shard with many primaries would only free the state again.
-        let has_many = self.histories.keepers.len() >= bus.idle_entries_max();
-        if has_many && logs.is_empty() && replica.is_none() && !has_consumers(bus, channel) {
-            self.insert_new_log(bus, channel);
-            self.histories.serve_as_idle(channel);
-            self.finish_move(bus, channel);
-            return true;
-        }
-
         let count = logs.len();
         let source = logs.keys().next().copied();
         let has_log = logs.contains_key(&here) && self.log(channel).is_some();
@@ -59,7 +50,9 @@ impl Memory {
             Some(to) if !has_log => bus.send(LinkMessage::Fetch { to, home: here, channel, epoch: bus.epoch() }),
             Some(_) => self.replicate(bus, channel),
             None => {
-                self.insert_new_log(bus, channel);
+                // The history may have been lost. With a new id, its old cursors cannot match the new log.
+                let log_id = LogId::of_bits(bus.env.random.bits());
+                self.insert_log(bus, channel, HistoryLog::new(log_id));
                 self.replicate(bus, channel);
             }
         }
@@ -68,12 +61,6 @@ impl Memory {
             self.shard.wait_for(channel, count);
         }
         true
-    }
-
-    /// The history may have been lost. With a new id, its old cursors cannot match the new log.
-    fn insert_new_log(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let log_id = LogId::of_bits(bus.env.random.bits());
-        self.insert_log(bus, channel, HistoryLog::new(log_id));
     }
 
     /// The primary has a log, and any log contains all committed messages. The replica gets the same one.
