@@ -1,7 +1,7 @@
 //! A hash map for keys that users can choose, and for any number of them.
 //!
-//! The hash function is seeded from the node's boot key, so nobody can prepare collisions. The map cannot be iterated, so its order
-//! never reaches an effect or a client.
+//! The hash function is seeded from the node's boot key, so collisions cannot be prepared in advance. It is not cryptographic, and
+//! relies on its seed staying secret. The map therefore cannot be iterated, so its order never reaches an effect or a client.
 //!
 //! A single hash table moves all its entries when it grows, which would stall a shard with a million channels. This map spreads them
 //! over tables of a few thousand entries by linear hashing (Litwin, 1980): as it grows, it splits one table at a time, in a fixed order.
