@@ -103,14 +103,19 @@ faults! {
         RefusesSentPublishes, "an evicted node responds with 503 to publishes and requests that other nodes may have";
     }
 
-    /// Faults in the pause or eviction of a node, and in its return from that or from a crash, with their descriptions.
+    /// Faults in the eviction of a node, and in its return from that or from a crash, with their descriptions.
     OF_REJOINING {
-        ExpiresUnderPublisher, "after a pause, a named channel expires although a publish-only client is connected";
         KeepsStalledNode, "a node keeps its lease while one of its shards stands still";
         EvictsLastCopy, "a node with a stalled shard is evicted although another node has just left";
         WritesBeforeAdmission, "a new node session writes to durable channels before the other nodes know it";
         DelaysFirstReport, "a restarted node delays the report of a use, although the others are about to delete the channel";
         DelaysPublisherReport, "a publish-only client's message waits for the next report, although its channel is about to be deleted";
+    }
+
+    /// Faults of timers that need exact timing, with their descriptions.
+    OF_TIMERS {
+        ExpiresUnderPublisher, "after a pause, a named channel expires although a publish-only client is connected";
+        CutsOffOldStream, "the time for reading the end of a streaming response counts from its request";
     }
 
     /// Faults of closing a stream, with their descriptions.

@@ -439,6 +439,10 @@ impl<'a> Connections<'a> {
 
     fn finish_session(&mut self, session: &mut Session) {
         self.cx.out.emit(Effect::Finish { conn: session.conn });
+        // A subscriber's read rate was not measured, so the time for its last bytes starts now.
+        if session.client().is_some() {
+            session.read_rate.restart(self.cx.now);
+        }
         session.phase = Phase::Discarding((session.unsent == 0).then(|| self.cx.now + self.cx.config.discard_timeout));
         session.held = Vec::new();
         session.is_steady = false;

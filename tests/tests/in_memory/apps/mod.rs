@@ -65,6 +65,7 @@ mod streams;
 mod strict_keys;
 mod task_records;
 mod tasks;
+mod timers;
 mod traces;
 mod troubleshooting;
 mod unused;

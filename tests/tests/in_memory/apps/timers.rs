@@ -1,0 +1,67 @@
+//! A timer that is overdue, or that counts from long ago, does not end what a client still uses.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::app::{API_TOKEN, App};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn a_send_only_client_keeps_its_channel_through_a_pause() {
+    let allow = json!([{"channels": "room:*", "may": ["send"]}]);
+    let mut app = App::start(&json!({"room": {"pattern": "pub-sub", "timeout": "4s", "allow": allow}}), &[]);
+    let token = app.jwt("ada", &json!({}));
+    let socket = app.socket("/channels/room:1/connect", &token);
+    // Each pause begins at another point between the client's regular reports.
+    for step in 1..=20 {
+        app.node.run_for(step * SECOND / 10);
+        app.node.advance(5 * SECOND);
+        app.node.run_for(SECOND / 10);
+        assert_eq!(app.close_code(&socket), None, "after pause {step}");
+        // Pings are not answered, so the client must send something.
+        app.node.write_text(socket.conn, "hi");
+    }
+    assert_eq!(app.node.response(socket.conn).map(|response| response.status), Some(101));
+}
+
+#[test]
+fn an_old_streaming_response_has_time_to_read_its_end() {
+    let mut app = App::start(&json!({"room": {"pattern": "pub-sub"}}), &["WRS_KEEPALIVE_TIMEOUT=20s"]);
+    let is_read_in_time = |app: &mut App, delay: Duration| {
+        let stream = app.send("GET", "/channels/room:1/stream", API_TOKEN, "", "");
+        app.node.run_for(21 * SECOND);
+        app.node.stall(stream);
+        app.manage("POST", "/channels/room:1/messages", "the last message");
+        app.node.report_backlogs();
+        app.manage("DELETE", "/channels/room:1", "");
+        app.node.report_backlogs();
+        app.node.run_for(delay);
+        if app.node.is_closed(stream) {
+            return false;
+        }
+        app.node.resume_reading(stream);
+        let text = app.node.text(stream);
+        text.contains("the last message") && text.contains("4404")
+    };
+    assert!(is_read_in_time(&mut app, 19 * SECOND));
+    assert!(!is_read_in_time(&mut app, 22 * SECOND));
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn these_tests_notice_each_mutant() {
+    use wrs_core::unstable::mutation::{Mutation, OF_TIMERS, switch_on};
+    for (mutant, _) in OF_TIMERS {
+        let test: fn() = match mutant {
+            Mutation::ExpiresUnderPublisher => a_send_only_client_keeps_its_channel_through_a_pause,
+            Mutation::CutsOffOldStream => an_old_streaming_response_has_time_to_read_its_end,
+            _ => panic!("{mutant:?} has no test"),
+        };
+        switch_on(Some(*mutant));
+        let result = std::panic::catch_unwind(test);
+        switch_on(None);
+        assert!(result.is_err(), "{mutant:?} was not noticed");
+    }
+}
