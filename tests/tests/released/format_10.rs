@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use wrs_tests::real::{API_TOKEN, Channel, until};
 
-use crate::data_81942de::items;
-use crate::data_c2d0500::{Node, now};
+use crate::data_0_2::items;
+use crate::data_0_3::{Node, now};
 use crate::data_durable::assert_contains;
 use crate::text;
 

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use wrs_tests::real::{API_TOKEN, Channel, Server, until};
 
-use crate::data_81942de::items;
-use crate::data_c2d0500::now;
+use crate::data_0_2::items;
+use crate::data_0_3::now;
 use crate::data_durable::assert_contains;
 use crate::format_10::Queue;
 use crate::text;

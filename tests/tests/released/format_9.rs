@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use wrs_tests::real::{Channel, Server};
 
-use crate::data_81942de::items;
-use crate::data_c2d0500::offset;
+use crate::data_0_2::items;
+use crate::data_0_3::offset;
 use crate::text;
 
 /// The cursor with another offset in the same log.

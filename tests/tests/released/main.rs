@@ -16,8 +16,8 @@
 )]
 
 mod backup;
-mod data_81942de;
-mod data_c2d0500;
+mod data_0_2;
+mod data_0_3;
 mod data_durable;
 mod data_names;
 mod data_tasks;
@@ -37,17 +37,17 @@ mod embed_0_5;
 #[path = "../../released/81942de/embed.rs"]
 #[expect(deprecated, reason = "a released program may get deprecation warnings")]
 #[rustfmt::skip]
-mod embed_81942de;
+mod embed_0_2;
 #[path = "../../released/c2d0500/embed.rs"]
 #[rustfmt::skip]
 #[allow(clippy::useless_vec, reason = "the program stays as it was written")]
-mod embed_c2d0500;
+mod embed_0_3;
 #[path = "../../released/cf99715/embed.rs"]
 #[rustfmt::skip]
 mod embed_0_8;
 #[path = "../../released/d8e5f08/embed.rs"]
 #[expect(deprecated, reason = "a released program may get deprecation warnings")]
-mod embed_d8e5f08;
+mod embed_0_1;
 mod format_10;
 mod format_11;
 mod format_12;
@@ -77,18 +77,18 @@ release::release_tests!(data_0_7, folder: "ecce06d", namespaces: "jobs, room, st
 release::release_tests!(data_0_8, folder: "cf99715", namespaces: "jobs, room, stream, user");
 
 #[test]
-fn a_program_written_against_d8e5f08_builds_and_runs() {
-    embed_d8e5f08::main();
+fn a_program_written_against_0_1_builds_and_runs() {
+    embed_0_1::main();
 }
 
 #[test]
-fn a_program_written_against_81942de_builds_and_runs() {
-    embed_81942de::main();
+fn a_program_written_against_0_2_builds_and_runs() {
+    embed_0_2::main();
 }
 
 #[test]
-fn a_program_written_against_c2d0500_builds_and_runs() {
-    embed_c2d0500::main();
+fn a_program_written_against_0_3_builds_and_runs() {
+    embed_0_3::main();
 }
 
 #[test]
@@ -137,8 +137,8 @@ fn every_folder_opens(kind: Kind) {
             data_12afee6::FOLDER,
             data_0_6::FOLDER,
             data_0_5::FOLDER,
-            data_81942de::FOLDER,
-            data_c2d0500::FOLDER,
+            data_0_2::FOLDER,
+            data_0_3::FOLDER,
             data_0_8::FOLDER,
             data_0_7::FOLDER,
             data_names::FOLDER,

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use wrs_tests::kit::client::frame;
 use wrs_tests::real::{Channel, Ws, until};
 
-use crate::data_81942de::items;
-use crate::data_c2d0500::{Node, check_retry, now};
+use crate::data_0_2::items;
+use crate::data_0_3::{Node, check_retry, now};
 use crate::text;
 
 /// The first byte of a WebSocket frame with a whole text message.

@@ -11,8 +11,8 @@ use std::sync::PoisonError;
 use serde_json::{Value, json};
 use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Redis, Runtime, Scratch, Server, exit_of, process, until};
 
-use crate::data_81942de::{self as earlier, PORTS, calls_to, is_signed, items, reset_calls};
-use crate::data_c2d0500::{Node, check_messages, check_position, check_retry, now, offset, settings_of};
+use crate::data_0_2::{self as earlier, PORTS, calls_to, is_signed, items, reset_calls};
+use crate::data_0_3::{Node, check_messages, check_position, check_retry, now, offset, settings_of};
 use crate::data_durable::{assert_contains, contains};
 use crate::duplicates::Duplicates;
 use crate::format_9::{check_bulk, check_generations, check_numbered_keys};

@@ -13,7 +13,7 @@ use wrs_tests::kit::jwt;
 use wrs_tests::real::{API_TOKEN, Channel, Kind, Runtime, Scratch, Server, until};
 
 use crate::backup::start_restored;
-use crate::data_81942de::{self as earlier, PORTS, calls_to, is_signed, items, reset_calls};
+use crate::data_0_2::{self as earlier, PORTS, calls_to, is_signed, items, reset_calls};
 use crate::data_durable::assert_contains;
 use crate::duplicates::Duplicates;
 use crate::{released, start_copy, text};
