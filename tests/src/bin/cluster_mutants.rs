@@ -83,6 +83,7 @@ fn mutants() -> Vec<Mutant> {
                 Mutation::DelaysFirstReport | Mutation::DelaysPublisherReport => {
                     |seed| durable::staged::run(seed).err()
                 }
+                Mutation::EvictsLastCopy => |index| wrs_tests::swarm_sim::run_with_stalls(index).err(),
                 Mutation::ReadyEarly => |seed| races::a_shard_opens_late(seed).err(),
                 Mutation::TakesOldLifeForNew => |seed| races::an_evicted_node_returns(seed).err(),
                 Mutation::AnswersForTheDead => |seed| races::a_decision_is_for_a_failed_node(seed).err(),

@@ -92,7 +92,7 @@ struct App {
 impl App {
     fn start(seed: u64) -> Check<App> {
         let root = Random::new(seed);
-        let plan = Plan::draw(seed, &mut root.branch(20));
+        let plan = Plan::of(seed);
         let stage = Stage::new(plan.start_servers(seed, root.branch(21))?, root.branch(22));
         stage.trace(|| format!("{plan:?}"));
         let channels = plan.channels.iter().cloned().map(Channel::new).collect();
@@ -245,4 +245,17 @@ pub fn run(seed: u64) -> Result<Vec<Pair>, String> {
         let (deployment, seconds) = (app.plan.deployment, app.stage.now() as f64 / 1e9);
         format!("seed {seed} on {deployment:?} at {seconds:.3} s: {reason} (faults: {})", app.timeline)
     })
+}
+
+/// Runs the seed with this index among those in which the shards of five nodes stall in turn, and histories are in memory.
+/// Only such a cluster keeps its majority after two evictions, and few seeds have one.
+///
+/// # Errors
+/// Describes the first invariant that was violated.
+pub fn run_with_stalls(index: u64) -> Result<Vec<Pair>, String> {
+    let has_stalls = |plan: Plan| {
+        let has_history = plan.channels.iter().any(|spec| spec.store == Feature::Memory);
+        plan.nodes == 5 && has_history && plan.faults.contains(&plan::Fault::Stalls)
+    };
+    run((0..).filter(|seed| has_stalls(Plan::of(*seed))).nth(index as usize).unwrap())
 }

@@ -240,7 +240,8 @@ fn some<T: Copy>(random: &mut Random, choices: &[T]) -> Vec<T> {
 }
 
 impl Plan {
-    pub(super) fn draw(seed: u64, random: &mut Random) -> Plan {
+    pub(super) fn of(seed: u64) -> Plan {
+        let random = &mut Random::new(seed).branch(20);
         let (deployment, nodes, relays) = match seed % 8 {
             0 => (Deployment::Node, 1, 0),
             1 | 5 => (Deployment::Relays, 0, 3),
