@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use wrs_core::host::address_storage_output;
 use wrs_core::unstable::id::ClientId;
 use wrs_core::unstable::peer_message::LinkMessage;
-use wrs_storage::protocol::Output;
+use wrs_storage::protocol::{Output, Status};
 use wrs_tests::kit::node::Conn;
 
 use super::app::{API_TOKEN, App, body};
@@ -64,6 +64,21 @@ fn nothing_is_delivered_or_confirmed_while_the_disk_hangs() {
     assert_eq!(result(&app, retry).unwrap(), "200");
     assert_eq!(app.texts(&mut subscriber), ["first"]);
     assert_eq!(stored(&mut app), ["first"]);
+}
+
+#[test]
+fn a_lease_request_whose_wait_ends_without_a_leader_waits_for_the_next() {
+    let mut app = App::start(&json!({"jobs": {"pattern": "work-queue"}}), &["WRS_DATA_DIR=data"]);
+    app.manage("PUT", "/channels/jobs:a", "{}");
+    let request = app.send("POST", "/channels/jobs:a/leases?wait=2s", API_TOKEN, "", "");
+    app.wait(SECOND);
+    app.node.holds_storage = true;
+    let (shard, without_leader) = address_storage_output(&Output::Status(Status::default()));
+    app.node.send_to_shard(shard, without_leader);
+    app.wait(4 * SECOND);
+    assert_eq!(result(&app, request), None);
+    app.wait(2 * SECOND);
+    assert_eq!(result(&app, request).unwrap(), "503 storage-unavailable");
 }
 
 #[test]

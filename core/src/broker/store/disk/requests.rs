@@ -292,10 +292,8 @@ impl Disk {
     }
 
     pub(in crate::broker) fn cancel_takes(&mut self, bus: &mut Bus, tag: Tag) {
-        for (_, ticket) in self.takes.range((tag, 0)..=(tag, u64::MAX)).copied().collect::<Vec<_>>() {
-            if let Some(purpose) = self.session.cancel_take(bus, ticket) {
-                self.fail_query(bus, ticket, purpose);
-            }
+        for (_, ticket) in self.takes.range((tag, 0)..=(tag, u64::MAX)) {
+            self.session.cancel_take(bus, *ticket);
         }
     }
 

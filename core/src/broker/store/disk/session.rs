@@ -294,23 +294,18 @@ impl<W, Q: Boxable> Session<W, Q> {
         send(bus, self.leader, request);
     }
 
-    /// Makes a take stop waiting. Returns its purpose if there is no leader to respond.
-    pub(super) fn cancel_take(&mut self, bus: &mut Bus, ticket: u64) -> Option<Q> {
-        if self.leader.is_none() {
-            return self.finish_query(ticket);
-        }
+    /// Makes a take stop waiting. Between two leaders, it waits for the next one like any other query.
+    pub(super) fn cancel_take(&mut self, bus: &mut Bus, ticket: u64) {
         self.flush(bus);
-        let query = self.queries.get_mut(&ticket)?;
+        let Some(query) = self.queries.get_mut(&ticket) else { return };
         if let Request::Take { channel, waits: waits @ true, limit, .. }
         | Request::TakeWith { channel, waits: waits @ true, limit, .. } = &mut query.request
         {
             // A later leader only confirms the cancellation.
             *waits = false;
             *limit = 0;
-            query.since = bus.now;
             send(bus, self.leader, Request::CancelTake { ticket, channel: *channel });
         }
-        None
     }
 
     pub(super) fn finish_write(&mut self, bus: &mut Bus, number: u64) -> Option<W> {
