@@ -321,7 +321,8 @@ impl Cluster {
     fn next_proposal_seq(&mut self, now: Time, asker: (ShardId, Ticket)) -> Option<u64> {
         self.advance(now);
         let stays = !self.has_requested_join() && !self.departures.is_leaving() && self.disk_health.failure().is_none();
-        let can_propose = self.leader.is_some() && self.lease.holds(now) && self.failed.is_none() && stays;
+        // Between two leaders, as when one stops, the change waits for the next. Without any, the lease soon ends.
+        let can_propose = self.lease.holds(now) && self.failed.is_none() && stays;
         let seq = can_propose.then(|| self.proposals.next_seq()).flatten();
         if seq.is_none() {
             self.proposals.refuse(asker);

@@ -242,6 +242,33 @@ fn a_leaving_node_transfers_leadership_and_is_removed() {
     }
 }
 
+#[test]
+fn no_change_is_refused_while_a_leaving_leader_hands_over() {
+    let mut changes_between_leaders = 0;
+    for seed in 0..seeds(5) {
+        let mut sim = Sim::of(seed, 3);
+        sim.converge_within(millis(4_000));
+        let leaving = sim.leader().unwrap();
+        sim.with(leaving, |cluster, now| cluster.drain(now));
+        let begin = sim.now;
+        let mut changes = Vec::new();
+        while !sim.nodes[&leaving].left {
+            for n in (0..3).filter(|n| *n != leaving) {
+                changes_between_leaders += usize::from(sim.nodes[&n].cluster.leader.is_none());
+                changes.push((n, sim.create(n)));
+            }
+            sim.run_for(millis(1));
+            assert!(sim.now.since(begin) < millis(4_000), "seed {seed}: {}", sim.describe());
+        }
+        sim.kill(leaving);
+        sim.run_for(millis(1_000));
+        for (n, ticket) in changes {
+            assert_eq!(sim.outcome_of(n, ticket), Some(Outcome::Created), "seed {seed}");
+        }
+    }
+    assert!(changes_between_leaders > 0);
+}
+
 /// Stops all running nodes, up to `spread` milliseconds apart. Returns the time until the last one has left.
 pub(super) fn stop_all(sim: &mut Sim, spread: u64) -> Duration {
     let begin = sim.now;
