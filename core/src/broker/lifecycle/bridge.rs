@@ -1,4 +1,4 @@
-//! Configures the bridge, and publishes to bridged names that have no channel.
+//! Configures the bridge, and decides which names it exports.
 
 use crate::bridge::Control;
 use crate::broker::Broker;
