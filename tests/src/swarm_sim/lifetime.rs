@@ -115,12 +115,12 @@ impl Lifetime {
         self.ids.0.len() > 1 || !self.absences.is_empty()
     }
 
-    /// Extends the time for which a use keeps the channel by the restarts of its countdown.
-    fn extend(&self, mut kept: Range<u64>, timeline: &Timeline) -> Range<u64> {
+    /// Extends the time for which a use keeps the channel by the restarts of its countdown. Its report can take `report_time`.
+    fn extend(&self, mut kept: Range<u64>, report_time: u64, timeline: &Timeline) -> Range<u64> {
         // Permitted by docs/expiry.md#expiry-after-a-failure: these failures delay an expiry by at most two timeouts in total. They
         // count from the last reported use, which can be one timeout older than a use that has met a failure.
         let used = kept.end - self.timeout;
-        let may_be_unreported = timeline.has_node_failure(&(used..used + REPORT_TIME_MAX));
+        let may_be_unreported = timeline.has_node_failure(&(used..used + report_time));
         let mut limit = kept.end + if may_be_unreported { self.timeout } else { 2 * self.timeout };
         for Restart { onset, at, is_limited } in timeline.restarts() {
             if kept.contains(&onset.start) && kept.contains(&onset.end) {
@@ -133,14 +133,16 @@ impl Lifetime {
 
     /// The times in which the channel had to exist, in the order of their starts.
     fn required(&self, timeline: &Timeline) -> Vec<Range<u64>> {
-        let mut kept: Vec<_> = self.kept.iter().map(|kept| self.extend(kept.clone(), timeline)).collect();
+        let mut kept: Vec<_> =
+            self.kept.iter().map(|kept| self.extend(kept.clone(), REPORT_TIME_MAX, timeline)).collect();
         for (server, sent) in self.unconfirmed.iter().copied() {
             let reported = sent + REPORT_TIME_MAX;
             // Permitted by docs/expiry.md#when-channels-expire: a message without a receipt can arrive too late to stop an expiry.
             let is_in_time = kept.iter().any(|kept| kept.contains(&sent) && kept.contains(&reported));
             // Permitted by docs/expiry.md#expiry-after-a-failure: a use is missed if its node fails before it has reported it.
             if is_in_time && !timeline.may_miss_use(server, &(sent..reported)) {
-                kept.push(self.extend(sent..sent + self.timeout, timeline));
+                // A send-only client's messages are reported twice per timeout.
+                kept.push(self.extend(sent..sent + self.timeout, self.timeout / 2 + REPORT_TIME_MAX, timeline));
             }
         }
         kept.sort_by_key(|kept| kept.start);
