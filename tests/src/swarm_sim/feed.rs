@@ -76,6 +76,12 @@ impl Feed {
         let source = app.channels.iter().find(|channel| channel.spec.name == name && channel.spec.has(Feature::Feed));
         let source = source.ok_or_else(|| format!("{frame} is not from a source"))?;
         let now = app.stage.now();
+        let may_repeat = |sent| {
+            // Permitted by docs/feeds.md#messages: a copy is repeated if the engine's response to it is lost.
+            let may_lack_response =
+                source.spec.has(Feature::Shared) && app.timeline.may_lose_engine_response(&(sent..now));
+            may_lack_response || app.timeline.may_repeat(source.spec.store, &(sent..now))
+        };
         let mut occupancy = self.occupancy.borrow_mut();
         match frame["name"].as_str() {
             Some("wrs.feed.occupied" | "wrs.feed.join") => _ = occupancy.insert((name, text(&frame["user"]))),
@@ -86,7 +92,7 @@ impl Feed {
                 let span = source.ledger().newest_delivered_sent_at(Consumer::Feed)..now;
                 // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed gets a gap for a source.
                 let may_have_gap = source.spec.has(Feature::Shared) && app.timeline.may_reset(Feature::Shared, &span);
-                let gaps = source.ledger().record_gap(Consumer::Feed);
+                let gaps = source.ledger().record_gap(Consumer::Feed, &frame["source"]["cursor"], now, may_repeat)?;
                 ensure!(
                     may_have_gap && gaps <= app.timeline.gaps_max(Feature::Shared),
                     "the feed's gap {gaps} is {frame}"
@@ -94,7 +100,6 @@ impl Feed {
             }
             Some(_) => return Err(format!("the feed has {frame}")),
             None => {
-                let may_repeat = |sent| app.timeline.may_repeat(source.spec.store, &(sent..now));
                 let continues = app.timeline.may_keep_offsets(source.spec.store);
                 let message = json!({"data": frame["data"], "cursor": frame["source"]["cursor"]});
                 source.ledger().deliver_in_order(Consumer::Feed, &message, may_repeat, continues)?;

@@ -70,8 +70,8 @@ pub(super) struct Ledger {
     delivered_on_connection: BTreeMap<Consumer, BTreeSet<usize>>,
     /// The highest offset that each consumer has received in each generation.
     positions: BTreeMap<(Consumer, String), u64>,
-    /// How many gaps each consumer has received.
-    gaps: BTreeMap<Consumer, usize>,
+    /// The gaps that each consumer has received: the cursor of each, and when it first arrived.
+    gaps: BTreeMap<Consumer, BTreeMap<String, u64>>,
     /// When the ack of each task was confirmed.
     acks: BTreeMap<Cursor, u64>,
 }
@@ -167,11 +167,21 @@ impl Ledger {
         self.deliver(consumer, object)
     }
 
-    /// Returns how many gaps the consumer has received, including this one.
-    pub(super) fn record_gap(&mut self, consumer: Consumer) -> usize {
+    /// Invariant: a gap is repeated only where a message may be. `may_repeat` gets the time of its first arrival.
+    /// Returns how many different gaps the consumer has received, including this one.
+    pub(super) fn record_gap(
+        &mut self,
+        consumer: Consumer,
+        cursor: &Value,
+        now: u64,
+        may_repeat: impl Fn(u64) -> bool,
+    ) -> Check<usize> {
         let gaps = self.gaps.entry(consumer).or_default();
-        *gaps += 1;
-        *gaps
+        match gaps.get(&cursor.to_string()) {
+            Some(first) => ensure!(may_repeat(*first), "{consumer:?} got the gap at {cursor} again"),
+            None => _ = gaps.insert(cursor.to_string(), now),
+        }
+        Ok(gaps.len())
     }
 
     pub(super) fn forget_gaps(&mut self, consumer: Consumer) {

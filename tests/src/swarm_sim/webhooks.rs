@@ -54,18 +54,19 @@ fn on_request(app: &App, request: &UrlRequest) -> Check {
     app.stage.trace(|| format!("webhook {number} of {name} < {body}"));
     channel.webhooks.record_call(number);
     let now = app.stage.now();
+    let may_repeat = |sent| app.timeline.may_repeat(channel.spec.store, &(sent..now));
     match body["type"].as_str() {
         Some("gap") => {
             let span = channel.ledger().newest_delivered_sent_at(Consumer::Webhook(number))..now;
             // Permitted by docs/webhooks.md#falling-behind: a webhook gets a gap for messages that its history has lost.
             ensure!(app.timeline.may_reset(channel.spec.store, &span), "a webhook of {name} got {body}");
-            let gaps = channel.ledger().record_gap(Consumer::Webhook(number));
+            let gaps =
+                channel.ledger().record_gap(Consumer::Webhook(number), &body["data"]["cursor"], now, may_repeat)?;
             ensure!(gaps <= app.timeline.gaps_max(channel.spec.store), "a webhook of {name} got {gaps} gaps: {body}");
         }
         Some("closed") => channel.ledger().record_end(Cursor::parse(&body["data"]["cursor"]).unwrap()),
         _ if channel.spec.has(Feature::Queue) => channel.ledger().deliver(Consumer::Workers, &body["data"])?,
         _ => {
-            let may_repeat = |sent| app.timeline.may_repeat(channel.spec.store, &(sent..now));
             let continues = app.timeline.may_keep_offsets(channel.spec.store);
             channel.ledger().deliver_in_order(Consumer::Webhook(number), &body["data"], may_repeat, continues)?
         }
