@@ -11,19 +11,25 @@ const SECOND: Duration = Duration::from_secs(1);
 #[test]
 fn a_send_only_client_keeps_its_channel_through_a_pause() {
     let allow = json!([{"channels": "room:*", "may": ["send"]}]);
-    let mut app = App::start(&json!({"room": {"pattern": "pub-sub", "timeout": "4s", "allow": allow}}), &[]);
-    let token = app.jwt("ada", &json!({}));
-    let socket = app.socket("/channels/room:1/connect", &token);
-    // Each pause begins at another point between the client's regular reports.
-    for step in 1..=20 {
-        app.node.run_for(step * SECOND / 10);
+    let namespaces = json!({"room": {"pattern": "pub-sub", "timeout": "4s", "allow": allow}});
+    // In some of these pauses, the channel's timer is due before the client's next report.
+    for half_seconds in 1..=12 {
+        let mut app = App::start(&namespaces, &[]);
+        let rooms = ["/channels/room:1", "/channels/room:2", "/channels/room:3", "/channels/room:4"];
+        for room in rooms {
+            app.manage("PUT", room, "{}");
+        }
+        app.node.run_for(SECOND);
+        let token = app.jwt("ada", &json!({}));
+        let sockets = rooms.map(|room| app.socket(&format!("{room}/connect"), &token));
+        app.node.run_for(half_seconds * SECOND / 2);
         app.node.advance(5 * SECOND);
-        app.node.run_for(SECOND / 10);
-        assert_eq!(app.close_code(&socket), None, "after pause {step}");
-        // Pings are not answered, so the client must send something.
-        app.node.write_text(socket.conn, "hi");
+        app.node.run_for(SECOND);
+        for socket in &sockets {
+            assert_eq!(app.node.response(socket.conn).map(|response| response.status), Some(101));
+            assert_eq!(app.close_code(socket), None, "the pause began after {half_seconds} half seconds");
+        }
     }
-    assert_eq!(app.node.response(socket.conn).map(|response| response.status), Some(101));
 }
 
 #[test]
