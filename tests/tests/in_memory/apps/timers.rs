@@ -34,10 +34,10 @@ fn a_send_only_client_keeps_its_channel_through_a_pause() {
 
 #[test]
 fn an_old_streaming_response_has_time_to_read_its_end() {
-    let mut app = App::start(&json!({"room": {"pattern": "pub-sub"}}), &["WRS_KEEPALIVE_TIMEOUT=20s"]);
-    let is_read_in_time = |app: &mut App, delay: Duration| {
+    let is_read_in_time = |age: Duration, delay: Duration| {
+        let mut app = App::start(&json!({"room": {"pattern": "pub-sub"}}), &["WRS_KEEPALIVE_TIMEOUT=20s"]);
         let stream = app.send("GET", "/channels/room:1/stream", API_TOKEN, "", "");
-        app.node.run_for(21 * SECOND);
+        app.node.run_for(age);
         app.node.stall(stream);
         app.manage("POST", "/channels/room:1/messages", "the last message");
         app.node.report_backlogs();
@@ -51,8 +51,10 @@ fn an_old_streaming_response_has_time_to_read_its_end() {
         let text = app.node.text(stream);
         text.contains("the last message") && text.contains("4404")
     };
-    assert!(is_read_in_time(&mut app, 19 * SECOND));
-    assert!(!is_read_in_time(&mut app, 22 * SECOND));
+    for age in [5, 19, 21, 29, 39] {
+        assert!(is_read_in_time(age * SECOND, 19 * SECOND), "at an age of {age} s");
+        assert!(!is_read_in_time(age * SECOND, 60 * SECOND), "at an age of {age} s");
+    }
 }
 
 #[test]
