@@ -243,7 +243,7 @@ fn a_leaving_node_transfers_leadership_and_is_removed() {
 }
 
 #[test]
-fn no_change_is_refused_while_a_leaving_leader_hands_over() {
+fn a_creation_without_a_name_waits_for_a_leaving_leaders_successor() {
     let mut changes_between_leaders = 0;
     for seed in 0..seeds(5) {
         let mut sim = Sim::of(seed, 3);
