@@ -287,14 +287,29 @@ impl Cluster {
         self.next_heartbeat = self.now;
     }
 
-    /// Whether changes can be sent now.
+    /// Whether this node is the leader, or has a link to it.
     pub(super) fn can_send(&self) -> bool {
         self.leader.is_some_and(|leader| leader == self.me.node || self.links.reaches(leader))
     }
 
+    /// Whether the leader has applied all entries of earlier terms. Until then it refuses most changes, and a change that it
+    /// accepted later would overtake them. A follower can tell, because the leader commits an entry of its own term first.
+    fn leader_accepts_changes(&self) -> bool {
+        let Some(Group { raft, .. }) = &self.group else { return false };
+        match self.leadership {
+            Some(_) => self.is_ready_leader(),
+            None => raft.log().term(raft.log().committed()) == Some(raft.term()),
+        }
+    }
+
+    /// Whether changes wait that the leader would take now.
+    pub(super) fn has_changes_to_send(&self) -> bool {
+        self.proposals.has_unsent() && self.can_send() && self.leader_accepts_changes()
+    }
+
     /// Sends this node's changes to the leader.
     pub(super) fn send_changes(&mut self) {
-        let Some(leader) = self.leader.filter(|_| self.proposals.has_unsent() && self.can_send()) else { return };
+        let Some(leader) = self.leader.filter(|_| self.has_changes_to_send()) else { return };
         let batch = self.proposals.batch();
         if leader == self.me.node {
             let session = self.me.life;

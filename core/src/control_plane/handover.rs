@@ -33,11 +33,18 @@ pub(super) struct Handover {
     next_request: Time,
     /// The latest epoch in which all histories were replicated. `None` if the owner of this [`Cluster`] does not report that.
     replicated: Option<u64>,
+    /// The latest epoch in which every history on this node is known to have a copy on another. It can be later than `replicated`.
+    has_spare_copies_in: u64,
 }
 
 impl Handover {
     pub(super) fn is_wanted(&self) -> bool {
         self.is_wanted
+    }
+
+    /// The next epoch starts with the copies of the current one.
+    pub(super) fn extend_spare_copies(&mut self) {
+        self.has_spare_copies_in += 1;
     }
 }
 
@@ -72,6 +79,7 @@ impl Cluster {
     /// session.
     pub(crate) fn replicated(&mut self, epoch: u64) {
         self.handover.replicated = Some(epoch);
+        self.handover.has_spare_copies_in = epoch;
         if self.handover.is_wanted || self.leadership.is_some() {
             self.tick_soon();
         }
@@ -99,8 +107,25 @@ impl Cluster {
     }
 
     /// Whether every history has its copies in the current epoch.
-    pub(super) fn are_histories_replicated(&self) -> bool {
+    fn are_histories_replicated(&self) -> bool {
         self.handover.replicated == Some(self.members.epoch())
+    }
+
+    /// Whether the other nodes have a copy of every history on this one, although some may still be moving.
+    pub(super) fn has_spare_copies(&self) -> bool {
+        self.handover.has_spare_copies_in == self.members.epoch()
+    }
+
+    /// Whether this change starts an epoch, and [`Cluster::has_spare_copies`] still holds in it. That is so if this node begins to
+    /// stop, or another is added, because a history that moves keeps its old copies until the new ones are complete.
+    pub(super) fn keeps_spare_copies(&self, change: &NodeChange) -> bool {
+        let only_moves_copies = match change {
+            NodeChange::Closed(session) => *session == self.me.life && self.is_live(),
+            NodeChange::Live { node, .. } => self.members.get(*node).is_some_and(|member| member.life.is_none()),
+            NodeChange::Join { .. } | NodeChange::Leave(_) | NodeChange::Gone { .. } => false,
+        };
+        let had_replicas = self.members.live_count() > 1 && self.members.stopping().is_empty();
+        only_moves_copies && had_replicas && self.has_spare_copies()
     }
 
     /// Whether the session has yet to be marked as stopping, and every member can read that log entry.

@@ -31,10 +31,15 @@ impl Cluster {
     /// Whether the other nodes can continue without this one, and lose nothing. A stalled shard copies no histories, so after another
     /// node's departure it may have the only copy of some. The cluster must then wait for it.
     fn is_dispensable(&self) -> bool {
+        self.has_spare_copies() && self.do_others_form_majority()
+    }
+
+    /// Whether the other live nodes could evict this one.
+    pub(crate) fn do_others_form_majority(&self) -> bool {
         let Some(group) = &self.group else { return false };
         let stays =
             |node: NodeId| node != self.me.node && self.members.get(node).is_some_and(|member| member.life.is_some());
-        self.are_histories_replicated() && is_majority(group, stays)
+        is_majority(group, stays)
     }
 
     /// As leader: whether the voters that are healthy and satisfy `counts` form a majority.

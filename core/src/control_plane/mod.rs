@@ -525,7 +525,7 @@ impl Cluster {
             self.sync_role();
             self.broadcast_confirmed();
             self.send_heartbeat();
-            let has_more = progressed || (self.proposals.has_unsent() && self.can_send());
+            let has_more = progressed || self.has_changes_to_send();
             if !has_more {
                 break;
             }
@@ -620,6 +620,9 @@ impl Cluster {
         self.note_departure(change);
         if let NodeChange::Leave(node) = change {
             self.forget_contact(*node);
+        }
+        if self.keeps_spare_copies(change) {
+            self.handover.extend_spare_copies();
         }
         self.members.apply(change);
         self.ended_sessions.retain_lingering(&self.members);

@@ -243,7 +243,7 @@ fn a_leaving_node_transfers_leadership_and_is_removed() {
 }
 
 #[test]
-fn a_creation_without_a_name_waits_for_a_leaving_leaders_successor() {
+fn a_creation_waits_for_a_leaving_leaders_successor() {
     let mut changes_between_leaders = 0;
     for seed in 0..seeds(5) {
         let mut sim = Sim::of(seed, 3);
@@ -255,6 +255,8 @@ fn a_creation_without_a_name_waits_for_a_leaving_leaders_successor() {
         while !sim.nodes[&leaving].left {
             for n in (0..3).filter(|n| *n != leaving) {
                 changes_between_leaders += usize::from(sim.nodes[&n].cluster.leader.is_none());
+                // A leader that is not ready takes only the second kind.
+                changes.push((n, sim.create_newer(n)));
                 changes.push((n, sim.create(n)));
             }
             sim.run_for(millis(1));
@@ -267,6 +269,40 @@ fn a_creation_without_a_name_waits_for_a_leaving_leaders_successor() {
         }
     }
     assert!(changes_between_leaders > 0);
+}
+
+#[test]
+fn a_stalled_node_asks_for_its_eviction_unless_it_may_have_the_only_copy() {
+    type Event = fn(&mut Sim);
+    let add_node: Event = |sim| {
+        let new = sim.start();
+        join(sim, new, 1, false);
+    };
+    let events: [(&str, Event, bool); 5] = [
+        ("nothing", |_| {}, true),
+        ("its own stop", |sim| sim.with(0, Cluster::begin_handover), true),
+        ("a new node", add_node, true),
+        ("another node's stop", |sim| sim.with(1, Cluster::begin_handover), false),
+        ("another node's crash", |sim| sim.kill(1), false),
+    ];
+    for (name, event, is_dispensable) in events {
+        let mut sim = Sim::of(0, 5);
+        sim.converge_within(millis(4_000));
+        // A node hands nothing over unless the log may have histories.
+        sim.create_newer(0);
+        sim.run_for(millis(500));
+        let epoch = sim.nodes[&0].cluster.members().epoch();
+        for n in 0..5 {
+            sim.with(n, |cluster, _| cluster.replicated(epoch));
+        }
+        event(&mut sim);
+        sim.run_for(millis(8_000));
+
+        let cluster = &mut sim.nodes.get_mut(&0).unwrap().cluster;
+        assert_eq!(cluster.members().epoch() > epoch, name != "nothing", "{name}");
+        cluster.set_has_stalled_shard(true);
+        assert_eq!(!cluster.is_healthy(), is_dispensable, "after {name}");
+    }
 }
 
 /// Stops all running nodes, up to `spread` milliseconds apart. Returns the time until the last one has left.

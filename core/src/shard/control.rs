@@ -53,6 +53,8 @@ pub(super) struct Control {
     drained: usize,
     /// Whether the control plane was asked to leave the cluster.
     is_leaving: bool,
+    /// Whether the control plane's messages are withheld. See [`Control::stop`].
+    is_silent: bool,
     /// Whether the control plane or the links may have something to do.
     has_work: bool,
     /// Whether the control plane has had an input since it last ran. Most iterations only relay messages, and must not pay for Raft.
@@ -105,6 +107,7 @@ impl Control {
             public_port: boot.public_port,
             drained: 0,
             is_leaving: false,
+            is_silent: false,
             has_work: true,
             has_cluster_work: true,
             wants_batching: false,
@@ -438,6 +441,7 @@ impl Control {
             Directive::Settle { shard, ticket, outcome } => {
                 broker.send_command(cx, shard, NodeCommand::Settled(ticket, outcome))
             }
+            Directive::Post { .. } if self.is_silent => {}
             Directive::Post { session: node_session, bytes } => {
                 if !self.links.post(node_session, &bytes) {
                     self.cluster.unposted(node_session);
@@ -502,5 +506,14 @@ impl Control {
             self.cluster.drain(io.cx.now);
         }
         leaves
+    }
+
+    /// This shard stops, but a stalled sibling can keep the process running. The node would then keep its lease, and block the
+    /// cluster. So it becomes silent, unless the others need its vote.
+    pub(super) fn stop(&mut self, io: &mut Io) {
+        self.is_silent = self.cluster.do_others_form_majority();
+        if !self.is_leaving && !self.cluster.has_handed_over() {
+            io.cx.out.log(Event::HistoryHandoverIncomplete);
+        }
     }
 }

@@ -91,6 +91,9 @@ impl Dispatcher<'_> {
         } else {
             self.io.broker.send_command(&mut self.io.cx, FIRST_SHARD, NodeCommand::Drained);
         }
+        if let Some(control) = &mut self.control {
+            control.stop(&mut self.io);
+        }
         *self.drain = Drain::Done;
         self.adapters.on_node(&mut self.io, NodeEvent::Stopped);
         self.io.transport.stop();

@@ -80,9 +80,10 @@ fn mutants() -> Vec<Mutant> {
                 Mutation::TranslatesBeyondGeneration | Mutation::TranslatesToEndOfGeneration => {
                     |seed| histories::run(seed).err()
                 }
-                Mutation::DelaysFirstReport | Mutation::DelaysPublisherReport => {
-                    |seed| durable::staged::run(seed).err()
-                }
+                Mutation::DelaysFirstReport
+                | Mutation::DelaysPublisherReport
+                | Mutation::RenewsAfterDrain
+                | Mutation::SendsToUnreadyLeader => |seed| durable::staged::run(seed).err(),
                 Mutation::EvictsLastCopy => |index| wrs_tests::swarm_sim::run_with_stalls(index).err(),
                 Mutation::ReadyEarly => |seed| races::a_shard_opens_late(seed).err(),
                 Mutation::TakesOldLifeForNew => |seed| races::an_evicted_node_returns(seed).err(),

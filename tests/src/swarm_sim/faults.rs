@@ -52,7 +52,8 @@ impl Round {
     /// Whether one server of several is away for long enough that the others must have taken over.
     pub(super) fn must_survivors_serve(self, app: &App) -> bool {
         use Failure::*;
-        let is_away = matches!(self.fault, Fault::One(Kill | Freeze | Isolate | HangShard | HangSibling));
+        let is_away =
+            matches!(self.fault, Fault::One(Kill | Freeze | Isolate | HangShard | HangSibling) | Fault::StopInStall);
         is_away && app.plan.servers > 1 && self.span > TAKEOVER_MAX
     }
 
@@ -108,6 +109,12 @@ impl Round {
                     stage.sleep(interval).await;
                 }
                 stage.sleep_until(end).await;
+            }
+            Fault::StopInStall => {
+                let end = stage.now() + self.span;
+                fail(app, self.victim, Failure::HangSibling, self.span);
+                stage.sleep(stage.below(self.span.min(TAKEOVER_MAX))).await;
+                suffer(app, &[self.victim], Failure::Stop, end - stage.now()).await?;
             }
             Fault::LossyFailover => {
                 fail(app, self.victim, Failure::PauseReplication, 0);

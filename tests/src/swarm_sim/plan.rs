@@ -100,6 +100,8 @@ pub(super) enum Fault {
     Storm,
     /// A shard of each node stalls, while those of the previous nodes still do.
     Stalls,
+    /// A node is stopped while one of its shards stalls.
+    StopInStall,
     /// The engine fails over to replicas that lack the newest writes.
     LossyFailover,
     /// The servers load edited namespaces.
@@ -117,19 +119,17 @@ impl Fault {
         let several = [One(Kill), One(Freeze), One(Isolate), One(BreakLink), All(Isolate), Each(Isolate), Each(Stop)];
         match deployment {
             Deployment::Node => [&common[..], &nodes].concat(),
-            Deployment::Cluster => [&common[..], &nodes, &several, &[One(Partition), Stalls]].concat(),
+            Deployment::Cluster => [&common[..], &nodes, &several, &[One(Partition), Stalls, StopInStall]].concat(),
             Deployment::Relays => [&common[..], &several, &[One(Failover), LossyFailover]].concat(),
             Deployment::ClusterAndRelays => {
-                [&common[..], &nodes, &several, &[One(Partition), Stalls, One(Failover), LossyFailover]].concat()
+                [Fault::all_of(Deployment::Cluster), vec![One(Failover), LossyFailover]].concat()
             }
         }
     }
 
     pub(super) fn needs_node(self) -> bool {
-        matches!(
-            self,
-            Fault::One(Failure::Partition | Failure::HangShard | Failure::HangSibling | Failure::HangStorage)
-        )
+        use Failure::*;
+        matches!(self, Fault::One(Partition | HangShard | HangSibling | HangStorage) | Fault::StopInStall)
     }
 
     /// Whether it affects a node's disk, or a cluster without disks would lose its channels in it.

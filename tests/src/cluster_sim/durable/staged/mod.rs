@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `expiry` | A failure neither deletes nor blocks a channel that is in use |
 //! | `outcomes` | What a failing node has sent on is not reported as refused |
+//! | `stops` | A node that stops neither fails nor blocks the requests of the others |
 
 mod expiry;
 mod outcomes;
+mod stops;
 
 use std::time::Duration;
 
@@ -29,7 +31,7 @@ const HEALING_TIMEOUT: u64 = 30 * SECOND;
 
 type Scenario = fn(&mut Stage) -> Result<(), String>;
 
-const ALL: [Scenario; 15] = [
+const ALL: [Scenario; 17] = [
     expiry::sources_time_out_between_epochs,
     expiry::each_node_is_evicted,
     expiry::the_node_of_all_clients_crashes,
@@ -45,6 +47,8 @@ const ALL: [Scenario; 15] = [
     expiry::the_node_of_subscribers_is_cut_off,
     expiry::a_node_that_keeps_crashing_confirms_a_late_publish,
     expiry::the_node_of_a_late_publisher_crashes,
+    stops::each_node_stops_during_creations,
+    stops::a_drain_ends_during_a_stall,
 ];
 
 /// This many consecutive seeds run every scenario once.
