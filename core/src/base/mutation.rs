@@ -310,6 +310,7 @@ faults! {
         ForgetsAnnouncedMark, "a new mark is forgotten if its notification overtakes the removal of the old one";
         ForgetsRestOfSource, "a source is not read again if more messages wait than one read takes";
         AdvancesMarksBeforeStored, "marks advance before the feed has stored the records";
+        RepeatsStoredRecords, "records are stored again if the engine's response to them was lost";
         TrimsMarkedRows, "a mark does not hold its messages beyond the retention or a deletion";
     }
 

@@ -76,12 +76,7 @@ impl Feed {
         let source = app.channels.iter().find(|channel| channel.spec.name == name && channel.spec.has(Feature::Feed));
         let source = source.ok_or_else(|| format!("{frame} is not from a source"))?;
         let now = app.stage.now();
-        let may_repeat = |sent| {
-            // Permitted by docs/feeds.md#messages: a copy is repeated if the engine's response to it is lost.
-            let may_lack_response =
-                source.spec.has(Feature::Shared) && app.timeline.may_lose_engine_response(&(sent..now));
-            may_lack_response || app.timeline.may_repeat(source.spec.store, &(sent..now))
-        };
+        let may_repeat = |sent| app.timeline.may_repeat(source.spec.store, &(sent..now));
         let mut occupancy = self.occupancy.borrow_mut();
         match frame["name"].as_str() {
             Some("wrs.feed.occupied" | "wrs.feed.join") => _ = occupancy.insert((name, text(&frame["user"]))),

@@ -213,12 +213,6 @@ impl Timeline {
         self.any_incident(|incident| incident.may_repeat(store) && overlap(&incident.effect(), span))
     }
 
-    /// Whether a server may have lost its connection to the engine in this span, and with it the outcome of a write.
-    pub(super) fn may_lose_engine_response(&self, span: &Range<u64>) -> bool {
-        let breaks_connection = |failure| matches!(failure, Failure::Isolate | Failure::BreakLink);
-        self.any_incident(|incident| breaks_connection(incident.failure) && overlap(&incident.effect(), span))
-    }
-
     /// When this node has become silent, if the others may have evicted it by now.
     pub(super) fn silence_at(&self, server: usize, now: u64) -> Option<u64> {
         let episodes = self.episodes.borrow();
@@ -235,10 +229,11 @@ impl Timeline {
     /// How many different gaps a webhook, or a feed for one source, may have got so far for a history in this store.
     pub(super) fn gaps_max(&self, store: Feature) -> usize {
         let episodes = self.episodes.borrow();
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: each reset causes one gap, which a takeover can repeat
-        // with a later cursor.
-        let since_reset = episodes.iter().skip_while(|episode| !episode.may_reset(self.deployment, store));
-        since_reset.flat_map(|episode| &episode.incidents).filter(|incident| incident.may_repeat(store)).count()
+        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: each reset causes one gap.
+        let resets = episodes.iter().filter(|episode| episode.may_reset(self.deployment, store));
+        // Any failure of a storm, and each crash of a single node, can reset a history again.
+        let is_series = |episode: &Episode| matches!(episode.round.fault, Fault::Storm | Fault::CrashLoop);
+        resets.map(|episode| if is_series(episode) { episode.incidents.len() } else { 1 }).sum()
     }
 
     /// Whether a consumer of this store may continue in a new generation at the offset that it had reached.

@@ -135,6 +135,14 @@ pub(in crate::broker) fn needs_ordinary_keys(catalogue: &Catalogue, leases: &Lea
     }
 }
 
+/// Whether an append can fail although the channel's store has kept the batch. The other stores repeat it until they know.
+pub(in crate::broker) fn may_lose_response(catalogue: &Catalogue, channel: ChannelId) -> bool {
+    match Kind::of(catalogue, channel) {
+        Kind::Memory | Kind::Disk => false,
+        Kind::Redis => true,
+    }
+}
+
 /// Whether [`prefers_batches`] can hold for any channel.
 #[inline]
 pub(in crate::broker) fn may_prefer_batches(catalogue: &Catalogue) -> bool {

@@ -106,6 +106,12 @@ fn marks(relays: &Relays) -> Vec<String> {
     relays.keys().into_iter().filter(|key| key.contains(":marks:")).collect()
 }
 
+/// The feed's keys in the engine. Those that recognize a retry are left out, because they expire like those of any channel.
+fn feed_keys(relays: &Relays) -> BTreeSet<String> {
+    let is_for_retries = |key: &str| key.ends_with(":publishers") || key.contains("}:~");
+    relays.keys().into_iter().filter(|key| key.contains("feed:app") && !is_for_retries(key)).collect()
+}
+
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn a_feed_that_one_relay_creates_collects_from_all_and_is_read_on_all() {
@@ -155,7 +161,7 @@ fn a_change_and_a_deletion_apply_to_all_relays() {
     assert_eq!(outcome(&mut relays, other, "DELETE", FEED, ""), "200");
     relays.wait(2 * SECOND);
     assert_eq!(relays.close_code(&subscriber), Some(4404));
-    assert!(relays.keys().iter().all(|key| !key.contains("feed:app") && !key.contains("marks")), "{:?}", relays.keys());
+    assert!(feed_keys(&relays).is_empty() && marks(&relays).is_empty(), "{:?}", relays.keys());
     let new = relays.add_relay();
     relays.wait(2 * SECOND);
     assert_eq!(outcome(&mut relays, new, "GET", FEED, ""), "404 no-channel");
@@ -169,15 +175,15 @@ fn a_change_and_a_deletion_apply_to_all_relays() {
 fn a_deletion_that_leaves_the_records_gets_504_and_can_be_repeated_on_a_new_feed() {
     let mut relays = start(Kind::Single, 2);
     let (_, other, published) = find_owner(&mut relays);
-    let history =
-        |relays: &Relays| relays.keys().into_iter().filter(|key| key.contains("feed:app")).collect::<BTreeSet<_>>();
-    relays.engine().denied_keys = history(&relays);
+    relays.engine().denied_keys = feed_keys(&relays);
     assert_eq!(outcome(&mut relays, other, "DELETE", FEED, ""), "504 not-confirmed");
     relays.engine().denied_keys.clear();
     relays.manage(other, "PUT", FEED, &settings(&["room:*"]));
     assert_eq!(summaries(&mut relays, other), published);
     assert_eq!(outcome(&mut relays, other, "DELETE", FEED, ""), "200");
-    assert_eq!(history(&relays), BTreeSet::new());
+    assert_eq!(feed_keys(&relays), BTreeSet::new());
+    relays.wait(7 * 60 * SECOND);
+    assert!(relays.keys().iter().all(|key| !key.contains("feed:app")), "{:?}", relays.keys());
 }
 
 #[test]
@@ -423,6 +429,26 @@ fn messages_wait_while_the_engine_is_full_or_unreachable() {
     relays.wait(20 * SECOND);
     assert_eq!(summaries(&mut relays, other), published);
     assert_eq!(metric(&mut relays, other, "wrs_feed_lag_messages"), 0);
+}
+
+#[test]
+fn a_lost_response_of_the_engine_repeats_no_record() {
+    // The connection breaks at each step of a copy in turn, and one more message arrives before the retry.
+    for steps in 0..12 {
+        let mut relays = start(Kind::Single, 2);
+        let (owner, other, mut published) = find_owner(&mut relays);
+        relays.faults(owner).latency = 50;
+        published.extend(["a", "b", "c"].map(|text| publish(&mut relays, other, "room:1", text)));
+        for _ in 0..steps {
+            relays.wait(Duration::from_millis(25));
+        }
+        relays.cut_off(owner);
+        published.push(publish(&mut relays, other, "room:2", "d"));
+        relays.wait(MOMENT);
+        relays.reconnect(owner);
+        relays.wait(5 * SECOND);
+        assert_eq!(summaries(&mut relays, other), published, "after {steps} steps");
+    }
 }
 
 #[test]
@@ -718,8 +744,8 @@ fn a_publish_and_its_copy_stay_within_their_cost_in_the_engine() {
         .map(|counts| [0, 1].map(|at| ((counts[at] - idle[at]) as f64 / f64::from(COUNT)).round() as u32));
     eprintln!("scripts and commands of a publish: {plain:?}; with its copy: {copied:?}");
     assert!(plain[0] == 1 && plain[1] <= 10, "{plain:?}");
-    // The batch of records is one more publish.
-    assert!(copied[0] == 4 && copied[1] - plain[1] <= 27, "{copied:?}");
+    // The batch of records is one more publish, with a key.
+    assert!(copied[0] == 4 && copied[1] - plain[1] <= 29, "{copied:?}");
 }
 
 #[test]
@@ -738,6 +764,7 @@ fn these_tests_notice_each_mutant() {
             }
             DropsMarksAtLimit => an_owner_that_knows_too_many_marks_finds_the_others_later,
             AdvancesMarksBeforeStored => messages_wait_while_the_engine_is_full_or_unreachable,
+            RepeatsStoredRecords => a_lost_response_of_the_engine_repeats_no_record,
             TrimsMarkedRows => a_mark_holds_its_messages_beyond_the_retention_where_readers_do_not_see_them,
             _ => a_new_mark_is_noticed_although_its_notification_overtakes_a_reply,
         };

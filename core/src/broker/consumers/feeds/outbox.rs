@@ -2,12 +2,15 @@
 //!
 //! They are sent in order, one batch at a time, and a refused batch is sent again. The feed therefore never stores a record before
 //! an earlier one of the same shard.
+//!
+//! A store that can lose its response gets a numbered key with each batch, by which it recognizes a retry. A retry must not have more
+//! records than the first attempt, because the feed would confirm them without storing them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
-use wrs_storage::protocol::{APPEND_BYTES_MAX, Refusal};
+use bytes::{Buf, BytesMut};
+use wrs_storage::protocol::{APPEND_BYTES_MAX, NumberedKeys, Refusal, StrictKeys};
 
 use super::{REPEAT, pending_bytes_max};
 use crate::base::backoff::Backoff;
@@ -20,6 +23,7 @@ use crate::broker::history::Batch;
 use crate::broker::history::page::Waiting;
 use crate::broker::store::{self, FEED_WRITER, SourceId};
 use crate::client_memory::Charge;
+use crate::codec::batch_keys::BatchKeys;
 use crate::codec::end::END_NAME;
 use crate::codec::frame::{self, OpCode};
 use crate::codec::source::Source;
@@ -34,7 +38,7 @@ const CAPACITY_MIN: usize = 16 << 10;
 const CAPACITY_MAX: usize = 1 << 20;
 /// The messages of a source that has expired are taken up to this many times the capacity.
 const RESERVE_FACTOR: usize = 4;
-/// The pause after the feed has refused a single record.
+/// The pause after a failure that a smaller batch cannot avoid.
 const PAUSE: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(1) };
 
 /// What has to know that a record is stored.
@@ -74,6 +78,10 @@ pub(super) struct Outbox {
     /// How many records have [`Origin::Change`].
     changes: usize,
     sending: Option<Sending>,
+    /// The id in the batches' keys, if they need one.
+    publisher: Option<u128>,
+    /// How many batches the feed has confirmed, which is the sequence in the next key.
+    sequence: u64,
     /// The most records in a batch. A queue takes a batch whole or not at all, so a refusal halves this.
     batch_max: usize,
     refusals: u32,
@@ -87,6 +95,12 @@ fn capacity(bus: &Bus) -> usize {
     (pending_bytes_max(bus) / 2 / usize::from(bus.shards())).clamp(CAPACITY_MIN, CAPACITY_MAX)
 }
 
+/// Whether a failure has nothing to do with the batch. An earlier attempt may then have stored it, so it must keep all its records.
+fn is_outage(error: StorageError) -> bool {
+    use StorageError::{EngineFull, EngineUnavailable, RelayOverloaded, Unconfirmed};
+    matches!(error, Unconfirmed | EngineUnavailable | EngineFull | RelayOverloaded)
+}
+
 impl Outbox {
     pub(super) fn new(bus: &Bus, feed: ChannelId) -> Self {
         Outbox {
@@ -95,6 +109,8 @@ impl Outbox {
             frames: BytesMut::new(),
             changes: 0,
             sending: None,
+            publisher: None,
+            sequence: 0,
             batch_max: usize::MAX,
             refusals: 0,
             paused_until: Time::ZERO,
@@ -276,10 +292,25 @@ impl Outbox {
             bytes += record.bytes;
             size += record.size;
         }
-        let frames = Bytes::copy_from_slice(self.frames.get(..bytes)?);
-        let number = store::append(bus, self.feed, Batch { from: bus.client(FEED_WRITER), key: None, frames });
+        let key = self.next_key(bus);
+        let mut frames = BytesMut::with_capacity(BatchKeys::len_max(&[], key.as_ref()) + bytes);
+        if let Some(key) = &key {
+            BatchKeys::encode_strict(key, &mut frames);
+        }
+        frames.extend_from_slice(self.frames.get(..bytes)?);
+        let batch = Batch { from: bus.client(FEED_WRITER), key: None, frames: frames.freeze() };
+        let number = store::append(bus, self.feed, batch);
         self.sending = Some(Sending { number, records, is_limited: records < self.records.len() });
         None
+    }
+
+    fn next_key(&mut self, bus: &mut Bus) -> Option<StrictKeys> {
+        if !store::may_lose_response(bus.catalogue, self.feed) {
+            return None;
+        }
+        let publisher = *self.publisher.get_or_insert_with(|| bus.env.random.bits128());
+        let numbered = NumberedKeys { publisher, floor: self.sequence, sequences: [self.sequence][..].into() };
+        Some(StrictKeys { numbered: Some(numbered), resent_ms: None })
     }
 
     pub(super) fn is_sending(&self, number: u64) -> bool {
@@ -298,6 +329,7 @@ impl Outbox {
         match result {
             Ok(()) => {
                 self.stored += records as u64;
+                self.sequence += 1;
                 self.batch_max = self.batch_max.saturating_mul(2);
                 self.refusals = 0;
             }
@@ -307,12 +339,12 @@ impl Outbox {
                 return true;
             }
             // Refused records stay in the outbox, and are sent again.
-            Err(_) if records > 1 => {
+            Err(error) if records > 1 && !is_outage(error) => {
                 self.batch_max = records / 2;
                 return true;
             }
             Err(_) => {
-                self.batch_max = 1;
+                self.batch_max = records;
                 self.paused_until = bus.now + PAUSE.next(&mut self.refusals);
                 return true;
             }
