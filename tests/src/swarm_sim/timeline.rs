@@ -231,8 +231,10 @@ impl Timeline {
         let episodes = self.episodes.borrow();
         // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: each reset causes one gap.
         let resets = episodes.iter().filter(|episode| episode.may_reset(self.deployment, store));
-        // Any failure of a storm, and each crash of a single node, can reset a history again.
-        let is_series = |episode: &Episode| matches!(episode.round.fault, Fault::Storm | Fault::CrashLoop);
+        // In these faults the nodes end one after another, and each end can reset a history in memory again.
+        let is_series = |episode: &Episode| {
+            matches!(episode.round.fault, Fault::Storm | Fault::CrashLoop | Fault::All(Failure::Stop))
+        };
         resets.map(|episode| if is_series(episode) { episode.incidents.len() } else { 1 }).sum()
     }
 
