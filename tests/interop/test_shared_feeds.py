@@ -41,7 +41,10 @@ def test_every_confirmed_message_is_copied_although_the_owner_is_killed(
     copies = list(dict.fromkeys(map(int, other.stored("feed:app"))))
     assert sorted(copies, key=lambda number: number % 7) == sorted(range(100), key=lambda number: number % 7)
     assert other.request("DELETE", "feed:app")[0] == 200
-    assert not cli(engine, "KEYS", "*feed:app*").strip()
+    # Only the records of its publishers remain, until they expire.
+    for key in cli(engine, "KEYS", "*feed:app*").split():
+        assert key.endswith(":publishers") or "}:~" in key
+        assert 0 < int(cli(engine, "TTL", key)) <= 360
 
 
 def test_a_feed_waits_until_no_relay_without_feeds_is_connected(stack: ExitStack, binary: str) -> None:

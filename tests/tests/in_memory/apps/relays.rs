@@ -4,6 +4,7 @@
 
 #![allow(dead_code, reason = "each feature's tests use a part of it")]
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -295,6 +296,12 @@ impl Relays {
 
     pub fn keys(&self) -> Vec<String> {
         self.fleet.engine.keys()
+    }
+
+    /// A channel's keys in the engine, without the records of its publishers, which outlast its deletion until they expire.
+    pub fn keys_of(&self, channel: &str) -> BTreeSet<String> {
+        let is_for_retries = |key: &str| key.ends_with(":publishers") || key.contains("}:~");
+        self.keys().into_iter().filter(|key| key.contains(channel) && !is_for_retries(key)).collect()
     }
 
     pub fn cut_off_engine(&mut self) {

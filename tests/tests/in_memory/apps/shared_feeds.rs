@@ -106,12 +106,6 @@ fn marks(relays: &Relays) -> Vec<String> {
     relays.keys().into_iter().filter(|key| key.contains(":marks:")).collect()
 }
 
-/// The feed's keys in the engine. Those that recognize a retry are left out, because they expire like those of any channel.
-fn feed_keys(relays: &Relays) -> BTreeSet<String> {
-    let is_for_retries = |key: &str| key.ends_with(":publishers") || key.contains("}:~");
-    relays.keys().into_iter().filter(|key| key.contains("feed:app") && !is_for_retries(key)).collect()
-}
-
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn a_feed_that_one_relay_creates_collects_from_all_and_is_read_on_all() {
@@ -161,7 +155,7 @@ fn a_change_and_a_deletion_apply_to_all_relays() {
     assert_eq!(outcome(&mut relays, other, "DELETE", FEED, ""), "200");
     relays.wait(2 * SECOND);
     assert_eq!(relays.close_code(&subscriber), Some(4404));
-    assert!(feed_keys(&relays).is_empty() && marks(&relays).is_empty(), "{:?}", relays.keys());
+    assert!(relays.keys_of("feed:app").is_empty() && marks(&relays).is_empty(), "{:?}", relays.keys());
     let new = relays.add_relay();
     relays.wait(2 * SECOND);
     assert_eq!(outcome(&mut relays, new, "GET", FEED, ""), "404 no-channel");
@@ -175,13 +169,13 @@ fn a_change_and_a_deletion_apply_to_all_relays() {
 fn a_deletion_that_leaves_the_records_gets_504_and_can_be_repeated_on_a_new_feed() {
     let mut relays = start(Kind::Single, 2);
     let (_, other, published) = find_owner(&mut relays);
-    relays.engine().denied_keys = feed_keys(&relays);
+    relays.engine().denied_keys = relays.keys_of("feed:app");
     assert_eq!(outcome(&mut relays, other, "DELETE", FEED, ""), "504 not-confirmed");
     relays.engine().denied_keys.clear();
     relays.manage(other, "PUT", FEED, &settings(&["room:*"]));
     assert_eq!(summaries(&mut relays, other), published);
     assert_eq!(outcome(&mut relays, other, "DELETE", FEED, ""), "200");
-    assert_eq!(feed_keys(&relays), BTreeSet::new());
+    assert_eq!(relays.keys_of("feed:app"), BTreeSet::new());
     relays.wait(7 * 60 * SECOND);
     assert!(relays.keys().iter().all(|key| !key.contains("feed:app")), "{:?}", relays.keys());
 }

@@ -315,7 +315,7 @@ fn a_shared_feed_has_webhooks() {
     assert_silence(&mut relays, 3 * SECOND);
     assert!(relays.keys().contains(&"wrs:{feed:app}:positions".to_owned()));
     relays.manage(second.relay, "DELETE", "/channels/feed:app", "");
-    assert!(relays.keys().iter().all(|key| !key.contains("feed:app")), "{:?}", relays.keys());
+    assert!(relays.keys_of("feed:app").is_empty(), "{:?}", relays.keys());
 }
 
 #[test]
