@@ -83,7 +83,8 @@ fn mutants() -> Vec<Mutant> {
                 Mutation::DelaysFirstReport
                 | Mutation::DelaysPublisherReport
                 | Mutation::RenewsAfterDrain
-                | Mutation::SendsToUnreadyLeader => |seed| durable::staged::run(seed).err(),
+                | Mutation::SendsToUnreadyLeader
+                | Mutation::WritesBeforeAdmission => |seed| durable::staged::run(seed).err(),
                 Mutation::EvictsLastCopy => |index| wrs_tests::swarm_sim::run_with_stalls(index).err(),
                 Mutation::ReadyEarly => |seed| races::a_shard_opens_late(seed).err(),
                 Mutation::TakesOldLifeForNew => |seed| races::an_evicted_node_returns(seed).err(),

@@ -1,11 +1,14 @@
 //! Invariant: a channel works for a whole timeout after its last use, whichever node knew of that use. It expires in the end.
 
 use serde_json::{Value, json};
+use wrs_core::host::UrlResponse;
 
-use super::{NODES, Stage};
+use super::{NODES, SHARDS, Stage};
+use crate::cluster_sim::data_directory::DiskHealth;
 use crate::cluster_sim::durable::connection::Connection;
 use crate::cluster_sim::durable::context::text;
 use crate::sim::{MILLI, Partition, SECOND};
+use crate::stage::servers::Servers;
 
 /// It exceeds the time that the cluster needs to evict a node.
 const TIMEOUT: u64 = 12 * SECOND;
@@ -84,6 +87,37 @@ pub(super) fn each_node_is_evicted(stage: &mut Stage) -> Result<(), String> {
     stage.driver.step(SECOND)?;
     (0..NODES).try_for_each(|slot| stage.evict(slot))?;
     expect_whole_timeout(stage, &channels, used, timeout)
+}
+
+/// A full disk evicts a node that keeps its links. It acknowledges the tasks of its webhooks before it is admitted again.
+pub(super) fn webhooks_respond_to_an_evicted_node(stage: &mut Stage) -> Result<(), String> {
+    let queues = stage.create(&json!({"pattern": "work-queue"}))?;
+    let hooks: Vec<_> = queues.iter().map(|queue| format!("POST {queue}/hooks")).collect();
+    stage.world().state.calls = Some(Vec::new());
+    stage.send_all(stage.survivor, &hooks, r#"{"url":"http://receiver.example/","verify":false}"#)?;
+    stage.publish(stage.survivor, &queues)?;
+    stage.driver.step(SECOND)?;
+
+    let victim = stage.victim;
+    stage.world().set_disk_health(victim, DiskHealth::Full(0));
+    // The node notices the full disk when it stores this change.
+    let name = stage.new_name();
+    stage.send(stage.survivor, &format!("PUT {name}"), "{}");
+    // The load makes the node's replica report its status, upon which the node looks for the storage's leader.
+    for queue in queues.iter().cycle().take(18) {
+        stage.send(stage.survivor, &format!("POST {queue}/messages"), "task");
+        stage.driver.step(100 * MILLI)?;
+    }
+    stage.world().serve_calls(&mut |_| Ok(UrlResponse { status: 204, retry_after: None, body: Vec::new() }));
+    stage.driver.step(4 * SECOND)?;
+    let request = stage.send((victim, 0), "GET /readyz", "");
+    ensure!(stage.reply(request)?.status == 503, "node {victim} was not evicted");
+
+    stage.world().heal_disk(victim);
+    stage.heal()?;
+    // A write without a response blocks later ones only after 10 seconds.
+    stage.driver.step(TIMEOUT)?;
+    (0..SHARDS).try_for_each(|shard| stage.publish((victim, shard), &queues))
 }
 
 pub(super) fn the_node_of_all_clients_crashes(stage: &mut Stage) -> Result<(), String> {

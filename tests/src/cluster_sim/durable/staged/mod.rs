@@ -31,7 +31,7 @@ const HEALING_TIMEOUT: u64 = 30 * SECOND;
 
 type Scenario = fn(&mut Stage) -> Result<(), String>;
 
-const ALL: [Scenario; 17] = [
+const ALL: [Scenario; 18] = [
     expiry::sources_time_out_between_epochs,
     expiry::each_node_is_evicted,
     expiry::the_node_of_all_clients_crashes,
@@ -49,6 +49,7 @@ const ALL: [Scenario; 17] = [
     expiry::the_node_of_a_late_publisher_crashes,
     stops::each_node_stops_during_creations,
     stops::a_drain_ends_during_a_stall,
+    expiry::webhooks_respond_to_an_evicted_node,
 ];
 
 /// This many consecutive seeds run every scenario once.

@@ -66,6 +66,8 @@ pub(super) fn a_busy_node_stops(stage: &mut Stage) -> Result<(), String> {
     let victim = stage.victim;
     interrupt(stage, |stage| {
         stage.world().state.network.partition(&Partition::Isolate(victim));
+        // The drain would close the connections whose requests the node has not read yet.
+        stage.driver.step(50 * MILLI)?;
         stage.world().drain(victim);
         stage.driver.step(5 * SECOND)?;
         stage.heal()

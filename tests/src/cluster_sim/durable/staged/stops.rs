@@ -8,7 +8,7 @@ use crate::sim::{MILLI, SECOND};
 /// The time between two creations on a node, which is shorter than a round trip.
 const CREATION_INTERVAL: u64 = 4 * MILLI;
 const PUBLISH_INTERVAL: u64 = 50 * MILLI;
-/// The drain's timeout, and the eviction of a silent node after an election. A stall alone takes 9 seconds.
+/// The drain's timeout, and the eviction of a silent follower. A stall alone takes 9 seconds.
 const RECOVERY_MAX: u64 = 8 * SECOND;
 
 /// The leader is among the nodes, so some creations meet its successor before that has applied the log.
@@ -36,6 +36,13 @@ pub(super) fn each_node_stops_during_creations(stage: &mut Stage) -> Result<(), 
 
 /// The stalled shard keeps the process from exiting, and the load keeps waking the other one.
 pub(super) fn a_drain_ends_during_a_stall(stage: &mut Stage) -> Result<(), String> {
+    // A silent leader can take as long to evict as a stalled node, which would hide the difference.
+    if stage.request("GET /cluster", "")?["data"]["role"] == "follower" {
+        stage.victim = stage.survivor.0;
+        stage.survivor = ((stage.victim + 1) % NODES, 0);
+    } else {
+        stage.victim = (stage.survivor.0 + 1) % NODES;
+    }
     let mut rooms = stage.create(&json!({"pattern": "pub-sub", "history": true}))?;
     rooms.extend(stage.create(&json!({"pattern": "pub-sub", "durable": true}))?);
     stage.publish(stage.survivor, &rooms)?;
