@@ -110,6 +110,7 @@ faults! {
         KeepsStoppingNode, "a node with a stalled shard is not evicted after it has begun to stop";
         RenewsAfterDrain, "a node keeps its lease after its drain, while a stalled shard keeps its process running";
         SendsToUnreadyLeader, "changes are sent to a new leader that still refuses some of them";
+        RefusesUntilOwnWrite, "a new leader refuses changes until it has written its own first entry";
         WritesBeforeAdmission, "a new node session writes to durable channels before the other nodes know it";
         DelaysFirstReport, "a restarted node delays the report of a use, although the others are about to delete the channel";
         DelaysPublisherReport, "a publish-only client's message waits for the next report, although its channel is about to be deleted";

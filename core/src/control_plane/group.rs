@@ -293,8 +293,7 @@ impl Cluster {
     }
 
     /// Whether the leader has applied all entries of earlier terms. Until then it refuses most changes, and a change that it
-    /// accepted later would overtake them. A follower goes by the commit of an entry of the leader's term, although
-    /// the leader applies that only after its own write.
+    /// accepted later would overtake them. A follower can tell by the commit of an entry of the leader's term.
     fn leader_accepts_changes(&self) -> bool {
         let Some(Group { raft, .. }) = &self.group else { return false };
         match self.leadership {

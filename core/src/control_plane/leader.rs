@@ -109,7 +109,14 @@ impl Cluster {
 
     // As the leader.
 
-    /// Whether this node is the leader and has applied all entries of earlier terms.
+    /// Whether this node is the leader and has applied all entries of earlier terms. Its own first entry can be committed before it
+    /// has been written here, and the followers then send their changes.
+    pub(super) fn has_applied_earlier_terms(&self) -> bool {
+        let applied = self.group.as_ref().map_or(0, |group| group.raft.log().applied());
+        self.leadership.as_ref().is_some_and(|leadership| applied + 1 >= leadership.start)
+    }
+
+    /// Whether this node is the leader and has applied the first entry of its term.
     pub(super) fn is_ready_leader(&self) -> bool {
         let applied = self.group.as_ref().map_or(0, |group| group.raft.log().applied());
         self.leadership.as_ref().is_some_and(|leadership| applied >= leadership.start)

@@ -63,7 +63,7 @@ impl Cluster {
         if wanted <= VERSION_MIN {
             return (wanted, Refusal::TooNew);
         }
-        if !self.is_ready_leader() {
+        if !self.has_applied_earlier_terms() {
             // An earlier leader may have admitted an older node.
             return (VERSION_MIN, Refusal::NotLeader);
         }

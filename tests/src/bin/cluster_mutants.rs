@@ -82,6 +82,7 @@ fn mutants() -> Vec<Mutant> {
                 }
                 Mutation::DelaysFirstReport
                 | Mutation::DelaysPublisherReport
+                | Mutation::RefusesUntilOwnWrite
                 | Mutation::RenewsAfterDrain
                 | Mutation::SendsToUnreadyLeader
                 | Mutation::WritesBeforeAdmission => |seed| durable::staged::run(seed).err(),

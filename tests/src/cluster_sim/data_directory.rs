@@ -47,6 +47,8 @@ pub struct DataDirectory {
     pub health: DiskHealth,
     /// The maximum duration of a sync, in nanoseconds.
     pub sync_max: u64,
+    /// The shortest time that a sync takes.
+    pub sync_min: u64,
     /// The notifications to deliver before the next operation.
     pending_events: VecDeque<DiskEvent>,
     /// Whether shard 0 has been notified that the disk is full.
@@ -89,6 +91,7 @@ impl DataDirectory {
             busy: false,
             health: DiskHealth::Works,
             sync_max: u64::MAX,
+            sync_min: 0,
             pending_events: VecDeque::new(),
             paused: false,
             failed: false,
@@ -117,7 +120,7 @@ impl DataDirectory {
         self.busy = true;
         let durable = |store: &Store| !matches!(store, Store::Append { record: None, .. });
         Some(if self.queue.front().is_some_and(durable) {
-            self.disk.sync_delay().min(self.sync_max)
+            self.disk.sync_delay().clamp(self.sync_min, self.sync_max)
         } else {
             10 * MICRO
         })

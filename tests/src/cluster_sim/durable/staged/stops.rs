@@ -8,11 +8,22 @@ use crate::sim::{MILLI, SECOND};
 /// The time between two creations on a node, which is shorter than a round trip.
 const CREATION_INTERVAL: u64 = 4 * MILLI;
 const PUBLISH_INTERVAL: u64 = 50 * MILLI;
+/// It is longer than the two round trips in which a new leader commits its first entry and gets changes.
+const SLOW_SYNC: u64 = 30 * MILLI;
 /// The drain's timeout, and the eviction of a silent follower. A stall alone takes 9 seconds.
 const RECOVERY_MAX: u64 = 8 * SECOND;
 
 /// The leader is among the nodes, so some creations meet its successor before that has applied the log.
 pub(super) fn each_node_stops_during_creations(stage: &mut Stage) -> Result<(), String> {
+    // If this node becomes the leader, the others commit its first entry before it has written that itself.
+    let slow = stage.victim;
+    for (slot, node) in stage.world().state.nodes.iter_mut().enumerate() {
+        if let Some(directory) = &mut node.directory {
+            directory.sync_min = if slot == slow { SLOW_SYNC } else { 0 };
+            directory.sync_max = directory.sync_min;
+        }
+    }
+
     for victim in 0..NODES {
         stage.world().drain(victim);
         let mut pending = Vec::new();
