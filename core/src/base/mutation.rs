@@ -242,6 +242,8 @@ faults! {
         AsksKnownRelaysOnly, "a request does not wait for a relay that has joined since the last renewal";
         NeverRepeatsRequest, "a request that a relay has missed is not repeated";
         PerformsRepeatedRequest, "a relay performs a repeated request again";
+        KeepsStalledRelay, "a relay keeps its lease while one of its shards stands still";
+        AwaitsStoppedShard, "a relay loses its lease during its drain, once one of its shards has stopped";
     }
 
     /// Faults that only the comparison of relays with one node shows, with their descriptions.

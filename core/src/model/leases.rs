@@ -47,6 +47,8 @@ pub(crate) struct Leases {
     is_refused: bool,
     /// Whether the renewals fail, and another primary has been usable ever since the lease was last held.
     is_extended: bool,
+    /// Whether the lease has run out because a shard of this node does not respond.
+    has_stalled_shard: bool,
     counts_absence: bool,
     has_old_nodes: bool,
     lowest_version: u8,
@@ -101,6 +103,7 @@ impl Leases {
             is_rechecked: self.is_rechecked && !is_new_term,
             is_refused: false,
             is_extended: false,
+            has_stalled_shard: false,
             evictions: self.evictions + u64::from(was_evicted),
             counts_absence,
             has_old_nodes,
@@ -116,6 +119,15 @@ impl Leases {
     /// Returns whether anything has changed.
     pub(crate) fn set_refused(&mut self) -> bool {
         !std::mem::replace(&mut self.is_refused, true)
+    }
+
+    /// Returns whether anything has changed.
+    pub(crate) fn set_has_stalled_shard(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_stalled_shard, true)
+    }
+
+    pub(crate) fn has_stalled_shard(&self) -> bool {
+        self.has_stalled_shard
     }
 
     /// Returns whether anything has changed.

@@ -213,6 +213,8 @@ impl Link {
             }
             Content::Revoke(request) => self.revocations.push(Queued { shard, since: now, request }),
             Content::RevocationsApplied => self.revocations.list().on_applied(),
+            Content::LeasesApplied => self.parts.leases.on_applied(cx, shard),
+            Content::ShardStopped => self.parts.leases.on_shard_stopped(shard),
             Content::Session { session, delivers_webhooks } => {
                 self.parts.leases.set_delivers_webhooks(delivers_webhooks);
                 self.parts.leases.set_session(cx, Some(session));

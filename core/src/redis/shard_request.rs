@@ -157,6 +157,10 @@ pub(crate) enum Content {
     Revoke(Revoke),
     /// The shard has applied the last update of the revocations.
     RevocationsApplied,
+    /// The shard has applied a list of leases.
+    LeasesApplied,
+    /// The shard has drained, and handles no more messages.
+    ShardStopped,
     /// From shard 0: the session that holds the node's lease.
     Session {
         session: NodeSession,

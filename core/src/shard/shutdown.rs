@@ -97,6 +97,7 @@ impl Dispatcher<'_> {
         *self.drain = Drain::Done;
         self.adapters.on_node(&mut self.io, NodeEvent::Stopped);
         self.io.transport.stop();
+        self.io.broker.stop(&mut self.io.cx);
         if self.io.broker.addr().1 == FIRST_SHARD {
             self.io.cx.report(Event::Drained);
         }

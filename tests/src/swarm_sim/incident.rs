@@ -166,7 +166,7 @@ impl Incident {
     /// Whether this server may lose its lease in the engine, although it still runs.
     pub(super) fn may_lose_lease(&self, server: usize) -> bool {
         let is_silent = match self.failure {
-            Failure::Freeze | Failure::HangShard => self.lasts_longer_than(RELAY_STALL_MIN),
+            Failure::Freeze | Failure::HangShard | Failure::HangSibling => self.lasts_longer_than(RELAY_STALL_MIN),
             // A connection can stay silent for longer than the network does.
             Failure::Isolate | Failure::Partition => !self.is_harmless(),
             _ => false,

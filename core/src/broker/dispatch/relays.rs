@@ -26,6 +26,7 @@ impl Broker {
             bus.metrics().set_gauge(Gauge::EngineNodes, leases.nodes().len() as u64);
         }
         bus.common.leases = leases;
+        bus.send_to_engine(Content::LeasesApplied);
         if is_new_term && bus.is_first_shard() {
             self.rights.on_recheck(bus, &self.namespaces, Requester::Lease(term), Scope::default());
         }

@@ -5,6 +5,7 @@ use crate::base::time::Time;
 use crate::base::versions::APPS_SINCE;
 use crate::broker::Broker;
 use crate::context::Cx;
+use crate::redis::Content;
 use crate::telemetry::metrics::Gauge;
 
 impl Broker {
@@ -73,6 +74,13 @@ impl Broker {
     pub(crate) fn fail(&mut self, cx: &mut Cx) {
         self.leave();
         self.statistics.forget_nodes(&mut self.shared.bus(cx), &mut self.readers, true);
+    }
+
+    /// This shard has drained, so the link to the engine must not wait for it.
+    pub(crate) fn stop(&mut self, cx: &mut Cx) {
+        if cx.config.engine.is_some() {
+            self.shared.bus(cx).send_to_engine(Content::ShardStopped);
+        }
     }
 
     /// Updates the gauges that are computed on demand.

@@ -88,6 +88,10 @@ impl Management {
         if io.cx.config.engine.is_some() && io.broker.leases().is_pending() {
             return Err(Problem::unavailable("The node has no lease in the engine (WRS_ENGINE) yet.", RETRY_AFTER));
         }
+        if io.broker.leases().has_stalled_shard() {
+            let detail = "The node has lost its lease in the engine, because one of its threads has stalled.";
+            return Err(Problem::unavailable(detail, RETRY_AFTER));
+        }
         if io.broker.current().lacks_definitions {
             return Err(Denied::DefinitionsUnknown.into());
         }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::old_relays::OldRelays;
 use super::relay_limits::RelayLimits;
+use super::shard_watch::ShardWatch;
 use crate::base::id::{NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::leases::{LEASE, Reading};
@@ -65,6 +66,7 @@ pub(in crate::redis) struct Renewal {
     delivers_webhooks: bool,
     old_relays: OldRelays,
     limits: RelayLimits,
+    shards: ShardWatch,
 }
 
 fn decode_sessions(reply: &Reply) -> Option<Vec<NodeSession>> {
@@ -118,6 +120,16 @@ impl Renewal {
         }
     }
 
+    /// A shard has handled a list of leases.
+    pub(in crate::redis) fn on_applied(&mut self, cx: &mut Context, shard: ShardId) {
+        self.shards.on_applied(shard);
+        self.tick(cx);
+    }
+
+    pub(in crate::redis) fn on_shard_stopped(&mut self, shard: ShardId) {
+        self.shards.on_stopped(shard);
+    }
+
     fn on_renewed(&mut self, cx: &mut Context, own: NodeSession, sent: Sent, reply: &Reply) -> Option<()> {
         let [
             joined,
@@ -168,6 +180,7 @@ impl Renewal {
         self.joined = joined;
         self.replication_id = replication_id.clone();
         self.is_new = true;
+        self.shards.on_list_sent(cx.shards);
         announce(cx);
         Some(())
     }
@@ -176,6 +189,15 @@ impl Renewal {
 fn announce(cx: &mut Context) {
     for shard in (0..cx.shards).map(ShardId) {
         cx.outbox.send(shard, EngineMessage::Leases(cx.leases.clone()));
+    }
+}
+
+/// The lease has run out because a shard does not respond. The other shards then report the node as not ready.
+fn report_stall(cx: &mut Context) {
+    if cx.leases.set_has_stalled_shard() {
+        let stall = cx.now.since(cx.leases.read_at());
+        cx.reports.add(Event::NodeStalled { ms: u64::try_from(stall.as_millis()).unwrap_or(u64::MAX) });
+        announce(cx);
     }
 }
 
@@ -236,7 +258,13 @@ impl Part for Renewal {
         if self.has_job {
             return;
         }
-        let renewal = self.session.filter(|_| cx.now >= self.due).map(|session| Job::Renew(session, Sent::default()));
+        let awaits_shards = self.shards.is_waiting();
+        if awaits_shards && !cx.leases.is_held(cx.now) {
+            report_stall(cx);
+        }
+
+        let is_due = cx.now >= self.due && !awaits_shards;
+        let renewal = self.session.filter(|_| is_due).map(|session| Job::Renew(session, Sent::default()));
         if let Some(job) = self.ended.pop().map(Job::Remove).or(renewal) {
             self.has_job = true;
             self.port.call(cx, TAG, job);

@@ -2,7 +2,7 @@
 //!
 //! | Modules | Contents |
 //! |---|---|
-//! | `leases`, `old_relays` | which nodes are alive, and warnings about older ones |
+//! | `leases`, `shard_watch`, `old_relays` | which nodes are alive, whether this one's shards run, and warnings about older nodes |
 //! | `relay_limits` | the history limits of the other relays |
 //! | `relay_requests`, `deletion_fences` | requests between relays, and their order relative to messages |
 //! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
@@ -15,4 +15,5 @@ pub(super) mod relay_limits;
 pub(super) mod relay_requests;
 pub(super) mod revocation_list;
 pub(super) mod revocations;
+mod shard_watch;
 pub(super) mod withholding;

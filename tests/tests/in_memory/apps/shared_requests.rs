@@ -22,12 +22,17 @@ struct Rig {
 impl Rig {
     /// Ada may use `room:1`. The grace period of the new engine has ended.
     fn start(kind: Kind, count: usize) -> Rig {
+        Rig::start_with(kind, count, &[])
+    }
+
+    fn start_with(kind: Kind, count: usize, settings: &[&str]) -> Rig {
         let namespaces = json!({
             "room": {"pattern": "pub-sub", "shared": true, "authorize": {"url": URL}},
             "open": {"pattern": "pub-sub", "shared": true, "allow": {"channels": "open:*", "may": "receive"}},
             "local": {"pattern": "pub-sub"},
         });
-        let relays = Relays::start(kind, count, &namespaces, &[&format!("WRS_AUTHORIZE_SECRET={AUTHORIZE_SECRET}")]);
+        let secret = format!("WRS_AUTHORIZE_SECRET={AUTHORIZE_SECRET}");
+        let relays = Relays::start(kind, count, &namespaces, &[settings, &[&secret]].concat());
         let mut rig = Rig { relays, backend: Memberships::default() };
         rig.backend.set("ada", "room:1", BOTH);
         rig.relays.wait(LEASE + SECOND);
@@ -206,6 +211,54 @@ fn an_outage_evicts_nobody_and_a_recheck_gets_504() {
     });
 }
 
+#[test]
+fn a_relay_with_a_stalled_shard_is_evicted_until_the_shard_continues() {
+    for shard in [0, 1] {
+        let mut rig = Rig::start(Kind::Single, 2);
+        let (mut socket, _) = rig.subscribe(1, "ada", "room:1");
+        rig.relays.node(1).holds_messages_to = Some(shard);
+        rig.backend.set("ada", "room:1", &[]);
+        rig.wait(LEASE + 2 * SECOND);
+        assert_eq!(rig.leases(), 1);
+        let (counts, time) = rig.recheck(0);
+        assert!(counts == [0, 0] && time < SECOND / 2, "{counts:?} after {time:?}");
+        assert_eq!(rig.relays.node(1).log.iter().filter(|event| **event == "node-stalled").count(), 1);
+
+        let node = rig.relays.node(1);
+        let check = node.open_on(1 - shard, [192, 0, 2, 1].into());
+        node.write(check, b"GET /readyz HTTP/1.1\r\nHost: relay\r\n\r\n");
+        let text = node.text(check);
+        assert!(text.starts_with("HTTP/1.1 503") && text.contains("threads has stalled"), "{text}");
+
+        rig.publish(0, "room:1");
+        rig.relays.node(1).holds_messages_to = None;
+        rig.wait(2 * SECOND);
+        assert_eq!((rig.leases(), rig.lost_leases(1)), (2, 1));
+        assert_eq!(rig.events(&mut socket), ["unsubscribed room:1 4403"]);
+        assert_eq!(rig.request(1, "GET", "/readyz", API_TOKEN).0, 200);
+    }
+}
+
+#[test]
+fn a_draining_relay_keeps_its_lease_after_one_of_its_shards_has_stopped() {
+    let mut rig = Rig::start_with(Kind::Single, 2, &["WRS_DRAIN_TIMEOUT=30000"]);
+    // Only shard 0 has a request that delays its drain.
+    let node = rig.relays.node(1);
+    let upload = node.open_on(0, [192, 0, 2, 1].into());
+    let head = format!("POST /channels/open:1/messages HTTP/1.1\r\nHost: relay\r\nAuthorization: Bearer {API_TOKEN}");
+    node.write(upload, format!("{head}\r\nContent-Length: 60000\r\n\r\n").as_bytes());
+    rig.relays.start_stopping(1);
+    rig.wait(SECOND);
+    assert_eq!(rig.relays.node(1).stopped, 1);
+
+    rig.relays.node(1).holds_messages_to = Some(1);
+    for _ in 0..LEASE.as_secs() + 2 {
+        rig.relays.node(1).write(upload, &[b'x'; 4_000]);
+        rig.wait(SECOND);
+    }
+    assert_eq!((rig.relays.node(1).stopped, rig.leases()), (1, 2));
+}
+
 /// Relay 1 misses a recheck that withdraws Ada's right, and returns after `fault`.
 fn miss_a_recheck(kind: Kind, fault: impl FnOnce(&mut Rig)) {
     let mut rig = Rig::start(kind, 2);
@@ -372,6 +425,8 @@ fn these_tests_notice_each_mutant() {
             Mutation::AsksKnownRelaysOnly => a_recheck_waits_for_a_relay_that_has_just_started,
             Mutation::NeverRepeatsRequest => a_request_that_a_relay_has_missed_is_repeated,
             Mutation::PerformsRepeatedRequest => a_repeated_request_is_performed_once,
+            Mutation::KeepsStalledRelay => a_relay_with_a_stalled_shard_is_evicted_until_the_shard_continues,
+            Mutation::AwaitsStoppedShard => a_draining_relay_keeps_its_lease_after_one_of_its_shards_has_stopped,
             _ => panic!("{mutant:?} has no test"),
         };
         switch_on(Some(*mutant));
