@@ -242,7 +242,9 @@ faults! {
         AsksKnownRelaysOnly, "a request does not wait for a relay that has joined since the last renewal";
         NeverRepeatsRequest, "a request that a relay has missed is not repeated";
         PerformsRepeatedRequest, "a relay performs a repeated request again";
-        KeepsStalledRelay, "a relay keeps its lease while one of its shards stands still";
+        KeepsStalledRelay, "a relay keeps its lease while one of its shards stalls";
+        EvictsOnlyRelay, "the only relay stops serving while one of its shards stalls";
+        PublishesAfterStall, "a shard that has missed a recheck stores the publishes that have waited in its sockets";
         AwaitsStoppedShard, "a relay loses its lease during its drain, once one of its shards has stopped";
     }
 

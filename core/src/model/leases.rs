@@ -47,7 +47,7 @@ pub(crate) struct Leases {
     is_refused: bool,
     /// Whether the renewals fail, and another primary has been usable ever since the lease was last held.
     is_extended: bool,
-    /// Whether the lease has run out because a shard of this node does not respond.
+    /// Whether this node lets its lease run out, because one of its shards has stalled.
     has_stalled_shard: bool,
     counts_absence: bool,
     has_old_nodes: bool,
@@ -122,8 +122,8 @@ impl Leases {
     }
 
     /// Returns whether anything has changed.
-    pub(crate) fn set_has_stalled_shard(&mut self) -> bool {
-        !std::mem::replace(&mut self.has_stalled_shard, true)
+    pub(crate) fn set_has_stalled_shard(&mut self, has_stalled_shard: bool) -> bool {
+        std::mem::replace(&mut self.has_stalled_shard, has_stalled_shard) != has_stalled_shard
     }
 
     pub(crate) fn has_stalled_shard(&self) -> bool {

@@ -417,6 +417,7 @@ impl Adapters {
                 self.on_node(io, NodeEvent::Unavailable);
                 self.on_node(io, NodeEvent::Evicted);
             }
+            BrokerEvent::ShardStalled => self.on_node(io, NodeEvent::Unavailable),
             BrokerEvent::NodeEnded(node) => {
                 self.on_node(io, NodeEvent::NodeEnded(node));
                 return Some(ControlRequest::DropLink(node));

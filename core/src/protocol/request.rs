@@ -326,6 +326,9 @@ pub(super) fn not_serving(broker: &Broker) -> Problem {
         Some(trouble) => {
             format!("This node's disk {trouble}, so the node cannot serve channels. Retry on another node.")
         }
+        None if broker.leases().has_stalled_shard() => {
+            "A thread of this node has stalled. Retry on another node.".to_owned()
+        }
         None => "This node cannot reach the cluster leader. Retry later or on another node.".to_owned(),
     };
     Problem::unavailable(detail, RETRY_AFTER)

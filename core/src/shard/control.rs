@@ -1,7 +1,6 @@
 //! Connects the control plane and the links to other nodes with the broker of shard 0. It contains no rules of its own.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::operator;
 use super::operator::{Operators, Requester};
@@ -73,10 +72,6 @@ pub(super) struct Control {
 pub(super) fn fail(io: &mut Io, why: String) {
     io.cx.out.emit(Effect::Fail { why });
     io.broker.send_command_to_all(&mut io.cx, || NodeCommand::Fail);
-}
-
-fn stall_event(stall: Duration) -> Event {
-    Event::NodeStalled { ms: u64::try_from(stall.as_millis()).unwrap_or(u64::MAX) }
 }
 
 impl Control {
@@ -234,7 +229,7 @@ impl Control {
             self.cluster.timeout(now);
         }
         if let Some(stall) = self.cluster.take_stall() {
-            out.log(stall_event(stall));
+            out.log(Event::node_stalled(stall));
         }
         if let Some(probe) = self.probe.take_if(|probe| probe.deadline() <= now) {
             self.end_probe(now);
@@ -302,7 +297,7 @@ impl Control {
         let stall = self.stalls.stall(io.cx.config.out_after());
         let has_changed = self.cluster.set_has_stalled_shard(stall.is_some());
         if has_changed && let Some(stall) = stall {
-            io.cx.out.log(stall_event(stall));
+            io.cx.out.log(Event::node_stalled(stall));
         }
     }
 

@@ -555,6 +555,8 @@ pub(crate) enum BrokerEvent {
     PresenceReconfigured(Vec<ConnId>),
     /// The node was evicted. All clients and requests must end.
     Evicted,
+    /// The node lets its lease in the engine run out, so its clients must reconnect to another.
+    ShardStalled,
     /// Another node has left the cluster.
     NodeEnded(NodeSession),
     Ephemeral(EphemeralEvent),

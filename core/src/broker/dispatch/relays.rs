@@ -25,6 +25,9 @@ impl Broker {
         if bus.is_first_shard() {
             bus.metrics().set_gauge(Gauge::EngineNodes, leases.nodes().len() as u64);
         }
+        if leases.has_stalled_shard() {
+            bus.emit(BrokerEvent::ShardStalled);
+        }
         bus.common.leases = leases;
         bus.send_to_engine(Content::LeasesApplied);
         if is_new_term && bus.is_first_shard() {

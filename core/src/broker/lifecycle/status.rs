@@ -14,9 +14,9 @@ impl Broker {
         self.shared.common.allow_ephemeral();
     }
 
-    /// Whether the node is in a cluster and has a lease.
+    /// Whether the node is in a cluster and has a lease, and is not giving up its lease in the engine.
     pub(crate) fn is_serving(&self, now: Time) -> bool {
-        self.shared.router.authority.is_serving(now) && !self.has_left()
+        self.shared.router.authority.is_serving(now) && !self.has_left() && !self.leases().has_stalled_shard()
     }
 
     /// On shard 0: whether all shards of the node serve.

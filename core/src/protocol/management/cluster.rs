@@ -11,7 +11,7 @@ use crate::broker::Broker;
 use crate::context;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::protocol::io::Io;
-use crate::protocol::request::{check_disk, shutting_down};
+use crate::protocol::request::{check_disk, not_serving, shutting_down};
 use crate::transport::http1::StreamId;
 
 /// What the control plane was asked for.
@@ -89,8 +89,7 @@ impl Management {
             return Err(Problem::unavailable("The node has no lease in the engine (WRS_ENGINE) yet.", RETRY_AFTER));
         }
         if io.broker.leases().has_stalled_shard() {
-            let detail = "The node has lost its lease in the engine, because one of its threads has stalled.";
-            return Err(Problem::unavailable(detail, RETRY_AFTER));
+            return Err(not_serving(io.broker));
         }
         if io.broker.current().lacks_definitions {
             return Err(Denied::DefinitionsUnknown.into());

@@ -130,6 +130,17 @@ impl Renewal {
         self.shards.on_stopped(shard);
     }
 
+    /// Tells the shards when one of them has stalled, and when it continues.
+    fn check_shards(&mut self, cx: &mut Context) {
+        let stall = self.shards.check(cx.now);
+        if cx.leases.set_has_stalled_shard(stall.is_some()) {
+            if let Some(stall) = stall {
+                cx.reports.add(Event::node_stalled(stall));
+            }
+            announce(cx);
+        }
+    }
+
     fn on_renewed(&mut self, cx: &mut Context, own: NodeSession, sent: Sent, reply: &Reply) -> Option<()> {
         let [
             joined,
@@ -180,7 +191,10 @@ impl Renewal {
         self.joined = joined;
         self.replication_id = replication_id.clone();
         self.is_new = true;
-        self.shards.on_list_sent(cx.shards);
+        // The only relay keeps its lease during a stall, because no other could take over.
+        if cx.leases.nodes().len() > 1 {
+            self.shards.on_list_sent(cx.now, cx.shards);
+        }
         announce(cx);
         Some(())
     }
@@ -189,15 +203,6 @@ impl Renewal {
 fn announce(cx: &mut Context) {
     for shard in (0..cx.shards).map(ShardId) {
         cx.outbox.send(shard, EngineMessage::Leases(cx.leases.clone()));
-    }
-}
-
-/// The lease has run out because a shard does not respond. The other shards then report the node as not ready.
-fn report_stall(cx: &mut Context) {
-    if cx.leases.set_has_stalled_shard() {
-        let stall = cx.now.since(cx.leases.read_at());
-        cx.reports.add(Event::NodeStalled { ms: u64::try_from(stall.as_millis()).unwrap_or(u64::MAX) });
-        announce(cx);
     }
 }
 
@@ -255,15 +260,11 @@ impl Part for Renewal {
     }
 
     fn tick(&mut self, cx: &mut Context) {
+        self.check_shards(cx);
         if self.has_job {
             return;
         }
-        let awaits_shards = self.shards.is_waiting();
-        if awaits_shards && !cx.leases.is_held(cx.now) {
-            report_stall(cx);
-        }
-
-        let is_due = cx.now >= self.due && !awaits_shards;
+        let is_due = cx.now >= self.due && !self.shards.is_waiting();
         let renewal = self.session.filter(|_| is_due).map(|session| Job::Renew(session, Sent::default()));
         if let Some(job) = self.ended.pop().map(Job::Remove).or(renewal) {
             self.has_job = true;

@@ -1,23 +1,34 @@
-//! Tracks which shards have handled the last list of leases.
+//! Tracks which shards have applied the last list of leases, and notices one that has stalled.
 //!
-//! The link runs on a thread of its own. If it kept the lease while a shard stands still, no other relay would take over that shard's
-//! feeds and webhooks, and every request to all relays would time out. So each renewal waits until the shards have handled the last.
+//! The link runs on a thread of its own. If it kept the lease while a shard stalls, no other relay would take over that shard's feeds
+//! and webhooks, and every request to all relays would time out. So a renewal waits until the shards have applied the previous list.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::base::id::ShardId;
+use crate::base::time::Time;
+
+/// It is shorter than a lease, so that the node has stopped serving before a recheck can succeed without it.
+const PATIENCE: Duration = Duration::from_secs(7);
+/// A pause of the whole process counts as at most this long.
+const STEP_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct ShardWatch {
     awaited: BTreeSet<ShardId>,
     /// A shard stops with its last connection, while the others can still need the lease.
     stopped: BTreeSet<ShardId>,
+    silence: Duration,
+    checked_at: Time,
 }
 
 impl ShardWatch {
     /// A new list is sent to this many shards.
-    pub(super) fn on_list_sent(&mut self, shards: u16) {
+    pub(super) fn on_list_sent(&mut self, now: Time, shards: u16) {
         self.awaited = (0..shards).map(ShardId).filter(|shard| !self.stopped.contains(shard)).collect();
+        self.silence = Duration::ZERO;
+        self.checked_at = now;
     }
 
     pub(super) fn on_applied(&mut self, shard: ShardId) {
@@ -31,5 +42,25 @@ impl ShardWatch {
 
     pub(super) fn is_waiting(&self) -> bool {
         !self.awaited.is_empty()
+    }
+
+    /// Returns for how long a shard has been silent, if that counts as a stall. Call it several times a second.
+    pub(super) fn check(&mut self, now: Time) -> Option<Duration> {
+        self.silence += now.since(self.checked_at).min(STEP_MAX);
+        self.checked_at = now;
+        (self.is_waiting() && self.silence >= PATIENCE).then_some(self.silence)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_of_the_whole_process_is_no_stall() {
+        let mut watch = ShardWatch::default();
+        watch.on_list_sent(Time::ZERO, 2);
+        let stalls: Vec<_> = (60..67).map(|seconds| watch.check(Time::from_millis(seconds * 1_000))).collect();
+        assert_eq!(stalls, [None, None, None, None, None, None, Some(PATIENCE)]);
     }
 }

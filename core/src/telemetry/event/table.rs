@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use super::Level;
 use super::field::{AsField, EachField, Plain};
@@ -262,5 +263,9 @@ events! {
 impl Event {
     pub(crate) fn leader_lost(term: u64) -> Self {
         Event::LeaderLost { leader: Plain("none".to_owned()), term }
+    }
+
+    pub(crate) fn node_stalled(stall: Duration) -> Self {
+        Event::NodeStalled { ms: u64::try_from(stall.as_millis()).unwrap_or(u64::MAX) }
     }
 }

@@ -78,6 +78,15 @@ impl Rig {
         self.finish(&request)
     }
 
+    /// Returns what the shard sends at once.
+    fn request_on_shard(&mut self, relay: usize, shard: usize, line: &str) -> String {
+        let node = self.relays.node(relay);
+        let conn = node.open_on(shard, [192, 0, 2, 1].into());
+        let head = format!("{line} HTTP/1.1\r\nHost: relay\r\nAuthorization: Bearer {API_TOKEN}\r\n\r\n");
+        node.write(conn, head.as_bytes());
+        node.text(conn)
+    }
+
     fn start_recheck(&mut self, relay: usize) -> Socket {
         self.relays.send(relay, "POST", "/rechecks", API_TOKEN, "", r#"{"user":"ada"}"#)
     }
@@ -213,30 +222,49 @@ fn an_outage_evicts_nobody_and_a_recheck_gets_504() {
 
 #[test]
 fn a_relay_with_a_stalled_shard_is_evicted_until_the_shard_continues() {
-    for shard in [0, 1] {
+    for stalled in [0, 1] {
         let mut rig = Rig::start(Kind::Single, 2);
-        let (mut socket, _) = rig.subscribe(1, "ada", "room:1");
-        rig.relays.node(1).holds_messages_to = Some(shard);
+        let mut sockets = [rig.subscribe(1, "ada", "room:1").0, rig.subscribe(1, "ada", "room:1").0];
+        sockets.sort_by_key(|socket| socket.conn.shard() == stalled);
+        let [on_running, on_stalled] = &sockets;
+        assert_ne!(on_running.conn.shard(), stalled);
+
+        rig.relays.node(1).holds_messages_to = Some(stalled);
         rig.backend.set("ada", "room:1", &[]);
-        rig.wait(LEASE + 2 * SECOND);
+        rig.wait(LEASE - 2 * SECOND);
+        assert_eq!(rig.relays.close_code(on_running), None);
+        rig.relays.wait_until(3 * SECOND, |relays| relays.close_code(on_running) == Some(1012));
+        assert_eq!(rig.leases(), 2, "the clients are closed before the eviction");
+        rig.wait(3 * SECOND);
         assert_eq!(rig.leases(), 1);
         let (counts, time) = rig.recheck(0);
         assert!(counts == [0, 0] && time < SECOND / 2, "{counts:?} after {time:?}");
         assert_eq!(rig.relays.node(1).log.iter().filter(|event| **event == "node-stalled").count(), 1);
+        for line in ["GET /readyz", "GET /channels/open:1/messages", "PUT /channels/open:2"] {
+            let text = rig.request_on_shard(1, 1 - stalled, line);
+            assert!(text.starts_with("HTTP/1.1 503") && text.contains("has stalled"), "{line}: {text}");
+        }
 
-        let node = rig.relays.node(1);
-        let check = node.open_on(1 - shard, [192, 0, 2, 1].into());
-        node.write(check, b"GET /readyz HTTP/1.1\r\nHost: relay\r\n\r\n");
-        let text = node.text(check);
-        assert!(text.starts_with("HTTP/1.1 503") && text.contains("threads has stalled"), "{text}");
-
-        rig.publish(0, "room:1");
+        // The shard reads this before the messages that wait for it.
+        rig.relays.write_text(on_stalled, r#"{"op":"publish","id":1,"channel":"room:1","data":"late"}"#);
         rig.relays.node(1).holds_messages_to = None;
         rig.wait(2 * SECOND);
-        assert_eq!((rig.leases(), rig.lost_leases(1)), (2, 1));
-        assert_eq!(rig.events(&mut socket), ["unsubscribed room:1 4403"]);
+        assert_eq!((rig.leases(), rig.lost_leases(1), rig.relays.close_code(on_stalled)), (2, 1, Some(1012)));
+        assert_eq!(rig.relays.manage(1, "GET", "/channels/room:1/messages?since=all&wait=0", ""), json!([]));
         assert_eq!(rig.request(1, "GET", "/readyz", API_TOKEN).0, 200);
     }
+}
+
+#[test]
+fn the_only_relay_keeps_serving_while_a_shard_stalls() {
+    let mut rig = Rig::start(Kind::Single, 1);
+    let (mut socket, _) = rig.subscribe(0, "ada", "room:1");
+    let running = socket.conn.shard();
+    rig.relays.node(0).holds_messages_to = Some(1 - running);
+    rig.wait(2 * LEASE);
+    rig.relays.write_text(&socket, r#"{"op":"publish","channel":"room:1","data":"hi"}"#);
+    rig.wait(SECOND);
+    assert_eq!(rig.events(&mut socket), ["room:1"]);
 }
 
 #[test]
@@ -425,7 +453,10 @@ fn these_tests_notice_each_mutant() {
             Mutation::AsksKnownRelaysOnly => a_recheck_waits_for_a_relay_that_has_just_started,
             Mutation::NeverRepeatsRequest => a_request_that_a_relay_has_missed_is_repeated,
             Mutation::PerformsRepeatedRequest => a_repeated_request_is_performed_once,
-            Mutation::KeepsStalledRelay => a_relay_with_a_stalled_shard_is_evicted_until_the_shard_continues,
+            Mutation::EvictsOnlyRelay => the_only_relay_keeps_serving_while_a_shard_stalls,
+            Mutation::KeepsStalledRelay | Mutation::PublishesAfterStall => {
+                a_relay_with_a_stalled_shard_is_evicted_until_the_shard_continues
+            }
             Mutation::AwaitsStoppedShard => a_draining_relay_keeps_its_lease_after_one_of_its_shards_has_stopped,
             _ => panic!("{mutant:?} has no test"),
         };

@@ -8,7 +8,7 @@ use crate::sim::{MILLI, SECOND};
 /// The time between two creations on a node, which is shorter than a round trip.
 const CREATION_INTERVAL: u64 = 4 * MILLI;
 const PUBLISH_INTERVAL: u64 = 50 * MILLI;
-/// It is longer than the two round trips in which a new leader commits its first entry and gets changes.
+/// A sync that outlasts the two round trips in which a new leader commits its first entry and gets changes.
 const SLOW_SYNC: u64 = 30 * MILLI;
 /// The drain's timeout, and the eviction of a silent follower. A stall alone takes 9 seconds.
 const RECOVERY_MAX: u64 = 8 * SECOND;
