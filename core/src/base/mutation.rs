@@ -244,7 +244,9 @@ faults! {
         PerformsRepeatedRequest, "a relay performs a repeated request again";
         KeepsStalledRelay, "a relay keeps its lease while one of its shards stalls";
         EvictsOnlyRelay, "the only relay stops serving while one of its shards stalls";
-        PublishesAfterStall, "a shard that has missed a recheck stores the publishes that have waited in its sockets";
+        PublishesWithoutLease, "a relay that may have missed a recheck stores the publishes of users";
+        ClosesStalledShard, "a shard that continues after a stall closes its clients, and discards what they have sent";
+        ShedsClientsOfQueues, "a node with a data directory closes its clients while one of its shards stalls";
         AwaitsStoppedShard, "a relay loses its lease during its drain, once one of its shards has stopped";
     }
 

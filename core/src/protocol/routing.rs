@@ -439,7 +439,7 @@ impl Adapters {
         stream: StreamId,
         needs: Needs,
     ) -> Result<Option<Response>, Problem> {
-        if needs != Needs::LeaseForChange || io.broker.leases().has_stalled_shard() {
+        if needs != Needs::LeaseForChange {
             return Err(not_serving(io.broker));
         }
         self.management.refuse_change(io, stream);

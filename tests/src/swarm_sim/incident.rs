@@ -62,7 +62,6 @@ pub(super) struct Incident {
     spares_leader: bool,
     /// How many of the servers are not relays.
     nodes: usize,
-    has_engine: bool,
     /// When a server that was stopped had exited.
     exited: Option<u64>,
     /// When the cause had ended.
@@ -72,7 +71,7 @@ pub(super) struct Incident {
 }
 
 impl Incident {
-    pub(super) fn new(server: usize, failure: Failure, span: Range<u64>, nodes: usize, has_engine: bool) -> Self {
+    pub(super) fn new(server: usize, failure: Failure, span: Range<u64>, nodes: usize) -> Self {
         let part = match failure {
             Failure::PauseReplication | Failure::Failover => Part::Engine,
             _ if server < nodes => Part::Node,
@@ -93,7 +92,6 @@ impl Incident {
             troubled_since: start,
             spares_leader: false,
             nodes,
-            has_engine,
             exited: None,
             healed,
             recovered: None,
@@ -144,8 +142,6 @@ impl Incident {
         match self.failure {
             BreakLink => true,
             Freeze | Isolate | Partition | HangShard => !self.lasts_longer_than(HARMLESS_PAUSE),
-            // Permitted by docs/shared.md#leases: a server with an engine closes its clients if a thread stalls for longer.
-            HangSibling if self.has_engine => !self.lasts_longer_than(RELAY_STALL_MIN),
             // Permitted by docs/cluster.md#when-a-node-pauses: a node is evicted if a thread stalls for longer.
             HangSibling => !self.lasts_longer_than(HARMLESS_STALL),
             Kill | Stop | HangStorage | Fill | PauseReplication | Failover => false,

@@ -144,10 +144,9 @@ impl Timeline {
         let episode = episodes.last_mut().unwrap();
         let earlier = episode.incidents.iter().find(|earlier| earlier.server == server && !earlier.has_recovered());
         let troubled_since = earlier.map_or(span.start, |earlier| earlier.start);
-        episode.incidents.push(
-            Incident::new(server, failure, span, self.nodes, self.deployment.has_engine())
-                .within(troubled_since, episode.spares_leader),
-        );
+        episode
+            .incidents
+            .push(Incident::new(server, failure, span, self.nodes).within(troubled_since, episode.spares_leader));
     }
 
     /// Records a step of the recovery in the incidents of the present round.

@@ -94,7 +94,7 @@ impl LeasedNamespaces {
 }
 
 impl Bus<'_> {
-    /// Whether nothing from the engine may be delivered in a namespace, because this node may have missed a recheck.
+    /// Whether users may neither receive nor publish in a shared namespace, because this node may have missed a recheck.
     pub(in crate::broker) fn is_withheld(&self, namespace: &str) -> bool {
         !self.leases().has_all_rechecks(self.now) && self.common.leased_namespaces.0.contains(namespace)
     }

@@ -25,9 +25,6 @@ impl Broker {
         if bus.is_first_shard() {
             bus.metrics().set_gauge(Gauge::EngineNodes, leases.nodes().len() as u64);
         }
-        if leases.has_stalled_shard() {
-            bus.emit(BrokerEvent::ShardStalled);
-        }
         bus.common.leases = leases;
         bus.send_to_engine(Content::LeasesApplied);
         if is_new_term && bus.is_first_shard() {
@@ -36,6 +33,9 @@ impl Broker {
         self.presence.on_leases(bus);
         self.store.on_leases(bus);
         self.run_store_events(cx);
+        if self.must_shed_clients(cx) {
+            self.shared.bus(cx).emit(BrokerEvent::ShardStalled);
+        }
     }
 
     /// Performs a request of a relay, which may be this one. Each gets one `Content::Respond`.

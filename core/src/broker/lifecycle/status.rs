@@ -14,9 +14,14 @@ impl Broker {
         self.shared.common.allow_ephemeral();
     }
 
-    /// Whether the node is in a cluster and has a lease, and is not giving up its lease in the engine.
+    /// Whether the node is in a cluster and has a lease.
     pub(crate) fn is_serving(&self, now: Time) -> bool {
-        self.shared.router.authority.is_serving(now) && !self.has_left() && !self.leases().has_stalled_shard()
+        self.shared.router.authority.is_serving(now) && !self.has_left()
+    }
+
+    /// Whether another shard has stalled, and other relays can serve the clients. They cannot serve the queues in a data directory.
+    pub(crate) fn must_shed_clients(&self, cx: &Cx) -> bool {
+        self.leases().has_stalled_shard() && cx.config.data_dir.is_none()
     }
 
     /// On shard 0: whether all shards of the node serve.

@@ -88,7 +88,7 @@ impl Management {
         if io.cx.config.engine.is_some() && io.broker.leases().is_pending() {
             return Err(Problem::unavailable("The node has no lease in the engine (WRS_ENGINE) yet.", RETRY_AFTER));
         }
-        if io.broker.leases().has_stalled_shard() {
+        if io.broker.must_shed_clients(&io.cx) {
             return Err(not_serving(io.broker));
         }
         if io.broker.current().lacks_definitions {

@@ -130,14 +130,16 @@ impl Renewal {
         self.shards.on_stopped(shard);
     }
 
-    /// Tells the shards when one of them has stalled, and when it continues.
+    /// Tells the running shards when one has stalled, and when it continues. That shard keeps its clients, and what they have sent.
     fn check_shards(&mut self, cx: &mut Context) {
         let stall = self.shards.check(cx.now);
         if cx.leases.set_has_stalled_shard(stall.is_some()) {
             if let Some(stall) = stall {
                 cx.reports.add(Event::node_stalled(stall));
             }
-            announce(cx);
+            for shard in (0..cx.shards).map(ShardId).filter(|shard| !self.shards.awaits(*shard)) {
+                cx.outbox.send(shard, EngineMessage::Leases(cx.leases.clone()));
+            }
         }
     }
 

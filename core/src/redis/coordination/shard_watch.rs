@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 
-/// It is shorter than a lease, so that the node has stopped serving before a recheck can succeed without it.
+/// It is shorter than a lease, so that the clients move to another relay before their deliveries stop.
 const PATIENCE: Duration = Duration::from_secs(7);
 /// A pause of the whole process counts as at most this long.
 const STEP_MAX: Duration = Duration::from_secs(1);
@@ -38,6 +38,10 @@ impl ShardWatch {
     pub(super) fn on_stopped(&mut self, shard: ShardId) {
         self.awaited.remove(&shard);
         self.stopped.insert(shard);
+    }
+
+    pub(super) fn awaits(&self, shard: ShardId) -> bool {
+        self.awaited.contains(&shard)
     }
 
     pub(super) fn is_waiting(&self) -> bool {

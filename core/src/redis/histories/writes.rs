@@ -72,10 +72,6 @@ impl Writes {
     }
 
     pub(in crate::redis) fn push(&mut self, cx: &mut Context, append: Queued<Append>) {
-        // A shard that continues can read its sockets before it learns of its stall, and may have missed a recheck.
-        if cx.leases.has_stalled_shard() {
-            return respond(cx, append, Err(StorageError::EngineUnavailable));
-        }
         if !self.take_share(cx, &append.request) {
             return respond(cx, append, Err(StorageError::EngineShareUsed));
         }

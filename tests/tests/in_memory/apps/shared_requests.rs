@@ -29,6 +29,7 @@ impl Rig {
         let namespaces = json!({
             "room": {"pattern": "pub-sub", "shared": true, "authorize": {"url": URL}},
             "open": {"pattern": "pub-sub", "shared": true, "allow": {"channels": "open:*", "may": "receive"}},
+            "chat": {"pattern": "pub-sub", "shared": true, "allow": {"channels": "chat:*", "may": ["send", "receive"]}},
             "local": {"pattern": "pub-sub"},
         });
         let secret = format!("WRS_AUTHORIZE_SECRET={AUTHORIZE_SECRET}");
@@ -101,6 +102,11 @@ impl Rig {
 
     fn publish(&mut self, relay: usize, channel: &str) {
         self.relays.manage(relay, "POST", &format!("/channels/{channel}/messages"), "hi");
+    }
+
+    fn count_messages(&mut self, channel: &str) -> usize {
+        let messages = self.relays.manage(0, "GET", &format!("/channels/{channel}/messages?since=all&wait=0"), "");
+        messages.as_array().unwrap().len()
     }
 
     fn events(&self, socket: &mut Socket) -> Vec<String> {
@@ -240,19 +246,34 @@ fn a_relay_with_a_stalled_shard_is_evicted_until_the_shard_continues() {
         let (counts, time) = rig.recheck(0);
         assert!(counts == [0, 0] && time < SECOND / 2, "{counts:?} after {time:?}");
         assert_eq!(rig.relays.node(1).log.iter().filter(|event| **event == "node-stalled").count(), 1);
-        for line in ["GET /readyz", "GET /channels/open:1/messages", "PUT /channels/open:2"] {
-            let text = rig.request_on_shard(1, 1 - stalled, line);
-            assert!(text.starts_with("HTTP/1.1 503") && text.contains("has stalled"), "{line}: {text}");
-        }
+        let text = rig.request_on_shard(1, 1 - stalled, "GET /readyz");
+        assert!(text.starts_with("HTTP/1.1 503") && text.contains("has stalled"), "{text}");
 
-        // The shard reads this before the messages that wait for it.
-        rig.relays.write_text(on_stalled, r#"{"op":"publish","id":1,"channel":"room:1","data":"late"}"#);
+        for channel in ["room:1", "chat:1"] {
+            rig.relays.write_text(
+                on_stalled,
+                &json!({"op": "publish", "id": 1, "channel": channel, "data": "late"}).to_string(),
+            );
+        }
         rig.relays.node(1).holds_messages_to = None;
         rig.wait(2 * SECOND);
-        assert_eq!((rig.leases(), rig.lost_leases(1), rig.relays.close_code(on_stalled)), (2, 1, Some(1012)));
-        assert_eq!(rig.relays.manage(1, "GET", "/channels/room:1/messages?since=all&wait=0", ""), json!([]));
+        assert_eq!((rig.leases(), rig.lost_leases(1), rig.relays.close_code(on_stalled)), (2, 1, None));
+        assert_eq!([rig.count_messages("room:1"), rig.count_messages("chat:1")], [0, 1]);
         assert_eq!(rig.request(1, "GET", "/readyz", API_TOKEN).0, 200);
     }
+}
+
+#[test]
+fn a_node_with_a_data_directory_loses_only_its_lease_while_a_shard_stalls() {
+    let mut rig = Rig::start_with(Kind::Single, 2, &["WRS_DATA_DIR=data"]);
+    let mut sockets = [rig.subscribe(1, "ada", "open:1").0, rig.subscribe(1, "ada", "open:1").0];
+    sockets.sort_by_key(|socket| socket.conn.shard());
+    rig.relays.node(1).holds_messages_to = Some(1);
+    rig.wait(LEASE + 2 * SECOND);
+    assert_eq!(rig.leases(), 1);
+    rig.publish(0, "open:1");
+    rig.wait(SECOND);
+    assert_eq!(rig.events(&mut sockets[0]), ["open:1"]);
 }
 
 #[test]
@@ -317,6 +338,30 @@ fn miss_a_recheck(kind: Kind, fault: impl FnOnce(&mut Rig)) {
 #[test]
 fn an_evicted_relay_rechecks_before_it_delivers() {
     on_each_engine(|kind| miss_a_recheck(kind, |_| {}));
+}
+
+#[test]
+fn an_evicted_relay_refuses_users_publishes_until_it_has_rechecked() {
+    on_each_engine(|kind| {
+        let mut rig = Rig::start(kind, 2);
+        rig.backend.set("bob", "room:1", BOTH);
+        let [mut ada, mut bob] = ["ada", "bob"].map(|user| rig.subscribe(1, user, "room:1").0);
+        rig.relays.cut_off(1);
+        rig.backend.set("ada", "room:1", &[]);
+        assert_eq!(rig.recheck(0).0, [0, 0]);
+        rig.relays.reconnect(1);
+
+        // The backend has not responded yet.
+        rig.relays.wait_until(LEASE, |relays| !relays.node(1).calls.is_empty());
+        let publish = json!({"op": "publish", "id": 1, "channel": "room:1", "data": "hi"});
+        assert_eq!(rig.relays.call(&mut ada, &publish)[0]["status"], 503);
+        rig.publish(1, "room:1");
+        assert_eq!(rig.count_messages("room:1"), 1, "the API token can still publish");
+
+        rig.wait(SECOND);
+        rig.relays.call(&mut bob, &publish);
+        assert_eq!(rig.count_messages("room:1"), 2);
+    });
 }
 
 #[test]
@@ -454,7 +499,9 @@ fn these_tests_notice_each_mutant() {
             Mutation::NeverRepeatsRequest => a_request_that_a_relay_has_missed_is_repeated,
             Mutation::PerformsRepeatedRequest => a_repeated_request_is_performed_once,
             Mutation::EvictsOnlyRelay => the_only_relay_keeps_serving_while_a_shard_stalls,
-            Mutation::KeepsStalledRelay | Mutation::PublishesAfterStall => {
+            Mutation::PublishesWithoutLease => an_evicted_relay_refuses_users_publishes_until_it_has_rechecked,
+            Mutation::ShedsClientsOfQueues => a_node_with_a_data_directory_loses_only_its_lease_while_a_shard_stalls,
+            Mutation::KeepsStalledRelay | Mutation::ClosesStalledShard => {
                 a_relay_with_a_stalled_shard_is_evicted_until_the_shard_continues
             }
             Mutation::AwaitsStoppedShard => a_draining_relay_keeps_its_lease_after_one_of_its_shards_has_stopped,

@@ -127,6 +127,11 @@ impl Redis {
         let Some(history) = history(bus, channel) else {
             return finish_append(bus, pending, Err(StorageError::EngineUnavailable));
         };
+        let account = bus.common.quotas.account(batch.from.serial);
+        // A recheck that this node has missed may have withdrawn the user's right. The API token and feeds have no account.
+        if account.is_some() && bus.is_withheld(history.name.namespace()) {
+            return finish_append(bus, pending, Err(StorageError::EngineUnavailable));
+        }
         let shard = ShardAddr { session: batch.from.life.0, shard: batch.from.shard.0 };
         let publisher = Publisher { shard, serial: batch.from.serial };
         bus.send_to_engine(Content::Append(Append {
@@ -135,7 +140,7 @@ impl Redis {
             publisher,
             key: batch.key,
             frames: batch.frames.clone(),
-            account: bus.common.quotas.account(batch.from.serial),
+            account,
         }));
         self.appends.insert(number, pending);
     }
