@@ -185,6 +185,12 @@ impl DataDirectory {
             let next = self.queue.pop_front();
             event = next.and_then(|next| self.execute(next));
         }
+        // A disk that is always slow needs the host's full batches to keep up.
+        while self.sync_min > 0
+            && let Some(next) = self.queue.pop_front_if(|next| matches!(next, Store::Append { .. }))
+        {
+            event = self.execute(next).or(event);
+        }
         (event, self.start_next())
     }
 
