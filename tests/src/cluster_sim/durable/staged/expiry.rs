@@ -14,6 +14,8 @@ use crate::stage::servers::Servers;
 const TIMEOUT: u64 = 12 * SECOND;
 /// It ends before a node without a lease closes its clients.
 const SHORT_TIMEOUT: u64 = 4 * SECOND;
+/// The countdowns start again about 7 seconds after the eviction of a silent node.
+const RESTART_AFTER_EVICTION: u64 = 7_500 * MILLI;
 
 fn history(timeout: u64) -> Value {
     json!({"pattern": "pub-sub", "history": true, "timeout": timeout / MILLI})
@@ -32,8 +34,11 @@ fn expect_whole_timeout(stage: &mut Stage, channels: &[String], used: u64, timeo
         let left = (used + timeout).saturating_sub(stage.now()) / MILLI;
         ensure!(body["data"]["countdown"].as_u64() >= Some(left), "{left} ms must be left of {body}");
     }
-    // Permitted by docs/expiry.md#expiry-after-a-failure: the countdown starts again.
+    // Permitted by docs/expiry.md#expiry-after-a-failure: the countdown starts again. An election can delay the eviction.
     stage.driver.step(timeout + 2 * SECOND)?;
+    if let Some(evicted) = stage.world().state.model.evicted_at.values().copied().max() {
+        stage.run_until(evicted + RESTART_AFTER_EVICTION + timeout)?;
+    }
     channels.iter().try_for_each(|channel| stage.expect_absent(channel))
 }
 
