@@ -644,7 +644,10 @@ impl Sim {
             self.ended.insert(*session);
             self.check_lease_of(*session);
         }
-        if let Command::Node(NodeChange::Closed(session)) = &command {
+        // For a live session, this change only marks its node as stopping.
+        if let Command::Node(NodeChange::Closed(session)) = &command
+            && self.ended.contains(session)
+        {
             let has_clients = |peer: &SimNode| peer.cluster.life() == *session && !peer.cluster.lease.is_lost();
             assert!(!self.nodes.values().any(has_clients), "a session was closed before its node noticed");
         }
