@@ -16,7 +16,7 @@ const TOOLS = ['talk', 'talk', 'mail', 'draw', 'locate', 'locate', 'locate', 'bo
 const TAB_STEPS = ['ask', 'ask', 'ask', 'ask', 'race', 'approve', 'approve', 'edit', 'stop', 'reload', 'offline', 'cut', 'lag', 'mishap', 'login'];
 const WRITER_STEPS = ['append', 'fail'];
 const FAULTS = ['crash', 'crash', 'freeze', 'outage', 'expire', 'redeliver'];
-const RELEASES = ['0.7', '0.7', '0.6', '0.5', '0.8', '0.6', '0.7', '0.5', '0.6'];
+const RELEASES = ['0.7', '0.7', '0.6', '0.5', '0.8', '0.6', '0.9', '0.5', '0.6'];
 const WAIT_SECONDS_MAX = 45;
 // A slow tool, or the backoff of a load or a connection, can follow a wait.
 const HEALING_SECONDS_MAX = 120;

@@ -145,7 +145,7 @@ fn every_folder_opens(kind: Kind) {
             data_durable::FOLDER,
             data_tasks::FOLDER,
         ];
-        if folder.is_dir() && !checked_elsewhere.iter().any(|own| folder.ends_with(own)) {
+        if folder.join("data").is_dir() && !checked_elsewhere.iter().any(|own| folder.ends_with(own)) {
             stores += folder_opens(kind, &folder, &SETTINGS, holds);
         }
     }
