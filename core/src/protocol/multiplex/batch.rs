@@ -146,6 +146,7 @@ impl Session<'_, '_> {
         let copy = || ChannelOperation {
             reply: Reply::Frame(None),
             channel: first.channel.clone(),
+            is_by_id: first.is_by_id,
             token: first.token.clone(),
             pipeline: first.pipeline,
             action: ChannelAction::Publish(message.clone()),

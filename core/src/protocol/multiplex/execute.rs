@@ -80,7 +80,7 @@ impl Session<'_, '_> {
         }
         match self.charge(&operation) {
             Ok(()) => self.queue().push(operation),
-            Err(problem) => self.fail_on(&operation.reply, &operation.channel, problem),
+            Err(problem) => self.refuse(&operation, problem),
         }
     }
 
@@ -91,6 +91,7 @@ impl Session<'_, '_> {
             && let Some(name) = self.io.broker.catalogue().name_of(id)
         {
             operation.channel = ChannelRef::Name(name.clone());
+            operation.is_by_id = true;
         }
     }
 
@@ -102,7 +103,7 @@ impl Session<'_, '_> {
         // Thousands of clients may subscribe at once, as after the failure of a node.
         if attempt == Attempt::First && matches!(operation.action, ChannelAction::Subscribe(_)) {
             if let Err(problem) = self.charge(&operation) {
-                return self.fail_on(&operation.reply, &operation.channel, problem);
+                return self.refuse(&operation, problem);
             }
             let tag = self.new_tag();
             self.io.spawn(Task::Adapter(tag));
@@ -141,7 +142,7 @@ impl Session<'_, '_> {
             Err(problem) if problem.awaits_rights() => return self.ask_backend(operation, attempt, problem),
             Err(problem) => problem,
         };
-        self.fail_on(&operation.reply, &operation.channel, problem);
+        self.refuse(&operation, problem);
     }
 
     /// Lets an operation, and later ones on its channel, wait for the backend's answer.
@@ -149,10 +150,10 @@ impl Session<'_, '_> {
     fn ask_backend(&mut self, operation: ChannelOperation, attempt: Attempt, problem: Problem) {
         let (ChannelRef::Name(name), Some(identity)) = (&operation.channel, self.client.principal.identity().cloned())
         else {
-            return self.fail_on(&operation.reply, &operation.channel, problem);
+            return self.refuse(&operation, problem);
         };
         if let Err(problem) = self.charge(&operation) {
-            return self.fail_on(&operation.reply, &operation.channel, problem);
+            return self.refuse(&operation, problem);
         }
         let tag = self.new_tag();
         self.io.broker.ask_backend(&mut self.io.cx, tag, &identity, [name.clone()]);
@@ -213,7 +214,7 @@ impl Session<'_, '_> {
         match (stage, notification) {
             (Stage::Creating(operation), Notification::Opened(Ok(_))) => self.start(operation, Attempt::AfterCreation),
             (Stage::Creating(operation), Notification::Opened(Err(error))) => {
-                self.fail_on(&operation.reply, &operation.channel, error.into());
+                self.refuse(&operation, error.into());
             }
             (Stage::Subscribing { reply, channel, has_token, omits_namespace }, Notification::Admitted(admitted)) => {
                 self.activate(reply, &channel, has_token, omits_namespace, admitted);
@@ -279,10 +280,10 @@ impl Session<'_, '_> {
         let Some(stage) = self.take_request(key) else { return };
         let lane = stage.channel().cloned();
         match stage {
-            Stage::Queued(ChannelOperation { reply, channel, .. })
-            | Stage::Asking(ChannelOperation { reply, channel, .. }, _)
-            | Stage::Creating(ChannelOperation { reply, channel, .. })
-            | Stage::Subscribing { reply, channel, .. } => {
+            Stage::Queued(operation) | Stage::Asking(operation, _) | Stage::Creating(operation) => {
+                self.refuse(&operation, Rejection::Unavailable.into());
+            }
+            Stage::Subscribing { reply, channel, .. } => {
                 self.fail_on(&reply, &channel, Rejection::Unavailable.into());
             }
             Stage::Publishing { reply, channel, .. } => {

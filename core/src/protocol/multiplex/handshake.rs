@@ -158,7 +158,7 @@ impl Session<'_, '_> {
                 _ if self.ending.is_some() => return,
                 Ok((channel, options)) => {
                     let action = ChannelAction::Subscribe(options);
-                    let operation = ChannelOperation { reply, channel, token: None, pipeline: None, action };
+                    let operation = ChannelOperation::new(reply, channel, action);
                     self.submit_on_channel(operation, Attempt::InTurn);
                 }
                 Err(problem) => self.fail(&reply, Some(&text), problem),

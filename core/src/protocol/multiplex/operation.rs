@@ -59,6 +59,8 @@ pub(super) enum Reply {
 pub(super) struct ChannelOperation {
     pub(super) reply: Reply,
     pub(super) channel: ChannelRef,
+    /// Whether the client has sent an id, which `channel` has replaced with the name.
+    pub(super) is_by_id: bool,
     /// A channel token for this operation.
     pub(super) token: Option<String>,
     /// See [`super::pipeline`].
@@ -67,6 +69,11 @@ pub(super) struct ChannelOperation {
 }
 
 impl ChannelOperation {
+    /// An operation without a token or a pipeline.
+    pub(super) fn new(reply: Reply, channel: ChannelRef, action: ChannelAction) -> Self {
+        ChannelOperation { reply, channel, is_by_id: false, token: None, pipeline: None, action }
+    }
+
     pub(super) fn id(&self) -> Option<&RawValue> {
         if let Reply::Frame(id) = &self.reply { id.as_deref() } else { None }
     }
@@ -248,7 +255,7 @@ impl Fields<'_> {
         let pipeline = self.pipeline.map(|number| serde_json::from_str(number.get())).transpose();
         let pipeline =
             pipeline.map_err(|_| malformed("The field \"pipeline\" must be a number from 1 to 4294967295."))?;
-        let operation = ChannelOperation { reply: Reply::Frame(id), channel, token, pipeline, action };
+        let operation = ChannelOperation { reply: Reply::Frame(id), channel, is_by_id: false, token, pipeline, action };
         // `subscribe` ignores a state that cannot be set.
         let state = self.state.filter(|_| matches!(operation.action, ChannelAction::Subscribe(_)));
         Ok(match read_value(state) {

@@ -5,6 +5,8 @@ mod format;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ::http::StatusCode;
+
 pub(super) use format::{Behavior, Format, Frame, TransportKind};
 
 use super::event::{Event, Failure, Hello};
@@ -378,6 +380,26 @@ impl Session<'_, '_> {
         // An invalid name may be a misplaced token, which must not reach the log.
         let valid = channel.filter(|channel| ChannelRef::parse_wildcard(channel, self.io.cx.config.id_length).is_ok());
         self.io.record_refusal(self.client.conn(), valid, &problem);
+        self.send_error(reply, channel, problem);
+    }
+
+    /// Fails an operation that may not have passed authorization. Ids can be guessed, so one is answered with the channel's name only
+    /// if the connection's `open` has used that name, and the error is not about rights.
+    #[cold]
+    pub(super) fn refuse(&mut self, operation: &ChannelOperation, problem: Problem) {
+        let config = self.io.cx.config;
+        let (resolved, id) = (label(&operation.channel, config), self.find(&operation.channel));
+        self.io.record_refusal(self.client.conn(), Some(&resolved), &problem);
+        let is_subscribed = id.is_some_and(|id| self.client.subscriptions.get(id).is_some());
+        let is_about_rights = matches!(problem.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        let shown = match operation.is_by_id && (is_about_rights || !is_subscribed) {
+            true => id.map(|id| label(&ChannelRef::Id(id), config)),
+            false => Some(resolved),
+        };
+        self.send_error(&operation.reply, shown.as_deref(), problem);
+    }
+
+    fn send_error(&mut self, reply: &Reply, channel: Option<&str>, problem: Problem) {
         if !matches!(reply, Reply::None) {
             self.client.pipelines.on_failure(problem.status);
         }
@@ -395,6 +417,7 @@ impl Session<'_, '_> {
         }
     }
 
+    /// Fails an operation that was authorized, or whose channel is as the client has sent it.
     pub(super) fn fail_on(&mut self, reply: &Reply, channel: &ChannelRef, problem: Problem) {
         self.fail(reply, Some(&label(channel, self.io.cx.config)), problem);
     }

@@ -33,7 +33,7 @@ impl Session<'_, '_> {
     pub(super) fn subscribe_with_state(&mut self, subscribe: ChannelOperation, value: Arc<str>) {
         let (channel, action) = (subscribe.channel.clone(), ChannelAction::State(Some(value)));
         self.submit_on_channel(subscribe, Attempt::First);
-        let state = ChannelOperation { reply: Reply::None, channel, token: None, pipeline: None, action };
+        let state = ChannelOperation::new(Reply::None, channel, action);
         self.submit_on_channel(state, Attempt::First);
     }
 

@@ -456,3 +456,62 @@ fn a_listener_uses_and_creates_a_channel_by_name() {
     let accepted = accept(&mut app, 1);
     assert!(!app.node.has_ended(accepted));
 }
+
+#[test]
+fn a_refusal_by_id_does_not_reveal_the_name() {
+    let namespaces = json!({"room": {"pattern": "pub-sub", "history": true, "presence": true, "presenceState": true, "allow": [
+        {"channels": "room:{sub}:*", "may": ["receive"]}]}});
+    let mut app = App::start(&namespaces, &[]);
+    app.manage("POST", "/channels/room:ada:hidden/messages", "a");
+    let id = app.manage("GET", "/channels/room:ada:hidden", "")["id"].as_str().unwrap().to_owned();
+    for token in [String::new(), app.jwt("eve", &json!({}))] {
+        let mut socket = app.socket(&format!("/connect?channels={id}"), &token);
+        let mut frames = app.frames(&mut socket).split_off(1);
+        for mut operation in [
+            json!({"op": "subscribe"}),
+            json!({"op": "subscribe", "token": "wrong"}),
+            json!({"op": "subscribe", "state": {}}),
+            json!({"op": "publish", "data": "a"}),
+            json!({"op": "publish", "data": "a", "pipeline": 1}),
+            json!({"op": "state", "state": {}}),
+            // These are refused before the rights are checked.
+            json!({"op": "subscribe", "token": "a.b.c"}),
+            json!({"op": "publish", "data": "a", "pipeline": 1}),
+        ] {
+            operation.as_object_mut().unwrap().extend([("id".into(), 1.into()), ("channel".into(), id.clone().into())]);
+            frames.extend(app.call(&mut socket, &operation));
+        }
+        assert_eq!(frames.len(), 9, "{frames:?}");
+        for frame in frames {
+            assert!(
+                frame["event"] == "error" && frame["channel"] == id && !frame.to_string().contains("hidden"),
+                "{frame}"
+            );
+        }
+
+        let batch = json!({"messages": [{"channels": [id], "data": "a"}]}).to_string();
+        let reads = ["", "/messages", "/events", "/stream", "/presence", "/tokens", "/hooks", "/tasks"];
+        let writes = ["/messages", "/close", "/requests", "/leases", "/tokens"];
+        let requests = (reads.map(|path| ("GET", format!("/channels/{id}{path}"), "")).into_iter())
+            .chain(writes.map(|path| ("POST", format!("/channels/{id}{path}"), "a")))
+            .chain(
+                ["/events?", "/stream?", "/events?partial=true&"]
+                    .map(|path| ("GET", format!("{path}channels={id}"), "")),
+            )
+            .chain([("DELETE", format!("/channels/{id}"), ""), ("POST", "/messages".to_owned(), &*batch)]);
+        for (method, target, text) in requests {
+            let conn = app.send(method, &target, &token, "", text);
+            let response = app.node.text(conn);
+            assert!(response.contains("\"status\":4") && !response.contains("hidden"), "{method} {target}: {response}");
+        }
+    }
+
+    // A subscriber knows the channel by the name in its `open`.
+    let token = app.jwt("ada", &json!({}));
+    let mut ada = app.socket(&format!("/connect?channels={id}"), &token);
+    assert_eq!(app.frames(&mut ada)[1]["channel"], "room:ada:hidden");
+    let again = app.call(&mut ada, &json!({"op": "subscribe", "channel": id}));
+    assert_eq!((&again[0]["status"], &again[0]["channel"]), (&json!(409), &json!("room:ada:hidden")));
+    let refused = app.call(&mut ada, &json!({"op": "publish", "channel": id, "data": "a"}));
+    assert_eq!((&refused[0]["status"], &refused[0]["channel"]), (&json!(403), &json!(id)));
+}

@@ -98,11 +98,5 @@ fn publish_to(channel: &ChannelRef, mut message: messages::Message, config: &Con
     let (kind, payload) = message.take_payload().ok_or_else(missing_data)?;
     let [name, key] = [message.name, message.key].map(|text| Some(text).filter(|text| !text.is_empty()));
     let action = ChannelAction::Publish(JsonMessage::new(kind, payload, name, key, config)?);
-    Ok(Operation::Channel(ChannelOperation {
-        pipeline: None,
-        reply: Reply::Frame(None),
-        channel: channel.clone(),
-        token: None,
-        action,
-    }))
+    Ok(Operation::Channel(ChannelOperation::new(Reply::Frame(None), channel.clone(), action)))
 }

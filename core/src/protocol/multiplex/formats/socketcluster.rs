@@ -191,13 +191,9 @@ impl Session<'_, '_> {
             _ => {
                 let namespaces = state.namespaces.clone();
                 let parsed = match self.operation(event, packet, &namespaces) {
-                    Ok((channel, action)) => Ok(Operation::Channel(ChannelOperation {
-                        pipeline: None,
-                        reply: Reply::Frame(id),
-                        channel,
-                        token: None,
-                        action,
-                    })),
+                    Ok((channel, action)) => {
+                        Ok(Operation::Channel(ChannelOperation::new(Reply::Frame(id), channel, action)))
+                    }
                     Err(problem) => Err(Box::new(Invalid { id, channel: None, problem })),
                 };
                 self.submit_parsed(parsed);
