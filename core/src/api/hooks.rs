@@ -79,14 +79,11 @@ impl WantedHook {
     }
 }
 
+/// An error never quotes the URL, because one that does not parse can have a password or a token anywhere.
 fn read_url(text: &str) -> Result<Url, Problem> {
     Url::read(text::value(text)).map_err(|error| {
-        let why = error.reason();
-        Problem::bad_request(match error {
-            // This URL is not quoted, because it may contain a password.
-            UrlError::HasCredentials => format!("The field \"url\" {why}. Use the field \"basicAuth\"."),
-            _ => format!("The field \"url\" is {:?}: it {why}.", shorten(text)),
-        })
+        let advice = if matches!(error, UrlError::HasCredentials) { " Use the field \"basicAuth\"." } else { "" };
+        Problem::bad_request(format!("The field \"url\" {}.{advice}", error.reason()))
     })
 }
 
@@ -251,6 +248,22 @@ mod tests {
         );
         assert_eq!(read(r#"{"batch":{}}"#).unwrap().batch, Some(Some(Batch { size: 100, delay_ms: 0 })));
         assert_eq!(read(""), Ok(WantedHook::default()));
+    }
+
+    #[test]
+    fn a_refusal_repeats_no_secret_of_the_url() {
+        for url in [
+            "https://ada:s3cret@a.example/",
+            "https://ada:s3cret#1@a.example/",
+            "https://ada:s3cret/1@a.example/",
+            "https://ada:s3cret 1@a.example/",
+            "ftp://ada:s3cret@a.example/",
+            "ada:s3cret@a.example",
+            "a.example/?token=s3cret",
+        ] {
+            let why = read(&format!(r#"{{"url":"{url}"}}"#)).unwrap_err();
+            assert!(why.starts_with("The field \"url\" ") && !why.contains("s3cret"), "{why}");
+        }
     }
 
     #[test]
