@@ -13,6 +13,7 @@ use super::stream_timing::{HEARTBEAT_RANGE, RETRY_RANGE};
 use super::warnings::{Hint, Schema, Warnings};
 use super::{HookCall, create, hooks, post, read, scoped_tokens};
 use crate::base::duration_scale::Scale;
+use crate::base::text::{is_same_name, shorten};
 use crate::codec::http::{FieldBlock, Query};
 use crate::model::feed::FEED_FIELDS;
 use crate::model::settings::{HISTORY_FIELDS, QUEUE_FIELDS};
@@ -176,6 +177,7 @@ const META_HINTS: [(&str, Hint); 4] = [
     ("key idempotencyKey jobId", Hint::Sentence("Send the header Idempotency-Key.")),
     ("traceparent tracestate", Hint::Sentence("Send it as a header.")),
 ];
+const TASK_PARAMETERS: [&str; 3] = ["delay", "group", "replace"];
 const TASKS: Schema = Schema {
     durations: NACK.durations,
     hints: &META_HINTS,
@@ -283,6 +285,15 @@ impl Warnings {
         let mut warnings = Warnings::default();
         warnings.check_query(query, &TASKS);
         warnings.check_headers(headers, &TASK_HEADERS);
+        warnings
+    }
+
+    /// For a publish to one channel that is not a work queue. `is_echo` says that the response's body is the message itself.
+    pub(crate) fn of_messages(query: Query<'_>, is_echo: bool) -> Self {
+        let mut warnings = if is_echo { Warnings::for_headers() } else { Warnings::default() };
+        for name in query.names().filter(|name| TASK_PARAMETERS.iter().any(|known| is_same_name(known, name))) {
+            warnings.push(format!("The parameter {:?} was ignored. It applies only to work queues.", shorten(&name)));
+        }
         warnings
     }
 

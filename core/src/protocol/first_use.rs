@@ -3,7 +3,7 @@
 use super::io::Io;
 use super::keys::applies_strict_keys;
 use super::parked::ParkedRequests;
-use super::request::{HttpRequest, authenticate, authorize, require_api_token, shutting_down};
+use super::request::{HttpRequest, authenticate, authorize, require_api_token, shutting_down, warn_of_task_parameters};
 use crate::api::message_key::KeyParameters;
 use crate::api::problem::Problem;
 use crate::api::route::ChannelCall;
@@ -143,6 +143,7 @@ pub(super) fn serve(
                 return Err(Problem::not_closable());
             }
             if io.broker.is_publish_dropped(&name) && !is_forwarding_delayed(io, request, &name, &posted) {
+                warn_of_task_parameters(io, request, false);
                 let client = (adapter, request.conn(), request.from);
                 let pending =
                     io.broker.publish_absent(&mut io.cx, client, &name, meta.borrowed(), posted.messages())?;

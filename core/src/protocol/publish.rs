@@ -11,6 +11,7 @@ use super::io::Io;
 use super::keys::{StoredKeys, applies_strict_keys};
 use super::request::{
     HttpRequest, authorize, channel, check_task_name, is_queue, refuse_queue, task_group, verify_api_token, wall_clock,
+    warn_of_task_parameters,
 };
 use crate::api::message_key::{KeyParameters, MessageKey};
 use crate::api::parameters::switch;
@@ -142,12 +143,18 @@ impl Publishers {
         match FirstHop::for_channel(channel(io.broker, id)?) {
             FirstHop::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, grant.channel());
+                warn_of_task_parameters(io, request, true);
                 return Ok(Some(Response::echoed(&posted)));
             }
             FirstHop::Envelopes(_) => posted.require_replies()?,
             FirstHop::Plain(_) | FirstHop::Kept => {}
         }
-        let task = if is_queue(io.broker, id) { Some(task_options(io, request, &grant)?) } else { None };
+        let task = if is_queue(io.broker, id) {
+            Some(task_options(io, request, &grant)?)
+        } else {
+            warn_of_task_parameters(io, request, false);
+            None
+        };
         let publisher = Publisher {
             tag: Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) },
             grant,

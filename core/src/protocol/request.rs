@@ -229,6 +229,16 @@ pub(super) fn check_delay(broker: &Broker, id: ChannelId, delay_ms: u64) -> Resu
     if delay_ms == 0 || is_queue(broker, id) { Ok(()) } else { Err(Problem::needs_queue()) }
 }
 
+/// Warns of the parameters of a task, in a publish to a channel that is not a work queue.
+#[inline]
+pub(super) fn warn_of_task_parameters(io: &mut Io, request: &HttpRequest, is_echo: bool) {
+    if request.query().names().next().is_some() {
+        io.transport
+            .response_options()
+            .set_warnings(request.conn(), api::Warnings::of_messages(request.query(), is_echo));
+    }
+}
+
 /// Checks the name of a message. A handler takes a task with a schedule's name for one of its runs.
 #[inline]
 pub(super) fn check_task_name(broker: &Broker, grant: &Grant, name: Option<&str>) -> Result<(), Problem> {

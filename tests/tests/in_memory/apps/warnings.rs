@@ -49,6 +49,9 @@ fn each_mistake_is_named_with_its_likely_meaning() {
         ("GET /channels/room:1/messages?limit=5000", "", "\"limit\"", "maximum, 1000."),
         ("GET /channels/room:1/messages?limit=0", "", "\"limit\"", "minimum, 1."),
         ("GET /channels/room:1/messages?cursor=x", "", "\"cursor\"", "Did you mean \"since\"?"),
+        ("POST /channels/room:1/messages?delay=10m", "a", "\"delay\"", "only to work queues."),
+        ("POST /channels/room:3/messages?group=a", "a", "\"group\"", "only to work queues."),
+        ("POST /channels/live:absent/messages?replace=true", "a", "\"replace\"", "only to work queues."),
         ("GET /channels/room:new/messages?limt=1", "", "\"limt\"", "Did you mean \"limit\"?"),
         (
             "POST /messages",
@@ -111,6 +114,14 @@ fn a_shared_page_is_the_same_with_and_without_a_warning() {
     let head = app.send("HEAD", "/channels/room:1/messages?wait=5m", API_TOKEN, "", "");
     let head = app.node.text(head);
     assert!(head.ends_with("\r\n\r\n") && head.contains(&format!("Content-Length: {}\r\n", warned.len())), "{head}");
+}
+
+#[test]
+fn an_echo_keeps_its_body_beside_a_warning() {
+    let headers = "Content-Type: application/json\r\n";
+    let response = start().request("POST", "/channels/echo:1/messages?delay=1m", API_TOKEN, headers, "{}");
+    assert_eq!(response.body, b"{}");
+    assert!(response.field("WRS-Warning").unwrap().contains("only to work queues"), "{response:?}");
 }
 
 #[test]
