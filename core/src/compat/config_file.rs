@@ -25,7 +25,7 @@ pub fn preview_schedules(options: &Options, config: &Config, now: Duration) -> S
     Schedules::of(&options.to_internal(config)).preview(now.as_secs().saturating_mul(1_000))
 }
 
-/// Adds the line of the configuration file to a message about a setting, and replaces the names of variables with keys.
+/// Adds the line of the configuration file to a message about a setting, and replaces variables with the keys or flags in use.
 pub fn explain(options: &Options, message: &str) -> String {
     options.sources().explain(message)
 }

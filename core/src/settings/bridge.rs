@@ -201,7 +201,14 @@ impl BridgeSettings {
             let address = address.split_once("://").map_or(address, |(_, address)| address);
             address.split_once('/').is_none_or(|(_, database)| matches!(database, "" | "0"))
         };
-        if !urls(text).all(is_default_database) {
+        let is_socket = |(url, _): (&str, &str)| {
+            url.split_once(':').is_some_and(|(scheme, _)| scheme.to_ascii_lowercase().ends_with("unix"))
+        };
+        if urls(text).any(is_socket) {
+            return Err("cannot be a Unix socket; use a TCP address, such as redis://127.0.0.1:6379".to_owned());
+        }
+        // The path of any other URL is not a database.
+        if Self::read_list(text, true).is_ok() && !urls(text).all(is_default_database) {
             return Err("must use database 0; separate applications with ?prefix=NAME".to_owned());
         }
         let has_parameter = |start: &str| {

@@ -134,7 +134,7 @@ fn a_switch_may_come_from_outside_the_file() {
     assert!(start("--config token --auth", &[], &files).unwrap().config.auth.is_some());
     let off = start("--config guarded --auth false", &[], &files).unwrap();
     assert!(off.config.auth.is_none());
-    assert_eq!(off.warnings[0], "guarded:3: auth-token protects nothing because WRS_AUTH is not true");
+    assert_eq!(off.warnings[0], "guarded:3: auth-token protects nothing because --auth is not true");
 }
 
 #[test]

@@ -110,6 +110,13 @@ pub(crate) fn load_test_server(
     Ok(Invocation { mode, config, sources, warnings })
 }
 
+/// The flag of a variable, if the arguments set it.
+pub(super) fn flag_for(name: &str, args: impl IntoIterator<Item = OsString>) -> Option<String> {
+    let mut flags = Texts::new();
+    read_args(texts_of(args).ok()?, &mut flags).ok()?;
+    table::row(name).filter(|row| flags.contains_key(row.name)).map(Variable::flag)
+}
+
 /// The arguments as texts. One that is none is named by the flag that it belongs to, or by its place.
 fn texts_of(args: impl IntoIterator<Item = OsString>) -> Result<Vec<String>, ConfigError> {
     let mut texts: Vec<String> = Vec::new();

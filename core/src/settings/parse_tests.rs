@@ -42,6 +42,31 @@ fn an_empty_configuration_has_the_documented_defaults_and_no_warning() {
 }
 
 #[test]
+fn an_error_names_a_setting_as_it_was_set() {
+    let port = [("WRS_API_PORT", "x")];
+    assert!(refusal(&["--port", "x"], &[]).starts_with("--api-port=\"x\": "));
+    assert!(refusal(&["--port", "y"], &port).starts_with("--api-port=\"y\": "));
+    assert!(refusal(&["--port", ""], &port).starts_with("WRS_API_PORT=\"x\": "));
+    assert!(refusal(&["--port", "4000"], &[]).starts_with("--api-port and --node-port must differ"));
+    assert!(refusal(&["--port", "5"], &[("WRS_NODE_PORT", "5")]).starts_with("--api-port and WRS_NODE_PORT must"));
+    assert!(refusal(&["--shards", "1"], &[("WRS_API_PORT", "4000")]).starts_with("WRS_API_PORT and WRS_NODE_PORT"));
+}
+
+#[test]
+fn only_an_engine_with_a_database_is_told_to_use_database_0() {
+    for (engine, expected) in [
+        ("redis://a/3", "database 0"),
+        ("unix:///run/redis.sock", "Unix socket"),
+        ("redis+unix:///run/redis.sock", "Unix socket"),
+        ("/run/redis.sock", "URLs such as redis://"),
+        ("https://a/engine", "URLs such as redis://"),
+    ] {
+        let why = refusal(&[], &[("WRS_ENGINE", engine)]);
+        assert!(why.contains(expected), "{engine}: {why}");
+    }
+}
+
+#[test]
 fn every_variable_sets_its_field() {
     let config = config(
         &[],

@@ -252,13 +252,17 @@ impl Sources {
         })
     }
 
-    /// Adapts a message that names variables to a user of the configuration file. It gets the line of the first setting that is in
-    /// the file, and names keys, except for settings that a flag or a variable has set. It quotes their values as the file has them.
+    /// Replaces each variable in a message with the flag or key by which the user has set it. A setting that is not set is named as a
+    /// key if there is a file, and as a flag if the message is about another flag. The message gets the line of its first setting
+    /// that is in the file, and quotes values as the file has them.
     pub(crate) fn explain(&self, message: &str) -> String {
-        if self.file.is_none() {
-            return message.to_owned();
-        }
         let is_name = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
+        let is_flag = |name: &str| self.given.get(name).is_some_and(|given| given.source == Source::Flag);
+        let usual_source = match self.file {
+            Some(_) => Source::File { line: 0 },
+            None if message.split(|c| !is_name(c)).any(is_flag) => Source::Flag,
+            None => Source::Variable,
+        };
         let (mut explained, mut place) = (String::new(), None);
         let mut expanded = Vec::new();
         for piece in message.split_inclusive(|c| !is_name(c)) {
@@ -266,10 +270,10 @@ impl Sources {
             match (table::row(name), self.given.get(name)) {
                 // This is a reference to a variable, and not the name of a setting.
                 _ if explained.ends_with("${") => explained += piece,
-                (Some(row), given) if given.is_none_or(Given::is_in_file) => {
+                (Some(row), given) => {
                     expanded.extend(given.and_then(Given::expanded));
-                    explained += &piece.replacen(name, &row.key(), 1);
-                    place = place.or(given.map(|given| self.source_of(given)));
+                    explained += &piece.replacen(name, &given.map_or(usual_source, |given| given.source).name(row), 1);
+                    place = place.or(given.filter(|given| given.is_in_file()).map(|given| self.source_of(given)));
                 }
                 _ => explained += piece,
             }

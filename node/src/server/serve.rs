@@ -27,8 +27,10 @@ pub fn prepare_node(
 ) -> Result<(Node, impl Fn(ShardId, Boot) -> Shard + Clone + Send + use<>), Failure> {
     // The limit applies to the whole node, so all shards share one count.
     let memory = ClientMemory::new(options.client_memory(&config));
-    let node =
-        Node::prepare(config, warnings, log)?.with_authorize(options)?.with_proxy(options).with_listeners(options)?;
+    let node = Node::prepare_for(options, config, warnings, log)?
+        .with_authorize(options)?
+        .with_proxy(options)
+        .with_listeners(options)?;
     let options = options.clone();
     let make_shard = move |here: ShardId, boot: Boot| {
         Shard::new(here, boot).with_usage().with_client_memory(memory.clone()).with_options(&options)

@@ -117,14 +117,14 @@ fn print_check(config: &Config, mut options: Options, warnings: Vec<String>) -> 
     let engine = options.engine().map(|settings| engine::check(settings, config.message_bytes_max)).transpose();
     if let Ok(Some(findings)) = &engine {
         print_line(&format!("The engine is suitable for shared channels: {}", findings.primaries.join(", ")))?;
-        warnings.extend(findings.warnings.iter().map(|warning| format!("WRS_ENGINE: {warning}")));
+        warnings.extend(findings.warnings.iter().map(|warning| explain(&options, &format!("WRS_ENGINE: {warning}"))));
     }
     let program = wrs_client::program();
     let mut lines = warnings.iter();
     lines
         .try_for_each(|warning| writeln!(io::stderr(), "{program}: warning: {warning}"))
         .map_err(Failure::cannot("cannot write to standard error"))?;
-    engine.map(drop).map_err(Failure::cannot("WRS_ENGINE is not usable"))
+    engine.map(drop).map_err(Failure::cannot(explain(&options, "WRS_ENGINE is not usable")))
 }
 
 /// Prints the result of a command. It may block, because the process has nothing else to do.
@@ -192,6 +192,16 @@ impl Node {
     /// # Errors
     /// A file is invalid, a port is in use, or the data directory is locked by another process or has no room for its upgrade.
     pub fn prepare(config: Config, warnings: &[String], log: Log) -> Result<Self, Failure> {
+        Node::prepare_for(&Options::default(), config, warnings, log)
+    }
+
+    /// Like [`Node::prepare`], but its own warnings name the settings as `options` got them.
+    pub(crate) fn prepare_for(
+        options: &Options,
+        config: Config,
+        warnings: &[String],
+        log: Log,
+    ) -> Result<Self, Failure> {
         let config = Arc::new(config);
         let Checked { certificates, readme, warnings: mut startup_warnings } =
             check(&config).map_err(Failure::bad_configuration)?;
@@ -222,7 +232,7 @@ impl Node {
         if calls.is_some() {
             startup_warnings.extend(wrs_client::trust_warnings());
         }
-        for why in warnings.iter().cloned().chain(startup_warnings) {
+        for why in warnings.iter().cloned().chain(startup_warnings.iter().map(|warning| explain(options, warning))) {
             log.write(&Event::ConfigDoubtful { why });
         }
         let (control, listeners, listener_sockets) =
