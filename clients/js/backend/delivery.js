@@ -80,12 +80,13 @@ export class Delivery {
 
 /**
  * Makes one attempt at `deliveries`, and returns the body of the response.
- * @param {Http} http @param {string} path @param {unknown} body @param {Delivery<any>[]} deliveries @param {string} [key]
+ * @param {Http} http @param {string} path @param {unknown} body @param {Delivery<any>[]} deliveries @param {{ key?: string, inLoop?: boolean }} [options]
  */
-export async function sendAttempt(http, path, body, deliveries, key) {
+export async function sendAttempt(http, path, body, deliveries, options) {
   const resent = Math.max(...deliveries.map((delivery) => delivery.begin()));
   const response = await http.send('POST', `${path}?keys=strict${resent < 0 ? '' : `&resent=${resent}`}`, body, {
-    key,
+    ...options,
+    needs: 'data',
   });
   if (resent >= 0 && (response.keys ?? response.data?.keys) !== 'strict' && !warned.has(http)) {
     warned.add(http);
@@ -97,7 +98,7 @@ export async function sendAttempt(http, path, body, deliveries, key) {
 }
 
 /**
- * Publishes `body` on a channel's route with the next key of `publisher`, and returns the body of the response. `stop` ends the retries.
+ * Publishes a stream's `body` on its channel's route with the next key of `publisher`, and returns the body of the response. `stop` ends the retries.
  * @param {Http} http @param {Publisher} publisher @param {string} path @param {unknown} body @param {{ stop?: AbortSignal }} [options]
  */
 export async function publishOnce(http, publisher, path, body, { stop } = {}) {
@@ -109,7 +110,7 @@ export async function publishOnce(http, publisher, path, body, { stop } = {}) {
     http,
     [delivery],
     async () => {
-      delivery.record(await sendAttempt(http, path, body, [delivery], key).catch(relayError));
+      delivery.record(await sendAttempt(http, path, body, [delivery], { key, inLoop: true }).catch(relayError));
     },
     { stop },
   );

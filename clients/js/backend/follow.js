@@ -1,7 +1,7 @@
 // Follows a channel or a wildcard across lost connections, and keeps the occupancy of a feed current.
 import { now, sleep } from './clock.js';
 import { createEvent, parseEvent } from './events.js';
-import { Backoff, RelayError, channelPath, temporary, warn } from './http.js';
+import { Backoff, RelayError, channelPath, temporary, warn, warnOfRetry } from './http.js';
 
 /** @import { Http } from './http.js' */
 /** @import { Event, History, Occupancy } from './types.js' */
@@ -84,9 +84,8 @@ async function* receive(http, channel, { since, stop, resync }, openBy) {
     const query = new URLSearchParams({ since: cursor ?? since, heartbeat: HEARTBEAT });
     let isTranslated = false;
     try {
-      for await (const line of http.stream(path + query, stop)) {
+      for await (const frame of http.stream(path + query, stop)) {
         if (stop?.aborted) return;
-        const frame = JSON.parse(line);
         if ('cursor' in frame && !isWildcard) cursor = frame.cursor;
         // After a failover of its engine, a relay sends all stored messages again. The translated cursor skips those that were read.
         isTranslated = 'translated' in frame;
@@ -125,7 +124,7 @@ async function* receive(http, channel, { since, stop, resync }, openBy) {
       if (stop?.aborted) return;
       const delay = backoff.after(error);
       if (!hasOpened && now() + delay * 1000 > openBy()) throw error;
-      warn(`Reconnecting to ${channel}: ${error.message}`);
+      warnOfRetry(`Reconnecting to ${channel}`, error);
       await sleep(delay, stop);
     }
   }
@@ -144,7 +143,8 @@ export async function loadHistory(http, channel, since) {
   let hasGap = false;
   const query = new URLSearchParams({ since, limit: HISTORY_PAGE });
   for (;;) {
-    const page = await http.request('GET', `${channelPath(channel, 'messages')}?${query}`).catch((error) => {
+    const path = `${channelPath(channel, 'messages')}?${query}`;
+    const page = await http.request('GET', path, undefined, { needs: 'data' }).catch((error) => {
       // The cursor is the end of a closed stream.
       if (error.code === 'closed') return { data: [], closed: true };
       throw error;
@@ -166,13 +166,16 @@ export async function loadHistory(http, channel, since) {
   }
 }
 
-/** @param {Http} http @param {string} feed @param {AbortSignal} [stop] */
-export async function loadOccupancy(http, feed, stop) {
+/** @param {Http} http @param {string} feed @param {{ stop?: AbortSignal, inLoop?: boolean }} [options] */
+export async function loadOccupancy(http, feed, options) {
   /** @type {Occupancy} */
   const occupancy = new Map();
   const query = new URLSearchParams({ limit: OCCUPANCY_PAGE });
   for (;;) {
-    const page = await http.request('GET', `${channelPath(feed, 'occupancy')}?${query}`, undefined, { stop });
+    const page = await http.request('GET', `${channelPath(feed, 'occupancy')}?${query}`, undefined, {
+      ...options,
+      needs: 'data',
+    });
     for (const { channel, user, info = null } of page.data) {
       const users = occupancy.get(channel) ?? new Map();
       occupancy.set(channel, user === null ? users : users.set(user, info));
@@ -244,12 +247,12 @@ export class Feed {
     const backoff = new Backoff();
     while (!stop.aborted) {
       try {
-        this.#occupancy = await loadOccupancy(this.#http, this.#name, stop);
+        this.#occupancy = await loadOccupancy(this.#http, this.#name, { stop, inLoop: true });
         return true;
       } catch (caught) {
         if (caught instanceof RelayError && caught.code === 'needs-feed') break;
         const error = temporary(caught);
-        warn(`Cannot load the occupancy of ${this.#name} yet: ${error.message}`);
+        warnOfRetry(`Cannot load the occupancy of ${this.#name} yet`, error);
         await sleep(backoff.after(error), stop);
       }
     }

@@ -2,16 +2,22 @@
 import { now, sleep } from './clock.js';
 import { Endpoint } from './endpoint.js';
 import { PublisherPool } from './keys.js';
+import { ForeignResponse, RelayError, parseJson, refusal, unexpectedBody } from './responses.js';
 import { UploadRate, mayCauseTimeout } from './upload-rate.js';
+
+export { RelayError };
 
 /** @import { Exchange } from './internal.js' */
 /** @import { Fetch } from './types.js' */
+/** @typedef {'json' | 'data'} Needs What the body of a success must have. `data` is the field of that name. */
 
 // The server gives up on its storage and on other nodes after 10 seconds.
 const RESPONSE_SECONDS = 15;
 const PROBE_SECONDS = 5;
 const BACKOFF_SECONDS_MIN = 0.1;
 const BACKOFF_SECONDS_MAX = 5;
+// A loop retries every few seconds, and a worker has one for each lease.
+const REPEAT_WARNING_MS = 60_000;
 // An older server warns about the options that this client adds, which the application cannot change.
 const OWN_OPTION_WARNING =
   /^The (parameter "(keys|resent)"|field "(acks|stack|messages\[\]\.trace(parent|state))") is unknown/;
@@ -37,21 +43,9 @@ export class JsonText {
   }
 }
 
-export class RelayError extends Error {
-  name = 'RelayError';
-  /** @type {Map<string, RelayError>} */
-  failed = new Map();
-
-  /** @param {string} message @param {string | null} code */
-  constructor(message, status = 0, code = null, retryAfter = 0) {
-    super(message);
-    this.status = status;
-    this.code = code;
-    this.retryAfter = retryAfter;
-    // A request gets 408 if the event loop was blocked between its connect and its write.
-    this.isTemporary = [0, 408, 429, 502, 503, 504].includes(status);
-    this.isUncertain = [502, 504].includes(status) || code === 'no-response' || code === 'outcome-unknown';
-  }
+/** Logs why a loop retries, unless `Http` is responsible for that. @param {string} text @param {RelayError} error */
+export function warnOfRetry(text, error) {
+  if (!(error instanceof ForeignResponse && error.isTemporary)) warn(`${text}: ${error.message}`);
 }
 
 /** Throws `error` unless a retry can succeed. @param {unknown} error */
@@ -70,28 +64,6 @@ export class Backoff {
     this.#ceiling = Math.min(this.#ceiling * 2, BACKOFF_SECONDS_MAX);
     return Math.max(delay, error.retryAfter);
   }
-}
-
-/** The error for a response without success. @param {Exchange} exchange @param {string} body */
-function refusal(exchange, body) {
-  let problem;
-  try {
-    problem = JSON.parse(body);
-  } catch {
-    // The error page of a proxy is not JSON.
-  }
-  const { status } = exchange;
-  const error = new RelayError(
-    problem?.message ?? `The server responded with ${status}.`,
-    status,
-    problem?.code,
-    Number(exchange.header('retry-after')) || 0,
-  );
-  // Only wrs itself can promise that nothing has changed. A proxy also sends 500 or 503 after it has forwarded the request.
-  if (status >= 500 && !(exchange.header('content-type')?.startsWith('application/problem+json') && problem?.message)) {
-    error.isUncertain = true;
-  }
-  return error;
 }
 
 /** @param {Exchange} exchange @param {string} url @param {any} cause */
@@ -121,6 +93,8 @@ export class Http {
   #retryFor;
   #current = 0;
   #uploadRate = new UploadRate();
+  /** When a foreign response may be logged again, by node and status. @type {Map<string, number>} */
+  #quietUntil = new Map();
 
   /** @param {string | string[]} url @param {string | undefined} token @param {number} retryFor @param {Fetch} [fetch] */
   constructor(url, token, retryFor, fetch) {
@@ -161,10 +135,12 @@ export class Http {
 
   /**
    * Makes one attempt, and returns the body of the response. `stop` abandons it. Warnings that match `expected` are not logged.
-   * @param {string} method @param {string} path @param {unknown} [body] @param {{ key?: string, stop?: AbortSignal, timeout?: number, expected?: RegExp }} [options]
+   * `inLoop` makes a proxy's responses during an outage temporary.
+   * @param {string} method @param {string} path @param {unknown} [body] @param {{ key?: string, stop?: AbortSignal, timeout?: number, expected?: RegExp, needs?: Needs, inLoop?: boolean }} [options]
    */
-  async send(method, path, body, { key, stop, timeout = RESPONSE_SECONDS, expected } = {}) {
+  async send(method, path, body, { key, stop, timeout = RESPONSE_SECONDS, expected, needs, inLoop } = {}) {
     const index = this.#current;
+    const { url } = this.#endpoints[index];
     const json = body instanceof JsonText ? body.text : JSON.stringify(body);
     const headers = key ? { ...this.#headers, 'idempotency-key': key } : this.#headers;
     const exchange = this.#endpoints[index].open({ method, path, headers, body: json });
@@ -178,7 +154,11 @@ export class Http {
       text = await exchange.read(silenceSeconds + uploadSeconds);
       while (!exchange.isDone) text += await exchange.read(silenceSeconds);
     } catch (cause) {
-      const error = this.#failed(index, exchange, text, cause);
+      const error = this.#failed(
+        index,
+        exchange.status >= 300 ? refusal(exchange, text, method, url + path) : networkError(exchange, url, cause),
+        inLoop,
+      );
       // A timer can fire slightly early.
       const isTimeout = now() - startedAt > silenceSeconds * 1000 + uploadSeconds * 900;
       if (isTimeout && mayCauseTimeout(size) && !stop?.aborted) {
@@ -191,23 +171,26 @@ export class Http {
     } finally {
       close();
     }
-    if (exchange.status >= 300) throw this.#failed(index, exchange, text);
-    this.#uploadRate.onResponse(size, (now() - startedAt) / 1000);
-    let result;
-    try {
-      result = JSON.parse(text || '{}');
-    } catch {
-      throw Object.assign(new RelayError(`The response to ${method} ${path} is not JSON.`, 200), { isUncertain: true });
+    const { status } = exchange;
+    if (status >= 300) throw this.#failed(index, refusal(exchange, text, method, url + path), inLoop);
+    const result = text || needs ? parseJson(text) : {};
+    if ((needs === 'data' ? result?.data : result) === undefined) {
+      throw this.#failed(index, unexpectedBody(status, method, url + path), inLoop);
     }
-    for (const warning of result.warnings ?? []) {
+    // This is no error, because it is also the default reply of a mock.
+    if (!text && status !== 204 && method !== 'HEAD') {
+      warn(`${unexpectedBody(status, method, url + path).message} The call may have had no effect.`);
+    }
+    this.#uploadRate.onResponse(size, (now() - startedAt) / 1000);
+    for (const warning of result?.warnings ?? []) {
       if (!OWN_OPTION_WARNING.test(warning) && !expected?.test(warning)) warn(`${method} ${path}: ${warning}`);
     }
     return result;
   }
 
-  /** @param {string} method @param {string} path @param {unknown} [body] @param {{ repeatable?: boolean, stop?: AbortSignal }} [options] */
-  request(method, path, body, options) {
-    return this.retry(() => this.send(method, path, body), options);
+  /** @param {string} method @param {string} path @param {unknown} [body] @param {{ repeatable?: boolean, stop?: AbortSignal, needs?: Needs, inLoop?: boolean }} [options] */
+  request(method, path, body, { repeatable, stop, needs, inLoop } = {}) {
+    return this.retry(() => this.send(method, path, body, { needs, inLoop }), { repeatable, stop });
   }
 
   /**
@@ -236,36 +219,53 @@ export class Http {
     }
   }
 
-  /** The lines of a streaming response. @param {string} path @param {AbortSignal} [stop] */
+  /** The JSON objects of a streaming response, for a loop that reconnects. @param {string} path @param {AbortSignal} [stop] */
   async *stream(path, stop) {
     const index = this.#current;
+    const { url } = this.#endpoints[index];
     const exchange = this.#endpoints[index].open({ method: 'GET', path, headers: this.#headers });
     const close = closerOf(exchange, stop);
     let partial = '';
+    let hasReadFrame = false;
+    let isJson = true;
     try {
-      while (!exchange.isDone) {
+      while (isJson && !exchange.isDone) {
         // Only the time spent waiting for the server counts, so a slow consumer causes no timeout.
         const text = await exchange.read(RESPONSE_SECONDS);
         const lines = exchange.status >= 300 ? [text] : text.split('\n');
         lines[0] = partial + lines[0];
         partial = lines.pop() ?? '';
-        yield* lines;
+        for (const line of lines) {
+          const frame = parseJson(line);
+          isJson = typeof frame === 'object' && frame !== null;
+          if (!isJson) break;
+          hasReadFrame = true;
+          yield frame;
+        }
       }
     } catch (cause) {
-      throw this.#failed(index, exchange, partial, cause);
+      if (exchange.status < 300) throw this.#failed(index, networkError(exchange, url, cause));
     } finally {
       close();
     }
-    if (exchange.status >= 300) throw this.#failed(index, exchange, partial);
+    if (exchange.status >= 300) throw this.#failed(index, refusal(exchange, partial, 'GET', url + path), true);
+    if (!hasReadFrame) throw this.#failed(index, unexpectedBody(exchange.status, 'GET', url + path), true);
   }
 
   /**
-   * Returns the error for a failed request to the node `index`, and leaves that node if the error is temporary.
-   * @param {number} index @param {Exchange} exchange @param {string} body @param {unknown} [cause]
+   * Returns `error`, and leaves the node `index` if it is temporary. Only a long-running loop waits for the end of a proxy's 404 or 500.
+   * Other calls fail at once, as tests that mock them expect.
+   * @param {number} index @param {RelayError} error
    */
-  #failed(index, exchange, body, cause) {
-    const error =
-      exchange.status >= 300 ? refusal(exchange, body) : networkError(exchange, this.#endpoints[index].url, cause);
+  #failed(index, error, inLoop = false) {
+    if (inLoop && error instanceof ForeignResponse) {
+      error.isTemporary ||= error.isOutage;
+      const key = `${index} ${error.status}`;
+      if (error.isTemporary && now() >= (this.#quietUntil.get(key) ?? -Infinity)) {
+        this.#quietUntil.set(key, now() + REPEAT_WARNING_MS);
+        warn(`Retrying: ${error.message}`);
+      }
+    }
     if (error.isTemporary) this.#current = (index + 1) % this.#endpoints.length;
     return error;
   }

@@ -33,12 +33,16 @@ export class LeaseLength {
   async read(stop) {
     for (let tries = 0; tries < this.#http.nodeCount && !this.isKnown && !stop.aborted; tries += 1) {
       try {
-        const { data } = await this.#http.send('GET', channelPath(this.#queue), undefined, { stop });
+        const { data } = await this.#http.send('GET', channelPath(this.#queue), undefined, {
+          stop,
+          needs: 'data',
+          inLoop: true,
+        });
         this.#seconds = data?.queue?.lease / 1000 || FALLBACK_SECONDS;
       } catch (caught) {
         const { isTemporary, status, message } = relayError(caught);
-        if (status === 404) return;
         if (isTemporary) continue;
+        if (status === 404) return;
         warn(
           `Leases last ${FALLBACK_SECONDS} seconds unless you pass "lease" to work, because the settings of ${this.#queue} cannot be read: ${message}`,
         );

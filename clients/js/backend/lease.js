@@ -1,6 +1,6 @@
 // Keeps the lease of one task, and notices when it is lost.
 import { now } from './clock.js';
-import { channelPath, duration, warn } from './http.js';
+import { channelPath, duration, warn, warnOfRetry } from './http.js';
 
 /** @import { TimerGroup } from './clock.js' */
 /** @import { Http, RelayError } from './http.js' */
@@ -70,7 +70,7 @@ export class Lease {
         'POST',
         channelPath(queue, 'leases', this.#id, 'extend'),
         { for: duration(this.#seconds) },
-        { stop, timeout },
+        { stop, timeout, needs: 'json', inLoop: true },
       );
       if (!stop.aborted) this.#expireAt(now() + this.#seconds * 1000);
       this.#hasWarned = false;
@@ -81,13 +81,14 @@ export class Lease {
   }
 
   /** @param {RelayError} error */
-  #onRefused({ message, code, status }) {
+  #onRefused(error) {
+    const { message, code, status, isTemporary } = error;
     if (code === 'lease-lost' && now() < this.#deadline) {
       this.#lose(`Task ${this.#cursor} was cancelled.`);
-    } else if (code === 'lease-lost' || status === 404) {
+    } else if (code === 'lease-lost' || (status === 404 && !isTemporary)) {
       this.#lose(`The lease of task ${this.#cursor} is lost, and its handler is cancelled: ${message}`);
     } else if (!this.#hasWarned) {
-      warn(`Cannot extend the lease of task ${this.#cursor}: ${message}`);
+      warnOfRetry(`Cannot extend the lease of task ${this.#cursor}`, error);
     }
     this.#hasWarned = true;
   }

@@ -4,6 +4,7 @@ import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
 import { Http, RelayError, channelPath, duration } from './http.js';
 import { checkOptions } from './options.js';
 import { payload } from './payload.js';
+import { ForeignResponse } from './responses.js';
 import { untilSignal } from './signals.js';
 import { closeStream } from './stream-channel.js';
 import { writeStream } from './stream.js';
@@ -122,12 +123,8 @@ export class Relay {
 
   /** @param {string} name @param {string[]} channels */
   async createFeed(name, channels, { events = ['message'], ...settings } = {}) {
-    const response = await this.#http.request('PUT', channelPath(name), {
-      pattern: 'pub-sub',
-      durable: true,
-      ...settings,
-      feed: { channels, events },
-    });
+    const body = { pattern: 'pub-sub', durable: true, ...settings, feed: { channels, events } };
+    const response = await this.#http.request('PUT', channelPath(name), body, { needs: 'data' });
     if (!response.data.feed) {
       throw new RelayError(
         `This server has no feeds, so ${name} is an ordinary channel. Delete it, and upgrade the server.`,
@@ -212,8 +209,10 @@ export class Relay {
       await this.#http.request('DELETE', `${channelPath(channel)}?everywhere=true`);
       return true;
     } catch (error) {
-      if (error instanceof RelayError && error.status === 404) return false;
-      throw error;
+      if (!(error instanceof RelayError && error.status === 404)) throw error;
+      // The 404 of wrs does not always have a code, and that of a mock may have nothing else.
+      if (error instanceof ForeignResponse && error.code !== 'no-channel') throw error;
+      return false;
     }
   }
 

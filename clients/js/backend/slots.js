@@ -4,7 +4,7 @@
 // a long poll asks for the slots that stay free. Each request reserves the slots that it asks for, so acks need not wait for the poll.
 import { ACK_WITHOUT_RESULT, batchBody, takeBatch } from './acks.js';
 import { endOfIteration, now, sleep } from './clock.js';
-import { Backoff, JsonText, RelayError, channelPath, duration, temporary, warn } from './http.js';
+import { Backoff, JsonText, RelayError, channelPath, duration, temporary, warn, warnOfRetry } from './http.js';
 import { isSuspect, postponement, quarantine } from './quarantine.js';
 
 /** @import { Finished } from './acks.js' */
@@ -171,7 +171,7 @@ export class Slots {
   /** Throws `caught` unless a later poll can succeed. @param {unknown} caught */
   async #backOff(caught) {
     const error = temporary(caught);
-    warn(`Cannot lease from ${this.#queue}: ${error.message}`);
+    warnOfRetry(`Cannot lease from ${this.#queue}`, error);
     await sleep((this.#backoff ??= new Backoff()).after(error), this.#stop);
   }
 
@@ -195,7 +195,7 @@ export class Slots {
       this.#startAll(data, seconds, keep);
     } catch (error) {
       // A refusal that does not concern `acks` ends the worker at its next poll.
-      if (error instanceof RelayError && error.isTemporary) warn(`Cannot lease from ${this.#queue}: ${error.message}`);
+      if (error instanceof RelayError && error.isTemporary) warnOfRetry(`Cannot lease from ${this.#queue}`, error);
       else this.#separateAcksUntil = now() + SEPARATE_ACKS_MS;
     }
     for (const { task, ack } of unconfirmed) this.#report(task, ack);
@@ -207,7 +207,8 @@ export class Slots {
 
   /** @param {string} path @param {unknown} body */
   #post(path, body) {
-    return this.#http.send('POST', path, body, { expected: EXPECTED_WARNING });
+    const needs = path === this.#path ? 'data' : undefined;
+    return this.#http.send('POST', path, body, { expected: EXPECTED_WARNING, needs, inLoop: true });
   }
 
   /** @param {Leased[]} tasks @param {number} leaseSeconds @param {number} [keep] The queue's setting, if it keeps records. */

@@ -132,14 +132,15 @@ export class StreamChannel {
 
   /** Closes the stream without an end, so that readers see it as stopped. */
   async closeAsStopped() {
-    await this.#http.request('POST', channelPath(this.#name, 'close'), undefined, { stop: this.#stop });
+    await this.#http.request('POST', channelPath(this.#name, 'close'), undefined, { stop: this.#stop, inLoop: true });
   }
 
   /** Returns `null` if the token may only send. @param {number} limit @returns {Promise<Tail | null>} */
   async #readTail(limit) {
     if (!this.#mayRead) return null;
     try {
-      return await this.#http.send('GET', `${channelPath(this.#name, 'messages')}?order=newest&limit=${limit}`);
+      const path = `${channelPath(this.#name, 'messages')}?order=newest&limit=${limit}`;
+      return await this.#http.send('GET', path, undefined, { needs: 'data', inLoop: true });
     } catch (error) {
       if (relayError(error).status !== 403) throw error;
       this.#mayRead = false;

@@ -18,6 +18,7 @@ const CAUSES_MAX = 8;
 // If the first message fails in one of these ways, so would an end: no response, no right to send, or no such channel.
 const HOPELESS_STATUSES = [0, 401, 403, 404];
 const FORBIDDEN_STATUSES = [401, 403];
+const LOOKUP = /** @type {const} */ ({ needs: 'data', inLoop: true });
 const NO_QUEUE_WARNING =
   "The worker's token may not read its queue, and the stream's server does not have it. Write the stream through the worker's server, " +
   'as in "Relays beside a cluster" in the manual.';
@@ -130,13 +131,13 @@ async function fateOf(http, task, lastAttempt, error) {
     try {
       const fate = await fateOfTask(leasing, task, lastAttempt, error);
       // With `ownTasks`, a task that the token may not read looks like a cancelled one.
-      if (fate === 'cancelled' && task.queue) await leasing.send('GET', channelPath(task.queue));
+      if (fate === 'cancelled' && task.queue) await leasing.send('GET', channelPath(task.queue), undefined, LOOKUP);
       return fate;
     } catch (failure) {
       if (!FORBIDDEN_STATUSES.includes(relayError(failure).status)) throw failure;
     }
     return fateOfTask(http, task, lastAttempt, error).catch((failure) => {
-      if (failure?.status === 404) warn(NO_QUEUE_WARNING);
+      if (failure?.status === 404 && !failure.isTemporary) warn(NO_QUEUE_WARNING);
       throw failure;
     });
   }
@@ -157,7 +158,7 @@ async function fateOfTask(http, task, lastAttempt, error) {
   if (lastAttempt !== undefined) return lastAttempt ? 'failed' : 'retried';
   // The request of a webhook does not name its queue.
   if (!task.queue) return 'retried';
-  const { attempts } = (await http.request('GET', channelPath(task.queue))).data.queue;
+  const { attempts } = (await http.request('GET', channelPath(task.queue), undefined, LOOKUP)).data.queue;
   return attempts > 0 && task.attempt >= attempts ? 'failed' : 'retried';
 }
 
@@ -165,7 +166,7 @@ async function fateOfTask(http, task, lastAttempt, error) {
 async function fateOfLostTask(http, { queue, cursor }) {
   if (!queue) return 'retried';
   try {
-    const { data } = await http.send('GET', channelPath(queue, 'tasks', String(cursor)));
+    const { data } = await http.send('GET', channelPath(queue, 'tasks', String(cursor)), undefined, LOOKUP);
     return data.state === 'dead' ? 'failed' : 'retried';
   } catch (error) {
     if (error instanceof RelayError && error.code === 'no-task') return 'cancelled';

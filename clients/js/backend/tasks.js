@@ -24,14 +24,18 @@ export class NoResult extends Error {
 }
 
 /** Retries end at `deadline`, if that comes before `retryFor` has passed. @param {Http} http @param {string} queue @param {string} cursor */
-export async function loadTask(http, queue, cursor, deadline = Infinity) {
+export async function loadTask(http, queue, cursor, deadline = Infinity, inLoop = false) {
   // A URL with these dots would address another route.
   if (typeof cursor !== 'string' || ['', '.', '..'].includes(cursor)) {
     throw new TypeError('Expected the cursor of a task.');
   }
   const path = `${channelPath(queue, 'tasks', cursor)}?finished=true`;
   const attempt = () =>
-    http.send('GET', path, undefined, { timeout: Math.max((deadline - now()) / 1000, RESPONSE_SECONDS_MIN) });
+    http.send('GET', path, undefined, {
+      timeout: Math.max((deadline - now()) / 1000, RESPONSE_SECONDS_MIN),
+      needs: 'data',
+      inLoop,
+    });
   try {
     return parseTaskInfo((await http.retry(attempt, { until: deadline })).data);
   } catch (error) {
@@ -47,8 +51,9 @@ export async function waitForResult(http, queue, cursor, timeout = Infinity) {
     throw new RangeError('timeout must be a number of seconds, at least 0.');
   }
   const deadline = now() + timeout * 1000;
+  // The first lookup fails at once, like any single call.
+  let task = await loadTask(http, queue, cursor, deadline);
   for (let pause = POLL_SECONDS_MIN; ; pause = Math.min(pause * POLL_GROWTH, POLL_SECONDS_MAX)) {
-    const task = await loadTask(http, queue, cursor, deadline);
     if (!task) {
       throw new NoResult(
         `${queue} has no task ${cursor}. A finished task is known only for as long as the queue's setting "keep" says.`,
@@ -73,5 +78,6 @@ export async function waitForResult(http, queue, cursor, timeout = Infinity) {
       throw new DOMException(`Task ${cursor} is still ${state} after ${timeout} seconds.`, 'TimeoutError');
     }
     await sleep(Math.min(pause, remaining));
+    task = await loadTask(http, queue, cursor, deadline, true);
   }
 }

@@ -182,7 +182,8 @@ function scripted(respond, urls = 'http://wrs.invalid') {
     log.push(entry);
     await sleep(1);
     const result = await respond(entry);
-    if (typeof result === 'number') return Response.json({ message: 'No.' }, { status: result });
+    const headers = { 'Content-Type': 'application/problem+json' };
+    if (typeof result === 'number') return Response.json({ message: 'No.' }, { status: result, headers });
     return Response.json({ data: [], acks: entry.acks?.map(() => ({ type: 'ok' })), ...result });
   };
   return { relay: new Relay(urls, 'token', { fetch }), log };

@@ -9,6 +9,7 @@ from ._events import History, Occupancy, TaskInfo, parse_event
 from ._follow import load_occupancy
 from ._http import Http, channel_path, present
 from ._publish import Receipt, encode, publish_many, publish_one
+from ._responses import ForeignResponse
 from ._tasks import load_task, wait_for_result
 from ._tracing import tracer
 
@@ -97,7 +98,9 @@ class Client:
         while True:
             try:
                 page = await self._http.request(
-                    "GET", f"{channel_path(channel, 'messages')}?{urlencode({'since': since, 'limit': HISTORY_PAGE})}"
+                    "GET",
+                    f"{channel_path(channel, 'messages')}?{urlencode({'since': since, 'limit': HISTORY_PAGE})}",
+                    needs="data",
                 )
             except RelayError as error:
                 if error.code != "closed":
@@ -131,7 +134,7 @@ class Client:
     ) -> None:
         """Creates a feed unless it exists. It is a durable history, unless `settings` say otherwise."""
         body = {"pattern": "pub-sub", "durable": True, **settings, "feed": {"channels": channels, "events": events}}
-        response = await self._http.request("PUT", channel_path(name), body)
+        response = await self._http.request("PUT", channel_path(name), body, needs="data")
         if "feed" not in response["data"]:
             raise RelayError(
                 f"This server has no feeds, so {name} is an ordinary channel. Delete it, and upgrade the server.", 501
@@ -143,7 +146,9 @@ class Client:
 
     async def recheck(self, *, user: str | None = None, channel: str | None = None) -> dict[str, int]:
         """Makes wrs ask the backend for these rights again. Returns how many subscriptions were `checked` and `ended`."""
-        response = await self._http.request("POST", "/rechecks", present({"user": user, "channel": channel}))
+        response = await self._http.request(
+            "POST", "/rechecks", present({"user": user, "channel": channel}), needs="data"
+        )
         return dict(response["data"])
 
     async def task(self, queue: str, cursor: str) -> TaskInfo | None:
@@ -181,7 +186,8 @@ class Client:
         try:
             await self._http.request("DELETE", f"{channel_path(channel)}?everywhere=true")
         except RelayError as error:
-            if error.status != 404:
+            # The 404 of wrs does not always have a code, and that of a mock may have nothing else.
+            if error.status != 404 or (isinstance(error, ForeignResponse) and error.code != "no-channel"):
                 raise
             return False
         return True

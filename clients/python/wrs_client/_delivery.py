@@ -77,14 +77,16 @@ class Delivery:
             )
 
 
-async def send_attempt(http: Http, path: str, body: Any, deliveries: Sequence[Delivery], key: str | None = None) -> Any:
+async def send_attempt(
+    http: Http, path: str, body: Any, deliveries: Sequence[Delivery], key: str | None = None, *, in_loop: bool = False
+) -> Any:
     """Makes one attempt at `deliveries`, and returns the body of the response."""
 
     def query() -> str:
         ages = [age for delivery in deliveries if (age := delivery.begin()) is not None]
         return f"?keys=strict&resent={max(ages)}" if ages else "?keys=strict"
 
-    response = await http.send("POST", path, body, key=key, query=query)
+    response = await http.send("POST", path, body, key=key, query=query, needs="data", in_loop=in_loop)
     if any(delivery.is_resent for delivery in deliveries) and not _is_strict(response) and http not in _warned:
         _warned.add(http)
         log.warning(
@@ -120,7 +122,7 @@ async def retry_pending(
 async def publish_once(
     http: Http, publisher: Publisher, path: str, body: Any, *, stop: Callable[[], bool] = lambda: False
 ) -> Any:
-    """Publishes `body` on a channel's route with the next key of `publisher`, and returns the body of the response.
+    """Publishes a stream's `body` on its channel's route with the next key of `publisher`, and returns the body of the response.
 
     The retries end when `stop` returns true after a failed attempt.
     """
@@ -129,7 +131,7 @@ async def publish_once(
 
     async def attempt() -> None:
         try:
-            delivery.record(await send_attempt(http, path, body, [delivery], key))
+            delivery.record(await send_attempt(http, path, body, [delivery], key, in_loop=True))
         except RelayError as error:
             delivery.record(error)
 

@@ -37,7 +37,7 @@ async def fate_of_task(
                 fate = await _ask(leasing, task, exception, last_attempt)
                 if fate == "cancelled" and task.queue:
                     # With `ownTasks`, a task that the token may not read looks like a cancelled one.
-                    await leasing.send("GET", channel_path(task.queue))
+                    await leasing.send("GET", channel_path(task.queue), needs="data", in_loop=True)
                 return fate
             except RelayError as error:
                 if error.status not in FORBIDDEN_STATUSES:
@@ -45,7 +45,7 @@ async def fate_of_task(
         try:
             return await _ask(http, task, exception, last_attempt)
         except RelayError as error:
-            if error.status == 404:
+            if error.status == 404 and not error.is_temporary:
                 log.warning(NO_QUEUE_WARNING)
             raise
     return await _ask(http, task, exception, last_attempt)
@@ -66,7 +66,8 @@ async def _ask(http: Http, task: Task, exception: BaseException | None, last_att
     if task.queue is None:
         # The request of a webhook does not name its queue.
         return "retried"
-    attempts = (await http.request("GET", channel_path(task.queue)))["data"]["queue"]["attempts"]
+    response = await http.request("GET", channel_path(task.queue), needs="data", in_loop=True)
+    attempts = response["data"]["queue"]["attempts"]
     return "failed" if 0 < attempts <= task.attempt else "retried"
 
 
@@ -74,9 +75,9 @@ async def _fate_of_lost_task(http: Http, task: Task) -> Fate:
     if task.queue is None or task.cursor is None:
         return "retried"
     try:
-        state = (await http.send("GET", channel_path(task.queue, "tasks", task.cursor)))["data"]["state"]
+        response = await http.send("GET", channel_path(task.queue, "tasks", task.cursor), needs="data", in_loop=True)
     except RelayError as error:
         if error.code != "no-task":
             raise
         return "cancelled"
-    return "failed" if state == "dead" else "retried"
+    return "failed" if response["data"]["state"] == "dead" else "retried"

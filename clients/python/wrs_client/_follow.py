@@ -9,6 +9,7 @@ from ._errors import RelayError
 from ._events import Event, Occupancy, parse_event
 from ._http import Backoff, Frames, Http, channel_path, log, present
 from ._io import Flag
+from ._responses import warn_of_retry
 
 # A third of the read timeout, which therefore detects a dead connection.
 HEARTBEAT = "5s"
@@ -76,7 +77,7 @@ class Follower:
             except RelayError as error:
                 if not error.is_temporary:
                     raise
-                log.warning("Reconnecting to %s: %s", self._channel, error)
+                warn_of_retry(f"Reconnecting to {self._channel}", error)
                 await self._pause(self._backoff.after(error))
         return self._events.popleft() if self._events and not self._is_closed else None
 
@@ -166,12 +167,12 @@ class Follower:
         self._events.append(event)
 
 
-async def load_occupancy(http: Http, feed: str) -> Occupancy:
+async def load_occupancy(http: Http, feed: str, *, in_loop: bool = False) -> Occupancy:
     occupancy: Occupancy = {}
     after = None
     while True:
         query = urlencode(present({"limit": OCCUPANCY_PAGE, "after": after}))
-        page = await http.request("GET", f"{channel_path(feed, 'occupancy')}?{query}")
+        page = await http.request("GET", f"{channel_path(feed, 'occupancy')}?{query}", needs="data", in_loop=in_loop)
         for row in page["data"]:
             users = occupancy.setdefault(row["channel"], {})
             if row["user"] is not None:
@@ -210,14 +211,14 @@ class FeedFollower(Follower):
         backoff = Backoff()
         while not self._is_closed:
             try:
-                self._occupancy = await load_occupancy(self._http, self._channel)
+                self._occupancy = await load_occupancy(self._http, self._channel, in_loop=True)
                 return True
             except RelayError as error:
                 if error.code == "needs-feed":
                     return False
                 if not error.is_temporary:
                     raise
-                log.warning("Cannot load the occupancy of %s yet: %s", self._channel, error)
+                warn_of_retry(f"Cannot load the occupancy of {self._channel} yet", error)
                 await self._pause(backoff.after(error))
         return False
 

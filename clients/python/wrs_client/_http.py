@@ -9,7 +9,7 @@ import math
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 from urllib.parse import quote
 
 import httpx
@@ -19,6 +19,7 @@ from ._errors import RelayError
 from ._io import Io, Lines
 from ._keys import PublisherPool
 from ._request_log import logged_only_at_debug
+from ._responses import ForeignLog, ForeignResponse, refusal, unexpected_body, without_secrets
 from ._upload_rate import UploadRate
 
 # The server gives up on its storage and on other nodes after 10 seconds.
@@ -37,6 +38,8 @@ OWN_WARNINGS = (
 
 log = logging.getLogger("wrs_client")
 T = TypeVar("T")
+Needs = Literal["nothing", "json", "data"]
+"""What the body of a success must have. `data` is the field of that name."""
 _encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 # The total time that the current thread or asyncio task has waited for request slots.
 _slot_seconds = contextvars.ContextVar("wrs_client.slot_seconds", default=0.0)
@@ -94,6 +97,7 @@ class Http:
         self._token = token
         self._current = 0
         self._upload_rate = UploadRate()
+        self._foreign_log = ForeignLog()
         self._own_warnings: tuple[str, ...] = OWN_WARNINGS
         self._headers = {
             "User-Agent": "wrs-client-python",
@@ -126,8 +130,13 @@ class Http:
         key: str | None = None,
         timeout: float = RESPONSE_SECONDS,
         query: Callable[[], str] = lambda: "",
+        needs: Needs = "nothing",
+        in_loop: bool = False,
     ) -> Any:
-        """Makes one attempt, and returns the body of the response. `query` is called after any wait behind other requests."""
+        """Makes one attempt, and returns the body of the response. `query` is called after any wait behind other requests.
+
+        `in_loop` makes a proxy's responses during an outage temporary.
+        """
         index = self._current
         url = self._urls[index]
         size, upload_seconds, started_at = 0, 0.0, 0.0
@@ -144,7 +153,7 @@ class Http:
 
         try:
             response = await self._send_in_slot(build)
-            _check(response)
+            result = _body(response, method, url + path, needs)
         except Exception as error:
             is_timeout = isinstance(error, httpx.ReadTimeout | httpx.WriteTimeout)
             if (
@@ -155,15 +164,9 @@ class Http:
             ):
                 self._upload_rate.on_timeout(size, upload_seconds)
             # Entering the context only now keeps its cost out of successful requests.
-            with self._node(index):
+            with self._node(index, in_loop):
                 raise
         self._upload_rate.on_response(size, time.monotonic() - started_at)
-        try:
-            result = json.loads(response.content.decode()) if response.content else {}
-        except ValueError:
-            raise RelayError(
-                f"The response to {method} {url}{path} is not JSON.", response.status_code, is_uncertain=True
-            ) from None
         for warning in result.get("warnings", []) if isinstance(result, dict) else []:
             if not warning.startswith(self._own_warnings):
                 log.warning("%s %s: %s", method, path, warning)
@@ -189,8 +192,19 @@ class Http:
             return False
         return not response.is_server_error
 
-    async def request(self, method: str, path: str, body: Any = None, *, repeatable: bool = True) -> Any:
-        return await self.retry(lambda: self.send(method, path, body), repeatable=repeatable)
+    async def request(
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        repeatable: bool = True,
+        needs: Needs = "nothing",
+        in_loop: bool = False,
+    ) -> Any:
+        return await self.retry(
+            lambda: self.send(method, path, body, needs=needs, in_loop=in_loop), repeatable=repeatable
+        )
 
     async def retry(
         self,
@@ -224,14 +238,15 @@ class Http:
             await self.io.sleep(delay)
 
     async def open(self, path: str) -> "Frames":
-        """Starts a streaming response."""
+        """Starts a streaming response, for a loop that reconnects."""
         index = self._current
-        with self._node(index) as url:
+        with self._node(index, in_loop=True) as url:
             lines = await logged_only_at_debug(
                 self.io.open(self._request("GET", url, path, None, None, RESPONSE_SECONDS))
             )
-            _check(lines.response)
-        return Frames(lines, lambda: self._node(index))
+            if not lines.response.is_success:
+                raise refusal(lines.response, "GET", url + path)
+        return Frames(lines, url + path, lambda: self._node(index, in_loop=True))
 
     def _request(self, method: str, url: str, path: str, body: Any, key: str | None, timeout: float) -> httpx.Request:
         headers = self._headers if key is None else self._headers | {"Idempotency-Key": key}
@@ -254,17 +269,21 @@ class Http:
         )
 
     @contextlib.contextmanager
-    def _node(self, index: int) -> Iterator[str]:
+    def _node(self, index: int, in_loop: bool) -> Iterator[str]:
         """Converts the network errors of an attempt on this node, and selects the next node if they are temporary."""
         url = self._urls[index]
         try:
             try:
                 yield url
             except (httpx.ConnectError, httpx.ConnectTimeout) as error:
-                raise RelayError(f"Cannot connect to {url}: {error!r}", code="unreachable") from error
+                raise RelayError(f"Cannot connect to {without_secrets(url)}: {error!r}", code="unreachable") from error
             except httpx.RequestError as error:
-                raise RelayError(f"No response from {url}: {error!r}", code="no-response") from error
+                raise RelayError(f"No response from {without_secrets(url)}: {error!r}", code="no-response") from error
         except RelayError as error:
+            if in_loop and isinstance(error, ForeignResponse):
+                error.in_loop = True
+                if error.is_temporary:
+                    self._foreign_log.warn(index, error)
             if error.is_temporary:
                 self._current = (index + 1) % len(self._urls)
             raise
@@ -273,16 +292,22 @@ class Http:
 class Frames:
     """The JSON objects of a streaming response."""
 
-    def __init__(self, lines: Lines, node: Callable[[], contextlib.AbstractContextManager[str]]) -> None:
+    def __init__(self, lines: Lines, url: str, node: Callable[[], contextlib.AbstractContextManager[str]]) -> None:
         self._lines = lines
+        self._url = url
+        self._has_read_frame = False
         self.node = node
         """A temporary `RelayError` inside this context makes the next request go to another node."""
 
     async def next(self) -> dict[str, Any]:
         try:
-            return dict(json.loads(await self._lines.next() or ""))
+            frame = dict(json.loads(await self._lines.next() or ""))
         except (ValueError, TypeError):
-            raise RelayError("The server ended the stream.", code="no-response") from None
+            if self._has_read_frame:
+                raise RelayError("The server ended the stream.", code="no-response") from None
+            raise unexpected_body(self._lines.response.status_code, "GET", self._url) from None
+        self._has_read_frame = True
+        return frame
 
     async def interrupt(self) -> None:
         await self._lines.interrupt()
@@ -296,24 +321,19 @@ def _request_clock() -> float:
     return time.monotonic() - _slot_seconds.get()
 
 
-def _check(response: httpx.Response) -> None:
-    if response.is_success:
-        return
+def _body(response: httpx.Response, method: str, url: str, needs: Needs) -> Any:
+    status = response.status_code
+    if not response.is_success:
+        raise refusal(response, method, url)
+    if not response.content and needs == "nothing":
+        # This is no error, because it is also the default reply of a mock.
+        if status != 204 and method.upper() != "HEAD":
+            log.warning("%s The call may have had no effect.", unexpected_body(status, method, url))
+        return {}
     try:
-        problem = dict(json.loads(response.content))
-    except (ValueError, TypeError):
-        problem = {}
-    retry_after = response.headers.get("retry-after", "")
-    message = problem.get("message", f"The server responded with {response.status_code}.")
-    # Only wrs can promise that nothing was changed. A proxy also sends 500 or 503 when wrs has received the request and not responded.
-    is_from_wrs = (
-        response.headers.get("content-type", "").startswith("application/problem+json") and "message" in problem
-    )
-    is_uncertain = response.status_code >= 500 and not is_from_wrs
-    raise RelayError(
-        message,
-        response.status_code,
-        problem.get("code"),
-        int(retry_after) if retry_after.isdecimal() else 0,
-        is_uncertain=is_uncertain,
-    )
+        result = json.loads(response.content.decode())
+    except ValueError:
+        raise unexpected_body(status, method, url) from None
+    if needs == "data" and not (isinstance(result, dict) and "data" in result):
+        raise unexpected_body(status, method, url)
+    return result

@@ -131,7 +131,7 @@ class StreamChannel:
 
     async def close_as_stopped(self) -> None:
         """Closes the stream without an end, so that readers see it as stopped."""
-        await self._http.request("POST", channel_path(self._name, "close"))
+        await self._http.request("POST", channel_path(self._name, "close"), in_loop=True)
 
     async def _read_tail(self, limit: int) -> Tail | None:
         """Returns `None` if the token may only send."""
@@ -139,7 +139,12 @@ class StreamChannel:
             return None
         try:
             return dict(
-                await self._http.send("GET", f"{channel_path(self._name, 'messages')}?order=newest&limit={limit}")
+                await self._http.send(
+                    "GET",
+                    f"{channel_path(self._name, 'messages')}?order=newest&limit={limit}",
+                    needs="data",
+                    in_loop=True,
+                )
             )
         except RelayError as error:
             if error.status != 403:

@@ -15,7 +15,9 @@ POLL_GROWTH = 1.5
 RESPONSE_SECONDS_MIN = 5
 
 
-async def load_task(http: Http, queue: str, cursor: str, deadline: float = math.inf) -> TaskInfo | None:
+async def load_task(
+    http: Http, queue: str, cursor: str, deadline: float = math.inf, *, in_loop: bool = False
+) -> TaskInfo | None:
     """Retries end at `deadline`, if that comes before `retry_for` has passed."""
     # A URL with these dots would address another route.
     if not cursor or cursor in (".", ".."):
@@ -24,7 +26,11 @@ async def load_task(http: Http, queue: str, cursor: str, deadline: float = math.
 
     async def attempt() -> Any:
         return await http.send(
-            "GET", path, timeout=min(max(deadline - time.monotonic(), RESPONSE_SECONDS_MIN), RESPONSE_SECONDS)
+            "GET",
+            path,
+            timeout=min(max(deadline - time.monotonic(), RESPONSE_SECONDS_MIN), RESPONSE_SECONDS),
+            needs="data",
+            in_loop=in_loop,
         )
 
     try:
@@ -43,7 +49,9 @@ async def wait_for_result(http: Http, queue: str, cursor: str, timeout: float | 
         raise ValueError("timeout must be at least 0 seconds.")
     deadline = math.inf if timeout is None else time.monotonic() + timeout
     pause = POLL_SECONDS_MIN
-    while task := await load_task(http, queue, cursor, deadline):
+    # The first lookup fails at once, like any single call.
+    task = await load_task(http, queue, cursor, deadline)
+    while task:
         match task.state:
             case "succeeded" if task.is_result_omitted:
                 raise NoResult(
@@ -61,6 +69,7 @@ async def wait_for_result(http: Http, queue: str, cursor: str, timeout: float | 
             raise TimeoutError(f"Task {cursor} is still {task.state} after {timeout:g} seconds.")
         await http.io.sleep(min(pause, remaining))
         pause = min(pause * POLL_GROWTH, POLL_SECONDS_MAX)
+        task = await load_task(http, queue, cursor, deadline, in_loop=True)
     raise NoResult(
         f'{queue} has no task {cursor}. A finished task is known only for as long as the queue\'s setting "keep" says.'
     )

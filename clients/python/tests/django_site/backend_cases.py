@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import httpx
 import pytest
+import respx
 import site_tasks
 from django.conf import settings
 from django.test import SimpleTestCase, override_settings
@@ -45,6 +46,14 @@ def cursor(result):
 def with_options(**options):
     params = settings.TASKS["default"]
     return override_settings(TASKS={"default": params | {"OPTIONS": params["OPTIONS"] | options}})
+
+
+@pytest.mark.parametrize("status", [200, 400, 404])
+def test_the_response_of_a_proxy_is_no_missing_result(status):
+    result = echo.enqueue()
+    with respx.mock, pytest.raises(RelayError, match="is not from wrs"):
+        respx.get().respond(status)
+        echo.get_result(result.id)
 
 
 def test_a_task_from_its_enqueue_to_its_result(server, signalled):

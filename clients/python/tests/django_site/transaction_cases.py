@@ -5,6 +5,7 @@ import unittest
 from datetime import timedelta
 
 import pytest
+import respx
 from asgiref.sync import async_to_sync
 from backend_cases import with_options
 from django.db import transaction
@@ -113,6 +114,17 @@ def test_an_outage_at_the_commit_costs_one_request_and_loses_no_task(states, mon
         echo.enqueue()
         patch.setattr(Http, "request", fail)
     assert (len(requests), states(), "Cannot start 2 tasks" in caplog.text) == (1, ["delayed"] * 2, True)
+
+
+@pytest.mark.parametrize("status", [404, 500])
+def test_the_error_of_a_proxy_does_not_end_the_holding_of_tasks(states, status):
+    _transactions.may_hold.cache_clear()
+    with transaction.atomic():
+        with respx.mock, pytest.raises(RelayError, match="is not from wrs"):
+            respx.post().respond(status)
+            echo.enqueue()
+        echo.enqueue()
+        assert states() == ["delayed"]
 
 
 def test_manual_transaction_management_holds_no_task(states):

@@ -10,6 +10,7 @@ from .._endpoint import Endpoint
 from .._errors import RelayError
 from .._events import parse_task
 from .._http import RESPONSE_SECONDS, Backoff, log
+from .._responses import warn_of_retry
 from .failure import task_label
 from .handlers import GRACE_SECONDS, Call, Handlers
 from .options import Options
@@ -121,14 +122,16 @@ class Attempt:
             return
         if not isinstance(result, Exception):
             self._expires_at, self._backoff, self._retry_seconds = result, None, math.inf
-        elif isinstance(result, RelayError) and (result.code == "lease-lost" or result.status == 404):
+        elif isinstance(result, RelayError) and (
+            result.code == "lease-lost" or (result.status == 404 and not result.is_temporary)
+        ):
             if result.code == "lease-lost" and now < self._expires_at:
                 log.info("Task %s was cancelled.", self.cursor)
             else:
                 log.warning("The lease of task %s is lost, and its handler is cancelled: %s", self.cursor, result)
             self._lose(now)
         else:
-            log.warning("Cannot extend the lease of task %s: %s", self.cursor, result)
+            warn_of_retry(f"Cannot extend the lease of task {self.cursor}", result)
             if isinstance(result, RelayError):
                 self._backoff = self._backoff or Backoff()
                 self._extended_at, self._retry_seconds = now, self._backoff.after(result)

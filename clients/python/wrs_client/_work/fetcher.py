@@ -8,6 +8,7 @@ from typing import Protocol
 
 from .._errors import RelayError
 from .._http import Backoff, log
+from .._responses import warn_of_retry
 from .attempt import Attempt
 from .inbox import Inbox, Sender
 from .options import Options
@@ -161,7 +162,7 @@ class Fetcher:
                     )
                 self._listener.on_leased(result, self.lease_seconds)
             elif isinstance(result, RelayError) and result.is_temporary:
-                log.warning("Cannot lease from %s: %s", self._queue, result)
+                warn_of_retry(f"Cannot lease from {self._queue}", result)
                 self._paused_until = time.monotonic() + self._backoff.after(result)
             else:
                 self._listener.fail(result)

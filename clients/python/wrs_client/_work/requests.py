@@ -1,5 +1,6 @@
 """A worker's requests to its queue. They block, and change no state of the worker."""
 
+import functools
 import time
 from typing import Any, NamedTuple
 
@@ -45,6 +46,7 @@ def _with_acks(body: dict[str, Any], acks: dict[str, Outcome]) -> dict[str, Any]
 class Requests:
     def __init__(self, http: Http, queue: str, worker: str) -> None:
         self._http = http.ignoring(EXPECTED_WARNINGS)
+        self._send = functools.partial(self._http.send, in_loop=True)
         self._queue = queue
         self._worker = worker
 
@@ -54,7 +56,7 @@ class Requests:
 
     def read_lease(self) -> float:
         """The queue's `lease` in seconds."""
-        response = run(self._http.send("GET", channel_path(self._queue), timeout=SETTING_SECONDS))
+        response = run(self._send("GET", channel_path(self._queue), timeout=SETTING_SECONDS, needs="data"))
         return float(response["data"]["queue"]["lease"] / 1000)
 
     def lease(self, limit: int, seconds: float, acks: dict[str, Outcome], may_wait: bool) -> Leased:
@@ -67,7 +69,9 @@ class Requests:
             body["wait"] = WAIT
         try:
             response = run(
-                self._http.send("POST", channel_path(self._queue, "leases"), _with_acks(body, acks) if acks else body)
+                self._send(
+                    "POST", channel_path(self._queue, "leases"), _with_acks(body, acks) if acks else body, needs="data"
+                )
             )
         except RelayError as error:
             if error.is_temporary or not acks:
@@ -81,7 +85,7 @@ class Requests:
     def extend(self, lease: str, seconds: float, timeout: float) -> float:
         """Returns the earliest time at which the lease can now expire."""
         sent_at = time.monotonic()
-        run(self._http.send("POST", self._path(lease, "extend"), {"for": duration(seconds)}, timeout=timeout))
+        run(self._send("POST", self._path(lease, "extend"), {"for": duration(seconds)}, timeout=timeout, needs="json"))
         return sent_at + seconds
 
     def settle(self, lease: str, cursor: str | None, outcome: Outcome, retry_since: float) -> None:
@@ -90,11 +94,7 @@ class Requests:
         fields = present({"error": outcome.error, "stack": outcome.stack, "delay": outcome.delay, **flags})
         body = _with_encoded_field(fields, "result", outcome.result) if outcome.result else fields
         try:
-            run(
-                self._http.retry(
-                    lambda: self._http.send("POST", self._path(lease, outcome.kind), body), since=retry_since
-                )
-            )
+            run(self._http.retry(lambda: self._send("POST", self._path(lease, outcome.kind), body), since=retry_since))
         except RelayError as error:
             if outcome.result:
                 # Any error counts, because a proxy can refuse a body with any status, or by closing the connection.

@@ -17,6 +17,7 @@ from .._blocking import Relay
 from .._errors import RelayError
 from .._events import TaskInfo
 from .._http import node_urls
+from .._responses import ForeignResponse
 from . import _transactions
 from ._api import (
     BaseTaskBackend,
@@ -159,7 +160,7 @@ class Backend(BaseTaskBackend):
             return self._caller_relay.task(CHANNEL_PREFIX + queue, cursor)
         except RelayError as error:
             # The cursor is malformed.
-            if error.status != 400:
+            if error.status != 400 or isinstance(error, ForeignResponse):
                 raise
             return None
 

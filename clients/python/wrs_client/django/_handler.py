@@ -100,7 +100,7 @@ def _start_in_child(alias: str, queue: str, runs_checks: bool) -> Handler:
 
 def _check_name_is_reserved(backend: Backend, attempt: WrsTask) -> None:
     """wrs reserves the name for managers only in the schedule's own queue. Anywhere else, every sender could start the task."""
-    schedules = backend.relay.request("GET", "/schedules")["data"]
+    schedules = run(backend.relay._http.request("GET", "/schedules", needs="data", in_loop=True))["data"]
     if not any((schedule["name"], schedule["queue"]) == (attempt.name, attempt.queue) for schedule in schedules):
         raise UntrustedMessage(f"wrs has no schedule {attempt.name} for this queue.")
 

@@ -19,6 +19,7 @@ from .._blocking import Relay
 from .._errors import RelayError
 from .._http import channel_path, log
 from .._io_blocking import run
+from .._responses import ForeignResponse
 
 # A longer transaction cannot hold its tasks back, and a task whose start has failed is this late.
 HOLD_SECONDS = 15 * 60
@@ -71,7 +72,7 @@ def may_hold(relay: Relay, channel: str) -> bool:
         _run(relay, channel, UNUSED_CURSOR)
     except RelayError as error:
         # The task could not be stored either, and the cause may be gone at the next call.
-        if error.is_temporary or error.status == 401:
+        if error.is_temporary or error.status == 401 or (isinstance(error, ForeignResponse) and error.is_outage):
             raise
         log.warning(
             "The tasks of %s start before their transactions have ended. Use the API token as TOKEN: %s", channel, error
