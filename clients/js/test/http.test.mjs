@@ -144,7 +144,7 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
     });
 
     check('a slow consumer pauses its stream, and loses nothing', async (t) => {
-      const [line, linesPerWrite, bytesMax] = ['€'.repeat(333), 100, 256 * 1024 * 1024];
+      const [line, linesPerWrite, bytesMax] = [JSON.stringify({ data: '€'.repeat(329) }), 100, 256 * 1024 * 1024];
       let [written, isReading] = [0, false];
       const { client } = await listen(
         t,
@@ -162,7 +162,7 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
           before = written;
           await sleep(200);
         }
-        count += Number(received === line);
+        count += Number(JSON.stringify(received) === line);
       }
       assert.deepEqual([count, written * 1000 < bytesMax], [written, true]);
     });

@@ -64,6 +64,11 @@ class Gate(ThreadingHTTPServer):
 class GateHandler(BaseHTTPRequestHandler):
     server: Gate
 
+    def do_GET(self) -> None:
+        """The worker may not read the queue's settings. It would ask again after the default 501."""
+        self.send_response_only(403)
+        self.end_headers()
+
     def do_POST(self) -> None:
         def forward() -> Reply:
             if "stack" in body and not self.server.accepts_stacks:
