@@ -42,11 +42,12 @@ class Row:
     def is_empty_success(self) -> bool:
         return self.status == 200 and not self.body
 
-    def encode(self) -> bytes:
-        lines = [f"HTTP/1.1 {self.status} Status", f"Content-Length: {len(self.body)}", "Connection: close"]
+    def encode(self, token: str) -> bytes:
+        body = self.body.replace("TOKEN", token)
+        lines = [f"HTTP/1.1 {self.status} Status", f"Content-Length: {len(body)}", "Connection: close"]
         lines += [f"Content-Type: {self.content_type}"] if self.content_type else []
         lines += [f"Location: {LOCATION}"] if self.is_redirect else []
-        return "\r\n".join([*lines, "", self.body]).encode()
+        return "\r\n".join([*lines, "", body]).encode()
 
 
 def nginx(status: int, reason: str) -> Row:
@@ -62,7 +63,7 @@ ROWS = {
     "nginx-502": nginx(502, "Bad Gateway"),
     "haproxy-503": Row(503, "text/html", "<html><body><h1>503 Service Unavailable</h1>\nNo server is available.\n</body></html>\n"),
     "cloudflare-521": Row(521, "text/plain; charset=UTF-8", "error code: 521"),
-    "gateway-json-404": Row(404, "application/json", '{"code":404,"message":"no Route matched with those values"}'),
+    "gateway-json-404": Row(404, "application/json", '{"code":404,"message":"No route for Bearer TOKEN"}'),
     "gateway-problem-404": Row(404, "application/problem+json", '{"type":"about:blank","status":404,"detail":"No route."}'),
     "caddy-empty-200": Row(200),
     "html-200": Row(200, "text/html", "<!doctype html>\n<title>Maintenance</title>\n"),
@@ -85,7 +86,7 @@ class Case:
         self.client = client
         self.row = ROWS[row]
         self.name = f"{client}-{row}"
-        self.gate = Gate(stack, int(wrs.url.rpartition(":")[2]), self.row.encode())
+        self.gate = Gate(stack, int(wrs.url.rpartition(":")[2]), self.row.encode(wrs.api_token))
         self.programs: list[Process] = []
 
     def lines(self, text: str = "") -> list[str]:
@@ -183,8 +184,8 @@ def run_outage(wrs: Server, case: Case, file: pathlib.Path) -> None:
     """The client's worker holds a task, and its other loops run, when the proxy starts to respond by itself."""
     is_package, started_at = case.client != "command", time.monotonic()
     subscribe = rf"GET /(channels/room(:|%3A){case.name}/|connect|stream)"
-    wrs.relay.publish(f"room:{case.name}", "before")
-    for text in (f"task: {file}", "before", *(["stream: started"] if is_package else [])):
+    wrs.relay.publish(f"room:{case.name}", "first-message")
+    for text in (f"task: {file}", "first-message", *(["stream: started"] if is_package else [])):
         case.wait_for_line(text)
     # The second lookup shows that the first has succeeded.
     case.wait(lambda: not is_package or case.gate.forwarded.count(b"?finished=true") > 1)
@@ -200,9 +201,9 @@ def run_outage(wrs: Server, case: Case, file: pathlib.Path) -> None:
     case.gate.end_outage()
     file.touch()
 
-    wrs.relay.publish(f"room:{case.name}", "after")
+    wrs.relay.publish(f"room:{case.name}", "second-message")
     wrs.relay.publish(f"jobs:{case.name}", str(file))
-    case.wait_for_line("after")
+    case.wait_for_line("second-message")
     case.wait(lambda: wrs.relay.request("GET", f"/channels/jobs:{case.name}")["data"]["totals"]["succeeded"] == 2)
     if is_package:
         assert 'returned "finished"' in case.wait_for_line(" result: ")

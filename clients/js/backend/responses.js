@@ -29,8 +29,8 @@ export class ForeignResponse extends RelayError {
   }
 }
 
-/** Removes the credentials, the query, and a channel token in the path. @param {string} url */
-const withoutSecrets = (url) => url.replace(/(?<=\/\/)[^/?#]*@|(?<=\/tokens\/).*|[?#].*/g, '');
+/** Removes a URL's credentials and query, and everything from a token on. A gateway's message can repeat the request. @param {string} text */
+const withoutSecrets = (text) => text.replace(/(?<=\/\/)[^/?#]*@|(?<=\/tokens\/).*|(?<=Bearer).*|[?#].*/g, '');
 
 /** @param {number} status @param {string} method @param {string} url */
 const describeForeign = (status, method, url) =>
@@ -60,7 +60,7 @@ export function refusal(exchange, body, method, url) {
   const location = status < 400 && exchange.header('location');
   let text = describeForeign(status, method, url);
   if (location) text += `. It redirects to ${withoutSecrets(location)}`;
-  else text += message ? `: ${message.slice(0, QUOTED_CHARS_MAX)}` : '.';
+  else text += message ? `: ${withoutSecrets(message).slice(0, QUOTED_CHARS_MAX)}` : '.';
   const error = new ForeignResponse(text, status, code, retryAfter);
   // Only wrs itself can promise that nothing has changed. A proxy also sends 500 or 503 after it has forwarded the request.
   if (status >= 500) error.isUncertain = true;

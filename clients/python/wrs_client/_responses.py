@@ -33,9 +33,9 @@ class ForeignResponse(RelayError):
         return super().is_temporary or (self.in_loop and self.is_outage)
 
 
-def without_secrets(url: str) -> str:
-    """Removes the credentials, the query, and a channel token in the path."""
-    return re.sub(r"(?<=//)[^/?#]*@|(?<=/tokens/).*|[?#].*", "", url)
+def without_secrets(text: str) -> str:
+    """Removes a URL's credentials and query, and everything from a token on. A gateway's message can repeat the request."""
+    return re.sub(r"(?<=//)[^/?#]*@|(?<=/tokens/).*|(?<=Bearer).*|[?#].*", "", text)
 
 
 def _describe_foreign(status: int, method: str, url: str) -> str:
@@ -58,7 +58,7 @@ def refusal(response: httpx.Response, method: str, url: str) -> RelayError:
     if status < 400 and "location" in headers:
         text += f". It redirects to {without_secrets(headers['location'])}"
     else:
-        text += f": {message[:QUOTED_CHARS_MAX]}" if message else "."
+        text += f": {without_secrets(message)[:QUOTED_CHARS_MAX]}" if message else "."
     # Only wrs can promise that nothing was changed. A proxy also sends 500 or 503 when wrs has received the request and not responded.
     return ForeignResponse(text, status, code, retry_after, is_uncertain=status >= 500)
 
