@@ -111,8 +111,8 @@ export type Token = string | null | undefined;
 
 export interface ConnectOptions {
   /**
-   * The user's JWT, or a function that gets a new one. The function is called for every connection attempt, before the token expires
-   * and after a 401. If it throws, the connection fires `error` and tries again. Defaults to the URL's `token` parameter.
+   * The user's JWT, or a function that gets a new one. The function is called for every connection, before the token expires and after a
+   * 401. If it throws or takes 30 seconds, the connection fires `error` and calls it again. Defaults to the URL's `token` parameter.
    *
    * It may return nothing until the user has logged in. The connection then belongs to that user. It closes with 4401 and the reason
    * `other-user` for another user's token, or `logged-out` for none.

@@ -1,5 +1,8 @@
 // Keeps one transport open: picks the transport and the node, and reconnects with backoff.
-import { LOST, STREAM_CLOSED } from './errors.js';
+//
+// A round tries every transport on every node. If the owner needs a token, the round gets one first. That costs the application's backend
+// a request, so after a failed round the link only probes the nodes, until one responds.
+import { LOST, STREAM_CLOSED, messageOf } from './errors.js';
 import { CLOSING, CONNECTING, ENDED, OPEN, fire, fireErrorLater } from './events.js';
 import { watchPage } from './page.js';
 import { preferTransport, preferredTransport } from './preferred-transport.js';
@@ -7,6 +10,7 @@ import { Watchdog } from './watchdog.js';
 
 /** @import { Emit, Endpoint, Fields, RunningTransport, Transport } from './internal.js' */
 /** @typedef {Partial<RunningTransport> & { transport: number, endpoint: Endpoint }} Attempt */
+/** @typedef {(isBackOnline?: boolean) => Promise<void>} GetToken */
 
 /**
  * @template Context
@@ -14,6 +18,8 @@ import { Watchdog } from './watchdog.js';
  * @property {import('./events.js').Emitter} target Gets the `error` and `close` events, and holds `readyState`.
  * @property {Endpoint[]} endpoints
  * @property {Transport<Context>[]} transports In order of preference. The first is a WebSocket.
+ * @property {GetToken} [getToken] Provides the token that the next transports find in their context.
+ * @property {Transport<Context>[]} [probes] Only if `getToken` calls the application.
  * @property {() => Context} context What a new transport needs.
  * @property {(name: string, fields: Fields) => void} onEvent Gets the events of the active transport, `lost`, and the final `close`.
  * @property {(code: number) => unknown} isFinal Whether a close code ends the link instead of causing a reconnect.
@@ -30,6 +36,8 @@ const BACKOFF_MS = 500;
 const BACKOFF_MS_MAX = 20_000;
 // A connection that lasts this long resets the backoff.
 const STABLE_MS = 5_000;
+// Probes replace rounds for this long. The next round notices a logout, and gets through where the probes are blocked.
+const PROBING_MS = 2 * 60_000;
 // How often a WebSocket is tried while a fallback is active.
 const UPGRADE_INTERVAL_MS = 5 * 60_000;
 
@@ -43,8 +51,12 @@ export class Link {
   #active = null;
   /** Transports that are open or connecting. @type {Set<Attempt>} */
   #attempts = new Set();
-  /** The remaining attempts of this round. @type {[transport: number, endpoint: Endpoint][]} */
+  /** The remaining attempts of this round. @type {[Transport<Context>[], index: number, Endpoint][]} */
   #plan = [];
+  /** The wait for a token, if attempts are to follow it. @type {Promise<void> | null} */
+  #tokenWait = null;
+  /** Until then, a round needs a successful probe. Each round sets it, and an open transport resets it to 0. */
+  #probeUntil = 0;
   /** Why the attempts of this round have failed. @type {Set<string>} */
   #reasons = new Set();
   /** The index of the endpoint that worked last. */
@@ -62,6 +74,7 @@ export class Link {
   #watchdog = new Watchdog(() => this.connect());
   #unwatchPage = watchPage({
     onWake: () => this.#wake(),
+    onOnline: () => this.#onOnline(),
     onOffline: () => this.#onOffline(),
     onSuspend: () => this.#suspend(),
   });
@@ -81,26 +94,27 @@ export class Link {
   }
 
   /** Tries the transports in order until one opens. An open transport keeps running meanwhile. */
-  connect(first = preferredTransport()) {
-    const { transports, endpoints } = this.#owner;
-    this.#resetBackoffIfStable();
+  connect() {
+    const { probes } = this.#owner;
+    if (!probes || Date.now() >= this.#probeUntil) return this.#startRound();
     this.#stopAttempts();
-    this.#reasons.clear();
-    this.#plan = Array.from({ length: transports.length * endpoints.length }, (_, step) => [
-      (first + Math.floor(step / endpoints.length)) % transports.length,
-      endpoints[(this.#firstEndpoint + step) % endpoints.length],
-    ]);
-    this.#startNext();
+    this.#startPlan(probes, 0);
   }
 
-  /** Stops the open transport without an event, and reconnects. @param {number} first */
-  restart(first) {
+  /** Stops the open transport without an event, and reconnects. @param {number} first @param {boolean} keepsToken */
+  restart(first, keepsToken) {
     this.#deactivate();
-    this.connect(first);
+    // The round starts after the current call in both cases, so that further changes of the subscriptions share it.
+    this.#startRound(first, keepsToken ? async () => {} : undefined);
   }
 
   resetBackoff() {
     this.#failures = 0;
+  }
+
+  /** Makes the next retry a round, even if no probe succeeds. */
+  stopProbing() {
+    this.#probeUntil = 0;
   }
 
   /** Waits before a retry, like `wait`. @param {number} failures */
@@ -151,6 +165,13 @@ export class Link {
     if (this.#isBackingOff || (this.#active && this.#watchdog.isOverdue)) this.connect();
   }
 
+  /** A request from before the change of network may hang, so the new round waits neither for it nor for a probe. */
+  #onOnline() {
+    if (!this.#tokenWait && !this.#probeUntil) return this.#wake();
+    this.wakeWaiters();
+    this.#startRound(undefined, () => /** @type {GetToken} */ (this.#owner.getToken)(true));
+  }
+
   /** The link still reconnects, because a server on the same machine stays reachable. */
   #onOffline() {
     if (!this.#active) return;
@@ -185,6 +206,39 @@ export class Link {
     onEvent('lost', {});
   }
 
+  #startRound(first = preferredTransport(), getToken = this.#owner.getToken) {
+    const start = () => this.#startPlan(this.#owner.transports, first);
+    this.#resetBackoffIfStable();
+    this.#stopAttempts();
+    if (!getToken) return start();
+    this.#probeUntil = 0;
+    const wait = (this.#tokenWait = getToken());
+    /** @param {() => void} proceed */
+    const settle = (proceed) => {
+      // The token function itself may have closed the connection.
+      if (wait !== this.#tokenWait || this.hasEnded) return;
+      this.#tokenWait = null;
+      this.#probeUntil = Date.now() + PROBING_MS;
+      proceed();
+    };
+    wait.then(
+      () => settle(start),
+      (error) => settle(() => this.#fail(messageOf(error), 0)),
+    );
+  }
+
+  /** @param {Transport<Context>[]} transports @param {number} first */
+  #startPlan(transports, first) {
+    const { endpoints } = this.#owner;
+    this.#reasons.clear();
+    this.#plan = Array.from({ length: transports.length * endpoints.length }, (_, step) => [
+      transports,
+      (first + Math.floor(step / endpoints.length)) % transports.length,
+      endpoints[(this.#firstEndpoint + step) % endpoints.length],
+    ]);
+    this.#startNext();
+  }
+
   #startNext() {
     const next = this.#plan.shift();
     this.#awaitOpen();
@@ -201,9 +255,8 @@ export class Link {
         );
   }
 
-  /** @param {number} transport @param {Endpoint} endpoint */
-  #start(transport, endpoint) {
-    const { transports, context } = this.#owner;
+  /** @param {Transport<Context>[]} transports @param {number} transport @param {Endpoint} endpoint */
+  #start(transports, transport, endpoint) {
     /** @type {Attempt} */
     const attempt = { transport, endpoint };
     this.#attempts.add(attempt);
@@ -212,7 +265,7 @@ export class Link {
       if (this.#attempts.has(attempt)) this.#handle(attempt, name, fields);
     };
     try {
-      Object.assign(attempt, transports[transport](endpoint, context(), emit));
+      Object.assign(attempt, transports[transport](endpoint, this.#owner.context(), emit));
     } catch {
       // WebSocket is unavailable, or blocked for this page.
       emit('close');
@@ -223,6 +276,7 @@ export class Link {
   #stopAttempts() {
     clearTimeout(this.#timer);
     this.#isBackingOff = false;
+    this.#tokenWait = null;
     this.#plan = [];
     for (const attempt of this.#attempts) {
       if (attempt === this.#active) continue;
@@ -237,13 +291,20 @@ export class Link {
     if (name === 'open') return this.#onOpen(attempt, fields);
     if (name === 'close') return this.#onClose(attempt, fields);
     if (attempt !== this.#active) {
+      if (name === 'ready') this.#onReady(attempt);
       // An HTTP transport opens only after its first event or page, which can be large.
       if (name === 'bytes' && !this.#plan.length) this.#awaitOpen();
       return;
     }
     this.#watchdog.record(name === 'beat');
-    if (name === 'beat') this.#tryUpgrade(attempt);
+    if (name === 'beat') this.#tryUpgrade(attempt, this.#owner.getToken);
     else if (name !== 'bytes') this.#owner.onEvent(name, fields);
+  }
+
+  /** A node has responded to a probe. @param {Attempt} probe */
+  #onReady({ endpoint }) {
+    this.#firstEndpoint = this.#owner.endpoints.indexOf(endpoint);
+    this.#startRound();
   }
 
   /** @param {Attempt} attempt @param {Fields} fields */
@@ -252,6 +313,7 @@ export class Link {
       this.#active = attempt;
       this.#stopAttempts();
       this.#watchdog.start();
+      this.#probeUntil = 0;
       this.#firstEndpoint = this.#owner.endpoints.indexOf(attempt.endpoint);
       this.#stableAt = Math.min(this.#stableAt, Date.now() + STABLE_MS);
       preferTransport(attempt.transport);
@@ -262,11 +324,15 @@ export class Link {
     this.#tryUpgrade(attempt);
   }
 
-  /** Tries to replace a fallback with a WebSocket. @param {Attempt} attempt */
-  #tryUpgrade({ transport, endpoint }) {
-    if (transport === 0 || !this.#active || !this.#owner.mayUpgrade() || Date.now() < this.#nextUpgrade) return;
+  /** Tries to replace a fallback with a WebSocket. @param {Attempt} attempt @param {GetToken} [getToken] Without it, the round's token is used. */
+  #tryUpgrade(attempt, getToken) {
+    const { transports, mayUpgrade } = this.#owner;
+    if (attempt.transport === 0 || !this.#active || !mayUpgrade() || Date.now() < this.#nextUpgrade) return;
     this.#nextUpgrade = Date.now() + UPGRADE_INTERVAL_MS;
-    this.#start(0, endpoint);
+    const start = () => attempt === this.#active && this.#start(transports, 0, attempt.endpoint);
+    // Without a token, the fallback continues, as it does after any other failed upgrade.
+    if (getToken) getToken().then(start, () => {});
+    else start();
   }
 
   /** @param {Attempt} attempt @param {Fields} fields */
@@ -277,8 +343,8 @@ export class Link {
       this.#deactivate();
       return this.#fail(reason || LOST, code);
     }
-    // Other transports and nodes cannot help if the token is refused, or if the application could not provide one (code 0).
-    if ((code >= 4400 || code === 0) && !this.#active) return this.#fail(reason, code);
+    // Other transports and nodes cannot help if the token is refused.
+    if (code >= 4400 && !this.#active) return this.#fail(reason, code);
     if (reason) this.#reasons.add(reason);
     if (this.#plan.length) this.#startNext();
     else if (!this.#attempts.size) this.#fail([...this.#reasons].join(' ') || 'The relay cannot be reached.', code);

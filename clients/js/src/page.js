@@ -2,16 +2,17 @@
 
 /**
  * @param {object} listeners
- * @param {() => void} listeners.onWake The page has become visible, or the network has returned.
+ * @param {() => void} listeners.onWake The page has become visible.
+ * @param {() => void} listeners.onOnline
  * @param {() => void} listeners.onOffline
  * @param {() => void} listeners.onSuspend The page enters the back/forward cache, where the browser would keep its connections alive.
  * @returns {() => void} Removes the listeners.
  */
-export function watchPage({ onWake, onOffline, onSuspend }) {
+export function watchPage({ onWake, onOnline, onOffline, onSuspend }) {
   let hasLeft = false;
   /** @type {[EventTarget | undefined, string, () => unknown][]} */
   const listeners = [
-    [globalThis, 'online', onWake],
+    [globalThis, 'online', onOnline],
     [globalThis, 'offline', onOffline],
     [
       globalThis,

@@ -8,9 +8,13 @@ import { fireUnlessClosed } from '../events.js';
 import { CONNECT_TIMEOUT_MS } from '../link.js';
 import { RETRY_MS_MAX } from '../outbox.js';
 import { decode } from '../payload.js';
+import { TokenSource } from './token-source.js';
 
 /** @import { Fields } from '../internal.js' */
 /** @import { Session } from './session.js' */
+
+// The server announces the expiry of a token this long before, or after half of the token's time on the transport if that is later.
+const NOTICE_MS = 60_000;
 
 /** The `sub` claim of a JWT, `''` if it has none, or `null` for any other token. @param {string | null} token */
 function subjectOf(token) {
@@ -38,7 +42,11 @@ export class Authenticator {
   /** @param {Session} session @param {import('../../wrs.d.ts').ConnectOptions['token']} source @param {() => void} onApplied */
   constructor(session, source, onApplied) {
     this.#session = session;
-    this.#source = source;
+    this.#source = new TokenSource(
+      source,
+      (token) => this.#onToken(cleanToken(token)),
+      (message) => this.#report(message),
+    );
     this.#onApplied = onApplied;
   }
 
@@ -49,7 +57,7 @@ export class Authenticator {
 
   /** Whether the application supplies new tokens. */
   get canRenew() {
-    return typeof this.#source === 'function';
+    return this.#source.isFunction;
   }
 
   /** Whether a new token may fix a refusal. @param {number} status @param {{ token?: unknown }} options Of the refused operation. */
@@ -63,17 +71,25 @@ export class Authenticator {
     this.#hadJwt = earlier.#hadJwt;
   }
 
-  async fetchToken() {
-    const source = this.#source;
+  /** Waits until `token` is new. @param {boolean} [mustCall] Whether a running call of the token function is not enough. */
+  nextToken(mustCall) {
+    return this.#source.next(mustCall);
+  }
+
+  /** Stops waiting for the token function, because the connection has closed. */
+  stop() {
+    this.#source.fail();
+  }
+
+  /** @param {string | null} token */
+  #onToken(token) {
     const hadUser = this.#hadJwt || this.#session.target.user;
-    const token = cleanToken(await (typeof source === 'function' ? source() : source));
     const subject = subjectOf(token);
     this.#subject ||= subject ?? '';
     this.#hadJwt ||= subject !== null;
     if (subject && subject !== this.#subject) this.#end('other-user');
     else if (!token && hadUser) this.#end('logged-out');
-    // A call from before the login can return after a later one.
-    else if (token || !this.#hadJwt) this.#token = token;
+    else this.#token = token;
   }
 
   /** Checks the user that the server has reported, and returns whether the connection continues. @param {Fields} report */
@@ -92,14 +108,36 @@ export class Authenticator {
     this.#session.link.end({ code: 4401, reason });
   }
 
-  /** Gets and applies a new token, and retries until the server accepts or refuses it. */
-  async refresh() {
+  /** Calls the token function now, even without a transport, because a logout must not wait for the server. */
+  refresh() {
+    this.#session.link.stopProbing();
+    return this.#replaceToken(
+      () => this.#source.fresh(),
+      () => true,
+    );
+  }
+
+  /** Replaces a token that is about to expire. A restart gives all pages their tokens at once, so each waits for a random time first. */
+  async renew() {
+    const { link, transport } = this.#session;
+    const current = transport();
+    if (!current || !this.canRenew) return;
+    const acceptedAt = current.tokenAcceptedAt;
+    // This does not use the token's `exp`, because the device's clock may be wrong.
+    const timeLeft = Math.min(NOTICE_MS, Date.now() - acceptedAt);
+    await link.wait((Math.random() * timeLeft) / 2);
+    // The server announces the expiry again for another transport or token.
+    const isNeeded = () => current === transport() && current.tokenAcceptedAt === acceptedAt;
+    return this.#replaceToken(() => this.nextToken(), isNeeded);
+  }
+
+  /** Gets one new token, and sends it until the server accepts or refuses it. @param {() => Promise<void>} getToken @param {() => boolean} isNeeded */
+  async #replaceToken(getToken, isNeeded) {
     const { link, transport } = this.#session;
     const deadline = Date.now() + RETRY_MS_MAX;
     let hasToken = false;
-    for (let failures = 0; ; await link.pause(failures++)) {
-      // The first token is fetched even without a transport, because a logout must not wait for the server.
-      if (transport() || (!hasToken && !link.hasEnded)) hasToken = await this.#tryFetch();
+    for (let failures = 0; isNeeded(); await link.pause(failures++)) {
+      hasToken ||= await this.#tryGet(getToken);
       if (link.hasEnded || Date.now() > deadline) throw errorOf({ message: link.hasEnded ? CLOSED : NO_RECEIPT });
       const current = transport();
       if (!current || !hasToken) continue;
@@ -120,25 +158,32 @@ export class Authenticator {
   }
 
   async #logIn() {
-    if (!(await this.#tryFetch())) return false;
+    if (!(await this.#tryGet(() => this.nextToken()))) return false;
     const transport = this.#session.transport();
     // Each HTTP request has the latest token, so an event stream needs it only to get a user.
     if (!transport || (transport.isHttp && transport.user) || !this.#token || this.#token === transport.token) {
       return true;
     }
     const { message, status } = await this.#apply(transport);
-    if (status) fireUnlessClosed(this.#session.target, 'error', { message, code: status });
+    if (status) this.#report(message, status);
     return !message;
   }
 
-  #tryFetch() {
-    return this.fetchToken().then(
-      () => true,
-      (error) => {
-        fireUnlessClosed(this.#session.target, 'error', { message: messageOf(error), code: 0 });
-        return false;
-      },
-    );
+  /** Returns whether there is a new token. @param {() => Promise<void>} getToken */
+  async #tryGet(getToken) {
+    if (this.#session.link.hasEnded) return false;
+    try {
+      await getToken();
+      return true;
+    } catch (error) {
+      this.#report(messageOf(error));
+      return false;
+    }
+  }
+
+  /** @param {string} message */
+  #report(message, code = 0) {
+    fireUnlessClosed(this.#session.target, 'error', { message, code });
   }
 
   /** Sends the latest token. @param {import('./transports.js').Multiplexer} transport @returns {Promise<Fields>} */
@@ -153,6 +198,7 @@ export class Authenticator {
     if (result.status === 404) return transport === session.transport() ? this.#reopen() : { message: LOST };
     if (!this.acceptUser(result) || isFailure(result)) return result;
     transport.token = token;
+    transport.tokenAcceptedAt = Date.now();
     this.#onApplied();
     return result;
   }

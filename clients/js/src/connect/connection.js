@@ -4,6 +4,7 @@ import { CLOSED } from '../errors.js';
 import { CLOSING, CONNECTING, Emitter, fireUnlessClosed, markOpen } from '../events.js';
 import { Link } from '../link.js';
 import { Authenticator } from './authenticator.js';
+import { probes } from './probes.js';
 import { Producer } from './producer.js';
 import { SubscriptionTable } from './subscription-table.js';
 import { Subscription } from './subscription.js';
@@ -32,7 +33,6 @@ export class Connection extends Emitter {
   #subscriptions;
   /** @type {Producer} */
   #producer;
-  #keepsToken = false;
 
   /** @param {Urls} urls @param {ConnectOptions} options */
   constructor(urls, { token }) {
@@ -43,7 +43,9 @@ export class Connection extends Emitter {
       target: this,
       endpoints,
       transports,
-      context: () => ({ auth: this.#auth, subscriptions, keepsToken: this.#keepsToken }),
+      getToken: (isBackOnline) => this.#auth.nextToken(isBackOnline),
+      probes: typeof token === 'function' ? probes : undefined,
+      context: () => ({ auth: this.#auth, subscriptions }),
       onEvent: (name, fields) => this.#handle(name, fields),
       // A new token may be accepted where the last one was not. Without a token, 4401 only means that there were no subscriptions.
       isFinal: (code) => code >= 4400 && (code !== 4401 || (!this.#auth.canRenew && this.#auth.token)),
@@ -107,10 +109,7 @@ export class Connection extends Emitter {
   /** The old stream is stopped first, so that channels without cursors get no duplicates. @param {boolean} keepsToken */
   #reopen(keepsToken) {
     this.#transport = null;
-    // Only the first attempt, which starts within this call, keeps the token.
-    this.#keepsToken = keepsToken;
-    this.#link.restart(EVENT_STREAM);
-    this.#keepsToken = false;
+    this.#link.restart(EVENT_STREAM, keepsToken);
   }
 
   /** @param {string} name @param {Fields} fields */
@@ -118,17 +117,17 @@ export class Connection extends Emitter {
     if (name === 'open') {
       if (!this.#auth.acceptUser(fields)) return;
       const transport = (this.#transport = /** @type {Multiplexer} */ (fields));
+      transport.tokenAcceptedAt = Date.now();
       this.#subscriptions.onOpen(transport, () => markOpen(this));
     } else if (name === 'lost' || name === 'close') {
       this.#transport = null;
+      if (name === 'close') this.#auth.stop();
       for (const subscription of this.#subscriptions.all()) {
         if (name === 'close') subscription.close(fields.code, fields.reason);
         else subscription.readyState = CONNECTING;
       }
     } else if (name === 'expiring') {
-      if (this.#auth.canRenew) {
-        this.refresh().catch(({ message, status }) => fireUnlessClosed(this, 'error', { message, code: status }));
-      }
+      this.#auth.renew().catch(({ message, status }) => fireUnlessClosed(this, 'error', { message, code: status }));
     } else {
       this.#subscriptions.route(name, fields);
     }

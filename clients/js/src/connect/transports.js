@@ -1,6 +1,6 @@
 // The transports of `connect`: a WebSocket, or one event stream with HTTP requests. Each emits `open` with a `Multiplexer`.
 import { openSocket, urlOf } from '../endpoint.js';
-import { LOST, closeEventOf, isRefusal, messageOf } from '../errors.js';
+import { LOST, closeEventOf, isRefusal } from '../errors.js';
 import { readEvents, request, responseTimeout } from '../http.js';
 
 /** @import { Emit, Endpoint, Failure, Fields, Publisher, Transport } from '../internal.js' */
@@ -10,7 +10,6 @@ import { readEvents, request, responseTimeout } from '../http.js';
  * @typedef {object} Context What the transports need from a connection.
  * @property {import('./authenticator.js').Authenticator} auth
  * @property {() => Subscription[]} subscriptions
- * @property {boolean} keepsToken Whether to start with the latest token, instead of asking the application for one.
  */
 
 /**
@@ -20,6 +19,7 @@ import { readEvents, request, responseTimeout } from '../http.js';
  * @property {Fields[]} [channels] Only on an event stream: the results for `requested`, or only for the first if all were refused.
  * @property {string | null} [user]
  * @property {string | null} [token] The token with which the transport has opened, or which it has applied since.
+ * @property {number} tokenAcceptedAt When the server accepted that token.
  */
 
 /** @typedef {Operations & Publisher<Fields>} Multiplexer An open transport. */
@@ -37,22 +37,19 @@ const TOKEN_ERRORS = ['token-invalid', 'token-expired', 'token-revoked'];
 const maxInFlight = (isRetrying) => (isRetrying ? 1 : IN_FLIGHT_MAX);
 
 /**
- * Builds a transport that gets its token first. `run` resolves to the close code and reason, or to nothing if it stays open.
+ * Builds a transport that a signal stops. `run` resolves to the close code and reason, or to nothing if it stays open.
  * @param {(endpoint: Endpoint, context: Context, emit: Emit, signal: AbortSignal) => Promise<Fields | void>} run @returns {Transport<Context>}
  */
-const withToken = (run) => (endpoint, context, emit) => {
+const abortable = (run) => (endpoint, context, emit) => {
   const controller = new AbortController();
-  const start = () => (controller.signal.aborted ? {} : run(endpoint, context, emit, controller.signal));
-  Promise.resolve(context.keepsToken || context.auth.fetchToken())
-    .then(start, (error) => ({ code: 0, reason: messageOf(error) }))
-    .then(
-      (closeEvent) => closeEvent && emit('close', closeEvent),
-      (error) => emit('close', closeEventOf(error)),
-    );
+  run(endpoint, context, emit, controller.signal).then(
+    (closeEvent) => closeEvent && emit('close', closeEvent),
+    (error) => emit('close', closeEventOf(error)),
+  );
   return { stop: () => controller.abort() };
 };
 
-const webSocket = withToken(
+const webSocket = abortable(
   (endpoint, { auth: { token } }, emit, signal) =>
     new Promise((resolve) => {
       const socket = openSocket(urlOf(endpoint, 'connect', { beat: 'true', keys: 'strict' }), token, emit);
@@ -161,7 +158,7 @@ const httpOperations = (endpoint, auth, emit, client) => ({
   },
 });
 
-const eventStream = withToken(async (endpoint, { auth, subscriptions }, emit, signal) => {
+const eventStream = abortable(async (endpoint, { auth, subscriptions }, emit, signal) => {
   const requested = subscriptions().slice(0, STREAM_CHANNELS_MAX);
   const { token } = auth;
   let hasStream = false;
