@@ -94,6 +94,80 @@ for (const [name, code, data] of [['still comes after the end of a stream', 4410
   });
 }
 
+/** Returns an open view whose first load is overdue. The test settles each of its `calls`. */
+async function overdueView(t, options) {
+  const calls = [];
+  let isManual = false;
+  const load = ({ signal }) => (isManual ? new Promise((resolve, reject) => { calls.push({ signal, resolve, reject }); }) : 0);
+  const view = await openView(t, { load, ...options });
+  isManual = true;
+  view.get().reload();
+  await view.pass(60_000);
+  assert.match(view.get().error.message, /60 seconds/);
+  const settle = (index, how, value) => { calls[index][how](value); return nextTurn(); };
+  return { ...view, calls, settle, aborted: () => calls.map(({ signal }) => signal.aborted) };
+}
+
+for (const [name, index, aborted] of [['first', 0, [false, true, true]], ['latest', 2, [true, true, false]]]) {
+  test(`overdue loads: the first and the latest keep running, and the ${name} one gets the changes since its start`, async (t) => {
+    const view = await overdueView(t, { apply: (list, { data }) => [...list, data] });
+    await view.commit();
+    await view.pass(63_000);
+    assert.deepEqual(view.aborted(), [false, true, false]);
+    await view.commit();
+    await view.settle(1, 'resolve', ['aborted']);
+    await view.settle(index, 'resolve', [name]);
+    await view.settle(2 - index, 'resolve', ['late']);
+    view.shows(index ? [name, 2] : [name, 1, 2], false);
+    await view.pass(100_000);
+    assert.deepEqual([view.aborted(), view.get().error], [aborted, null]);
+  });
+}
+
+test('overdue loads: a first result that lacks a message is shown as stale, until the running load replaces it', async (t) => {
+  const view = await overdueView(t);
+  await view.commit();
+  await view.pass(1000);
+  await view.settle(0, 'resolve', 'before the message');
+  view.shows('before the message', true);
+  await view.settle(1, 'resolve', 'after it');
+  view.shows('after it', false);
+  assert.equal(view.calls.length, 2);
+});
+
+for (const [name, failing] of [['first', 0], ['latest', 1]]) {
+  test(`overdue loads: after a failure of the ${name} one, the other still counts`, async (t) => {
+    const view = await overdueView(t);
+    await view.pass(1000);
+    await view.settle(failing, 'reject', new Error('504'));
+    await view.pass(5000);
+    assert.equal(view.calls.length, 2 + failing);
+    await view.settle(1 - failing, 'resolve', 'rows');
+    view.shows('rows', false);
+  });
+}
+
+test('overdue loads: retry() keeps the first one, and a gap aborts both', async (t) => {
+  const view = await overdueView(t);
+  view.projection.retry();
+  await nextTurn();
+  assert.deepEqual(view.aborted(), [false, false]);
+  view.projection.handle({ type: 'gap' });
+  await view.settle(0, 'resolve', 'before the gap');
+  assert.deepEqual(view.aborted(), [true, true, false]);
+  view.shows(0, true);
+});
+
+test('overdue loads: a full buffer aborts only its own load', async (t) => {
+  const view = await overdueView(t, { apply: (count) => count + 1 });
+  await view.commit();
+  await view.pass(1000);
+  for (let count = 1; count < 10_000; count++) view.projection.handle({ type: 'message', data: '' });
+  assert.deepEqual(view.aborted(), [true, false]);
+  await view.settle(1, 'resolve', 1);
+  view.shows(10_000, false);
+});
+
 test('an interval that is not a plausible number of seconds is refused', () => {
   for (const interval of [1000, -1, NaN, '1s']) assert.throws(() => new LiveProjection(HOST, { load() {}, interval }), /in seconds/);
 });

@@ -2,6 +2,9 @@
 //
 // Invariant: if the backend publishes after each commit, `data` converges on its database. A load that starts while the subscription is
 // open sees every commit whose message has already arrived, and each later message is applied to its result or causes another load.
+//
+// A backend still works on a request that its client has given up. So an overdue load is repeated but keeps running, and the result that
+// arrives first counts. At most two loads run: the first, which is nearest to the front of the backend's queue, and the latest.
 import { STREAM_CLOSED } from '../src/errors.js';
 import { RETRY_MS_MAX, retryDelay } from './backoff.js';
 import { CLOSED_BY_CLIENT } from './health.js';
@@ -11,10 +14,11 @@ import { toMessage } from './messages.js';
 /** @import { Projection, ProjectionHost } from './internal.js' */
 /** @import { Health, LiveOptions } from './types.js' */
 /** @typedef {(data: any) => any} Change */
+/** @typedef {{ controller: AbortController, changes: Change[], isOutdated: boolean }} Load `changes` have arrived since it started. */
 
 // A page gets its data after this time even if wrs cannot be reached.
 const OPEN_WAIT_MS = 2_000;
-// A load that never settles would keep all later ones from starting.
+// A load can hang, so it is repeated after this time.
 const LOAD_TIMEOUT_MS = 60_000;
 // At most this many changes wait for a load.
 const BUFFER_MAX = 10_000;
@@ -36,14 +40,14 @@ export class LiveProjection {
   #error = null;
   #isActive = false;
   #loadsAtOpen = true;
-  /** The running load, and the changes that have arrived during it. @type {{ controller: AbortController, changes: Change[], isOutdated: boolean } | null} */
-  #load = null;
+  /** The running loads, oldest first. @type {Load[]} */
+  #loads = [];
   #loadFailures = 0;
   #applyFailures = 0;
   #applyFailedAt = -Infinity;
   /** Runs while messages may not cause another load. @type {ReturnType<typeof setTimeout> | undefined} */
   #intervalTimer;
-  /** Starts the next load, or ends the running one. @type {ReturnType<typeof setTimeout> | undefined} */
+  /** Starts the next load, or reports the latest one as overdue. @type {ReturnType<typeof setTimeout> | undefined} */
   #loadTimer;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #openTimer;
@@ -79,7 +83,7 @@ export class LiveProjection {
   }
 
   retry() {
-    if (this.#error !== null) this.#reload();
+    if (this.#error !== null) this.#repeat();
   }
 
   /** @param {Fields} event */
@@ -170,8 +174,10 @@ export class LiveProjection {
 
   /** @param {Change} change */
   #change(change) {
-    if (this.#load) {
-      if (this.#load.changes.push(change) >= BUFFER_MAX) this.#reload();
+    if (this.#loads.length) {
+      for (const { changes } of this.#loads) changes.push(change);
+      this.#abort((load) => load.changes.length >= BUFFER_MAX);
+      if (!this.#loads.length) this.#reload();
     } else if (this.#isCurrent) {
       this.#commit(this.#data, [change]);
     }
@@ -195,71 +201,92 @@ export class LiveProjection {
     const now = performance.now();
     this.#applyFailures = now - this.#applyFailedAt < APPLY_RECOVERY_MS ? this.#applyFailures + 1 : 0;
     this.#applyFailedAt = now;
-    if (this.#applyFailures && this.#isActive) this.#onFailure(error, this.#applyFailures - 1);
-    else this.#reload();
+    if (!this.#applyFailures || !this.#isActive) return this.#reload();
+    this.#abort();
+    this.#onFailure(error, this.#applyFailures - 1);
   }
 
   /** Loads after the running load, unless one is already due. */
   #loadAgain() {
-    if (this.#load) this.#load.isOutdated = true;
-    else if (this.#isCurrent) this.#reload();
+    for (const load of this.#loads) load.isOutdated = true;
+    if (this.#isCurrent) this.#reload();
   }
 
+  /** Loads now, because the results of the running loads would be too old. */
   #reload = () => {
     this.#abort();
+    this.#repeat();
+  };
+
+  /** Loads now, beside the first running load. */
+  #repeat = () => {
+    this.#abort((load) => load !== this.#loads[0]);
     this.#isCurrent = false;
     this.#host.invalidate();
     if (this.#isActive) this.#run();
     else this.#loadsAtOpen = true;
   };
 
-  #abort() {
-    const load = this.#load;
-    this.#load = null;
-    clearTimeout(this.#loadTimer);
-    load?.controller.abort();
+  /** @param {(load: Load) => boolean} isUnwanted */
+  #abort(isUnwanted = () => true) {
+    const unwanted = this.#loads.filter(isUnwanted);
+    this.#loads = this.#loads.filter((load) => !unwanted.includes(load));
+    if (!this.#loads.length) clearTimeout(this.#loadTimer);
+    for (const { controller } of unwanted) controller.abort();
   }
 
   async #run() {
+    /** @type {Load} */
     const load = { controller: new AbortController(), changes: [], isOutdated: false };
-    this.#load = load;
+    this.#loads.push(load);
+    clearTimeout(this.#loadTimer);
     this.#loadTimer = setTimeout(
       () => this.#onFailure(new Error(`The load has not finished within ${LOAD_TIMEOUT_MS / 1000} seconds.`)),
       LOAD_TIMEOUT_MS,
     );
     // Events that arrive together, such as an `open` and its `gap`, cause one load.
     await null;
-    if (load !== this.#load) return;
+    if (!this.#loads.includes(load)) return;
+    // Only this load covers the messages so far.
+    this.#loads[0].isOutdated ||= this.#hasNewMessage;
     load.isOutdated = false;
     this.#hasNewMessage = false;
     let data;
     try {
       data = await this.#options.load({ signal: load.controller.signal, previous: this.#data });
     } catch (error) {
-      if (load === this.#load) this.#onFailure(error);
+      if (!this.#loads.includes(load)) return;
+      // After a failure of the first load, such as a proxy's timeout, the latest one can still succeed.
+      const isLatest = load === this.#loads[this.#loads.length - 1];
+      this.#abort((other) => other === load);
+      if (isLatest) this.#onFailure(error);
       return;
     }
-    if (load === this.#load) this.#onLoaded(data, load);
+    if (this.#loads.includes(load)) this.#onLoaded(data, load);
   }
 
-  /** @param {unknown} data @param {{ changes: Change[], isOutdated: boolean }} load */
-  #onLoaded(data, { changes, isOutdated }) {
-    clearTimeout(this.#loadTimer);
-    this.#load = null;
+  /** @param {unknown} data @param {Load} load */
+  #onLoaded(data, load) {
+    const { changes, isOutdated } = load;
+    // An outdated result needs another load, and a later one that is running already serves as that.
+    const successor = isOutdated && load === this.#loads[0] && this.#loads[1];
+    this.#loads = this.#loads.filter((other) => other !== load);
+    this.#abort((other) => other !== successor);
     this.#loadFailures = 0;
     this.#error = null;
-    this.#isCurrent = true;
+    this.#isCurrent = !successor;
     this.#commit(data, changes);
+    if (successor) return;
     if (isOutdated) this.#reload();
     else this.#loadForMessages();
   }
 
   /** Shows the error, and loads again after a delay. @param {unknown} error */
   #onFailure(error, earlierFailures = this.#loadFailures++) {
-    this.#abort();
+    clearTimeout(this.#loadTimer);
     this.#isCurrent = false;
     this.#error = error instanceof Error ? error : new Error(String(error), { cause: error });
     this.#host.invalidate();
-    this.#loadTimer = setTimeout(this.#reload, retryDelay(earlierFailures));
+    this.#loadTimer = setTimeout(this.#repeat, retryDelay(earlierFailures));
   }
 }
