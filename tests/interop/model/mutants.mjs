@@ -48,7 +48,11 @@ export const MUTANTS = {
 /** Returns the directory of the clients to test, and the function that changes requests. */
 export function applyMutant(name, clients) {
   const { edits, tamper } = MUTANTS[name] ?? {};
-  if (!edits) return { directory: clients, tamper };
+  return edits ? { directory: editedCopy(name, clients, edits) } : { directory: clients, tamper };
+}
+
+/** Returns the directory of a copy of the clients with the edits of a mutant. */
+export function editedCopy(name, clients, edits) {
   const directory = mkdtempSync(join(tmpdir(), 'wrs-mutant-'));
   process.on('exit', () => rmSync(directory, { recursive: true, force: true }));
   cpSync(clients, directory, { recursive: true, filter: (path) => basename(path) !== 'node_modules' });
@@ -57,5 +61,5 @@ export function applyMutant(name, clients) {
     if (parts.length !== 2) throw new Error(`Update the mutant ${name}: ${file} must have this text once: ${text}`);
     writeFileSync(join(directory, file), parts.join(replacement));
   }
-  return { directory };
+  return directory;
 }
