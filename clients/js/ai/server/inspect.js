@@ -18,8 +18,8 @@ const ENDED_STREAM_TIMEOUT = '5m';
 
 /** @param {any} error */
 function nullIfMissing(error) {
-  // A proxy's 404 has no code, and says nothing about the turn.
-  if (error.status === 404 && error.code) return null;
+  // A proxy's 404 says nothing about the turn, even if it has a code of its own.
+  if (error.code === 'no-channel' || error.code === 'no-task') return null;
   throw error;
 }
 
