@@ -12,7 +12,7 @@ use wrs_core::unstable::time::rfc_3339;
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Call, Opened};
+use crate::http::{BYTES, Call, Opened};
 use crate::limits::{POST_RETRY_INTERVAL, POST_RETRY_TIMEOUT, SILENCE_MAX};
 use crate::node::{Node, within};
 use crate::stderr::{note, printable};
@@ -70,13 +70,15 @@ async fn request(node: &Node) -> Result<Opened, Failure> {
     let (call, start) = (Call { method: "GET", path: "/backup", channel: None, body: None, key: None }, Instant::now());
     loop {
         let response = node.begin(call).await?;
-        if response.status == 200 {
-            return Ok(response);
+        if response.head().status == 200 {
+            return if response.head().has_type(BYTES) { Ok(response) } else { Err(response.head().foreign()) };
         }
         let refusal = response.whole().await.map_err(|why| node.unreachable(&why))?;
         match refusal.status {
             503 if start.elapsed() < POST_RETRY_TIMEOUT => _ = smol::Timer::after(POST_RETRY_INTERVAL).await,
-            404 => return Err(Failure::refused(format!("{node} does not offer backups; it may run an older version"))),
+            404 if refusal.is_of_node() => {
+                return Err(Failure::refused(format!("{node} does not offer backups; it may run an older version")));
+            }
             _ => return Err(refusal.refusal()),
         }
     }

@@ -284,11 +284,17 @@ impl Node {
                 remark(&format!("warning: the argument after {} was read as its token. {ADVICE}", channel.id));
                 Ok(())
             }
-            (status, _) => Err(Failure::refused(format!(
-                "cannot tell whether the argument after {} is a token (the node returned {status}). {ADVICE}. If it is a \
-                 token, pass 'NAME TOKEN' as one argument",
-                channel.id
-            ))),
+            (status, _) => {
+                let why = match response.foreign() {
+                    Failure::Refused(why) if !response.is_of_node() => why,
+                    _ => format!("the node returned {status}"),
+                };
+                Err(Failure::refused(format!(
+                    "cannot tell whether the argument after {} is a token ({why}). {ADVICE}. If it is a token, pass \
+                     'NAME TOKEN' as one argument",
+                    channel.id
+                )))
+            }
         }
     }
 

@@ -123,7 +123,7 @@ async fn check_settings(
         && node
             .ask("DELETE", &format!("/channels/{}", channel.id), None)
             .await
-            .is_ok_and(|response| response.status == 200);
+            .is_ok_and(|response| response.json().is_ok());
     let outcome =
         if is_deleted { "no channel was created".to_owned() } else { format!("channel {} lacks it", channel.id) };
     Err(Failure::refused(format!("the node does not support {flag} and must be upgraded; {outcome}")))

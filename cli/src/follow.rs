@@ -13,7 +13,7 @@ use smol::Timer;
 
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::http::{Call, Opened};
+use crate::http::{Call, LINES, Opened};
 use crate::incoming::{DeliveredMessage, Incoming};
 use crate::limits::{RECONNECT_BACKOFF_INITIAL, RECONNECT_BACKOFF_MAX, REQUEST_TIMEOUT, SILENCE_MAX};
 use crate::node::{Node, within};
@@ -98,6 +98,8 @@ fn report_wildcard_event(line: &Line<'_>) {
 enum Refusal {
     /// A retry may succeed.
     Later(Failure),
+    /// A proxy has responded in place of the node, so a retry may succeed too.
+    Foreign(Failure),
     /// A retry would fail too.
     Final(Failure),
 }
@@ -105,7 +107,7 @@ enum Refusal {
 impl Refusal {
     fn into_failure(self) -> Failure {
         match self {
-            Refusal::Later(failure) | Refusal::Final(failure) => failure,
+            Refusal::Later(failure) | Refusal::Foreign(failure) | Refusal::Final(failure) => failure,
         }
     }
 }
@@ -211,15 +213,20 @@ impl<'a> Follower<'a> {
 
     /// Reconnects with exponential backoff, until that succeeds or the node refuses permanently.
     async fn again(&mut self) -> Result<(), End> {
-        let mut longest = RECONNECT_BACKOFF_INITIAL;
+        let (mut longest, mut is_reported) = (RECONNECT_BACKOFF_INITIAL, false);
         loop {
             Timer::after(jittered(longest)).await;
+            longest = RECONNECT_BACKOFF_MAX.min(longest * 2);
             match open(self.node, self.channel, self.since.as_deref()).await {
                 Ok(response) => {
                     self.response = response;
                     return Ok(());
                 }
-                Err(Refusal::Later(_)) => longest = RECONNECT_BACKOFF_MAX.min(longest * 2),
+                Err(Refusal::Foreign(Failure::Refused(why))) if !is_reported => {
+                    remark(&format!("{why} (retrying)"));
+                    is_reported = true;
+                }
+                Err(Refusal::Later(_) | Refusal::Foreign(_)) => {}
                 Err(Refusal::Final(failure)) => {
                     return Err(End::Refused(match failure {
                         Failure::Refused(why) => why,
@@ -265,12 +272,13 @@ async fn open(node: &Node, channel: &Channel, since: Option<&str>) -> Result<Ope
     let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
     let head = within(REQUEST_TIMEOUT, &format!("the request to {node}"), node.begin(call)).await;
     let opened = head.map_err(Refusal::Later)?;
-    if opened.status == 200 {
-        return Ok(opened);
+    if opened.head().status == 200 {
+        return if opened.head().has_type(LINES) { Ok(opened) } else { Err(Refusal::Foreign(opened.head().foreign())) };
     }
     let whole = async { opened.whole().await.map_err(Failure::refused) };
     let response = within(REQUEST_TIMEOUT, "reading the error response", whole).await.map_err(Refusal::Later)?;
     match RETRYABLE_STATUSES.contains(&response.status) {
+        _ if response.is_proxy_outage() => Err(Refusal::Foreign(response.foreign())),
         true => Err(Refusal::Later(response.refusal())),
         false => Err(Refusal::Final(response.refusal())),
     }

@@ -78,6 +78,19 @@ impl Body {
 /// # Errors
 /// A description of why the head is invalid.
 pub fn take_head(received: &mut Vec<u8>) -> Result<Option<(u16, Body)>, &'static str> {
+    Ok(take_full_head(received)?.map(|head| (head.status, head.body)))
+}
+
+/// The parts of a response head that the commands use.
+pub(crate) struct Head {
+    pub(crate) status: u16,
+    pub(crate) body: Body,
+    pub(crate) content_type: Option<String>,
+    pub(crate) location: Option<String>,
+}
+
+/// Like [`take_head`], and also returns some headers.
+pub(crate) fn take_full_head(received: &mut Vec<u8>) -> Result<Option<Head>, &'static str> {
     loop {
         let mut fields = [httparse::EMPTY_HEADER; HEAD_FIELDS_MAX];
         let mut response = httparse::Response::new(&mut fields);
@@ -90,10 +103,15 @@ pub fn take_head(received: &mut Vec<u8>) -> Result<Option<(u16, Body)>, &'static
         };
         let status = response.code.unwrap_or_default();
         let body = framing(status, response.headers)?;
+        let header = |name: &str| {
+            let header = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
+            Some(String::from_utf8_lossy(header.value).into_owned())
+        };
+        let head = Head { status, body, content_type: header("content-type"), location: header("location") };
         received.drain(..length);
         // Skip interim (1xx) responses.
         if !(100..200).contains(&status) {
-            return Ok(Some((status, body)));
+            return Ok(Some(head));
         }
     }
 }

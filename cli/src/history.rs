@@ -13,6 +13,7 @@ use crate::http::Call;
 use crate::incoming::{self, DeliveredMessage, OutputFormat};
 use crate::limits::MESSAGES_PER_PAGE;
 use crate::node::Node;
+use crate::response::Response;
 use crate::stdio::{Input, Output};
 use crate::subscribe::{SINCE, since};
 
@@ -53,7 +54,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         let left = limit.saturating_sub(newest_first.len() as u64);
         let query = format!("since={since}&order=newest&limit={}{before}", left.min(MESSAGES_PER_PAGE));
         let Some(response) = page(&node, &channel, &query).await? else { break };
-        let page: Page<'_> = serde_json::from_slice(&response).map_err(|_| no_messages())?;
+        let page: Page<'_> = serde_json::from_slice(&response.body).map_err(|_| response.foreign())?;
         if before.is_empty() && page.resume == "gap" {
             report_gap(page.lost);
             if let Some(translated) = page.translated {
@@ -85,12 +86,12 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
 }
 
 /// Returns `None` after the end of a closed stream.
-async fn page(node: &Node, channel: &Channel, query: &str) -> Result<Option<Vec<u8>>, Failure> {
+async fn page(node: &Node, channel: &Channel, query: &str) -> Result<Option<Response>, Failure> {
     let path = format!("/channels/{}/messages?{query}", channel.id);
     let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
     let response = node.read(call, node.auth()).await?;
     match response.status {
-        200 => Ok(Some(response.body)),
+        200 => Ok(Some(response)),
         410 if response.is_of_node() => Ok(None),
         _ => Err(response.refusal()),
     }

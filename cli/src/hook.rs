@@ -8,9 +8,10 @@ use crate::channel::{Channel, Follows};
 use crate::failure::Failure;
 use crate::file;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Call, Response, field_text};
+use crate::http::{Call, field_text};
 use crate::limits::HOOK_TIMEOUT;
 use crate::node::{Node, within};
+use crate::response::Response;
 use crate::stdio::{Input, Output};
 use crate::subscribe::{SINCE, since};
 

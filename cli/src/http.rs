@@ -6,88 +6,24 @@
 use std::time::Instant;
 
 use serde_json::Value;
-use smol::Timer;
 use smol::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::framing::{Body, take_head};
-use crate::limits::{BODY_BYTES_MAX, POST_RETRY_INTERVAL, REQUEST_TIMEOUT, STREAM_LINE_BYTES_MAX, UNAVAILABLE_TIMEOUT};
+use crate::framing::{Body, take_full_head};
+use crate::limits::{BODY_BYTES_MAX, REQUEST_TIMEOUT, STREAM_LINE_BYTES_MAX};
 use crate::node::{Node, within};
-use crate::stderr::{printable, remark};
+use crate::response::Response;
+use crate::stderr::printable;
 use crate::stream::Stream;
 
 /// The size of the read buffer.
 const READ_BYTES: usize = 16 << 10;
 
-/// The advice for a 401 to a request without any token.
-const NO_TOKEN_SENT: &str =
-    "No token was sent. Pass the server's configuration file with --config FILE, or the API token with --auth.";
-
-/// A complete HTTP response.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Response {
-    /// The status code.
-    pub status: u16,
-    /// The body without its framing.
-    pub body: Vec<u8>,
-    /// Whether the request had neither the API token nor a channel's token.
-    pub(crate) is_anonymous: bool,
-}
-
-impl Response {
-    /// Parses the body of a 2xx response as JSON, and prints its `warnings` on standard error.
-    ///
-    /// # Errors
-    /// Fails with the node's reason for any other status, or if the body is not JSON.
-    pub fn success(&self) -> Result<Value, Failure> {
-        if !(200..300).contains(&self.status) {
-            return Err(self.refusal());
-        }
-        let body: Value = serde_json::from_slice(&self.body)
-            .map_err(|_| Failure::refused("the response is not JSON: is this a wrs node?"))?;
-        for warning in body.get("warnings").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str) {
-            remark(&format!("warning: {warning}"));
-        }
-        Ok(body)
-    }
-
-    /// Whether an error response came from the node rather than a proxy. The node sends problem details (RFC 9457).
-    pub fn is_of_node(&self) -> bool {
-        serde_json::from_slice::<Value>(&self.body).is_ok_and(|problem| problem.get("detail").is_some())
-    }
-
-    /// Whether the node has done nothing and may soon accept the request, as after its start or an election. Other codes are about the
-    /// channel, such as that it has no recipient.
-    pub fn is_temporary(&self) -> bool {
-        let problem: Value = serde_json::from_slice(&self.body).unwrap_or_default();
-        self.status == 503 && self.is_of_node() && problem.get("code").is_none_or(|code| code == "storage-unavailable")
-    }
-
-    /// Waits before a retry and returns true, if the refusal is temporary and [`UNAVAILABLE_TIMEOUT`] has not passed since `start`.
-    pub async fn wait_for_retry(&self, start: Instant) -> bool {
-        let retries = self.is_temporary() && start.elapsed() < UNAVAILABLE_TIMEOUT;
-        if retries {
-            Timer::after(POST_RETRY_INTERVAL).await;
-        }
-        retries
-    }
-
-    /// Converts an error response into a failure, with the node's reason if there is one (RFC 9457).
-    pub fn refusal(&self) -> Failure {
-        let problem: Value = serde_json::from_slice(&self.body).unwrap_or_default();
-        let detail = ["detail", "message", "title"].iter().find_map(|member| problem.get(*member)?.as_str());
-        Failure::refused(match detail {
-            Some(detail) if self.status == 401 && self.is_anonymous => {
-                // The node's advice is about HTTP headers, which the user of a command cannot set.
-                let cause = detail.split_once(" Pass it as ").map_or(detail, |(cause, _)| cause);
-                format!("the node returned 401: {cause} {NO_TOKEN_SENT}")
-            }
-            Some(detail) => format!("the node returned {}: {detail}", self.status),
-            None => format!("the node returned {}", self.status),
-        })
-    }
-}
+/// The content type of a binary message and of a backup.
+pub(crate) const BYTES: &str = "application/octet-stream";
+/// The content type of a body with one item per line.
+pub(crate) const LINES: &str = "application/x-ndjson";
 
 /// Formats a JSON field for a terminal. A missing or null field is shown as `-`.
 pub fn field_text(object: &Value, member: &str) -> String {
@@ -116,10 +52,8 @@ pub struct Call<'a> {
 /// A response whose head has been read and whose body is still arriving.
 #[derive(Debug)]
 pub struct Opened {
-    /// The status code.
-    pub status: u16,
-    /// See [`Response::is_anonymous`].
-    is_anonymous: bool,
+    /// The response without its body.
+    head: Response,
     stream: Stream,
     /// The state of the body's decoder.
     body: Body,
@@ -194,14 +128,16 @@ impl Node {
         stream.flush().await.map_err(unreachable)?;
         let (received, content) = (Vec::new(), Vec::new());
         let is_anonymous = auth.is_none() && call.channel.is_none_or(|channel| channel.token.is_empty());
-        let mut opened =
-            Opened { status: 0, is_anonymous, stream, body: Body::UntilEnd, received, content, taken: 0, ended: false };
+        let head = Response { url: format!("{self}{}", call.path), is_anonymous, ..Response::default() };
+        let mut opened = Opened { head, stream, body: Body::UntilEnd, received, content, taken: 0, ended: false };
         loop {
             if !opened.read().await.map_err(unreachable)? {
                 return Err(self.unreachable(&"the connection closed before a response arrived"));
             }
-            if let Some((status, body)) = take_head(&mut opened.received).map_err(|why| self.invalid_http(why))? {
-                return Ok(Opened { status, body, ..opened });
+            if let Some(head) = take_full_head(&mut opened.received).map_err(|why| self.invalid_http(why))? {
+                let (status, location, body) = (head.status, head.location, head.body);
+                let content_type = head.content_type.unwrap_or_default();
+                return Ok(Opened { head: Response { status, content_type, location, ..opened.head }, body, ..opened });
             }
         }
     }
@@ -236,6 +172,11 @@ impl Node {
 }
 
 impl Opened {
+    /// The response without its body.
+    pub(crate) fn head(&self) -> &Response {
+        &self.head
+    }
+
     /// Reads from the socket once. Returns false if the connection has ended.
     async fn read(&mut self) -> std::io::Result<bool> {
         let mut piece = vec![0; READ_BYTES];
@@ -271,7 +212,7 @@ impl Opened {
                 return Err("the response body is too large".to_owned());
             }
         }
-        Ok(Response { status: self.status, body: self.content, is_anonymous: self.is_anonymous })
+        Ok(Response { body: self.content, ..self.head })
     }
 
     /// The next bytes of the body, or `None` after its end.
@@ -308,27 +249,5 @@ impl Opened {
                 return Ok((!line.is_empty()).then_some(line));
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_an_unavailable_node_refuses_temporarily() {
-        let later = |status, body: &str| Response { status, body: body.into(), ..Response::default() }.is_temporary();
-        assert!(later(503, r#"{"detail":"This node hears no leader of its cluster now."}"#));
-        assert!(!later(503, r#"{"detail":"Nobody is there.","code":"no-recipient"}"#));
-        assert!(!later(503, "<html>") && !later(504, r#"{"detail":"x"}"#) && !later(200, r#"{"detail":"x"}"#));
-    }
-
-    #[test]
-    fn a_refusal_includes_the_nodes_message() {
-        let refusal = |body: &str| Response { status: 404, body: body.into(), ..Response::default() }.success();
-        let detail = r#"{"title":"Not Found","detail":"There is no such channel.","message":"x"}"#;
-        assert_eq!(refusal(detail), Err(Failure::refused("the node returned 404: There is no such channel.")));
-        assert_eq!(refusal("<html>"), Err(Failure::refused("the node returned 404")));
-        assert!(Response { status: 200, body: b"<html>".to_vec(), ..Response::default() }.success().is_err());
     }
 }

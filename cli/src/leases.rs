@@ -13,9 +13,10 @@ use smol::lock::{Mutex, RwLock, RwLockWriteGuard};
 
 use crate::credentials::Credentials;
 use crate::failure::Failure;
-use crate::http::{Call, Response};
+use crate::http::Call;
 use crate::interrupt::Interrupt;
 use crate::node::within;
+use crate::response::Response;
 use crate::stderr::remark;
 
 /// How long one request waits for a task. This is short because a worker that stops must wait for the response: a request that is
@@ -110,6 +111,16 @@ pub enum Loss {
     Expired,
 }
 
+/// What has been reported about the failures since the last response of the node.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Outage {
+    #[default]
+    None,
+    Unavailable,
+    /// A response was not from wrs. This is reported even after another failure, because the proxy may need a repair.
+    Foreign,
+}
+
 /// The pauses between the attempts of one request.
 #[derive(Default)]
 struct Backoff {
@@ -131,8 +142,7 @@ pub struct Queue<'a> {
     worker: String,
     /// The length of new leases, once it is known.
     period: Cell<Option<Duration>>,
-    /// Whether the last request has failed. An outage is reported once.
-    is_unavailable: Cell<bool>,
+    outage: Cell<Outage>,
     /// Whether the last request for a task got none. Only the holder of `poller` then asks.
     is_empty: Cell<bool>,
     poller: Mutex<()>,
@@ -145,9 +155,9 @@ pub struct Queue<'a> {
 impl<'a> Queue<'a> {
     /// `period` replaces the queue's `lease`.
     pub fn new(credentials: Credentials<'a>, period: Option<Duration>) -> Self {
-        let (is_unavailable, is_empty, poller, leasing, has_suspect) = Default::default();
+        let (outage, is_empty, poller, leasing, has_suspect) = Default::default();
         let worker = utf8_percent_encode(&worker_name(), NON_ALPHANUMERIC).to_string();
-        Queue { credentials, worker, period: Cell::new(period), is_unavailable, is_empty, poller, leasing, has_suspect }
+        Queue { credentials, worker, period: Cell::new(period), outage, is_empty, poller, leasing, has_suspect }
     }
 
     /// Sends a request once. Returns `None` if it should be repeated.
@@ -157,20 +167,23 @@ impl<'a> Queue<'a> {
         let path = format!("/channels/{}/leases{path}", channel.id);
         let body = Some((if body.is_empty() { "text/plain" } else { "application/json" }, body.as_bytes()));
         let call = Call { method: "POST", path: &path, channel: Some(channel), body, key: None };
-        let failure = match within(timeout, &format!("the request to {node}"), node.call(call)).await {
-            Ok(response) if matches!(response.status, 408 | 429 | 500..) => response.refusal(),
+        let (outage, failure) = match within(timeout, &format!("the request to {node}"), node.call(call)).await {
+            Ok(response) if response.is_proxy_outage() => (Outage::Foreign, response.foreign()),
+            Ok(response) if matches!(response.status, 408 | 429 | 500..) => (Outage::Unavailable, response.refusal()),
             Ok(response) if matches!(response.status, 401 | 403) && self.credentials.renew(&target).await => {
                 return None;
             }
             Ok(response) => {
-                if self.is_unavailable.replace(false) {
+                if self.outage.get() != Outage::None && (response.is_of_node() || response.json().is_ok()) {
+                    self.outage.set(Outage::None);
                     remark("the queue is available again");
                 }
                 return Some(response);
             }
-            Err(failure) => failure,
+            Err(failure) => (Outage::Unavailable, failure),
         };
-        if let (Failure::Refused(why), false) = (failure, self.is_unavailable.replace(true)) {
+        if let (Failure::Refused(why), true) = (failure, outage > self.outage.get()) {
+            self.outage.set(outage);
             remark(&format!("{why} (retrying)"));
         }
         None
@@ -270,11 +283,11 @@ impl<'a> Queue<'a> {
         loop {
             Timer::after((task.period / 3).min(EXTENSION_INTERVAL_MAX)).await;
             let response = self.post(&path, "").await;
-            match response.status {
-                200 => deadline.set(Instant::now() + task.period),
-                404 | 409 => return Loss::Reported,
-                _ => {
-                    if let (Failure::Refused(why), false) = (response.refusal(), was_refused) {
+            match response.json() {
+                Ok(_) => deadline.set(Instant::now() + task.period),
+                Err(_) if matches!(response.status, 404 | 409) && response.is_of_node() => return Loss::Reported,
+                Err(failure) => {
+                    if let (Failure::Refused(why), false) = (failure, was_refused) {
                         remark(&format!("cannot extend the lease of {}: {why}", task.label()));
                     }
                     was_refused = true;
@@ -288,7 +301,7 @@ impl<'a> Queue<'a> {
         if outcome == Outcome::Released {
             // One try only: nodes before 0.4.0 have no releases, and get a nack instead.
             let response = self.try_post(&format!("/{}/release", task.lease), "", RESPONSE_TIMEOUT).await;
-            if response.is_some_and(|response| response.status == 200) {
+            if response.is_some_and(|response| response.json().is_ok()) {
                 return Ok(());
             }
         }
@@ -299,6 +312,7 @@ impl<'a> Queue<'a> {
         };
         let response = self.post(&format!("/{}/{action}", task.lease), &body).await;
         // The attempt has already failed, because its lease has expired or because this is a repeated nack.
-        if outcome != Outcome::Done && response.status == 409 { Ok(()) } else { response.success().map(drop) }
+        let has_failed = outcome != Outcome::Done && response.status == 409 && response.is_of_node();
+        if has_failed { Ok(()) } else { response.success().map(drop) }
     }
 }

@@ -77,6 +77,7 @@ mod publish;
 mod recheck;
 mod reply;
 mod request;
+mod response;
 mod restore;
 mod roots;
 mod rpc;

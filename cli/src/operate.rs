@@ -8,9 +8,10 @@ use serde_json::Value;
 use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Response, field_text};
+use crate::http::field_text;
 use crate::limits::CLUSTER_CHANGE_TIMEOUT;
 use crate::node::{Node, within};
+use crate::response::Response;
 use crate::stderr::{printable, remark};
 use crate::stdio::Output;
 
@@ -58,11 +59,8 @@ pub const RESET: Grammar = Grammar {
 /// Asks whether a node is ready.
 pub async fn health(arguments: &Arguments, node: Node) -> Result<(), Failure> {
     let (path, good) = if arguments.has("--live") { ("/healthz", "is alive") } else { ("/readyz", "is ready") };
-    let response = node.ask("GET", path, None).await?;
-    match response.status {
-        200 => Output::new().last(format!("{node} {good}").as_bytes()).await,
-        _ => Err(response.refusal()),
-    }
+    node.ask("GET", path, None).await?.success()?;
+    Output::new().last(format!("{node} {good}").as_bytes()).await
 }
 
 /// Shows or changes the cluster.

@@ -11,16 +11,15 @@ use smol::channel::{Receiver, bounded};
 
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::http::{Call, Response};
+use crate::http::{BYTES, Call, LINES};
 use crate::limits::{BATCH_BYTES_MAX, MESSAGES_WAITING_MAX, POST_RETRY_INTERVAL, POST_RETRY_TIMEOUT, REQUEST_TIMEOUT};
 use crate::node::{Node, within};
 use crate::outgoing::Source;
+use crate::response::Response;
 use crate::stderr::remark;
 use crate::stdio::Output;
 
 const TEXT: &str = "text/plain; charset=utf-8";
-const BYTES: &str = "application/octet-stream";
-const LINES: &str = "application/x-ndjson";
 
 /// The parameters of a request that adds tasks.
 #[derive(Default)]
@@ -131,10 +130,9 @@ async fn send_all(
 
 /// Closes a channel's stream after an optional last message. Returns the receipt.
 pub async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Value, Failure> {
-    let response = sent(
-        Poster::new(node, channel, TaskOptions::default()).await.post_to("close", (TEXT, message.as_bytes())).await?,
-    )?;
-    Ok(serde_json::from_slice::<Value>(&response.body).unwrap_or_default().get("data").cloned().unwrap_or_default())
+    let mut poster = Poster::new(node, channel, TaskOptions::default()).await;
+    let receipt = poster.post_to("close", (TEXT, message.as_bytes())).await?.json()?;
+    Ok(receipt.get("data").cloned().unwrap_or_default())
 }
 
 /// Publishes to one channel over HTTP, with retries.
@@ -169,12 +167,13 @@ impl<'a> Poster<'a> {
             }
             let response = self.post((LINES, &lines)).await?;
             if response.status != 413 {
-                return sent(response);
+                return sent(response, (LINES, &lines));
             }
         }
         let mut last = Err(Failure::refused("there is nothing to publish"));
         for message in messages {
-            last = Ok(sent(self.post(message_body(message)).await?)?);
+            let body = message_body(message);
+            last = Ok(sent(self.post(body).await?, body)?);
         }
         last
     }
@@ -220,8 +219,10 @@ fn has_cursor(receipt: &Response) -> bool {
         .is_ok_and(|body| body.pointer("/data/cursor").is_some_and(Value::is_string))
 }
 
-fn sent(response: Response) -> Result<Response, Failure> {
-    if response.status == 200 { Ok(response) } else { Err(response.refusal()) }
+/// Fails unless the response confirms a request with this body. An `echo` channel responds with the body instead of a receipt.
+fn sent(response: Response, (content_type, body): (&str, &[u8])) -> Result<Response, Failure> {
+    let is_echo = response.status == 200 && response.has_type(content_type) && response.body == body;
+    if is_echo { Ok(response) } else { response.json().map(|_| response) }
 }
 
 /// Whether a message can be sent unchanged as one line of a batch.
@@ -253,7 +254,7 @@ pub async fn ask(
     let call = Call { method: "POST", path: &path, channel: Some(channel), body, key: None };
     let response = within(timeout + REQUEST_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?;
     match response.status {
-        200 => {}
+        200 if response.has_type(if replies == 1 { "application/json" } else { LINES }) => {}
         504 if response.is_of_node() => return Ok(Vec::new()),
         _ => return Err(response.refusal()),
     }

@@ -13,9 +13,9 @@ use smol::stream::{Stream as MessageStream, StreamExt};
 
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::http::Response;
 use crate::limits::{CONNECT_TIMEOUT, MESSAGE_BYTES_MAX};
 use crate::node::{Node, within};
+use crate::response::Response;
 use crate::stream::Stream;
 
 /// The size of a connection's read buffer. It is small because `bench` opens thousands of connections.
@@ -157,7 +157,8 @@ impl Node {
             Part::Sender => "echo=false&pull=false".to_owned(),
         };
         let separator = if query.is_empty() { "" } else { "?" };
-        let url = format!("ws://{}{}/channels/{}/connect{separator}{query}", self.authority(), self.base(), channel.id);
+        let path = format!("/channels/{}/connect{separator}{query}", channel.id);
+        let url = format!("ws://{}{}{path}", self.authority(), self.base());
         let mut request = url.into_client_request().map_err(|error| self.unreachable(&error))?;
         let bearer = |token: &str| -> Result<HeaderValue, Failure> {
             let mut value = HeaderValue::try_from(format!("Bearer {token}"))
@@ -184,11 +185,18 @@ impl Node {
                 }
                 permissions => Ok(Ok((socket, permissions != Some(b"send")))),
             },
-            Err(Error::Http(response)) => Ok(Err(Response {
-                status: response.status().as_u16(),
-                body: response.into_body().unwrap_or_default(),
-                is_anonymous: channel.token.is_empty() && self.auth().is_none(),
-            })),
+            Err(Error::Http(response)) => {
+                let header =
+                    |name| Some(String::from_utf8_lossy(response.headers().get(name)?.as_bytes()).into_owned());
+                Ok(Err(Response {
+                    status: response.status().as_u16(),
+                    content_type: header("Content-Type").unwrap_or_default(),
+                    location: header("Location"),
+                    body: response.into_body().unwrap_or_default(),
+                    url: format!("{self}{path}"),
+                    is_anonymous: channel.token.is_empty() && self.auth().is_none(),
+                }))
+            }
             Err(error) => Err(self.unreachable(&error).barred()),
         }
     }
@@ -206,12 +214,17 @@ fn refusal(response: &Response) -> Failure {
         return response.refusal();
     }
     let meaning = match status {
-        401 => "missing or invalid token",
-        404 => "no such channel",
-        429 => "the client limit of the channel or of this IP address is reached",
-        _ => return response.refusal().barred(),
+        401 => ": missing or invalid token",
+        404 => ": no such channel",
+        429 => ": the client limit of the channel or of this IP address is reached",
+        _ => "",
     };
-    Failure::refused(format!("the node returned {status}: {meaning}"))
+    let is_cut_off = response.has_type("application/problem+json")
+        && serde_json::from_slice::<serde_json::Value>(&response.body).is_err_and(|error| error.is_eof());
+    let failure =
+        if is_cut_off { Failure::refused(format!("the node returned {status}{meaning}")) } else { response.foreign() };
+    // A plain request would get these statuses too.
+    if matches!(status, 401 | 404 | 429) { failure } else { failure.barred() }
 }
 
 /// Receives the next data message, and answers pings while it waits.
@@ -307,10 +320,15 @@ mod tests {
 
     #[test]
     fn a_refused_handshake_is_reported_with_the_nodes_message_or_a_default() {
-        let failure_for = |body: &[u8]| refusal(&Response { status: 401, body: body.to_vec(), ..Response::default() });
-        let problem = br#"{"detail":"The token is wrong."}"#;
-        assert_eq!(failure_for(problem), Failure::refused("the node returned 401: The token is wrong."));
-        assert_eq!(failure_for(b"{\"deta"), Failure::refused("the node returned 401: missing or invalid token"));
+        let failure_for = |content_type: &str, body: &[u8]| {
+            let (content_type, url) = (content_type.to_owned(), "http://h:80/a".to_owned());
+            refusal(&Response { status: 401, body: body.to_vec(), content_type, url, ..Response::default() })
+        };
+        let (json, problem) = ("application/problem+json", br#"{"detail":"Wrong token.","message":"Wrong token."}"#);
+        assert_eq!(failure_for(json, problem), Failure::refused("the node returned 401: Wrong token."));
+        assert_eq!(failure_for(json, b"{\"deta"), Failure::refused("the node returned 401: missing or invalid token"));
+        let foreign = Failure::refused("the response 401 for http://h:80/a is not from wrs");
+        assert_eq!(failure_for("text/html", b""), foreign);
     }
 
     #[test]
@@ -323,7 +341,7 @@ mod tests {
             assert!(matches!(failure_for(status, body), Failure::Barred(_)), "{status}");
         }
         assert_eq!(
-            failure_for(503, br#"{"detail":"It drains."}"#),
+            failure_for(503, br#"{"detail":"It drains.","message":"It drains."}"#),
             Failure::refused("the node returned 503: It drains.")
         );
     }

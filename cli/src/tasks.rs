@@ -13,10 +13,11 @@ use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Call, Response, field_text};
+use crate::http::{Call, field_text};
 use crate::list::format_duration;
 use crate::node::{Node, within};
 use crate::post::group_parameter;
+use crate::response::Response;
 use crate::stderr::printable;
 use crate::stdio::{Input, Output};
 
@@ -95,7 +96,8 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         return list(&node, &channel, &rest, limit.unwrap_or(u64::MAX), (!as_json).then_some(&columns[..])).await;
     }
     let response = send(&node, &channel, method, &rest, timeout).await?;
-    let may_have_record = action == "show" && response.status == 404 && !arguments.has("--finished");
+    let may_have_record =
+        action == "show" && response.status == 404 && response.is_of_node() && !arguments.has("--finished");
     let body = response.success().map_err(|failure| match failure {
         Failure::Refused(why) if may_have_record => {
             Failure::refused(format!("{why} (--finished also finds finished tasks)"))

@@ -10,9 +10,10 @@ use crate::channel::Channel;
 use crate::create::changeable_settings;
 use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
-use crate::http::{Call, Response, field_text};
+use crate::http::{Call, field_text};
 use crate::limits::{CHANNELS_PER_PAGE, REQUEST_TIMEOUT};
 use crate::node::{Node, within};
+use crate::response::Response;
 use crate::stderr::note;
 use crate::stdio::{Input, Output};
 
@@ -86,7 +87,7 @@ impl Tally {
                 _ => self.updated += 1,
             },
             // It has expired since it was listed.
-            (404, _) => {}
+            (404, _) if response.is_of_node() => {}
             (400 | 409, Err(Failure::Refused(failure))) => {
                 self.failed += 1;
                 self.first_failure.get_or_insert(format!("{}: {failure}", field_text(channel, "name")));

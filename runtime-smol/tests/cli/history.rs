@@ -11,7 +11,8 @@ use crate::{Node, Running, until};
 
 /// The maximum size of a request head that the proxy inspects.
 const HEAD_BYTES_MAX: usize = 4096;
-const UNAVAILABLE: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 23\r\n\r\n{\"detail\":\"No leader.\"}";
+const UNAVAILABLE: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 46\r\n\r\n\
+                           {\"detail\":\"No leader.\",\"message\":\"No leader.\"}";
 
 /// A TCP proxy between a client and its node, which injects faults.
 struct Proxy {
