@@ -143,6 +143,8 @@ pub struct Queue<'a> {
     /// The length of new leases, once it is known.
     period: Cell<Option<Duration>>,
     outage: Cell<Outage>,
+    /// Whether wrs has ever responded. Until then, a success that is not from wrs means that the URL is wrong.
+    has_reached_node: Cell<bool>,
     /// Whether the last request for a task got none. Only the holder of `poller` then asks.
     is_empty: Cell<bool>,
     poller: Mutex<()>,
@@ -155,9 +157,19 @@ pub struct Queue<'a> {
 impl<'a> Queue<'a> {
     /// `period` replaces the queue's `lease`.
     pub fn new(credentials: Credentials<'a>, period: Option<Duration>) -> Self {
-        let (outage, is_empty, poller, leasing, has_suspect) = Default::default();
+        let (outage, has_reached_node, is_empty, poller, leasing, has_suspect) = Default::default();
         let worker = utf8_percent_encode(&worker_name(), NON_ALPHANUMERIC).to_string();
-        Queue { credentials, worker, period: Cell::new(period), outage, is_empty, poller, leasing, has_suspect }
+        Queue {
+            credentials,
+            worker,
+            period: Cell::new(period),
+            outage,
+            has_reached_node,
+            is_empty,
+            poller,
+            leasing,
+            has_suspect,
+        }
     }
 
     /// Sends a request once. Returns `None` if it should be repeated.
@@ -168,15 +180,21 @@ impl<'a> Queue<'a> {
         let body = Some((if body.is_empty() { "text/plain" } else { "application/json" }, body.as_bytes()));
         let call = Call { method: "POST", path: &path, channel: Some(channel), body, key: None };
         let (outage, failure) = match within(timeout, &format!("the request to {node}"), node.call(call)).await {
-            Ok(response) if response.is_proxy_outage() => (Outage::Foreign, response.foreign()),
+            Ok(response)
+                if response.is_proxy_outage() || self.has_reached_node.get() && response.is_foreign_success() =>
+            {
+                (Outage::Foreign, response.foreign())
+            }
             Ok(response) if matches!(response.status, 408 | 429 | 500..) => (Outage::Unavailable, response.refusal()),
             Ok(response) if matches!(response.status, 401 | 403) && self.credentials.renew(&target).await => {
                 return None;
             }
             Ok(response) => {
-                if self.outage.get() != Outage::None && (response.is_of_node() || response.json().is_ok()) {
-                    self.outage.set(Outage::None);
-                    remark("the queue is available again");
+                if response.is_of_node() || response.json().is_ok() {
+                    self.has_reached_node.set(true);
+                    if self.outage.take() != Outage::None {
+                        remark("the queue is available again");
+                    }
                 }
                 return Some(response);
             }

@@ -81,6 +81,11 @@ impl Response {
         matches!(self.status, 404 | 500..) && !self.is_of_node()
     }
 
+    /// Whether the status is 2xx, but the body is not the JSON of wrs.
+    pub(crate) fn is_foreign_success(&self) -> bool {
+        (200..300).contains(&self.status) && self.json().is_err()
+    }
+
     /// Whether the node has done nothing and may soon accept the request, as after its start or an election. Other codes are about the
     /// channel, such as that it has no recipient.
     pub(crate) fn is_temporary(&self) -> bool {

@@ -736,6 +736,45 @@ fn a_shutdown_is_distinguished_from_a_crash() {
 }
 
 #[test]
+fn no_command_takes_an_empty_200_for_a_success() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy = Node { running: Running(None), url: format!("http://{}", listener.local_addr().unwrap()) };
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map(Result::unwrap) {
+            std::thread::spawn(move || {
+                let _ = stream.read(&mut [0; 4096]);
+                let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
+                // Closing with unread input would reset the connection.
+                std::io::copy(&mut stream, &mut std::io::sink())
+            });
+        }
+    });
+    for arguments in [
+        &["pub", "room:1", "--", ""][..],
+        &["req", "room:1", "1"],
+        &["close", "room:1"],
+        &["connect", "room:1"],
+        &["sub", "room:1"],
+        &["sub", "room:1", "--since", "all"],
+        &["work", "jobs:1", "--", "true"],
+        &["tasks", "pause", "jobs:1"],
+        &["backup", "-"],
+        &["health", "--live"],
+    ] {
+        let why = proxy.run(arguments).failed(1);
+        assert!(why.contains(&format!("the response 200 for {}/", proxy.url)), "{arguments:?}: {why}");
+    }
+}
+
+#[test]
+fn an_echo_channel_confirms_a_message_with_itself() {
+    let node = Node::start(&[]);
+    let [id, token] = node.create("echo");
+    node.run(&["pub", &id, &token, "--http", "", "a", "b"]).done();
+    node.run_with(b"\xff\n", &["pub", &id, &token, "--http", "--binary"]).done();
+}
+
+#[test]
 fn a_server_that_is_not_a_node_is_reported() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
