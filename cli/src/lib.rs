@@ -23,7 +23,7 @@
 //! the public domain and the connection stays on this machine. A system without roots uses Mozilla's, which are built in.
 //!
 //! **Transports.** Commands normally use a WebSocket. If WebSockets are blocked, `sub`, `pub` and `req` fall back to plain HTTP.
-//! A history is always read over HTTP.
+//! A history is always read over HTTP. `pub` sends the jobs of a `push-pull` channel on `/connect`, which confirms each.
 //!
 //! **Exit codes.** 0 means success, or that the reader of standard output closed the pipe. 1 means that the node refused the
 //! request, was unreachable or closed the connection, and standard error has the reason and any close code. 2 means an invalid
@@ -70,6 +70,7 @@ mod manual;
 mod node;
 mod operate;
 mod outgoing;
+mod pipeline;
 mod post;
 mod process_group;
 mod program;

@@ -1,12 +1,16 @@
 //! The messages that a command publishes, taken from its arguments or from standard input.
 
+use std::collections::VecDeque;
+
 use async_tungstenite::WebSocketSender;
 use async_tungstenite::tungstenite::Message;
 use futures_util::SinkExt;
+use smol::channel::{Receiver, Sender, bounded};
 use wrs_core::unstable::text;
 
 use crate::arguments::Arguments;
 use crate::failure::Failure;
+use crate::limits::MESSAGES_WAITING_MAX;
 use crate::socket::End;
 use crate::stdio::Input;
 use crate::stream::Stream;
@@ -30,6 +34,36 @@ pub struct Source {
     shape: Shape,
     /// The number of messages so far, for error messages.
     taken: u64,
+}
+
+/// The messages that have been read and wait to be published. An invalid one ends it.
+pub(crate) struct Backlog {
+    /// Messages that were taken but not published.
+    returned: VecDeque<Result<Message, Failure>>,
+    read: Receiver<Result<Message, Failure>>,
+}
+
+impl Backlog {
+    /// Waits for the next message. Returns `None` at the end of the input. It loses nothing if it is cancelled.
+    pub(crate) async fn next(&mut self) -> Option<Result<Message, Failure>> {
+        match self.try_next() {
+            None => self.read.recv().await.ok(),
+            ready => ready,
+        }
+    }
+
+    /// The next message, if it is ready.
+    pub(crate) fn try_next(&mut self) -> Option<Result<Message, Failure>> {
+        self.returned.pop_front().or_else(|| self.read.try_recv().ok())
+    }
+
+    /// Makes these the next messages.
+    pub(crate) fn put_back(
+        &mut self,
+        messages: impl IntoIterator<Item = Result<Message, Failure>, IntoIter: DoubleEndedIterator>,
+    ) {
+        messages.into_iter().rev().for_each(|message| self.returned.push_front(message));
+    }
 }
 
 impl Source {
@@ -57,8 +91,18 @@ impl Source {
         }
     }
 
+    /// Runs `publish`, and meanwhile reads the messages into its backlog.
+    pub(crate) async fn read_ahead<T>(self, publish: impl AsyncFnOnce(&mut Backlog) -> T) -> T {
+        let (to, read) = bounded(MESSAGES_WAITING_MAX);
+        let reading = async {
+            self.hand_over(to).await;
+            smol::future::pending().await
+        };
+        smol::future::or(publish(&mut Backlog { returned: VecDeque::new(), read }), reading).await
+    }
+
     /// Forwards all messages to `to`, and stops after the first error.
-    pub async fn hand_over(mut self, to: smol::channel::Sender<Result<Message, Failure>>) {
+    async fn hand_over(mut self, to: Sender<Result<Message, Failure>>) {
         while let Some(next) = self.next().await.transpose() {
             let failed = next.is_err();
             // The receiver is gone if publishing has failed.

@@ -7,14 +7,13 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 use smol::Timer;
-use smol::channel::{Receiver, bounded};
 
 use crate::channel::Channel;
 use crate::failure::Failure;
 use crate::http::{BYTES, Call, LINES};
 use crate::limits::{BATCH_BYTES_MAX, MESSAGES_WAITING_MAX, POST_RETRY_INTERVAL, POST_RETRY_TIMEOUT, REQUEST_TIMEOUT};
 use crate::node::{Node, within};
-use crate::outgoing::Source;
+use crate::outgoing::Backlog;
 use crate::response::Response;
 use crate::stderr::remark;
 use crate::stdio::Output;
@@ -70,29 +69,16 @@ impl TaskOptions {
 pub async fn send(
     node: &Node,
     channel: &Channel,
-    source: Source,
+    messages: &mut Backlog,
     receipts: bool,
     task: TaskOptions,
     key: Option<String>,
 ) -> Result<(), Failure> {
-    let (hand, messages) = bounded(MESSAGES_WAITING_MAX);
-    let gathering = async {
-        source.hand_over(hand).await;
-        smol::future::pending().await
-    };
     let mut poster = Poster { key, ..Poster::new(node, channel, task).await };
-    smol::future::or(send_all(&mut poster, messages, receipts), gathering).await
-}
-
-async fn send_all(
-    poster: &mut Poster<'_>,
-    messages: Receiver<Result<Message, Failure>>,
-    receipts: bool,
-) -> Result<(), Failure> {
     let mut output = Output::new();
-    let mut next = messages.recv().await.ok();
+    let mut next = messages.next().await;
     // The node would take a second message with the same key for a retry, and drop it.
-    if poster.key.is_some() && messages.recv().await.is_ok() {
+    if poster.key.is_some() && messages.next().await.is_some() {
         return Err(Failure::usage(
             "--key takes one message, and nothing was published; use --whole for several lines",
         ));
@@ -102,13 +88,13 @@ async fn send_all(
         let mut bytes = 0;
         let has_room = |gathered: &[Message], bytes| bytes <= BATCH_BYTES_MAX && gathered.len() < MESSAGES_WAITING_MAX;
         while !receipts && has_room(&gathered, bytes) && next.is_none() && gathered.last().is_some_and(fits_line) {
-            match messages.try_recv() {
-                Ok(Ok(message)) if fits_line(&message) => {
+            match messages.try_next() {
+                Some(Ok(message)) if fits_line(&message) => {
                     bytes += message.len();
                     gathered.push(message);
                 }
-                Ok(other) => next = Some(other),
-                Err(_) => break,
+                Some(other) => next = Some(other),
+                None => break,
             }
         }
         let response = poster.post_together(&gathered).await?;
@@ -122,7 +108,7 @@ async fn send_all(
             output.flush().await?;
         }
         if next.is_none() {
-            next = messages.recv().await.ok();
+            next = messages.next().await;
         }
     }
     Ok(())

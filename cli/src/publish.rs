@@ -18,6 +18,7 @@ use crate::grammar::{Flag, Grammar, flag};
 use crate::limits::{CONNECT_TIMEOUT, REFUSAL_WAIT};
 use crate::node::within;
 use crate::outgoing::{Shape, Source};
+use crate::pipeline::{self, Sent};
 use crate::post;
 use crate::rpc::{error_text_in, is_quota_error};
 use crate::socket::{End, Part, close, normal_close, receive};
@@ -92,14 +93,23 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         remark(&format!("no other client is connected to channel {}; messages are not stored for later", channel.id));
     }
     let source = Source::new(arguments, input, Shape { binary, whole });
-    let Some((socket, _)) = joined else { return post::send(&node, &channel, source, receipts, task, key).await };
+    let over_http = async |backlog: &mut _| post::send(&node, &channel, backlog, receipts, task, key).await;
+    let Some((socket, _)) = joined else { return source.read_ahead(over_http).await };
     let shown = node.shown(&channel).await;
     let pattern = shown.as_ref().and_then(pattern_in);
     match &shown {
         Some(shown) if needs_receipts(shown) => {
             // The node may have closed it already.
             let _ = close(socket).await;
-            return post::send(&node, &channel, source, receipts, task, key).await;
+            let publish = async |backlog: &mut _| {
+                let sent = if pattern.is_some_and(has_jobs) {
+                    pipeline::send(&node, &channel, backlog).await?
+                } else {
+                    Sent::Partly
+                };
+                if matches!(sent, Sent::All) { Ok(()) } else { over_http(backlog).await }
+            };
+            return source.read_ahead(publish).await;
         }
         Some(_) => {}
         None => remark(&format!(
@@ -152,9 +162,14 @@ fn needs_receipts(shown: &Value) -> bool {
         // The relay's errors are unambiguous here, and a POST would accept only replies.
         Some(pattern) if pattern.has_requests() => false,
         // A job without a worker is returned as an ordinary message, and the closing handshake can overtake it.
-        Some(pattern) if pattern.rules().messages.to() == To::Next => true,
+        Some(pattern) if has_jobs(pattern) => true,
         _ => ["/data/closable", "/data/durable", "/data/feed"].into_iter().any(has),
     }
+}
+
+/// Whether each message goes to one worker.
+fn has_jobs(pattern: Pattern) -> bool {
+    pattern.rules().messages.to() == To::Next
 }
 
 /// Reads `--key`.

@@ -94,6 +94,15 @@ impl From<End> for Failure {
     }
 }
 
+impl From<Option<CloseFrame>> for End {
+    fn from(frame: Option<CloseFrame>) -> End {
+        match frame {
+            Some(CloseFrame { code, reason }) => End::Closed(code.into(), reason.as_str().to_owned()),
+            None => End::Closed(1005, String::new()),
+        }
+    }
+}
+
 impl From<Error> for End {
     fn from(error: Error) -> End {
         End::Broken(error.to_string())
@@ -132,13 +141,35 @@ impl Node {
 
     /// Like `join`, and also returns whether the node counts the connection as a client. It does not if the token is send-only.
     pub async fn enter(&self, channel: &Channel, part: Part) -> Result<(Socket, bool), Failure> {
+        let query = match part {
+            Part::Whole => channel.options.join("&"),
+            Part::Sender => "echo=false&pull=false".to_owned(),
+        };
+        let separator = if query.is_empty() { "" } else { "?" };
+        let (socket, permissions) =
+            self.upgrade(&format!("/channels/{}/connect{separator}{query}", channel.id), channel).await?;
+        match permissions.as_ref().map(HeaderValue::as_bytes) {
+            Some(b"receive") if matches!(part, Part::Sender) => {
+                Err(Failure::refused("this token is receive-only and cannot publish"))
+            }
+            permissions => Ok((socket, permissions != Some(b"send"))),
+        }
+    }
+
+    /// Opens `/connect` with the channel's token.
+    pub(crate) async fn open_multiplexed(&self, channel: &Channel) -> Result<Socket, Failure> {
+        self.upgrade("/connect", channel).await.map(|(socket, _)| socket)
+    }
+
+    /// Opens a WebSocket, and retries while the node is unavailable. Also returns the header with the token's permissions.
+    async fn upgrade(&self, path: &str, channel: &Channel) -> Result<(Socket, Option<HeaderValue>), Failure> {
         let start = Instant::now();
         loop {
-            let handshake = self.handshake(self.dial().await?, channel, part);
+            let handshake = self.handshake(self.dial().await?, path, channel);
             let handshake =
                 within(CONNECT_TIMEOUT, &format!("the handshake with {self}"), async { Ok(handshake.await) }).await;
             match handshake.map_err(Failure::barred)?? {
-                Ok(entered) => return Ok(entered),
+                Ok(upgraded) => return Ok(upgraded),
                 Err(response) if response.wait_for_retry(start).await => {}
                 Err(response) => return Err(refusal(&response)),
             }
@@ -149,15 +180,9 @@ impl Node {
     async fn handshake(
         &self,
         stream: Stream,
+        path: &str,
         channel: &Channel,
-        part: Part,
-    ) -> Result<Result<(Socket, bool), Response>, Failure> {
-        let query = match part {
-            Part::Whole => channel.options.join("&"),
-            Part::Sender => "echo=false&pull=false".to_owned(),
-        };
-        let separator = if query.is_empty() { "" } else { "?" };
-        let path = format!("/channels/{}/connect{separator}{query}", channel.id);
+    ) -> Result<Result<(Socket, Option<HeaderValue>), Response>, Failure> {
         let url = format!("ws://{}{}{path}", self.authority(), self.base());
         let mut request = url.into_client_request().map_err(|error| self.unreachable(&error))?;
         let bearer = |token: &str| -> Result<HeaderValue, Failure> {
@@ -179,12 +204,7 @@ impl Node {
             .max_message_size(Some(MESSAGE_BYTES_MAX))
             .max_frame_size(Some(MESSAGE_BYTES_MAX));
         match client_async_with_config(request, stream, Some(config)).await {
-            Ok((socket, response)) => match response.headers().get("WRS-May").map(HeaderValue::as_bytes) {
-                Some(b"receive") if matches!(part, Part::Sender) => {
-                    Err(Failure::refused("this token is receive-only and cannot publish"))
-                }
-                permissions => Ok(Ok((socket, permissions != Some(b"send")))),
-            },
+            Ok((socket, response)) => Ok(Ok((socket, response.headers().get("WRS-May").cloned()))),
             Err(Error::Http(response)) => {
                 let header =
                     |name| Some(String::from_utf8_lossy(response.headers().get(name)?.as_bytes()).into_owned());
@@ -245,10 +265,7 @@ pub async fn receive(
                     Ok(())
                 };
                 let _ = within(CONNECT_TIMEOUT, "closing", rest).await;
-                return Err(match frame {
-                    Some(CloseFrame { code, reason }) => End::Closed(code.into(), reason.as_str().to_owned()),
-                    None => End::Closed(1005, String::new()),
-                });
+                return Err(End::from(frame));
             }
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => {}
         }

@@ -8,6 +8,7 @@ mod closing;
 mod connect;
 mod history;
 mod hooks;
+mod jobs;
 mod names;
 #[allow(dead_code, reason = "these tests use only some of the helpers")]
 #[path = "../../../tests/src/real/process.rs"]
