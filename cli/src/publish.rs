@@ -41,7 +41,7 @@ pub const GRAMMAR: Grammar = Grammar {
     flags: &[
         flag("--binary", "", "publish binary messages; lines keep their line endings"),
         flag("--whole", "", "publish all of standard input as one message"),
-        flag("--delay", "MS", "work queues: wait this long before tasks are ready"),
+        flag("--delay", "TIME", "work queues: time until tasks are ready, such as 10m"),
         flag("--group", "NAME", "work queues: tasks of one group run in order"),
         flag("--replace", "", "work queues: replace the waiting task of --group"),
         flag("--key", "KEY", "store one message only once if the command is repeated"),
@@ -63,8 +63,16 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     }
     let receipts = arguments.has("--json");
     // Only a number without a unit can be a timestamp, which the node refuses.
-    let unit = if arguments.text("--delay").and_then(text::whole).is_some() { "" } else { "ms" };
+    let number = arguments.text("--delay").and_then(text::whole);
+    let unit = if number.is_some() { "" } else { "ms" };
     let delay = arguments.millis("--delay", 0..=DELAY_MS_MAX)?.map(|delay| format!("{}{unit}", delay.as_millis()));
+    // The packages read such a number as seconds.
+    if let Some(number @ 1..) = number {
+        remark(&format!(
+            "warning: --delay has no unit and was read as {number} milliseconds. Write {number}s for seconds, or {number}ms \
+             to confirm."
+        ));
+    }
     let task = post::TaskOptions {
         delay,
         group: arguments.text("--group").map(str::to_owned),

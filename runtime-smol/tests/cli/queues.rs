@@ -170,6 +170,20 @@ fn the_command_of_a_cancelled_task_is_stopped() {
 }
 
 #[test]
+fn a_delay_without_a_unit_is_in_milliseconds_and_gets_a_warning() {
+    let jobs = Jobs::start("delay", "attempts=1");
+    let warned = jobs.run(&["pub"], &["--delay", "3600000", "a"]);
+    let warning = "wrs: warning: --delay has no unit and was read as 3600000 milliseconds.";
+    assert!(warned.err.starts_with(warning) && warned.err.lines().count() == 1, "{warned:?}");
+    warned.done();
+    for clear in ["3600000ms", "1h", "0"] {
+        let published = jobs.run(&["pub"], &["--delay", clear, "b"]);
+        assert_eq!((published.code, published.err.as_str()), (Some(0), ""), "{clear}");
+    }
+    assert_eq!(jobs.run(&["tasks", "list"], &["--state", "delayed"]).done().lines().count(), 3);
+}
+
+#[test]
 fn mistakes_are_explained() {
     let jobs = Jobs::start("mistakes", "attempts=-1");
     jobs.run(&["pub"], &["task"]).done();
