@@ -33,6 +33,7 @@
 //! Error messages never show a token. Network operations have timeouts, but waiting for messages or standard input does not.
 //! Input buffers have size limits.
 
+mod advice;
 mod arguments;
 mod audience;
 mod backup;
@@ -108,6 +109,8 @@ use crate::interrupt::Interrupt;
 use crate::node::Node;
 use crate::stdio::Output;
 
+#[doc(hidden)]
+pub use crate::advice::usage_message;
 pub use crate::framing::{Body, take_head};
 pub use crate::program::{command_line, name_program, program};
 #[doc(hidden)]

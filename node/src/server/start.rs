@@ -54,7 +54,10 @@ pub fn main_with_options(
         open_files_limit: open_files_max(),
     };
     let done = match Options::load(std::env::args_os().skip(1), std::env::vars_os(), &host, read_file) {
-        Err(error) => Err(Failure::bad_configuration(error.message(std::env::args_os().skip(1)))),
+        Err(error) => {
+            let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+            Err(Failure::bad_configuration(wrs_client::usage_message(&error, &arguments)))
+        }
         Ok((Parsed { command, config, warnings }, mut options)) => match command {
             Command::Help | Command::Client(..) => match options.subcommand() {
                 Some((wrs_core::config::Subcommand::Restore, arguments)) => {

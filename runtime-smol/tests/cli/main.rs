@@ -670,6 +670,22 @@ fn help_of_a_command_needs_no_node() {
 }
 
 #[test]
+fn a_feature_without_a_command_is_answered_with_its_route() {
+    for (arguments, route) in [
+        (&["ban", "ada"][..], "POST /revocations"),
+        (&["help", "ban"], "POST /revocations"),
+        (&["unban", "ada"], "DELETE /revocations?user="),
+        (&["--port", "1", "revoke", "ada"], "POST /revocations"),
+        (&["kick"], "DELETE /connections/"),
+    ] {
+        let mut command = wrs(&[]);
+        command.args(arguments);
+        let why = Running::start(command).finish().failed(2);
+        assert!(why.contains(route) && !why.contains("Did you mean"), "{why}");
+    }
+}
+
+#[test]
 fn no_refusal_shows_a_token() {
     let node = Node::start(&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "0pen-api")]);
     assert!(node.run(&["create", "echo"]).failed(1).contains("401"));
