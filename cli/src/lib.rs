@@ -63,6 +63,7 @@ mod http;
 mod incoming;
 mod init;
 mod interrupt;
+mod invisible;
 mod jwt;
 mod leases;
 mod limits;

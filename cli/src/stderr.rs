@@ -3,12 +3,13 @@
 use std::borrow::Cow;
 use std::io::{self, Write};
 
+use crate::invisible::reveal;
 use crate::program::program;
 
-/// Prints a line on standard error, with control characters escaped.
+/// Prints a line on standard error, with control characters and invisible ones escaped.
 pub fn note(text: &str) {
     // There is nowhere to report that standard error is closed.
-    let _ = writeln!(io::stderr(), "{}", printable(text));
+    let _ = writeln!(io::stderr(), "{}", reveal(&printable(text)));
 }
 
 /// Like `note`, prefixed with the program's name, because several programs in a script may share standard error.

@@ -9,6 +9,7 @@ use smol::Unblock;
 use smol::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::failure::Failure;
+use crate::invisible::reveal;
 use crate::limits::{MESSAGE_BYTES_MAX, OUTPUT_BYTES_MAX};
 use crate::stderr::printable;
 use crate::utf16::{self, Utf16};
@@ -38,9 +39,12 @@ impl Output {
         self.pipe.write_all(bytes).await.map_err(cannot_write)
     }
 
-    /// Writes a line to the buffer. Call [`Output::flush`] afterwards.
+    /// Writes a line to the buffer, and on a terminal escapes its invisible characters. Call [`Output::flush`] afterwards.
     pub async fn line(&mut self, text: &[u8]) -> Result<(), Failure> {
-        self.put(text).await?;
+        match self.terminal {
+            true => self.put(reveal(&String::from_utf8_lossy(text)).as_bytes()).await?,
+            false => self.put(text).await?,
+        }
         self.put(b"\n").await
     }
 

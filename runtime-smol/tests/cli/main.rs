@@ -16,6 +16,7 @@ mod process;
 mod queues;
 mod refusals;
 mod shell;
+mod terminal;
 mod warnings;
 mod wildcards;
 
