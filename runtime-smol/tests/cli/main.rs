@@ -726,9 +726,12 @@ fn the_reason_for_a_close_is_reported() {
     let [id, token] = node.create("pub-sub");
     let long = "x".repeat(1025);
     assert!(node.run(&["pub", &id, &token, "fits", &long]).failed(1).contains("1009: message too large"));
-    let timeout = node.run(&["create", "pub-sub", "--timeout", "300"]).done();
-    let (id, token) = timeout.trim_end().split_once(' ').unwrap();
-    assert!(node.run(&["sub", id, token]).failed(1).contains("4408: channel timed out"));
+    let [id, token] = node.create("pub-sub");
+    let sub = node.start_command(&["sub", &id, &token]);
+    node.await_clients(&id, 1);
+    // The channel may expire before the response, so only the subscriber's result counts.
+    node.run(&["update", &id, &token, "--timeout", "300"]);
+    assert!(sub.finish().failed(1).contains("4408: channel timed out"));
 }
 
 #[cfg(unix)]
