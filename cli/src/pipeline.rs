@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::SinkExt;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::Value;
 use smol::Timer;
 use smol::channel::{Receiver, Sender, bounded};
 use smol::future::{or, pending};
@@ -33,6 +33,8 @@ const WINDOW_BYTES_MAX: usize = 1 << 20;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The node closes the connection for a frame that exceeds twice its `max-message-size` by more than this.
 const FRAME_MARGIN_BYTES: usize = 16 << 10;
+/// The frame of a job up to this size fits into that margin, even if every byte needs an escape.
+const SMALL_JOB_BYTES: usize = FRAME_MARGIN_BYTES / 8;
 
 /// How [`send`] has ended without a failure.
 pub(crate) enum Sent {
@@ -142,22 +144,23 @@ async fn exchange(
                 stop = Some(Stop::Done);
                 backlog.put_back([invalid]);
             }
+            Step::Job(Some(Ok(job))) if !window.admits(job.len()) => {
+                is_blocked = true;
+                backlog.put_back([Ok(job)]);
+            }
             Step::Job(Some(Ok(job))) => {
                 let frame = operation(channel, window.last_id + 1, &job);
                 if frame.len() > 2 * job.len() + FRAME_MARGIN_BYTES {
                     stop = Some(Stop::NeedsHttp);
                     backlog.put_back([Ok(job)]);
-                } else if window.admits(job.len(), frame.len()) {
-                    if is_idle {
-                        deadline = Instant::now() + RESPONSE_TIMEOUT;
-                    }
-                    window.insert(job);
-                    // This fails only if the connection has ended, which the next step reports.
-                    let _ = frames.send(frame).await;
-                } else {
-                    is_blocked = true;
-                    backlog.put_back([Ok(job)]);
+                    continue;
                 }
+                if is_idle {
+                    deadline = Instant::now() + RESPONSE_TIMEOUT;
+                }
+                window.insert(job);
+                // This fails only if the connection has ended, which the next step reports.
+                let _ = frames.send(frame).await;
             }
             Step::Received(Ok(None)) => {}
             Step::Received(Ok(Some(Event::Ok { id }))) => {
@@ -192,10 +195,11 @@ async fn next_event(receiver: &mut WebSocketReceiver<Stream>) -> Result<Option<E
 
 fn operation(channel: &Channel, id: u64, job: &Message) -> String {
     let (kind, data) = match job {
-        Message::Binary(bytes) => ("binary", BASE64_STANDARD.encode(bytes)),
-        text => ("text", text.to_text().unwrap_or_default().to_owned()),
+        Message::Binary(bytes) => ("binary", Value::from(BASE64_STANDARD.encode(bytes))),
+        text => ("text", Value::from(text.to_text().unwrap_or_default())),
     };
-    json!({"op": "publish", "id": id, "pipeline": 1, "channel": channel.id, "type": kind, "data": data}).to_string()
+    // No character of a channel's name or id needs an escape.
+    format!(r#"{{"op":"publish","id":{id},"pipeline":1,"channel":"{}","type":"{kind}","data":{data}}}"#, channel.id)
 }
 
 /// The node's response to an operation.
@@ -249,11 +253,11 @@ impl Window {
     ///
     /// Only a job that is larger than all confirmed ones can be refused for its size. That would not end the pipeline, so nothing
     /// follows such a job until it is confirmed. If its frame could close the connection, it also waits for the earlier jobs.
-    fn admits(&self, size: usize, frame_size: usize) -> bool {
+    fn admits(&self, size: usize) -> bool {
         let Some((_, last)) = self.in_flight.last_key_value() else { return true };
         let fits = |size| Some(size) <= self.accepted_size;
         let has_room = self.in_flight.len() < MESSAGES_WAITING_MAX && self.in_flight_bytes < WINDOW_BYTES_MAX;
-        has_room && fits(last.len()) && (fits(size) || frame_size <= FRAME_MARGIN_BYTES)
+        has_room && fits(last.len()) && (fits(size) || size <= SMALL_JOB_BYTES)
     }
 
     fn insert(&mut self, job: Message) {
@@ -291,7 +295,7 @@ mod tests {
     fn after(size: usize) -> Window {
         let mut window = Window::default();
         window.insert(Message::binary(vec![0; size]));
-        assert!(!window.admits(0, 0), "the first job may be too large");
+        assert!(!window.admits(0), "the first job may be too large");
         window.confirm(1);
         window
     }
@@ -300,12 +304,12 @@ mod tests {
     fn the_jobs_in_flight_are_limited_in_number_and_size() {
         for (size, most) in [(0, MESSAGES_WAITING_MAX), (WINDOW_BYTES_MAX / 4, 4), (2 * WINDOW_BYTES_MAX, 1)] {
             let mut window = after(size);
-            while window.admits(size, size) {
+            while window.admits(size) {
                 window.insert(Message::binary(vec![0; size]));
             }
             assert_eq!(window.in_flight.len(), most);
             window.confirm(2);
-            assert!(window.admits(size, size));
+            assert!(window.admits(size));
         }
     }
 
@@ -313,9 +317,9 @@ mod tests {
     fn nothing_follows_a_job_that_may_be_too_large() {
         let mut window = after(2);
         window.insert(Message::text("ab"));
-        assert!(window.admits(3, FRAME_MARGIN_BYTES) && !window.admits(3, FRAME_MARGIN_BYTES + 1));
+        assert!(window.admits(SMALL_JOB_BYTES) && !window.admits(SMALL_JOB_BYTES + 1));
         window.insert(Message::text("abc"));
         window.confirm(2);
-        assert!(!window.admits(1, 1));
+        assert!(!window.admits(1));
     }
 }
