@@ -23,7 +23,7 @@
 //! the public domain and the connection stays on this machine. A system without roots uses Mozilla's, which are built in.
 //!
 //! **Transports.** Commands normally use a WebSocket. If WebSockets are blocked, `sub`, `pub` and `req` fall back to plain HTTP.
-//! A history is always read over HTTP.
+//! A history is always read over HTTP. `pub` sends the jobs of a `push-pull` channel on `/connect`, which confirms each.
 //!
 //! **Exit codes.** 0 means success, or that the reader of standard output closed the pipe. 1 means that the node refused the
 //! request, was unreachable or closed the connection, and standard error has the reason and any close code. 2 means an invalid
@@ -33,6 +33,7 @@
 //! Error messages never show a token. Network operations have timeouts, but waiting for messages or standard input does not.
 //! Input buffers have size limits.
 
+mod advice;
 mod arguments;
 mod audience;
 mod backup;
@@ -62,6 +63,7 @@ mod http;
 mod incoming;
 mod init;
 mod interrupt;
+mod invisible;
 mod jwt;
 mod leases;
 mod limits;
@@ -70,6 +72,7 @@ mod manual;
 mod node;
 mod operate;
 mod outgoing;
+mod pipeline;
 mod post;
 mod process_group;
 mod program;
@@ -77,6 +80,7 @@ mod publish;
 mod recheck;
 mod reply;
 mod request;
+mod response;
 mod restore;
 mod roots;
 mod rpc;
@@ -106,6 +110,8 @@ use crate::interrupt::Interrupt;
 use crate::node::Node;
 use crate::stdio::Output;
 
+#[doc(hidden)]
+pub use crate::advice::usage_message;
 pub use crate::framing::{Body, take_head};
 pub use crate::program::{command_line, name_program, program};
 #[doc(hidden)]

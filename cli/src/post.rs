@@ -7,20 +7,18 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 use smol::Timer;
-use smol::channel::{Receiver, bounded};
 
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::http::{Call, Response};
+use crate::http::{BYTES, Call, LINES};
 use crate::limits::{BATCH_BYTES_MAX, MESSAGES_WAITING_MAX, POST_RETRY_INTERVAL, POST_RETRY_TIMEOUT, REQUEST_TIMEOUT};
 use crate::node::{Node, within};
-use crate::outgoing::Source;
+use crate::outgoing::Backlog;
+use crate::response::Response;
 use crate::stderr::remark;
 use crate::stdio::Output;
 
 const TEXT: &str = "text/plain; charset=utf-8";
-const BYTES: &str = "application/octet-stream";
-const LINES: &str = "application/x-ndjson";
 
 /// The parameters of a request that adds tasks.
 #[derive(Default)]
@@ -71,29 +69,16 @@ impl TaskOptions {
 pub async fn send(
     node: &Node,
     channel: &Channel,
-    source: Source,
+    messages: &mut Backlog,
     receipts: bool,
     task: TaskOptions,
     key: Option<String>,
 ) -> Result<(), Failure> {
-    let (hand, messages) = bounded(MESSAGES_WAITING_MAX);
-    let gathering = async {
-        source.hand_over(hand).await;
-        smol::future::pending().await
-    };
     let mut poster = Poster { key, ..Poster::new(node, channel, task).await };
-    smol::future::or(send_all(&mut poster, messages, receipts), gathering).await
-}
-
-async fn send_all(
-    poster: &mut Poster<'_>,
-    messages: Receiver<Result<Message, Failure>>,
-    receipts: bool,
-) -> Result<(), Failure> {
     let mut output = Output::new();
-    let mut next = messages.recv().await.ok();
+    let mut next = messages.next().await;
     // The node would take a second message with the same key for a retry, and drop it.
-    if poster.key.is_some() && messages.recv().await.is_ok() {
+    if poster.key.is_some() && messages.next().await.is_some() {
         return Err(Failure::usage(
             "--key takes one message, and nothing was published; use --whole for several lines",
         ));
@@ -103,13 +88,13 @@ async fn send_all(
         let mut bytes = 0;
         let has_room = |gathered: &[Message], bytes| bytes <= BATCH_BYTES_MAX && gathered.len() < MESSAGES_WAITING_MAX;
         while !receipts && has_room(&gathered, bytes) && next.is_none() && gathered.last().is_some_and(fits_line) {
-            match messages.try_recv() {
-                Ok(Ok(message)) if fits_line(&message) => {
+            match messages.try_next() {
+                Some(Ok(message)) if fits_line(&message) => {
                     bytes += message.len();
                     gathered.push(message);
                 }
-                Ok(other) => next = Some(other),
-                Err(_) => break,
+                Some(other) => next = Some(other),
+                None => break,
             }
         }
         let response = poster.post_together(&gathered).await?;
@@ -123,7 +108,7 @@ async fn send_all(
             output.flush().await?;
         }
         if next.is_none() {
-            next = messages.recv().await.ok();
+            next = messages.next().await;
         }
     }
     Ok(())
@@ -131,10 +116,9 @@ async fn send_all(
 
 /// Closes a channel's stream after an optional last message. Returns the receipt.
 pub async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Value, Failure> {
-    let response = sent(
-        Poster::new(node, channel, TaskOptions::default()).await.post_to("close", (TEXT, message.as_bytes())).await?,
-    )?;
-    Ok(serde_json::from_slice::<Value>(&response.body).unwrap_or_default().get("data").cloned().unwrap_or_default())
+    let mut poster = Poster::new(node, channel, TaskOptions::default()).await;
+    let receipt = poster.post_to("close", (TEXT, message.as_bytes())).await?.json()?;
+    Ok(receipt.get("data").cloned().unwrap_or_default())
 }
 
 /// Publishes to one channel over HTTP, with retries.
@@ -169,12 +153,13 @@ impl<'a> Poster<'a> {
             }
             let response = self.post((LINES, &lines)).await?;
             if response.status != 413 {
-                return sent(response);
+                return sent(response, (LINES, &lines));
             }
         }
         let mut last = Err(Failure::refused("there is nothing to publish"));
         for message in messages {
-            last = Ok(sent(self.post(message_body(message)).await?)?);
+            let body = message_body(message);
+            last = Ok(sent(self.post(body).await?, body)?);
         }
         last
     }
@@ -220,8 +205,10 @@ fn has_cursor(receipt: &Response) -> bool {
         .is_ok_and(|body| body.pointer("/data/cursor").is_some_and(Value::is_string))
 }
 
-fn sent(response: Response) -> Result<Response, Failure> {
-    if response.status == 200 { Ok(response) } else { Err(response.refusal()) }
+/// Fails unless the response confirms a request with this body. An `echo` channel responds with the body instead of a receipt.
+fn sent(response: Response, (content_type, body): (&str, &[u8])) -> Result<Response, Failure> {
+    let is_echo = response.status == 200 && response.has_type(content_type) && response.body == body;
+    if is_echo { Ok(response) } else { response.json().map(|_| response) }
 }
 
 /// Whether a message can be sent unchanged as one line of a batch.
@@ -253,7 +240,7 @@ pub async fn ask(
     let call = Call { method: "POST", path: &path, channel: Some(channel), body, key: None };
     let response = within(timeout + REQUEST_TIMEOUT, &format!("the request to {node}"), node.call(call)).await?;
     match response.status {
-        200 => {}
+        200 if response.has_type(if replies == 1 { "application/json" } else { LINES }) => {}
         504 if response.is_of_node() => return Ok(Vec::new()),
         _ => return Err(response.refusal()),
     }

@@ -18,6 +18,7 @@ use crate::grammar::{Flag, Grammar, flag};
 use crate::limits::{CONNECT_TIMEOUT, REFUSAL_WAIT};
 use crate::node::within;
 use crate::outgoing::{Shape, Source};
+use crate::pipeline::{self, Sent};
 use crate::post;
 use crate::rpc::{error_text_in, is_quota_error};
 use crate::socket::{End, Part, close, normal_close, receive};
@@ -40,7 +41,7 @@ pub const GRAMMAR: Grammar = Grammar {
     flags: &[
         flag("--binary", "", "publish binary messages; lines keep their line endings"),
         flag("--whole", "", "publish all of standard input as one message"),
-        flag("--delay", "MS", "work queues: wait this long before tasks are ready"),
+        flag("--delay", "TIME", "work queues: time until tasks are ready, such as 10m"),
         flag("--group", "NAME", "work queues: tasks of one group run in order"),
         flag("--replace", "", "work queues: replace the waiting task of --group"),
         flag("--key", "KEY", "store one message only once if the command is repeated"),
@@ -62,8 +63,16 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     }
     let receipts = arguments.has("--json");
     // Only a number without a unit can be a timestamp, which the node refuses.
-    let unit = if arguments.text("--delay").and_then(text::whole).is_some() { "" } else { "ms" };
+    let number = arguments.text("--delay").and_then(text::whole);
+    let unit = if number.is_some() { "" } else { "ms" };
     let delay = arguments.millis("--delay", 0..=DELAY_MS_MAX)?.map(|delay| format!("{}{unit}", delay.as_millis()));
+    // The packages read such a number as seconds.
+    if let Some(number @ 1..) = number {
+        remark(&format!(
+            "warning: --delay has no unit and was read as {number} milliseconds. Write {number}s for seconds, or {number}ms \
+             to confirm."
+        ));
+    }
     let task = post::TaskOptions {
         delay,
         group: arguments.text("--group").map(str::to_owned),
@@ -92,14 +101,23 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         remark(&format!("no other client is connected to channel {}; messages are not stored for later", channel.id));
     }
     let source = Source::new(arguments, input, Shape { binary, whole });
-    let Some((socket, _)) = joined else { return post::send(&node, &channel, source, receipts, task, key).await };
+    let over_http = async |backlog: &mut _| post::send(&node, &channel, backlog, receipts, task, key).await;
+    let Some((socket, _)) = joined else { return source.read_ahead(over_http).await };
     let shown = node.shown(&channel).await;
     let pattern = shown.as_ref().and_then(pattern_in);
     match &shown {
         Some(shown) if needs_receipts(shown) => {
             // The node may have closed it already.
             let _ = close(socket).await;
-            return post::send(&node, &channel, source, receipts, task, key).await;
+            let publish = async |backlog: &mut _| {
+                let sent = if pattern.is_some_and(has_jobs) {
+                    pipeline::send(&node, &channel, backlog).await?
+                } else {
+                    Sent::Partly
+                };
+                if matches!(sent, Sent::All) { Ok(()) } else { over_http(backlog).await }
+            };
+            return source.read_ahead(publish).await;
         }
         Some(_) => {}
         None => remark(&format!(
@@ -152,9 +170,14 @@ fn needs_receipts(shown: &Value) -> bool {
         // The relay's errors are unambiguous here, and a POST would accept only replies.
         Some(pattern) if pattern.has_requests() => false,
         // A job without a worker is returned as an ordinary message, and the closing handshake can overtake it.
-        Some(pattern) if pattern.rules().messages.to() == To::Next => true,
+        Some(pattern) if has_jobs(pattern) => true,
         _ => ["/data/closable", "/data/durable", "/data/feed"].into_iter().any(has),
     }
+}
+
+/// Whether each message goes to one worker.
+fn has_jobs(pattern: Pattern) -> bool {
+    pattern.rules().messages.to() == To::Next
 }
 
 /// Reads `--key`.

@@ -8,6 +8,7 @@ mod closing;
 mod connect;
 mod history;
 mod hooks;
+mod jobs;
 mod names;
 #[allow(dead_code, reason = "these tests use only some of the helpers")]
 #[path = "../../../tests/src/real/process.rs"]
@@ -15,6 +16,7 @@ mod process;
 mod queues;
 mod refusals;
 mod shell;
+mod terminal;
 mod warnings;
 mod wildcards;
 
@@ -669,6 +671,22 @@ fn help_of_a_command_needs_no_node() {
 }
 
 #[test]
+fn a_feature_without_a_command_is_answered_with_its_route() {
+    for (arguments, route) in [
+        (&["ban", "ada"][..], "POST /revocations"),
+        (&["help", "ban"], "POST /revocations"),
+        (&["unban", "ada"], "DELETE /revocations?user="),
+        (&["--port", "1", "revoke", "ada"], "POST /revocations"),
+        (&["kick"], "DELETE /connections/"),
+    ] {
+        let mut command = wrs(&[]);
+        command.args(arguments);
+        let why = Running::start(command).finish().failed(2);
+        assert!(why.contains(route) && !why.contains("Did you mean"), "{why}");
+    }
+}
+
+#[test]
 fn no_refusal_shows_a_token() {
     let node = Node::start(&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "0pen-api")]);
     assert!(node.run(&["create", "echo"]).failed(1).contains("401"));
@@ -708,9 +726,12 @@ fn the_reason_for_a_close_is_reported() {
     let [id, token] = node.create("pub-sub");
     let long = "x".repeat(1025);
     assert!(node.run(&["pub", &id, &token, "fits", &long]).failed(1).contains("1009: message too large"));
-    let timeout = node.run(&["create", "pub-sub", "--timeout", "300"]).done();
-    let (id, token) = timeout.trim_end().split_once(' ').unwrap();
-    assert!(node.run(&["sub", id, token]).failed(1).contains("4408: channel timed out"));
+    let [id, token] = node.create("pub-sub");
+    let sub = node.start_command(&["sub", &id, &token]);
+    node.await_clients(&id, 1);
+    // The channel may expire before the response, so only the subscriber's result counts.
+    node.run(&["update", &id, &token, "--timeout", "300"]);
+    assert!(sub.finish().failed(1).contains("4408: channel timed out"));
 }
 
 #[cfg(unix)]
@@ -733,6 +754,45 @@ fn a_shutdown_is_distinguished_from_a_crash() {
             assert!(why.contains(part), "{why}");
         }
     }
+}
+
+#[test]
+fn no_command_takes_an_empty_200_for_a_success() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy = Node { running: Running(None), url: format!("http://{}", listener.local_addr().unwrap()) };
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map(Result::unwrap) {
+            std::thread::spawn(move || {
+                let _ = stream.read(&mut [0; 4096]);
+                let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
+                // Closing with unread input would reset the connection.
+                std::io::copy(&mut stream, &mut std::io::sink())
+            });
+        }
+    });
+    for arguments in [
+        &["pub", "room:1", "--", ""][..],
+        &["req", "room:1", "1"],
+        &["close", "room:1"],
+        &["connect", "room:1"],
+        &["sub", "room:1"],
+        &["sub", "room:1", "--since", "all"],
+        &["work", "jobs:1", "--", "true"],
+        &["tasks", "pause", "jobs:1"],
+        &["backup", "-"],
+        &["health", "--live"],
+    ] {
+        let why = proxy.run(arguments).failed(1);
+        assert!(why.contains(&format!("the response 200 for {}/", proxy.url)), "{arguments:?}: {why}");
+    }
+}
+
+#[test]
+fn an_echo_channel_confirms_a_message_with_itself() {
+    let node = Node::start(&[]);
+    let [id, token] = node.create("echo");
+    node.run(&["pub", &id, &token, "--http", "", "a", "b"]).done();
+    node.run_with(b"\xff\n", &["pub", &id, &token, "--http", "--binary"]).done();
 }
 
 #[test]
