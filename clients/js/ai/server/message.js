@@ -72,9 +72,10 @@ function removeUndefined(value) {
 
 /** Whether a tab renders after this chunk. It does not show a step that has no content. @param {UIMessageChunk} chunk */
 function isRendered(chunk) {
-  return chunk.type === 'finish'
-    ? chunk.messageMetadata !== undefined
-    : chunk.type !== 'start-step' && chunk.type !== 'finish-step';
+  if (chunk.type === 'finish') return chunk.messageMetadata !== undefined;
+  // Since version 7.1.17 of the SDK, the end of a step can have data about tools that outlast a step.
+  if (chunk.type === 'finish-step') return Object.keys(chunk).length > 1;
+  return chunk.type !== 'start-step';
 }
 
 /**
