@@ -44,7 +44,7 @@ CHAT_SECONDS = 10
 PYTHON_UPLOAD = "import sys, wrs_client; url, token, channel, size = sys.argv[1:]; wrs_client.Relay(url, token, retry_for=0).publish(channel, 'x' * int(size))"
 
 
-@pytest.mark.parametrize("proxy", ["nginx", "caddy", "haproxy"])
+@pytest.mark.parametrize("proxy", [proxy.__name__ for proxy in test_docs.PROXIES])
 def test_slow_users_stay_and_lost_users_leave(binary, tmp_path, proxy):
     for program in (proxy, "ip", "tc", "nsenter", "node"):
         installed(program)
@@ -107,7 +107,7 @@ class Deployment:
 
     def _start_proxy(self, folder, proxy):
         command = getattr(test_docs, proxy)(self._site, self, below=0)
-        for file in folder.glob(f"{proxy}.c*"):
+        for file in folder.glob(f"{proxy}.*"):
             file.write_text(file.read_text().replace(f"127.0.0.1:{self._site.port}", f"{PROXY_ADDRESS}:{self._site.port}"))
         if proxy == "nginx":
             # The namespace has no other user.

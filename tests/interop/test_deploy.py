@@ -25,6 +25,19 @@ def needs(*programs):
     return pytest.mark.skipif(bool(missing), reason=f"there is no {', '.join(missing)}")
 
 
+def compose_haproxy(folder, port, servers):
+    """Writes deploy/haproxy.cfg with local addresses, and returns its path."""
+    given = (ROOT / "deploy" / "haproxy.cfg").read_text()
+    given = given.replace("bind :8080", f"bind 127.0.0.1:{port}").replace(" resolvers compose init-addr none", "")
+    # Only Docker has that name server.
+    given = re.sub(r"^resolvers .*?\n\n", "", given, flags=re.MULTILINE | re.DOTALL)
+    lines = [line for line in given.splitlines() if not line.strip().startswith("server ")]
+    lines += [f"    server node-{server.port} 127.0.0.1:{server.port}" for server in servers]
+    file = folder / "haproxy.cfg"
+    file.write_text("\n".join(lines) + "\n")
+    return file
+
+
 @pytest.fixture
 def haproxy(stack, tmp_path):
     """Runs deploy/haproxy.cfg in front of servers here instead of compose.yml's."""
@@ -32,12 +45,7 @@ def haproxy(stack, tmp_path):
 
     def run(*servers):
         port = int(reserve_port(stack))
-        given = (ROOT / "deploy" / "haproxy.cfg").read_text()
-        given = given.replace("bind :8080", f"bind 127.0.0.1:{port}").replace(" resolvers compose init-addr none", "")
-        lines = [line for line in given.splitlines() if not line.strip().startswith("server ")]
-        lines += [f"    server node-{server.port} 127.0.0.1:{server.port}" for server in servers]
-        file = tmp_path / "haproxy.cfg"
-        file.write_text("\n".join(lines) + "\n")
+        file = compose_haproxy(tmp_path, port, servers)
         checked = subprocess.run(["haproxy", "-c", "-f", str(file)], capture_output=True, text=True, check=False)
         assert checked.returncode == 0, checked.stdout + checked.stderr
         running.append(subprocess.Popen(["haproxy", "-db", "-f", str(file)]))

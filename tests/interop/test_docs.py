@@ -214,6 +214,11 @@ def nginx(site, server, below, grpc=False):
         whole = f"{head}{location}}}\n"
     whole = whole.replace("listen 443", f"listen 127.0.0.1:{site.port}").replace("8080", str(server.port))
     whole = whole.replace("/etc/ssl/relay.pem", f"{site.folder}/chain.pem").replace("/etc/ssl", str(site.folder))
+    return nginx_command(site, whole)
+
+
+def nginx_command(site, whole):
+    """The command that runs nginx with this file in its conf.d."""
     (site.folder / "nginx.conf").write_text(
         f"daemon off; pid {site.folder}/pid; error_log stderr; events {{}}\n"
         f"http {{ access_log off; client_body_temp_path {site.folder}/body; proxy_temp_path {site.folder}/proxy;\n"
@@ -246,7 +251,28 @@ def haproxy(site, server, below, grpc=False):
     return ["haproxy", "-db", "-f", f"{site.folder}/haproxy.cfg"]
 
 
-@pytest.mark.parametrize(("proxy", "below"), [(nginx, 0), (nginx, 1), (caddy, 0), (caddy, 1), (haproxy, 0), (haproxy, 1)])
+def traefik(site, server, below, grpc=False):
+    static, routes, path, grpc_static, grpc_routes = examples("proxies.md", "yaml")
+    if below:
+        routes = routes[: routes.index("      rule: ")] + path
+    # By default, Traefik asks its makers for the latest version.
+    offline = "global:\n  checkNewVersion: false\n  sendAnonymousUsage: false\n"
+    files = {"traefik.yml": offline + static, "conf.d/relay.yml": routes}
+    if grpc:
+        files |= {"traefik.yml": offline + static + grpc_static, "conf.d/relay-grpc.yml": grpc_routes}
+    (site.folder / "conf.d").mkdir()
+    for name, text in files.items():
+        text = text.replace(":8080", f":{server.port}").replace('":443"', f'"127.0.0.1:{site.port}"')
+        text = text.replace("/etc/ssl/relay.pem", "/etc/ssl/chain.pem")
+        (site.folder / name).write_text(re.sub("/etc/(ssl|traefik)", str(site.folder), text))
+    return ["traefik", f"--configFile={site.folder}/traefik.yml"]
+
+
+PROXIES = [nginx, caddy, haproxy, traefik]
+
+
+@pytest.mark.parametrize("below", [0, 1])
+@pytest.mark.parametrize("proxy", PROXIES)
 def test_behind_a_proxy(start, run, site, proxy, below):
     """REST, a WebSocket, and the address of the client, through a real proxy with TLS and the page's configuration."""
     if not shutil.which(proxy.__name__):
@@ -269,6 +295,9 @@ def test_behind_a_proxy(start, run, site, proxy, below):
     while ask("/readyz")[0] != 200:
         assert time.monotonic() < end, "the proxy never passed a request on"
         time.sleep(0.1)
+    if below:
+        assert ask("")[0] in (301, 302), "the pages' relative links need the trailing slash"
+        assert ask("", "--location")[0] == 200
     status, body = ask("/channels", "-d", '{"pattern":"pub-sub"}')
     assert status == 201, body
     created = json.loads(body)

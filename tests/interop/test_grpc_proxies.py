@@ -1,4 +1,4 @@
-"""gRPC behind the real nginx, Caddy and HAProxy, configured from the manual."""
+"""gRPC behind the real nginx, Caddy, HAProxy and Traefik, configured from the manual."""
 
 import queue
 import socket
@@ -10,7 +10,7 @@ import pytest
 from gateways import API_TOKEN, BEARER, METADATA, Node, generate_stubs
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from processes import PATIENCE, Process, eventually, installed
-from test_docs import Site, caddy, haproxy, nginx
+from test_docs import PROXIES, Site, haproxy, traefik
 from test_grpc import CALL, Code, failure, messages, notice
 from tls_client import sync_client_context
 from websockets.sync.client import connect
@@ -18,7 +18,7 @@ from websockets.sync.client import connect
 HOST = "relay.example"
 
 
-@pytest.mark.parametrize("proxy", [nginx, caddy, haproxy])
+@pytest.mark.parametrize("proxy", PROXIES)
 def test_every_kind_of_call_and_a_websocket_share_one_port(each_binary, stack, tmp_path, proxy):
     node, site = Node(stack, each_binary, WRS_TRUSTED_PROXIES="127.0.0.1"), Site(stack, tmp_path)
     pb, services = generate_stubs(node, tmp_path)
@@ -73,6 +73,10 @@ def test_every_kind_of_call_and_a_websocket_share_one_port(each_binary, stack, t
 
     node.request("DELETE", "/channels/room:1")
     assert failure(lambda: list(events)) == (Code.NOT_FOUND, "4404")
+    if proxy is traefik:
+        # As the manual says, it holds back the status until the client sends or half-closes.
+        assert notice(joined, "unsubscribed")["code"] == 4404
+        outgoing.put(None)
     status, code = failure(lambda: list(joined))
     assert code == "4404" and (status == Code.NOT_FOUND or (proxy, status) == (haproxy, Code.CANCELLED))
     assert not [line for line in process.lines if "DOWN" in line], "a health check has failed"
