@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ::http::StatusCode;
+use ::http::{Method, StatusCode};
 
 use super::io::{ABNORMAL_CLOSURE, Io, Timer};
 use super::refusal_state::Caller;
@@ -18,6 +18,7 @@ use crate::base::id::ConnId;
 use crate::client_memory::Exhausted;
 use crate::codec::frame::CloseCode;
 use crate::codec::http::{FieldName, Fields, RequestHead};
+use crate::model::name::ChannelRef;
 use crate::telemetry::event::LIMIT_SILENCE;
 use crate::telemetry::refusals::{Incident, Signal, Subject};
 use crate::transport::ClientInfo;
@@ -148,7 +149,7 @@ impl Io<'_> {
     #[cold]
     pub(super) fn record_request(&mut self, conn: ConnId, head: &RequestHead, problem: &Problem) {
         let (path, config) = (head.target.path(), self.cx.config);
-        if is_routine(head, problem) {
+        if is_routine(head, problem) || self.is_lookup_before_first_use(head, problem) {
             return;
         }
         let Some(peer) = self.transport.peer_address(conn) else { return };
@@ -157,6 +158,18 @@ impl Io<'_> {
         let channel = segment.and_then(|segment| self.parse_channel_label(segment));
         let user = self.user_of(head);
         self.record_problem(Subject { address, channel, user, client: None }, problem);
+    }
+
+    /// Whether a request has only learned that a channel does not exist yet. Workers and commands read a channel's settings before
+    /// the request that creates it.
+    fn is_lookup_before_first_use(&self, head: &RequestHead, problem: &Problem) -> bool {
+        let channel = head.target.path().strip_prefix("/channels/").filter(|rest| !rest.contains('/'));
+        let channel = channel.and_then(|text| ChannelRef::parse(text, self.cx.config.id_length).ok());
+        let Some(ChannelRef::Name(name)) = channel else { return false };
+        let namespace = self.broker.namespaces().get(name.namespace());
+        head.method == Method::GET
+            && problem.status == StatusCode::NOT_FOUND
+            && namespace.is_some_and(|namespace| namespace.settings.pattern.is_some())
     }
 
     pub(super) fn record_problem(&mut self, subject: Subject, problem: &Problem) {

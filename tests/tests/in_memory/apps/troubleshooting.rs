@@ -355,6 +355,30 @@ fn the_discovery_of_other_nodes_is_no_refusal_but_a_wrong_api_token_is() {
 }
 
 #[test]
+fn a_lookup_of_a_channel_before_its_first_use_is_no_refusal() {
+    let mut app = start(&[]);
+    let token = ada(&app);
+    for (target, token) in [("/channels/room:new", API_TOKEN), ("/channels/room%3Anew", &token)] {
+        assert_eq!(app.request("GET", target, token, "", "").status, 404);
+    }
+    assert_eq!(app.manage("GET", "/refusals", ""), json!([]));
+    assert_eq!(metric(&mut app, "no-channel"), 0);
+
+    // No use creates the first two channels, and the other requests are not permitted lookups.
+    for (method, channel, rest, token, status) in [
+        ("GET", "fixed:7", "", API_TOKEN, 404),
+        ("GET", "unknown:7", "", API_TOKEN, 404),
+        ("GET", "room:a", "/hooks", API_TOKEN, 404),
+        ("PATCH", "room:b", "", API_TOKEN, 404),
+        ("GET", "room:c", "", "", 401),
+    ] {
+        let text = if method == "PATCH" { r#"{"clientLimit":7}"# } else { "" };
+        assert_eq!(app.request(method, &format!("/channels/{channel}{rest}"), token, "", text).status, status);
+        assert_eq!(app.manage("GET", &format!("/refusals?channel={channel}"), "")[0]["status"], status, "{channel}");
+    }
+}
+
+#[test]
 fn a_wrong_api_token_is_not_called_missing() {
     const WRONG: &str = "ffff456789abcdef0123456789abcdef";
     let detail = |app: &mut App, request: &str, token: &str, text: &str| {
