@@ -47,6 +47,7 @@ impl Boot {
             domain: config.domain.clone(),
             public_port,
             auth: config.auth.is_some(),
+            metrics_need_token: config.auth.as_ref().is_some_and(|auth| auth.rules.guards("GET", "/metrics")),
             exposed_without_auth: config.is_open(),
             browser_only: config.browser_only,
             readme_markdown: readme,

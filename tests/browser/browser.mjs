@@ -62,6 +62,16 @@ export function noSidewaysScroll(page) {
   return page.evaluate(() => document.documentElement.scrollWidth <= document.documentElement.clientWidth);
 }
 
+// The words of the console's badges that are spread over several lines.
+export function splitBadgeWords(page) {
+  return page.$$eval('.badge', (badges) => badges.flatMap(({ firstChild: text }) => [...text.data.matchAll(/\w+/g)].flatMap(({ 0: word, index }) => {
+    const range = document.createRange();
+    range.setStart(text, index);
+    range.setEnd(text, index + word.length);
+    return new Set([...range.getClientRects()].map(({ top }) => top)).size > 1 ? [word] : [];
+  })));
+}
+
 // Waits until `read` gives what is wanted, and says what it gave instead.
 export async function eventually(read, wanted, withinMs = 6000) {
   const end = Date.now() + withinMs;

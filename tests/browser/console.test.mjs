@@ -5,7 +5,7 @@ import { createHmac } from 'node:crypto';
 import { once } from 'node:events';
 import { createServer } from 'node:http';
 import { after, before, describe, test } from 'node:test';
-import { eventually as within, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { eventually as within, noSidewaysScroll, splitBadgeWords, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
 const API_TOKEN = 'open+sesame/=';
@@ -67,6 +67,7 @@ describe('console', { skip: withoutChromium }, () => {
     const confirm = (name) => page.getByRole('dialog').getByRole('button', { name }).press('Enter');
     const showsOnlyText = async () => {
       assert.equal(await page.locator('#view img, #view b').count(), 0);
+      assert.deepEqual(await splitBadgeWords(page), []);
       await page.setViewportSize({ width: 360, height: 740 });
       assert.ok(await noSidewaysScroll(page), `${page.url()} is wider than a phone`);
       await page.setViewportSize({ width: 1280, height: 900 });
@@ -222,6 +223,27 @@ describe('console', { skip: withoutChromium }, () => {
     const used = asked.filter((address) => address.startsWith('http'));
     assert.deepEqual(used.filter((address) => !documented.some((path) => path.test(new URL(address).pathname))), []);
     assert.deepEqual(used.filter((address) => address.includes('sesame')), []);
+    await leave();
+  });
+
+  test('signing in and out adds no refusal', async (t) => {
+    // A spare connection of the browser must not time out.
+    const fresh = await startNode({ ...SETTINGS, WRS_HANDSHAKE_TIMEOUT: '300000' });
+    t.after(() => fresh.stop());
+    const { page, asked, leave } = await visit(browser, fresh.origin, '/', { allowed: /status of 401.*\/cluster$/ });
+    const signIn = async () => {
+      await page.getByLabel('API token').fill(API_TOKEN);
+      await page.keyboard.press('Enter');
+      await eventually(() => page.getByRole('region', { name: 'Clients' }).locator('dd').textContent(), '0');
+    };
+    assert.ok(!await page.locator('#statistics').isVisible());
+    assert.deepEqual(asked.filter((address) => address.endsWith('/metrics')), []);
+    await signIn();
+    await page.getByRole('button', { name: 'Sign out' }).click();
+    assert.ok(!await page.locator('#statistics').isVisible());
+    await signIn();
+    await page.locator('#tabs').getByRole('link', { name: 'Refusals' }).click();
+    await page.getByText('Nothing was refused recently.').waitFor();
     await leave();
   });
 

@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { Relay } from '../../clients/js/backend/index.js';
-import { eventually, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { eventually, noSidewaysScroll, splitBadgeWords, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
 import { PATIENCE_MS, SETTINGS, call, manage, sign } from './users.mjs';
 
@@ -71,6 +71,7 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
       }),
       async showsOnlyText() {
         assert.equal(await page.locator('#view img, #view b').count(), 0);
+        assert.deepEqual(await splitBadgeWords(page), []);
         await page.setViewportSize({ width: 360, height: 740 });
         assert.ok(await noSidewaysScroll(page), `${page.url()} is wider than a phone`);
         await page.setViewportSize({ width, height: 900 });
@@ -92,6 +93,16 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
     await relay.publish(queue, data);
     return (await manage(node, 'POST', `/channels/${queue}/leases?for=1h&worker=${encodeURIComponent(worker)}`))[0];
   }
+
+  test('the first worker of a new queue adds no refusal', async (t) => {
+    const queue = 'jobs:new';
+    const stop = deploy(t, queue, () => {});
+    await soon(async () => (await manage(node, 'GET', `/channels?search=${queue}`)).length, 1);
+    await stop();
+    await manage(node, 'DELETE', `/channels/${queue}`);
+    const { page } = await openConsole(t, `refusals?channel=${queue}`);
+    await page.getByText('No recent refusal matches these filters.').waitFor();
+  });
 
   test("Django's id finds its task from any queue", async (t) => {
     const { cursor } = await relay.publish('jobs:imports', 'contacts');

@@ -61,6 +61,8 @@ pub struct PageContext {
     pub public_port: u16,
     /// Whether the node requires an API token (`WRS_AUTH`). If so, the test client and the console show the sign-in form.
     pub auth: bool,
+    /// Whether `/metrics` requires the API token. If so, the landing page requests it only after the sign-in.
+    pub metrics_need_token: bool,
     /// Whether the node listens on a non-loopback address without `WRS_AUTH`. If so, the landing page shows a warning.
     pub exposed_without_auth: bool,
     /// Whether channels can be created and deleted from a browser's address bar (`WRS_BROWSER_ONLY`).
@@ -241,6 +243,7 @@ fn landing(context: &PageContext) -> Asset {
             ("version", context.version),
             ("authorization", &creation),
             ("deletion", &deletion),
+            ("metrics access", if context.metrics_need_token { "token" } else { "public" }),
             (
                 "token note",
                 if context.auth { " On this server, first set WRS_AUTH_TOKEN to the API token." } else { "" },
@@ -483,6 +486,7 @@ mod tests {
             domain: "relay.example".to_owned(),
             public_port: 8080,
             auth: false,
+            metrics_need_token: false,
             exposed_without_auth: false,
             browser_only: false,
             readme_markdown: None,

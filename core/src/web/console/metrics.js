@@ -3,6 +3,7 @@
 import { requestText } from './api.js';
 import { poll } from './poll.js';
 import { Samples } from './samples.js';
+import { lacksTokenForMetrics } from './session.js';
 
 export const nodeSamples = new Samples();
 /** @type {unknown} */
@@ -27,6 +28,8 @@ function parse(text) {
 export function startSampling(signal) {
   nodeSamples.clear();
   failure = null;
+  // The request would appear among the refusals.
+  if (lacksTokenForMetrics()) return;
   poll(signal, async (signal) => {
     nodeSamples.add(parse(await requestText('metrics', { signal })));
   }, (error) => {

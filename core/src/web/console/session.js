@@ -28,6 +28,9 @@ export const requiresToken = () => document.getElementById('sign-in') !== null;
 
 export const isSignedOut = () => requiresToken() && token === null;
 
+/** Whether the server would refuse a request for `/metrics`, because the operator has not signed in. */
+export const lacksTokenForMetrics = () => token === null && document.getElementById('statistics')?.dataset.access === 'token';
+
 /** @param {{ id: string, name?: string | null }} channel The API token has rights only on channels with a name. */
 export const canRead = ({ id, name }) => channelTokens.has(name ?? id) || (Boolean(name) && requiresToken());
 
