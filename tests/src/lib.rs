@@ -11,6 +11,7 @@ pub mod mutants;
 pub mod patterns;
 pub mod raft_sim;
 pub mod real;
+pub mod reconnect_sim;
 pub mod recovery_sim;
 #[expect(missing_docs, reason = "only the tests of this package use it")]
 pub mod shared_sim;

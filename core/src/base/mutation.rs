@@ -355,12 +355,19 @@ faults! {
     /// Faults of rights from the backend and their rechecks, with their descriptions.
     OF_RECHECKS {
         KeepsAnswersInFlight, "a recheck does not discard the answers that are in flight";
+        KeepsOverdueRequests, "a recheck does not discard the requests that are overdue";
         KeepsCopiedAnswers, "a recheck does not clear the answers that other shards have copied";
         KeepsPendingSubscriptions, "a subscription that waits for admission during a recheck is admitted";
         ConfirmsRecheckEarly, "a shard confirms a recheck before the backend has answered";
         RechecksOnlyHere, "a recheck does not reach the other nodes";
         IgnoresCutOffNode, "a recheck or a revocation is confirmed while an evicted node still has clients";
         KeepsAnswersWhenEvicted, "an evicted node keeps its cached answers";
+    }
+
+    /// Faults that let a crowd overload the backend that is asked for rights, with their descriptions.
+    OF_RECONNECTS {
+        AbandonsAtTimeout, "a request for rights is cancelled at its timeout, which frees its place";
+        IgnoresLateness, "late responses do not lower the limit of requests for rights";
     }
 
     /// Faults of the cluster, with their descriptions.

@@ -13,7 +13,7 @@ use crate::base::text;
 use crate::base::time::rfc_3339;
 use crate::model::name::ChannelName;
 use crate::settings::AuthorizeSecrets;
-use crate::webhook::{Url, UrlRequest, UrlResponse, signature};
+use crate::webhook::{CALL_TIMEOUT, Url, UrlRequest, UrlResponse, signature};
 
 /// The size limit of a backend's response to a request for rights.
 pub const AUTHORIZE_BYTES_MAX: usize = 64 << 10;
@@ -24,6 +24,11 @@ const CACHE_MAX: Duration = Duration::from_secs(3_600);
 const REFUSAL_CACHE_MAX: Duration = Duration::from_secs(5);
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
+/// How long a client's request stays open for a late response, from when it was sent.
+pub(crate) const OPEN_TIME_MAX: Duration = Duration::from_secs(15);
+// A request must become overdue before it ends, and must end before its host gives it up.
+const _: () =
+    assert!(TIMEOUT_MAX.as_secs() < OPEN_TIME_MAX.as_secs() && OPEN_TIME_MAX.as_secs() < CALL_TIMEOUT.as_secs());
 
 /// Where and how a namespace asks for rights.
 #[derive(Clone, Debug)]

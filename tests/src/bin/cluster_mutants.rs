@@ -64,6 +64,7 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_REJOINING, |seed| wrs_tests::swarm_sim::run(seed).err()),
         (mutation::OF_NAMES, |seed| wrs_tests::swarm_sim::run(seed).err()),
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
+        (mutation::OF_RECONNECTS, |seed| wrs_tests::reconnect_sim::run(seed).err()),
         (mutation::OF_EVICTIONS, |seed| evictions::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),
         (mutation::OF_CATALOGUE_PRESENCE, |seed| presence::run(seed).err()),

@@ -8,7 +8,7 @@ use crate::shared_sim::server::Server;
 use crate::shared_sim::uplink::Uplink;
 use crate::sim::{MILLI, Random, SECOND};
 use crate::stage::Relays;
-use crate::stage::servers::{Endpoint, Failure, Servers};
+use crate::stage::servers::{Endpoint, Failure, Servers, SlowEndpoint};
 
 /// The nodes have formed their cluster after this time.
 const FORMING_TIME: u64 = 6 * SECOND;
@@ -158,6 +158,11 @@ impl Servers for ClusterAndRelays {
     fn serve_calls(&mut self, endpoint: &mut Endpoint) {
         self.cluster.serve_calls(endpoint);
         self.relays.serve_calls(endpoint);
+    }
+
+    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) {
+        self.cluster.serve_calls_later(endpoint);
+        self.relays.serve_calls_later(endpoint);
     }
 
     fn reload(&mut self, server: usize, reload: &Reload) {

@@ -25,6 +25,10 @@ const EARLY_CLIENTS: usize = 6;
 const RACERS: u64 = 16;
 const RESPONSE_TIMEOUT: u64 = 15 * SECOND;
 const HEALING_TIMEOUT: u64 = 60 * SECOND;
+/// How long a node keeps a request to the backend open.
+const OPEN_TIME_MAX: u64 = 15 * SECOND;
+/// Most responses with this longest delay come after the default `timeout`.
+const LATE: u64 = 8 * SECOND;
 /// How often a request is sent before it must have succeeded.
 const ATTEMPTS_MAX: usize = 100;
 /// The text of the messages that are published after a recheck.
@@ -209,7 +213,7 @@ impl Run {
     fn round(&mut self, round: usize) -> Result<(), String> {
         let random = &mut self.world.state.random;
         let channel = format!("{}:{round}", pick(random, &["room", "log"]));
-        let delay_max = pick(random, &[MILLI, 20 * MILLI, 400 * MILLI]);
+        let delay_max = pick(random, &[MILLI, 20 * MILLI, 400 * MILLI, LATE]);
         let fails = random.below(4) == 0;
         let backend = self.backend();
         backend.delay_max = delay_max;
@@ -221,15 +225,16 @@ impl Run {
         for _ in 0..EARLY_CLIENTS {
             self.subscribe_anyone(2);
         }
-        self.world.run_for(SECOND);
+        self.world.run_for(if delay_max == LATE { 3 * SECOND } else { SECOND });
 
         let slot = self.withdraw()?;
         self.publish(slot)?;
         self.heal()?;
         self.backend().delay_max = MILLI;
         self.backend().fails = false;
-        // Requests that the backend has left without a response time out, and each user has its whole burst again.
-        self.world.run_for(3 * SECOND);
+        // Each user gets its whole burst again.
+        // Permitted by docs/authorize.md#a-slow-backend: a token's retries get 503 while its request hangs.
+        self.world.run_for(if fails || delay_max == LATE { OPEN_TIME_MAX + SECOND } else { 3 * SECOND });
         let first_late = self.clients.len();
         for slot in self.world.state.running_slots() {
             for serial in 0..4 {

@@ -11,7 +11,7 @@ use super::plan::{Aim, Plan, pick};
 use super::state::{Event, SimHost};
 use super::world::World;
 use crate::sim::{MILLI, Partition, Random};
-use crate::stage::servers::{Endpoint, Failure, Servers};
+use crate::stage::servers::{Endpoint, Failure, Servers, SlowEndpoint};
 
 /// Starts nodes with the default timings, on links and disks that take time. `settings` have the form `NAME=value`.
 pub(crate) fn start_nodes(count: usize, settings: &[String], seed: u64) -> Result<World, String> {
@@ -106,6 +106,13 @@ impl Servers for World {
             let delay = self.state.random.below(50 * MILLI);
             let outcome = endpoint(&request);
             self.state.agenda.after(delay, Event::UrlResponse { slot, pid, shard, call: id, outcome });
+        }
+    }
+
+    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) {
+        for Call { slot, pid, shard, id, request } in self.state.calls.replace(Vec::new()).unwrap_or_default() {
+            let (time, response) = endpoint(&request);
+            self.state.agenda.at(time, Event::UrlResponse { slot, pid, shard, call: id, outcome: Ok(response) });
         }
     }
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use wrs_core::access::Reload;
+use wrs_core::host::UrlResponse;
 
-use super::servers::{Endpoint, Failure, Servers};
-use crate::kit::node::Conn;
+use super::servers::{Endpoint, Failure, Servers, SlowEndpoint};
+use crate::kit::node::{Call, Conn};
 use crate::shared_sim::redis::{Engine, Kind};
 use crate::shared_sim::relay::{Fleet, Relay};
 use crate::shared_sim::uplink::Faults;
@@ -39,14 +40,17 @@ pub(crate) struct Relays {
     servers: Vec<Server>,
     connections: BTreeMap<usize, Connection>,
     connections_opened: usize,
+    /// The responses that are not yet due, each with its time and its process.
+    responses: Vec<(u64, usize, Call, UrlResponse)>,
 }
 
 impl Relays {
     /// `settings` have the form `NAME=value`.
     pub(crate) fn start(count: usize, engine: Kind, latency: u64, settings: Vec<String>, random: Random) -> Self {
         let fleet = Fleet::new(Engine::new(engine));
-        let (servers, connections, connections_opened) = Default::default();
-        let mut relays = Relays { fleet, settings, latency, random, servers, connections, connections_opened };
+        let (servers, connections, connections_opened, responses) = Default::default();
+        let mut relays =
+            Relays { fleet, settings, latency, random, servers, connections, connections_opened, responses };
         relays.servers = (0..count).map(|_| relays.start_process()).collect();
         for _ in 0..40 {
             relays.fleet.settle();
@@ -169,6 +173,19 @@ impl Servers for Relays {
         for relay in self.fleet.relays.iter_mut().filter(|relay| relay.is_running()) {
             for call in std::mem::take(&mut relay.node.calls) {
                 relay.node.respond(&call, endpoint(&call.request));
+            }
+        }
+    }
+
+    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) {
+        let now = self.now();
+        for (process, relay) in self.fleet.relays.iter_mut().enumerate().filter(|(_, relay)| relay.is_running()) {
+            for (.., call, response) in self.responses.extract_if(.., |(time, to, ..)| *time <= now && *to == process) {
+                relay.node.respond(&call, Ok(response));
+            }
+            for call in std::mem::take(&mut relay.node.calls) {
+                let (time, response) = endpoint(&call.request);
+                self.responses.push((time, process, call, response));
             }
         }
     }

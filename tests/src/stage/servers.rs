@@ -35,6 +35,9 @@ pub(crate) enum Failure {
 /// Responds to a server's outgoing request.
 pub(crate) type Endpoint<'a> = dyn FnMut(&UrlRequest) -> Result<UrlResponse, String> + 'a;
 
+/// Returns the time of its response to a server's outgoing request, and the response.
+pub(crate) type SlowEndpoint<'a> = dyn FnMut(&UrlRequest) -> (u64, UrlResponse) + 'a;
+
 /// Servers with a common clock. Times are in nanoseconds. Servers and connections are numbered, and a restarted server keeps its number.
 pub(crate) trait Servers {
     fn count(&self) -> usize;
@@ -56,6 +59,9 @@ pub(crate) trait Servers {
 
     /// Passes the waiting outgoing requests to their endpoint.
     fn serve_calls(&mut self, endpoint: &mut Endpoint);
+
+    /// Like [`Servers::serve_calls`]. Call it regularly, because a response may arrive only in the first call after its time.
+    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint);
 
     fn reload(&mut self, server: usize, reload: &Reload);
 

@@ -16,6 +16,7 @@ mod presence_simulation;
 mod raft_exhaustive;
 mod raft_simulation;
 mod recheck_simulation;
+mod reconnect_simulation;
 mod recovery_simulation;
 mod retention_simulation;
 mod shared_simulation;

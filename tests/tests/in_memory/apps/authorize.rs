@@ -274,7 +274,7 @@ fn every_failure_is_a_503_that_is_neither_retried_nor_cached() {
                 let call = rig.app.node.calls.pop_front().unwrap();
                 rig.app.node.respond(&call, outcome);
             }
-            None => rig.app.wait(2 * SECOND),
+            None => rig.app.wait(15 * SECOND),
         }
         let (response, problem) = (rig.response(conn), body(&rig.response(conn)));
         assert_eq!((response.status, problem["code"].as_str()), (503, Some("authorize-unavailable")));
@@ -431,7 +431,7 @@ fn a_refresh_asks_again_and_changes_nothing_if_that_fails() {
         rig.backend.set("ada", "room:1", &[]);
         rig.backend.set("ada", "room:2", &["receive"]);
         let failed = refresh(&mut rig, &socket);
-        rig.app.wait(3 * SECOND);
+        rig.app.wait(15 * SECOND);
         assert!(rig.app.node.text(failed).contains("authorize-unavailable"), "{}", rig.app.node.text(failed));
         rig.events(&mut socket);
         let publish = |channel| json!({"op": "publish", "channel": channel, "data": "a"});

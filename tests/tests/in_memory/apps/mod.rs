@@ -25,6 +25,7 @@ mod meta;
 mod names;
 mod namespace_edits;
 mod namespace_list;
+mod overdue_requests;
 mod paused_publishers;
 mod peer_messages;
 mod pipelined;

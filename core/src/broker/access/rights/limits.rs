@@ -1,6 +1,5 @@
-//! The rate of each user's requests to backends, and the requests of each backend that wait or are in flight.
+//! The rate of each user's requests to backends, and of the log events about each backend.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +10,6 @@ use crate::broker::bus::Bus;
 use crate::telemetry::event::Event;
 use crate::webhook::Url;
 
-/// The most requests in flight to one URL. Rechecks use at most half of them.
-const IN_FLIGHT_MAX: usize = 64;
 /// A user may cause one request in this time on average, and [`BURST`] at once.
 const INTERVAL: Duration = Duration::from_millis(100);
 const BURST: u32 = 30;
@@ -53,45 +50,15 @@ impl UserRates {
     }
 }
 
-/// The requests to one URL, by their numbers.
+/// What the log says about one backend.
 #[derive(Debug, Default)]
-pub(super) struct Backend {
-    queued: BTreeSet<u64>,
-    queued_rechecks: BTreeSet<u64>,
-    sent: BTreeSet<u64>,
-    sent_rechecks: BTreeSet<u64>,
+pub(super) struct FailureLog {
     /// Whether the last event in the log is a failure.
     is_failing: bool,
     failures: Throttle,
 }
 
-impl Backend {
-    pub(super) fn enqueue(&mut self, number: u64, is_recheck: bool) {
-        if is_recheck { &mut self.queued_rechecks } else { &mut self.queued }.insert(number);
-    }
-
-    /// Takes the oldest request that may start, and counts it as sent.
-    pub(super) fn start_next(&mut self) -> Option<u64> {
-        if self.sent.len() + self.sent_rechecks.len() >= IN_FLIGHT_MAX {
-            return None;
-        }
-        let recheck = self.queued_rechecks.first().filter(|_| self.sent_rechecks.len() < IN_FLIGHT_MAX / 2);
-        let number = *recheck.into_iter().chain(self.queued.first()).min()?;
-        if self.queued.remove(&number) { &mut self.sent } else { &mut self.sent_rechecks }.insert(number);
-        self.queued_rechecks.remove(&number);
-        Some(number)
-    }
-
-    pub(super) fn remove(&mut self, number: u64) {
-        for set in [&mut self.queued, &mut self.queued_rechecks, &mut self.sent, &mut self.sent_rechecks] {
-            set.remove(&number);
-        }
-    }
-
-    pub(super) fn sent(&self) -> impl Iterator<Item = u64> {
-        self.sent.iter().chain(&self.sent_rechecks).copied()
-    }
-
+impl FailureLog {
     /// Logs the start and the end of failures. A backend that fails now and then is logged at a limited rate.
     pub(super) fn record_outcome(&mut self, bus: &mut Bus, url: &Url, failure: Option<&str>) {
         match failure {

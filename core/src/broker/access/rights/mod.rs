@@ -10,6 +10,7 @@
 
 mod holds;
 mod limits;
+mod places;
 mod questions;
 mod rechecks;
 mod requests;

@@ -1,10 +1,14 @@
 //! On shard 0: the node's requests to backends. Queries about the same token share them.
+//!
+//! Clients get an error at a request's `timeout`, but the request stays open if `places` lets it. Their retries join it, and its late
+//! response is cached. A recheck or a reload discards it like any other request in flight.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::limits::{Backend, Pace, UserRates};
+use super::limits::{FailureLog, Pace, UserRates};
+use super::places::{Places, Start};
 use super::questions::WAIT_MAX;
 use super::{cache_response, send, unavailable};
 use crate::auth::backend_response::{BackendError, BackendResponse, Scope};
@@ -12,13 +16,14 @@ use crate::auth::identity::{Identity, Rights, TokenId};
 use crate::auth::tokens::Permissions;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
-use crate::base::time::Time;
+use crate::base::time::{Time, earlier};
 use crate::base::timers::Timers;
 use crate::broker::bus::Bus;
 use crate::effect::Effect;
 use crate::model::name::ChannelName;
 use crate::peer_message::rights::{Query, RightsMessage};
 use crate::telemetry::metrics::Counter;
+use crate::users::backend::OPEN_TIME_MAX;
 use crate::users::namespaces::Namespaces;
 use crate::users::rights_cache::RightsCache;
 use crate::users::{NOTHING, backend};
@@ -33,6 +38,8 @@ const GATHER_TIME: Duration = Duration::from_millis(10);
 struct Waiter {
     shard: ShardId,
     question: u64,
+    asked_at: Time,
+    /// When its request must have started. `None` for a recheck.
     deadline: Option<Time>,
 }
 
@@ -48,6 +55,8 @@ enum Stage {
     Gathering,
     Queued,
     Sent,
+    /// Sent, and past its timeout.
+    Overdue,
 }
 
 #[derive(Debug)]
@@ -59,19 +68,56 @@ struct Request {
     /// When it must have started. `None` for a recheck.
     deadline: Option<Time>,
     stage: Stage,
-    /// The end of its stage.
+    sent_at: Option<Time>,
+    /// The end of its stage, or of the wait of a client that has joined it while it was overdue.
     timer: Option<Time>,
 }
 
 impl Request {
-    /// Clients and rechecks wait under different rules, so they share only requests that have started.
+    /// Clients and rechecks wait under different rules, so they share only requests that have started. An overdue one may hang, so a
+    /// recheck does not wait for it.
     fn accepts(&self, url: &Url, channel: &ChannelName, waiter: Waiter) -> bool {
         let is_alike = self.deadline.is_some() == waiter.deadline.is_some();
         match self.channels.contains_key(channel) {
             true => self.stage == Stage::Sent || is_alike,
-            false => self.stage != Stage::Sent && is_alike && self.channels.len() < CHANNELS_MAX && self.url == *url,
+            false => self.sent_at.is_none() && is_alike && self.channels.len() < CHANNELS_MAX && self.url == *url,
         }
     }
+
+    fn no_response(&self) -> Arc<str> {
+        format!("no response within {} ms", self.timeout.as_millis()).into()
+    }
+
+    /// Sends an error to the waiters that `is_due` selects. The channels stay, so that a late response is cached.
+    fn fail_waiters(&mut self, bus: &mut Bus, reason: &Arc<str>, is_due: impl Fn(&Waiter) -> bool) {
+        for (channel, waiters) in self.channels.iter_mut() {
+            for waiter in waiters.extract_if(.., |waiter| is_due(waiter)) {
+                let error = unavailable(bus, reason);
+                waiter.respond(bus, channel, Err(error), bus.now);
+            }
+        }
+    }
+
+    fn fail(&mut self, bus: &mut Bus, reason: &Arc<str>) {
+        self.fail_waiters(bus, reason, |_| true);
+    }
+
+    /// When wrs stops waiting for a late response.
+    fn ends_at(&self) -> Option<Time> {
+        self.sent_at.map(|sent_at| sent_at + OPEN_TIME_MAX)
+    }
+
+    /// The timer of an overdue request. Each channel's waiters are in the order of their arrival.
+    fn overdue_timer(&self) -> Option<Time> {
+        let first = self.channels.values().filter_map(|waiters| waiters.first()).map(|waiter| waiter.asked_at).min();
+        earlier(first.map(|asked_at| asked_at + self.timeout), self.ends_at())
+    }
+}
+
+#[derive(Debug, Default)]
+struct Backend {
+    places: Places,
+    log: FailureLog,
 }
 
 #[derive(Debug, Default)]
@@ -104,7 +150,7 @@ impl Requests {
         from: ShardId,
         Query { question, identity, channel, deadline }: Query,
     ) {
-        let waiter = Waiter { shard: from, question, deadline };
+        let waiter = Waiter { shard: from, question, asked_at: bus.now, deadline };
         match cache.cached(bus.now, &identity, &channel) {
             Some((permissions, until)) => waiter.respond(bus, &channel, Ok(permissions), until),
             None => self.add(bus, namespaces, (&identity, channel), waiter, deadline.is_some()),
@@ -125,9 +171,7 @@ impl Requests {
         else {
             return waiter.respond(bus, &channel, Ok(NOTHING), bus.now);
         };
-        let token = identity.token();
-        let of_token = self.by_token.range((token, 0)..=(token, u64::MAX)).map(|(_, number)| *number);
-        let shared = of_token.filter_map(|number| Some((number, self.all.get(&number)?)));
+        let shared = self.of_token(identity.token());
         let shared = shared.filter(|(_, request)| request.accepts(&endpoint.url, &channel, waiter));
         let number = match shared.min_by_key(|(_, request)| !request.channels.contains_key(&channel)) {
             Some((number, _)) => number,
@@ -139,7 +183,16 @@ impl Requests {
         if let Some(request) = self.all.get_mut(&number) {
             request.timeout = request.timeout.max(endpoint.timeout);
             request.channels.entry(channel).or_default().push(waiter);
+            if request.stage == Stage::Overdue {
+                let at = earlier(request.timer, Some(bus.now + request.timeout));
+                self.timers.set(&mut request.timer, number, at);
+            }
         }
+    }
+
+    fn of_token(&self, token: TokenId) -> impl Iterator<Item = (u64, &Request)> {
+        let numbers = self.by_token.range((token, 0)..=(token, u64::MAX)).map(|(_, number)| *number);
+        numbers.filter_map(|number| Some((number, self.all.get(&number)?)))
     }
 
     fn admit(
@@ -170,6 +223,7 @@ impl Requests {
             channels: BoxedMap::new(),
             deadline,
             stage: Stage::Gathering,
+            sent_at: None,
             timer: None,
         };
         self.timers.set(&mut request.timer, self.last, Some(bus.now + GATHER_TIME));
@@ -185,22 +239,26 @@ impl Requests {
         let Some(request) = self.all.get_mut(&number) else { return };
         request.stage = Stage::Queued;
         self.timers.set(&mut request.timer, number, request.deadline);
-        self.backends.entry(request.url.as_str().to_owned()).or_default().enqueue(number, request.deadline.is_none());
+        let backend = self.backends.entry(request.url.as_str().to_owned()).or_default();
+        backend.places.enqueue(number, request.deadline.is_none());
     }
 
     /// Sends the requests that the limits allow.
     pub(super) fn start_queued(&mut self, bus: &mut Bus) {
-        for backend in self.backends.values_mut() {
-            while let Some((number, request)) =
-                backend.start_next().and_then(|number| Some((number, self.all.get_mut(&number)?)))
-            {
-                request.stage = Stage::Sent;
-                self.timers.set(&mut request.timer, number, Some(bus.now + request.timeout));
-                let stamp = (format!("msg_{}", bus.env.random.hex(32)), bus.millis());
-                let Request { url, identity, channels, .. } = request;
-                let request = backend::request(url, &bus.config.authorize, stamp, identity, channels.keys());
-                bus.out.emit(Effect::CallUrl { call: CallId::authorization(number), request: Box::new(request) });
+        while let Some(Start { number, replaces }) =
+            self.backends.values_mut().find_map(|backend| backend.places.start_next())
+        {
+            if let Some(overdue) = replaces {
+                self.give_up(bus, overdue);
             }
+            let Some(request) = self.all.get_mut(&number) else { continue };
+            request.stage = Stage::Sent;
+            request.sent_at = Some(bus.now);
+            self.timers.set(&mut request.timer, number, Some(bus.now + request.timeout));
+            let stamp = (format!("msg_{}", bus.env.random.hex(32)), bus.millis());
+            let Request { url, identity, channels, .. } = request;
+            let request = backend::request(url, &bus.config.authorize, stamp, identity, channels.keys());
+            bus.out.emit(Effect::CallUrl { call: CallId::authorization(number), request: Box::new(request) });
         }
     }
 
@@ -209,7 +267,7 @@ impl Requests {
         self.timers.set(&mut request.timer, number, None);
         self.by_token.remove(&(request.identity.token(), number));
         if let Some(backend) = self.backends.get_mut(request.url.as_str()) {
-            backend.remove(number);
+            backend.places.remove(number);
         }
         Some(request)
     }
@@ -222,12 +280,35 @@ impl Requests {
         number: u64,
         response: Result<UrlResponse, String>,
     ) {
-        let Some(request) = self.remove(number) else { return };
+        let Some(mut request) = self.remove(number) else { return };
+        let is_late = request.stage == Stage::Overdue;
+        if let (Ok(_), Some(backend)) = (&response, self.backends.get_mut(request.url.as_str())) {
+            backend.places.on_response(is_late);
+        }
         let rights = response.and_then(|response| backend::read_response(&response, request.channels.keys()));
-        self.record_outcome(bus, &request.url, rights.as_ref().err().map(String::as_str));
+        // An overdue request was counted at its timeout.
+        if !is_late {
+            self.record_outcome(bus, &request.url, rights.as_ref().err().map(String::as_str));
+        }
         match rights {
-            Ok(rights) => succeed(bus, namespaces, cache, request, rights),
-            Err(reason) => fail(bus, request, &reason.into()),
+            Ok(rights) => {
+                self.supersede_earlier(&mut request);
+                succeed(bus, namespaces, cache, request, rights);
+            }
+            Err(reason) => request.fail(bus, &reason.into()),
+        }
+    }
+
+    /// Takes a request's channels, with their waiters, from those of its token that were sent before it. Otherwise a late response
+    /// could replace what a recheck has just learned.
+    fn supersede_earlier(&mut self, request: &mut Request) {
+        let sent = self.of_token(request.identity.token()).filter_map(|(number, other)| Some((number, other.sent_at?)));
+        let before = sent.filter(|(_, sent_at)| Some(*sent_at) <= request.sent_at);
+        for number in before.map(|(number, _)| number).collect::<Vec<_>>() {
+            let Some(other) = self.all.get_mut(&number) else { continue };
+            for (channel, waiters) in request.channels.iter_mut() {
+                waiters.extend(other.channels.remove(channel).unwrap_or_default());
+            }
         }
     }
 
@@ -235,7 +316,7 @@ impl Requests {
         let counter = if failure.is_some() { Counter::AuthorizeFailed } else { Counter::AuthorizeAnswered };
         bus.metrics().increase(counter, 1);
         if let Some(backend) = self.backends.get_mut(url.as_str()) {
-            backend.record_outcome(bus, url, failure);
+            backend.log.record_outcome(bus, url, failure);
         }
     }
 
@@ -243,23 +324,51 @@ impl Requests {
     pub(super) fn on_timer(&mut self, bus: &mut Bus) {
         for _ in 0..bus.step_size() {
             let Some(number) = self.timers.pop_due(bus.now) else { return };
-            if self.all.get(&number).is_some_and(|request| request.stage == Stage::Gathering) {
-                self.enqueue(number);
-            } else if let Some(request) = self.remove(number) {
-                let mut reason = not_started();
-                if request.stage == Stage::Sent {
-                    bus.out.emit(Effect::HangUp { call: CallId::authorization(number) });
-                    reason = format!("no response within {} ms", request.timeout.as_millis()).into();
-                    self.record_outcome(bus, &request.url, Some(&reason));
+            let Some(request) = self.all.get_mut(&number) else { continue };
+            match request.stage {
+                Stage::Gathering => self.enqueue(number),
+                Stage::Queued => {
+                    request.fail(bus, &not_started());
+                    self.remove(number);
                 }
-                fail(bus, request, &reason);
+                Stage::Sent => self.on_timeout(bus, number),
+                Stage::Overdue if request.ends_at() <= Some(bus.now) => self.give_up(bus, number),
+                Stage::Overdue => {
+                    let (now, timeout, reason) = (bus.now, request.timeout, request.no_response());
+                    request.fail_waiters(bus, &reason, |waiter| waiter.asked_at + timeout <= now);
+                    let at = request.overdue_timer();
+                    self.timers.set(&mut request.timer, number, at);
+                }
             }
         }
     }
 
+    fn on_timeout(&mut self, bus: &mut Bus, number: u64) {
+        let Some(request) = self.all.get_mut(&number) else { return };
+        let (url, reason) = (request.url.clone(), request.no_response());
+        let backend = self.backends.get_mut(url.as_str());
+        if backend.is_some_and(|backend| backend.places.keep_overdue(number, request.identity.user())) {
+            request.stage = Stage::Overdue;
+            request.fail(bus, &reason);
+            let at = request.ends_at();
+            self.timers.set(&mut request.timer, number, at);
+        } else {
+            self.give_up(bus, number);
+        }
+        self.record_outcome(bus, &url, Some(&reason));
+    }
+
+    /// Cancels a request that has passed its timeout.
+    fn give_up(&mut self, bus: &mut Bus, number: u64) {
+        let Some(mut request) = self.remove(number) else { return };
+        bus.out.emit(Effect::HangUp { call: CallId::authorization(number) });
+        let reason = request.no_response();
+        request.fail(bus, &reason);
+    }
+
     /// The backend may have decided the requests in flight before its data changed. Their channels in the scope are asked again.
     pub(super) fn discard_in_flight(&mut self, bus: &mut Bus, namespaces: &Namespaces, scope: &Scope) {
-        let sent: Vec<u64> = self.backends.values().flat_map(Backend::sent).collect();
+        let sent: Vec<u64> = self.backends.values().flat_map(|backend| backend.places.sent()).collect();
         let mut discarded = Vec::new();
         for number in sent {
             if let Some(request) = self.all.get_mut(&number).filter(|request| scope.has_user(request.identity.user())) {
@@ -276,7 +385,7 @@ impl Requests {
         while let Some((number, request)) =
             self.all.keys().next().copied().and_then(|number| Some((number, self.remove(number)?)))
         {
-            if request.stage == Stage::Sent {
+            if request.sent_at.is_some() {
                 bus.out.emit(Effect::HangUp { call: CallId::authorization(number) });
             }
             discarded.push((request.identity, request.channels));
@@ -317,15 +426,6 @@ fn succeed(
         cache_response(bus, cache, &request.identity, &channel, (permissions, until));
         for waiter in waiters {
             waiter.respond(bus, &channel, Ok(permissions), until);
-        }
-    }
-}
-
-fn fail(bus: &mut Bus, request: Request, reason: &Arc<str>) {
-    for (channel, waiters) in request.channels {
-        for waiter in waiters {
-            let error = unavailable(bus, reason);
-            waiter.respond(bus, &channel, Err(error), bus.now);
         }
     }
 }

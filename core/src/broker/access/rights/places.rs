@@ -1,0 +1,185 @@
+//! Decides which requests to one backend may be in flight.
+//!
+//! A backend keeps working on a request that wrs has given up. If a timeout freed the request's place, retries would fill the backend's
+//! queue until no response came in time. So a client's request that passes its `timeout` becomes *overdue*, and keeps its place.
+//!
+//! - Each late response lowers the limit for clients by one, and each timely one raises it by a half. The backend's queue thus shrinks
+//!   until responses are timely, which a client needs if it has a new token for each attempt. A hang changes nothing.
+//! - Neither that limit nor overdue requests delay a recheck. Its request takes the place of the oldest overdue one if none is free.
+//! - A user keeps only a few overdue requests.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::base::boxed_map::BoxedMap;
+
+/// The most requests in flight to one URL.
+const PLACES_MAX: usize = 64;
+/// The lowest limit for clients. With less, a few users whose requests are slow would delay all others.
+const LIMIT_MIN: usize = 16;
+/// The most places that rechecks use.
+const RECHECKS_MAX: usize = PLACES_MAX / 2;
+const OVERDUE_PER_USER_MAX: usize = 4;
+
+/// A request that has got a place.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Start {
+    pub(super) number: u64,
+    /// The overdue request that has lost this place, and must be cancelled.
+    pub(super) replaces: Option<u64>,
+}
+
+/// The requests to one URL, by their numbers. A lower number is older.
+#[derive(Debug, Default)]
+pub(super) struct Places {
+    queued: BTreeSet<u64>,
+    queued_rechecks: BTreeSet<u64>,
+    sent: BTreeSet<u64>,
+    sent_rechecks: BTreeSet<u64>,
+    /// The user of each request in `sent` that is overdue.
+    overdue: BoxedMap<u64, Arc<str>>,
+    /// How far the limit for clients is below [`PLACES_MAX`], in half places.
+    reduction: usize,
+}
+
+impl Places {
+    pub(super) fn enqueue(&mut self, number: u64, is_recheck: bool) {
+        if is_recheck { &mut self.queued_rechecks } else { &mut self.queued }.insert(number);
+    }
+
+    /// Takes the oldest request that may start, and counts it as sent.
+    pub(super) fn start_next(&mut self) -> Option<Start> {
+        let is_full = self.sent.len() + self.sent_rechecks.len() >= PLACES_MAX;
+        let replaces = if is_full { Some(*self.overdue.keys().next()?) } else { None };
+        let client = self.queued.first().filter(|_| !is_full && self.sent.len() < self.limit());
+        let recheck = self.queued_rechecks.first().filter(|_| self.sent_rechecks.len() < RECHECKS_MAX);
+        let number = *client.into_iter().chain(recheck).min()?;
+        if let Some(overdue) = replaces {
+            self.remove(overdue);
+        }
+        if self.queued.remove(&number) { &mut self.sent } else { &mut self.sent_rechecks }.insert(number);
+        self.queued_rechecks.remove(&number);
+        Some(Start { number, replaces })
+    }
+
+    fn limit(&self) -> usize {
+        PLACES_MAX - self.reduction.div_ceil(2)
+    }
+
+    /// A request has passed its timeout. Returns whether it keeps its place. If not, it must be cancelled.
+    ///
+    /// A user's older requests are the ones that stay, because the backend will respond to them first.
+    pub(super) fn keep_overdue(&mut self, number: u64, user: &Arc<str>) -> bool {
+        let of_user = self.overdue.values().filter(|other| *other == user).count();
+        let is_kept = self.sent.contains(&number) && of_user < OVERDUE_PER_USER_MAX;
+        if is_kept {
+            self.overdue.insert(number, user.clone());
+        }
+        is_kept
+    }
+
+    /// The backend has responded to a request, with any status.
+    pub(super) fn on_response(&mut self, is_late: bool) {
+        self.reduction = match is_late {
+            true => (self.reduction + 2).min(2 * (PLACES_MAX - LIMIT_MIN)),
+            false => self.reduction.saturating_sub(1),
+        };
+    }
+
+    pub(super) fn remove(&mut self, number: u64) {
+        for set in [&mut self.queued, &mut self.queued_rechecks, &mut self.sent, &mut self.sent_rechecks] {
+            set.remove(&number);
+        }
+        self.overdue.remove(&number);
+    }
+
+    /// The requests in flight, including the overdue ones.
+    pub(super) fn sent(&self) -> impl Iterator<Item = u64> {
+        self.sent.iter().chain(&self.sent_rechecks).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+
+    /// Queues these requests, and returns all that start.
+    fn start(places: &mut Places, numbers: Range<u64>, is_recheck: bool) -> Vec<Start> {
+        for number in numbers {
+            places.enqueue(number, is_recheck);
+        }
+        std::iter::from_fn(|| places.start_next()).collect()
+    }
+
+    fn respond(places: &mut Places, count: usize, is_late: bool) {
+        for _ in 0..count {
+            places.on_response(is_late);
+        }
+    }
+
+    #[test]
+    fn late_responses_lower_the_limit_by_one_and_timely_ones_raise_it_by_a_half() {
+        let mut places = Places::default();
+        for (count, is_late, limit) in [
+            (9, false, 64),
+            (1, true, 63),
+            (46, true, 17),
+            (9, true, 16),
+            (1, false, 16),
+            (1, false, 17),
+            (93, false, 63),
+            (9, false, 64),
+        ] {
+            respond(&mut places, count, is_late);
+            assert_eq!(start(&mut places, 0..100, false).len(), limit);
+            (0..100).for_each(|number| places.remove(number));
+        }
+    }
+
+    #[test]
+    fn an_overdue_request_keeps_its_place_and_a_hang_leaves_the_limit() {
+        let mut places = Places::default();
+        assert_eq!(start(&mut places, 0..64, false).len(), 64);
+        assert!((0..64).all(|number| places.keep_overdue(number, &number.to_string().into())));
+        assert_eq!(start(&mut places, 64..200, false), []);
+        (0..64).for_each(|number| places.remove(number));
+        assert_eq!(start(&mut places, 0..0, false).len(), 64);
+    }
+
+    #[test]
+    fn a_user_keeps_four_overdue_requests_and_a_recheck_none() {
+        let (mut places, ada) = (Places::default(), "ada".into());
+        start(&mut places, 0..7, false);
+        start(&mut places, 7..8, true);
+        assert!(!places.keep_overdue(7, &ada));
+        assert_eq!([0, 1, 2, 3, 4].map(|number| places.keep_overdue(number, &ada)), [true, true, true, true, false]);
+        assert!(places.keep_overdue(5, &"bob".into()));
+        places.remove(0);
+        assert!(places.keep_overdue(6, &ada));
+    }
+
+    #[test]
+    fn a_recheck_replaces_the_oldest_overdue_request_only_if_no_place_is_free() {
+        let mut places = Places::default();
+        start(&mut places, 0..63, false);
+        assert!([9, 5].iter().all(|number| places.keep_overdue(*number, &"ada".into())));
+        assert_eq!(start(&mut places, 63..64, true), [Start { number: 63, replaces: None }]);
+        assert_eq!(start(&mut places, 64..70, false), []);
+        let replacing = [(70, 5), (71, 9)].map(|(number, overdue)| Start { number, replaces: Some(overdue) });
+        assert_eq!(start(&mut places, 70..73, true), replacing);
+        assert_eq!(places.sent().count(), 64);
+    }
+
+    #[test]
+    fn at_the_lowest_limit_rechecks_and_clients_leave_each_other_their_places() {
+        for order in [[(true, 32), (false, 16)], [(false, 16), (true, 32)]] {
+            let mut places = Places::default();
+            respond(&mut places, 100, true);
+            for ((is_recheck, count), numbers) in order.into_iter().zip([0..100, 100..200]) {
+                assert_eq!(start(&mut places, numbers, is_recheck).len(), count);
+            }
+        }
+    }
+}

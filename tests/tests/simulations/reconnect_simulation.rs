@@ -1,0 +1,27 @@
+//! Simulates a crowd that returns at once while its `authorize` backend is small, on a node, a cluster and relays.
+
+// Tests report failures by panicking.
+#![allow(clippy::print_stdout)]
+
+use wrs_core::unstable::mutation::{OF_RECONNECTS, switch_on};
+use wrs_tests::cluster_sim::replay;
+use wrs_tests::reconnect_sim;
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_crowd_returns_at_the_pace_of_its_backend() {
+    println!("{}", replay::run_in_parallel(&replay::seeds(0..3, 0..120), reconnect_sim::run).join("\n"));
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn each_deployment_notices_each_mutant() {
+    for (mutant, _) in OF_RECONNECTS {
+        for seed in 0..3 {
+            switch_on(Some(*mutant));
+            let result = reconnect_sim::run(seed);
+            switch_on(None);
+            println!("{mutant:?}: {}", result.expect_err("the mutant was not detected"));
+        }
+    }
+}
