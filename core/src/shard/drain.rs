@@ -7,21 +7,30 @@ pub(super) enum Drain {
     No,
     /// The shard serves until then, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Announced(Time),
-    /// The shard accepts nothing new. At `last_call` it stops waiting for other nodes, so that there is time left to respond to
-    /// clients and to leave the cluster. At `until` it closes what is left. `timer` is the next of the two.
+    /// The shard accepts nothing new, and stops by `until`. `next` is its next step, unless it has drained before.
     Until {
-        last_call: Time,
         until: Time,
-        timer: Option<Time>,
+        next: Option<(Time, Step)>,
     },
     Done,
+}
+
+/// The steps that end a drain in time, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Step {
+    /// The shard stops waiting for other nodes, and responds to its pending requests.
+    LastCall,
+    /// It aborts the remaining connections, because the node cannot leave its cluster while it has any.
+    Abort,
+    /// It stops, even if the cluster has not confirmed the departure.
+    GiveUp,
 }
 
 impl Drain {
     pub(super) fn deadline(self) -> Option<Time> {
         match self {
             Drain::Announced(until) => Some(until),
-            Drain::Until { timer, .. } => timer,
+            Drain::Until { next, .. } => next.map(|(at, _)| at),
             Drain::No | Drain::Done => None,
         }
     }

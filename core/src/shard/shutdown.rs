@@ -1,7 +1,7 @@
 //! The steps of a drain.
 
 use super::dispatch::Dispatcher;
-use super::drain::Drain;
+use super::drain::{Drain, Step};
 use crate::base::id::FIRST_SHARD;
 use crate::context;
 use crate::effect::Effect;
@@ -47,21 +47,24 @@ impl Dispatcher<'_> {
             Drain::Announced(_) => {
                 let until = now + config.drain_timeout;
                 let last_call = until - config.discard_timeout.min(config.drain_timeout / 4);
-                *self.drain = Drain::Until { last_call, until, timer: Some(last_call) };
+                *self.drain = Drain::Until { until, next: Some((last_call, Step::LastCall)) };
                 self.io.cx.env.phase = context::Phase::Draining;
                 self.io.cx.out.emit(Effect::StopListening);
                 self.adapters.on_node(&mut self.io, NodeEvent::Draining);
             }
-            Drain::Until { until, timer, .. } if now < *until => {
-                *timer = Some(*until);
+            Drain::Until { until, next: next @ Some((_, Step::LastCall)) } if now < *until => {
+                // These responses need only to be written, so the departure gets most of the remaining time.
+                *next = Some((now + until.since(now) / 4, Step::Abort));
                 self.adapters.on_node(&mut self.io, NodeEvent::LastCall);
             }
-            Drain::Until { timer, .. } => {
-                *timer = None;
+            Drain::Until { until, next } => {
+                *next = (now < *until).then_some((*until, Step::GiveUp));
+                if next.is_none() {
+                    self.io.broker.leave();
+                }
                 if !self.io.transport.is_empty() {
                     self.io.cx.report(Event::DrainTimedOut);
                 }
-                self.io.broker.leave();
                 for conn in self.io.transport.all() {
                     self.io.conns().abort(conn);
                 }
@@ -73,11 +76,11 @@ impl Dispatcher<'_> {
     /// Stops the shard once its last connection has closed. Shard 0 also waits until the node has left the cluster.
     #[cold]
     pub(super) fn stop_if_drained(&mut self) {
-        let Drain::Until { last_call, .. } = *self.drain else { return };
+        let Drain::Until { next, .. } = *self.drain else { return };
         if !self.io.transport.is_empty() || self.io.services.has_deferred_tasks() {
             return;
         }
-        let is_up = self.io.broker.has_left() || self.io.cx.now >= last_call;
+        let is_up = self.io.broker.has_left() || !matches!(next, Some((_, Step::LastCall)));
         if !is_up && (self.adapters.is_flushing(&self.io) || self.io.broker.is_handing_over_feeds()) {
             return;
         }

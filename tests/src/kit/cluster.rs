@@ -58,6 +58,12 @@ pub struct Cluster {
     links: BTreeMap<ConnId, Conn>,
     received: BTreeMap<ConnId, Stream>,
     paused: BTreeSet<ConnId>,
+    /// The clients that do not read, and the bytes that have queued up for each.
+    stalled: BTreeMap<ConnId, usize>,
+    /// The names of the events that each node has logged.
+    log: BTreeMap<usize, Vec<&'static str>>,
+    /// The shards that have drained.
+    drained: BTreeSet<At>,
     /// The clients that were written to, in order.
     writes: Vec<ConnId>,
     /// The commands for the bridge of each node.
@@ -125,6 +131,9 @@ impl Cluster {
             links: BTreeMap::new(),
             received: BTreeMap::new(),
             paused: BTreeSet::new(),
+            stalled: BTreeMap::new(),
+            log: BTreeMap::new(),
+            drained: BTreeSet::new(),
             writes: Vec::new(),
             bridge_commands: BTreeMap::new(),
             last_conn: 0,
@@ -178,6 +187,29 @@ impl Cluster {
         self.events.extend(self.stopped.remove(&at).into_iter().flatten().map(|event| (at, event)));
         self.handle(at, Input::Timeout);
         self.settle();
+    }
+
+    /// Starts a node's shutdown. Once it has exited, it is silent.
+    pub fn drain(&mut self, node: usize) {
+        for shard in (0..self.nodes[node].len()).rev() {
+            self.handle((node, shard), Input::Drain);
+        }
+        self.settle();
+    }
+
+    /// Whether all shards of a node have drained.
+    pub fn has_exited(&self, node: usize) -> bool {
+        (0..self.nodes[node].len()).all(|shard| self.drained.contains(&(node, shard)))
+    }
+
+    /// The names of the events that a node has logged.
+    pub fn log(&self, node: usize) -> &[&'static str] {
+        self.log.get(&node).map_or(&[], Vec::as_slice)
+    }
+
+    /// A client stops reading.
+    pub fn stall(&mut self, conn: Conn) {
+        self.stalled.insert(conn.1, 0);
     }
 
     /// Removes and returns what the shards of a node have sent to the bridge.
@@ -308,7 +340,9 @@ impl Cluster {
                 Event::Peer(peer, message) => self.handle(at, Input::Peer { peer, message }),
                 Event::Linked(conn, from, dial) => self.handle(at, Input::Linked { conn, from, dial }),
                 Event::Received(conn, bytes) => self.handle(at, Input::Received { conn, bytes: &mut bytes.to_vec() }),
-                Event::Flushed(conn) => self.handle(at, Input::Flushed { conn, unsent: 0 }),
+                Event::Flushed(conn) => {
+                    self.handle(at, Input::Flushed { conn, unsent: self.stalled.get(&conn).copied().unwrap_or(0) })
+                }
             }
         }
     }
@@ -331,6 +365,8 @@ impl Cluster {
                     self.events.push_back((at, Event::Flushed(conn)));
                     if let Some(Conn(other, far)) = self.links.get(&conn) {
                         self.events.push_back((*other, Event::Received(*far, bytes)));
+                    } else if let Some(unsent) = self.stalled.get_mut(&conn) {
+                        *unsent += bytes.len();
                     } else {
                         self.received.entry(conn).or_default().feed(&bytes);
                         self.writes.push(conn);
@@ -349,7 +385,16 @@ impl Cluster {
                     self.events.push_back((at, Event::Linked(near.1, (ip(node), NODE_PORT).into(), Some(dial))));
                 }
                 Effect::Bridge(command) => self.bridge_commands.entry(at.0).or_default().push(command),
-                Effect::Log(event) => assert!(!crate::dropped::is_event(&event), "{at:?} logs {}", event.text(4)),
+                Effect::Log(event) => {
+                    assert!(!crate::dropped::is_event(&event), "{at:?} logs {}", event.text(4));
+                    self.log.entry(at.0).or_default().push(event.name());
+                }
+                Effect::Stop => {
+                    self.drained.insert(at);
+                    if self.has_exited(at.0) {
+                        (0..self.nodes[at.0].len()).for_each(|shard| self.stop((at.0, shard)));
+                    }
+                }
                 Effect::Pause { conn } => _ = self.paused.insert(conn),
                 Effect::Resume { conn } => _ = self.paused.remove(&conn),
                 _ => {}

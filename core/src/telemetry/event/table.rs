@@ -108,7 +108,7 @@ events! {
     Info "draining" Draining
     /// All connections have closed.
     Info "drained" Drained
-    /// `WRS_DRAIN_TIMEOUT` has passed, and the remaining connections are closed.
+    /// `WRS_DRAIN_TIMEOUT` is about to end, and the remaining connections are aborted.
     Warn "drain-timed-out" DrainTimedOut
     /// The cluster has a new leader.
     Info "leader-changed" LeaderChanged { leader: NodeId, term: u64 }

@@ -59,6 +59,7 @@ mod shared_wildcards;
 mod signatures;
 mod slow;
 mod slow_networks;
+mod stopping;
 mod storage_settings;
 mod stores;
 mod streams;

@@ -382,6 +382,19 @@ fn drain(via: Via, sign: Sign) {
     if matches!(sign, Sign::Code(1001)) {
         drain_with(via, Sign::Code(1012), &[SLOW_RATE, "WRS_DRAIN_CLOSE_CODE=1012"]);
     }
+    drain_with_vanished_client(via);
+}
+
+/// The node is done with its connections while there is still time to leave a cluster.
+fn drain_with_vanished_client(via: Via) {
+    let mut world = World::new(via, &["WRS_DRAIN_TIMEOUT=4s"]);
+    let identity = world.identity();
+    let client = admitted(&mut world, &identity);
+    world.stall(client);
+    world.publish(OWNER, "unread");
+    world.node.drain();
+    world.node.run_for(SECOND * 7 / 2);
+    assert!(world.node.log.contains(&"drained"), "{:?}", world.node.log);
 }
 
 fn drain_with(via: Via, sign: Sign, settings: &[&str]) {

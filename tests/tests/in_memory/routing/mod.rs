@@ -7,6 +7,7 @@ mod bridge;
 mod bridged;
 mod clients;
 mod costs;
+mod departures;
 mod expiry;
 mod lists;
 mod order;
