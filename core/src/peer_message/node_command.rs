@@ -27,6 +27,24 @@ pub(crate) struct RateUse {
     pub(crate) cost: Duration,
 }
 
+/// What was refused for lack of file descriptors. It decides which connections are evicted for the retry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RoomFor {
+    /// Requests that may be polls, with their address unless they came from several.
+    Poll(Option<IpAddr>),
+    Other,
+}
+
+impl RoomFor {
+    /// Combines two refusals that share a batch of evictions.
+    pub(crate) fn and(self, other: RoomFor) -> RoomFor {
+        match (self, other) {
+            (RoomFor::Poll(first), RoomFor::Poll(second)) => RoomFor::Poll(first.filter(|_| first == second)),
+            _ => RoomFor::Other,
+        }
+    }
+}
+
 /// A command within one node. Shard 0 has the control plane and the links to other nodes.
 #[derive(Clone, Debug)]
 pub(crate) enum NodeCommand {
@@ -64,6 +82,8 @@ pub(crate) enum NodeCommand {
     UserJoined(Arc<str>, ConnId),
     UserLeft(Arc<str>, ConnId),
     UserRefused(Arc<str>, ConnId),
+    /// To all shards: the node is out of file descriptors, so each evicts a batch of connections.
+    MakeRoom(RoomFor),
     /// To the siblings: messages that count towards a namespace's `maxMessageRate`.
     RateUsed(Arc<RateUse>),
     /// Between shard 0 and each shard: rights from the backend.

@@ -55,6 +55,7 @@ pub(super) enum Timer {
     PageCache,
     Refusals,
     Operations,
+    Evictions,
 }
 
 /// The state that adapters share.

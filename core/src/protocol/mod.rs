@@ -7,6 +7,7 @@
 pub(crate) mod adapter;
 mod admission;
 mod clients;
+mod eviction;
 mod first_use;
 mod frames;
 pub(crate) mod io;
@@ -76,6 +77,7 @@ use adapter::{Adapter, NodeEvent};
 use backup::Backups;
 use batch::Batches;
 use clients::{ClientDetails, Directory, ScanPosition};
+use eviction::Evictions;
 use io::{Io, Timer};
 use listeners::Listeners;
 use management::Management;
@@ -123,6 +125,7 @@ pub(crate) struct Adapters {
     backups: Backups,
     rechecks: Rechecks,
     parked: ParkedRequests,
+    evictions: Evictions,
     routes: Routes,
     gateways: Gateways,
     has_gateway_routes: bool,
@@ -151,6 +154,7 @@ impl Adapters {
             backups: Backups::default(),
             rechecks: Rechecks::default(),
             parked: ParkedRequests::default(),
+            evictions: Evictions::default(),
             routes: Routes::of(config),
             gateways: Gateways::default(),
             has_gateway_routes: false,
@@ -335,6 +339,7 @@ impl Adapters {
             TransportEvent::TooSlow(conn) => self.close_slow(io, conn),
             TransportEvent::Refused(conn, problem) => io.record_interrupted(conn, &problem),
             TransportEvent::Dropped(from, reason, detail) => io.record_dropped(from, reason, &detail),
+            TransportEvent::OutOfFiles(room_for) => self.evictions.on_refused(io, room_for),
             TransportEvent::Closed(conn, client) => {
                 self.parked.forget(conn);
                 self.backups.on_closed(io, conn);
@@ -418,6 +423,7 @@ impl Adapters {
                 self.on_node(io, NodeEvent::Evicted);
             }
             BrokerEvent::ShardStalled => self.on_node(io, NodeEvent::Unavailable),
+            BrokerEvent::MakeRoom(room_for) => self.evictions.start_pass(io, room_for),
             BrokerEvent::NodeEnded(node) => {
                 self.on_node(io, NodeEvent::NodeEnded(node));
                 return Some(ControlRequest::DropLink(node));
@@ -497,6 +503,11 @@ impl Adapters {
             }
             Some(Timer::Refusals) => io.summarize_refusals(),
             Some(Timer::Operations) => self.with_operations(|operations, clients| operations.on_timer(io, clients)),
+            Some(Timer::Evictions) => {
+                for key in self.evictions.on_timer(io, &|io, conn| self.polls.waiting_for_history(io, conn)) {
+                    self.polls.on_request_cancelled(io, key);
+                }
+            }
             Some(Timer::PageCache) => {
                 io.services.page_cache_timer = None;
                 io.services.page_cache.evict_unused();

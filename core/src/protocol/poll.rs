@@ -107,6 +107,13 @@ impl Polls {
         Ok(None)
     }
 
+    /// The key of a connection's request, if that has reached the end of a history and waits for the next message.
+    pub(super) fn waiting_for_history(&self, io: &Io, conn: ConnId) -> Option<Key> {
+        let Tag { key, .. } = io.services.requests.tag(conn).filter(|tag| tag.adapter == ID)?;
+        let has_nothing = matches!(self.polls.get(&key)?.source, Source::History { arrived: None, .. });
+        (has_nothing && io.broker.is_read_waiting(key)).then_some(key)
+    }
+
     fn read_history(&mut self, io: &mut Io, request: &HttpRequest, grant: &Grant, read: &ReadHistory) {
         let stream = request.stream;
         let (tag, channel) = (Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) }, grant.channel());

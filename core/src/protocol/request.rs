@@ -321,6 +321,11 @@ pub(super) fn shutting_down() -> Problem {
     Problem::unavailable("The node is shutting down. Retry on another node.", RETRY_AFTER).because(Reason::ShuttingDown)
 }
 
+pub(super) fn out_of_files() -> Problem {
+    let detail = "The node has reached its open file limit (ulimit -n). Retry later or on another node.";
+    Problem::unavailable(detail, RETRY_AFTER).because(Reason::OpenFileLimit)
+}
+
 pub(super) fn not_serving(broker: &Broker) -> Problem {
     let detail = match broker.disk_trouble() {
         Some(trouble) => {

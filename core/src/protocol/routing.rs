@@ -5,6 +5,7 @@
 
 mod bodies;
 mod gateways;
+mod overflow;
 
 use ::http::{Method, StatusCode};
 use bytes::Bytes;
@@ -27,10 +28,9 @@ use crate::api::batch::body_too_large;
 use crate::api::inspection::{ChannelFilter, wants_permissions};
 use crate::api::problem::Problem;
 use crate::api::queue::QueueCall;
-use crate::api::reason::Reason;
 use crate::api::route::{ChannelCall, Route};
 use crate::api::routes::{Checks, Needs};
-use crate::api::{Cors, RETRY_AFTER, Response, StreamTiming, StreamWishes, Warnings};
+use crate::api::{Cors, Response, StreamTiming, StreamWishes, Warnings};
 use crate::auth::admission::client_address;
 use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
@@ -42,6 +42,7 @@ use crate::codec::http;
 use crate::codec::http::{BodyKind, FieldName, Fields, HttpFault, RequestHead, ResponseFraming};
 use crate::model::operator::Operation;
 use crate::model::pattern::To;
+use crate::peer_message::RoomFor;
 use crate::settings::Config;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Limit};
@@ -59,16 +60,6 @@ fn check_api_token(config: &Config, broker: &Broker, head: &RequestHead, body: &
     verify_api_token(&auth.token, head, body)
 }
 
-/// Counts and returns the 503 for a request on an overflow connection, which may only ask for health and metrics.
-fn refuse_overflow(io: &mut Io) -> Problem {
-    io.conns().count_file_shortage();
-    Problem::unavailable(
-        "The node has reached its open file limit (ulimit -n). Retry later or on another node.",
-        RETRY_AFTER,
-    )
-    .because(Reason::OpenFileLimit)
-}
-
 /// Refuses a request on an overflow connection, and finds the client's address. Returns `None` if the connection is gone.
 fn admit_request<'r>(
     io: &mut Io,
@@ -78,7 +69,7 @@ fn admit_request<'r>(
 ) -> Result<Option<HttpRequest<'r>>, Problem> {
     let conn = stream.conn();
     if io.transport.is_overflow(conn) {
-        return Err(refuse_overflow(io));
+        return Err(overflow::refuse(io, RoomFor::Other));
     }
     let Some(peer) = io.transport.peer_address(conn) else { return Ok(None) };
     detect_proxy(io, conn, head);
@@ -368,12 +359,10 @@ impl Adapters {
             refuse_body(io, head, &route, limit, *fault)
         })?;
         let body = decoded.as_ref().unwrap_or(body);
-        if io.transport.is_overflow(conn) && checks.needs != Needs::Nothing {
-            let problem = refuse_overflow(io);
-            if matches!(route, Route::Channel(_, ChannelCall::Connect)) {
-                io.count_refusal(conn, problem.status);
-            }
-            return Err(problem);
+        if io.transport.is_overflow(conn) {
+            overflow::admit(io, conn, head, &route, checks.needs, body)?;
+        } else {
+            overflow::detect_api_token(io, conn, head, checks.needs, body);
         }
         let lacks_lease =
             !matches!(checks.needs, Needs::Nothing | Needs::Connection) && !io.broker.is_serving(io.cx.now);

@@ -40,6 +40,7 @@ use crate::codec::http::Date;
 use crate::context::Cx;
 use crate::effect::Effect;
 use crate::model::channel::SEND_BUFFER_MIN;
+use crate::peer_message::RoomFor;
 use crate::settings::Config;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Gauge, Metrics};
@@ -82,6 +83,8 @@ pub(crate) enum TransportEvent {
     Refused(ConnId, Box<Problem>),
     /// The transport has closed a connection from this address without a response: the reason, and a description.
     Dropped(IpAddr, &'static str, Cow<'static, str>),
+    /// An overflow connection was refused.
+    OutOfFiles(RoomFor),
     /// The connection is gone, with its client if that was not closed before.
     Closed(ConnId, Option<ClientInfo>),
 }
@@ -190,6 +193,11 @@ impl Transport {
     /// The first slot of the table of connections from `index` on: its index and its client. Returns `None` after the last.
     pub(crate) fn client_at(&self, index: usize) -> Option<(usize, Option<ClientInfo>)> {
         self.sessions.at(index).map(|(index, session)| (index, session.and_then(client_of)))
+    }
+
+    /// Like [`Transport::client_at`], for any connection.
+    pub(crate) fn connection_at(&self, index: usize) -> Option<(usize, Option<ConnId>)> {
+        self.sessions.at(index).map(|(index, session)| (index, session.map(|session| session.conn)))
     }
 
     pub(crate) fn connection_state(&self, conn: ConnId) -> Option<ConnectionState> {

@@ -5,20 +5,23 @@
 //!   that holds most closes the connections with the largest backlog. Shared bytes are freed only with their last connection, so each
 //!   iteration that still finds too much closes twice as much.
 //! - **File descriptors**: connections that take one of the last are *overflow connections*. They get one response, so that health
-//!   checks still work. The oldest is closed when too many are open.
+//!   checks still work. The oldest is closed when too many are open. A refusal makes room for the retry (`protocol/eviction`).
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use super::session::{InputState, Phase, Role, Session};
 use super::{Connections, Transport, TransportEvent, intake};
+use crate::auth::admission::address_key;
 use crate::base::id::ConnId;
 use crate::base::time::{Time, earlier};
 use crate::client_memory::Exhausted;
 use crate::codec::frame::CloseCode;
 use crate::context::Cx;
 use crate::effect::Effect;
-use crate::settings::OPEN_FILES_FOR_VISITORS;
+use crate::peer_message::RoomFor;
+use crate::settings::{Config, OPEN_FILES_FOR_VISITORS};
 use crate::telemetry::event::{Event, LIMIT_SILENCE};
 use crate::telemetry::metrics::{Counter, Gauge, Limit};
 
@@ -30,6 +33,18 @@ const DOUBLINGS_MAX: u32 = 30;
 const LARGE_BACKLOG_SHARE: usize = 8;
 /// The most overflow connections. The other reserved files are for those that arrive meanwhile.
 const OVERFLOW_MAX: usize = OPEN_FILES_FOR_VISITORS as usize / 2;
+/// How many of them the API token can keep open, so that health checks still get their turn.
+const OPERATORS_MAX: usize = OVERFLOW_MAX / 2;
+/// How long an evicted connection has to write its last bytes. Its descriptor must be free before a retry after one second.
+const EVICTION_LINGER: Duration = Duration::from_millis(100);
+
+/// What a connection that may be evicted is doing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Activity {
+    IdleSince(Time),
+    /// It may be evicted only if its request allows that.
+    AwaitsResponse,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Overload {
@@ -64,6 +79,32 @@ impl Transport {
 
     pub(crate) fn is_overflow(&self, conn: ConnId) -> bool {
         self.sessions.get(conn).is_some_and(|session| session.is_visitor)
+    }
+
+    /// Whether a connection, or the one that carries a stream, has had a request with the API token.
+    #[inline]
+    pub(crate) fn has_shown_api_token(&self, conn: ConnId) -> bool {
+        self.sessions.get(self.socket_of(conn)).is_some_and(|session| session.framing.has_shown_api_token())
+    }
+
+    pub(crate) fn record_api_token(&mut self, conn: ConnId) {
+        if let Some(session) = self.sessions.get_mut(self.socket_of(conn)) {
+            session.framing.record_api_token();
+        }
+    }
+
+    /// Returns `None` if a connection must not be evicted, or if closing it would free no regular descriptor.
+    pub(crate) fn evictable(&self, config: &Config, conn: ConnId) -> Option<Activity> {
+        let session = self.sessions.get(conn)?;
+        match (session.role, &session.phase) {
+            _ if session.is_visitor || session.framing.has_shown_api_token() => None,
+            (Role::Socket, Phase::Asked) => Some(Activity::AwaitsResponse),
+            // An HTTP/2 connection is not idle while it has streams.
+            (Role::Socket | Role::Http2Connection, _) => {
+                session.idle_since(config.tls.is_some()).map(Activity::IdleSince)
+            }
+            (Role::Http2Stream { .. } | Role::Emulated, _) => None,
+        }
     }
 
     /// Charges the messages that other shards or nodes have not accepted yet. Returns whether connections wait for memory.
@@ -225,22 +266,37 @@ impl Connections<'_> {
         session.is_visitor = true;
         overload.overflow.retain(|conn| sessions.get(*conn).is_some());
         overload.overflow.push_back(conn);
-        if overload.overflow.len() > OVERFLOW_MAX
-            && let Some(oldest) = overload.overflow.pop_front()
-        {
-            if sessions.get(oldest).is_some_and(|session| matches!(session.phase, Phase::Head { .. } | Phase::Body(_)))
-            {
-                self.count_file_shortage();
-                return self.drop_connection(oldest, "open-file-limit", "too many open files (ulimit -n)");
-            }
-            self.abort(oldest);
+        if overload.overflow.len() <= OVERFLOW_MAX {
+            return;
         }
+        // A ban takes up to a second, in which a flood opens many more connections.
+        let is_operator = |conn: &ConnId| sessions.get(*conn).is_some_and(|other| other.framing.has_shown_api_token());
+        let operators = overload.overflow.iter().take_while(|conn| is_operator(conn)).count();
+        let position = if operators > OPERATORS_MAX { 0 } else { operators };
+        let Some(oldest) = overload.overflow.remove(position).and_then(|conn| sessions.get(conn)) else { return };
+        let (conn, from) = (oldest.conn, oldest.from);
+        if !matches!(oldest.phase, Phase::Head { .. } | Phase::Body(_)) {
+            return self.abort(conn);
+        }
+        // Its request is unknown, and may have been a poll.
+        self.count_file_shortage(RoomFor::Poll(Some(address_key(from))));
+        self.drop_connection(conn, "open-file-limit", "too many open files (ulimit -n)");
     }
 
     /// A connection was turned away for lack of files.
-    pub(crate) fn count_file_shortage(&mut self) {
+    pub(crate) fn count_file_shortage(&mut self, room_for: RoomFor) {
         self.cx.limit_reached(self.metrics, Limit::OpenFiles);
         self.accept_resumed();
+        self.emit(TransportEvent::OutOfFiles(room_for));
+    }
+
+    /// Frees the descriptor of a connection that is idle or has just got its last response, without waiting for its client.
+    pub(crate) fn evict(&mut self, conn: ConnId) {
+        if self.close_if_idle(conn) {
+            return;
+        }
+        self.drain_http2(conn);
+        self.with(conn, |this, session| session.phase = Phase::Discarding(Some(this.cx.now + EVICTION_LINGER)));
     }
 
     pub(crate) fn accept_paused(&mut self, why: String) {

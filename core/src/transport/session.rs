@@ -246,7 +246,7 @@ pub(crate) enum Role {
     Emulated,
 }
 
-/// How a client delimits its messages, and how they compete for memory. It takes one byte, because every connection has it.
+/// How a client delimits its messages, and how far its connection is trusted. It takes one byte, because every connection has it.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Framing(u8);
 
@@ -256,6 +256,7 @@ impl Framing {
     /// A WebSocket that carries the frames of SockJS.
     pub(crate) const SOCKJS: Framing = Framing(4);
     const VERIFIED: u8 = 8;
+    const API_TOKEN: u8 = 16;
 
     pub(crate) fn new(is_raw: bool, has_documents: bool) -> Self {
         Framing(u8::from(is_raw) * Self::RAW + u8::from(has_documents) * Self::DOCUMENTS)
@@ -273,6 +274,15 @@ impl Framing {
 
     pub(crate) fn set_trust(&mut self, trust: Trust) {
         self.0 = (self.0 & !Self::VERIFIED) | (u8::from(trust == Trust::Verified) * Self::VERIFIED);
+    }
+
+    /// Whether any request on the connection has had the API token. A client starts without it.
+    pub(super) fn has_shown_api_token(self) -> bool {
+        self.0 & Self::API_TOKEN != 0
+    }
+
+    pub(super) fn record_api_token(&mut self) {
+        self.0 |= Self::API_TOKEN;
     }
 
     /// The size limit of a message together with what it is wrapped in.
@@ -629,6 +639,13 @@ impl Session {
     /// Returns whether the connection is between requests, with no input or output pending.
     pub fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Head { .. }) && self.held.is_empty() && self.unsent == 0
+    }
+
+    /// When the connection last had a request or output, if it is idle.
+    pub(super) fn idle_since(&self, is_encrypted: bool) -> Option<Time> {
+        let Phase::Head { since, idle, .. } = self.phase else { return None };
+        // Before its first request, an encrypted connection may still be in its handshake.
+        (self.is_idle() && (idle || !is_encrypted)).then(|| since.max(self.read_rate.since))
     }
 
     /// Returns whether both ends have finished sending.

@@ -279,6 +279,13 @@ impl Node {
         conn
     }
 
+    /// Opens an overflow connection on shard 0, which gets all of them on a server.
+    pub fn open_overflow(&mut self, from: IpAddr) -> Conn {
+        let conn = self.add_on(0, Socket::default());
+        self.handle(0, Input::OpenedLast { conn: conn.id(), from });
+        conn
+    }
+
     /// Opens a connection to a listener.
     pub fn accept(&mut self, listener: usize, from: IpAddr, is_last: bool) -> Conn {
         let conn = self.add_client();

@@ -8,10 +8,11 @@ use std::fs;
 use std::path::Path;
 
 /// The modules in `protocol` that adapters share. Every other one is an adapter.
-const SHARED: [&str; 20] = [
+const SHARED: [&str; 21] = [
     "adapter",
     "admission",
     "clients",
+    "eviction",
     "first_use",
     "frames",
     "io",

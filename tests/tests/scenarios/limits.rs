@@ -6,8 +6,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use wrs_tests::real::{
-    Http, Received, Server, Stream, Ws, scenario, scenario_on_example_host, scenario_with_example_host, until,
-    upgrade_request,
+    Certificate, Http, Received, Server, Stream, Ws, scenario, scenario_on_example_host, scenario_with_example_host,
+    until, upgrade_request,
 };
 
 #[test]
@@ -448,6 +448,56 @@ fn without_file_descriptors_health_is_served_and_other_requests_are_refused() {
         assert!((1..=1 + start.elapsed().as_secs() / 10).contains(&(warnings as u64)), "{:?}", server.log());
         drop((others, silent));
         until("there is room again", || (ask().status == 101).then_some(()));
+    });
+}
+
+#[cfg(unix)]
+#[test]
+fn idle_connections_and_polls_that_hold_all_file_descriptors_make_room_for_a_client() {
+    scenario(|runtime| {
+        let (limit, certificate) = (128 + 10 * usize::from(runtime.shards), Certificate::new());
+        let (files, cert, key) =
+            (format!("sh:ulimit -n {limit}"), certificate.cert_setting(), certificate.key_setting());
+        for (state, is_encrypted) in [("idle", true), ("polling", false)] {
+            // Only an eviction can end these connections.
+            let settings = [&files, "WRS_MAX_CLIENTS=1000", "WRS_KEEPALIVE_TIMEOUT=1h"];
+            let server = match is_encrypted {
+                true => runtime.start(&[&settings[..], &["--ssl", &cert, &key]].concat()).trusting(&certificate),
+                false => runtime.start(&settings),
+            };
+            let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
+            let mut held = Vec::new();
+            loop {
+                let mut http = server.http();
+                // An overflow connection serves this, but says that it closes.
+                if http.call("GET", "/healthz", "").header("Connection") == Some("close") {
+                    break;
+                }
+                if state == "polling" {
+                    http.start_poll(&channel.below("messages", "&since=now&wait=60s"));
+                }
+                held.push(http);
+                assert!(held.len() < limit, "the limit was not reached");
+            }
+            let series = format!("wrs_connections_evicted_total{{state=\"{state}\"}}");
+            assert_eq!(server.metric(&series), 0);
+
+            // The clients stay, in case a descriptor of an earlier request has become free.
+            let mut clients = Vec::new();
+            let mut join = || {
+                let mut http = server.http();
+                http.write(upgrade_request(&channel.path(""), &[]));
+                let status = http.read().status;
+                clients.extend((status == 101).then_some(http));
+                status
+            };
+            until("a client is refused", || (join() == 503).then_some(()));
+            until("its retry gets in", || (join() == 101 && server.metric(&series) > 0).then_some(()));
+            server.logged("connections-evicted");
+            if state == "polling" {
+                held[0].read().problem(503);
+            }
+        }
     });
 }
 

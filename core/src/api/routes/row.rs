@@ -74,7 +74,7 @@ pub(crate) enum Guard {
 pub(crate) enum Needs {
     /// Even an overflow connection is served.
     Nothing,
-    /// The connection must be a regular one. The variants below require this too.
+    /// The connection must be a regular one, apart from the exceptions in `routing/overflow`. The variants below require this too.
     Connection,
     /// The node must hold a lease.
     Lease,

@@ -38,6 +38,11 @@ impl Broker {
         self.readers.stop_waiting(key)
     }
 
+    /// Whether a read has reached the end of the history, and waits for new messages.
+    pub(crate) fn is_read_waiting(&self, key: Key) -> bool {
+        self.readers.is_read_waiting(key)
+    }
+
     /// Returns where the read was waiting, if it had reached the end of the history.
     pub(crate) fn end_read(&mut self, cx: &mut Cx, key: Key) -> Option<(Resume, Cursor)> {
         self.readers.end_read(&mut self.shared.bus(cx), key)

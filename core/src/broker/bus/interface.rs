@@ -37,7 +37,7 @@ use crate::peer_message::ephemeral::{CacheMiss, EphemeralBroadcast, EphemeralUni
 use crate::peer_message::operator::OperatorMessage;
 use crate::peer_message::relay::Responses;
 use crate::peer_message::rights::RecheckCounts;
-use crate::peer_message::{HookState, Page, Tally, Ticket};
+use crate::peer_message::{HookState, Page, RoomFor, Tally, Ticket};
 use crate::telemetry::metrics::Metrics;
 use crate::webhook::UrlResponse;
 
@@ -557,6 +557,8 @@ pub(crate) enum BrokerEvent {
     Evicted,
     /// The node lets its lease in the engine run out, so its clients must reconnect to another.
     ShardStalled,
+    /// The node is out of file descriptors, so this shard must evict a batch of connections.
+    MakeRoom(RoomFor),
     /// Another node has left the cluster.
     NodeEnded(NodeSession),
     Ephemeral(EphemeralEvent),

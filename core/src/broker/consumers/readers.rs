@@ -234,6 +234,10 @@ impl Readers {
         true
     }
 
+    pub(in crate::broker) fn is_read_waiting(&self, key: Key) -> bool {
+        self.reads.get(&key).is_some_and(|read| read.waits_at.is_some())
+    }
+
     /// Ends a read. Returns where it was waiting, if it was.
     pub(in crate::broker) fn end_read(&mut self, bus: &mut Bus, key: Key) -> Option<(Resume, Cursor)> {
         let read = self.reads.remove(&key)?;

@@ -4,7 +4,7 @@ use crate::base::id::ShardId;
 use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::control::{Proposal, Proposer};
-use crate::broker::bus::interface::{ControlRequest, Key, Notification};
+use crate::broker::bus::interface::{BrokerEvent, ControlRequest, Key, Notification};
 use crate::broker::bus::reservations::Resource;
 use crate::broker::channels::expiry;
 use crate::broker::clients::subscriptions::CountRequest;
@@ -95,6 +95,7 @@ impl Broker {
             NodeCommand::UserJoined(user, conn) => quotas::on_user_joined(bus, from, user, conn),
             NodeCommand::UserLeft(user, conn) => bus.common.quotas.leave(&user, (from, conn)),
             NodeCommand::UserRefused(user, conn) => quotas::on_user_refused(bus, &user, conn),
+            NodeCommand::MakeRoom(room_for) => bus.emit(BrokerEvent::MakeRoom(room_for)),
             NodeCommand::RateUsed(used) => quotas::on_rate_used(bus, &used),
             NodeCommand::Rights(message) => {
                 if let Some(scope) = self.rights.on_message(bus, (&self.namespaces, &self.users), from, *message) {

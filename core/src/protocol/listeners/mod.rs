@@ -23,6 +23,7 @@ use crate::broker::bus::outcomes::CreateError;
 use crate::broker::channels::open::Opener;
 use crate::codec::frame::CloseCode;
 use crate::model::name::ChannelRef;
+use crate::peer_message::RoomFor;
 use crate::settings::{AxonSocket, Listener, Protocol};
 use crate::transport::ClientInfo;
 use crate::transport::raw::Accepted;
@@ -71,7 +72,7 @@ impl Listeners {
         if !settings.allows(from) {
             self.reject(io, conn, listener, Reason::Address);
         } else if is_last {
-            io.conns().count_file_shortage();
+            io.conns().count_file_shortage(RoomFor::Other);
             self.reject(io, conn, listener, Reason::OpenFiles);
         } else if settings.is_tls() {
             let key = io.broker.next_key(&mut io.cx);

@@ -96,6 +96,8 @@ events! {
     Warn "accept-paused" AcceptPaused { why: String }
     /// Connections are accepted again, and none was refused for lack of file descriptors for a while.
     Info "accept-resumed" AcceptResumed
+    /// A shard has closed this many idle connections and long polls since its last such event, to free their file descriptors.
+    Warn "connections-evicted" ConnectionsEvicted { connections: u64 }
     /// The disk of the data directory is full, fails or hangs. The node accepts no changes, and its cluster continues without it.
     Warn "disk-paused" DiskPaused { why: String }
     /// The disk works again.

@@ -32,6 +32,8 @@ table! {
     /// A value that only increases.
     Counter, COUNTERS: Series {
         ConnectionsAccepted => series("wrs_connections_accepted_total", "Sockets accepted."),
+        IdleEvicted => labelled("wrs_connections_evicted_total", "state=\"idle\"", "Connections closed to make room at the limit of open files."),
+        PollsEvicted => labelled("wrs_connections_evicted_total", "state=\"polling\"", ""),
         BytesIn => series("wrs_received_bytes_total", "Bytes read from sockets, excluding TLS overhead."),
         BytesOut => series("wrs_sent_bytes_total", "Bytes queued for sending on sockets, excluding TLS overhead."),
         MessageBytesIn => series("wrs_message_bytes_received_total", "Payload bytes of messages received."),

@@ -25,6 +25,7 @@ mod meta;
 mod names;
 mod namespace_edits;
 mod namespace_list;
+mod open_files;
 mod paused_publishers;
 mod peer_messages;
 mod pipelined;
