@@ -30,6 +30,8 @@ pub(crate) struct RateUse {
 /// What was refused for lack of file descriptors. It decides which connections are evicted for the retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RoomFor {
+    /// Connections whose request has not arrived. They may be those of any poller.
+    Unknown,
     /// Requests that may be polls, with their address unless they came from several.
     Poll(Option<IpAddr>),
     Other,
@@ -40,6 +42,7 @@ impl RoomFor {
     pub(crate) fn and(self, other: RoomFor) -> RoomFor {
         match (self, other) {
             (RoomFor::Poll(first), RoomFor::Poll(second)) => RoomFor::Poll(first.filter(|_| first == second)),
+            (RoomFor::Unknown, known) | (known, RoomFor::Unknown) => known,
             _ => RoomFor::Other,
         }
     }

@@ -50,7 +50,7 @@ pub(super) type FindPoll<'a> = &'a dyn Fn(&Io, ConnId) -> Option<Key>;
 
 /// Returns `None` for a connection that must stay open.
 fn rank(io: &Io, conn: ConnId, find_poll: FindPoll) -> Option<Rank> {
-    match io.transport.evictable(io.cx.config, conn)? {
+    match io.transport.evictable(conn)? {
         Activity::IdleSince(since) => (io.cx.now.since(since) >= IDLE_MIN).then_some(Rank::IdleSince(since)),
         Activity::AwaitsResponse => find_poll(io, conn).map(Rank::Poll),
     }
@@ -98,11 +98,13 @@ impl Pass {
         let mut batch = self.candidates.into_sorted_vec();
         // A connection may have been used since its step.
         batch.retain(|(found, conn)| rank(io, *conn, find_poll) == Some(*found));
-        if let RoomFor::Poll(refused) = self.room_for {
-            let dominant = dominant_address(io, &batch).filter(|address| Some(*address) != refused);
-            let may_evict_poll = |conn| dominant.is_some() && address_of(io, conn) == dominant;
-            batch.retain(|(rank, conn)| matches!(rank, Rank::IdleSince(_)) || may_evict_poll(*conn));
-        }
+        let dominant = match self.room_for {
+            RoomFor::Poll(refused) => dominant_address(io, &batch).filter(|address| Some(*address) != refused),
+            RoomFor::Unknown | RoomFor::Other => None,
+        };
+        let may_evict_poll =
+            |conn| self.room_for == RoomFor::Other || dominant.is_some() && address_of(io, conn) == dominant;
+        batch.retain(|(rank, conn)| matches!(rank, Rank::IdleSince(_)) || may_evict_poll(*conn));
         batch.truncate(BATCH);
         batch
     }

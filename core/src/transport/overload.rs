@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use super::session::{InputState, Phase, Role, Session};
 use super::{Connections, Transport, TransportEvent, intake};
-use crate::auth::admission::address_key;
 use crate::base::id::ConnId;
 use crate::base::time::{Time, earlier};
 use crate::client_memory::Exhausted;
@@ -21,7 +20,7 @@ use crate::codec::frame::CloseCode;
 use crate::context::Cx;
 use crate::effect::Effect;
 use crate::peer_message::RoomFor;
-use crate::settings::{Config, OPEN_FILES_FOR_VISITORS};
+use crate::settings::OPEN_FILES_FOR_VISITORS;
 use crate::telemetry::event::{Event, LIMIT_SILENCE};
 use crate::telemetry::metrics::{Counter, Gauge, Limit};
 
@@ -94,15 +93,13 @@ impl Transport {
     }
 
     /// Returns `None` if a connection must not be evicted, or if closing it would free no regular descriptor.
-    pub(crate) fn evictable(&self, config: &Config, conn: ConnId) -> Option<Activity> {
+    pub(crate) fn evictable(&self, conn: ConnId) -> Option<Activity> {
         let session = self.sessions.get(conn)?;
         match (session.role, &session.phase) {
             _ if session.is_visitor || session.framing.has_shown_api_token() => None,
             (Role::Socket, Phase::Asked) => Some(Activity::AwaitsResponse),
             // An HTTP/2 connection is not idle while it has streams.
-            (Role::Socket | Role::Http2Connection, _) => {
-                session.idle_since(config.tls.is_some()).map(Activity::IdleSince)
-            }
+            (Role::Socket | Role::Http2Connection, _) => session.idle_since().map(Activity::IdleSince),
             (Role::Http2Stream { .. } | Role::Emulated, _) => None,
         }
     }
@@ -274,12 +271,11 @@ impl Connections<'_> {
         let operators = overload.overflow.iter().take_while(|conn| is_operator(conn)).count();
         let position = if operators > OPERATORS_MAX { 0 } else { operators };
         let Some(oldest) = overload.overflow.remove(position).and_then(|conn| sessions.get(conn)) else { return };
-        let (conn, from) = (oldest.conn, oldest.from);
+        let conn = oldest.conn;
         if !matches!(oldest.phase, Phase::Head { .. } | Phase::Body(_)) {
             return self.abort(conn);
         }
-        // Its request is unknown, and may have been a poll.
-        self.count_file_shortage(RoomFor::Poll(Some(address_key(from))));
+        self.count_file_shortage(RoomFor::Unknown);
         self.drop_connection(conn, "open-file-limit", "too many open files (ulimit -n)");
     }
 

@@ -641,11 +641,11 @@ impl Session {
         matches!(self.phase, Phase::Head { .. }) && self.held.is_empty() && self.unsent == 0
     }
 
-    /// When the connection last had a request or output, if it is idle.
-    pub(super) fn idle_since(&self, is_encrypted: bool) -> Option<Time> {
-        let Phase::Head { since, idle, .. } = self.phase else { return None };
-        // Before its first request, an encrypted connection may still be in its handshake.
-        (self.is_idle() && (idle || !is_encrypted)).then(|| since.max(self.read_rate.since))
+    /// When the connection last had a request or output, if it is idle. Before its first request it is not, because it may be in
+    /// its TLS handshake, or a busy host may have deferred its input.
+    pub(super) fn idle_since(&self) -> Option<Time> {
+        let Phase::Head { since, idle: true, .. } = self.phase else { return None };
+        self.is_idle().then(|| since.max(self.read_rate.since))
     }
 
     /// Returns whether both ends have finished sending.

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use serde_json::json;
-use wrs_core::config::TlsPaths;
 use wrs_tests::kit::client::UPGRADE;
 use wrs_tests::kit::node::{Conn, Identity, Node};
 
@@ -37,14 +36,10 @@ struct Crowded {
 
 impl Crowded {
     fn start(settings: &[&str]) -> Crowded {
-        Crowded::start_with(settings, None)
-    }
-
-    fn start_with(settings: &[&str], tls: Option<TlsPaths>) -> Crowded {
         let settings = settings_with(&namespaces(), settings);
         let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
         let identity = Identity { shards: SHARDS as u16, key: [7; 32], started: Duration::ZERO };
-        Crowded::of(App { node: Node::start_as(&settings, identity, |config| config.tls = tls) })
+        Crowded::of(App { node: Node::start_as(&settings, identity, |_| ()) })
     }
 
     fn of(mut app: App) -> Crowded {
@@ -303,16 +298,14 @@ fn a_read_that_awaits_its_first_page_is_not_chosen() {
 }
 
 #[test]
-fn a_connection_without_a_request_is_idle_unless_it_may_be_in_a_tls_handshake() {
-    for tls in [None, Some(TlsPaths { cert: "cert.pem".into(), key: "key.pem".into() })] {
-        let mut node = Crowded::start_with(&[], tls.clone());
-        let silent = node.crowd(4, |node| node.open(EVE));
-        let idle = [node.crowd(4, Crowded::idle), node.crowd(4, Crowded::http2)].concat();
-        node.app.node.run_for(SECOND);
-        node.refuse(BOB, "/connect");
-        assert_eq!(node.closed(&idle), idle.len());
-        assert_eq!(node.closed(&silent), if tls.is_some() { 0 } else { silent.len() });
-    }
+fn a_connection_is_idle_only_after_its_first_request_or_the_preface_of_http2() {
+    let mut node = Crowded::start(&[]);
+    // This is all that a shard sees of a TLS handshake in progress.
+    let new = node.crowd(4, |node| node.open(EVE));
+    let idle = [node.crowd(4, Crowded::idle), node.crowd(4, Crowded::http2)].concat();
+    node.app.node.run_for(SECOND);
+    node.refuse(BOB, "/connect");
+    assert_eq!((node.closed(&idle), node.closed(&new)), (idle.len(), 0));
 }
 
 #[test]
@@ -326,6 +319,10 @@ fn a_refused_poll_evicts_only_the_polls_of_another_address_that_holds_most() {
     let polls = node.crowd(2 * BATCH, through_proxy);
     let idle = node.crowd(4, Crowded::idle);
     node.app.node.run_for(SECOND);
+    // The first of these is closed before its request has arrived.
+    for _ in 0..9 {
+        node.app.node.open_overflow([10, 0, 0, 1].into());
+    }
     node.refuse(EVE, POLL);
     assert_eq!((node.closed(&idle), node.closed(&polls)), (idle.len(), 0));
     for _ in 0..2 {
