@@ -96,6 +96,8 @@ events! {
     Warn "accept-paused" AcceptPaused { why: String }
     /// Connections are accepted again, and none was refused for lack of file descriptors for a while.
     Info "accept-resumed" AcceptResumed
+    /// A shard has closed this many idle connections and long polls since its last such event, to free their file descriptors.
+    Warn "connections-evicted" ConnectionsEvicted { connections: u64 }
     /// The disk of the data directory is full, fails or hangs. The node accepts no changes, and its cluster continues without it.
     Warn "disk-paused" DiskPaused { why: String }
     /// The disk works again.
@@ -108,7 +110,7 @@ events! {
     Info "draining" Draining
     /// All connections have closed.
     Info "drained" Drained
-    /// `WRS_DRAIN_TIMEOUT` has passed, and the remaining connections are closed.
+    /// `WRS_DRAIN_TIMEOUT` is about to end, and the remaining connections are aborted.
     Warn "drain-timed-out" DrainTimedOut
     /// The cluster has a new leader.
     Info "leader-changed" LeaderChanged { leader: NodeId, term: u64 }
