@@ -244,6 +244,7 @@ impl Problem {
             StorageError::Refused(Refusal::QueueFull | Refusal::StorageFull | Refusal::GroupFull)
             | StorageError::Unavailable
             | StorageError::EngineUnavailable
+            | StorageError::RelayWithoutLease
             | StorageError::RelayOverloaded
             | StorageError::EngineFull
             | StorageError::EngineShareUsed => StatusCode::SERVICE_UNAVAILABLE,

@@ -195,6 +195,8 @@ pub(crate) enum StorageError {
     TooLargeToReplicate,
     /// The engine of the shared channels is unreachable, or refuses the call.
     EngineUnavailable,
+    /// The request needs this relay's lease, and the recheck that follows a new one. The engine may be healthy.
+    RelayWithoutLease,
     /// The engine is reachable, but too many of this relay's requests wait for it.
     RelayOverloaded,
     /// The engine has reached its `maxmemory`.
@@ -209,9 +211,10 @@ impl StorageError {
     /// The machine-readable error code.
     pub(crate) fn code(self) -> ErrorCode {
         match self {
-            StorageError::Unavailable | StorageError::EngineUnavailable | StorageError::RelayOverloaded => {
-                ErrorCode::StorageUnavailable
-            }
+            StorageError::Unavailable
+            | StorageError::EngineUnavailable
+            | StorageError::RelayWithoutLease
+            | StorageError::RelayOverloaded => ErrorCode::StorageUnavailable,
             StorageError::EngineFull | StorageError::EngineShareUsed => ErrorCode::StorageFull,
             StorageError::Unconfirmed => ErrorCode::NotConfirmed,
             StorageError::TooLargeToReplicate => ErrorCode::TooLarge,
@@ -241,6 +244,9 @@ impl StorageError {
                 "a durable channel accepts at most 63 MiB in one message or batch; nothing was written"
             }
             StorageError::EngineUnavailable => "shared channels are unavailable (WRS_ENGINE), and nothing was written",
+            StorageError::RelayWithoutLease => {
+                "this relay has no lease, or is rechecking its subscriptions for a new one; nothing was written, so retry on another relay"
+            }
             StorageError::RelayOverloaded => {
                 "too many requests for shared channels are waiting on this relay; nothing was written"
             }

@@ -134,7 +134,9 @@ impl Adapter for PresenceApi {
             Notification::PresencePage(page) => self.finish(io, key, Ok(response(&page))),
             Notification::Occupancy(page) => self.finish(io, key, Ok(feed::occupancy(&page))),
             Notification::ListUnavailable => {
-                self.finish(io, key, Err(Problem::storage(StorageError::EngineUnavailable)))
+                let has_lease = io.broker.leases().has_all_rechecks(io.cx.now);
+                let error = if has_lease { StorageError::EngineUnavailable } else { StorageError::RelayWithoutLease };
+                self.finish(io, key, Err(Problem::storage(error)))
             }
             other => debug_assert!(false, "{other:?} is not a page of users"),
         }

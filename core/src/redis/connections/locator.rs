@@ -9,6 +9,7 @@ use crate::base::time::Time;
 use crate::redis::reports::Reports;
 use crate::redis::wire::scripts::{Call, Reply};
 use crate::settings::{BridgeServer, BridgeSettings};
+use crate::telemetry::event::Event;
 
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 /// A server that takes longer to reply is given up for the next.
@@ -120,7 +121,7 @@ impl Locator {
         };
         let map = found.map_err(|reason| self.fail(now, &reason, reports)).ok()?;
         self.dialer.on_usable();
-        if self.has_sentinels() && !self.believes_sentinel(&map, connected) {
+        if self.has_sentinels() && !self.believes_sentinel(&map, connected, reports) {
             self.state = State::Disconnected;
             self.dialer.try_next(now + QUERY_INTERVAL);
             return None;
@@ -132,7 +133,7 @@ impl Locator {
 
     /// A Sentinel on the wrong side of a partition names a deposed primary. A connected primary is therefore left only if a Sentinel
     /// that has named it now names another, or if most Sentinels do.
-    fn believes_sentinel(&mut self, named: &SlotMap, connected: Option<&SlotMap>) -> bool {
+    fn believes_sentinel(&mut self, named: &SlotMap, connected: Option<&SlotMap>, reports: &mut Reports) -> bool {
         let url = self.dialer.url();
         let previous = self.named.insert(url.clone(), named.clone());
         let Some(current) = connected else {
@@ -146,6 +147,10 @@ impl Locator {
         let is_believed = previous.as_ref() == Some(current) || 2 * votes > self.dialer.server_count();
         if is_believed {
             self.named.retain(|other, _| *other == url);
+        } else if previous.as_ref() != Some(named)
+            && let Some(Address::Announced(host, port)) = named.owner(0)
+        {
+            reports.add(Event::EngineSentinelDisregarded { url, primary: format!("{host}:{port}") });
         }
         is_believed
     }

@@ -220,6 +220,8 @@ events! {
     Warn "engine-disconnected" EngineDisconnected { url: String, reason: String }
     /// The engine's link could not connect, for another reason than the last time.
     Warn "engine-connect-failed" EngineConnectFailed { url: String, reason: String }
+    /// The Sentinel at this URL names another `primary`, but the node stays with the one to which it is connected.
+    Warn "engine-sentinel-disregarded" EngineSentinelDisregarded { url: String, primary: String }
     /// The engine has refused `times` calls, and the last one for this reason.
     Warn "engine-error" EngineError { reason: String, times: u64 }
     /// This node has found itself evicted from the engine's leases, or those lost.

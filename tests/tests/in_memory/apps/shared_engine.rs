@@ -77,6 +77,7 @@ fn one_stale_sentinel_does_not_lead_away_from_a_primary_without_replicas() {
     relays.engine().refuses_writes = true;
     relays.wait(20 * SECOND);
     assert!(!relays.node(0).log.contains(&"engine-connected"));
+    assert_eq!(relays.node(0).log.iter().filter(|event| **event == "engine-sentinel-disregarded").count(), 1);
     assert_eq!(metric(&mut relays, UNAVAILABLE), 0);
 }
 

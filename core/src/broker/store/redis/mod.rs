@@ -130,7 +130,7 @@ impl Redis {
         let account = bus.common.quotas.account(batch.from.serial);
         // A recheck that this node has missed may have withdrawn the user's right. The API token and feeds have no account.
         if account.is_some() && bus.is_withheld(history.name.namespace()) {
-            return finish_append(bus, pending, Err(StorageError::EngineUnavailable));
+            return finish_append(bus, pending, Err(StorageError::RelayWithoutLease));
         }
         let shard = ShardAddr { session: batch.from.life.0, shard: batch.from.shard.0 };
         let publisher = Publisher { shard, serial: batch.from.serial };
@@ -183,7 +183,10 @@ impl Redis {
         purpose: Purpose,
     ) {
         let persists = matches!(purpose, Purpose::Consumer(_));
-        if let Some(history) = history(bus, channel).filter(|_| persists || self.reads.len() < PENDING_MAX) {
+        if !persists && self.reads.len() >= PENDING_MAX {
+            return bus.limit_reached(Limit::EngineQueue);
+        }
+        if let Some(history) = history(bus, channel) {
             self.send_read(
                 bus,
                 ticket,

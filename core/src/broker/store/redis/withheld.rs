@@ -15,7 +15,7 @@ impl Redis {
         if pending.persists {
             self.withheld.insert(ticket, pending);
         } else {
-            bus.report_store(StoreEvent::ReadFailed(Ticket(ticket), StorageError::EngineUnavailable));
+            bus.report_store(StoreEvent::ReadFailed(Ticket(ticket), StorageError::RelayWithoutLease));
         }
     }
 
