@@ -131,8 +131,8 @@ impl Leases {
     }
 
     /// Returns whether anything has changed.
-    pub(crate) fn on_renewal_failed(&mut self, now: Time, has_other_primary: bool) -> bool {
-        let is_extended = has_other_primary && self.may_work(now);
+    pub(crate) fn on_renewal_failed(&mut self, now: Time, may_extend: bool) -> bool {
+        let is_extended = may_extend && self.may_work(now);
         std::mem::replace(&mut self.is_extended, is_extended) != is_extended
     }
 

@@ -219,6 +219,7 @@ impl Link {
                 self.parts.leases.set_delivers_webhooks(delivers_webhooks);
                 self.parts.leases.set_session(cx, Some(session));
             }
+            Content::NotServing => self.parts.leases.suspend(cx),
             Content::Retentions(limits) => self.parts.leases.set_limits(cx, limits),
             Content::Rechecked(term) => self.parts.leases.on_rechecked(cx, term),
             Content::Ask(ask) => {

@@ -161,11 +161,13 @@ pub(crate) enum Content {
     LeasesApplied,
     /// The shard has drained, and handles no more messages.
     ShardStopped,
-    /// From shard 0: the session that holds the node's lease.
+    /// From shard 0: the node serves in this session, which therefore holds its lease.
     Session {
         session: NodeSession,
         delivers_webhooks: bool,
     },
+    /// From shard 0: the node has lost its cluster and closed its clients. Its lease is not renewed until the next `Session`.
+    NotServing,
     /// From shard 0: all subscriptions have been rechecked since this term of the lease began.
     Rechecked(u64),
     /// From shard 0: the limits of each shared namespace, at the start and after a reload.

@@ -11,6 +11,8 @@ use crate::peer_message::PeerId;
 pub(in crate::broker) struct Status {
     /// On shard 0: the shards that serve in this node session. On other shards: this one, once it does.
     serving: BTreeSet<ShardId>,
+    /// On shard 0: whether the link was told to renew the node's lease in the engine.
+    renews_engine_lease: bool,
     /// The number of evictions that this shard has handled.
     evictions: u64,
     /// The number of evictions that each sibling has handled. Shards do not learn of an eviction at the same moment.
@@ -36,6 +38,11 @@ impl Status {
 
     pub(in crate::broker) fn are_all_serving(&self, shards: u16) -> bool {
         self.serving.len() >= usize::from(shards.max(1))
+    }
+
+    /// Returns whether that has changed.
+    pub(in crate::broker) fn set_renews_engine_lease(&mut self, renews: bool) -> bool {
+        std::mem::replace(&mut self.renews_engine_lease, renews) != renews
     }
 
     pub(in crate::broker) fn disk_trouble(&self) -> Option<DiskTrouble> {

@@ -115,12 +115,7 @@ impl Broker {
             }
             NodeCommand::LeaseAcknowledged => bus.request_control(ControlRequest::SiblingResponded(from)),
             NodeCommand::Out(evictions) => self.on_evicted(cx, from, evictions),
-            NodeCommand::Life(node_session) => {
-                bus.router.membership.start_session(node_session);
-                if bus.is_first_shard() && bus.config.engine.is_some() {
-                    bus.send_to_engine(Content::Session { session: node_session, delivers_webhooks: bus.config.hooks });
-                }
-            }
+            NodeCommand::Life(node_session) => bus.router.membership.start_session(node_session),
             NodeCommand::Disk(trouble) => self.status.set_disk_trouble(trouble),
             NodeCommand::Serves => _ = self.status.set_serving(from),
             NodeCommand::Drained => bus.request_control(ControlRequest::SiblingDrained),

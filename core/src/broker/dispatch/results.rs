@@ -38,11 +38,9 @@ impl Broker {
             EngineMessage::Revocations { entries, users } => {
                 if bus.is_first_shard() && bus.common.engine_revocations.is_loading() {
                     announce_retentions(bus, &self.namespaces);
-                    bus.send_to_engine(Content::Session {
-                        session: bus.node_session(),
-                        delivers_webhooks: bus.config.hooks,
-                    });
+                    self.resume_engine_lease(cx);
                 }
+                let bus = &mut self.shared.bus(cx);
                 bus.common.engine_revocations = EngineRevocations::Loaded(entries);
                 let mut has_connections = false;
                 for user in users.iter() {

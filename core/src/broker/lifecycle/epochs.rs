@@ -121,6 +121,7 @@ impl Broker {
     }
 
     pub(super) fn report_serving(&mut self, cx: &mut Cx) {
+        self.resume_engine_lease(cx);
         if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.membership.shard()) {
             self.entry_updates.start(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
             self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);

@@ -1,4 +1,4 @@
-//! Follows the node's lease, and resets the shard after an eviction.
+//! Follows the node's lease in its cluster, ties its lease in the engine to that, and resets the shard after an eviction.
 
 use crate::base::id::ShardId;
 use crate::base::time::Time;
@@ -36,6 +36,28 @@ impl Broker {
     #[cold]
     pub(crate) fn on_lease_lost(&mut self, cx: &mut Cx) {
         self.statistics.finish_descriptions(&mut self.shared.bus(cx));
+        self.suspend_engine_lease(cx);
+    }
+
+    /// On shard 0: lets the link take or renew the node's lease in the engine, if the node serves.
+    pub(in crate::broker) fn resume_engine_lease(&mut self, cx: &mut Cx) {
+        let is_serving = self.is_serving(cx.now);
+        let bus = &mut self.shared.bus(cx);
+        if is_serving
+            && bus.is_first_shard()
+            && bus.config.engine.is_some()
+            && self.status.set_renews_engine_lease(true)
+        {
+            bus.send_to_engine(Content::Session { session: bus.node_session(), delivers_webhooks: bus.config.hooks });
+        }
+    }
+
+    /// With a lease in the engine, the node would keep feeds and webhooks that it cannot serve. Call this only once it has closed its
+    /// clients. A shorter lapse, such as an election, must not cost the lease, because a new one causes a recheck of all subscriptions.
+    fn suspend_engine_lease(&mut self, cx: &mut Cx) {
+        if self.status.set_renews_engine_lease(false) {
+            self.shared.bus(cx).send_to_engine(Content::NotServing);
+        }
     }
 
     /// Shard 0, or a sibling that has heard of it sooner, reports the node's eviction with this number.
@@ -58,6 +80,7 @@ impl Broker {
 
     /// Drops everything of the node session that has ended.
     pub(in crate::broker) fn reset(&mut self, cx: &mut Cx, evictions: u64) {
+        self.suspend_engine_lease(cx);
         let bus = &mut self.shared.bus(cx);
         for (peer, message) in std::mem::take(&mut self.postponed) {
             if let Some(bytes) = message.data()

@@ -45,6 +45,14 @@ impl ClusterQuery {
     }
 }
 
+/// A node takes its first lease only once it serves. So check this last, or it would hide the reason why the node does not serve.
+pub(super) fn check_first_lease(io: &Io) -> Result<(), Problem> {
+    if io.cx.config.engine.is_some() && io.broker.leases().is_pending() {
+        return Err(Problem::unavailable("The node has no lease in the engine (WRS_ENGINE) yet.", RETRY_AFTER));
+    }
+    Ok(())
+}
+
 fn problem(refused: &Refused) -> Problem {
     let detail = format!("The operation failed: {refused}.");
     let status = match refused {
@@ -84,9 +92,6 @@ impl Management {
         }
         if io.broker.current().engine.is_loading() {
             return Err(Problem::revocations_unknown());
-        }
-        if io.cx.config.engine.is_some() && io.broker.leases().is_pending() {
-            return Err(Problem::unavailable("The node has no lease in the engine (WRS_ENGINE) yet.", RETRY_AFTER));
         }
         if io.broker.must_shed_clients(&io.cx) {
             return Err(not_serving(io.broker));

@@ -177,7 +177,8 @@ impl Adapter for Management {
             }
             (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
             (Notification::Operated(result), Pending::Cluster(query @ ClusterQuery::Readiness)) => {
-                io.respond_unrecorded(stream, query.response(io.broker, result))
+                let response = query.response(io.broker, result);
+                io.respond_unrecorded(stream, response.and_then(|ready| cluster::check_first_lease(io).map(|()| ready)))
             }
             (Notification::Operated(result), Pending::Cluster(query)) => {
                 io.respond(stream, query.response(io.broker, result))

@@ -55,6 +55,8 @@ pub(in crate::redis) struct Renewal {
     port: Port<Job>,
     /// `None` until shard 0 has named it, and after the stop.
     session: Option<NodeSession>,
+    /// Whether the lease is left to run out, because the node cannot serve.
+    is_suspended: bool,
     /// One job at a time, so that no renewal follows a removal.
     has_job: bool,
     ended: Vec<NodeSession>,
@@ -75,12 +77,27 @@ fn decode_sessions(reply: &Reply) -> Option<Vec<NodeSession>> {
 }
 
 impl Renewal {
-    /// Replaces the session that holds the lease. `None` only removes the lease.
+    /// Replaces the session that holds the lease, or resumes its renewals. `None` only removes the lease.
     pub(in crate::redis) fn set_session(&mut self, cx: &mut Context, session: Option<NodeSession>) {
         let session = session.filter(|_| !cx.is_stopping);
+        self.is_suspended = false;
         if self.session != session {
             self.ended.extend(std::mem::replace(&mut self.session, session));
             self.renew_now(cx);
+        }
+    }
+
+    /// Lets the lease run out, so that the other relays take over this node's feeds and webhooks. It is not removed, because
+    /// other shards may still be closing their clients, and a node that returns in time then needs no recheck.
+    pub(in crate::redis) fn suspend(&mut self, cx: &mut Context) {
+        self.is_suspended = true;
+        self.on_not_renewed(cx);
+    }
+
+    fn on_not_renewed(&self, cx: &mut Context) {
+        let may_extend = !self.is_suspended && cx.topology.has_usable_beside(slot_of(TAG));
+        if cx.leases.on_renewal_failed(cx.now, may_extend) {
+            announce(cx);
         }
     }
 
@@ -237,10 +254,7 @@ impl Part for Renewal {
     fn on_reply(&mut self, cx: &mut Context, job: Job, reply: Result<&Reply, Failure>) {
         self.has_job = false;
         if matches!(job, Job::Renew(..)) && reply.is_err() {
-            let has_other_primary = cx.topology.has_usable_beside(slot_of(TAG));
-            if cx.leases.on_renewal_failed(cx.now, has_other_primary) {
-                announce(cx);
-            }
+            self.on_not_renewed(cx);
         }
         match (job, &reply) {
             (Job::Renew(session, sent), Ok(reply)) if self.session == Some(session) => {
@@ -266,7 +280,7 @@ impl Part for Renewal {
         if self.has_job {
             return;
         }
-        let is_due = cx.now >= self.due && !self.shards.is_waiting();
+        let is_due = cx.now >= self.due && !self.is_suspended && !self.shards.is_waiting();
         let renewal = self.session.filter(|_| is_due).map(|session| Job::Renew(session, Sent::default()));
         if let Some(job) = self.ended.pop().map(Job::Remove).or(renewal) {
             self.has_job = true;
