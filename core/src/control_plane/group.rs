@@ -244,7 +244,12 @@ impl Cluster {
 
     /// Returns the log index up to which every shard of this node has applied all changes.
     pub(super) fn local_applied(&self) -> u64 {
-        self.indexes.applied(self.group.as_ref().map_or(0, |group| group.raft.log().applied()))
+        self.indexes.applied(self.raft_applied())
+    }
+
+    /// Returns the index of the last entry that Raft has delivered. The member table is current up to there.
+    pub(super) fn raft_applied(&self) -> u64 {
+        self.group.as_ref().map_or(0, |group| group.raft.log().applied())
     }
 
     /// Updates the known leader from Raft, and starts or ends this node's own leadership.

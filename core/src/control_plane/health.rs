@@ -23,15 +23,15 @@ impl Cluster {
         std::mem::replace(&mut self.has_stalled_shard, has_stalled_shard) != has_stalled_shard
     }
 
-    /// Whether this node has no reason to ask for its eviction.
+    /// Whether this node has no reason to ask for its eviction, or to give up leadership.
     pub(super) fn is_healthy(&self) -> bool {
         self.disk_health.failure().is_none() && !(self.has_stalled_shard && self.is_dispensable())
     }
 
     /// Whether the other nodes can continue without this one, and lose nothing. A stalled shard copies no histories, so after another
-    /// node's departure it may have the only copy of some. The cluster must then wait for it.
+    /// node's departure it may have the only copy of some. The cluster must then wait for it. An evicted node has no copies.
     fn is_dispensable(&self) -> bool {
-        self.has_spare_copies() && self.do_others_form_majority()
+        !self.is_live() || (self.has_spare_copies() && self.do_others_form_majority())
     }
 
     /// Whether the other live nodes could evict this one.

@@ -112,14 +112,12 @@ impl Cluster {
     /// Whether this node is the leader and has applied all entries of earlier terms. Its own first entry can be committed before it
     /// has been written here, and the followers then send their changes.
     pub(super) fn has_applied_earlier_terms(&self) -> bool {
-        let applied = self.group.as_ref().map_or(0, |group| group.raft.log().applied());
-        self.leadership.as_ref().is_some_and(|leadership| applied + 1 >= leadership.start)
+        self.leadership.as_ref().is_some_and(|leadership| self.raft_applied() + 1 >= leadership.start)
     }
 
     /// Whether this node is the leader and has applied the first entry of its term.
     pub(super) fn is_ready_leader(&self) -> bool {
-        let applied = self.group.as_ref().map_or(0, |group| group.raft.log().applied());
-        self.leadership.as_ref().is_some_and(|leadership| applied >= leadership.start)
+        self.leadership.as_ref().is_some_and(|leadership| self.raft_applied() >= leadership.start)
     }
 
     fn handle_alive(&mut self, node: NodeId, session: NodeSession, round: u64, applied: u64, linked: bool) {
@@ -176,7 +174,8 @@ impl Cluster {
             return;
         }
         self.propose_self();
-        let own = self.local_applied();
+        // The shards of a leader that is not live serve nobody, and a stalled one would hold back every change.
+        let own = if self.is_live() { self.local_applied() } else { self.raft_applied() };
         let Some(leadership) = &mut self.leadership else { return };
         let Some(everywhere) = leadership.advance_confirmed(own, self.me.life, self.members.lives()) else { return };
         self.proposals.confirm(everywhere);

@@ -332,7 +332,7 @@ impl Cluster {
         }
     }
 
-    /// Transfers leadership to an active voter, preferring one with a healthy disk and then the longest log.
+    /// Transfers leadership to an active voter, preferring a healthy one, then a live one, and then the longest log.
     pub(super) fn transfer_leadership(&mut self) {
         let Some(leadership) = &mut self.leadership else { return };
         if self.now < leadership.membership.next_transfer {
@@ -343,6 +343,8 @@ impl Cluster {
         let own = raft_id(self.me.node);
         let is_healthy =
             |node: NodeId| self.links.session_of(node).is_some_and(|session| leadership.is_healthy(session));
+        // A node that was evicted for a stalled shard sends no reports, so it looks healthy.
+        let is_live = |node: NodeId| self.members.get(node).is_some_and(|member| member.life.is_some());
         let out = |node: NodeId| self.is_departing(node) || !self.links.reaches(node);
         let best = group
             .raft
@@ -351,7 +353,8 @@ impl Cluster {
             .filter(|node| *node != own && !out(NodeId(node.0)))
             .filter_map(|node| {
                 let progress = group.raft.progress().get(node)?;
-                progress.recent_active.then_some((is_healthy(NodeId(node.0)), progress.matched, node))
+                let id = NodeId(node.0);
+                progress.recent_active.then_some((is_healthy(id), is_live(id), progress.matched, node))
             })
             .max();
         if let Some((.., to)) = best {
