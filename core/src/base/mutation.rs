@@ -116,6 +116,12 @@ faults! {
         DelaysPublisherReport, "a publish-only client's message waits for the next report, although its channel is about to be deleted";
     }
 
+    /// Faults that show only while a node stays out of its cluster, with their descriptions.
+    OF_LASTING {
+        RenewsWhileNotServing, "a node that cannot serve keeps its lease in the engine";
+        WaitsForEvictedLeader, "a node that was evicted for a stalled shard becomes the leader, and confirms no change";
+    }
+
     /// Faults of timers that need exact timing, with their descriptions.
     OF_TIMERS {
         ExpiresUnderPublisher, "after a pause, a named channel expires although a publish-only client is connected";

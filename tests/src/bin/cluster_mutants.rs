@@ -62,6 +62,7 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_WAITING, |seed| wrs_tests::waiting_sim::run(seed).err()),
         (mutation::OF_SWARM, |seed| wrs_tests::swarm_sim::run(seed).err()),
         (mutation::OF_REJOINING, |seed| wrs_tests::swarm_sim::run(seed).err()),
+        (mutation::OF_LASTING, |seed| wrs_tests::swarm_sim::run_with_lasting_failures(seed).err()),
         (mutation::OF_NAMES, |seed| wrs_tests::swarm_sim::run(seed).err()),
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
         (mutation::OF_EVICTIONS, |seed| evictions::run(seed).err()),

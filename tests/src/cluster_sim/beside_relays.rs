@@ -4,6 +4,7 @@ use wrs_core::access::Reload;
 
 use super::servers::plan_nodes;
 use super::world::World;
+use crate::shared_sim::redis::Engine;
 use crate::shared_sim::server::Server;
 use crate::shared_sim::uplink::Uplink;
 use crate::sim::{MILLI, Random, SECOND};
@@ -46,6 +47,32 @@ impl ClusterAndRelays {
             servers.run_until_input(formed)?;
         }
         Ok(servers)
+    }
+
+    /// Its failures do not affect the links to the engine.
+    pub(super) fn cluster(&mut self) -> &mut dyn Servers {
+        &mut self.cluster
+    }
+
+    pub(super) fn engine(&mut self) -> &mut Engine {
+        self.relays.engine()
+    }
+
+    /// Gives a node a healthy link to the engine, which is a new one if the node has exited.
+    fn repair_uplink(&mut self, slot: usize) {
+        // A new process must not inherit the link of one that has just exited.
+        self.run_uplink(slot);
+        let state = &mut self.cluster.state;
+        let uplink = self.uplinks[slot].get_or_insert_with(|| {
+            let started = state.local_time(slot).as_nanos() / MILLI;
+            Uplink::start_at(
+                started,
+                &[&self.engine_setting],
+                state.plan.shards[slot],
+                Random::new(state.random.bits()),
+            )
+        });
+        *uplink.faults() = self.relays.healthy_network();
     }
 
     /// The part that a server belongs to, and its number there.
@@ -191,22 +218,16 @@ impl Servers for ClusterAndRelays {
         }
     }
 
-    fn heal(&mut self) {
-        for slot in 0..self.cluster.count() {
-            // A new process must not inherit the link of one that has just exited.
-            self.run_uplink(slot);
-            let state = &mut self.cluster.state;
-            let uplink = self.uplinks[slot].get_or_insert_with(|| {
-                let started = state.local_time(slot).as_nanos() / MILLI;
-                Uplink::start_at(
-                    started,
-                    &[&self.engine_setting],
-                    state.plan.shards[slot],
-                    Random::new(state.random.bits()),
-                )
-            });
-            *uplink.faults() = self.relays.healthy_network();
+    fn restart(&mut self, server: usize) {
+        if server < self.cluster.count() && self.has_exited(server) {
+            self.repair_uplink(server);
         }
+        let (part, server) = self.part_of_server(server);
+        part.restart(server);
+    }
+
+    fn heal(&mut self) {
+        (0..self.cluster.count()).for_each(|slot| self.repair_uplink(slot));
         Servers::heal(&mut self.cluster);
         self.relays.heal();
     }

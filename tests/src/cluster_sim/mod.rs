@@ -42,6 +42,7 @@ pub mod data_directory;
 pub(crate) mod driven;
 pub mod durable;
 mod endpoint;
+pub mod engine_leases;
 pub mod event_reader;
 pub mod evictions;
 pub mod flow;

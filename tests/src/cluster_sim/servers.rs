@@ -152,6 +152,10 @@ impl Servers for World {
         !self.state.is_up(server)
     }
 
+    fn restart(&mut self, server: usize) {
+        self.start(server);
+    }
+
     fn heal(&mut self) {
         self.state.network.heal();
         self.state.resume_stalled_connections();

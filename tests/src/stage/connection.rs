@@ -20,14 +20,15 @@ pub(crate) const ABORTED: u16 = 1006;
 /// Dropping it disconnects.
 pub(crate) struct Connection<'a> {
     stage: &'a Stage,
+    server: usize,
     number: usize,
     stream: Stream,
     has_ended: bool,
 }
 
 impl<'a> Connection<'a> {
-    pub(super) fn new(stage: &'a Stage, number: usize) -> Self {
-        Connection { stage, number, stream: Stream::default(), has_ended: false }
+    pub(super) fn new(stage: &'a Stage, server: usize, number: usize) -> Self {
+        Connection { stage, server, number, stream: Stream::default(), has_ended: false }
     }
 
     pub(crate) fn write(&self, request: String) {
@@ -53,7 +54,7 @@ impl<'a> Connection<'a> {
     /// Returns the next bytes, or `None` at the deadline or the end of the connection.
     pub(crate) async fn read(&mut self, deadline: u64) -> Option<Vec<u8>> {
         loop {
-            let bytes = self.stage.servers().receive(self.number);
+            let bytes = self.stage.servers().receive(self.number).filter(|_| !self.stage.is_removed(self.server));
             self.has_ended = bytes.is_none();
             let bytes = bytes?;
             if !bytes.is_empty() {

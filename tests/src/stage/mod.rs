@@ -16,6 +16,7 @@ mod scheduler;
 pub(crate) mod servers;
 
 use std::cell::{Cell, RefCell, RefMut};
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::task::Poll;
 
@@ -47,6 +48,10 @@ pub(crate) struct Stage {
     random: RefCell<Random>,
     /// That of the script that has just been polled.
     wait: Cell<Wait>,
+    /// The servers that the load balancer has removed.
+    removed: RefCell<BTreeSet<usize>>,
+    /// Whether the scripts have yet to notice a removal.
+    has_new_removal: Cell<bool>,
     is_traced: bool,
 }
 
@@ -65,7 +70,15 @@ pub(crate) fn http_request(line: &str, token: &str, headers: &str, body: &str) -
 impl Stage {
     pub(crate) fn new(servers: Box<dyn Servers>, random: Random) -> Self {
         let is_traced = std::env::var_os("WRS_SIM_TRACE").is_some();
-        Stage { servers: RefCell::new(servers), random: RefCell::new(random), wait: Cell::default(), is_traced }
+        let (wait, removed, has_new_removal) = Default::default();
+        Stage {
+            servers: RefCell::new(servers),
+            random: RefCell::new(random),
+            wait,
+            removed,
+            has_new_removal,
+            is_traced,
+        }
     }
 
     pub(crate) fn servers(&self) -> RefMut<'_, Box<dyn Servers>> {
@@ -91,7 +104,30 @@ impl Stage {
     }
 
     pub(crate) fn any_server(&self) -> usize {
-        self.below(self.servers().count() as u64) as usize
+        let count = self.servers().count();
+        self.any_of_first(count)
+    }
+
+    /// Picks one of the first `count` servers. It has been removed only if they all have.
+    pub(crate) fn any_of_first(&self, count: usize) -> usize {
+        let available = self.available(count);
+        if available.is_empty() { 0 } else { available[self.below(available.len() as u64) as usize] }
+    }
+
+    /// Those of the first `count` servers that have not been removed.
+    pub(crate) fn available(&self, count: usize) -> Vec<usize> {
+        (0..count).filter(|server| !self.is_removed(*server)).collect()
+    }
+
+    /// Takes a server out of the load balancer for good. Its clients' connections are aborted, and new ones are refused.
+    pub(crate) fn remove(&self, server: usize) {
+        self.trace(|| format!("server {server} is removed"));
+        self.removed.borrow_mut().insert(server);
+        self.has_new_removal.set(true);
+    }
+
+    pub(crate) fn is_removed(&self, server: usize) -> bool {
+        self.removed.borrow().contains(&server)
     }
 
     /// A time that is close to `time`, where a request can meet a step of an expiry.
@@ -116,9 +152,12 @@ impl Stage {
 
     /// Returns `None` if the server refuses the connection.
     pub(crate) fn connect(&self, server: usize) -> Option<Connection<'_>> {
+        if self.is_removed(server) {
+            return None;
+        }
         let number = self.servers().connect(server)?;
         self.trace(|| format!("{number} connects to server {server}"));
-        Some(Connection::new(self, number))
+        Some(Connection::new(self, server, number))
     }
 
     fn open(&self, request: String) -> Connection<'_> {

@@ -214,15 +214,19 @@ impl Servers for Relays {
         self.fleet.relays[self.servers[server].process].has_ended()
     }
 
+    fn restart(&mut self, server: usize) {
+        if self.has_exited(server) {
+            self.servers[server] = self.start_process();
+        }
+    }
+
     fn heal(&mut self) {
         let engine = &mut self.fleet.engine;
         engine.is_full = false;
         (0..engine.primaries()).for_each(|primary| engine.resume_replication(primary));
         for server in 0..self.count() {
             *self.relay(server).faults() = self.healthy_network();
-            if self.has_exited(server) {
-                self.servers[server] = self.start_process();
-            }
+            self.restart(server);
         }
     }
 }

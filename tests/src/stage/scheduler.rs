@@ -1,7 +1,9 @@
 //! Runs scripts, which are futures, on the simulated clock.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use super::{Check, Stage, Wait};
@@ -42,12 +44,24 @@ impl<'a> Scheduler<'a> {
         Ok(())
     }
 
+    /// Runs until this script has ended, and returns its result.
+    pub(crate) fn finish<T: 'a>(&mut self, script: impl Future<Output = Check<T>> + 'a) -> Check<T> {
+        let result = Rc::new(Cell::new(None));
+        let slot = Rc::clone(&result);
+        self.run([async move { script.await.map(|value| slot.set(Some(value))) }])?;
+        Ok(result.take().expect("the script has ended"))
+    }
+
     fn step(&mut self) -> Check {
         let (time, index) = *self.timers.first().expect("every script has a timer");
         if time <= self.stage.now() {
             return self.poll(index);
         }
-        let ready = self.stage.servers().run_until_input(time)?;
+        let ready = if self.stage.has_new_removal.take() {
+            self.readers.keys().copied().collect()
+        } else {
+            self.stage.servers().run_until_input(time)?
+        };
         for connection in ready {
             if let Some(index) = self.readers.get(&connection) {
                 self.poll(*index)?;

@@ -64,6 +64,9 @@ pub(crate) trait Servers {
 
     fn has_exited(&self, server: usize) -> bool;
 
+    /// Starts a server if it has exited, and repairs nothing.
+    fn restart(&mut self, server: usize);
+
     /// Repairs the network and the stores, and starts the servers that have exited. It restarts no running server.
     fn heal(&mut self);
 }

@@ -1,7 +1,6 @@
 //! A channel as its clients know it. It records the result of each request.
 
 use std::cell::{OnceCell, RefCell, RefMut};
-use std::ops::Range;
 
 use serde_json::Value;
 
@@ -52,13 +51,13 @@ impl Channel {
         self.unnamed.get().map_or(API_TOKEN, |(_, token)| token)
     }
 
-    /// The servers that have it.
-    pub(super) fn servers(&self, app: &App) -> Range<usize> {
-        0..app.plan.servers_with(self.spec.store)
+    /// The servers that have it, and have not failed for good.
+    pub(super) fn servers(&self, app: &App) -> Vec<usize> {
+        app.stage.available(app.plan.servers_with(self.spec.store))
     }
 
     pub(super) fn any_server(&self, app: &App) -> usize {
-        app.stage.below(self.servers(app).len() as u64) as usize
+        app.stage.any_of_first(app.plan.servers_with(self.spec.store))
     }
 
     /// What its requests need.
@@ -79,7 +78,7 @@ impl Channel {
 
     /// The server for the next connection of its regular clients.
     pub(super) fn server(&self, app: &App) -> usize {
-        self.spec.home.unwrap_or_else(|| self.any_server(app))
+        self.spec.home.filter(|home| !app.stage.is_removed(*home)).unwrap_or_else(|| self.any_server(app))
     }
 
     /// When its timeout ends after the last confirmed use.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::channel::Channel;
 use super::ledger::Consumer;
 use super::members::users_of;
-use super::plan::{Feature, HISTORY_TTL, Transport};
+use super::plan::{Ending, Feature, HISTORY_TTL, Transport};
 use super::subscription::{STREAM_END, Subscription};
 use super::{App, PATIENCE, RECOVERY_MAX, publishers, webhooks, workers};
 use crate::sim::{MILLI, SECOND};
@@ -32,9 +32,9 @@ pub(super) fn check_service<'a>(app: &'a App, scheduler: &mut Scheduler<'a>) -> 
     let check = async move |channel: &Channel| {
         check_channel(app, channel, deadline).await.map_err(|reason| format!("{reason}: {:?}", channel.spec))
     };
-    scheduler.run(app.channels.iter().map(|channel| async move { check(channel).await }))?;
-    scheduler.run(app.servers().map(|server| app.bans.check(app, server, deadline)))?;
-    scheduler.run((0..app.plan.nodes).map(|server| app.names.check(app, server, deadline)))
+    scheduler.run(app.served_channels().map(|channel| async move { check(channel).await }))?;
+    scheduler.run(app.servers().into_iter().map(|server| app.bans.check(app, server, deadline)))?;
+    scheduler.run(app.stage.available(app.plan.nodes).into_iter().map(|server| app.names.check(app, server, deadline)))
 }
 
 async fn check_channel(app: &App, channel: &Channel, deadline: u64) -> Check {
@@ -75,7 +75,8 @@ async fn read(app: &App, channel: &Channel, server: usize) -> Check<Check> {
 /// Publishes on a server, and receives on the next one.
 async fn deliver(app: &App, channel: &Channel, server: usize) -> Check<Check> {
     let (stage, spec) = (&app.stage, &channel.spec);
-    let next = (server + 1) % channel.servers(app).len();
+    let servers = channel.servers(app);
+    let next = servers.iter().copied().find(|other| *other > server).unwrap_or(servers[0]);
     if spec.has(Feature::Queue) {
         let (_, published) = publishers::publish(app, channel, server, PATIENCE).await?;
         let leased = workers::lease_and_ack(app, channel, next, 0).await?;
@@ -135,7 +136,7 @@ async fn catch_up(app: &App, channel: &Channel, before: u64) -> Check<Check> {
             retry_unless!(channel.ledger().has_delivered(*consumer, receipt.message), "{consumer:?} lacks {receipt:?}");
         }
     }
-    for server in channel.servers(app).filter(|_| spec.has(Feature::Presence)) {
+    for server in channel.servers(app).into_iter().filter(|_| spec.has(Feature::Presence)) {
         let listed = channel.get(app, server, "/presence").await?;
         retry_unless!(listed.status == 200, "the users on server {server} are {listed:?}");
         let connected = channel.members.connected();
@@ -151,11 +152,13 @@ pub(super) fn check_expiry(app: &App) -> Check {
     let mut scheduler = Scheduler::new(&app.stage);
     scheduler.spawn(webhooks::serve(app));
     let (shared, unshared): (Vec<_>, Vec<_>) =
-        app.channels.iter().partition(|channel| channel.spec.has(Feature::Shared));
+        app.served_channels().partition(|channel| channel.spec.has(Feature::Shared));
     scheduler.run(unshared.iter().map(|channel| await_expiry(app, channel)))?;
-    if !shared.is_empty() {
-        scheduler.run([outlast_shared_histories(app)])?;
+    // The wait for the shared histories freezes and thaws all servers, which would end a lasting freeze.
+    if shared.is_empty() || app.plan.ending == Ending::Lasting {
+        return Ok(());
     }
+    scheduler.run([outlast_shared_histories(app)])?;
     scheduler.run(shared.iter().map(|channel| await_expiry(app, channel)))
 }
 

@@ -46,7 +46,7 @@ impl Round {
     }
 
     pub(super) fn racing_server(self, app: &App, channel: &Channel) -> usize {
-        app.stage.pick(&[self.victim % channel.servers(app).len(), channel.any_server(app)])
+        app.stage.pick(&[self.victim % app.plan.servers_with(channel.spec.store), channel.any_server(app)])
     }
 
     /// Whether one server of several is away for long enough that the others must have taken over.
@@ -72,8 +72,8 @@ impl Round {
         stage.sleep_until(self.start).await;
         app.timeline.begin(self, spares_leader);
         match self.fault {
-            Fault::One(failure) => suffer(app, &[self.victim], failure, self.span).await?,
-            Fault::All(failure) => suffer(app, &app.servers().collect::<Vec<_>>(), failure, self.span).await?,
+            Fault::One(failure) | Fault::OneTooMany(failure) => suffer(app, &[self.victim], failure, self.span).await?,
+            Fault::All(failure) => suffer(app, &app.servers(), failure, self.span).await?,
             Fault::Each(failure) => {
                 for server in app.servers() {
                     suffer(app, &[(self.victim + server) % app.plan.servers], failure, self.span).await?;
@@ -141,7 +141,7 @@ impl Round {
     }
 }
 
-fn fail(app: &App, server: usize, failure: Failure, span: u64) {
+pub(super) fn fail(app: &App, server: usize, failure: Failure, span: u64) {
     app.stage.trace(|| format!("fault: {failure:?} of server {server} for {} ms", span / MILLI));
     let now = app.stage.now();
     app.timeline.record_failure(server, failure, now..now + span);
@@ -151,7 +151,13 @@ fn fail(app: &App, server: usize, failure: Failure, span: u64) {
 fn heal(app: &App) {
     app.stage.trace(|| "fault: healed".to_owned());
     app.timeline.record(Incident::on_healed, app.stage.now());
-    app.stage.servers().heal();
+    let survivors = app.servers();
+    if survivors.len() == app.plan.servers {
+        app.stage.servers().heal();
+    } else {
+        // The others have failed for good, and the survivors are only restarted.
+        survivors.into_iter().for_each(|server| app.stage.servers().restart(server));
+    }
 }
 
 async fn suffer(app: &App, servers: &[usize], failure: Failure, span: u64) -> Check {
@@ -182,13 +188,14 @@ async fn await_evictions(app: &App) -> Check {
 }
 
 /// Waits as the manual tells an operator to, before the next node is restarted.
-async fn await_recovery(app: &App) -> Check {
+pub(super) async fn await_recovery(app: &App) -> Check {
     let lines = |server| {
-        let is_member = app.plan.deployment.has_cluster() && server < app.plan.nodes;
-        ["GET /readyz"].into_iter().chain(is_member.then_some("GET /cluster/can-stop"))
+        let has_spare = app.plan.deployment.has_cluster() && server < app.plan.nodes && !app.has_lost_node();
+        ["GET /readyz"].into_iter().chain(has_spare.then_some("GET /cluster/can-stop"))
     };
     let are_ready = async || {
-        for (server, line) in app.servers().flat_map(|server| lines(server).map(move |line| (server, line))) {
+        for (server, line) in app.servers().into_iter().flat_map(|server| lines(server).map(move |line| (server, line)))
+        {
             let response = app.manage(server, line, "", PATIENCE).await;
             if response.status != 200 {
                 return Ok(Err(format!("{line} on server {server} gets {response:?}")));

@@ -11,7 +11,7 @@ use crate::stage::servers::Failure;
 pub(super) const TAKEOVER_MAX: u64 = 15 * SECOND;
 /// A server can report that it is ready before it has noticed a short fault.
 // Permitted by docs/shared.md#after-a-failure: a relay gives up on a silent primary after 5 seconds, and its next attempt may be silent too.
-const NOTICE_MAX: u64 = 10 * SECOND;
+pub(super) const NOTICE_MAX: u64 = 10 * SECOND;
 /// After a harmless failure, a silent link times out, and a leader may have to be elected.
 const RECONNECT_MAX: u64 = 6 * SECOND;
 /// A node keeps its clients if one of its other shards stalls for this long.

@@ -3,6 +3,7 @@
 //! A seed picks a deployment, and enables each feature and kind of fault with a probability of one half. The channels are used for longer
 //! than their timeouts before the first fault, and the load continues throughout. The checks know only what clients see, and when the
 //! faults happened. In the end, and without a restart, every channel must work through every server, and then expire.
+//! In the second ending, some servers fail for good, and the same must hold through the others.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -11,6 +12,7 @@
 //! | `ledger`, `lifetime`, `members`, `webhook_records` | The checks of a channel's messages, expiry, presence and webhooks |
 //! | `channel`, `session`, `subscription` | Requests and connections, whose results go to those checks |
 //! | `publishers`, `senders`, `readers`, `workers`, `webhooks`, `feed`, `wildcards`, `bans`, `names` | The users |
+//! | `lasting` | The failures of the second ending |
 //! | `ending` | The checks after the last fault |
 
 mod bans;
@@ -20,6 +22,7 @@ mod ending;
 mod faults;
 mod feed;
 mod incident;
+mod lasting;
 mod ledger;
 mod lifetime;
 mod members;
@@ -45,7 +48,7 @@ use crate::stage::{Check, Received, Scheduler, Stage, ensure, http_request};
 use channel::Channel;
 use coverage::Pair;
 use incident::Needs;
-use plan::{Feature, Plan, Usage};
+use plan::{Ending, Feature, Plan, Usage};
 use timeline::{Round, Timeline};
 
 /// After healing, everything must work again within this time.
@@ -90,9 +93,9 @@ struct App {
 }
 
 impl App {
-    fn start(seed: u64) -> Check<App> {
+    fn start(seed: u64, ending: Ending) -> Check<App> {
         let root = Random::new(seed);
-        let plan = Plan::of(seed);
+        let plan = Plan::of(seed, ending);
         let stage = Stage::new(plan.start_servers(seed, root.branch(21))?, root.branch(22));
         stage.trace(|| format!("{plan:?}"));
         let channels = plan.channels.iter().cloned().map(Channel::new).collect();
@@ -102,12 +105,22 @@ impl App {
         Ok(App { stage, plan, timeline, channels, feed, bans, names })
     }
 
-    fn servers(&self) -> Range<usize> {
-        0..self.plan.servers
+    /// The servers that have not failed for good.
+    fn servers(&self) -> Vec<usize> {
+        self.stage.available(self.plan.servers)
+    }
+
+    fn has_lost_node(&self) -> bool {
+        (0..self.plan.nodes).any(|node| self.stage.is_removed(node))
+    }
+
+    /// The channels that still have a server.
+    fn served_channels(&self) -> impl Iterator<Item = &Channel> {
+        self.channels.iter().filter(|channel| !channel.servers(self).is_empty())
     }
 
     fn any_node(&self) -> usize {
-        self.stage.below(self.plan.nodes as u64) as usize
+        self.stage.any_of_first(self.plan.nodes)
     }
 
     async fn exchange(&self, server: usize, request: String, patience: u64) -> Response {
@@ -130,7 +143,8 @@ impl App {
 
     /// Whether a request has failed, and the manual permits that.
     fn is_excused(&self, server: usize, needs: Needs, response: &Response) -> bool {
-        response.has_failed() && self.timeline.may_fail(server, needs, response.status, &response.span)
+        response.has_failed()
+            && (self.stage.is_removed(server) || self.timeline.may_fail(server, needs, response.status, &response.span))
     }
 
     /// Repeats an attempt until it returns `Ok(Ok(()))`. The inner error says what is still missing, and the outer one ends the run.
@@ -216,6 +230,10 @@ impl App {
             self.start_races(&mut scheduler, round);
             scheduler.run([round.run(self)])?;
         }
+        if self.plan.ending == Ending::Lasting {
+            lasting::fail_for_good(self, &mut scheduler)?;
+            lasting::check_changes(self, &mut scheduler)?;
+        }
         // A countdown that a fault has shortened needs time to end.
         scheduler.run([pause(self.stage.below(self.plan.longest_timeout()))])?;
         ending::check_service(self, &mut scheduler)?;
@@ -234,7 +252,19 @@ impl App {
 /// # Errors
 /// Describes the first invariant that was violated.
 pub fn run(seed: u64) -> Result<Vec<Pair>, String> {
-    let app = App::start(seed).map_err(|reason| format!("seed {seed}: {reason}"))?;
+    run_until(seed, Ending::Healed)
+}
+
+/// Runs one seed with the second ending, in which the failed servers stay as they are.
+///
+/// # Errors
+/// Describes the first invariant that was violated.
+pub fn run_with_lasting_failures(seed: u64) -> Result<(), String> {
+    run_until(seed, Ending::Lasting).map(drop)
+}
+
+fn run_until(seed: u64, ending: Ending) -> Result<Vec<Pair>, String> {
+    let app = App::start(seed, ending).map_err(|reason| format!("seed {seed}: {reason}"))?;
     let result = app.play();
     // A loss in the records is usually the cause of a script's failure, but an early end can also leave them incomplete.
     let result = match (app.check_records(), result) {
@@ -257,5 +287,5 @@ pub fn run_with_stalls(index: u64) -> Result<Vec<Pair>, String> {
         let has_history = plan.channels.iter().any(|spec| spec.store == Feature::Memory);
         plan.nodes == 5 && has_history && plan.faults.contains(&plan::Fault::Stalls)
     };
-    run((0..).filter(|seed| has_stalls(Plan::of(*seed))).nth(index as usize).unwrap())
+    run((0..).filter(|seed| has_stalls(Plan::of(*seed, Ending::Healed))).nth(index as usize).unwrap())
 }

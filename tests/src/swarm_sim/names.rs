@@ -37,7 +37,7 @@ impl Names {
         }
     }
 
-    async fn create(&self, app: &App, time: u64) -> Check {
+    pub(super) async fn create(&self, app: &App, time: u64) -> Check {
         let stage = &app.stage;
         stage.sleep_until(time + stage.below(stage.pick(&[MILLI, 30 * MILLI]))).await;
         let name = format!("new:{time}");

@@ -29,6 +29,14 @@ pub(super) enum Deployment {
     ClusterAndRelays,
 }
 
+/// In which state the servers are for the last checks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Ending {
+    Healed,
+    /// Some have failed for good.
+    Lasting,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Feature {
     /// A `pub-sub` channel without a history.
@@ -94,6 +102,8 @@ pub(super) enum Fault {
     All(Failure),
     /// One server after another, each once the previous one has recovered. With `Stop`, that is a rolling restart.
     Each(Failure),
+    /// A node is restarted although `can-stop` objects, because others have failed for good.
+    OneTooMany(Failure),
     /// One server is killed again whenever it has started.
     CrashLoop,
     /// Any failures of any servers, without time to recover.
@@ -225,6 +235,7 @@ pub(super) struct Plan {
     pub(super) nodes: usize,
     pub(super) has_data_dir: bool,
     pub(super) is_long: bool,
+    pub(super) ending: Ending,
     pub(super) channels: Vec<Spec>,
     pub(super) faults: Vec<Fault>,
 }
@@ -240,12 +251,12 @@ fn some<T: Copy>(random: &mut Random, choices: &[T]) -> Vec<T> {
 }
 
 impl Plan {
-    pub(super) fn of(seed: u64) -> Plan {
+    pub(super) fn of(seed: u64, ending: Ending) -> Plan {
         let random = &mut Random::new(seed).branch(20);
         let (deployment, nodes, relays) = match seed % 8 {
-            0 => (Deployment::Node, 1, 0),
+            0 if ending == Ending::Healed => (Deployment::Node, 1, 0),
             1 | 5 => (Deployment::Relays, 0, 3),
-            4 => (Deployment::ClusterAndRelays, 3, 2),
+            0 | 4 => (Deployment::ClusterAndRelays, 3, 2),
             _ => (Deployment::Cluster, pick(random, &[3, 3, 3, 3, 3, 3, 4, 5]), 0),
         };
         let stores = match deployment {
@@ -253,14 +264,23 @@ impl Plan {
             _ => some(random, deployment.stores()),
         };
         let kinds = some(random, &Fault::all_of(deployment));
-        let faults: Vec<_> = (0..random.between(1, 4)).map(|_| pick(random, &kinds)).collect();
+        let count = if ending == Ending::Healed { random.between(1, 4) } else { random.between(0, 1) };
+        let faults: Vec<_> = (0..count).map(|_| pick(random, &kinds)).collect();
         let needs_data_dir = deployment == Deployment::Node
             || stores.iter().any(|store| matches!(store, Feature::Disk | Feature::Queue))
             || faults.iter().any(|fault| fault.needs_data_dir());
         let has_data_dir = deployment != Deployment::Relays && (needs_data_dir || random.coin());
-        let is_long = seed % LONG_INTERVAL == LONG_INTERVAL - 1;
-        let mut plan =
-            Plan { deployment, servers: nodes + relays, nodes, has_data_dir, is_long, channels: Vec::new(), faults };
+        let is_long = ending == Ending::Healed && seed % LONG_INTERVAL == LONG_INTERVAL - 1;
+        let mut plan = Plan {
+            deployment,
+            servers: nodes + relays,
+            nodes,
+            has_data_dir,
+            is_long,
+            ending,
+            channels: Vec::new(),
+            faults,
+        };
         let enabled = some(random, Feature::Memory.options());
         let transports = some(random, &Transport::ALL);
         let timeouts = some(random, &[4 * SECOND, 10 * SECOND, 20 * SECOND]);

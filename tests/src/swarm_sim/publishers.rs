@@ -82,8 +82,11 @@ pub(super) async fn race(app: &App, channel: &Channel, round: Round) -> Check {
 /// Invariant: no channel waits for the return of a failed server.
 pub(super) async fn publish_on_survivors(app: &App, channel: &Channel, round: Round) -> Check {
     app.stage.sleep_until(round.start + TAKEOVER_MAX).await;
-    let count = channel.servers(app).len();
+    let count = app.plan.servers_with(channel.spec.store);
     let server = (round.victim + 1 + app.stage.below(count as u64 - 1) as usize) % count;
+    if app.stage.is_removed(server) {
+        return Ok(());
+    }
     let (_, response) = publish(app, channel, server, PATIENCE / 2).await?;
     ensure!(!response.has_failed(), "a publish on the surviving server {server} got {response:?}: {:?}", channel.spec);
     Ok(())

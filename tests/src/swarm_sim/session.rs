@@ -67,6 +67,7 @@ impl<'a> Session<'a> {
                 channel.lifetime().record_absence(span);
                 true
             }
+            ABORTED if app.stage.is_removed(server) => true,
             _ if self.is_open() => app.timeline.may_close(server, code, &span),
             // Permitted by docs/subscribe.md#server-sent-events-sse: in place of a 503, an event stream has only a close code.
             503 | 504 | ABORTED | GOING_AWAY => app.timeline.may_fail(server, channel.needs(), code, &span),

@@ -55,7 +55,11 @@ impl Episode {
     fn hits_several_nodes(&self, counts: impl Fn(&Incident) -> bool) -> bool {
         let incidents = self.incidents.iter().filter(|incident| incident.part == Part::Node && counts(incident));
         let nodes: BTreeSet<_> = incidents.map(|incident| incident.server).collect();
-        matches!(self.round.fault, Fault::All(_) | Fault::Storm | Fault::Stalls) && nodes.len() > 1
+        match self.round.fault {
+            Fault::All(_) | Fault::Storm | Fault::Stalls => nodes.len() > 1,
+            Fault::OneTooMany(_) => true,
+            _ => false,
+        }
     }
 
     fn has_several_failed_nodes(&self) -> bool {
@@ -262,6 +266,8 @@ impl Timeline {
         for episode in self.episodes.borrow().iter() {
             match episode.round.fault {
                 Fault::All(_) => restarts.extend(episode.restart_of_all(self.deployment)),
+                // Without a majority, the node's departure is not logged.
+                Fault::OneTooMany(_) => {}
                 _ if self.deployment.has_cluster() => restarts.extend(episode.restarts_of_one()),
                 _ => {}
             }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use wrs_tests::cluster_sim::replay;
+use wrs_tests::cluster_sim::{engine_leases, replay};
 use wrs_tests::swarm_sim::{self, coverage};
 
 /// In a run with this many seeds, every feature must meet every fault.
@@ -20,4 +20,20 @@ fn no_failure_deletes_or_blocks_a_channel_in_use() {
     let missing: Vec<_> = possible.difference(&met).collect();
     println!("These never met on an old channel: {missing:?}");
     assert!(runs.len() < SEEDS_FOR_COVERAGE || missing.is_empty(), "{} pairs never met", missing.len());
+}
+
+#[test]
+fn a_lasting_failure_holds_up_no_other_server() {
+    let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..2_000), swarm_sim::run_with_lasting_failures);
+    println!("{} seeds", runs.len());
+}
+
+#[test]
+fn a_short_lapse_of_a_cluster_costs_no_lease_in_the_engine() {
+    replay::run_in_parallel(&replay::seeds(0..1, 0..30), engine_leases::short_lapses_change_nothing);
+}
+
+#[test]
+fn a_node_has_a_lease_in_the_engine_only_while_it_can_serve() {
+    replay::run_in_parallel(&replay::seeds(0..1, 0..30), engine_leases::a_node_that_cannot_serve_has_no_lease);
 }
