@@ -355,7 +355,7 @@ fn an_evicted_relay_refuses_users_publishes_until_it_has_rechecked() {
         rig.relays.wait_until(LEASE, |relays| !relays.node(1).calls.is_empty());
         let publish = json!({"op": "publish", "id": 1, "channel": "room:1", "data": "hi"});
         let refusal = rig.relays.call(&mut ada, &publish).remove(0);
-        assert!(refusal["status"] == 503 && refusal.to_string().contains("this relay has no lease"), "{refusal}");
+        assert!(refusal["status"] == 503 && refusal.to_string().contains("This relay has no lease"), "{refusal}");
         rig.publish(1, "room:1");
         assert_eq!(rig.count_messages("room:1"), 1, "the API token can still publish");
 
@@ -390,7 +390,7 @@ fn a_relay_without_a_lease_delivers_nothing_that_needs_authorize() {
     rig.publish(0, &open);
     assert_eq!(rig.events(&mut socket), [open]);
     let (status, body, _) = rig.request(1, "GET", &format!("/channels/{room}/messages?since=all"), API_TOKEN);
-    assert!(status == 503 && body.to_string().contains("this relay has no lease"), "{status}: {body}");
+    assert!(status == 503 && body.to_string().contains("This relay has no lease"), "{status}: {body}");
     rig.relays.engine().denied.clear();
     rig.wait(2 * SECOND);
     assert_eq!(rig.events(&mut socket), [room]);
