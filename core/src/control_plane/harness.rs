@@ -48,6 +48,8 @@ pub(super) struct SimNode {
     pub(super) number: u64,
     /// Changes that its shards are still applying, each with the true time at which they finish.
     applying: Vec<(Time, u64)>,
+    /// Whether one of its shards neither applies changes nor closes its clients.
+    has_stalled_shard: bool,
     pub(super) lease: Time,
     expected: Vec<(NodeSession, NodeAddress)>,
     introduction: Introduction,
@@ -224,6 +226,7 @@ impl Sim {
             catalogue: Catalogue::new(),
             number: 0,
             applying: Vec::new(),
+            has_stalled_shard: false,
             lease: Time::ZERO,
             expected: Vec::new(),
             introduction,
@@ -256,6 +259,15 @@ impl Sim {
     pub(super) fn pause(&mut self, n: usize, span: Duration) {
         let until = self.now + span;
         self.nodes.get_mut(&n).unwrap().paused_until = until;
+    }
+
+    /// Stalls a shard for good, at a time when the other nodes have copies of all histories.
+    pub(super) fn stall_shard(&mut self, n: usize) {
+        self.nodes.get_mut(&n).unwrap().has_stalled_shard = true;
+        self.with(n, |cluster, _| {
+            cluster.replicated(cluster.members().epoch());
+            cluster.set_has_stalled_shard(true);
+        });
     }
 
     pub(super) fn cut(&mut self, a: usize, b: usize) {
@@ -569,7 +581,7 @@ impl Sim {
                 let now = self.local_time(n);
                 let peer = self.nodes.get_mut(&n).unwrap();
                 peer.ended_sessions += 1;
-                peer.closed_sessions += 1;
+                peer.closed_sessions += u64::from(!peer.has_stalled_shard);
                 peer.cluster.fallen(now, peer.closed_sessions);
             }
             Deed::Answer { ticket, answer: result } => {
@@ -667,6 +679,9 @@ impl Sim {
         let outcome = peer.catalogue.apply(here, &command, |_, _| ());
         assert_ne!(outcome, Outcome::Taken, "a change is applied twice");
         peer.cluster.outcome(number, outcome);
+        if peer.has_stalled_shard {
+            return;
+        }
         if slow {
             peer.applying.push((now + delay, number));
         } else if peer.applying.is_empty() {

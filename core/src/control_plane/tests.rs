@@ -305,6 +305,56 @@ fn a_stalled_node_asks_for_its_eviction_unless_it_may_have_the_only_copy() {
     }
 }
 
+/// Returns a cluster that has evicted a follower for a stalled shard, its leader, and that follower.
+fn evict_stalled_follower(seed: u64, count: usize) -> (Sim, usize, usize) {
+    let mut sim = Sim::of(seed, count as u64);
+    sim.converge_within(millis(4_000));
+    let leader = sim.leader().unwrap();
+    let stalled = (leader + 1 + seed as usize % (count - 1)) % count;
+    sim.stall_shard(stalled);
+    sim.run_for(millis(4_000));
+    assert_eq!(sim.nodes[&leader].cluster.members().live_count(), count - 1, "{}", sim.describe());
+    (sim, leader, stalled)
+}
+
+/// Lets eight seconds pass, and returns whether the node has led in that time.
+fn leads_soon(sim: &mut Sim, n: usize) -> bool {
+    let mut has_led = false;
+    for _ in 0..800 {
+        sim.run_for(millis(10));
+        has_led |= sim.leader() == Some(n);
+    }
+    has_led
+}
+
+#[test]
+fn a_node_that_was_evicted_for_a_stalled_shard_is_not_chosen_as_the_successor() {
+    for seed in 0..4 {
+        let (mut sim, leader, stalled) = evict_stalled_follower(seed, 3);
+        sim.with(leader, |cluster, now| cluster.drain(now));
+        assert!(!leads_soon(&mut sim, stalled), "seed {seed}");
+        assert_eq!(sim.leader(), Some(3 - leader - stalled), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_elected_node_with_a_stalled_shard_confirms_changes_and_steps_down_if_it_can() {
+    for count in [3, 5] {
+        let elected = (0..100).find_map(|seed| {
+            let (mut sim, leader, stalled) = evict_stalled_follower(seed, count);
+            sim.kill(leader);
+            leads_soon(&mut sim, stalled).then_some((sim, stalled))
+        });
+        let (mut sim, stalled) = elected.expect("the stalled node wins an election");
+        // Of three nodes, only one is healthy now, which is no majority.
+        assert_eq!(sim.leader() == Some(stalled), count == 3, "{}", sim.describe());
+        let healthy = *sim.nodes.keys().find(|n| **n != stalled).unwrap();
+        let ticket = sim.create(healthy);
+        sim.run_for(millis(500));
+        assert_eq!(sim.outcome_of(healthy, ticket), Some(Outcome::Created), "{}", sim.describe());
+    }
+}
+
 /// Stops all running nodes, up to `spread` milliseconds apart. Returns the time until the last one has left.
 pub(super) fn stop_all(sim: &mut Sim, spread: u64) -> Duration {
     let begin = sim.now;
