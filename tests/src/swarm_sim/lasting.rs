@@ -28,8 +28,8 @@ pub(super) fn fail_for_good<'a>(app: &'a App, scheduler: &mut Scheduler<'a>) -> 
     } else {
         for _ in 0..1 + stage.below(2) {
             let victim = stage.any_server();
-            if scheduler.finish(is_dispensable(app, victim))? {
-                let failure = draw_failure(app, victim);
+            let failure = draw_failure(app, victim);
+            if scheduler.finish(is_tolerated(app, victim, failure))? {
                 let round = Round { victim, span: REMOVAL_DELAY, ..Round::draw(app, Fault::One(failure)) };
                 app.start_races(scheduler, round);
                 scheduler.run([lose_server(app, round, failure)])?;
@@ -68,12 +68,17 @@ fn draw_failure(app: &App, victim: usize) -> Failure {
     app.stage.pick(&failures)
 }
 
-/// Whether the manual promises that the others continue without this server.
-async fn is_dispensable(app: &App, server: usize) -> Check<bool> {
-    let available = app.stage.available(app.plan.servers);
-    let is_node = server < app.plan.nodes;
-    let has_peer = available.iter().any(|other| *other != server && (*other < app.plan.nodes) == is_node);
-    Ok(has_peer && (!is_node || app.manage(server, "GET /cluster/can-stop", "", PATIENCE).await.status == 200))
+/// Whether the manual promises that the others continue after this failure of a server.
+async fn is_tolerated(app: &App, server: usize, failure: Failure) -> Check<bool> {
+    let other_nodes = app.stage.available(app.plan.nodes).into_iter().filter(|node| *node != server).count();
+    if server >= app.plan.nodes {
+        return Ok(app.servers().len() > other_nodes + 1);
+    }
+    // Permitted by docs/cluster.md#when-a-node-pauses: a stalled node is evicted only if the other live nodes are a majority.
+    // Permitted by docs/cluster.md#check-before-you-stop-a-node: without data directories, `can-stop` assumes a graceful stop.
+    let needs_live_majority = failure == Failure::HangSibling || (failure != Failure::Stop && !app.plan.has_data_dir);
+    let needed = if needs_live_majority { app.plan.nodes / 2 + 1 } else { 1 };
+    Ok(other_nodes >= needed && app.manage(server, "GET /cluster/can-stop", "", PATIENCE).await.status == 200)
 }
 
 async fn lose_server(app: &App, round: Round, failure: Failure) -> Check {
@@ -128,7 +133,7 @@ fn restart_survivors<'a>(app: &'a App, scheduler: &mut Scheduler<'a>) -> Check {
     let stage = &app.stage;
     for victim in stage.available(app.plan.servers) {
         let failure = stage.pick(&[Failure::Stop, Failure::Kill]);
-        let fault = if victim >= app.plan.nodes || scheduler.finish(is_dispensable(app, victim))? {
+        let fault = if victim >= app.plan.nodes || scheduler.finish(is_tolerated(app, victim, failure))? {
             Fault::One(failure)
         } else if app.plan.has_data_dir {
             Fault::OneTooMany(failure)
