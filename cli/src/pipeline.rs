@@ -36,6 +36,9 @@ const FRAME_MARGIN_BYTES: usize = 16 << 10;
 /// The frame of a job up to this size fits into that margin, even if every byte needs an escape.
 const SMALL_JOB_BYTES: usize = FRAME_MARGIN_BYTES / 8;
 
+/// How the close reason of a stopping node ends if it has responded to every job that it has published.
+const SETTLED: &str = "operations without a response had no effect";
+
 /// How [`send`] has ended without a failure.
 pub(crate) enum Sent {
     All,
@@ -175,6 +178,10 @@ async fn exchange(
             Step::Received(Ok(Some(Event::Error { .. })) | Err(_)) if is_idle => return Ok(Stop::Done),
             // An error about the connection itself, such as its token. The node closes it next.
             Step::Received(Ok(Some(Event::Error { id: None, refusal }))) => return Err(refusal.failure()),
+            Step::Received(Err(End::Closed(_, reason))) if reason.ends_with(SETTLED) => {
+                window.refuse_rest(&reason);
+                return Ok(Stop::Done);
+            }
             Step::Received(Err(end)) => {
                 let count = window.in_flight.len();
                 return Err(Failure::refused(format!("{end}; messages that may not have been published: {count}")));
@@ -224,9 +231,9 @@ struct Refusal {
 }
 
 impl Refusal {
-    /// Whether the node has done nothing and may soon accept the job, as after an election.
+    /// Whether the node has done nothing and may soon accept the job, as after an election or within a namespace's quota.
     fn is_temporary(&self) -> bool {
-        self.status == 503 && self.code == "unavailable"
+        matches!((self.status, self.code.as_str()), (503, "unavailable") | (429, "rate-limit"))
     }
 
     fn failure(&self) -> Failure {
@@ -280,6 +287,13 @@ impl Window {
             self.refusal = Some(refusal);
         }
         self.refused.insert(id, job);
+    }
+
+    /// The node has closed the connection without publishing the jobs in flight.
+    fn refuse_rest(&mut self, reason: &str) {
+        while let Some(id) = self.in_flight.keys().next().copied() {
+            self.refuse(id, Refusal { status: 503, code: "unavailable".to_owned(), message: reason.to_owned() });
+        }
     }
 
     fn has_receipts(&self) -> bool {

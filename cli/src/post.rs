@@ -47,13 +47,18 @@ impl TaskOptions {
         self.delay.iter().map(|delay| format!("delay={delay}")).chain(group).chain(replace).collect()
     }
 
-    /// An older node ignores these options, and does not repeat them in its receipt.
+    /// An older node ignores these options, and so does a channel that its first use has not made a queue. The receipt then does not
+    /// repeat the group, and warns of the delay.
     fn check(&self, receipt: &Response) -> Result<(), Failure> {
-        if self.group.is_none() {
+        if self.is_empty() {
             return Ok(());
         }
         let body: Value = serde_json::from_slice(&receipt.body).unwrap_or_default();
+        let mut warnings =
+            body.get("warnings").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
         let ignored = match body.pointer("/data/group") {
+            _ if warnings.any(|warning| warning.contains("\"delay\" was ignored")) => "--delay",
+            _ if self.group.is_none() => return Ok(()),
             None => "--group",
             Some(_) if self.replaces && body.pointer("/data/replace").is_none() => "--replace",
             Some(_) => return Ok(()),

@@ -103,6 +103,11 @@ pub(crate) trait Adapter {
         debug_assert!(false, "{client:?} belongs to an adapter without connected clients");
     }
 
+    /// The node drains. Returns true if the adapter closes this client itself, at the latest at [`NodeEvent::LastCall`].
+    fn defers_close(&mut self, _io: &mut Io, _conn: ConnId) -> bool {
+        false
+    }
+
     /// The channels that a client uses by the rights of its JWT. The default is for a client of a single channel.
     fn rights_in_use(&self, io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
         let intent = if client.sender.form.is_stream() { Intent::Subscribe } else { Intent::Connect };

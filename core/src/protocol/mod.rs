@@ -558,7 +558,9 @@ impl Adapters {
             Task::EndToken(conn) => self.on_token_ended(io, conn),
             Task::EndRevocation => io.broker.end_revocation(&mut io.cx),
             Task::Drain(conn) => {
-                if !io.conns().close_if_idle(conn) {
+                let adapter = io.transport.client(conn).map(|client| client.adapter);
+                let is_deferred = adapter.is_some_and(|id| self.with(id, |adapter| adapter.defers_close(io, conn)));
+                if !is_deferred && !io.conns().close_if_idle(conn) {
                     io.conns().drain_http2(conn);
                     self.close(io, conn, io.drain_close_code(), SHUTTING_DOWN);
                 }

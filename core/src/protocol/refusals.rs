@@ -37,6 +37,8 @@ pub(super) const USER_LIMIT: &str = "the user has too many connections (WRS_MAX_
 pub(super) const RECEIVE_WITHDRAWN: &str = "the backend no longer allows the channel";
 pub(super) const SEND_WITHDRAWN: &str = "the backend no longer allows publishing to the channel";
 pub(super) const RECHECK_FAILED: &str = "the backend did not confirm the rights; reconnect";
+/// `wrs pub` relies on this text.
+pub(super) const PUBLISHES_SETTLED: &str = "the node is shutting down; operations without a response had no effect";
 pub(super) const BEFORE_HANDSHAKE: &str = "a packet was sent before the handshake";
 pub(super) const TERMINATED_BY_APP: &str = "connection terminated by the app";
 
@@ -51,7 +53,7 @@ fn close_reason(code: CloseCode, text: &str) -> &'static str {
         (_, Exhausted::REASON) => "memory-limit",
         (4401, TOKEN_EXPIRED) => "token-expired",
         (4401, TOKEN_REVOKED) => "token-revoked",
-        (_, SHUTTING_DOWN) | (1001, _) => "shutting-down",
+        (_, SHUTTING_DOWN | PUBLISHES_SETTLED) | (1001, _) => "shutting-down",
         (1002 | 1003 | 1007 | 4005 | 4400, _) => "protocol-error",
         (1008, _) => "ping-timeout",
         (1009, _) => "message-too-large",

@@ -225,3 +225,52 @@ fn a_lost_connection_ends_the_command_only_if_a_receipt_is_missing() {
     assert!(why.contains("may not have been published: 1"), "{why}");
     assert_eq!(proxy.count("GET /connect"), 2);
 }
+
+#[cfg(unix)]
+#[test]
+fn a_stopping_node_leaves_no_job_uncertain() {
+    // At this rate the node still has unread jobs when it stops.
+    let mut node = Node::start(&[("WRS_MAX_MESSAGE_RATE", "2"), ("WRS_DRAIN_TIMEOUT", "1s")]);
+    let ([id, token], mut worker) = with_worker(&node, 1_000);
+    let mut command = node.command(&["pub", &id, &token]);
+    command.stdin(Stdio::piped());
+    let mut producer = Running::start(command);
+    producer.stdin().write_all("job\n".repeat(1_000).as_bytes()).unwrap();
+    let mut jobs = worker.lines();
+    assert_eq!([(); 3].map(|()| jobs.next().unwrap()), ["job"; 3]);
+    node.running.signal(rustix::process::Signal::TERM);
+    // There is no other node, so it fails only when it sends the remaining jobs again.
+    let why = producer.finish().failed(1);
+    assert!(why.contains("cannot reach") && !why.contains("may not have been published"), "{why}");
+}
+
+#[test]
+fn a_quota_paces_the_jobs_and_a_first_use_reports_an_ignored_delay() {
+    let rules = r#""allow":[{"channels":"jobs:*","may":["send"]}]"#;
+    let namespaces =
+        format!(r#"{{"jobs":{{"pattern":"push-pull","maxMessageRate":20,{rules}}},"room":{{"pattern":"pub-sub"}}}}"#);
+    let api_token = "0123456789abcdef0123456789abcdef";
+    let settings = [
+        ("WRS_NAMESPACES", &*namespaces),
+        ("WRS_AUTH", "true"),
+        ("WRS_AUTH_TOKEN", api_token),
+        ("WRS_AUTH_RESOURCES", "manage"),
+        ("WRS_JWT_SECRET", "a secret of at least thirty-two bytes"),
+    ];
+    let node = Node::start(&settings);
+    let jwt = Running::start({
+        let mut command = crate::wrs(&settings);
+        command.args(["jwt", "ada"]);
+        command
+    })
+    .finish()
+    .done();
+    let worker = node.start_command(&["sub", "jobs:a", "--auth", api_token, "--count", "61"]);
+    until("the worker", || (node.run(&["pub", "jobs:a", "--auth", api_token, "0"]).code == Some(0)).then_some(()));
+    let jobs: String = (1..=60).map(|number| format!("{number}\n")).collect();
+    node.run_with(jobs.as_bytes(), &["pub", "jobs:a", jwt.trim()]).done();
+    assert_eq!(worker.finish().done(), format!("0\n{jobs}"));
+
+    let why = node.run(&["pub", "room:new", "--auth", api_token, "--delay", "10m", "a"]).failed(1);
+    assert!(why.contains("ignored --delay"), "{why}");
+}

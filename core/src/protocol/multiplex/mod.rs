@@ -171,6 +171,7 @@ impl Multiplex {
         step(&mut session);
         session.open_if_settled();
         session.end_if_finished();
+        session.close_if_settled();
         if let Some(ending) = session.ending {
             self.finish(io, conn, ending);
         }
@@ -354,6 +355,19 @@ impl Adapter for Multiplex {
                 self.end_later(io, conn, Ended::Request);
             }
         }
+        if matches!(event, NodeEvent::LastCall) {
+            for (conn, _) in self.clients.iter().filter(|(_, client)| client.is_close_deferred) {
+                io.spawn(Task::Close(*conn, io.drain_close_code(), super::request::SHUTTING_DOWN));
+            }
+        }
+    }
+
+    fn defers_close(&mut self, io: &mut Io, conn: ConnId) -> bool {
+        let is_deferred = self.clients.get(&conn).is_some_and(|client| client.is_pipelining_publisher());
+        if is_deferred {
+            self.with(io, conn, |session| session.client.is_close_deferred = true);
+        }
+        is_deferred
     }
 
     fn on_timer(&mut self, io: &mut Io, timer: AdapterTimer) {

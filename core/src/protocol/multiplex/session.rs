@@ -53,6 +53,8 @@ pub(super) struct Client {
     pub(super) waits_for_keys: bool,
     pub(super) warnings_sent: u8,
     pub(super) pipelines: Pipelines,
+    /// Whether the node drains, and closes it once its operations have their responses.
+    pub(super) is_close_deferred: bool,
     /// The channels of the URL, until it is their turn. No operation is read before.
     pub(super) listed: Box<[Listed]>,
     pub(super) subscriptions: Subscriptions,
@@ -90,6 +92,7 @@ impl Client {
             waits_for_keys: false,
             warnings_sent: 0,
             pipelines: Pipelines::default(),
+            is_close_deferred: false,
             listed: Box::default(),
             subscriptions: Subscriptions::default(),
             wildcards: Vec::new(),

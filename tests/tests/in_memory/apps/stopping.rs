@@ -56,3 +56,35 @@ fn a_relay_with_a_vanished_client_releases_its_lease_within_the_drain_timeout() 
             .contains("\nwrs_engine_nodes 1\n")
     });
 }
+
+#[test]
+fn a_pipeline_gets_its_receipts_before_the_close_or_is_closed_at_the_last_call() {
+    // With the owner on either shard, one of the two publishers waits for a peer message.
+    for is_released in [true, false] {
+        let mut app = App::start(&json!({"room": {"pattern": "pub-sub", "history": true}}), &[]);
+        app.manage("POST", "/channels/room:1/messages", "0");
+        let mut publishers = [(); 2].map(|()| app.socket("/connect", API_TOKEN));
+        assert_ne!(publishers[0].conn.shard(), publishers[1].conn.shard());
+        app.node.holds_messages = true;
+        app.node.keeps_clients_open = true;
+        let publish =
+            |id| json!({"op": "publish", "id": id, "channel": "room:1", "data": "a", "pipeline": 1}).to_string();
+        for (publisher, id) in publishers.iter().flat_map(|publisher| [(publisher, 1), (publisher, 2)]) {
+            app.node.write_text(publisher.conn, &publish(id));
+        }
+        let waiting =
+            publishers.iter_mut().find(|publisher| !app.node.text(publisher.conn).contains(r#""ok""#)).unwrap();
+        app.frames(waiting);
+
+        app.node.drain();
+        assert_eq!(app.close_code(waiting), None);
+        app.node.holds_messages = !is_released;
+        app.node.run_for(Duration::from_millis(if is_released { 100 } else { 9_100 }));
+        assert_eq!(app.close_code(waiting), Some(1001));
+        let responses: Vec<_> =
+            app.frames(waiting).iter().map(|frame| (frame["id"].as_u64(), frame["status"].as_u64())).collect();
+        let expected: &[_] = if is_released { &[(Some(1), None), (Some(2), Some(503))] } else { &[] };
+        assert_eq!(responses, expected);
+        assert_eq!(app.node.text(waiting.conn).contains("operations without a response had no effect"), is_released);
+    }
+}
