@@ -227,9 +227,9 @@ export class Http {
     const close = closerOf(exchange, stop);
     let partial = '';
     let hasReadFrame = false;
-    let isJson = true;
+    let isFrame = true;
     try {
-      while (isJson && !exchange.isDone) {
+      while (isFrame && !exchange.isDone) {
         // Only the time spent waiting for the server counts, so a slow consumer causes no timeout.
         const text = await exchange.read(RESPONSE_SECONDS);
         const lines = exchange.status >= 300 ? [text] : text.split('\n');
@@ -237,8 +237,10 @@ export class Http {
         partial = lines.pop() ?? '';
         for (const line of lines) {
           const frame = parseJson(line);
-          isJson = typeof frame === 'object' && frame !== null;
-          if (!isJson) break;
+          // A gateway's own JSON, such as {"status":"ok"}, is neither an event nor a message.
+          isFrame =
+            typeof frame === 'object' && frame !== null && (hasReadFrame || 'event' in frame || 'type' in frame);
+          if (!isFrame) break;
           hasReadFrame = true;
           yield frame;
         }

@@ -49,3 +49,12 @@ test('a response that has no body by definition is not logged', async (t) => {
   await mocked(() => new Response(null)).request('HEAD', '/channels');
   assert.equal(warn.mock.callCount(), 0);
 });
+
+test("follow does not take a gateway's JSON for a message", async (t) => {
+  t.mock.method(console, 'warn', () => {});
+  const stream = '{"event":"open"}\n{"type":"text","data":"real"}\n';
+  const relay = mocked(({ url }) => new Response(url.startsWith(NODES[0]) ? '{"status":"ok"}\n' : stream));
+  const events = relay.follow('room:a');
+  assert.equal((await events.next()).value.data, 'real');
+  await events.return();
+});

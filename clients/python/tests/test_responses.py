@@ -66,3 +66,11 @@ def test_a_response_that_has_no_body_by_definition_is_not_logged(method, status,
     with respx.mock:
         respx.route().respond(status)
         assert (Relay(URL).request(method, "/channels"), caplog.messages) == ({}, [])
+
+
+def test_follow_does_not_take_the_json_of_a_gateway_for_a_message():
+    with respx.mock:
+        respx.get(host="wrs.invalid").respond(content=b'{"status":"ok"}\n')
+        respx.get(host="other.invalid").respond(content=OPEN + b'{"type":"text","data":"real"}\n')
+        with Relay([URL, "http://other.invalid"]).follow("room:a") as events:
+            assert next(events).data == "real"

@@ -306,6 +306,9 @@ class Frames:
             if self._has_read_frame:
                 raise RelayError("The server ended the stream.", code="no-response") from None
             raise unexpected_body(self._lines.response.status_code, "GET", self._url) from None
+        # A gateway's own JSON, such as {"status":"ok"}, is neither an event nor a message.
+        if not self._has_read_frame and "event" not in frame and "type" not in frame:
+            raise unexpected_body(self._lines.response.status_code, "GET", self._url)
         self._has_read_frame = True
         return frame
 
