@@ -86,7 +86,11 @@ async fn lose_server(app: &App, round: Round, failure: Failure) -> Check {
     stage.sleep_until(round.start).await;
     app.timeline.begin(round, false);
     fail(app, round.victim, failure, FOREVER);
-    stage.sleep(round.span).await;
+    if failure == Failure::Fill {
+        // A full disk fails only at its next write. If that came with the next fault, two nodes would fail at once.
+        app.names.create(app, stage.now()).await?;
+    }
+    stage.sleep_until(round.start + round.span).await;
     stage.remove(round.victim);
     if failure == Failure::Partition {
         // Permitted by docs/cluster.md#when-the-network-fails: of two nodes that cannot reach each other, either can be evicted.
