@@ -21,17 +21,28 @@ fn files_below(path: PathBuf) -> Vec<PathBuf> {
     }
 }
 
-/// The tables `[namespaces.NAME]` of a file or page, and its lines that define namespaces in JSON.
+/// The tables `[namespaces.NAME]` of a file or page, and its lines that define namespaces inline or in JSON.
 fn namespaces(text: &str) -> impl Iterator<Item = &str> {
     let tables = text.split("\n[namespaces.").skip(1).filter_map(|rest| rest.split("\n```").next());
-    tables.chain(text.lines().filter(|line| line.contains("\"allow\":") || line.contains("\"authorize\":")))
+    let is_inline =
+        |line: &&str| ["\"allow\":", "\"authorize\":", " = { pattern = "].iter().any(|key| line.contains(key));
+    tables.chain(text.lines().filter(is_inline))
 }
 
-fn missing_quotas(namespace: &str) -> Vec<&'static str> {
+/// Whether a page signs a token with `wrs jwt --send` for this inline namespace.
+fn is_granted_by_claim(text: &str, namespace: &str) -> bool {
+    let name = namespace.split(' ').next().unwrap_or_default();
+    let mut lists = text.split("--send '").skip(1).filter_map(|rest| rest.split('\'').next());
+    lists.any(|list| list.split(',').any(|pattern| pattern.starts_with(&format!("{name}:"))))
+}
+
+fn missing_quotas(text: &str, namespace: &str) -> Vec<&'static str> {
     let mut rules_to_send = namespace.split("channels").skip(1).filter(|rule| rule.contains("\"send\"")).peekable();
     // A backend can grant `send` too, but it also decides which channels a user may create.
-    let may_send =
-        rules_to_send.peek().is_some() || namespace.contains("\nauthorize") || namespace.contains("\"authorize\":");
+    let may_send = rules_to_send.peek().is_some()
+        || is_granted_by_claim(text, namespace)
+        || namespace.contains("\nauthorize")
+        || namespace.contains("\"authorize\":");
     let may_create = rules_to_send.any(|rule| rule.contains('*'));
     let quotas = [("maxMessageSize", may_send), ("maxMessageRate", may_send), ("maxChannelsPerUser", may_create)];
     quotas
@@ -49,9 +60,10 @@ fn every_sample_that_lets_users_send_has_quotas() {
     for file in
         files.filter(|file| file.extension().is_some_and(|found| EXTENSIONS.iter().any(|known| found == *known)))
     {
-        for namespace in namespaces(&format!("\n{}", std::fs::read_to_string(&file).unwrap())) {
+        let text = format!("\n{}", std::fs::read_to_string(&file).unwrap());
+        for namespace in namespaces(&text) {
             with_quotas += usize::from(namespace.contains("maxMessageRate"));
-            let missing = missing_quotas(namespace);
+            let missing = missing_quotas(&text, namespace);
             if !missing.is_empty() {
                 failures.push(format!("{}: {} lacks {missing:?}", file.display(), namespace.lines().next().unwrap()));
             }
@@ -67,8 +79,13 @@ fn each_way_to_let_users_send_is_noticed() {
         ("\n[namespaces.a]\nallow = [{ channels = \"a:*\", may = [\"receive\"] }]", 0),
         ("\n[namespaces.a]\nallow = [{ channels = \"a:1\", may = \"send\" }]", 2),
         ("\n[namespaces.a]\nauthorize = { url = \"http://a\" }\n```\nmaxMessageRate", 2),
+        ("jwt --send 'b:*,a:*'\na = { pattern = \"pub-sub\" }\nc = { pattern = \"pub-sub\" }", 2),
         (r#"{"a":{"maxMessageRate":5,"allow":[{"channels":"a:*","may":["send"]}]}}"#, 2),
     ] {
-        assert_eq!(namespaces(sample).flat_map(missing_quotas).count(), missing, "{sample}");
+        assert_eq!(
+            namespaces(sample).flat_map(|namespace| missing_quotas(sample, namespace)).count(),
+            missing,
+            "{sample}"
+        );
     }
 }
