@@ -158,6 +158,14 @@ test('overdue loads: retry() keeps the first one, and a gap aborts both', async 
   view.shows(0, true);
 });
 
+test('overdue loads: one that hangs frees its connection after five minutes, and its successor stays', async (t) => {
+  const view = await overdueView(t);
+  await view.pass(230_000);
+  assert.deepEqual(view.aborted(), [false, true, true, true, false]);
+  await view.pass(60_000);
+  assert.deepEqual(view.aborted(), [true, true, true, true, false, false]);
+});
+
 test('overdue loads: a full buffer aborts only its own load', async (t) => {
   const view = await overdueView(t, { apply: (count) => count + 1 });
   await view.commit();

@@ -14,12 +14,14 @@ import { toMessage } from './messages.js';
 /** @import { Projection, ProjectionHost } from './internal.js' */
 /** @import { Health, LiveOptions } from './types.js' */
 /** @typedef {(data: any) => any} Change */
-/** @typedef {{ controller: AbortController, changes: Change[], isOutdated: boolean }} Load `changes` have arrived since it started. */
+/** @typedef {{ controller: AbortController, changes: Change[], isOutdated: boolean, startedAt: number }} Load `changes` have arrived since it started. */
 
 // A page gets its data after this time even if wrs cannot be reached.
 const OPEN_WAIT_MS = 2_000;
 // A load can hang, so it is repeated after this time.
 const LOAD_TIMEOUT_MS = 60_000;
+// Loads that hang would otherwise hold all of a browser's connections to the backend forever.
+const FIRST_LOAD_MS_MAX = 300_000;
 // At most this many changes wait for a load.
 const BUFFER_MAX = 10_000;
 // A successful load does not show that `apply` works again, so its backoff is reset only after this time without an exception.
@@ -220,6 +222,7 @@ export class LiveProjection {
 
   /** Loads now, beside the first running load. */
   #repeat = () => {
+    this.#abort((load) => performance.now() - load.startedAt >= FIRST_LOAD_MS_MAX);
     this.#abort((load) => load !== this.#loads[0]);
     this.#isCurrent = false;
     this.#host.invalidate();
@@ -237,7 +240,7 @@ export class LiveProjection {
 
   async #run() {
     /** @type {Load} */
-    const load = { controller: new AbortController(), changes: [], isOutdated: false };
+    const load = { controller: new AbortController(), changes: [], isOutdated: false, startedAt: performance.now() };
     this.#loads.push(load);
     clearTimeout(this.#loadTimer);
     this.#loadTimer = setTimeout(

@@ -9,6 +9,7 @@ export async function api<Result>(
     headers: { 'Content-Type': 'application/json' },
     body: JSON.stringify(body),
     signal,
+    cache: 'no-store',
   });
   if (response.status === 409) throw new Error('It was changed elsewhere.');
   if (!response.ok) throw new Error('The request has failed.');
