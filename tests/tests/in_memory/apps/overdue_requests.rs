@@ -84,6 +84,22 @@ fn requests_that_hang_keep_their_places_for_15_seconds() {
 }
 
 #[test]
+fn a_request_that_a_much_later_one_has_overtaken_is_cancelled_at_its_timeout() {
+    for (later, is_kept) in [(SECOND - STEP, true), (SECOND + STEP, false)] {
+        let mut rig = Rig::start(&["room:1"], &[]);
+        let slow = rig.post(&rig.jwt("bob"), "room:1");
+        rig.app.wait(later);
+        let fast = rig.post(&rig.jwt("ada"), "room:1");
+        let call = rig.app.node.calls.pop_back().unwrap();
+        let response = rig.backend.respond(&call.request);
+        rig.app.node.respond(&call, Ok(response));
+        rig.app.wait(2 * SECOND);
+        assert_eq!([slow, fast].map(|conn| rig.response(conn).status), [503, 200]);
+        assert_eq!(rig.app.node.calls.len(), usize::from(is_kept));
+    }
+}
+
+#[test]
 fn only_responses_change_the_limit() {
     let mut rig = Rig::start(&[], &[]);
     let error = Ok(UrlResponse { status: 504, ..UrlResponse::default() });

@@ -7,11 +7,15 @@
 //!   until responses are timely, which a client needs if it has a new token for each attempt. A hang changes nothing.
 //! - Neither that limit nor overdue requests delay a recheck. Its request takes the place of the oldest overdue one if none is free.
 //! - A user keeps only a few overdue requests.
+//! - A request that a much later one has overtaken is not in a queue, but slow by itself. It is cancelled at its timeout. Otherwise a few
+//!   slow users would hold the places, or the backend's database connections, that all others need.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::boxed_map::BoxedMap;
+use crate::base::time::Time;
 
 /// The most requests in flight to one URL.
 const PLACES_MAX: usize = 64;
@@ -40,6 +44,8 @@ pub(super) struct Places {
     overdue: BoxedMap<u64, Arc<str>>,
     /// How far the limit for clients is below [`PLACES_MAX`], in half places.
     reduction: usize,
+    /// When the newest request that has got a response was sent.
+    newest_answered: Option<Time>,
 }
 
 impl Places {
@@ -78,8 +84,14 @@ impl Places {
         is_kept
     }
 
+    /// Whether the backend has responded to a request that was sent at least half a timeout later.
+    pub(super) fn is_overtaken(&self, sent_at: Time, timeout: Duration) -> bool {
+        self.newest_answered >= Some(sent_at + timeout / 2)
+    }
+
     /// The backend has responded to a request, with any status.
-    pub(super) fn on_response(&mut self, is_late: bool) {
+    pub(super) fn on_response(&mut self, sent_at: Time, is_late: bool) {
+        self.newest_answered = self.newest_answered.max(Some(sent_at));
         self.reduction = match is_late {
             true => (self.reduction + 2).min(2 * (PLACES_MAX - LIMIT_MIN)),
             false => self.reduction.saturating_sub(1),
@@ -115,7 +127,7 @@ mod tests {
 
     fn respond(places: &mut Places, count: usize, is_late: bool) {
         for _ in 0..count {
-            places.on_response(is_late);
+            places.on_response(Time::ZERO, is_late);
         }
     }
 

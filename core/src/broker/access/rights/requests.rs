@@ -282,8 +282,10 @@ impl Requests {
     ) {
         let Some(mut request) = self.remove(number) else { return };
         let is_late = request.stage == Stage::Overdue;
-        if let (Ok(_), Some(backend)) = (&response, self.backends.get_mut(request.url.as_str())) {
-            backend.places.on_response(is_late);
+        if let (Ok(_), Some(sent_at), Some(backend)) =
+            (&response, request.sent_at, self.backends.get_mut(request.url.as_str()))
+        {
+            backend.places.on_response(sent_at, is_late);
         }
         let rights = response.and_then(|response| backend::read_response(&response, request.channels.keys()));
         // An overdue request was counted at its timeout.
@@ -346,8 +348,11 @@ impl Requests {
     fn on_timeout(&mut self, bus: &mut Bus, number: u64) {
         let Some(request) = self.all.get_mut(&number) else { return };
         let (url, reason) = (request.url.clone(), request.no_response());
-        let backend = self.backends.get_mut(url.as_str());
-        if backend.is_some_and(|backend| backend.places.keep_overdue(number, request.identity.user())) {
+        let places = self.backends.get_mut(url.as_str()).map(|backend| &mut backend.places);
+        let is_kept = places.zip(request.sent_at).is_some_and(|(places, sent_at)| {
+            !places.is_overtaken(sent_at, request.timeout) && places.keep_overdue(number, request.identity.user())
+        });
+        if is_kept {
             request.stage = Stage::Overdue;
             request.fail(bus, &reason);
             let at = request.ends_at();
