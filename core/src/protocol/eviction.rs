@@ -4,7 +4,8 @@
 //! been idle for a second, and then waiting polls of a history, each oldest first.
 //!
 //! An evicted poll returns. If its refusal evicted other polls, pollers above the limit would displace each other forever. A refused
-//! poll therefore evicts only the polls of another address that holds most of them.
+//! poll therefore evicts only the polls of another address that holds most of them. Nor may the returning polls take the room that was
+//! made for another request, so new connections cannot wait in a poll for a short time.
 //!
 //! No list of candidates is kept, because every request would pay for it. A shard finds them in a stepwise pass over its connections.
 
@@ -32,6 +33,8 @@ const BATCH: usize = 32;
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// A connection that has been idle for less time is probably about to send its next request.
 const IDLE_MIN: Duration = Duration::from_secs(1);
+/// How long the room of evicted polls is kept from new ones. The refused request is retried after one second.
+const RESERVATION: Duration = Duration::from_secs(2);
 /// How many candidates a pass keeps. They are more than a batch, so that they show whether one address holds most polls.
 const CANDIDATES_MAX: usize = 8 * BATCH;
 /// How many slots of the table of connections one step of a pass visits.
@@ -112,11 +115,16 @@ impl Pass {
 
 fn evict(io: &mut Io, rank: Rank, conn: ConnId) {
     io.count(if matches!(rank, Rank::Poll(_)) { Counter::PollsEvicted } else { Counter::IdleEvicted });
-    // A poll gets an error, because its client would repeat it at once after an empty page.
-    if let Some(stream) = io.remove_request(conn) {
-        io.respond(StreamId::new(conn, stream.framing().closing()), Err(out_of_files()));
+    match io.remove_request(conn) {
+        Some(stream) => turn_away(io, stream),
+        None => io.conns().evict(conn),
     }
-    io.conns().evict(conn);
+}
+
+/// Ends a poll and frees its descriptor. It gets an error, because its client would repeat it at once after an empty page.
+pub(super) fn turn_away(io: &mut Io, stream: StreamId) {
+    io.respond(StreamId::new(stream.conn(), stream.framing().closing()), Err(out_of_files()));
+    io.conns().evict(stream.conn());
 }
 
 /// A shard's part in making room.
@@ -126,6 +134,9 @@ pub(super) struct Evictions {
     wanted: Option<RoomFor>,
     next_batch: Option<Time>,
     pass: Option<Pass>,
+    /// The earliest start of the next pass. Every shard can ask for one, so `next_batch` alone does not limit them.
+    next_pass: Time,
+    reserved_until: Time,
     unlogged: Unlogged<()>,
     timer: Option<Time>,
 }
@@ -152,12 +163,25 @@ impl Evictions {
         self.schedule(io);
     }
 
+    /// Whether a poll on this connection would take the room that was made for another request.
+    #[inline]
+    pub(super) fn is_reserved_against(&self, io: &Io, conn: ConnId) -> bool {
+        io.cx.now < self.reserved_until && io.transport.is_new_and_evictable(conn, RESERVATION)
+    }
+
     /// Does what is due. Returns the keys of the polls that have ended, whose adapter must drop them.
     pub(super) fn on_timer(&mut self, io: &mut Io, find_poll: FindPoll) -> Vec<Key> {
         self.timer = None;
         self.request_batch(io);
-        let complete = self.pass.take_if(|pass| pass.step(io, find_poll));
-        let batch = complete.map(|pass| pass.into_batch(io, find_poll)).unwrap_or_default();
+        let mut batch = Vec::new();
+        if let Some(pass) = self.pass.take_if(|pass| self.next_pass <= io.cx.now && pass.step(io, find_poll)) {
+            let is_for_other = pass.room_for == RoomFor::Other;
+            batch = pass.into_batch(io, find_poll);
+            self.next_pass = io.cx.now + BATCH_INTERVAL;
+            if is_for_other && batch.iter().any(|(rank, _)| matches!(rank, Rank::Poll(_))) {
+                self.reserved_until = io.cx.now + RESERVATION;
+            }
+        }
         for (rank, conn) in &batch {
             evict(io, *rank, *conn);
             self.unlogged.add((), 1);
@@ -170,7 +194,7 @@ impl Evictions {
     }
 
     fn schedule(&mut self, io: &mut Io) {
-        let step = self.pass.as_ref().map(|_| next_iteration(io.cx.now));
+        let step = self.pass.as_ref().map(|_| next_iteration(io.cx.now).max(self.next_pass));
         let due = earlier(earlier(step, self.wanted.and(self.next_batch)), self.unlogged.deadline());
         // A timer that is due must not move, or a refusal in every iteration would keep it from firing.
         let at = earlier(self.timer, due);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::adapter::{Adapter, NodeEvent};
 use super::admission::{Handshake, Handshakes};
 use super::clients::ClientDetails;
+use super::eviction::turn_away;
 use super::io::{AdapterTimer, Io};
 use super::page_cache::PageKey;
 use super::request::{HttpRequest, channel, not_serving, owner_unreachable, wall_clock};
@@ -75,11 +76,13 @@ impl Polls {
         Polls { polls: BoxedMap::new(), handshakes: Handshakes::new(ID) }
     }
 
+    /// With `lacks_room`, a poll of a history may not wait, because its descriptor is meant for another request.
     pub(super) fn poll(
         &mut self,
         io: &mut Io,
         request: &HttpRequest,
         grant: Grant,
+        lacks_room: bool,
     ) -> Result<Option<Response>, Problem> {
         let settings = channel(io.broker, grant.channel())?;
         let (has_history, has_queue) = (settings.history.is_some(), settings.pattern.gives_single_messages());
@@ -87,6 +90,7 @@ impl Polls {
             .then(|| ReadHistory::read_at(request.query(), &request.head.headers, wall_clock(io)))
             .transpose()?;
         match read {
+            Some(read) if has_history && lacks_room && !read.wait.is_zero() => turn_away(io, request.stream),
             Some(read) if has_history => self.read_history(io, request, &grant, &read),
             // The response has no body, so a message taken from the queue would be lost.
             Some(read) if !read.wait.is_zero() && request.is_head() => return Ok(Some(no_messages())),

@@ -588,7 +588,11 @@ impl Adapters {
         io.transport.response_options().set_warnings(request.conn(), check(request.query()));
         match format {
             Some(format) => self.streams.subscribe(io, request, grant, format),
-            None => StreamWishes::parse(request.query()).and_then(|_| self.polls.poll(io, request, grant)),
+            None => {
+                StreamWishes::parse(request.query())?;
+                let lacks_room = self.evictions.is_reserved_against(io, request.conn());
+                self.polls.poll(io, request, grant, lacks_room)
+            }
         }
     }
 }

@@ -104,6 +104,16 @@ impl Transport {
         }
     }
 
+    /// Whether a socket was opened within about this time, and a poll on it could be evicted.
+    pub(crate) fn is_new_and_evictable(&self, conn: ConnId, time: Duration) -> bool {
+        self.sessions.get(conn).is_some_and(|session| {
+            let age = self.seconds.saturating_sub(session.connected);
+            matches!(session.role, Role::Socket)
+                && !session.framing.has_shown_api_token()
+                && u64::from(age) <= time.as_secs()
+        })
+    }
+
     /// Charges the messages that other shards or nodes have not accepted yet. Returns whether connections wait for memory.
     #[inline]
     pub(crate) fn set_bytes_in_transit(&mut self, bytes: usize) -> bool {

@@ -184,6 +184,40 @@ fn a_flood_of_refusals_causes_ten_batches_a_second_and_few_lines() {
 }
 
 #[test]
+fn refusals_on_several_shards_share_the_ten_batches() {
+    let mut node = Crowded::start(&[]);
+    let idle = node.crowd(5 * BATCH, Crowded::idle);
+    node.app.node.run_for(SECOND);
+    for _ in 0..SHARDS {
+        let conn = node.app.node.open(BOB.into(), true);
+        node.get(conn, "/connect", "");
+        node.app.node.run_for(Duration::from_millis(10));
+    }
+    assert_eq!(node.closed(&idle), BATCH * SHARDS);
+    node.app.node.run_for(SECOND);
+    assert_eq!(node.closed(&idle), 2 * BATCH * SHARDS);
+}
+
+#[test]
+fn the_room_of_evicted_polls_is_kept_only_from_long_polls_on_new_connections() {
+    let mut node = Crowded::start(&[]);
+    let old = node.idle();
+    node.crowd(2 * BATCH, |node| node.poll(EVE));
+    node.app.node.run_for(4 * SECOND);
+    node.get(old, "/healthz", "");
+    node.refuse(BOB, "/connect");
+    node.app.node.take_received(old);
+    node.get(old, POLL, "");
+    let [poll, read, backend] = [(); 3].map(|()| node.open(BOB));
+    node.get(poll, POLL, "");
+    node.get(read, "/channels/room:1/messages", "");
+    node.app.node.write(backend, request_text("GET", POLL, API_TOKEN, "", "").as_bytes());
+    node.app.node.run_for(MOMENT);
+    assert_eq!([old, poll, read, backend].map(|conn| node.status(conn)), [None, Some(503), Some(200), None]);
+    assert!(node.app.node.is_closed(poll));
+}
+
+#[test]
 fn only_a_refusal_makes_room_on_whichever_port() {
     let mut node = Crowded::start(&["WRS_LISTEN=json://127.0.0.1:9000", "WRS_SOCKJS=true"]);
     let idle = node.crowd(5 * BATCH, Crowded::idle);
@@ -347,8 +381,10 @@ fn evictions_among_pollers(address: fn(usize) -> [u8; 4]) -> [usize; 2] {
         let mut open = pollers.iter().flatten().count();
         for (index, conn) in pollers.iter_mut().enumerate().filter(|(_, conn)| conn.is_none()) {
             if open < FILES {
-                *conn = Some(node.poll(address(index)));
-                open += 1;
+                let new = node.open(address(index));
+                node.get(new, POLL, "");
+                *conn = node.status(new).is_none().then_some(new);
+                open += conn.iter().count();
                 continue;
             }
             // A browser may send a preflight first.
@@ -360,6 +396,8 @@ fn evictions_among_pollers(address: fn(usize) -> [u8; 4]) -> [usize; 2] {
             node.app.node.write(refused, request_text(method, POLL, "", headers, "").as_bytes());
             assert_eq!(node.status(refused), Some(503));
         }
+        // The retry of that refusal finds room, and the pollers get it back later.
+        assert_eq!(open, if second == 3 { FILES - BATCH * SHARDS } else { FILES }, "{second}");
         node.app.node.run_for(MOMENT);
         if second == 2 {
             assert_eq!(node.evictions(), [0, 0]);
