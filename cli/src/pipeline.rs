@@ -48,11 +48,21 @@ pub(crate) enum Sent {
 
 /// Publishes the backlog in order, and stops at the first refusal.
 pub(crate) async fn send(node: &Node, channel: &Channel, backlog: &mut Backlog) -> Result<Sent, Failure> {
-    let mut refused_since = None;
+    let (mut refused_since, mut has_connected) = (None, false);
     // The node closes a connection that does not publish soon, so each waits for its first job.
     while let Some(first) = backlog.next().await {
         backlog.put_back([Ok(first?)]);
-        let Ok(socket) = node.open_multiplexed(channel).await else { return Ok(Sent::Partly) };
+        let socket = match node.open_multiplexed(channel).await {
+            Ok(socket) => socket,
+            Err(_) if !has_connected => return Ok(Sent::Partly),
+            // The node is restarting. HTTP would lose the pace for all remaining jobs.
+            Err(_) if refused_since.get_or_insert_with(Instant::now).elapsed() < POST_RETRY_TIMEOUT => {
+                Timer::after(POST_RETRY_INTERVAL).await;
+                continue;
+            }
+            Err(failure) => return Err(failure),
+        };
+        has_connected = true;
         let mut window = Window::default();
         let stop = publish_on(socket, channel, backlog, &mut window).await?;
         if window.has_receipts() {

@@ -21,7 +21,8 @@ struct State {
     has_refusal: bool,
     /// Whether that refusal becomes one of a node that is unavailable.
     feigns_outage: bool,
-    blocks: bool,
+    /// How many further requests for `/connect` get 404.
+    blocks: usize,
     /// Whether everything after a connection's first receipt is held back.
     holds: bool,
 }
@@ -73,7 +74,8 @@ fn forward(mut client: TcpStream, mut node: TcpStream, state: Arc<Mutex<State>>)
     }
     let request = String::from_utf8_lossy(&head).lines().next().unwrap_or_default().to_owned();
     state.lock().unwrap().connections.push((request.clone(), client.try_clone().unwrap()));
-    if request.starts_with("GET /connect") && state.lock().unwrap().blocks {
+    if request.starts_with("GET /connect") && state.lock().unwrap().blocks > 0 {
+        state.lock().unwrap().blocks -= 1;
         return client.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").unwrap();
     }
     node.write_all(&head).unwrap();
@@ -197,7 +199,7 @@ fn the_jobs_before_an_invalid_line_are_published() {
 #[test]
 fn jobs_use_http_if_connect_is_blocked_or_their_frame_would_be_too_large() {
     let node = Node::start(&[("WRS_MAX_MESSAGE_SIZE", "8KiB")]);
-    for (blocks, job) in [(true, "b".to_owned()), (false, "\u{1}".repeat(8 << 10))] {
+    for (blocks, job) in [(1, "b".to_owned()), (0, "\u{1}".repeat(8 << 10))] {
         let proxy = Proxy::before(&node, State { blocks, ..State::default() });
         let ([id, token], worker) = with_worker(&node, 3);
         proxy.front.run(&["pub", &id, &token, "a", &job, "c"]).done();
@@ -218,16 +220,18 @@ fn a_lost_connection_ends_the_command_only_if_a_receipt_is_missing() {
     proxy.cut();
     until("the close", || (proxy.state.lock().unwrap().ended == 1).then_some(()));
     proxy.state.lock().unwrap().holds = true;
+    proxy.state.lock().unwrap().blocks = 2;
     stdin.write_all(b"b\nc\n").unwrap();
     assert_eq!([(); 3].map(|()| jobs.next().unwrap()), ["a", "b", "c"]);
     proxy.cut();
     let why = producer.finish().failed(1);
     assert!(why.contains("may not have been published: 1"), "{why}");
-    assert_eq!(proxy.count("GET /connect"), 2);
+    assert_eq!((proxy.count("GET /connect"), proxy.count("POST")), (4, 0), "a failed reconnect is retried");
 }
 
 #[cfg(unix)]
 #[test]
+#[ignore = "long: scripts/test-long"]
 fn a_stopping_node_leaves_no_job_uncertain() {
     // At this rate the node still has unread jobs when it stops.
     let mut node = Node::start(&[("WRS_MAX_MESSAGE_RATE", "2"), ("WRS_DRAIN_TIMEOUT", "1s")]);
