@@ -245,7 +245,7 @@ impl StorageError {
             }
             StorageError::EngineUnavailable => "shared channels are unavailable (WRS_ENGINE), and nothing was written",
             StorageError::RelayWithoutLease => {
-                "this relay has no lease, or is rechecking its subscriptions for a new one; nothing was written, so retry on another relay"
+                "this relay has no lease, after a stall or an outage of the engine, or is rechecking its subscriptions for a new one; nothing was written"
             }
             StorageError::RelayOverloaded => {
                 "too many requests for shared channels are waiting on this relay; nothing was written"
