@@ -136,6 +136,8 @@ pub fn short_lapses_change_nothing(seed: u64) -> Result<(), String> {
     let response = deployment.get(1, "/readyz")?;
     ensure!(response.starts_with("HTTP/1.1 503"), "seed {seed}: a node without a majority responds with {response}");
     deployment.0.heal();
+    // If the third node returned too, it could form a majority with one of them, and evict the other.
+    deployment.0.cluster().fail(2, Failure::Kill, 0);
     let after = deployment.count_unbroken(12 * SECOND)?;
     let leases = deployment.leases();
     let is_unchanged = before.keys().all(|term| leases.contains_key(term));
