@@ -190,14 +190,17 @@ async fn await_evictions(app: &App) -> Check {
 /// Waits as the manual tells an operator to, before the next node is restarted.
 pub(super) async fn await_recovery(app: &App) -> Check {
     let lines = |server| {
-        let has_spare = app.plan.deployment.has_cluster() && server < app.plan.nodes && !app.has_lost_node();
-        ["GET /readyz"].into_iter().chain(has_spare.then_some("GET /cluster/can-stop"))
+        let is_node = app.plan.deployment.has_cluster() && server < app.plan.nodes;
+        ["GET /readyz"].into_iter().chain(is_node.then_some("GET /cluster/can-stop"))
     };
     let are_ready = async || {
         for (server, line) in app.servers().into_iter().flat_map(|server| lines(server).map(move |line| (server, line)))
         {
             let response = app.manage(server, line, "", PATIENCE).await;
-            if response.status != 200 {
+            // Permitted by docs/cluster.md#check-before-you-stop-a-node: after a loss, a majority may need every survivor.
+            let mut reasons = response.body["detail"].as_str().unwrap_or_default().split("; ");
+            let lacks_spare = app.has_lost_node() && reasons.all(|reason| reason.contains("and would need"));
+            if response.status != 200 && !lacks_spare {
                 return Ok(Err(format!("{line} on server {server} gets {response:?}")));
             }
         }
