@@ -84,8 +84,8 @@ fn requests_that_hang_keep_their_places_for_15_seconds() {
 }
 
 #[test]
-fn a_request_that_a_much_later_one_has_overtaken_is_cancelled_at_its_timeout() {
-    for (later, is_kept) in [(SECOND - STEP, true), (SECOND + STEP, false)] {
+fn a_request_that_a_much_later_one_has_overtaken_is_cancelled_once_it_is_overdue() {
+    for (later, is_kept) in [(SECOND - STEP, true), (SECOND + STEP, false), (3 * SECOND, false)] {
         let mut rig = Rig::start(&["room:1"], &[]);
         let slow = rig.post(&rig.jwt("bob"), "room:1");
         rig.app.wait(later);

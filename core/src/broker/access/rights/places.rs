@@ -7,7 +7,7 @@
 //!   until responses are timely, which a client needs if it has a new token for each attempt. A hang changes nothing.
 //! - Neither that limit nor overdue requests delay a recheck. Its request takes the place of the oldest overdue one if none is free.
 //! - A user keeps only a few overdue requests.
-//! - A request that a much later one has overtaken is not in a queue, but slow by itself. It is cancelled at its timeout. Otherwise a few
+//! - A request that a much later one has overtaken is not in a queue, but slow by itself. It is cancelled once it is overdue. Otherwise a few
 //!   slow users would hold the places, or the backend's database connections, that all others need.
 
 use std::collections::BTreeSet;
@@ -103,6 +103,10 @@ impl Places {
             set.remove(&number);
         }
         self.overdue.remove(&number);
+    }
+
+    pub(super) fn overdue(&self) -> impl Iterator<Item = u64> {
+        self.overdue.keys().copied()
     }
 
     /// The requests in flight, including the overdue ones.

@@ -102,6 +102,10 @@ impl Request {
         self.fail_waiters(bus, reason, |_| true);
     }
 
+    fn is_overtaken(&self, places: &Places) -> bool {
+        self.sent_at.is_some_and(|sent_at| places.is_overtaken(sent_at, self.timeout))
+    }
+
     /// When wrs stops waiting for a late response.
     fn ends_at(&self) -> Option<Time> {
         self.sent_at.map(|sent_at| sent_at + OPEN_TIME_MAX)
@@ -292,12 +296,22 @@ impl Requests {
         if !is_late {
             self.record_outcome(bus, &request.url, rights.as_ref().err().map(String::as_str));
         }
+        let url = request.url.clone();
         match rights {
             Ok(rights) => {
                 self.supersede_earlier(&mut request);
                 succeed(bus, namespaces, cache, request, rights);
             }
             Err(reason) => request.fail(bus, &reason.into()),
+        }
+        self.give_up_overtaken(bus, &url);
+    }
+
+    fn give_up_overtaken(&mut self, bus: &mut Bus, url: &Url) {
+        let Some(Backend { places, .. }) = self.backends.get(url.as_str()) else { return };
+        let is_overtaken = |number: &u64| self.all.get(number).is_some_and(|request| request.is_overtaken(places));
+        for number in places.overdue().filter(is_overtaken).collect::<Vec<_>>() {
+            self.give_up(bus, number);
         }
     }
 
@@ -349,10 +363,9 @@ impl Requests {
         let Some(request) = self.all.get_mut(&number) else { return };
         let (url, reason) = (request.url.clone(), request.no_response());
         let places = self.backends.get_mut(url.as_str()).map(|backend| &mut backend.places);
-        let is_kept = places.zip(request.sent_at).is_some_and(|(places, sent_at)| {
-            !places.is_overtaken(sent_at, request.timeout) && places.keep_overdue(number, request.identity.user())
-        });
-        if is_kept {
+        if places
+            .is_some_and(|places| !request.is_overtaken(places) && places.keep_overdue(number, request.identity.user()))
+        {
             request.stage = Stage::Overdue;
             request.fail(bus, &reason);
             let at = request.ends_at();
