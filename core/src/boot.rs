@@ -42,17 +42,18 @@ impl Boot {
     /// Describes a node that listens on `port` and has no stored data. `readme` is the content of `WRS_README_PATH`.
     pub fn new(config: Arc<Config>, key: [u8; 32], port: u16, readme: Option<String>) -> Self {
         let public_port = config.public_api_port.unwrap_or(port);
-        let pages = Arc::new(Pages::new(&PageContext {
+        let context = PageContext {
             tls: config.public_ssl,
             domain: config.domain.clone(),
             public_port,
             auth: config.auth.is_some(),
-            metrics_need_token: config.auth.as_ref().is_some_and(|auth| auth.rules.guards("GET", "/metrics")),
             exposed_without_auth: config.is_open(),
             browser_only: config.browser_only,
             readme_markdown: readme,
             version: VERSION,
-        }));
+        };
+        let metrics_need_token = config.auth.as_ref().is_some_and(|auth| auth.rules.guards("GET", "/metrics"));
+        let pages = Arc::new(Pages::with_metrics_access(&context, metrics_need_token));
         let node_port = config.node_port;
         Boot { config, pages, key, public_port, node_port, stored: None, founders: None }
     }
