@@ -144,7 +144,7 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
     });
 
     check('a slow consumer pauses its stream, and loses nothing', async (t) => {
-      const [line, linesPerWrite, bytesMax] = [JSON.stringify({ data: '€'.repeat(329) }), 100, 256 * 1024 * 1024];
+      const [line, linesPerWrite, bytesMax] = [JSON.stringify({ type: '€'.repeat(329) }), 100, 256 * 1024 * 1024];
       let [written, isReading] = [0, false];
       const { client } = await listen(
         t,
