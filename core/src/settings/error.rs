@@ -60,13 +60,8 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// The message for a user who typed `args` (without the program's name). Unlike `Display`, it quotes an unknown command,
-    /// unless that argument could be a token, and it names the flag that has set an invalid value.
-    pub fn message(&self, args: impl IntoIterator<Item = OsString>) -> String {
-        if let ConfigError::Value { name, .. } = self {
-            let message = self.to_string();
-            return super::parse::flag_for(name, args).map_or(message.clone(), |flag| message.replacen(name, &flag, 1));
-        }
+    /// Like `Display`, but it quotes an unknown command among `args`, unless that argument could be a token.
+    pub(super) fn quoting_command(&self, args: impl IntoIterator<Item = OsString>) -> String {
         let ConfigError::UnknownCommand { position, meant } = self else { return self.to_string() };
         let mut args = args.into_iter();
         let before: Vec<_> = args.by_ref().take(position.saturating_sub(1)).collect();

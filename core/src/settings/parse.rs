@@ -110,8 +110,18 @@ pub(crate) fn load_test_server(
     Ok(Invocation { mode, config, sources, warnings })
 }
 
+impl ConfigError {
+    /// The message for a user who typed `args` (without the program's name). Unlike `Display`, it names the flag that has set an
+    /// invalid value, and quotes an unknown command unless that argument could be a token.
+    pub fn message(&self, args: impl IntoIterator<Item = OsString>) -> String {
+        let ConfigError::Value { name, .. } = self else { return self.quoting_command(args) };
+        let message = self.to_string();
+        flag_for(name, args).map(|flag| message.replacen(name, &flag, 1)).unwrap_or(message)
+    }
+}
+
 /// The flag of a variable, if the arguments set it.
-pub(super) fn flag_for(name: &str, args: impl IntoIterator<Item = OsString>) -> Option<String> {
+fn flag_for(name: &str, args: impl IntoIterator<Item = OsString>) -> Option<String> {
     let mut flags = Texts::new();
     read_args(texts_of(args).ok()?, &mut flags).ok()?;
     table::row(name).filter(|row| flags.contains_key(row.name)).map(Variable::flag)

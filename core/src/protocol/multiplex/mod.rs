@@ -6,6 +6,7 @@
 
 mod batch;
 mod connect;
+mod deferred_close;
 mod endings;
 mod event;
 mod execute;

@@ -3,18 +3,13 @@
 //! A publish that fails temporarily is sent again later, so those that follow it must not succeed meanwhile. The client gives them
 //! all the same `pipeline` number, and a higher one when it starts over. A temporary failure ends all of the connection's pipelines,
 //! so that their state has a constant size.
-//!
-//! A busy pipeline always has publishes in flight. If a stopping node closed its connection at once, the client could not tell which of
-//! them to send again. A connection that only publishes therefore gets all its responses first.
 
 use std::num::NonZeroU32;
 
 use ::http::StatusCode;
 
-use super::session::{Client, Session};
 use crate::api::problem::Problem;
 use crate::base::error_code::ErrorCode;
-use crate::protocol::refusals::PUBLISHES_SETTLED;
 
 /// The pipelines of one connection.
 #[derive(Default, Debug)]
@@ -28,6 +23,10 @@ pub(super) struct Pipelines {
 impl Pipelines {
     pub(super) fn on_received(&mut self, pipeline: NonZeroU32) {
         self.latest = self.latest.max(pipeline.get());
+    }
+
+    pub(super) fn are_used(&self) -> bool {
+        self.latest > 0
     }
 
     /// An operation of the connection has failed with this status.
@@ -45,26 +44,6 @@ impl Pipelines {
         let detail = "The message was not published, because an earlier operation has failed. Send it again with a higher \
                       \"pipeline\" number.";
         Err(Problem::new(StatusCode::FAILED_DEPENDENCY, detail).coded(ErrorCode::PipelineFailed))
-    }
-}
-
-impl Client {
-    /// Whether a drain waits for the responses to its operations. A subscriber must not wait, because it should reconnect at once.
-    pub(super) fn is_pipelining_publisher(&self) -> bool {
-        self.pipelines.latest > 0 && self.subscription_count() == 0 && self.positions.is_none()
-    }
-}
-
-impl Session<'_, '_> {
-    /// Completes a deferred close once every operation has its response. A draining node refuses those that start later.
-    #[inline]
-    pub(super) fn close_if_settled(&mut self) {
-        if self.client.is_close_deferred
-            && self.ending.is_none()
-            && self.client.queue.as_ref().is_none_or(|queue| queue.is_empty())
-        {
-            self.close_with(self.io.drain_close_code(), PUBLISHES_SETTLED);
-        }
     }
 }
 
