@@ -121,7 +121,7 @@ fn the_cluster_port_in_use_is_exit_1() {
         let port = taken.local_addr().unwrap().port().to_string();
         let (code, out, err) = exit_of(*runtime, &["-p", "0", "-n", &port]);
         assert_eq!(code, Some(1), "{out}{err}");
-        assert!(err.lines().count() == 1 && err.contains(&port) && err.contains("WRS_NODE_PORT"), "{err}");
+        assert!(err.lines().count() == 1 && err.contains(&port) && err.contains("--node-port"), "{err}");
     });
 }
 
