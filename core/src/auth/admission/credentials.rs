@@ -125,6 +125,16 @@ impl<'r> Credentials<'r> {
         credentials
     }
 
+    /// Whether [`Credentials::of`] could find `secret`. This is much cheaper, and is false for most requests with a JWT.
+    #[inline]
+    pub(crate) fn may_include(query: Query<'_>, headers: &impl Fields, secret: &Secret) -> bool {
+        let has_dot = |text: &[u8]| text.contains(&b'.');
+        query.raw().len() >= secret.expose().len()
+            || headers.all(FieldName::Authorization).any(|value| !has_dot(value) || has_dot(secret.expose()))
+            || headers.first(FieldName::Authentification).is_some()
+            || headers.first(FieldName::SecWebSocketProtocol).is_some()
+    }
+
     /// Adds the token in the body's `auth` field. An invalid body is ignored.
     pub fn add_body(&mut self, body: &'r [u8]) {
         if let Ok([Some(token)]) = members::read(body, true, ["auth"]) {
@@ -290,6 +300,23 @@ mod tests {
         }
         for wrong in ["ab/c=", "%2Ba%2Bb%2Fc%3D", "+a++b/c=+", "+a-b/c=+"] {
             assert!(!authorizes(&format!("auth={wrong}")), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_cheap_check_excludes_only_requests_without_the_secret() {
+        let jwt = ("authorization", "Bearer a.b.c");
+        for (secret, query, list, is_possible) in [
+            ("a-long-api-token", "keys=strict", &[jwt][..], false),
+            ("a-long-api-token", "", &[], false),
+            ("a-long-api-token", "AUTH=a-long-api-token", &[jwt], true),
+            ("a-long-api-token", "", &[jwt, ("authorization", "Bearer a-long-api-token")], true),
+            ("a-long-api-token", "", &[jwt, ("authentification", "Bearer a-long-api-token")], true),
+            ("a.b.c", "", &[jwt], true),
+        ] {
+            let (secret, query, headers) = (Secret::new(secret), Query::new(query), headers(list));
+            assert_eq!(Credentials::of(query, &headers).open_api(&secret), is_possible, "{list:?}");
+            assert_eq!(Credentials::may_include(query, &headers, &secret), is_possible, "{list:?}");
         }
     }
 

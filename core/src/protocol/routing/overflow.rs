@@ -23,12 +23,14 @@ pub(super) fn refuse(io: &mut Io, room_for: RoomFor) -> Problem {
 pub(super) fn detect_api_token(io: &mut Io, conn: ConnId, head: &RequestHead, needs: Needs, body: &[u8]) {
     let config = io.cx.config;
     let Some(token) = config.auth.as_ref().map(|auth| &auth.token).or(config.api_token.as_ref()) else { return };
-    if io.transport.has_shown_api_token(conn) {
+    // The other bodies hold messages, which are not worth parsing for this.
+    let (query, checks_body) = (head.target.query(), needs != Needs::Lease);
+    if io.transport.has_shown_api_token(conn) || !(checks_body || Credentials::may_include(query, &head.headers, token))
+    {
         return;
     }
-    let mut credentials = Credentials::of(head.target.query(), &head.headers);
-    // The other bodies hold messages, which are not worth parsing for this.
-    if needs != Needs::Lease {
+    let mut credentials = Credentials::of(query, &head.headers);
+    if checks_body {
         credentials.add_body(body);
     }
     if credentials.open_api(token) {
