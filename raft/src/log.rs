@@ -14,6 +14,9 @@ use crate::fatal::Fatal;
 use crate::message::SnapshotMeta;
 use crate::{Index, RecordId, Term};
 
+/// The most entries that one step of a compaction frees, which takes a few milliseconds.
+const COMPACTION_STEP: u64 = 4096;
+
 /// A record that is being written.
 #[derive(Clone, Copy, Debug)]
 struct Write {
@@ -55,6 +58,10 @@ pub struct Log {
     /// The batches that were emitted for applying and are not yet reported as applied. Their cached sizes avoid
     /// per-entry work for each report.
     batches: VecDeque<Batch>,
+    /// The last entry of the compaction in progress.
+    compacting: Option<Index>,
+    /// The runs that a received snapshot has replaced, until it is their turn to be freed.
+    replaced: Vec<Entries>,
 }
 
 /// Entries that were emitted in one `Action::Apply`.
@@ -87,6 +94,8 @@ impl Log {
             writes: VecDeque::new(),
             conf_changes: VecDeque::new(),
             batches: VecDeque::new(),
+            compacting: None,
+            replaced: Vec::new(),
         }
     }
 
@@ -126,8 +135,10 @@ impl Log {
             writes,
             conf_changes,
             batches,
+            compacting,
+            replaced: _,
         } = self;
-        (base, last, committed, applying, applied).hash(state);
+        (base, last, committed, applying, applied, compacting).hash(state);
         for entry in runs.iter().flat_map(Entries::as_slice) {
             entry.hash(state);
         }
@@ -619,7 +630,9 @@ impl Log {
     pub(crate) fn restore(&mut self, meta: Box<SnapshotMeta>) {
         let index = meta.index;
         self.base = EntryId { term: meta.term, index };
-        self.runs.clear();
+        self.compacting = None;
+        self.replaced = core::mem::take(&mut self.runs).into();
+        self.free_replaced();
         self.terms.clear();
         self.last = index;
         self.bytes = 0;
@@ -643,13 +656,43 @@ impl Log {
         self.applying = self.applying.max(index);
     }
 
-    /// Discards the entries up to `upto`, as far as they are applied and stable. Returns false if nothing changed.
+    /// Whether entries wait for a later step to be freed.
+    #[inline]
+    pub(crate) fn is_compacting(&self) -> bool {
+        self.compacting.is_some() || !self.replaced.is_empty()
+    }
+
+    /// Frees the next of the entries that a snapshot has replaced.
+    fn free_replaced(&mut self) {
+        let mut freed = 0;
+        while freed < COMPACTION_STEP
+            && let Some(run) = self.replaced.pop()
+        {
+            freed += run.len() as u64;
+        }
+        if self.replaced.is_empty() {
+            self.replaced = Vec::new();
+        }
+    }
+
+    /// Starts to discard the entries up to `upto`, as far as they are applied and stable. Returns false if nothing
+    /// changed.
     pub(crate) fn compact(&mut self, upto: Index) -> bool {
         let upto = upto.min(self.applied).min(self.stable);
         if upto <= self.base.index {
             return false;
         }
+        self.compacting = self.compacting.max(Some(upto));
+        self.continue_compacting()
+    }
+
+    /// Runs one step of the compaction in progress. Returns whether the first index has changed.
+    pub(crate) fn continue_compacting(&mut self) -> bool {
+        self.free_replaced();
+        let Some(last) = self.compacting.take() else { return false };
+        let upto = last.min(self.base.index.saturating_add(COMPACTION_STEP));
         let Some(term) = self.term(upto) else { return false };
+        self.compacting = (upto < last).then_some(last);
 
         while let Some(run) = self.runs.front_mut() {
             let first = run.first_index();

@@ -26,6 +26,9 @@ pub(super) enum Campaign {
 impl Raft {
     /// Handles expired timers.
     pub(super) fn tick(&mut self) {
+        if self.log.is_compacting() {
+            self.continue_compacting();
+        }
         self.expire_reads();
         match self.role {
             Role::Leader => self.tick_leader(),

@@ -184,22 +184,43 @@ impl Raft {
             self.confs.pop_front();
         }
         let upto = meta.index.saturating_sub(self.config.log_tail_entries);
-        let index = meta.index;
         self.snapshot = meta;
         self.snapshot_wanted = false;
         // It does not matter if there is nothing to compact.
         let _ = self.compact(upto);
-        if self.log.bytes() > self.config.log_bytes_max {
-            let _ = self.compact(index);
-        }
+        self.drop_oversized_tail();
         Ok(())
+    }
+
+    /// Whether the log exceeds its limit, and no compaction is about to shrink it.
+    #[inline]
+    pub(super) fn is_log_oversized(&self) -> bool {
+        self.log.bytes() > self.config.log_bytes_max && !self.log.is_compacting()
+    }
+
+    fn drop_oversized_tail(&mut self) {
+        if self.is_log_oversized() {
+            let _ = self.compact(self.snapshot.index);
+        }
+    }
+
+    #[cold]
+    pub(super) fn continue_compacting(&mut self) {
+        if self.log.continue_compacting() {
+            self.report_compacted();
+            self.drop_oversized_tail();
+        }
+    }
+
+    fn report_compacted(&mut self) {
+        self.events.push(Action::Compacted { upto: self.log.first_index() - 1 });
     }
 
     pub(super) fn compact(&mut self, upto: Index) -> Result<(), Ignored> {
         if !self.log.compact(upto.min(self.snapshot.index)) {
             return Err(Ignored::NotNow);
         }
-        self.events.push(Action::Compacted { upto: self.log.first_index() - 1 });
+        self.report_compacted();
         Ok(())
     }
 }

@@ -68,7 +68,8 @@ pub enum Input {
         /// ignored.
         meta: Box<SnapshotMeta>,
     },
-    /// Compact the log up to `upto`, but not beyond the latest snapshot.
+    /// Compact the log up to `upto`, but not beyond the latest snapshot. A long log takes several steps. See
+    /// [`Raft::is_compacting`](super::Raft::is_compacting).
     Compact {
         /// The last entry to discard.
         upto: Index,

@@ -66,7 +66,7 @@ impl Raft {
     /// entry has no payload, so no size limit rejects it.
     #[inline]
     pub(super) fn after_applied(&mut self) {
-        if self.log.bytes() > self.config.log_bytes_max {
+        if self.is_log_oversized() {
             self.want_snapshot();
         }
         let due = self.conf.auto_leave && self.log.applied() >= self.pending_conf_index;

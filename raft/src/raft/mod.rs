@@ -641,6 +641,9 @@ impl Raft {
         if self.fatal.is_some() {
             return None;
         }
+        if self.log.is_compacting() {
+            return Some(self.now);
+        }
         let own = match self.role {
             Role::Leader => {
                 let heartbeat = self.heartbeat_since + self.config.heartbeat_interval;
@@ -651,6 +654,14 @@ impl Raft {
             }
         };
         own.into_iter().chain(self.reads.deadline(self.config.election_timeout)).min()
+    }
+
+    /// Whether the log is being compacted. Each [`Input::Timeout`] frees a few thousand entries, and [`Raft::deadline`]
+    /// is due until all are freed. A driver that ignores the deadline of a single node can ask this instead.
+    #[must_use]
+    #[inline]
+    pub fn is_compacting(&self) -> bool {
+        self.fatal.is_none() && self.log.is_compacting()
     }
 
     /// Returns a copy of the node's current status.

@@ -696,6 +696,76 @@ fn a_log_that_outgrows_its_limit_asks_for_a_snapshot() {
     assert_eq!((wanted(&group), group.status(1).log_bytes), (2, recount(&group)));
 }
 
+/// Proposes entries of 16 bytes, each in a run of its own.
+fn grow_log(group: &mut Group, entries: u64) {
+    for node in group.nodes.values_mut() {
+        (node.remembers, node.snapshots_when_wanted) = (false, false);
+    }
+    for _ in 0..entries {
+        group.propose(1, "0123456789abcdef").unwrap();
+        group.settle();
+    }
+}
+
+fn take_snapshot(group: &mut Group) -> Index {
+    let index = group.status(1).applied;
+    let meta = group.node(1).raft.snapshot_meta(index).unwrap();
+    group.step(1, Input::SnapshotTaken { meta }).unwrap();
+    index
+}
+
+/// A long log is freed in steps while entries are appended. Its tail is kept unless that alone exceeds the limit, and it
+/// requests no further snapshot meanwhile.
+#[test]
+fn a_long_log_is_compacted_in_steps() {
+    const STEP: u64 = 4096;
+    let size = 16 + ENTRY_OVERHEAD_BYTES;
+    for (log_tail_entries, kept) in [(100, 100), (2 * STEP, 0), (u64::MAX, 0)] {
+        let mut group =
+            Group::with(1, |c| Config { log_bytes_max: 200 * size, log_tail_entries, in_memory: true, ..c });
+        group.lead(1);
+        grow_log(&mut group, 5 * STEP);
+        group.node(1).remembers = true;
+        group.node(1).events.clear();
+        let mut first = group.status(1).first_index;
+        let index = take_snapshot(&mut group);
+        while group.node(1).raft.is_compacting() {
+            let freed = group.status(1).first_index - first;
+            assert!((1..=2 * STEP).contains(&freed), "{freed} entries in one step");
+            first += freed;
+            group.propose(1, "0123456789abcdef").unwrap();
+            assert_eq!(group.nodes[&id(1)].raft.deadline(), Some(group.now));
+            group.step(1, Input::Timeout).unwrap();
+        }
+        let Status { first_index, last_index, log_bytes, .. } = group.status(1);
+        assert!(first_index - first <= 2 * STEP);
+        assert_eq!((first_index, log_bytes), (index + 1 - kept, (last_index + 1 - first_index) * size));
+        let events = &group.node(1).events;
+        assert!(events.iter().any(|action| matches!(action, Action::Compacted { upto } if *upto == index - kept)));
+        assert!(!events.iter().any(|action| matches!(action, Action::SnapshotWanted { .. })));
+    }
+}
+
+/// The entries that a received snapshot replaces are freed in steps too.
+#[test]
+fn a_replaced_log_is_freed_in_steps() {
+    let mut group = Group::with(3, |c| Config { log_tail_entries: 0, ..c });
+    group.lead(1);
+    grow_log(&mut group, 3 * 4096 + 100);
+    group.isolate(3);
+    grow_log(&mut group, 10);
+    let index = take_snapshot(&mut group);
+    group.advance(HEARTBEAT);
+    group.heal();
+    while group.status(3).first_index <= index {
+        group.now = group.now + HEARTBEAT;
+        group.step(1, Input::Timeout).unwrap();
+        group.settle();
+    }
+    let steps = (0..10).position(|_| !group.node(3).raft.is_compacting() || group.step(3, Input::Timeout).is_err());
+    assert_eq!(steps, Some(3));
+}
+
 /// The log's size is correct after a truncation.
 #[test]
 fn the_log_size_is_correct_after_a_truncation() {
