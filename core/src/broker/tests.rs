@@ -5,6 +5,7 @@ mod presence;
 mod publishes;
 mod steps;
 mod updates;
+mod withdrawals;
 
 use std::net::IpAddr;
 use std::time::Duration;

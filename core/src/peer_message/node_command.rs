@@ -85,6 +85,11 @@ pub(crate) enum NodeCommand {
     UserJoined(Arc<str>, ConnId),
     UserLeft(Arc<str>, ConnId),
     UserRefused(Arc<str>, ConnId),
+    /// To shard 0: several `Uncount` and `UserLeft` commands.
+    Releases(Vec<NodeCommand>),
+    /// To shard 0: follows the messages about a batch of departed clients. `DeparturesHandled` follows.
+    DeparturesSent,
+    DeparturesHandled,
     /// To all shards: the node is out of file descriptors, so each evicts a batch of connections.
     MakeRoom(RoomFor),
     /// To the siblings: messages that count towards a namespace's `maxMessageRate`.

@@ -131,6 +131,11 @@ impl Broker {
         self.subscriptions.disconnect(bus, &mut self.readers, sender, from);
     }
 
+    /// Whether other shards have yet to learn of departed clients.
+    pub(crate) fn is_withdrawing(&self) -> bool {
+        !self.shared.common.withdrawals.is_empty()
+    }
+
     /// Takes a subscriber out of the round-robin queue. Messages that are already assigned to it still arrive.
     pub(crate) fn leave_queue(&mut self, cx: &mut Cx, sender: &Sender) {
         self.shared.bus(cx).send(LinkMessage::Leave { client: sender.client, channel: sender.channel });

@@ -10,6 +10,7 @@ pub(super) mod quota_state;
 pub(super) mod relays;
 pub(super) mod reservations;
 pub(super) mod retired;
+pub(super) mod withdrawals;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -180,6 +181,7 @@ pub(super) struct Common {
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,
     pub(super) fences: fences::Fences,
+    pub(super) withdrawals: withdrawals::Withdrawals,
     /// The cost of the handled messages about row sets for which the link has no credit yet.
     pub(super) uncredited_rows: usize,
     pub(super) engine_revocations: EngineRevocations,

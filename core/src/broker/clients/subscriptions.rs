@@ -19,14 +19,16 @@ use crate::broker::access::quotas;
 use crate::broker::bus::interface::{
     AdapterId, Admitted, Key, Notification, Rejection, Replay, Role, Sink, Subscribe, Subscribing, Tag,
 };
+use crate::broker::bus::withdrawals::Withdrawal;
 use crate::broker::bus::{Bus, Recipient};
 use crate::broker::consumers::readers::{Reader, Readers, following};
 use crate::broker::directory::{counts, interest, usage};
 use crate::broker::router::Sender;
 use crate::broker::router::owner::needs_approval;
-use crate::broker::router::table::{Entry, FirstHop, Receiver, SlotIndex};
+use crate::broker::router::table::{ChannelEntry, Entry, FirstHop, Receiver, SlotIndex};
 use crate::model::pattern::Pattern;
 use crate::model::storage::StorageError;
+use crate::peer_message::presence::PresenceBroadcast;
 use crate::peer_message::{AssignedBatch, AssignedMessage, LinkMessage, NodeCommand, Page, Wanted};
 use crate::settings::Config;
 use crate::telemetry::event::Event;
@@ -260,10 +262,14 @@ impl Subscriptions {
             pending.asked = Some(epoch);
             let (client, channel, is_subscriber) = (pending.client, grant.channel(), pending.is_subscriber());
             match pending.role {
-                Role::Client => bus.send_to_shard(
-                    FIRST_SHARD,
-                    NodeCommand::Count { client, channel, from, pull, sits: is_subscriber, epoch },
-                ),
+                Role::Client => bus.count_towards_limit(NodeCommand::Count {
+                    client,
+                    channel,
+                    from,
+                    pull,
+                    sits: is_subscriber,
+                    epoch,
+                }),
                 Role::Added if is_subscriber && is_decided_by_owner(bus, channel, pull) => {
                     bus.send(LinkMessage::Seat { client, channel, pull, epoch })
                 }
@@ -486,7 +492,7 @@ impl Subscriptions {
         match &mut self.count {
             // Messages that this shard has sent to itself must not be overtaken.
             Some(count) if bus.router.inbox.is_empty() => count.leave(from),
-            _ => bus.send_to_shard(FIRST_SHARD, NodeCommand::Uncount(from)),
+            _ => bus.release_from_limit(NodeCommand::Uncount(from)),
         }
         Self::unsubscribe(bus, readers, sender);
     }
@@ -516,15 +522,37 @@ impl Subscriptions {
             bus.send(LinkMessage::Leave { client, channel });
         }
         let before = subscriber_count(bus, slot);
+        let is_postponed = bus.postpone_withdrawal(channel, None);
         let is_last = bus.router.table.leave(slot, client.serial);
-        counts::on_local_change(bus, channel, before);
-        if is_last {
-            interest::withdraw(bus, channel);
-        }
-        if has_history(bus, slot) {
+        if !is_postponed {
+            report_departure(bus, readers, channel, slot, before, is_last);
+        } else if before > 1 {
+            // Subscribers that are catching up may wait for the live group to become empty.
             readers.unfollow_if_idle(bus, channel);
         }
-        bus.remove_if_idle(channel);
+    }
+
+    /// Tells the other shards of the departures that have waited, until this shard is ahead of shard 0 again.
+    pub(in crate::broker) fn continue_withdrawing(bus: &mut Bus, readers: &mut Readers) {
+        while let Some(withdrawal) = bus.common.withdrawals.next() {
+            match withdrawal {
+                Withdrawal::Member(channel, client) => {
+                    // The members of an ended node session have been removed everywhere.
+                    if client.life == bus.node_session() {
+                        bus.broadcast(None, channel, client, PresenceBroadcast::Left);
+                    }
+                    bus.count_departure();
+                }
+                Withdrawal::Subscribers(channel) => match bus.router.table.find(channel) {
+                    Some(slot) => {
+                        let is_last = bus.router.table.at(slot).is_some_and(ChannelEntry::release_interest);
+                        // Any number of subscribers may have left. A withdrawal implies the new number.
+                        report_departure(bus, readers, channel, slot, if is_last { 0 } else { usize::MAX }, is_last);
+                    }
+                    None => bus.count_departure(),
+                },
+            }
+        }
     }
 
     /// The node was evicted, and the subscription table is about to be dropped.
@@ -549,6 +577,27 @@ impl Subscriptions {
             }
         }
     }
+}
+
+/// Tells other shards that subscribers have left a channel, of which this shard had `before`.
+#[inline]
+fn report_departure(
+    bus: &mut Bus,
+    readers: &mut Readers,
+    channel: ChannelId,
+    slot: SlotIndex,
+    before: usize,
+    is_last: bool,
+) {
+    counts::on_local_change(bus, channel, before);
+    if is_last {
+        interest::withdraw(bus, channel);
+    }
+    if has_history(bus, slot) {
+        readers.unfollow_if_idle(bus, channel);
+    }
+    bus.remove_if_idle(channel);
+    bus.count_departure();
 }
 
 fn admit(bus: &mut Bus, pending: Pending, position: Option<u64>, page: Option<Box<Page>>, translated: Option<Cursor>) {

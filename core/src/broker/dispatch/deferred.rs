@@ -32,8 +32,8 @@ impl Broker {
                 self.fencing.advance(&mut self.shared.bus(cx));
             }
 
-            Deferred::UserJoined(user, conn) => bus.send_to_shard(FIRST_SHARD, NodeCommand::UserJoined(user, conn)),
-            Deferred::UserLeft(user, conn) => bus.send_to_shard(FIRST_SHARD, NodeCommand::UserLeft(user, conn)),
+            Deferred::UserJoined(user, conn) => bus.count_towards_limit(NodeCommand::UserJoined(user, conn)),
+            Deferred::UserLeft(user, conn) => bus.release_from_limit(NodeCommand::UserLeft(user, conn)),
             Deferred::Reset(evictions) => self.reset(cx, evictions),
         }
         true

@@ -7,7 +7,7 @@ use crate::broker::bus::control::{Proposal, Proposer};
 use crate::broker::bus::interface::{BrokerEvent, ControlRequest, Key, Notification};
 use crate::broker::bus::reservations::Resource;
 use crate::broker::channels::expiry;
-use crate::broker::clients::subscriptions::CountRequest;
+use crate::broker::clients::subscriptions::{CountRequest, Subscriptions};
 use crate::broker::cluster::barrier::Position;
 use crate::broker::directory::interest;
 use crate::context::Cx;
@@ -104,6 +104,16 @@ impl Broker {
             }
             NodeCommand::Wildcards(node_command) => self.wildcards.on_command(bus, from, node_command),
             NodeCommand::Uncount(address) => self.subscriptions.uncount(address),
+            NodeCommand::Releases(commands) => {
+                for command in commands {
+                    self.on_command(cx, from, command);
+                }
+            }
+            NodeCommand::DeparturesSent => bus.send_to_shard(from, NodeCommand::DeparturesHandled),
+            NodeCommand::DeparturesHandled => {
+                bus.on_departures_handled();
+                Subscriptions::continue_withdrawing(bus, &mut self.readers);
+            }
             NodeCommand::RemoteInterest(channel, is_interested) => {
                 interest::on_remote_interest(bus, channel, is_interested)
             }

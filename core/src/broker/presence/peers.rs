@@ -157,7 +157,12 @@ impl Peers {
         source: Option<ConnId>,
     ) {
         match self {
-            Peers::Shards { .. } => bus.broadcast(source, channel, bus.client(key), change),
+            Peers::Shards { .. } => {
+                let client = bus.client(key);
+                if change != PresenceBroadcast::Left || !bus.postpone_withdrawal(channel, Some(client)) {
+                    bus.broadcast(source, channel, client, change);
+                }
+            }
             Peers::Engine(set) => {
                 let value = (change != PresenceBroadcast::Left).then(|| encode_member(attendee, state));
                 let change = RowChange { key: attendee.member.user.clone().into(), serial: key.0, value };

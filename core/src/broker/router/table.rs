@@ -130,6 +130,8 @@ pub struct ChannelEntry {
     pub(super) has_primary: bool,
     /// Whether the entry is in the queue of [`Lingering`](crate::broker::bus::lingering::Lingering).
     pub(in crate::broker) is_lingering: bool,
+    /// Whether one of the pending subscriptions stands in for departed subscribers. See [`ChannelEntry::hold_interest`].
+    holds_interest: bool,
 }
 
 /// A set of keys that holds one without an allocation.
@@ -149,6 +151,23 @@ impl Requests {
 impl ChannelEntry {
     pub(in crate::broker) fn is_acknowledged(&self) -> bool {
         self.announced == Announced::Yes
+    }
+
+    /// Keeps this shard's interest and its copy of the route after the last subscriber has left. Returns false if it has none.
+    pub(in crate::broker) fn hold_interest(&mut self) -> bool {
+        if self.is_acknowledged() && !std::mem::replace(&mut self.holds_interest, true) {
+            self.pending += 1;
+        }
+        self.holds_interest
+    }
+
+    /// Ends that. Returns `true` if no subscription is left and the caller must withdraw the interest.
+    pub(in crate::broker) fn release_interest(&mut self) -> bool {
+        if !std::mem::take(&mut self.holds_interest) {
+            return false;
+        }
+        self.pending = self.pending.saturating_sub(1);
+        self.withdraw()
     }
 
     /// Returns whether every shard has the route. A request to all other clients is refused at once if there are none.
@@ -401,6 +420,7 @@ impl SubscriptionTable {
             registrations: None,
             requests: Requests::default(),
             is_lingering: false,
+            holds_interest: false,
             has_several: false,
             has_primary: true,
         };
