@@ -79,6 +79,7 @@ use directory::departures::Departures;
 use directory::publisher_reports::PublisherReports;
 use directory::recounts::Recounts;
 use ephemeral::EphemeralChannels;
+pub(crate) use lifecycle::restoration::Restoration;
 use presence::Presence;
 use router::Router;
 use router::table::ChannelEntry;

@@ -56,7 +56,16 @@ pub struct State {
 
 impl State {
     fn of(state: control_plane::State) -> Option<Self> {
-        let control_plane::State { number, channels, hooks, scoped_tokens: passes, revocations, storage, left } = state;
+        let control_plane::State {
+            number,
+            channels,
+            hooks,
+            scoped_tokens: passes,
+            revocations,
+            storage,
+            members: _,
+            left,
+        } = state;
         let channels =
             channels.iter().map(|(id, channel)| Some((*id, Channel::of(channel)?))).collect::<Option<_>>()?;
         let hooks =

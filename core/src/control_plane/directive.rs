@@ -13,6 +13,7 @@ use crate::effect::Store;
 use crate::link::Introduction;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::channel::Channel;
+use crate::model::members::Members;
 use crate::model::operator::{DiskTrouble, Done, Refused};
 use crate::model::revocations::Revocation;
 use crate::model::storage::StorageState;
@@ -134,6 +135,7 @@ pub(crate) struct State {
     /// By user.
     pub(crate) revocations: BoxedMap<Arc<str>, Revocation>,
     pub(crate) storage: StorageState,
+    pub(crate) members: Members,
     /// Whether this node has left its cluster. Its previous state then belongs to another cluster and is not an older
     /// version of this state. The nodes of that cluster are still live, and may be encountered again.
     pub(crate) left: bool,

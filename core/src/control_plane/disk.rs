@@ -15,6 +15,7 @@ use wrs_raft::snapshot::SnapshotId;
 use wrs_raft::{Boot, ClusterId, Incarnation, Input, Record, RecordId, SnapshotMeta};
 
 use super::convert::raft_id;
+use super::snapshot::SEAL_BYTES;
 use super::{Cluster, Directive, StartError, draw, snapshot};
 use crate::base::id::NodeId;
 use crate::base::random::Random;
@@ -43,18 +44,26 @@ fn checksum(bytes: &[u8]) -> u32 {
 
 /// Prefixes `bytes` with a magic number and a checksum.
 fn seal(magic: u64, bytes: &[u8]) -> Bytes {
-    let mut out = BytesMut::with_capacity(12 + bytes.len());
-    out.put_u64_le(magic);
-    out.put_u32_le(checksum(bytes));
+    let mut out = BytesMut::with_capacity(SEAL_BYTES + bytes.len());
+    out.put_bytes(0, SEAL_BYTES);
     out.put_slice(bytes);
-    out.freeze()
+    seal_in_place(magic, out)
+}
+
+/// Like [`seal`], for a buffer that starts with room for the prefix.
+fn seal_in_place(magic: u64, mut buffer: BytesMut) -> Bytes {
+    if let Some((mut prefix, bytes)) = buffer.split_at_mut_checked(SEAL_BYTES) {
+        prefix.put_u64_le(magic);
+        prefix.put_u32_le(checksum(bytes));
+    }
+    buffer.freeze()
 }
 
 /// Verifies and strips the prefix that [`seal`] added. Returns `None` if the bytes are corrupt or incomplete.
 fn unseal(magic: u64, bytes: &Bytes) -> Option<Bytes> {
     let mut reader = Reader::new(bytes.clone());
     let (found, sum) = (reader.u64()?, reader.u32()?);
-    let rest = bytes.slice(12..);
+    let rest = bytes.slice(SEAL_BYTES..);
     (found == magic && checksum(&rest) == sum).then_some(rest)
 }
 
@@ -391,13 +400,13 @@ impl Cluster {
     }
 
     /// Stores a snapshot that this node has created. Raft learns of it once it is durable.
-    pub(super) fn persist_snapshot(&mut self, meta: Box<SnapshotMeta>, bytes: Bytes) {
+    pub(super) fn persist_snapshot(&mut self, meta: Box<SnapshotMeta>, buffer: BytesMut) {
         let now = self.now;
         let Some(disk) = &mut self.disk else { return };
         let file = FileName::Snapshot(meta.index);
         disk.snapshots.push(meta.index);
-        let sealed = seal(SNAPSHOT_MAGIC, &bytes);
-        let number = disk.wait(now, PendingWrite::Snapshot(meta, bytes));
+        let sealed = seal_in_place(SNAPSHOT_MAGIC, buffer);
+        let number = disk.wait(now, PendingWrite::Snapshot(meta, sealed.slice(SEAL_BYTES..)));
         self.store(Store::Replace { file, bytes: sealed, record: Some(number) });
     }
 

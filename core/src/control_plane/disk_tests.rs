@@ -3,6 +3,8 @@
 use super::harness::{DiskMode, Sim, millis};
 use super::tests::{run_workload, seeds, stop_all};
 use super::*;
+use crate::effect::Store;
+use crate::model::catalogue::Catalogue;
 use crate::model::operator::Done;
 
 /// Three nodes with data directories and seeds.
@@ -36,6 +38,57 @@ fn a_single_node_keeps_every_channel_after_a_crash() {
         }
         let files = &sim.disks[&0].files;
         assert!(files.len() <= 6, "old files are removed: {:?}", files.keys());
+    }
+}
+
+#[test]
+fn a_snapshot_is_stored_without_a_copy() {
+    let mut sim = Sim::new(1);
+    sim.start_with_disk(0);
+    sim.converge_within(millis(1_000));
+    let (cluster, now) = (&mut sim.nodes.get_mut(&0).unwrap().cluster, sim.now);
+    cluster.want_snapshot();
+    cluster.maybe_start_snapshot();
+    cluster.write_slice(&Catalogue::new());
+    let Some(Directive::Store(Store::Replace { bytes: file, record: Some(record), .. })) = cluster.output.pop_back()
+    else {
+        panic!("the snapshot is not stored");
+    };
+    cluster.persisted(now, record);
+    let (_, kept) = cluster.snapshots.newest.as_ref().unwrap();
+    assert_eq!(kept.as_ptr_range().end, file.as_ptr_range().end);
+}
+
+#[test]
+fn an_idle_single_node_frees_a_long_log_in_steps() {
+    let mut sim = Sim::new(1);
+    sim.config.snapshot_length = u64::MAX;
+    sim.start_with_disk(0);
+    sim.converge_within(millis(1_000));
+    sim.run_for(millis(1_000));
+    let cluster = &mut sim.nodes.get_mut(&0).unwrap().cluster;
+    let log = |cluster: &Cluster| cluster.group.as_ref().map(|group| group.raft.status()).unwrap();
+    // Entries without a payload change nothing.
+    for _ in 0..20 {
+        cluster.step(wrs_raft::Input::ProposeMany { ticket: wrs_raft::Ticket(0), payloads: vec![Bytes::new(); 1_000] });
+        while let Some(directive) = cluster.next_directive() {
+            if let Directive::Store(Store::Append { record: Some(record), .. }) = directive {
+                cluster.persisted(cluster.now, record);
+            }
+        }
+    }
+    let (applied, mut first) = (log(cluster).applied, log(cluster).first_index);
+    assert!(applied > 20_000);
+    let meta = cluster.group.as_ref().unwrap().raft.snapshot_meta(applied).unwrap();
+    cluster.step(wrs_raft::Input::SnapshotTaken { meta });
+    loop {
+        assert!((1..=4_096).contains(&(log(cluster).first_index - first)));
+        first = log(cluster).first_index;
+        if first > applied - 4_096 {
+            break;
+        }
+        assert!(cluster.deadline().is_some_and(|at| at <= cluster.now));
+        cluster.timeout(cluster.now);
     }
 }
 

@@ -101,6 +101,13 @@ impl Cluster {
         self.group.as_mut().is_some_and(|group| group.raft.step(now, input).is_ok())
     }
 
+    /// Decodes the committed entries of a stored log, so that the first iteration of the event loop does not have to.
+    pub(crate) fn replay_log(&mut self) {
+        if self.group.as_ref().is_some_and(|group| group.raft.log().applied() < group.raft.log().committed()) {
+            self.run();
+        }
+    }
+
     /// Executes Raft's pending actions. Returns whether there were any.
     pub(super) fn run(&mut self) -> bool {
         let Some(group) = &mut self.group else { return false };

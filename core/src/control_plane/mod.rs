@@ -479,6 +479,11 @@ impl Cluster {
         directive
     }
 
+    /// Like [`Cluster::next_directive`], but does not process the inputs so far.
+    pub(crate) fn next_queued_directive(&mut self) -> Option<Directive> {
+        (!self.output.is_empty()).then(|| self.next_directive())?
+    }
+
     /// Like [`Cluster::next_directive`], but only if a change of the catalogue is next in the queue.
     pub(crate) fn next_catalogue_change(&mut self) -> Option<Directive> {
         self.output.front().is_some_and(Directive::is_catalogue_change).then(|| self.next_directive())?
@@ -489,7 +494,7 @@ impl Cluster {
         if self.failed.is_some() {
             return None;
         }
-        let group = self.group.as_ref().filter(|_| !self.is_alone());
+        let group = self.group.as_ref().filter(|group| !self.is_alone() || group.raft.is_compacting());
         let raft = group.and_then(|group| group.raft.deadline()).map(|at| Time::from_nanos(at.as_nanos()));
         let busy = self.joining.is_some() || !self.removing.is_empty() || !self.links.is_empty();
         let waits = self.schedule.is_dirty() || busy || !self.is_alone();

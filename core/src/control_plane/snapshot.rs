@@ -72,6 +72,8 @@ const HOOK_OPTIONS: u8 = 0x60;
 const STORAGE: u8 = 0x70;
 /// The maximum number of channels, scoped tokens and webhooks in one slice.
 const SLICE_CHANNELS: usize = 512;
+/// The prefix of a file in the data directory. A snapshot is built after room for it, so that storing it copies nothing.
+pub(super) const SEAL_BYTES: usize = 12;
 
 /// A snapshot under construction.
 #[derive(Debug, Default)]
@@ -87,7 +89,9 @@ pub(super) struct Builder {
 
 impl Builder {
     fn new() -> Self {
-        Builder::streaming(FIRST)
+        let mut out = BytesMut::zeroed(SEAL_BYTES);
+        out.put_u8(FIRST);
+        Builder { out, ..Builder::default() }
     }
 
     /// A snapshot whose version is known in advance, so that its bytes can be taken while it is built.
@@ -112,13 +116,13 @@ impl Builder {
         }
     }
 
-    /// Appends the trailer, and sets the protocol version required to read the snapshot.
-    fn finish(mut self, log_version: u8, members: &Members, seen: &BoxedMap<NodeSession, u64>) -> Bytes {
+    /// Appends the trailer, and sets the protocol version required to read the snapshot. It starts after [`SEAL_BYTES`].
+    fn into_buffer(mut self, log_version: u8, members: &Members, seen: &BoxedMap<NodeSession, u64>) -> BytesMut {
         self.add_trailer(log_version, members, seen);
-        if let Some(version) = self.out.first_mut() {
+        if let Some(version) = self.out.get_mut(SEAL_BYTES) {
             *version = log_version;
         }
-        self.out.freeze()
+        self.out
     }
 
     /// Marks the channel that a change affects as dirty. A reset restarts the snapshot.
@@ -405,21 +409,21 @@ impl Cluster {
         let Some(mut done) = self.snapshots.builder.take() else { return };
         done.add_revocations(catalogue);
         done.add_storage(catalogue);
-        let bytes = done.finish(self.log_version, &self.members, self.proposals.seen());
-        self.finish_snapshot(Some(bytes));
+        let buffer = done.into_buffer(self.log_version, &self.members, self.proposals.seen());
+        self.finish_snapshot(Some(buffer));
     }
 
-    /// Completes a snapshot at the applied index. `bytes` is `None` if no node or disk needs them.
-    fn finish_snapshot(&mut self, bytes: Option<Bytes>) {
+    /// Completes a snapshot at the applied index. `buffer` is `None` if no node or disk needs its bytes.
+    fn finish_snapshot(&mut self, buffer: Option<BytesMut>) {
         let Some(group) = &self.group else { return };
         let Some(meta) = group.raft.snapshot_meta(group.raft.log().applied()) else { return };
         self.snapshots.wanted = false;
-        match bytes {
-            Some(bytes) if self.has_data_dir() => {
+        match buffer {
+            Some(buffer) if self.has_data_dir() => {
                 self.snapshots.storing = true;
-                return self.persist_snapshot(meta, bytes);
+                return self.persist_snapshot(meta, buffer);
             }
-            Some(bytes) => self.snapshots.keep(meta.index, bytes),
+            Some(buffer) => self.snapshots.keep(meta.index, buffer.freeze().slice(SEAL_BYTES..)),
             None => self.snapshots.newest = None,
         }
         self.step(Input::SnapshotTaken { meta });
@@ -471,6 +475,7 @@ impl Cluster {
         }
         let was_live = self.is_live();
         self.proposals.restored(seen, self.me.life);
+        state.members = members.clone();
         self.members = members;
         state.number = self.indexes.dispatch(index);
         self.catalogue.note_snapshot(state.number, &state.channels);
@@ -493,6 +498,12 @@ pub(super) mod tests {
     use crate::base::time::Time;
     use crate::model::channel::Properties;
     use crate::record::hooks::tests::change;
+
+    impl Builder {
+        fn finish(self, log_version: u8, members: &Members, seen: &BoxedMap<NodeSession, u64>) -> Bytes {
+            self.into_buffer(log_version, members, seen).freeze().slice(SEAL_BYTES..)
+        }
+    }
 
     /// Encodes a snapshot with `members` and `count` channels.
     pub(in super::super) fn snapshot_of(members: &Members, count: u128) -> Bytes {

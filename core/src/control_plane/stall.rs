@@ -14,28 +14,54 @@ const STALL_MIN: Duration = Duration::from_millis(250);
 
 impl Cluster {
     /// Sets the current time. If the node has stalled, extends its timeouts by the duration of the stall.
-    pub(super) fn advance(&mut self, now: Time) {
-        // Before its first input the node has not read a clock.
-        if now.since(self.now) >= STALL_MIN
-            && self.now > Time::ZERO
-            && let Some(stall) = self.deadline().map(|due| now.since(due.max(self.now)))
+    pub(crate) fn advance(&mut self, now: Time) {
+        if now.since(self.now) >= STALL_MIN {
+            self.check_for_stall(now);
+        }
+        self.now = now;
+    }
+
+    fn check_for_stall(&mut self, now: Time) {
+        if self.now == Time::ZERO {
+            // Before its first input the node has not read a clock.
+            self.restart_disk_timeout(now);
+        } else if let Some(stall) = self.deadline().map(|due| now.since(due.max(self.now)))
             && stall >= STALL_MIN
         {
             self.stalled = self.stalled.max(stall);
-            // All nodes may have stalled together. If each ended its session, they would lose the histories in memory.
-            if !self.departures.is_leaving() {
-                self.lease.note_no_leader(now);
-            }
-            self.links.postpone(stall);
-            self.proposals.postpone(stall);
-            self.postpone_requests(stall);
-            self.postpone_merge(stall);
-            self.last_member_contact = self.last_member_contact.map(|at| at + stall);
-            if let Some(leadership) = &mut self.leadership {
-                leadership.membership.postpone(stall);
-            }
+            self.postpone(now, stall);
         }
+    }
+
+    /// The control plane has not run since `since`, because the shards were loading the catalogue. That is not reported as a stall.
+    pub(crate) fn resume(&mut self, now: Time, since: Time) {
         self.now = now;
+        if now.since(since) >= STALL_MIN {
+            self.postpone(now, now.since(since));
+            // Its writes have waited behind the catalogue.
+            self.restart_disk_timeout(now);
+        }
+    }
+
+    fn restart_disk_timeout(&mut self, now: Time) {
+        if let Some(disk) = &mut self.disk {
+            disk.record_response(now);
+        }
+    }
+
+    fn postpone(&mut self, now: Time, stall: Duration) {
+        // All nodes may have stalled together. If each ended its session, they would lose the histories in memory.
+        if !self.departures.is_leaving() {
+            self.lease.note_no_leader(now);
+        }
+        self.links.postpone(stall);
+        self.proposals.postpone(stall);
+        self.postpone_requests(stall);
+        self.postpone_merge(stall);
+        self.last_member_contact = self.last_member_contact.map(|at| at + stall);
+        if let Some(leadership) = &mut self.leadership {
+            leadership.membership.postpone(stall);
+        }
     }
 
     /// Returns the longest stall since the last call, if it lasted for two heartbeats or more.

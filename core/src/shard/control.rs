@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::loading::Loading;
 use super::operator;
 use super::operator::{Operators, Requester};
 use super::stalls::StallWatch;
@@ -10,10 +11,10 @@ use crate::base::id::{DialId, FIRST_SHARD};
 use crate::base::random::Random;
 use crate::base::time::{Time, earlier};
 use crate::boot::Boot;
-use crate::broker::Broker;
 use crate::broker::bus::interface::ControlRequest;
+use crate::broker::{Broker, Restoration};
 use crate::control_plane::probe::Probe;
-use crate::control_plane::{Cluster, Directive, Start, State};
+use crate::control_plane::{Cluster, Directive, Start};
 use crate::effect::{Effect, Over};
 use crate::input::Input;
 use crate::link::{LinkEvent, PeerLinks};
@@ -39,6 +40,7 @@ pub(super) struct Control {
     links: PeerLinks,
     operators: Operators,
     stalls: StallWatch,
+    loading: Loading,
     /// The number of the last change that each sibling has applied.
     applied: Vec<u64>,
     /// The number of the last change that this shard has applied.
@@ -86,6 +88,7 @@ impl Control {
         };
         let mut cluster = Cluster::with_config(config, start, Time::ZERO).map_err(|error| error.to_string())?;
         cluster.replicated(0);
+        cluster.replay_log();
         Ok(Control {
             links: PeerLinks::with_config(
                 config.clone(),
@@ -95,6 +98,7 @@ impl Control {
             cluster,
             operators: Operators::default(),
             stalls: StallWatch::new(siblings),
+            loading: Loading::default(),
             applied: vec![0; siblings],
             applied_here: 0,
             dials: BoxedMap::new(),
@@ -217,6 +221,7 @@ impl Control {
         let now = io.cx.now;
         let out = &mut *io.cx.out;
         self.has_work = true;
+        self.loading.start_step();
         if self.has_batch && !self.has_cluster_work && self.due.is_none_or(|at| now < at) {
             // Only messages for other nodes have waited for the end of the iteration.
             return;
@@ -224,6 +229,9 @@ impl Control {
         self.wake_cluster();
         if self.links.deadline().is_some_and(|at| at <= now) {
             self.links.timeout(now, out);
+        }
+        if self.loading.is_paused() {
+            return self.cluster.advance(now);
         }
         if self.cluster.deadline().is_some_and(|at| at <= now) {
             self.cluster.timeout(now);
@@ -241,6 +249,7 @@ impl Control {
 
     pub(super) fn on_request(&mut self, io: &mut Io, request: ControlRequest) {
         let now = io.cx.now;
+        let Some(request) = self.loading.hold(request) else { return };
         match request {
             ControlRequest::Propose { from, ticket, command } => self.cluster.submit(now, from, ticket, *command),
             ControlRequest::Applied(FIRST_SHARD, number) => {
@@ -306,6 +315,9 @@ impl Control {
         if !self.has_work {
             return false;
         }
+        if self.loading.is_paused() {
+            return self.continue_loading(io);
+        }
         if let Some(event) = self.links.next_heard() {
             self.on_link_event(io, event);
             return true;
@@ -319,11 +331,39 @@ impl Control {
             self.has_cluster_work = false;
             self.update_cluster_deadline();
         }
+        self.end_work(io);
+        false
+    }
+
+    #[inline(always)]
+    fn end_work(&mut self, io: &mut Io) {
         self.has_work = false;
         self.links.flush(io.cx.now, io.cx.out);
         self.links.count(io.broker.metrics_mut());
         self.update_deadline();
-        false
+    }
+
+    /// Like [`Control::step`], while the control plane pauses. The pause ends when its queued directives are performed.
+    #[cold]
+    fn continue_loading(&mut self, io: &mut Io) -> bool {
+        if self.loading.budget(io) == 0 {
+            self.has_batch = false;
+            self.cluster_due = Some(self.loading.next_step());
+            self.end_work(io);
+            return false;
+        }
+        if self.loading.is_restoring() {
+            self.continue_restoring(io);
+        } else if let Some(directive) = self.cluster.next_queued_directive() {
+            self.perform(io, directive);
+        } else if let Some(pause) = self.loading.end_pause() {
+            self.cluster.resume(io.cx.now, pause.since);
+            self.wake_cluster();
+            for request in pause.requests {
+                self.on_request(io, request);
+            }
+        }
+        true
     }
 
     /// Writes the broker's messages for other nodes to the links, unless they wait for the end of the iteration. Returns
@@ -391,25 +431,23 @@ impl Control {
     /// Applies a change and those that directly follow it, and sends the siblings one version of the catalogue.
     fn change_catalogue(&mut self, io: &mut Io, first: Directive) {
         let mut next = Some(first);
-        let mut last = 0;
+        let (mut last, mut count, budget) = (0, 0, self.loading.budget(io));
         while let Some(Directive::Apply { number, command, own: _ }) = next {
             let outcome = io.broker.change_catalogue(&mut io.cx, number, command);
             self.cluster.outcome(number, outcome);
-            next = self.cluster.next_catalogue_change();
+            count += 1;
+            next = if count < budget { self.cluster.next_catalogue_change() } else { None };
             last = number;
         }
+        self.loading.spend(io, count);
         io.broker.share_catalogue(&mut io.cx, last);
         self.on_applied(io, last);
     }
 
-    fn restore(&mut self, io: &mut Io, state: State) {
-        let (number, left, Io { cx, broker, .. }) = (state.number, state.left, &mut *io);
-        broker.restore(cx, state);
-        // This comes last and has the snapshot's number, so that its acknowledgement covers everything.
-        let members = self.cluster.members().clone();
-        broker.send_command_to_siblings(cx, || NodeCommand::Members(number, Box::new(members.clone())));
-        broker.set_members(cx, members, left);
-        self.on_applied(io, number);
+    fn continue_restoring(&mut self, io: &mut Io) {
+        if let Some(number) = self.loading.continue_restoring(io) {
+            self.on_applied(io, number);
+        }
     }
 
     fn on_applied(&mut self, io: &mut Io, number: u64) {
@@ -431,7 +469,10 @@ impl Control {
                 self.on_applied(io, number);
             }
             Directive::Apply { .. } => self.change_catalogue(io, directive),
-            Directive::Restore(state) => self.restore(io, *state),
+            Directive::Restore(state) => {
+                self.loading.start_restoring(Restoration::new(*state));
+                self.continue_restoring(io);
+            }
             Directive::Confirmed(number) => broker.confirm_everywhere(cx, number),
             Directive::Settle { shard, ticket, outcome } => {
                 broker.send_command(cx, shard, NodeCommand::Settled(ticket, outcome))

@@ -22,6 +22,8 @@ pub(super) enum Step {
     LastCall,
     /// It aborts the remaining connections, because the node cannot leave its cluster while it has any.
     Abort,
+    /// It has more of them than one iteration may abort.
+    AbortMore,
     /// It stops, even if the cluster has not confirmed the departure.
     GiveUp,
 }

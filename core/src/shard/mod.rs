@@ -9,9 +9,12 @@
 mod control;
 mod dispatch;
 mod drain;
+mod loading;
 mod operator;
 mod shutdown;
 mod stalls;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 

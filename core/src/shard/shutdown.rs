@@ -2,6 +2,7 @@
 
 use super::dispatch::Dispatcher;
 use super::drain::{Drain, Step};
+use crate::base::allowance::{next_iteration, scaled};
 use crate::base::id::FIRST_SHARD;
 use crate::context;
 use crate::effect::Effect;
@@ -9,6 +10,9 @@ use crate::peer_message::NodeCommand;
 use crate::protocol::adapter::NodeEvent;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Gauge;
+
+/// The most connections that one iteration aborts, while the drain has time left.
+pub(super) const ABORTS_PER_ITERATION: usize = 1_024;
 
 impl Dispatcher<'_> {
     /// Handles `Input::Drain`. A second one changes nothing.
@@ -58,15 +62,19 @@ impl Dispatcher<'_> {
                 self.adapters.on_node(&mut self.io, NodeEvent::LastCall);
             }
             Drain::Until { until, next } => {
+                if !self.io.transport.is_empty() && !matches!(next, Some((_, Step::AbortMore))) {
+                    self.io.cx.report(Event::DrainTimedOut);
+                }
                 *next = (now < *until).then_some((*until, Step::GiveUp));
                 if next.is_none() {
                     self.io.broker.leave();
                 }
-                if !self.io.transport.is_empty() {
-                    self.io.cx.report(Event::DrainTimedOut);
-                }
-                for conn in self.io.transport.all() {
+                let limit = if next.is_some() { scaled(ABORTS_PER_ITERATION, config.list_chunk) } else { usize::MAX };
+                for conn in self.io.transport.first(limit) {
                     self.io.conns().abort(conn);
+                }
+                if next.is_some() && !self.io.transport.is_empty() {
+                    *next = Some((next_iteration(now), Step::AbortMore));
                 }
             }
             Drain::No | Drain::Done => {}
@@ -81,7 +89,9 @@ impl Dispatcher<'_> {
             return;
         }
         let is_up = self.io.broker.has_left() || !matches!(next, Some((_, Step::LastCall)));
-        if !is_up && (self.adapters.is_flushing(&self.io) || self.io.broker.is_handing_over_feeds()) {
+        let broker = &self.io.broker;
+        if !is_up && (self.adapters.is_flushing(&self.io) || broker.is_handing_over_feeds() || broker.is_withdrawing())
+        {
             return;
         }
         if let Some(control) = &mut self.control {

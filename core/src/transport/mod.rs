@@ -178,7 +178,12 @@ impl Transport {
     }
 
     pub(crate) fn all(&self) -> Vec<ConnId> {
-        self.sessions.iter().map(|session| session.conn).collect()
+        self.first(usize::MAX)
+    }
+
+    /// Returns up to `limit` connections.
+    pub(crate) fn first(&self, limit: usize) -> Vec<ConnId> {
+        self.sessions.iter().map(|session| session.conn).take(limit).collect()
     }
 
     pub(crate) fn client(&self, conn: ConnId) -> Option<ClientInfo> {

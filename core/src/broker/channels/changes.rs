@@ -14,19 +14,20 @@ use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Gauge};
 use crate::webhook::{Hook, HookChange, HookId};
 
-/// The changes that turn the catalogue's channels into `wanted`. The deletions come first, because they free the names.
-pub(in crate::broker) fn channel_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, Channel)>) -> Vec<Command> {
-    let wanted: BoxedMap<_, _> = wanted.into_iter().collect();
-    let is_kept = |id: &ChannelId, old: &Channel| wanted.get(id).is_some_and(|new| new.is_same_channel(old));
-    let removed = catalogue.range(None).filter(|(id, entry)| !is_kept(id, &entry.channel));
-    let mut changes: Vec<_> = removed.map(|(id, _)| Command::Delete { id, why: Removal::Deleted }).collect();
-    changes.extend(wanted.into_iter().filter_map(|(id, channel)| match catalogue.channel(id) {
+/// The deletion of a channel of the catalogue, unless it is among `wanted`, which is sorted by id.
+pub(in crate::broker) fn deletion(wanted: &[(ChannelId, Channel)], id: ChannelId, old: &Channel) -> Option<Command> {
+    let new = wanted.binary_search_by_key(&id, |(id, _)| *id).ok().and_then(|at| wanted.get(at));
+    new.is_none_or(|(_, new)| !new.is_same_channel(old)).then_some(Command::Delete { id, why: Removal::Deleted })
+}
+
+/// The change that gives the catalogue this channel, unless it has it.
+pub(in crate::broker) fn creation_or_update(catalogue: &Catalogue, id: ChannelId, channel: Channel) -> Option<Command> {
+    match catalogue.channel(id) {
         Some(old) if *old == channel => None,
         // Deleting it would delete its data and close its clients.
         Some(old) if old.is_same_channel(&channel) => Some(Command::update(id, old, channel)),
         _ => Some(Command::create(id, channel)),
-    }));
-    changes
+    }
 }
 
 /// The changes that turn the catalogue's revocations into `wanted`.

@@ -1,4 +1,4 @@
-//! Applies committed changes and snapshots to the catalogue, and adjusts this shard to them.
+//! Applies committed changes to the catalogue, and adjusts this shard to them.
 
 use std::sync::Arc;
 
@@ -8,10 +8,8 @@ use crate::broker::bus::interface::{BrokerEvent, NO_CONNECTION};
 use crate::broker::channels::{changes, expiry};
 use crate::broker::consumers::webhooks::log as webhook_log;
 use crate::context::Cx;
-use crate::control_plane::State;
 use crate::model::catalogue::{Command, Outcome, Removed};
 use crate::model::channel::Channel;
-use crate::model::storage::StorageCommand;
 use crate::peer_message::NodeCommand;
 use crate::peer_message::catalogue::{Applied, Update};
 use crate::redis::Content;
@@ -166,32 +164,5 @@ impl Broker {
     pub(crate) fn confirm_everywhere(&mut self, cx: &mut Cx, number: u64) {
         self.shared.bus(cx).send_to_siblings(|| NodeCommand::Confirmed(number));
         self.confirm(cx, number);
-    }
-
-    /// On shard 0: replaces the catalogue with a snapshot's, by applying the differences.
-    pub(crate) fn restore(&mut self, cx: &mut Cx, state: State) {
-        let State { number, channels, hooks, scoped_tokens: tokens, revocations, storage, left: _ } = state;
-        let mut commands = changes::channel_changes(self.catalogue(), channels);
-        commands.extend(changes::revocation_changes(self.catalogue(), &revocations));
-        self.apply_differences(cx, number, commands);
-        if *self.catalogue().storage() != storage {
-            self.apply_differences(cx, number, vec![Command::Storage(StorageCommand::Replace(storage))]);
-        }
-        self.apply_differences(cx, number, changes::webhook_changes(self.catalogue(), hooks));
-        self.apply_differences(cx, number, changes::token_changes(self.catalogue(), tokens));
-    }
-
-    /// The deletions come first and get a version of their own, because the siblings must see that a replaced webhook was absent.
-    fn apply_differences(&mut self, cx: &mut Cx, number: u64, commands: Vec<Command>) {
-        let mut commands = commands.into_iter().peekable();
-        while let Some(deletion) = commands.next_if(changes::is_deletion) {
-            self.change_catalogue(cx, 0, deletion);
-        }
-        self.share_catalogue(cx, 0);
-        for command in commands {
-            let needs_confirmation = matches!(&command, Command::Create { channel, .. } if !channel.is_basic());
-            self.change_catalogue(cx, if needs_confirmation { number } else { 0 }, command);
-        }
-        self.share_catalogue(cx, 0);
     }
 }

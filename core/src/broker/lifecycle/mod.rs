@@ -8,5 +8,6 @@ mod feeds;
 mod fences;
 mod lease;
 mod removals;
+pub(super) mod restoration;
 mod status;
 mod steps;

@@ -1,5 +1,7 @@
 //! A sibling follows the versions of the catalogue that shard 0 sends it.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::auth::identity::{Rights, Validity};
 use crate::control_plane::State;
@@ -59,8 +61,17 @@ impl Pair {
 
     fn restore(&mut self, numbers: std::ops::Range<u64>) -> usize {
         let channels = numbers.map(|number| (id(number), channel())).collect();
-        let state = State { number: 1, channels, ..State::default() };
-        self.first_shard.call(|broker, cx| broker.restore(cx, state));
+        self.restore_channels(channels)
+    }
+
+    fn snapshot(&self, channels: Vec<(ChannelId, Channel)>) -> Restoration {
+        let members = self.first_shard.broker.members().clone();
+        Restoration::new(State { number: 1, channels, members, ..State::default() })
+    }
+
+    fn restore_channels(&mut self, channels: Vec<(ChannelId, Channel)>) -> usize {
+        let (mut restoration, mut budget) = (self.snapshot(channels), usize::MAX);
+        assert!(self.first_shard.call(|broker, cx| broker.restore(cx, &mut restoration, &mut budget)));
         self.forward()
     }
 
@@ -120,10 +131,26 @@ fn a_snapshot_with_a_later_revision_keeps_the_channel_and_its_data() {
         }
         .into()
     };
-    let state = State { number: 2, channels: vec![(id(1), channel.clone())], ..State::default() };
-    pair.first_shard.call(|broker, cx| broker.restore(cx, state));
-    assert_eq!(pair.forward(), 1, "a deletion would have a version of its own");
+    assert_eq!(pair.restore_channels(vec![(id(1), channel.clone())]), 1, "a deletion would have a version of its own");
     assert_eq!(pair.sibling.broker.catalogue().channel(id(1)), Some(&channel));
+}
+
+#[test]
+fn a_snapshot_is_compared_and_applied_in_steps() {
+    const STEP: usize = 16;
+    let mut pair = Pair::new();
+    pair.restore(0..300);
+    let mut restoration = pair.snapshot((200..500).map(|number| (id(number), channel())).collect());
+    let ids = |pair: &Pair| -> BTreeSet<_> { pair.sibling.broker.catalogue().range(None).map(|(id, _)| id).collect() };
+    let steps = (0..100).position(|_| {
+        let (before, mut budget) = (ids(&pair), STEP);
+        let is_done = pair.first_shard.call(|broker, cx| broker.restore(cx, &mut restoration, &mut budget));
+        pair.forward();
+        assert!(ids(&pair).symmetric_difference(&before).count() <= STEP);
+        is_done
+    });
+    assert_eq!(steps, Some(2 * 300 / STEP), "the old and the new channels are each visited once");
+    assert_eq!(ids(&pair), (200..500).map(id).collect());
 }
 
 #[test]
