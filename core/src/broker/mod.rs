@@ -51,6 +51,7 @@ use bus::control::ControlRequests;
 use bus::interface::{Key, ShardAddr};
 use bus::relays::RelayRequests;
 use bus::retired::Retired;
+use bus::withdrawals::ReceivedReleases;
 use bus::{Bus, Common};
 use channels::acknowledgements::Acknowledgements;
 use channels::define::DefineRequests;
@@ -158,6 +159,7 @@ pub(crate) struct Broker {
     rebalance: Rebalance,
     departures: Departures,
     recounts: Recounts,
+    releases: ReceivedReleases,
     removals: Removals,
     unshared: Unshared,
     retired: Retired,
@@ -214,6 +216,7 @@ impl Broker {
             rebalance: Rebalance::default(),
             departures: Departures::default(),
             recounts: Recounts::default(),
+            releases: ReceivedReleases::default(),
             removals: Removals::default(),
             unshared: Unshared::default(),
             retired: Retired::default(),

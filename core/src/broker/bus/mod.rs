@@ -99,6 +99,7 @@ pub(super) enum Timer {
     Feeds,
     Wildcards,
     Lingering,
+    Releases,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

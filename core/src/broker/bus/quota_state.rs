@@ -187,6 +187,10 @@ impl Quotas {
         (connections.len() as u64) < limit && connections.insert(connection) || connections.contains(&connection)
     }
 
+    pub(in crate::broker) fn has_room_for(&self, user: &str, limit: u64) -> bool {
+        self.node_users.get(user).is_none_or(|connections| (connections.len() as u64) < limit)
+    }
+
     pub(in crate::broker) fn leave(&mut self, user: &str, connection: (ShardId, ConnId)) {
         if self.node_users.get_mut(user).is_some_and(|all| all.remove(&connection) && all.is_empty()) {
             self.node_users.remove(user);

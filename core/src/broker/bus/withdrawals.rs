@@ -5,17 +5,23 @@
 //! receives nothing more, but the other shards and nodes learn of that later. Its channel keeps a pending subscription in its place.
 //!
 //! The limits on clients must not count a departed one for long, so those commands wait only for the next acknowledgement, and are
-//! sent as one message.
+//! sent as one message. Shard 0 applies them in steps, and sooner if it would otherwise refuse a client.
 
-use super::Bus;
+use std::collections::VecDeque;
+
+use super::{Bus, Timer};
+use crate::base::allowance::next_iteration;
 use crate::base::boxed_map::BoxedMap;
-use crate::base::id::{ChannelId, ClientId, FIRST_SHARD};
+use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, ShardId};
+use crate::base::time::Time;
 use crate::peer_message::NodeCommand;
 
 /// The departures that one acknowledgement covers.
 pub(in crate::broker) const BATCH: usize = 128;
 /// With a second batch, a shard need not wait for the acknowledgement of the first.
 const BATCHES_MAX: usize = 2;
+/// The batches of releases that shard 0 applies in one iteration.
+pub(in crate::broker) const RELEASE_BATCHES_PER_ITERATION: usize = 32;
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Withdrawals {
@@ -28,6 +34,51 @@ pub(in crate::broker) struct Withdrawals {
     /// The channels whose subscribers have left, and those of them that were members of its presence. There is at most one item
     /// for each ended subscription, and it is smaller than that was.
     waiting: BoxedMap<ChannelId, Vec<ClientId>>,
+}
+
+/// On shard 0: the batches of releases that wait for their turn. They have at most two commands for each departed client.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct ReceivedReleases {
+    batches: VecDeque<(ShardId, Vec<NodeCommand>)>,
+    /// The batches that were applied in `iteration`.
+    applied: usize,
+    iteration: Time,
+    timer: Option<Time>,
+}
+
+impl ReceivedReleases {
+    pub(in crate::broker) fn push(&mut self, from: ShardId, commands: Vec<NodeCommand>) {
+        self.batches.push_back((from, commands));
+    }
+
+    #[inline]
+    pub(in crate::broker) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    pub(in crate::broker) fn pop(&mut self) -> Option<(ShardId, Vec<NodeCommand>)> {
+        self.batches.pop_front()
+    }
+
+    pub(in crate::broker) fn on_timer(&mut self) {
+        self.timer = None;
+    }
+
+    /// Takes the next batch, unless it must wait for the next iteration.
+    pub(in crate::broker) fn next_in_step(&mut self, bus: &mut Bus) -> Option<(ShardId, Vec<NodeCommand>)> {
+        if std::mem::replace(&mut self.iteration, bus.now) != bus.now {
+            self.applied = 0;
+        }
+        if self.is_empty() {
+            self.batches = VecDeque::new();
+        } else if self.applied < bus.scaled(RELEASE_BATCHES_PER_ITERATION) {
+            self.applied += 1;
+            return self.pop();
+        } else if self.timer.is_none() {
+            bus.set_timer(&mut self.timer, Timer::Releases, Some(next_iteration(bus.now)));
+        }
+        None
+    }
 }
 
 /// Something that the other shards have yet to learn.

@@ -302,6 +302,15 @@ impl Subscriptions {
         bus.send(LinkMessage::Seated { client, verdict, epoch: ANY_EPOCH, stamp: None });
     }
 
+    /// On shard 0: whether the node's limits would admit a client from this address.
+    pub(in crate::broker) fn has_room_for(&mut self, from: IpAddr) -> bool {
+        let has_room = self.count.as_mut().is_none_or(|count| count.enter(from).is_ok());
+        if has_room {
+            self.uncount(from);
+        }
+        has_room
+    }
+
     pub(in crate::broker) fn uncount(&mut self, from: IpAddr) {
         if let Some(count) = &mut self.count {
             count.leave(from);

@@ -31,7 +31,33 @@ impl Broker {
         }
     }
 
+    /// On shard 0: applies one step of the releases that the siblings have sent in batches.
+    pub(super) fn apply_releases(&mut self, cx: &mut Cx) {
+        while let Some((from, commands)) = self.releases.next_in_step(&mut self.shared.bus(cx)) {
+            commands.into_iter().for_each(|command| self.on_command(cx, from, command));
+        }
+    }
+
+    /// Applies waiting releases until a new client fits, so that no limit refuses it because of clients that have left.
+    #[cold]
+    fn make_room_for(&mut self, cx: &mut Cx, command: &NodeCommand) {
+        loop {
+            let fits = match command {
+                NodeCommand::Count { from, .. } => self.subscriptions.has_room_for(*from),
+                NodeCommand::UserJoined(user, _) => {
+                    self.shared.common.quotas.has_room_for(user, cx.config.clients_per_user_max)
+                }
+                _ => true,
+            };
+            let Some((from, commands)) = (!fits).then(|| self.releases.pop()).flatten() else { return };
+            commands.into_iter().for_each(|command| self.on_command(cx, from, command));
+        }
+    }
+
     pub(super) fn on_command(&mut self, cx: &mut Cx, from: ShardId, node_command: NodeCommand) {
+        if !self.releases.is_empty() {
+            self.make_room_for(cx, &node_command);
+        }
         let bus = &mut self.shared.bus(cx);
         match node_command {
             NodeCommand::Propose(ticket, command, address) => {
@@ -105,9 +131,8 @@ impl Broker {
             NodeCommand::Wildcards(node_command) => self.wildcards.on_command(bus, from, node_command),
             NodeCommand::Uncount(address) => self.subscriptions.uncount(address),
             NodeCommand::Releases(commands) => {
-                for command in commands {
-                    self.on_command(cx, from, command);
-                }
+                self.releases.push(from, commands);
+                self.apply_releases(cx);
             }
             NodeCommand::DeparturesSent => bus.send_to_shard(from, NodeCommand::DeparturesHandled),
             NodeCommand::DeparturesHandled => {

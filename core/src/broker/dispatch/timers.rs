@@ -74,6 +74,10 @@ impl Broker {
                     }
                 }
             }
+            Timer::Releases => {
+                self.releases.on_timer();
+                self.apply_releases(cx);
+            }
             Timer::Occupancy => self.ephemeral.on_occupancy_timer(),
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::auth::identity::{Rights, Validity};
-use crate::broker::bus::withdrawals::BATCH;
+use crate::broker::bus::withdrawals::{BATCH, RELEASE_BATCHES_PER_ITERATION};
 use crate::peer_message::presence::PresenceBroadcast;
 use crate::peer_message::{Broadcast, Message, NodeCommand};
 
@@ -226,6 +226,47 @@ fn departed_clients_leave_the_limit_with_the_first_acknowledgement_or_before_the
     node.begin_subscribing(*channels.last().unwrap());
     node.run(HERE);
     assert_eq!(released(&node), CLIENTS);
+}
+
+#[test]
+fn shard_0_applies_releases_in_steps_and_refuses_nobody_because_of_them() {
+    const STEP: usize = RELEASE_BATCHES_PER_ITERATION;
+    let address = |number: usize| IpAddr::from([10, 0, 0, number as u8]);
+    let mut rig = Rig::of_shard(ShardId(0), 2, 1);
+    rig.config.clients_per_address_max = 1;
+    rig.broker.subscriptions = Subscriptions::new(ShardId(0), &rig.config);
+    let command =
+        |rig: &mut Rig, command: NodeCommand| rig.call(|broker, cx| broker.on_message(cx, ShardId(1), command.into()));
+    let count = |number| {
+        let client = ClientId { life: NodeSession(1), shard: ShardId(1), serial: number as u64 };
+        NodeCommand::Count {
+            client,
+            channel: ChannelId::NONE,
+            from: address(number),
+            pull: false,
+            sits: false,
+            epoch: 0,
+        }
+    };
+    let released =
+        |rig: &mut Rig| (0..3 * STEP).filter(|number| rig.broker.subscriptions.has_room_for(address(*number))).count();
+    for number in 0..3 * STEP {
+        command(&mut rig, count(number));
+    }
+    for number in 0..3 * STEP {
+        command(&mut rig, NodeCommand::Releases(vec![NodeCommand::Uncount(address(number))]));
+    }
+    assert_eq!(released(&mut rig), STEP);
+    rig.now = rig.broker.deadline().unwrap();
+    rig.call(|broker, cx| broker.run_timer(cx, cx.now));
+    assert_eq!(released(&mut rig), 2 * STEP);
+
+    // A client returns before its release has had its turn. It must be counted again after that.
+    command(&mut rig, count(2 * STEP + 5));
+    assert_eq!(released(&mut rig), 2 * STEP + 5);
+    rig.now = rig.broker.deadline().unwrap();
+    rig.call(|broker, cx| broker.run_timer(cx, cx.now));
+    assert_eq!(released(&mut rig), 3 * STEP - 1);
 }
 
 #[test]
