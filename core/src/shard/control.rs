@@ -279,7 +279,11 @@ impl Control {
                 operator::update_gauges(io, &self.cluster);
                 return operator::send_metrics(io, from, ticket);
             }
-            ControlRequest::Replicated(epoch) => self.cluster.replicated(epoch),
+            ControlRequest::Replicated(epoch) => {
+                // It makes a tick due at the control plane's time, which is old on an idle node.
+                self.cluster.advance(now);
+                self.cluster.replicated(epoch);
+            }
             ControlRequest::EvictionsHandled(count) => self.cluster.fallen(now, count),
             ControlRequest::SiblingDrained => self.drained += 1,
             ControlRequest::SiblingResponded(shard) => {

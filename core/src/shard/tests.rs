@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::shutdown::ABORTS_PER_ITERATION;
 use super::*;
+use crate::broker::bus::interface::ControlRequest;
 use crate::compat::config::Config;
 use crate::effect::{Effect, FileName, Store};
 
@@ -158,6 +159,18 @@ fn a_start_applies_its_snapshot_and_its_log_in_steps_and_reports_no_stall() {
         assert_eq!(node.request("POST /channels", r#"{"pattern":"pub-sub"}"#), 201);
         assert!(!node.log.iter().any(|name| *name == "node-stalled" || name.starts_with("disk-")), "{:?}", node.log);
     }
+}
+
+#[test]
+fn a_report_about_histories_on_an_idle_node_is_no_stall() {
+    let mut node = Node::start(2, Files::new(), u64::MAX);
+    node.wait_until_ready();
+    (0..30).for_each(|_| node.iterate(100));
+    let mut actions = Actions::new();
+    let Dispatcher { mut io, control, .. } = node.shards[0].dispatcher(node.now, &mut actions);
+    control.unwrap().on_request(&mut io, ControlRequest::Replicated(1));
+    (0..3).for_each(|_| node.iterate(1));
+    assert!(!node.log.contains(&"node-stalled"), "{:?}", node.log);
 }
 
 #[test]
