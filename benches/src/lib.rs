@@ -7,6 +7,7 @@
 //! | `compression` | the size of compressed messages, compared with zlib level 6 |
 //! | `durable` | durable channels and work queues, compared with Valkey and NATS JetStream |
 //! | `scale` | many small channels that a backend publishes to, on many shards and nodes, compared with Valkey and Centrifugo |
+//! | `million` | up to a million simulated users, and the pauses when a node stops, starts or crashes |
 //! | `overload` | peak memory and stalls under extreme loads, and wildcards, compared with NATS |
 //!
 //! # `micro`
@@ -160,11 +161,54 @@
 //! | `--cells NAME,…` | all | name prefixes of the cells to run |
 //! | `--rounds`, `--seconds` | 9, 0.2 | number of rounds, seconds of each measurement |
 //! | `--server-core`, `--load-core` | 0, 1 | CPU affinity; `none` disables it |
+//!
+//! # `million`
+//! Simulates the users of one node or a cluster in memory, as if every shard had a core. [`million`] describes the model. It prints a row
+//! for each phase, and then the main results. It exits with 1 if a message is lost or duplicated, and with 2 if it cannot finish. A user takes
+//! about 10 kB on one node, and 17 kB on three. `cargo test` runs it at small sizes, and checks that its counts grow linearly.
+//! ```sh
+//! cargo build --release -p wrs-benches --features programs --bin million
+//! target/release/million --users 100000                                           # a kill, a start and a stop on three nodes
+//! target/release/million --users 100000 --baseline "$(benches/build-baseline)"    # the same, compared with the last release
+//! target/release/million --users 1000000 --nodes 1 --memory-mb 14000              # mass expiry on one node
+//! ```
+//!
+//! | Phase | What happens |
+//! |---|---|
+//! | `login` | All users connect and subscribe, which creates their channels. |
+//! | `posts` | The backend POSTs 100 B to random users. It also does so in the next three phases, and does not retry. |
+//! | `kill`, `stop` | The follower with the most users crashes, or shuts down gracefully. Its users reconnect with their cursors. |
+//! | `start` | That node starts again from its data directory. |
+//! | `expire-tokens` | All JWTs expire in the same second, and nobody returns. |
+//! | `expire-channels` | Ten minutes later, all channels expire. |
+//!
+//! A *delay* is the time from a POST to its delivery, for a user who stays connected. Messages for the other users are listed as *resumed*.
+//! The *eviction time* is the part of a kill in which the leader waits for the node's lease to expire, at most 1.75 seconds. The rate of
+//! first logins is the number of users divided by the CPU time of the busiest shard in `login`.
+//!
+//! | Option | Default | Meaning |
+//! |---|---|---|
+//! | `--users`, `--nodes`, `--shards` | 10,000, 3, 8 | the size; shards are per node |
+//! | `--phases NAME,…` | `login,posts,kill,start,stop` | below three nodes, the default is `login,posts,expire-tokens,expire-channels` |
+//! | `--room-size COUNT` | 20 | users in each room with presence |
+//! | `--login-rate COUNT` | 5,000 | users who begin their login per second |
+//! | `--post-rate COUNT` | one per user and minute, at least 1,000 | POSTs per second |
+//! | `--backoff-ms MS` | 500, as in `wrs.js` | the longest delay before a user's first retry; it doubles up to 20 seconds |
+//! | `--set NAME=VALUE` | | an environment variable of every node, such as `WRS_DRAIN_TIMEOUT=60000`; repeatable |
+//! | `--charges BOOL` | `true` | whether to add the costs of TLS and the kernel, which `docs/performance.md` lists |
+//! | `--cpu-seconds`, `--memory-mb` | 1,800, 8,000 | limits of each build's run, which then ends with the results so far |
+//! | `--baseline PROGRAM` | none | another build of `million`, which runs first with the same options |
+//! | `--json BOOL` | `false` | prints the results in the form that `--baseline` reads |
+//!
+//! The nodes have the settings of `wrs init`, with three limits raised as needed: `max-channels`, the `maxChannels` of the namespace `user`,
+//! and `client-memory`, to 256 MiB for every 40,000 users.
 
 #[cfg(target_os = "linux")]
 pub mod cell;
 #[cfg(target_os = "linux")]
 pub mod load;
+#[cfg(target_os = "linux")]
+pub mod million;
 #[cfg(target_os = "linux")]
 pub mod report;
 

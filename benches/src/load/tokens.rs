@@ -29,12 +29,24 @@ fn unsigned_jwt(header: Value, user: &str, info: Value) -> String {
         Value::Null => json!({"sub": user, "iat": now, "exp": now + 3_600}),
         info => json!({"sub": user, "iat": now, "exp": now + 3_600, "wrs": {"info": info}}),
     };
+    encode(header, claims)
+}
+
+fn encode(header: Value, claims: Value) -> String {
     [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".")
 }
 
 /// A JWT with HS256.
 pub fn jwt(user: &str, info: Value) -> String {
-    let signed = unsigned_jwt(json!({"alg": "HS256"}), user, info);
+    sign(&unsigned_jwt(json!({"alg": "HS256"}), user, info))
+}
+
+/// A JWT with HS256 that is valid between two Unix times.
+pub fn jwt_between(user: &str, issued: u64, expires: u64) -> String {
+    sign(&encode(json!({"alg": "HS256"}), json!({"sub": user, "iat": issued, "exp": expires})))
+}
+
+fn sign(signed: &str) -> String {
     let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, JWT_SECRET.as_bytes()), signed.as_bytes());
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
 }

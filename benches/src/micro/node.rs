@@ -483,7 +483,7 @@ pub fn connect_request(channel: &Channel, query: &str, fields: &str) -> Vec<u8> 
     upgrade_request(&format!("/channels/{id}/connect?token={token}{query}"), fields)
 }
 
-pub(super) fn upgrade_request(target: &str, fields: &str) -> Vec<u8> {
+pub(crate) fn upgrade_request(target: &str, fields: &str) -> Vec<u8> {
     format!(
         "GET {target} HTTP/1.1\r\nHost: 127.0.0.1:8080\r\nUpgrade: websocket\r\n\
          Connection: Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n{fields}\r\n"

@@ -8,6 +8,8 @@ mod channel_memory;
 mod compression;
 #[cfg(target_os = "linux")]
 mod copies;
+#[cfg(target_os = "linux")]
+mod million;
 mod presence_memory;
 
 use wrs_benches::counting::{Counting, Tally};

@@ -2,12 +2,12 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::thread::{self, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::client::{Channel, Client, connect_narrow, discard, request, upgrade};
 use crate::probe::measure;
-use crate::setup::{FAILOVER, Outcome, SECOND, Setup};
+use crate::setup::{Outcome, SECOND, Setup};
 use crate::transport::{self, Transport};
 use crate::wildcard_fanout::{KEYED, KEYED_LATEST, PLAIN, fanout};
 use crate::{memory, pusher, storms, users};
@@ -27,12 +27,8 @@ const SINGLE: &[(&str, Load)] = &[
     ("pusher-presence", pusher::presence),
     ("pusher-subscriptions", pusher::subscriptions),
     ("pusher-webhook", pusher::webhook),
-    ("membership", membership),
-    ("users-reconnect", users::reconnect),
     ("users-ban", users::ban),
     ("users-states", crate::states::update_all),
-    ("expiry-one-node", |setup| storms::expiry(setup, 1)),
-    ("expiry-three-nodes", |setup| storms::expiry(setup, 3)),
     ("memory-named", |setup| memory::own_channels(setup, "")),
     ("memory-history", |setup| memory::own_channels(setup, r#""history":true,"#)),
     ("memory-history-presence", |setup| memory::own_channels(setup, r#""history":true,"presence":true,"#)),
@@ -152,28 +148,5 @@ fn stalled(setup: &Setup, request_of: fn(&Channel) -> Vec<u8>) -> Outcome {
         let closed =
             metrics.lines().find_map(|line| line.strip_prefix("wrs_limits_reached_total{limit=\"WRS_MAX_UNSENT\"} "));
         Ok(format!("{} disconnects for WRS_MAX_UNSENT", closed.unwrap_or("0")))
-    })
-}
-
-/// A cluster of three has 100,000 channels, half of them with a message in their history. A follower is killed.
-fn membership(setup: &Setup) -> Outcome {
-    const CONNECTIONS: usize = 100;
-    let [leader, _survivor, victim] = setup.start_three()?;
-    let fill = || {
-        let mut client = Client::connect(leader.address)?;
-        client.create_all(r#"{"pattern":"pub-sub"}"#, 500)?;
-        let publish = |channel: &Channel| request("POST", &channel.path("messages", ""), b"hello");
-        let requests: Vec<_> = client.create_all(HISTORY, 500)?.iter().map(publish).collect();
-        client.call_all(&requests).map(drop)
-    };
-    thread::scope(|scope| {
-        let threads: Vec<_> = (0..CONNECTIONS).map(|_| scope.spawn(fill)).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| io::Error::other("a client panicked"))?)
-    })?;
-    measure(&leader, setup.shards, || {
-        drop(victim);
-        sleep(FAILOVER);
-        Client::connect(leader.address)?.call("GET", "/readyz", b"")?;
-        Ok("the leader is ready".to_owned())
     })
 }

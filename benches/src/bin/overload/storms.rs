@@ -1,16 +1,14 @@
-//! The loads in which thousands of users or channels do the same thing at once.
+//! The loads in which thousands of users do the same thing at once.
 
 use std::io;
 use std::net::TcpStream;
-use std::thread::{self, sleep};
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use wrs_benches::load::cluster::Cluster;
 use wrs_benches::load::tokens::Es256;
 
-use crate::app::{API_TOKEN, AUTH, App, Scratch, jwt, metric, send_all, wait_until};
-use crate::client::{Client, connect_narrow, discard, frame, request};
+use crate::app::{API_TOKEN, App, Scratch, jwt, metric, send_all, wait_until};
+use crate::client::{Client, connect_narrow, discard, request};
 use crate::probe::measure_with_token;
 use crate::setup::{Outcome, SECOND, Setup};
 use crate::transport::Transport;
@@ -64,56 +62,6 @@ pub fn catch_up(setup: &Setup, transport: Transport, is_scattered: bool) -> Outc
         app.wait_until_idle()?;
         let outcome = all_of(READERS, app.subscribers(ROOM)?, "are still subscribed")?;
         Ok(format!("{outcome}, with {} MiB unsent", metric(&app.server, "wrs_unsent_bytes")? >> 20))
-    })
-}
-
-/// 100,000 named channels lose their subscribers together, and expire 10 seconds later. Each node has a data directory.
-pub fn expiry(setup: &Setup, nodes: usize) -> Outcome {
-    const CHANNELS: usize = 100_000;
-    const PER_CONNECTION: usize = 250;
-    const THREADS: usize = 20;
-    let (scratch, shards) = (Scratch::new()?, setup.shards.to_string());
-    let environment = |node: usize| {
-        let namespaces = r#"{"user":{"pattern":"pub-sub","timeout":"10s","maxChannels":1000000}}"#;
-        let directory = scratch.path(&node.to_string());
-        let own = [
-            ("WRS_SHARDS", shards.as_str()),
-            ("WRS_PING_INTERVAL", "0"),
-            ("WRS_NAMESPACES", namespaces),
-            ("WRS_DATA_DIR", &directory),
-        ];
-        AUTH.iter().chain(&own).map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
-    };
-    let cluster = Cluster::start(&setup.command, None, nodes, true, environment)?;
-    // A node that has just joined is ready before it votes.
-    sleep(2 * SECOND);
-    let server = cluster.nodes.first().ok_or_else(|| io::Error::other("no node was started"))?;
-    let subscribe = |first: usize| {
-        let mut client = Client::websocket(server.address, &format!("/connect?auth={API_TOKEN}"))?;
-        let operation = |number| frame(&json!({"op": "subscribe", "channel": format!("user:{number}")}).to_string());
-        client.write(&(first..first + PER_CONNECTION).flat_map(operation).collect::<Vec<_>>())?;
-        client.wait_for_subscriptions(PER_CONNECTION).map(|()| client)
-    };
-    let clients = thread::scope(|scope| {
-        let firsts = |thread| (0..CHANNELS).step_by(PER_CONNECTION).skip(thread).step_by(THREADS);
-        let fill = |thread| scope.spawn(move || firsts(thread).map(subscribe).collect::<io::Result<Vec<_>>>());
-        let threads: Vec<_> = (0..THREADS).map(fill).collect();
-        let joined =
-            threads.into_iter().map(|thread| thread.join().map_err(|_| io::Error::other("a client panicked"))?);
-        joined.collect::<io::Result<Vec<_>>>()
-    })?;
-    drop(clients);
-    let start = Instant::now();
-    sleep(6 * SECOND);
-    measure_with_token(server, setup.shards, API_TOKEN, || {
-        wait_until("all channels have expired", || {
-            for node in &cluster.nodes {
-                Client::connect(node.address)?.call("GET", "/readyz", b"")?;
-            }
-            // The channel of the echo clients remains.
-            Ok(metric(server, "wrs_channels")? == 1)
-        })?;
-        Ok(format!("all had expired after {:.1?}, and every node stayed ready", start.elapsed()))
     })
 }
 

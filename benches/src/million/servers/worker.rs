@@ -1,0 +1,376 @@
+//! The event loop of one shard. An iteration has the order and the limits of that in `runtime-smol`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use wrs_core::action::{Actions, Effect};
+use wrs_core::host::Machine;
+use wrs_core::id::ConnId;
+use wrs_core::input::Input;
+use wrs_core::shard::Shard;
+use wrs_core::time::Time;
+
+use super::sockets::{Client, Peer, Sockets};
+use crate::counting::Tally;
+use crate::million::meter::Meter;
+use crate::million::queue::Queue;
+use crate::million::time::{MILLISECOND, NEVER, Nanos, SECOND, wall_clock};
+use crate::million::{Charges, Plan, Usage};
+
+const MESSAGES_PER_ITERATION: usize = 4_096;
+const READS_PER_ITERATION: usize = 1_024;
+const READS_PER_LINK: usize = 16;
+const ACCEPTS_PER_ITERATION: usize = 64;
+const WRITES_PER_ITERATION: usize = 6_144;
+/// The time that an iteration spends on the first input of new users.
+const NEWCOMER_TIME: Nanos = 2 * MILLISECOND;
+
+/// What a client's socket can report.
+pub enum Arrival {
+    Bytes(Vec<u8>),
+    /// The client has shut down its sending side.
+    Ended,
+    Reset,
+}
+
+/// A result of an iteration. It takes effect when the iteration ends.
+pub enum Output {
+    Bytes(Peer, Bytes),
+    /// The shard has shut down its sending side.
+    Finished(Peer, ConnId),
+    Closed(Peer),
+    Accepted(Client, IpAddr),
+    /// An effect that concerns no socket.
+    Effect(Effect),
+}
+
+/// The input that has not been read from a link, with the times of its arrival. `None` is the end of the link.
+type LinkInput = VecDeque<(Nanos, Option<Bytes>)>;
+
+/// The state that ends with a node's process.
+struct Process {
+    shard: Shard,
+    read_buffer: usize,
+    inbox: Queue<Input<'static>>,
+    arrivals: Queue<(ConnId, Arrival)>,
+    links: BTreeMap<ConnId, LinkInput>,
+    backlog: Queue<(Client, IpAddr)>,
+    newcomers: VecDeque<(ConnId, Vec<u8>)>,
+    /// What has arrived on the sockets that the shard does not read.
+    paused: BTreeMap<ConnId, Vec<Arrival>>,
+    /// The second in which the shard was last told the wall clock.
+    clock_second: Option<u64>,
+}
+
+pub struct Worker {
+    process: Option<Process>,
+    sockets: Sockets,
+    actions: Actions,
+    meter: Meter,
+    charges: Charges,
+    busy_until: Nanos,
+    usage: Usage,
+}
+
+impl Worker {
+    pub fn new(plan: &Plan) -> Self {
+        Worker {
+            process: None,
+            sockets: Sockets::default(),
+            actions: Actions::new(),
+            meter: Meter::new(plan.clock),
+            charges: plan.charges,
+            busy_until: 0,
+            usage: Usage::default(),
+        }
+    }
+
+    pub fn start(&mut self, now: Nanos, read_buffer: usize, create: impl FnOnce() -> Shard) {
+        let (cost, shard) = self.meter.measure(create);
+        self.usage.cpu += cost;
+        self.busy_until = now + cost;
+        self.process = Some(Process {
+            shard,
+            read_buffer,
+            inbox: Queue::default(),
+            arrivals: Queue::default(),
+            links: BTreeMap::new(),
+            backlog: Queue::default(),
+            newcomers: VecDeque::new(),
+            paused: BTreeMap::new(),
+            clock_second: None,
+        });
+    }
+
+    /// Ends the process, and returns the peers of its connections.
+    pub fn kill(&mut self) -> Vec<Peer> {
+        let mut peers = self.sockets.close_all();
+        if let Some(mut process) = self.process.take() {
+            peers.extend(std::iter::from_fn(|| process.backlog.pop(NEVER)).map(|(client, _)| Peer::Client(client)));
+        }
+        peers
+    }
+
+    pub fn shard(&self) -> Option<&Shard> {
+        self.process.as_ref().map(|process| &process.shard)
+    }
+
+    pub fn busy_until(&self) -> Nanos {
+        self.busy_until
+    }
+
+    pub fn take_usage(&mut self) -> Usage {
+        std::mem::take(&mut self.usage)
+    }
+
+    pub fn reserve_socket(&mut self) -> ConnId {
+        self.sockets.reserve()
+    }
+
+    /// Opens a reserved socket, and reports it to the shard with `input`.
+    pub fn open(&mut self, at: Nanos, conn: ConnId, peer: Peer, input: Input<'static>) {
+        let Some(process) = &mut self.process else { return };
+        self.sockets.open(conn, peer);
+        match peer {
+            Peer::Client(_) => process.inbox.push(at, input),
+            Peer::Node(_) => {
+                process.links.insert(conn, LinkInput::new());
+                // The report overtakes the inbox, because the shard must know a link before its first bytes.
+                process.inbox.push(at.min(process.inbox.next_at().saturating_sub(1)), input);
+            }
+        }
+    }
+
+    pub fn post(&mut self, at: Nanos, input: Input<'static>) {
+        if let Some(process) = &mut self.process {
+            process.inbox.push(at, input);
+        }
+    }
+
+    pub fn connect(&mut self, at: Nanos, client: Client, from: IpAddr) {
+        if let Some(process) = &mut self.process {
+            process.backlog.push(at, (client, from));
+        }
+    }
+
+    pub fn receive(&mut self, at: Nanos, conn: ConnId, arrival: Arrival) {
+        if let Some(process) = &mut self.process {
+            process.arrivals.push(at, (conn, arrival));
+        }
+    }
+
+    /// Adds bytes to a link's input, or its end.
+    pub fn receive_on_link(&mut self, at: Nanos, conn: ConnId, bytes: Option<Bytes>) {
+        if let Some(input) = self.process.as_mut().and_then(|process| process.links.get_mut(&conn)) {
+            input.push_back((at, bytes));
+        }
+    }
+
+    /// The start of the next iteration.
+    pub fn next_at(&self) -> Nanos {
+        let Some(process) = &self.process else { return NEVER };
+        if self.sockets.has_output() || !process.newcomers.is_empty() {
+            return self.busy_until;
+        }
+        let links = process.links.values().filter_map(|input| Some(input.front()?.0));
+        let queues = [process.inbox.next_at(), process.arrivals.next_at(), process.backlog.next_at()];
+        let deadline = process.shard.deadline().map_or(NEVER, Time::as_nanos);
+        links.chain(queues).fold(deadline, Nanos::min).max(self.busy_until)
+    }
+
+    /// Runs an iteration, and returns the time at which it ends.
+    pub fn iterate(&mut self, now: Nanos, outputs: &mut Vec<Output>) -> Nanos {
+        let Worker { process: Some(process), sockets, actions, meter, charges, .. } = self else { return now };
+        let mut iteration =
+            Iteration { now, process, sockets, actions, meter, charges, outputs, usage: Usage::default() };
+        iteration.run();
+        let mut usage = iteration.usage;
+        // An iteration without any cost would stop the clock.
+        usage.cpu = usage.cpu.max(1);
+        (usage.longest_iteration, usage.counts.iterations) = (usage.cpu, 1);
+        self.usage.add(&usage);
+        self.busy_until = now + usage.cpu;
+        self.busy_until
+    }
+}
+
+struct Iteration<'a> {
+    now: Nanos,
+    process: &'a mut Process,
+    sockets: &'a mut Sockets,
+    actions: &'a mut Actions,
+    meter: &'a mut Meter,
+    charges: &'a Charges,
+    outputs: &'a mut Vec<Output>,
+    usage: Usage,
+}
+
+impl Iteration<'_> {
+    fn run(&mut self) {
+        let second = self.now / SECOND;
+        if self.process.clock_second.replace(second) != Some(second) {
+            self.handle(Input::Clock { since_epoch: wall_clock(self.now) });
+        }
+        self.read_inbox();
+        for conn in self.process.links.keys().copied().collect::<Vec<_>>() {
+            self.read_link(conn);
+        }
+        for _ in 0..READS_PER_ITERATION {
+            let Some((conn, arrival)) = self.process.arrivals.pop(self.now) else { break };
+            self.read_client(conn, arrival);
+        }
+        self.serve_newcomers();
+        self.run_timers();
+        self.write();
+        for _ in 0..ACCEPTS_PER_ITERATION {
+            let Some((client, from)) = self.process.backlog.pop(self.now) else { break };
+            self.usage.cpu += self.charges.accept();
+            self.outputs.push(Output::Accepted(client, from));
+        }
+    }
+
+    fn read_inbox(&mut self) {
+        self.usage.longest_inbox_wait = self.now.saturating_sub(self.process.inbox.next_at());
+        for _ in 0..MESSAGES_PER_ITERATION {
+            let Some(input) = self.process.inbox.pop(self.now) else { break };
+            self.usage.counts.messages += u64::from(matches!(input, Input::Peer { .. }));
+            self.handle(input);
+        }
+    }
+
+    fn read_link(&mut self, conn: ConnId) {
+        let (now, size) = (self.now, self.process.read_buffer);
+        for _ in 0..READS_PER_LINK {
+            let Some(input) = self.process.links.get_mut(&conn) else { return };
+            let mut buffer = Vec::new();
+            while let Some((_, Some(bytes))) = input.front_mut().filter(|(at, _)| *at <= now && buffer.len() < size) {
+                buffer.extend_from_slice(&bytes.split_to(bytes.len().min(size - buffer.len())));
+                if bytes.is_empty() {
+                    input.pop_front();
+                }
+            }
+            if buffer.is_empty() {
+                if input.front().is_some_and(|(at, _)| *at <= now) {
+                    self.close(conn);
+                    self.handle(Input::Closed { conn });
+                }
+                return;
+            }
+            self.usage.cpu += self.charges.link_transfer(buffer.len());
+            self.handle(Input::Received { conn, bytes: &mut buffer });
+        }
+    }
+
+    fn read_client(&mut self, conn: ConnId, arrival: Arrival) {
+        let Some(socket) = self.sockets.get(conn) else { return };
+        let (is_new, peer) = (std::mem::take(&mut socket.is_new), socket.peer);
+        match (arrival, self.process.paused.get_mut(&conn)) {
+            (Arrival::Reset, _) => {
+                self.close(conn);
+                self.handle(Input::Closed { conn });
+            }
+            (arrival, Some(held)) => held.push(arrival),
+            (Arrival::Ended, None) => self.handle(Input::Ended { conn }),
+            (Arrival::Bytes(bytes), None) if is_new && matches!(peer, Peer::Client(Client::User { .. })) => {
+                self.process.newcomers.push_back((conn, bytes));
+            }
+            (Arrival::Bytes(bytes), None) => self.receive(conn, bytes, is_new),
+        }
+    }
+
+    fn serve_newcomers(&mut self) {
+        let end = self.usage.cpu + NEWCOMER_TIME;
+        while self.usage.cpu < end
+            && let Some((conn, bytes)) = self.process.newcomers.pop_front()
+        {
+            if self.sockets.get(conn).is_some() {
+                self.receive(conn, bytes, true);
+            }
+        }
+    }
+
+    fn receive(&mut self, conn: ConnId, mut bytes: Vec<u8>, is_first: bool) {
+        self.usage.cpu += self.charges.client_transfer(bytes.len()) + u64::from(is_first) * self.charges.handshake();
+        self.handle(Input::Received { conn, bytes: &mut bytes });
+    }
+
+    fn run_timers(&mut self) {
+        let now = Time::from_nanos(self.now);
+        if self.process.shard.deadline().is_none_or(|deadline| deadline > now) {
+            return;
+        }
+        let mut due = Vec::new();
+        self.call(|shard, _| shard.due(now, &mut due));
+        for conn in due {
+            if let Some(sent) = self.sockets.get(conn).map(|socket| socket.sent) {
+                self.call(|shard, actions| shard.acknowledged(now, conn, sent, 0, actions));
+            }
+        }
+        self.handle(Input::Timeout);
+    }
+
+    fn write(&mut self) {
+        for conn in self.sockets.take_dirty(WRITES_PER_ITERATION) {
+            let Some(socket) = self.sockets.get(conn) else { continue };
+            let bytes = std::mem::take(&mut socket.unwritten);
+            self.usage.cpu += match socket.peer {
+                Peer::Client(_) => self.charges.client_transfer(bytes),
+                Peer::Node(_) => {
+                    self.usage.counts.link_bytes += bytes as u64;
+                    self.charges.link_transfer(bytes)
+                }
+            };
+            self.handle(Input::Flushed { conn, unsent: 0 });
+        }
+    }
+
+    fn handle(&mut self, input: Input<'_>) {
+        let now = Time::from_nanos(self.now);
+        self.call(|shard, actions| shard.handle(now, input, actions));
+    }
+
+    /// Makes a measured call into the core.
+    fn call(&mut self, call: impl FnOnce(&mut Shard, &mut Actions)) {
+        let before = Tally::so_far();
+        let (cost, ()) = self.meter.measure(|| call(&mut self.process.shard, self.actions));
+        let allocated = Tally::so_far().since(before);
+        self.usage.cpu += cost;
+        self.usage.counts.calls += 1;
+        self.usage.counts.allocations += allocated.allocations;
+        self.usage.counts.allocated_bytes += allocated.bytes;
+        if !self.actions.is_empty() {
+            let mut actions = std::mem::take(self.actions);
+            actions.drain_effects().for_each(|effect| self.apply(effect));
+            *self.actions = actions;
+        }
+    }
+
+    fn apply(&mut self, effect: Effect) {
+        let output = match effect {
+            Effect::Send { conn, bytes } => self.sockets.send(conn, bytes.len()).map(|peer| Output::Bytes(peer, bytes)),
+            Effect::Finish { conn } => self.sockets.get(conn).map(|socket| Output::Finished(socket.peer, conn)),
+            Effect::Close { conn } => self.close(conn).map(Output::Closed),
+            Effect::Pause { conn } => {
+                self.process.paused.entry(conn).or_default();
+                None
+            }
+            Effect::Resume { conn } => {
+                // The held input precedes everything that has arrived on this socket since.
+                let at = self.now.min(self.process.arrivals.next_at().saturating_sub(1));
+                for arrival in self.process.paused.remove(&conn).unwrap_or_default() {
+                    self.process.arrivals.push(at, (conn, arrival));
+                }
+                None
+            }
+            effect => Some(Output::Effect(effect)),
+        };
+        self.outputs.extend(output);
+    }
+
+    fn close(&mut self, conn: ConnId) -> Option<Peer> {
+        self.process.links.remove(&conn);
+        self.process.paused.remove(&conn);
+        self.sockets.close(conn)
+    }
+}
