@@ -6,6 +6,7 @@ use super::time::Nanos;
 #[derive(Clone, Copy, Debug)]
 pub struct Charges {
     accept: Nanos,
+    socket: Nanos,
     system_call: Nanos,
     kernel_per_kib: Nanos,
     tls_handshake: Nanos,
@@ -18,6 +19,7 @@ impl Charges {
     /// Only the core has a cost.
     pub const NONE: Charges = Charges {
         accept: 0,
+        socket: 0,
         system_call: 0,
         kernel_per_kib: 0,
         tls_handshake: 0,
@@ -28,23 +30,24 @@ impl Charges {
 
     /// The costs of a release build of `wrs` over loopback. `docs/performance.md` says how each was measured.
     pub const MEASURED: Charges = Charges {
-        accept: 28_000,
-        system_call: 6_700,
-        kernel_per_kib: 400,
-        tls_handshake: 200_000,
-        tls_record: 1_000,
-        tls_per_kib: 460,
+        accept: 10_000,
+        socket: 27_000,
+        system_call: 5_300,
+        kernel_per_kib: 130,
+        tls_handshake: 300_000,
+        tls_record: 1_900,
+        tls_per_kib: 470,
         tls_memory: 7_700,
     };
 
-    /// The kernel's cost of accepting a connection, and of closing it later.
+    /// The cost of accepting a connection on shard 0.
     pub(super) fn accept(&self) -> Nanos {
         self.accept
     }
 
-    /// The cost of a client's full TLS handshake.
-    pub(super) fn handshake(&self) -> Nanos {
-        self.tls_handshake
+    /// The cost of a new connection on its own shard: a full TLS handshake, and the registration and later the closing of its socket.
+    pub(super) fn new_connection(&self) -> Nanos {
+        self.socket + self.tls_handshake
     }
 
     /// The cost of one read or write on a link between nodes, which has no TLS.

@@ -74,6 +74,8 @@ impl FromStr for Phase {
 pub struct Measurement {
     /// What was measured.
     pub phase: Phase,
+    /// Whether the phase has run to its end.
+    pub is_complete: bool,
     /// How long it took.
     pub duration: Nanos,
     /// The work of all shards.
@@ -109,7 +111,7 @@ pub fn run(plan: &Plan, progress: &mut dyn FnMut(&str), record: &mut dyn FnMut(M
         world.take_usage();
         let start = world.now();
         let outcome = perform(&mut world, phase, node);
-        record(measure(&mut world, phase, start, outcome.clone().unwrap_or(0), empty_memory)?);
+        record(measure(&mut world, phase, start, outcome.clone().ok(), empty_memory)?);
         outcome.map_err(|error| format!("{phase}: {error}"))?;
     }
     Ok(())
@@ -260,11 +262,12 @@ fn poll(
     Ok(())
 }
 
+/// Ends a phase. It has an `eviction_time` if it is complete.
 fn measure(
     world: &mut World,
     phase: Phase,
     start: Nanos,
-    eviction_time: Nanos,
+    eviction_time: Option<Nanos>,
     empty_memory: u64,
 ) -> Result<Measurement, String> {
     let (shards, mut usage) = (world.take_usage(), Usage::default());
@@ -274,12 +277,13 @@ fn measure(
     incidents.extend(world.servers.take_warnings().into_iter().map(|(name, count)| (format!("log {name}"), count)));
     Ok(Measurement {
         phase,
+        is_complete: eviction_time.is_some(),
         duration: world.now() - start,
         usage,
         first_shard_cpu: shards.iter().step_by(world.plan.shards).map(|shard| shard.cpu).collect(),
         busiest_shard_cpu: shards.iter().map(|shard| shard.cpu).max().unwrap_or(0),
         deliveries: world.clients.ledger().end_phase(),
-        eviction_time,
+        eviction_time: eviction_time.unwrap_or(0),
         memory: world.memory()?.saturating_sub(empty_memory) + charged_memory,
         incidents,
     })

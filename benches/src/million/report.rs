@@ -22,8 +22,8 @@ pub struct Report {
 impl Report {
     /// Summarizes the phases of a run with this many users.
     pub fn new(users: usize, measurements: &[Measurement], error: Option<String>) -> Self {
-        // The last phase of a failed run is incomplete, so its results would look better than they are.
-        let complete = measurements.len().saturating_sub(usize::from(error.is_some()));
+        // The results of an unfinished phase would look better than they are.
+        let complete = measurements.iter().take_while(|phase| phase.is_complete).count();
         Report {
             summary: summary(users as f64, &measurements[..complete]),
             phases: phase_table(users as f64, measurements),
@@ -107,7 +107,7 @@ fn phase_table(users: f64, measurements: &[Measurement]) -> String {
         let Measurement { usage, deliveries, .. } = measurement;
         let first_shards: Vec<_> = measurement.first_shard_cpu.iter().map(|cpu| two_decimals(seconds(*cpu))).collect();
         let cells = [
-            measurement.phase.to_string(),
+            format!("{}{}", measurement.phase, if measurement.is_complete { "" } else { ", unfinished" }),
             format!("{:.1}", seconds(measurement.duration)),
             number(seconds(usage.cpu) * 1e6 / users),
             first_shards.join(" / "),
@@ -153,6 +153,7 @@ mod tests {
     fn kill(delay_millis: u64, lost: u64) -> Measurement {
         Measurement {
             phase: Phase::Kill,
+            is_complete: true,
             duration: 0,
             usage: Default::default(),
             first_shard_cpu: Vec::new(),

@@ -45,6 +45,11 @@ pub fn load(plan: &Plan, node: usize) -> Result<(Config, Options), String> {
     let (parsed, mut options) = Options::load(["--config", "wrs.toml"].map(Into::into), variables, &facts, read)
         .map_err(|error| error.to_string())?;
     prepare(&mut options, &parsed.config, read).map_err(|error| error.to_string())?;
+    // A misspelled variable causes only a warning.
+    if let Some(warning) = parsed.warnings.iter().find(|line| plan.settings.iter().any(|(name, _)| line.contains(name)))
+    {
+        return Err(warning.clone());
+    }
     if usize::from(parsed.config.shards) != plan.shards {
         return Err("Set the number of shards with --shards.".to_owned());
     }

@@ -291,7 +291,8 @@ impl Iteration<'_> {
     }
 
     fn receive(&mut self, conn: ConnId, mut bytes: Vec<u8>, is_first: bool) {
-        self.usage.cpu += self.charges.client_transfer(bytes.len()) + u64::from(is_first) * self.charges.handshake();
+        self.usage.cpu +=
+            self.charges.client_transfer(bytes.len()) + u64::from(is_first) * self.charges.new_connection();
         self.handle(Input::Received { conn, bytes: &mut bytes });
     }
 
