@@ -57,10 +57,20 @@ struct Process {
     links: BTreeMap<ConnId, LinkInput>,
     backlog: Queue<(Client, IpAddr)>,
     newcomers: VecDeque<(ConnId, Vec<u8>)>,
+    /// What has arrived on the sockets that still wait in the inbox.
+    unreported: BTreeMap<ConnId, Vec<Arrival>>,
     /// What has arrived on the sockets that the shard does not read.
     paused: BTreeMap<ConnId, Vec<Arrival>>,
     /// The second in which the shard was last told the wall clock.
     clock_second: Option<u64>,
+}
+
+impl Process {
+    /// Makes held input readable. It precedes everything that has arrived on its socket since.
+    fn release(&mut self, now: Nanos, conn: ConnId, held: Option<Vec<Arrival>>) {
+        let at = now.min(self.arrivals.next_at().saturating_sub(1));
+        held.into_iter().flatten().for_each(|arrival| self.arrivals.push(at, (conn, arrival)));
+    }
 }
 
 pub struct Worker {
@@ -98,6 +108,7 @@ impl Worker {
             links: BTreeMap::new(),
             backlog: Queue::default(),
             newcomers: VecDeque::new(),
+            unreported: BTreeMap::new(),
             paused: BTreeMap::new(),
             clock_second: None,
         });
@@ -133,7 +144,10 @@ impl Worker {
         let Some(process) = &mut self.process else { return };
         self.sockets.open(conn, peer);
         match peer {
-            Peer::Client(_) => process.inbox.push(at, input),
+            Peer::Client(_) => {
+                process.unreported.insert(conn, Vec::new());
+                process.inbox.push(at, input);
+            }
             Peer::Node(_) => {
                 process.links.insert(conn, LinkInput::new());
                 // The report overtakes the inbox, because the shard must know a link before its first bytes.
@@ -235,6 +249,10 @@ impl Iteration<'_> {
         for _ in 0..MESSAGES_PER_ITERATION {
             let Some(input) = self.process.inbox.pop(self.now) else { break };
             self.usage.counts.messages += u64::from(matches!(input, Input::Peer { .. }));
+            if let Input::Opened { conn, .. } = input {
+                let held = self.process.unreported.remove(&conn);
+                self.process.release(self.now, conn, held);
+            }
             self.handle(input);
         }
     }
@@ -263,6 +281,9 @@ impl Iteration<'_> {
     }
 
     fn read_client(&mut self, conn: ConnId, arrival: Arrival) {
+        if let Some(held) = self.process.unreported.get_mut(&conn) {
+            return held.push(arrival);
+        }
         let Some(socket) = self.sockets.get(conn) else { return };
         let (is_new, peer) = (std::mem::take(&mut socket.is_new), socket.peer);
         match (arrival, self.process.paused.get_mut(&conn)) {
@@ -357,11 +378,8 @@ impl Iteration<'_> {
                 None
             }
             Effect::Resume { conn } => {
-                // The held input precedes everything that has arrived on this socket since.
-                let at = self.now.min(self.process.arrivals.next_at().saturating_sub(1));
-                for arrival in self.process.paused.remove(&conn).unwrap_or_default() {
-                    self.process.arrivals.push(at, (conn, arrival));
-                }
+                let held = self.process.paused.remove(&conn);
+                self.process.release(self.now, conn, held);
                 None
             }
             effect => Some(Output::Effect(effect)),
@@ -373,5 +391,32 @@ impl Iteration<'_> {
         self.process.links.remove(&conn);
         self.process.paused.remove(&conn);
         self.sockets.close(conn)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wrs_core::boot::Boot;
+    use wrs_core::config::Config;
+    use wrs_core::id::ShardId;
+
+    use super::*;
+
+    #[test]
+    fn a_request_waits_until_its_connection_has_passed_a_long_inbox() {
+        let (mut worker, config) = (Worker::new(&Plan::new(1, 1)), Config { shards: 1, ..Config::default() });
+        worker
+            .start(0, config.read_buffer_bytes, || Shard::new(ShardId(0), Boot::new(config.into(), [0; 32], 80, None)));
+        (0..MESSAGES_PER_ITERATION).for_each(|_| worker.post(1, Input::Timeout));
+        let conn = worker.reserve_socket();
+        worker.open(1, conn, Peer::Client(Client::Backend(1)), Input::Opened { conn, from: [127, 0, 0, 1].into() });
+        worker.receive(2, conn, Arrival::Bytes(crate::backend::request("GET", "/missing", None, "")));
+
+        let mut outputs = Vec::new();
+        let end = worker.iterate(2, &mut outputs);
+        worker.iterate(end, &mut outputs);
+        assert!(
+            outputs.iter().any(|output| matches!(output, Output::Bytes(_, bytes) if bytes.starts_with(b"HTTP/1.1 ")))
+        );
     }
 }
