@@ -7,7 +7,7 @@ import { ROOT } from './installed.mjs';
 
 // A block that is a file starts with a comment such as `# main.py` or `# Add to main.py`.
 export const FILE = /^(?:#|\/\/) (Add to )?([\w/.]+\.\w+)\n/;
-const COMPONENTS = ['Answer', 'Export', 'Inbox'];
+const COMPONENTS = ['Answer', 'Export', 'Auction', 'Inbox'];
 
 // guide_agent.test.mjs runs these files, which need further packages.
 const AGENT_FILE = /^web\/src\/(agent\.ts|store\.ts|worker\.ts|app\/agent\/|app\/api\/chat\/)/;
@@ -33,7 +33,7 @@ function edit(path, change) {
 
 // `adapt` receives the name and the text of each block. It returns the text to write, or null to skip the block.
 export function writeFiles(folder, adapt) {
-  for (const page of ['guide-chat', 'guide-stream', 'guide-job', 'guide-notify', 'testing']) {
+  for (const page of ['guide-chat', 'guide-stream', 'guide-job', 'guide-tasks', 'guide-notify', 'testing']) {
     for (const block of blocks(page, page === 'testing' ? /python/ : /python|tsx?|js/)) assert.match(block, FILE, 'every sample is a file');
     for (const block of blocks(page, /./).filter((text) => FILE.test(text))) {
       const [, isAddition, name] = FILE.exec(block);
@@ -54,5 +54,5 @@ export function editConfiguration(folder) {
   edit(path, (text) => text.replace('[namespaces.room]\n', `$&${blocks('guide-chat', /toml/)[0]}`));
   edit(path, (text) => text.replace(/^queue = .*\n/m, blocks('guide-job', /toml/)[0]));
   edit(path, (text) => text.replace(/^\[namespaces\.user\]\n(.+\n)+/m, blocks('guide-notify', /toml/)[0]));
-  appendFileSync(path, `\n${blocks('guide-stream', /toml/)[0]}`);
+  appendFileSync(path, ['', blocks('guide-stream', /toml/)[0], ...blocks('guide-tasks', /toml/)].join('\n'));
 }

@@ -181,13 +181,79 @@ describe('the guides', { skip: withoutChromium }, () => {
 
   test('fail the stream of a crashed job in Node.js', (t) => reportCrash(t, 'node web/failures.mjs'));
 
-  test('work with FastAPI', async (t) => {
+  // Returns the origin of a site with the FastAPI backend.
+  async function startFastApi(t) {
     const port = await freePort();
     const backend = terminal(`source env.sh; python -m uvicorn main:app --port ${port}`);
     t.after(backend.stop);
     await soon(() => backend.output.includes('Uvicorn running') || backend.output, true);
-    const origin = await startSite(t, (path, options) => fetch(`http://127.0.0.1:${port}${path}`, options));
-    await useEveryGuide(t, origin, /worker\.py/, 'python notify.py');
+    return startSite(t, (path, options) => fetch(`http://127.0.0.1:${port}${path}`, options));
+  }
+
+  test('work with FastAPI', async (t) => useEveryGuide(t, await startFastApi(t), /worker\.py/, 'python notify.py'));
+
+  const startAuctioneer = (t) => t.after(terminal(command('guide-tasks', /auction\.py/)).stop);
+
+  test('let users add tasks: bids get their results, and the auction ends', async (t) => {
+    await relay.request('DELETE', '/reset');
+    const origin = await startFastApi(t);
+    const [ada, bob] = await Promise.all([open(t, origin, 'ada'), open(t, origin, 'bob')]);
+    async function bid(page, amount, outcome) {
+      await page.getByPlaceholder('Amount').fill(String(amount));
+      await page.keyboard.press('Enter');
+      await soon(() => page.locator('output').textContent(), `Your bid of ${amount}: ${outcome}`);
+    }
+    const leaders = (page) => page.locator('ol li').allTextContents();
+
+    startAuctioneer(t);
+    await bid(ada, 5, 'not open');
+    await run(command('guide-tasks', /sell\.py/));
+    await bob.getByText('The auction is open.').waitFor();
+    // The timer is waiting, and does not block these.
+    await bid(ada, 10, 'accepted');
+    await bid(bob, 10, 'too low');
+    await bid(bob, 20, 'accepted');
+    await soon(() => leaders(ada), ['bob: 20', 'ada: 10']);
+    // The worker would raise for this amount, and block the lot.
+    const tooLarge = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: `{"amount":${2n ** 64n}}` };
+    assert.equal((await fetch(`${origin}/api/lots/lamp/bids`, tooLarge)).status, 422);
+    await bob.getByText('The auction has ended.').waitFor();
+    await bid(ada, 30, 'not open');
+    await ada.reload();
+    await soon(() => leaders(ada), ['bob: 20', 'ada: 10']);
+  });
+
+  test('let users add tasks: a bid postpones the end, even if it waits for a worker and runs twice', async (t) => {
+    await relay.request('DELETE', '/reset');
+    const queue = 'jobs:auction';
+    const messages = [{ data: { seconds: 5 }, name: 'start' }, { data: { amount: 7 }, name: 'bid', user: 'ada' }];
+    const { data: [, { cursor }] } = await relay.request('POST', '/messages', { messages: messages.map((task) => ({ ...task, channels: [queue], group: 'vase' })) });
+    const { time } = await relay.task(queue, cursor);
+    await soon(() => Date.now() > time + 5000, true);
+    // This worker crashes after it has handled the bid, and before its ack. A short lease brings the task back soon.
+    project.write('crashing.py', `import os, wrs_client
+work = wrs_client.Relay.work
+def crash_after_bid(relay, queue, handler):
+    work(relay, queue, lambda task: [handler(task), task.name == "bid" and os._exit(0)], lease=2)
+wrs_client.Relay.work = crash_after_bid
+import auction`);
+    await run('source env.sh; python crashing.py');
+    // Without its channel, wrs has forgotten the key of the first result.
+    await relay.deleteChannel('user:ada');
+    startAuctioneer(t);
+    const latest = async () => (await relay.history('lot:vase')).at(-1);
+    await soon(async () => (await latest()).json(), { leaders: [['ada', 7]], hasEnded: true });
+    assert.deepEqual((await relay.history('user:ada')).map((event) => event.json()), [{ bid: cursor, text: 'Your bid of 7: accepted' }]);
+    assert.ok((await latest()).time >= time + 10_000, 'the others had ten seconds');
+  });
+
+  test('let users add tasks: with their own token, but not take any', async () => {
+    await run(command('guide-tasks', /questions:all/).replace('8080', relayPort));
+    const { data: [{ user, data }] } = await relay.request('GET', '/channels/questions:all/tasks?state=ready');
+    assert.deepEqual([user, data], ['ada', 'Does the lamp work?']);
+    const bob = new Relay(process.env.RELAY_URL, (await run('wrs --config wrs.toml jwt bob')).trim());
+    await assert.rejects(bob.request('POST', '/channels/questions:all/leases'), { status: 403 });
+    await assert.rejects(bob.publish('jobs:auction', {}, { group: 'lamp', delay: 3600 }), { status: 403 });
   });
 
   // Returns a backend with these route handlers of Next.js.
