@@ -4,6 +4,10 @@
 //! server renders them at `/readme`. The directory is a crate so that `wrs-core` can be packaged without a copy of them.
 //! For the same reason, `root/` has symbolic links to the pages at the root of the repository, which Cargo packs as files.
 
+mod screenshots;
+
+pub use screenshots::{SCREENSHOTS, Screenshot};
+
 /// The purpose of a page. The navigation lists the parts in this order, and the search prefers the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -91,6 +95,7 @@ pub static SECTIONS: &[Section] = &[
             page!("guide-chat", starts_server: true),
             page!("guide-stream", starts_server: true),
             page!("guide-job", starts_server: true),
+            page!("guide-tasks", starts_server: true),
             page!("guide-notify", starts_server: true),
             page!("guide-live", starts_server: true),
             page!("backend", starts_server: true),

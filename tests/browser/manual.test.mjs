@@ -51,6 +51,7 @@ describe('the manual', { skip: withoutChromium }, () => {
       php: 'guide-live', vue: 'views', svelte: 'views', useChat: 'guide-stream', logout: 'guide-live', cron: 'schedules', pause: 'queue-operations',
       django: 'django', security: 'security', changelog: 'changelog', upgrade: 'production', 'private channel': 'users', 'private channels': 'users',
       'dead letter': 'queue-operations', docker: 'install', kuber: 'deployment', bullmq: 'guide-migrate', keycloak: 'providers',
+      timer: 'guide-tasks', 'let users add tasks': 'guide-tasks', leaderboard: 'guide-tasks',
     };
     for (const [word, name] of Object.entries(expected)) {
       await page.fill('#search', word);
