@@ -207,7 +207,7 @@ pub enum Call {
     Recover,
     /// A page, or the OpenAPI document.
     Page(Page),
-    /// `GET /docs/{file}`: a file that the OpenAPI page loads. It may not exist.
+    /// `GET /docs/{file}`: a file that the OpenAPI page or the manual loads. It may not exist.
     DocsAsset(String),
     /// `GET /healthz`.
     Healthz,

@@ -6,8 +6,8 @@
 use pulldown_cmark::{CowStr, Event, Tag, TagEnd};
 use wrs_manual::{Page, Part, SECTIONS, Section, former_anchors};
 
-use super::escape;
 use super::guide::{self, Guide};
+use super::{escape, screenshots};
 
 /// The address that the examples are written for.
 const EXAMPLE_HTTP: &str = "http://127.0.0.1:8080";
@@ -63,7 +63,8 @@ fn render_page(page: &Page, http: &str, ws: &str) -> Guide {
     let contents = guide::anchor_headings(&mut events, &format!("{}/", page.name));
     let mut rendered = Vec::with_capacity(events.len());
     let mut is_link_dropped = false;
-    for mut event in events {
+    let mut events = events.into_iter();
+    while let Some(mut event) = events.next() {
         match &mut event {
             Event::Start(Tag::Heading { id: Some(id), .. }) => {
                 let spans = former_anchors(id).map(|old| format!("<span id=\"{old}\"></span>"));
@@ -77,6 +78,7 @@ fn render_page(page: &Page, http: &str, ws: &str) -> Guide {
                 }
             },
             Event::End(TagEnd::Link) if std::mem::take(&mut is_link_dropped) => continue,
+            Event::Start(Tag::Image { dest_url, .. }) => event = image(dest_url, &mut events),
             Event::Text(text) | Event::Code(text) if !page.starts_server => {
                 *text = text.replace(EXAMPLE_HTTP, http).replace(EXAMPLE_WS, ws).into();
             }
@@ -85,6 +87,22 @@ fn render_page(page: &Page, http: &str, ws: &str) -> Guide {
         rendered.push(event);
     }
     Guide { contents, text: guide::to_html(rendered) }
+}
+
+/// Renders an image, and takes its alternative text from `events`. If the server does not have the file, only that text is shown.
+fn image<'a>(file: &str, events: &mut impl Iterator<Item = Event<'a>>) -> Event<'a> {
+    let mut alt = String::new();
+    for event in events.take_while(|event| *event != Event::End(TagEnd::Image)) {
+        match event {
+            Event::Text(text) | Event::Code(text) => alt.push_str(&text),
+            Event::SoftBreak => alt.push(' '),
+            _ => {}
+        }
+    }
+    match screenshots::attributes(file) {
+        Some(attributes) => Event::Html(format!("<img {attributes} alt=\"{}\">", escape(&alt)).into()),
+        None => Event::Text(alt.into()),
+    }
 }
 
 /// Translates a link within the repository into a link within the served manual. Returns `None` if the server does not have the target,

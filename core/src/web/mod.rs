@@ -14,6 +14,7 @@ mod lazy;
 mod manual;
 pub(crate) mod openapi;
 mod patterns;
+mod screenshots;
 
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ use swagger_ui_redist::{SwaggerUi, SwaggerUiStaticFile};
 
 use crate::codec::http::FieldBlock;
 use lazy::LazyAsset;
+use screenshots::Screenshots;
 
 const SHELL: &str = include_str!("shell.html");
 const BASE_STYLE: &str = include_str!("base.css");
@@ -40,7 +42,7 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Browsers must revalidate pages on every use, because they change with the configuration. They are small, so this is cheap.
 const CACHE_PAGE: &str = "no-cache";
-/// The files of the OpenAPI page may be cached, because they total 1.6 MB and change only with a release.
+/// The files below `/docs/` may be cached, because they total 1.6 MB and change only with a release.
 const CACHE_FILE: &str = "public, max-age=86400";
 
 /// How many bytes of a body's digest form its `ETag`.
@@ -162,6 +164,7 @@ struct Assets {
     pages: [LazyAsset; Page::ALL.len()],
     docs_style: LazyAsset,
     docs_script: LazyAsset,
+    screenshots: Screenshots,
 }
 
 impl Pages {
@@ -173,9 +176,15 @@ impl Pages {
     /// With `metrics_need_token`, the landing page requests `/metrics` only after the sign-in. The released `PageContext` cannot
     /// get that field.
     pub(crate) fn with_metrics_access(context: &PageContext, metrics_need_token: bool) -> Self {
-        let (pages, docs_style, docs_script) = Default::default();
-        let pages =
-            Pages(Arc::new(Assets { context: context.clone(), metrics_need_token, pages, docs_style, docs_script }));
+        let (pages, docs_style, docs_script, screenshots) = Default::default();
+        let pages = Pages(Arc::new(Assets {
+            context: context.clone(),
+            metrics_need_token,
+            pages,
+            docs_style,
+            docs_script,
+            screenshots,
+        }));
         // A custom guide can be expensive to render, so render it now instead of blocking a shard later.
         if context.readme_markdown.is_some() {
             pages.gzip_of(pages.get(Page::Readme));
@@ -206,14 +215,14 @@ impl Pages {
         }
     }
 
-    /// Returns the file at `/docs/{name}`, or `None` if the OpenAPI page has no such file.
+    /// Returns the file at `/docs/{name}`, or `None` if neither the OpenAPI page nor the manual has such a file.
     pub fn docs_asset(&self, name: &str) -> Option<&Asset> {
         match name {
             "swagger-ui.css" => {
                 Some(self.0.docs_style.get(|| file("text/css; charset=utf-8", SwaggerUiStaticFile::Css)))
             }
             "swagger-ui-bundle.js" => Some(self.0.docs_script.get(|| file(SCRIPT, SwaggerUiStaticFile::Js))),
-            _ => None,
+            _ => self.0.screenshots.get(name),
         }
     }
 }
