@@ -12,7 +12,7 @@ import { fileURLToPath } from 'node:url';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { BINARY, startNode } from './node_of_wrs.mjs';
 import { freePort, freePortsAt } from './ports.mjs';
-import { snippets } from './snippets.mjs';
+import { section, snippets } from './snippets.mjs';
 
 const root = fileURLToPath(new URL('../../', import.meta.url));
 // The ticker's client ports, and its cluster ports.
@@ -104,6 +104,19 @@ describe('examples', () => {
       await expectInFirst(['hello again']);
     });
   }
+
+  test('the README starts with the test client, whose clients all receive a message', { skip: withoutChromium }, async (t) => {
+    const text = section('README.md', 'Connect two clients');
+    const [create, send] = [...text.matchAll(/select \*(.+?)\*/gi)].map(([, name]) => ({ name, exact: true }));
+    const browser = await startBrowser();
+    t.after(() => browser.close());
+    const page = await browser.newPage();
+    await page.goto(/<(.+?)>/.exec(text)[1].replace('http://127.0.0.1:8080', node.origin));
+    await page.getByRole('button', create).click();
+    await eventually(() => page.locator('.card[data-state=open]').count(), 3, 20000);
+    await page.getByRole('button', send).first().click();
+    await eventually(() => page.locator('#spread .count').allTextContents(), ['1', '1', '1'], 20000);
+  });
 
   test('the README leads to a chat, and to a job that shows its progress and stops, as printed', { skip: withoutChromium }, async (t) => {
     const blocks = snippets('README.md', 'Add users and jobs');
