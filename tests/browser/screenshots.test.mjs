@@ -34,7 +34,9 @@ describe('the screenshots', { skip: withoutChromium }, () => {
     test(`appear in the built-in manual${where}`, async (t) => {
       const [node, browser] = await Promise.all([startNode(settings), startBrowser()]);
       t.after(() => Promise.all([browser.close(), node.stop()]));
-      const { page, leave } = await visit(browser, node.origin, path, { width: 390, height: 844 });
+      const { page, asked, leave } = await visit(browser, node.origin, `${path}#concepts`);
+      assert.deepEqual(asked.filter((url) => url.includes('.png')), [], 'a page without pictures loads none');
+      await page.setViewportSize({ width: 390, height: 844 });
       const shown = [];
       for (const image of await page.locator('.prose img').all()) {
         await image.evaluate((element) => { location.hash = element.closest('.page').id; });
