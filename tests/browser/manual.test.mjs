@@ -50,8 +50,8 @@ describe('the manual', { skip: withoutChromium }, () => {
       llm: 'guide-stream', progress: 'guide-job', test: 'testing', testing: 'testing', CORS: 'configuration', cors: 'configuration', rails: 'backend',
       php: 'guide-live', vue: 'views', svelte: 'views', useChat: 'guide-stream', logout: 'guide-live', cron: 'schedules', pause: 'queue-operations',
       django: 'django', security: 'security', changelog: 'changelog', upgrade: 'production', 'private channel': 'users', 'private channels': 'users',
-      'dead letter': 'queue-operations', docker: 'install', kuber: 'deployment', bullmq: 'guide-migrate', keycloak: 'providers',
       timer: 'guide-tasks', 'let users add tasks': 'guide-tasks', leaderboard: 'guide-tasks',
+      'dead letter': 'queue-operations', docker: 'install', kuber: 'deployment', bullmq: 'guide-migrate', keycloak: 'providers',
     };
     for (const [word, name] of Object.entries(expected)) {
       await page.fill('#search', word);
