@@ -226,11 +226,13 @@ describe('the guides', { skip: withoutChromium }, () => {
   test('let users add tasks: a bid postpones the end, even if it waits for a worker and runs twice', async (t) => {
     await relay.request('DELETE', '/reset');
     const queue = 'jobs:auction';
-    const messages = [{ data: { seconds: 5 }, name: 'start' }, { data: { amount: 7 }, name: 'bid', user: 'ada' }];
+    const messages = [{ data: { seconds: 2 }, name: 'start' }, { data: { amount: 7 }, name: 'bid', user: 'ada' }];
     const { data: [, { cursor }] } = await relay.request('POST', '/messages', { messages: messages.map((task) => ({ ...task, channels: [queue], group: 'vase' })) });
     const { time } = await relay.task(queue, cursor);
-    await soon(() => Date.now() > time + 5000, true);
-    // This worker crashes after it has handled the bid, and before its ack. A short lease brings the task back soon.
+    await soon(() => Date.now() > time + 2000, true);
+    // This bid is in time only because the first one postpones the end.
+    await relay.publish(queue, { amount: 8 }, { name: 'bid', group: 'vase', user: 'bob' });
+    // This worker crashes after it has handled the first bid, and before its ack. A short lease brings the task back soon.
     project.write('crashing.py', `import os, wrs_client
 work = wrs_client.Relay.work
 def crash_after_bid(relay, queue, handler):
@@ -241,10 +243,8 @@ import auction`);
     // Without its channel, wrs has forgotten the key of the first result.
     await relay.deleteChannel('user:ada');
     startAuctioneer(t);
-    const latest = async () => (await relay.history('lot:vase')).at(-1);
-    await soon(async () => (await latest()).json(), { leaders: [['ada', 7]], hasEnded: true });
+    await soon(async () => (await relay.history('lot:vase')).at(-1).json(), { leaders: [['bob', 8], ['ada', 7]], hasEnded: true });
     assert.deepEqual((await relay.history('user:ada')).map((event) => event.json()), [{ bid: cursor, text: 'Your bid of 7: accepted' }]);
-    assert.ok((await latest()).time >= time + 10_000, 'the others had ten seconds');
   });
 
   test('let users add tasks: with their own token, but not take any', async () => {
