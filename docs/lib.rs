@@ -43,7 +43,7 @@ pub struct Section {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Page {
-    /// The file name in lower case, without `.md`.
+    /// The file name in lower case, without `.md`. It starts with `spec/` for a page of the [`SPECIFICATION`].
     pub name: &'static str,
     /// The contents. The first line is the title, as a level-one heading.
     pub markdown: &'static str,
@@ -63,7 +63,7 @@ macro_rules! page {
     };
 }
 
-/// Every page of the manual. The first one is the entry page.
+/// Every page in the manual's navigation. The first one is the entry page.
 pub static SECTIONS: &[Section] = &[
     Section {
         part: Part::Learn,
@@ -174,6 +174,18 @@ pub static SECTIONS: &[Section] = &[
             page!("changelog", at_root: "CHANGELOG.md"),
         ],
     },
+];
+
+/// The exact rules for failures and tuning, to which the manual links. These pages are outside the navigation, and last in the search.
+pub static SPECIFICATION: &[Page] = &[
+    page!("spec/expiry"),
+    page!("spec/cluster"),
+    page!("spec/relays"),
+    page!("spec/limits"),
+    page!("spec/queues"),
+    page!("spec/endpoints"),
+    page!("spec/clients"),
+    page!("spec/conversations"),
 ];
 
 /// The other anchors that lead to `heading`, which has the form `page/heading`. They keep links to merged pages and

@@ -91,6 +91,37 @@ describe('the manual', { skip: withoutChromium }, () => {
     await leave();
   });
 
+  test('reaches the specification through links, and leaves it out of the navigation', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme#expiry');
+    assert.equal(await page.locator('#outline a[href^="#spec/"]').count(), 0);
+    await page.click('#expiry a[href="#spec/expiry/expiry-after-a-failure"]');
+    await eventually(() => shown(page), ['spec/expiry']);
+    assert.equal(await page.title(), 'Exact rules of expiry · wrs');
+    assert.equal(await page.locator('#outline .current').count(), 0);
+    await page.click('.page:not([hidden]) a[href="#expiry"]');
+    await eventually(() => shown(page), ['expiry']);
+    await leave();
+  });
+
+  test('lists the specification last in a search', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme');
+    // Each query is a heading that only the specification has, so its section would otherwise rank first.
+    const expected = {
+      'Uploads over HTTP/2': 'spec/limits/uploads-over-http-2',
+      'When a thread stalls': 'spec/relays/when-a-thread-stalls',
+    };
+    for (const [query, id] of Object.entries(expected)) {
+      await page.fill('#search', query);
+      const targets = await page.$$eval('#results a', (links) => links.map(({ hash }) => hash.slice(1)));
+      const start = targets.findIndex((target) => target.startsWith('spec/'));
+      assert.ok(start > 0, query);
+      assert.equal(targets[start], id);
+      assert.deepEqual(targets.slice(start).filter((target) => !target.startsWith('spec/')), []);
+      assert.match(await page.locator('#results small').last().textContent(), /^Specification/);
+    }
+    await leave();
+  });
+
   test('highlights code without changing it', async () => {
     const plain = await visit(browser, node.origin, '/readme', { javaScriptEnabled: false });
     const source = await plain.page.locator('pre code').allTextContents();
@@ -107,15 +138,19 @@ describe('the manual', { skip: withoutChromium }, () => {
   test('fits a phone on every page', async () => {
     const { page, leave } = await visit(browser, node.origin, '/readme', { width: 390, height: 844 });
     for (const name of await page.$$eval('.page', (pages) => pages.map(({ id }) => id))) {
-      await page.click('.contents summary');
-      await page.click(`.contents a[href="#${name}"]`);
+      if (name.startsWith('spec/')) {
+        await page.evaluate((id) => { location.hash = id; }, name);
+      } else {
+        await page.click('.contents summary');
+        await page.click(`.contents a[href="#${name}"]`);
+      }
       await eventually(() => shown(page), [name]);
       assert.ok(!await page.isVisible('#outline'), 'the menu closes');
       assert.ok(await noSidewaysScroll(page), name);
-      const wide = await page.$$eval(`#${name} :is(.scroll, .diagram)`, (all) => all
+      const wide = await page.$$eval(`[id="${name}"] :is(.scroll, .diagram)`, (all) => all
         .filter((block) => block.scrollWidth > block.clientWidth).map((block) => block.textContent.slice(0, 60)));
       assert.deepEqual(wide, [], name);
-      const isCovered = await page.$$eval(`#${name} .holder`, (all) => all.map((holder) => {
+      const isCovered = await page.$$eval(`[id="${name}"] .holder`, (all) => all.map((holder) => {
         const lines = document.createRange();
         lines.selectNodeContents(holder.querySelector('code'));
         return holder.querySelector('button').getBoundingClientRect().bottom > lines.getBoundingClientRect().top;

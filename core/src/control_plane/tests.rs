@@ -63,7 +63,7 @@ fn a_killed_leader_is_replaced_and_evicted_in_time() {
             }
             assert!(sim.now.since(begin) < millis(7_000), "seed {seed}: {}", sim.describe());
         }
-        // Permitted by docs/cluster.md#when-a-node-fails: a tied vote adds up to 3 seconds.
+        // Permitted by docs/spec/cluster.md#when-a-node-fails: a tied vote adds up to 3 seconds.
         if sim.now.since(begin) > millis(3_500) {
             late += 1;
         }

@@ -68,18 +68,27 @@ resetMenu();
 // The built-in manual has several pages, of which one is shown. An operator's own guide has none.
 const pages = [...prose.querySelectorAll('.page')];
 
+/** @param {HTMLElement} page */
+function titleOf(page) {
+  // A heading ends with the link to itself.
+  return page.querySelector('h1').textContent.replace(/#$/, '');
+}
+
 function showPage() {
   const target = document.getElementById(location.hash.slice(1));
   const current = target?.closest('.page') ?? pages.find((page) => !page.hidden);
   for (const page of pages) {
     page.hidden = page !== current;
-    links.get(page.id).parentElement.classList.toggle('current', page === current);
+    links.get(page.id)?.parentElement.classList.toggle('current', page === current);
   }
-  document.title = `${links.get(current.id).textContent} · wrs`;
-  // Scroll the sidebar just far enough to show the page's entry and its sections.
-  const { offsetTop, offsetHeight } = links.get(current.id).parentElement;
-  const sidebar = menu.parentElement;
-  sidebar.scrollTop = Math.min(offsetTop, Math.max(sidebar.scrollTop, offsetTop + offsetHeight + 48 - sidebar.clientHeight));
+  document.title = `${titleOf(current)} · wrs`;
+  // The pages of the specification have no entry in the navigation.
+  if (links.has(current.id)) {
+    // Scroll the sidebar just far enough to show the page's entry and its sections.
+    const { offsetTop, offsetHeight } = links.get(current.id).parentElement;
+    const sidebar = menu.parentElement;
+    sidebar.scrollTop = Math.min(offsetTop, Math.max(sidebar.scrollTop, offsetTop + offsetHeight + 48 - sidebar.clientHeight));
+  }
   if (!target || target === current) scrollTo(0, 0);
   else target.scrollIntoView();
 }
@@ -90,5 +99,5 @@ if (pages.length > 0) {
     showPage();
   });
   showPage();
-  enableSearch(pages.map((page) => ({ page, link: links.get(page.id) })));
+  enableSearch(pages.map((page) => ({ page, title: titleOf(page) })));
 }

@@ -1,8 +1,9 @@
 // Full-text search of the manual. It ranks sections with BM25 (Robertson and Zaragoza, "The Probabilistic Relevance Framework"), so a rare
 // word counts more than a common one, and a section need not have every word of a question. A section's text, its heading, its page's title
-// and the texts of the links to it are scored separately, and the sum is weighted by the part of the manual.
+// and the texts of the links to it are scored separately, and the sum is weighted by the part of the manual. The specification's
+// sections always follow those of the manual, whatever their score.
 
-const PART_WEIGHTS = { Learn: 1.3, Guides: 1, Reference: 1 };
+const PART_WEIGHTS = { Learn: 1.3, Guides: 1, Reference: 1, Specification: 1 };
 const HEADING_WEIGHT = 2.6;
 // The share of a heading's score that depends on how much of the heading the query covers.
 const COVERAGE_WEIGHT = 0.6;
@@ -26,6 +27,8 @@ const RARITY_MAX = 3;
 const SATURATION = 1.2;
 const LENGTH_PENALTY = 0.75;
 const RESULTS_MAX = 20;
+// In addition to `RESULTS_MAX`.
+const SPECIFICATION_RESULTS_MAX = 3;
 const RESULTS_PER_PAGE_MAX = 2;
 
 // The words that make a sentence of a question, and say nothing about its topic.
@@ -43,7 +46,7 @@ const IRREGULAR_STEMS = new Map(Object.entries({
 /**
  * @typedef {object} SearchEntry
  * @property {HTMLElement} page
- * @property {HTMLAnchorElement} link The link to the page in the navigation.
+ * @property {string} title
  */
 /**
  * @typedef {object} SearchWord
@@ -109,9 +112,9 @@ function passagesOf(element) {
  * @param {SearchEntry} entry
  * @returns {SearchSection[]}
  */
-function sectionsOf({ page, link }) {
-  const titleWords = wordsOf(link.textContent);
-  const ofPage = { part: page.dataset.part, title: link.textContent, titleWords };
+function sectionsOf({ page, title }) {
+  const titleWords = wordsOf(title);
+  const ofPage = { part: page.dataset.part, title, titleWords };
   const sections = [{ ...ofPage, id: page.id, heading: '', headingWords: titleWords, linkWords: [], passages: [{ words: titleWords, weight: 1 }] }];
   // The changelog mentions everything, and must be read from the newest release, so only its title counts.
   if (page.id === 'changelog') return sections;
@@ -211,7 +214,7 @@ function scoreSection(terms, section, averageLength) {
 }
 
 /**
- * Returns the best sections for a query, in descending order.
+ * Returns the manual's best sections for a query, and then those of the specification, each in descending order.
  * @param {SearchWord[]} query
  * @param {SearchSection[]} sections
  */
@@ -227,7 +230,9 @@ function rankSections(query, sections) {
   for (const { section } of scored.filter(({ score }) => score > 0).sort((a, b) => b.score - a.score)) {
     if (results.filter(({ title }) => title === section.title).length < RESULTS_PER_PAGE_MAX) results.push(section);
   }
-  return results.slice(0, RESULTS_MAX);
+  const inManual = results.filter(({ part }) => part !== 'Specification');
+  const inSpecification = results.filter(({ part }) => part === 'Specification');
+  return [...inManual.slice(0, RESULTS_MAX), ...inSpecification.slice(0, SPECIFICATION_RESULTS_MAX)];
 }
 
 /** @param {SearchSection} section */

@@ -1,10 +1,10 @@
-//! Renders the built-in manual (`docs/*.md`) as one HTML document.
+//! Renders the built-in manual (`docs/*.md`) and its specification (`docs/spec/*.md`) as one HTML document.
 //!
 //! Each page is a `<section>` whose id is its file name, and each heading has the id `page/heading`. `guide.js` shows one
 //! page at a time. A single document needs no further routes, works below any proxy path, and can be searched in the browser.
 
 use pulldown_cmark::{CowStr, Event, Tag, TagEnd};
-use wrs_manual::{Page, Part, SECTIONS, Section, former_anchors};
+use wrs_manual::{Page, Part, SECTIONS, SPECIFICATION, Section, former_anchors};
 
 use super::escape;
 use super::guide::{self, Guide};
@@ -13,10 +13,11 @@ use super::guide::{self, Guide};
 const EXAMPLE_HTTP: &str = "http://127.0.0.1:8080";
 const EXAMPLE_WS: &str = "ws://127.0.0.1:8080";
 
-/// Renders every page and the navigation. `http` and `ws` are the public address of the service, for the examples.
+/// Renders every page, and the navigation, which leaves the specification out. `http` and `ws` are the public address of the
+/// service, for the examples.
 pub(super) fn render(http: &str, ws: &str) -> Guide {
     let mut manual = Guide { contents: String::new(), text: String::new() };
-    let mut following = pages().skip(1);
+    let mut following = listed_pages().skip(1);
     let mut previous_part = None;
     for section in SECTIONS {
         let part = section.part.title();
@@ -26,15 +27,20 @@ pub(super) fn render(http: &str, ws: &str) -> Guide {
             let Guide { contents, text } = render_page(page, http, ws);
             manual.contents.push_str(&format!("<li>{}<ol>{contents}</ol></li>\n", link_to(page)));
             let next = following.next().map(|next| format!("<p class=\"next\">Next: {}</p>", link_to(next)));
-            let verbatim = if page.starts_server { " data-verbatim" } else { "" };
-            let (name, next) = (page.name, next.unwrap_or_default());
-            manual.text.push_str(&format!(
-                "<section class=\"page\" id=\"{name}\" data-part=\"{part}\"{verbatim}>\n{text}{next}</section>\n"
-            ));
+            manual.text.push_str(&wrap_page(page, part, &(text + &next.unwrap_or_default())));
         }
         manual.contents.push_str("</ol></li>\n");
     }
+    for page in SPECIFICATION {
+        manual.text.push_str(&wrap_page(page, "Specification", &render_page(page, http, ws).text));
+    }
     manual
+}
+
+/// Wraps a rendered page in its `<section>`. The search ranks and labels a page by its `part`.
+fn wrap_page(page: &Page, part: &str, html: &str) -> String {
+    let verbatim = if page.starts_server { " data-verbatim" } else { "" };
+    format!("<section class=\"page\" id=\"{}\" data-part=\"{part}\"{verbatim}>\n{html}</section>\n", page.name)
 }
 
 /// Renders the title of a section's part where that part begins, and the section's own title if it has another one.
@@ -49,7 +55,8 @@ fn headings_of(section: &Section, previous_part: Option<Part>) -> String {
     headings
 }
 
-fn pages() -> impl Iterator<Item = &'static Page> {
+/// The pages in the navigation, in reading order.
+fn listed_pages() -> impl Iterator<Item = &'static Page> {
     SECTIONS.iter().flat_map(|section| section.pages)
 }
 
@@ -94,10 +101,19 @@ fn served_target(from: &Page, target: &str) -> Option<String> {
         return Some(format!(".{path}"));
     }
     let (file, heading) = target.split_once('#').unwrap_or((target, ""));
-    // Some pages are at the root of the repository, where names are in capitals.
-    let file = file.trim_start_matches("../").trim_start_matches("docs/").to_ascii_lowercase();
-    let page = if file.is_empty() { from } else { pages().find(|page| file.strip_suffix(".md") == Some(page.name))? };
+    let page = if file.is_empty() { from } else { linked_page(from, file)? };
     Some(if heading.is_empty() { format!("#{}", page.name) } else { format!("#{}/{heading}", page.name) })
+}
+
+/// Finds the page at a path that is relative to the page `from`.
+fn linked_page(from: &Page, file: &str) -> Option<&'static Page> {
+    let path = match from.name.rsplit_once('/') {
+        Some((folder, _)) if !file.starts_with("../") => format!("{folder}/{file}"),
+        // Some pages are at the root of the repository, where names are in capitals.
+        _ => file.trim_start_matches("../").trim_start_matches("docs/").to_ascii_lowercase(),
+    };
+    let name = path.strip_suffix(".md")?;
+    listed_pages().chain(SPECIFICATION).find(|page| page.name == name)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use wrs_core::unstable::errors::ERROR_CODES;
 use wrs_core::unstable::settings::{aliases, settings};
-use wrs_manual::SECTIONS;
+use wrs_manual::{SECTIONS, SPECIFICATION};
 
 const SETTINGS_INTRODUCTION: &str = "# Settings
 
@@ -28,7 +28,8 @@ const INDEX_INTRODUCTION: &str = "# Manual
 Read *Learn* in order, from your first message to production. Each of the *Guides* completes one task, and the *Reference* has the details of
 each topic.
 
-Every server shows these pages, with a search, at `/readme`. For the internals, see [Architecture](../ARCHITECTURE.md).
+Every server shows these pages, with a search, at `/readme`. They link to the [specification](spec/README.md) for the exact rules of failures
+and tuning. For the internals, see [Architecture](../ARCHITECTURE.md).
 ";
 
 fn root() -> PathBuf {
@@ -151,6 +152,12 @@ fn has_section(page: &Path, wanted: &str) -> bool {
     std::fs::read_to_string(page).is_ok_and(|text| text.lines().any(is_heading))
 }
 
+/// Whether a path from the root of the repository is a page of the manual or of its specification. Design notes are neither.
+fn is_citable(path: &str) -> bool {
+    let mut pages = SECTIONS.iter().flat_map(|section| section.pages).chain(SPECIFICATION);
+    pages.any(|page| path == format!("docs/{}.md", page.name))
+}
+
 /// See "Exceptions in checks" in `tests/README.md`.
 #[test]
 fn every_exception_in_a_check_cites_an_existing_section() {
@@ -161,8 +168,8 @@ fn every_exception_in_a_check_cites_an_existing_section() {
     for source in sources {
         for rest in std::fs::read_to_string(&source).unwrap().split(MARKER).skip(1) {
             let target = rest.split([':', '\n']).next().unwrap();
-            let exists = |(page, section): (&str, &str)| has_section(&root().join(page), section);
-            if !target.starts_with("docs/") || !target.split_once('#').is_some_and(exists) {
+            let exists = |(page, section): (&str, &str)| is_citable(page) && has_section(&root().join(page), section);
+            if !target.split_once('#').is_some_and(exists) {
                 broken.push(format!("{}: {target}", source.display()));
             }
             citations += 1;

@@ -9,12 +9,12 @@ use std::path::Path;
 use wrs_core::unstable::pattern::Pattern;
 use wrs_core::unstable::settings::settings;
 use wrs_core::unstable::web::{self, PageContext, Pages};
-use wrs_manual::{Page, SECTIONS};
+use wrs_manual::{Page, SECTIONS, SPECIFICATION};
 
 const README: &str = include_str!("../../../README.md");
 
 fn pages() -> impl Iterator<Item = &'static Page> {
-    SECTIONS.iter().flat_map(|section| section.pages)
+    SECTIONS.iter().flat_map(|section| section.pages).chain(SPECIFICATION)
 }
 
 fn page(name: &str) -> &'static str {
@@ -23,10 +23,13 @@ fn page(name: &str) -> &'static str {
 
 #[test]
 fn every_page_is_served() {
-    let folders = ["../docs", "../docs/root"].map(|folder| Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
-    let files = folders.iter().flat_map(|folder| std::fs::read_dir(folder).unwrap());
-    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap()).filter(|name| name != "README.md");
-    let written: BTreeSet<String> = names.filter_map(|name| name.strip_suffix(".md").map(str::to_lowercase)).collect();
+    let mut written = BTreeSet::new();
+    for (folder, prefix) in [("../docs", ""), ("../docs/root", ""), ("../docs/spec", "spec/")] {
+        let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap().to_lowercase());
+        let names = names.filter(|name| name != "readme.md");
+        written.extend(names.filter_map(|name| Some(format!("{prefix}{}", name.strip_suffix(".md")?))));
+    }
     assert_eq!(pages().map(|page| page.name.to_owned()).collect::<BTreeSet<_>>(), written, "update docs/lib.rs");
     for Page { name, markdown, .. } in pages() {
         assert!(markdown.starts_with("# "), "{name}.md has no title");
@@ -64,6 +67,28 @@ fn the_navigation_has_each_part_once() {
     let html = served(web::Page::Readme);
     let parts = html.split("<li class=\"group\"><h3>").skip(1).map(|rest| rest.split('<').next().unwrap());
     assert_eq!(parts.collect::<Vec<_>>(), ["Learn", "Guides", "Reference"]);
+}
+
+#[test]
+fn the_specification_is_served_and_linked_but_is_not_in_the_navigation() {
+    let html = served(web::Page::Readme);
+    let (navigation, text) = html.split_once("<ol id=\"outline\">").unwrap().1.split_once("</nav>").unwrap();
+    assert!(navigation.contains("href=\"#expiry\"") && !navigation.contains("#spec/"));
+    assert!(!text.contains("Next: <a href=\"#spec/"));
+    let manual = text.split_once("data-part=\"Specification\"").unwrap().0;
+    for Page { name, .. } in SPECIFICATION {
+        assert!(text.contains(&format!("id=\"{name}\" data-part=\"Specification\"")), "{name} is not served");
+        assert!(manual.contains(&format!("href=\"#{name}/")), "the manual has no link to {name}");
+    }
+}
+
+#[test]
+fn links_in_the_specification_are_relative_to_its_folder() {
+    let html = served(web::Page::Readme);
+    let section = html.split_once("id=\"spec/expiry\"").unwrap().1.split_once("</section>").unwrap().0;
+    // Both folders have an `expiry.md` and a `cluster.md`.
+    assert!(section.contains("<a href=\"#expiry\">Channel expiry</a>"));
+    assert!(section.contains("<a href=\"#spec/cluster/when-a-node-fails\">evicted</a>"));
 }
 
 #[test]
