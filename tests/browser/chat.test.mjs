@@ -165,7 +165,7 @@ async function waitForOnline({ name, page, list }, wanted) {
 // Call this right after a kill. Requires that each page lists exactly these users within LEAVE_MS.
 async function assertLeavesInTime(t, pages, wanted) {
   const killedAt = Date.now();
-  // A stall of the whole machine is an outage of the engine, after which LEAVE_MS starts again (docs/scaling.md).
+  // A stall of the whole machine is an outage of the engine, after which LEAVE_MS starts again (docs/spec/relays.md).
   let startedAt = killedAt;
   let tickedAt = killedAt;
   const ticker = setInterval(() => {

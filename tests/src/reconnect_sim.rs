@@ -73,7 +73,7 @@ impl Crowd {
                 match socket.next(*deadline).await {
                     Some(Received::Message(event)) if event["event"] == "hello" => {}
                     Some(Received::Message(event)) if event["event"] == "open" => return Ok(()),
-                    // Permitted by docs/authorize.md#a-slow-backend: 503 while the backend is behind.
+                    // Permitted by docs/spec/endpoints.md#a-slow-backend: 503 while the backend is behind.
                     Some(Received::Message(event)) if event["code"] == "authorize-unavailable" => break,
                     None => break,
                     Some(other) => return Err(format!("{user} got {other:?}")),

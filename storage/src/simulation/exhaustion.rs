@@ -60,7 +60,7 @@ fn run_round(world: &mut World) {
 }
 
 fn assert_service_returns(world: &mut World) {
-    // Permitted by docs/limits.md#file-descriptors: a replica reopens within 30 seconds after a shortage.
+    // Permitted by docs/spec/limits.md#reserved-file-descriptors: a replica reopens within 30 seconds after a shortage.
     world.run_until("service returns", RETURN_MS, |world| {
         world.ids().into_iter().all(|id| !matches!(world.health(id), Health::OutOfSpace | Health::Inaccessible))
     });

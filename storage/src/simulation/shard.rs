@@ -128,7 +128,7 @@ impl Shard {
     pub(super) fn end(self, clients: &mut Clients) {
         let publishes = self.unconfirmed.into_iter().filter_map(|(_, publish)| publish);
         clients.retries.extend(publishes.filter(|publish| publish.keys != Keys::None));
-        // Permitted by docs/publish.md#numbered-keys: a first attempt is stored again if it arrives after its retry was evicted.
+        // Permitted by docs/spec/clients.md#numbered-keys: a first attempt is stored again if it arrives after its retry was evicted.
         if clients.evicts_keys {
             clients.retries_at = clients.now + IN_FLIGHT_MS_MAX;
         }
@@ -468,7 +468,7 @@ impl Shard {
             (_, Some(publish), Err(Refusal::OutcomeUnknown)) => {
                 // Permitted by docs/publish.md#retry-safely: `outcome-unknown` if the channel may have forgotten the key.
                 let may_be_evicted = publish.is_resent && (clients.evicts_keys || now - publish.first_sent > 240_000);
-                // Permitted by docs/publish.md#numbered-keys: `outcome-unknown` for a message below a later floor.
+                // Permitted by docs/spec/clients.md#numbered-keys: `outcome-unknown` for a message below a later floor.
                 let may_be_below_floor = matches!(publish.keys, Keys::Numbered(publisher) if publisher % 2 == 1);
                 assert!(may_be_evicted || may_be_below_floor, "the outcome of {:?} is needlessly unknown", publish.ids);
             }

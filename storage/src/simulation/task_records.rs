@@ -120,7 +120,7 @@ impl Run {
                 self.world.process(id).unwrap().partition.inspect().unwrap().task_records;
             assert_eq!((count, count + evicted + skipped), (self.records.len() as u64, finished));
             assert!(bytes <= task_record_budget((self.world.bytes_max)(3)));
-            // Permitted by docs/task-results.md#space-for-records: records are evicted or skipped without room, and counted.
+            // Permitted by docs/spec/queues.md#space-for-records: records are evicted or skipped without room, and counted.
             assert!(!is_roomy || count == finished, "a record is lost although there was room");
         }
     }

@@ -105,7 +105,7 @@ export class Page {
     switch (kind) {
       case 'ask': return true;
       case 'respond': return this.#waitingCalls.length > 0;
-      // Permitted by docs/conversations.md#differences-from-the-sdks-transport: while a call waits, a continuation only loads.
+      // Permitted by docs/spec/conversations.md#differences-from-the-sdks-transport: while a call waits, a continuation only loads.
       // After an approval that a prompt has overtaken, the SDK itself would copy that earlier message into the answer.
       case 'continue': return messages.length > 0 && this.#waitingCalls.length === 0 && [undefined, lastMessage.id].includes(this.#chat.pendingApprovalMessageId);
       case 'edit': case 'regenerate': return messages.length > 0;

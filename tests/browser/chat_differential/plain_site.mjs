@@ -1,4 +1,4 @@
-// The oracle: the SDK's own transport with a plain route, and the intended differences that docs/conversations.md lists.
+// The oracle: the SDK's own transport with a plain route, and the intended differences that docs/spec/conversations.md lists.
 // This file uses nothing of the package.
 
 const NO_RESULT = 'The tool call was interrupted and has no result. The tool may have run.';
@@ -6,7 +6,7 @@ const NOT_APPROVED = 'The user has not approved this call.';
 
 /** `hasSentApprovals` says whether an approved tool can have started. */
 function closePart(part, hasSentApprovals) {
-  // Permitted by docs/conversations.md#differences-from-the-sdks-transport: Stop, a failure and a new prompt close open calls.
+  // Permitted by docs/spec/conversations.md#differences-from-the-sdks-transport: Stop, a failure and a new prompt close open calls.
   if (part.state === 'streaming') return { ...part, state: 'done' };
   if (!part.toolCallId || part.state.startsWith('output-')) return part;
   if (!part.approval || (part.approval.approved && hasSentApprovals)) return { ...part, state: 'output-error', errorText: NO_RESULT };
@@ -15,7 +15,7 @@ function closePart(part, hasSentApprovals) {
 }
 
 const close = (message, hasSentApprovals) => ({ ...message, parts: message.parts.map((part) => closePart(part, hasSentApprovals)) });
-// Permitted by docs/conversations.md#differences-from-the-sdks-transport: an empty answer is removed.
+// Permitted by docs/spec/conversations.md#differences-from-the-sdks-transport: an empty answer is removed.
 const hasContent = ({ parts }) => parts.some(({ type }) => type !== 'step-start');
 
 export class PlainSite {
@@ -37,7 +37,7 @@ export class PlainSite {
 
   close() {}
 
-  // Permitted by docs/conversations.md#differences-from-the-sdks-transport: the model also gets hidden messages.
+  // Permitted by docs/spec/conversations.md#differences-from-the-sdks-transport: the model also gets hidden messages.
   hideAll() {}
 
   async stop() {
@@ -45,7 +45,7 @@ export class PlainSite {
     if (chat.status !== 'streaming') return;
     const stopped = close(chat.lastMessage, true);
     await chat.stop();
-    // Permitted by docs/conversations.md#differences-from-the-sdks-transport: after Stop, unsent results are discarded.
+    // Permitted by docs/spec/conversations.md#differences-from-the-sdks-transport: after Stop, unsent results are discarded.
     chat.messages = chat.messages.with(-1, stopped);
   }
 
@@ -60,7 +60,7 @@ export class PlainSite {
     const isContinuation = posted.at(-1).role === 'assistant';
     const messages = isContinuation ? posted : posted.map((message) => close(message, false));
     this.#chat.messages = globalThis.structuredClone(messages);
-    // Permitted by docs/conversations.md#differences-from-the-sdks-transport: a continuation inherits its prompt's body.
+    // Permitted by docs/spec/conversations.md#differences-from-the-sdks-transport: a continuation inherits its prompt's body.
     this.#lastBody = { number: number ?? (isContinuation ? this.#lastBody.number : undefined) };
     const result = await this.#run({ messages, signal, body: this.#lastBody });
     const chunks = result.toUIMessageStream({ originalMessages: messages, generateMessageId: this.#ai.generateId });

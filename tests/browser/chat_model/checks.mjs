@@ -72,14 +72,14 @@ export class Checks {
 
   /** The agent has found its signal not aborted. A Stop can take a moment to arrive, but a writer can know that it has been silent. */
   onNextStep(user, stream) {
-    // Permitted by docs/conversations.md#when-something-fails: after a freeze of under 30 seconds, a process learns of a Stop only from its
-    // next request.
+    // Permitted by docs/spec/conversations.md#when-something-fails: after a freeze of under 30 seconds, a process learns of a Stop only
+    // from its next request.
     const wasSilent = performance.now() - this.#appendedAt.get(stream) > SILENCE_MS_MAX;
     this.#expect(!wasSilent || this.savedOf(user).stream === stream, 'no-step-after-end', 'an agent has continued after its turn was found dead');
   }
 
   onResponse(text) {
-    // Permitted by docs/conversations.md#when-something-fails: tabs show an error while wrs does not respond.
+    // Permitted by docs/spec/conversations.md#when-something-fails: tabs show an error while wrs does not respond.
     this.#expect(this.mayMissRelay || !text.includes('"isRelayDown":true'), 'wrs-is-not-blamed', 'a load has reported that wrs is down');
   }
 
@@ -88,7 +88,7 @@ export class Checks {
   }
 
   onRun(request, messages) {
-    // Permitted by docs/conversations.md#when-something-fails: with `retry`, a turn runs up to three times.
+    // Permitted by docs/spec/conversations.md#when-something-fails: with `retry`, a turn runs up to three times.
     const runsMax = this.#retries && !callsOf(messages.at(-1)).some(({ state }) => state === 'approval-responded') ? RETRIED_RUNS_MAX : 1;
     this.#expect(count(this.#runs, request) <= (this.mayInterrupt ? runsMax : 1), 'run-once', `request ${request} has run too often`);
   }
@@ -105,7 +105,7 @@ export class Checks {
     this.#log(`${name} error: ${message}`);
     const isResponse = lastPost?.trigger === 'submit-message' && lastPost.messages.at(-1)?.role === 'assistant';
     this.#expect(status !== 409 || !isResponse, 'response-once', `${name} shows a lost race as an error`);
-    // Permitted by docs/conversations.md#when-something-fails: tabs show an error if a turn has lost its process or wrs.
+    // Permitted by docs/spec/conversations.md#when-something-fails: tabs show an error if a turn has lost its process or wrs.
     this.#expect(this.mayInterrupt || !/interrupted|reached/.test(message), 'alive-is-not-dead', `${name}: ${message}`);
   }
 
@@ -181,8 +181,8 @@ export class Checks {
 
   #checkEnd(stream, { messages, ending }) {
     const last = messages.at(-1);
-    // Permitted by docs/conversations.md#when-something-fails: another request saves the partial answer from the stream, so it is lost with
-    // that stream.
+    // Permitted by docs/spec/conversations.md#when-something-fails: another request saves the partial answer from the stream, so it is lost
+    // with that stream.
     const chunks = this.#expired.has(stream) ? [] : this.#streamed.get(stream) ?? [];
     const hasCall = ({ toolCallId }) => !toolCallId || callsOf(last).some((call) => call.toolCallId === toolCallId);
     const text = chunks.map(({ delta }) => delta ?? '').join('');
@@ -197,7 +197,7 @@ export class Checks {
   /** A writer that nothing has interrupted saves all that the database takes, and reports the rest. */
   #checkWhole(call, error) {
     const output = this.#outputs.get(call.toolCallId);
-    // Permitted by docs/conversations.md#when-the-store-fails: refused values are reduced, and refused characters are replaced.
+    // Permitted by docs/spec/conversations.md#when-the-store-fails: refused values are reduced, and refused characters are replaced.
     if (output === REFUSED_OUTPUTS.large || output === REFUSED_OUTPUTS.nested) {
       this.#expect(/not be saved/.test(call.errorText) && /not be saved/.test(error), 'whole-is-saved', 'a reduced answer does not say so');
     } else if (output) {

@@ -96,9 +96,9 @@ export class Database {
     const seconds = this.#random.pick(OUTAGE_SECONDS);
     this.#condition = this.#random.pick(['down', 'read-only']);
     this.#world.log(`the database is ${this.#condition} for ${seconds} s`);
-    // Permitted by docs/conversations.md#when-the-store-fails: a turn whose start cannot be recorded does not run.
+    // Permitted by docs/spec/conversations.md#when-the-store-fails: a turn whose start cannot be recorded does not run.
     this.#world.checks.mayInterrupt = true;
-    // Permitted by docs/conversations.md#when-the-store-fails: a writer gives up after two minutes.
+    // Permitted by docs/spec/conversations.md#when-the-store-fails: a writer gives up after two minutes.
     this.#world.checks.mayLoseWriter ||= seconds === OUTAGE_SECONDS.at(-1);
     await sleep(seconds);
     this.#condition = null;

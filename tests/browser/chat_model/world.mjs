@@ -256,7 +256,7 @@ export class World {
       for (const tab of this.#tabs.filter(({ isReleased }) => !isReleased)) {
         const { stream } = this.checks.savedOf(tab.user);
         // Permitted by docs/conversations.md#guarantees: only a tab that reaches a backend must stop waiting.
-        // Permitted by docs/conversations.md#when-the-store-fails: a turn keeps running while the store is down.
+        // Permitted by docs/spec/conversations.md#when-the-store-fails: a turn keeps running while the store is down.
         const isExcused = !tab.isBusy || !tab.reachesBackend || tab.isPosting || this.database.isFailing || this.#backends.every(({ isFrozen }) => isFrozen);
         if (isExcused || !waits.has(tab) || (stream && stream !== waits.get(tab).stream)) waits.set(tab, { since: now, stream });
         const since = Math.max(waits.get(tab).since, this.#excusedAt.get(tab.user) ?? 0);
@@ -305,8 +305,8 @@ export class World {
       this.checks.fail(rule, tabs.map(({ name, chat }) => `${name} is ${chat.status}: ${describe(chat.messages)}`).join('\n'));
     };
     const isIdle = () => !this.checks.savedOf(user).stream && !tabs.some(({ isBusy }) => isBusy);
-    // Permitted by docs/conversations.md#when-something-fails: only the next request ends the turn of a dead process, which may have told
-    // no tab.
+    // Permitted by docs/spec/conversations.md#when-something-fails: only the next request ends the turn of a dead process, which may have
+    // told no tab.
     if (this.checks.mayLoseWriter) await this.server.manage('POST', `/channels/conversations:${user}/messages`, 'main');
     // A page's tool can start another turn, and a connection can still be backing off.
     let busyAt = performance.now();
@@ -319,7 +319,7 @@ export class World {
     tabs[0].chat.queueEnabled = false;
     const text = tabs[0].ask('talk');
     await expect('can-send', () => isIdle() && this.checks.savedOf(user).messages.at(-2)?.parts[0].text === text);
-    // Permitted by docs/conversations.md#errors-in-the-page: a tab keeps the prompts that it could not send.
+    // Permitted by docs/spec/conversations.md#unsent-prompts: a tab keeps the prompts that it could not send.
     const agrees = ({ chat }) => {
       const unsent = chat.messages.filter(({ id, role }) => role === 'user' && !this.checks.wasSaved(id));
       return isDeepStrictEqual(JSON.parse(JSON.stringify(chat.messages)), JSON.parse(JSON.stringify([...this.checks.savedOf(user).messages, ...unsent])));

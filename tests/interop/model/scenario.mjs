@@ -128,7 +128,7 @@ export class Scenario {
       await this.#world.servers.rollBack();
     }),
     exhaust: () => this.#onServer(async () => {
-      // Permitted by docs/publish.md#numbered-keys: a first attempt is stored again if it arrives after its retry was evicted.
+      // Permitted by docs/spec/clients.md#numbered-keys: a first attempt is stored again if it arrives after its retry was evicted.
       await Promise.all([...this.#lines.values()].map((line) => line.deliverLate()));
       this.#record.isExhausted = true;
       await this.#world.servers.exhaustRecords(this.#names.log);

@@ -138,7 +138,7 @@ impl Run {
         fault(world, self.victim);
         world.run_for(20 * SECOND);
         world.report()?;
-        // Permitted by docs/cluster.md#when-a-node-fails: each tied vote adds an election timeout.
+        // Permitted by docs/spec/cluster.md#when-a-node-fails: each tied vote adds an election timeout.
         let elections = world.view(survivor).ok_or("no view of the cluster")?.term - term;
         let limit =
             limit + elections.saturating_sub(1) * world.state.plan.config.election_timeout_max.as_nanos() as u64;

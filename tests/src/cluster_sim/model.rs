@@ -449,7 +449,7 @@ impl Model {
         self.messages[message].accepted_at = Some(now);
         let channel = self.messages[message].channel;
         let timeout = self.shortest_span(self.channels[channel].timeout.unwrap_or(0));
-        // Permitted by docs/expiry.md#expiry-after-a-failure: the clients of an evicted node keep no channel alive.
+        // Permitted by docs/spec/expiry.md#expiry-after-a-failure: the clients of an evicted node keep no channel alive.
         let is_use = !self.is_on_departed_node(&self.clients[client_index]);
         let channel = &mut self.channels[channel];
         channel.last_active_at = channel.last_active_at.max(now.time);
@@ -527,7 +527,7 @@ impl Model {
     pub fn closed_by_node(&mut self, is_stopping: bool, client_index: usize, unsent: usize) {
         let client = &self.clients[client_index];
         let awaits_response = |request: &PendingRequest| {
-            // Permitted by docs/cluster.md#graceful-shutdown: a list that has begun can be cut off.
+            // Permitted by docs/spec/cluster.md#graceful-shutdown: a list that has begun can be cut off.
             request.received_at.is_some() && !(is_stopping && request.kind == RequestKind::List)
         };
         if client.ended.is_none() && client.admitted_at.is_some() {
@@ -535,7 +535,7 @@ impl Model {
                 "client {client_index} was disconnected without a close frame, with {unsent} bytes unsent"
             ));
         }
-        // Permitted by docs/limits.md#slow-connections: a 408 ends the transfer, so pipelined requests get no response.
+        // Permitted by docs/spec/limits.md#slow-connections: a 408 ends the transfer, so pipelined requests get no response.
         let excused = client.got_request_timeout || self.strict.as_ref().is_some_and(StrictModel::may_abort);
         if client.ended.is_none()
             && client.is_prompt()

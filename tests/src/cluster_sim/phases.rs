@@ -155,7 +155,7 @@ impl World {
             let worker = &self.state.nodes[slot].workers[shard];
             let had_expired = worker.late_renewal_at >= started_at
                 || worker.lease.is_some_and(|end| end <= self.state.local_time(slot));
-            // Permitted by docs/cluster.md#when-the-network-fails: 503 while a node has not heard from its leader.
+            // Permitted by docs/spec/cluster.md#when-the-network-fails: 503 while a node has not heard from its leader.
             let is_valid = status == Some(200) || status == Some(503) && had_expired;
             if !is_valid && !self.has_violation() {
                 let reason = format!("node {slot} is ready, but its shard {shard} responded with {status:?}");
@@ -526,7 +526,7 @@ impl World {
         let grace = 5 * SECOND + 2 * self.state.plan.config.election_timeout_max.as_nanos() as u64;
         let started = self.state.nodes.iter().map(|node| node.started_at).max().unwrap_or(0);
         let now = self.state.now();
-        // Permitted by docs/expiry.md#expiry-after-a-failure: countdowns start again when a node leaves or returns.
+        // Permitted by docs/spec/expiry.md#expiry-after-a-failure: countdowns start again when a node leaves or returns.
         let since = self.state.last_fault_at.max(started).max(self.state.model.membership_changed_at);
         let is_overdue = |channel: &super::model::Channel| {
             let idle =

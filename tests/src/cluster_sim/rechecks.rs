@@ -233,7 +233,7 @@ impl Run {
         self.backend().delay_max = MILLI;
         self.backend().fails = false;
         // Each user gets its whole burst again.
-        // Permitted by docs/authorize.md#a-slow-backend: a token's retries get 503 while its request hangs.
+        // Permitted by docs/spec/endpoints.md#a-slow-backend: a token's retries get 503 while its request hangs.
         self.world.run_for(if fails || delay_max == LATE { OPEN_TIME_MAX + SECOND } else { 3 * SECOND });
         let first_late = self.clients.len();
         for slot in self.world.state.running_slots() {

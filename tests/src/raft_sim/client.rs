@@ -223,7 +223,7 @@ impl World {
         if is_complete {
             return self.fail("a read has one response", format!("read {token} fails after it had a response"));
         }
-        // Permitted by docs/cluster.md#when-the-network-fails: a request fails without a leader.
+        // Permitted by docs/spec/cluster.md#when-the-network-fails: a request fails without a leader.
         self.coverage.hit("reads failed");
         if self.waits_for(client, token) {
             self.clients[client].waiting = None;

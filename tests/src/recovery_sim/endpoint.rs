@@ -114,7 +114,7 @@ impl Endpoints {
             let until = self.attempts.on_failure(now, cursor, failure);
             ledger.record_backoff(request.body["data"]["data"].as_str().unwrap(), until);
         }
-        // Permitted by docs/workers.md#when-the-endpoint-fails: a webhook that moves to another node forgets its pause.
+        // Permitted by docs/spec/queues.md#when-the-endpoint-fails: a webhook that moves to another node forgets its pause.
         if let Failure::RetryAfter(seconds) = failure
             && !self.may_change_owner
         {
@@ -124,10 +124,10 @@ impl Endpoints {
 
     pub(super) fn check_probes(&self) -> Result<(), String> {
         let Fault::Outage(failure, span) = self.fault else { return Ok(()) };
-        // Permitted by docs/workers.md#when-the-endpoint-fails: requests fail until the limit is one, which each success of an earlier
+        // Permitted by docs/spec/queues.md#when-the-endpoint-fails: requests fail until the limit is one, which each success of an earlier
         // request raises by a half. Probes then follow a second apart.
         let requests_max = CONCURRENCY + CONCURRENCY / 2 + (span / SECOND) as usize;
-        // Permitted by docs/workers.md#when-the-endpoint-fails: one retry per retry delay.
+        // Permitted by docs/spec/queues.md#when-the-endpoint-fails: one retry per retry delay.
         let retries_max = match failure {
             Failure::RetryAfter(seconds) => (span / SECOND / seconds) as usize,
             // The delays end after 1, 3, 7, 15 ... seconds.

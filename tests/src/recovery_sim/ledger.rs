@@ -43,7 +43,7 @@ impl Ledger {
     pub(super) fn new(plan: &Plan) -> Self {
         let may_be_refused = plan.consumers == [Consumer::PushQueue] && plan.capacity.0 < CONCURRENCY;
         Ledger {
-            // Permitted by docs/workers.md#when-the-endpoint-fails: a refused task waits for its backoff, and for a pause.
+            // Permitted by docs/spec/queues.md#when-the-endpoint-fails: a refused task waits for its backoff, and for a pause.
             late_after: LATE + 32 * plan.latency + if may_be_refused { RETRY } else { 0 },
             window: WINDOW.max(2 * plan.interval + 100),
             messages: Vec::new(),
@@ -74,7 +74,7 @@ impl Ledger {
     }
 
     pub(super) fn record_backoff(&mut self, data: &str, until: u64) {
-        // Permitted by docs/workers.md#when-the-endpoint-fails: a failed task waits for its backoff.
+        // Permitted by docs/spec/queues.md#when-the-endpoint-fails: a failed task waits for its backoff.
         if let Some(number) = number_of(data) {
             self.messages[number].ready_at = until;
         }

@@ -204,7 +204,7 @@ impl Run {
     fn run_until_well(&mut self) -> Result<(), String> {
         let (start, has_failing_tasks) = (self.servers.now(), self.plan.fault == Fault::FailingTasks);
         let deadline = if has_failing_tasks {
-            // Permitted by docs/workers.md#when-the-endpoint-fails: failing tasks delay the others whenever they return.
+            // Permitted by docs/spec/queues.md#when-the-endpoint-fails: failing tasks delay the others whenever they return.
             FAILING_TASKS_DEADLINE
         } else if self.plan.padding > 0 {
             // Subscribers have no retry delays to wait for, and a heavy load is expensive to simulate.

@@ -63,7 +63,7 @@ fn situation(fails: Fails, failure: Failure, arrivals: Vec<u64>, wait: u64) -> S
 
 fn capacity(failure: Failure, concurrency: u32, arrivals: Vec<u64>) -> Situation {
     let base = situation(Fails::AtCapacity(3, u64::MAX), failure, arrivals, 85 * SECOND);
-    // Permitted by docs/workers.md#when-the-endpoint-fails: the refusals of an endpoint at its capacity use attempts.
+    // Permitted by docs/spec/queues.md#when-the-endpoint-fails: the refusals of an endpoint at its capacity use attempts.
     let target = Outcome { dead: base.arrivals.len() / 100, ..base.target };
     Situation { success_time: 200, concurrency, attempts: 5, target, ..base }
 }
@@ -91,12 +91,12 @@ fn failing_tasks() -> Situation {
 
 fn deploy(attempts: u64, dead: usize) -> Situation {
     let base = situation(Fails::During(&[(10 * SECOND, 13 * SECOND)]), Status(502), load(0, 6, 30), 60 * SECOND);
-    // Permitted by docs/workers.md#when-the-endpoint-fails: an outage can use a last attempt per retry delay.
+    // Permitted by docs/spec/queues.md#when-the-endpoint-fails: an outage can use a last attempt per retry delay.
     Situation { success_time: 4 * SECOND, attempts, target: Outcome { dead, ..base.target }, ..base }
 }
 
 fn long_outage(period: &'static [(u64, u64); 1], failure: Failure) -> Situation {
-    // Permitted by docs/workers.md#when-the-endpoint-fails: after an outage, a task waits for a retry delay or its backoff.
+    // Permitted by docs/spec/queues.md#when-the-endpoint-fails: after an outage, a task waits for a retry delay or its backoff.
     let wait = period[0].1 + 900 * SECOND;
     Situation { concurrency: 4, ..situation(Fails::During(period), failure, load(10, 0, 0), wait) }
 }

@@ -233,8 +233,8 @@ impl World {
         self.recent.extend(highest.map(|limits| (now, limits)));
         self.recent.retain(|(time, _)| now <= time + NOTICE);
         for room in &mut self.rooms {
-            // Permitted by docs/shared.md#how-memory-is-freed: messages beyond the highest limits that a relay has read from the leases are
-            // removed.
+            // Permitted by docs/spec/relays.md#how-memory-is-freed: messages beyond the highest limits that a relay has read from the
+            // leases are removed.
             self.recent.iter().for_each(|(_, limits)| room.permit(*limits, now));
         }
     }
@@ -295,7 +295,7 @@ impl World {
         self.request(place, &format!("POST /channels/{}/messages", ROOMS[room]), &lines)?;
         let now = self.unix_millis();
         self.rooms[room].published.extend(vec![(now, MESSAGE_BYTES); count]);
-        // Permitted by docs/shared.md#how-memory-is-freed: a publish removes messages by the limits of its own relay.
+        // Permitted by docs/spec/relays.md#how-memory-is-freed: a publish removes messages by the limits of its own relay.
         self.rooms[room].permit(FILES[self.running[place].1], now);
         self.wait(0)
     }

@@ -52,7 +52,7 @@ impl Bans {
 
     /// From when a ban applies on all servers.
     fn enforced_at(&self, app: &App, number: usize) -> Option<u64> {
-        // Permitted by docs/shared.md#shared-revocations: other relays follow later, and notice a silent connection within 2 seconds.
+        // Permitted by docs/spec/relays.md#shared-revocations: other relays follow later, and notice a silent connection within 2 seconds.
         let delay = if app.plan.deployment.has_engine() { 2 * SECOND } else { 0 };
         let bans = self.0.borrow();
         bans[number]

@@ -67,7 +67,7 @@ impl Channel {
 
     /// What a publish needs that is sent now.
     pub(super) fn publish_needs(&self, app: &App) -> Needs {
-        // Permitted by docs/expiry.md#when-named-channels-expire: a request waits for an expiry, and then creates the channel again.
+        // Permitted by docs/spec/expiry.md#during-an-expiry: a request waits for an expiry, and then creates the channel again.
         let exists = self.lifetime().confirmed_until() > app.stage.now() + TRANSIT_MAX;
         match self.spec.store {
             Feature::Live if exists => Needs::Leader,
@@ -160,7 +160,7 @@ impl Channel {
         let request = http_request(&format!("GET /channels/{}", self.address()), API_TOKEN, "", "");
         let response = self.exchange(app, server, request, PATIENCE).await?;
         if response.status == 200 {
-            // Permitted by docs/scaling.md#what-stays-per-relay: each relay has its own id for a channel.
+            // Permitted by docs/spec/relays.md#what-stays-per-relay: each relay has its own id for a channel.
             let field = if self.spec.has(Feature::Shared) { "name" } else { "id" };
             self.lifetime().record_id(&text(&response.body["data"][field]), &response.span);
         }

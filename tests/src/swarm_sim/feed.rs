@@ -85,7 +85,7 @@ impl Feed {
             Some("wrs.feed.closed") => ensure!(source.spec.has(Feature::Stream), "{frame} is not from a stream"),
             Some("wrs.feed.gap") => {
                 let span = source.ledger().newest_delivered_sent_at(Consumer::Feed)..now;
-                // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: after a failover, a feed gets a gap for a source.
+                // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: after a failover, a feed gets a gap for a source.
                 let may_have_gap = source.spec.has(Feature::Shared) && app.timeline.may_reset(Feature::Shared, &span);
                 let gaps = source.ledger().record_gap(Consumer::Feed, &frame["source"]["cursor"], now, may_repeat)?;
                 ensure!(

@@ -10,7 +10,8 @@ use crate::stage::servers::Failure;
 /// The survivors of one server's failure serve all channels after this time, which allows for an eviction and two tied elections.
 pub(super) const TAKEOVER_MAX: u64 = 15 * SECOND;
 /// A server can report that it is ready before it has noticed a short fault.
-// Permitted by docs/shared.md#after-a-failure: a relay gives up on a silent primary after 5 seconds, and its next attempt may be silent too.
+// Permitted by docs/spec/relays.md#finding-the-primary: a relay gives up on a silent primary after 5 seconds, and its next attempt may be
+// silent too.
 pub(super) const NOTICE_MAX: u64 = 10 * SECOND;
 /// After a harmless failure, a silent link times out, and a leader may have to be elected.
 const RECONNECT_MAX: u64 = 6 * SECOND;
@@ -138,11 +139,11 @@ impl Incident {
     /// Whether it only delays its server, which keeps its clients and its data.
     pub(super) fn is_harmless(&self) -> bool {
         use Failure::*;
-        // Permitted by docs/cluster.md#when-the-network-fails: a node keeps its clients only through a short pause or a lost link.
+        // Permitted by docs/spec/cluster.md#when-the-network-fails: a node keeps its clients only through a short pause or a lost link.
         match self.failure {
             BreakLink => true,
             Freeze | Isolate | Partition | HangShard => !self.lasts_longer_than(HARMLESS_PAUSE),
-            // Permitted by docs/cluster.md#when-a-node-pauses: a node is evicted if a thread stalls for longer.
+            // Permitted by docs/spec/cluster.md#when-a-node-pauses: a node is evicted if a thread stalls for longer.
             HangSibling => !self.lasts_longer_than(HARMLESS_STALL),
             Kill | Stop | HangStorage | Fill | PauseReplication | Failover => false,
         }
@@ -187,8 +188,8 @@ impl Incident {
             Part::Engine if needs >= Needs::Engine && self.failure != Failure::PauseReplication => self.effect(),
             // A node hands over its channels before it stops.
             Part::Node | Part::Relay if self.failure == Failure::Stop => return false,
-            // Permitted by docs/cluster.md#when-a-node-fails: the other nodes pause until the eviction or an election.
-            // Permitted by docs/cluster.md#when-the-network-fails: without a leader, they return 503 also for live messages.
+            // Permitted by docs/spec/cluster.md#when-a-node-fails: the other nodes pause until the eviction or an election.
+            // Permitted by docs/spec/cluster.md#when-the-network-fails: without a leader, they return 503 also for live messages.
             Part::Node if server < self.nodes && (needs > Needs::Leader || (status == 503 && !self.spares_leader)) => {
                 takeover
             }
@@ -219,7 +220,7 @@ impl Incident {
             _ if self.is_harmless() => false,
             // A full disk makes a node fail only in a cluster.
             Failure::Fill => self.may_cut_off(self.server),
-            // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: messages can be repeated after a takeover or a failover.
+            // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: messages can be repeated after a takeover or a failover.
             _ if store == Feature::Shared => true,
             // Permitted by docs/feeds.md#messages: a message can be repeated when a node starts, stops or fails.
             // Permitted by docs/webhooks.md#retries: so can a successful request.

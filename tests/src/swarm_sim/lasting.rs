@@ -15,7 +15,7 @@ use crate::stage::{Check, Scheduler};
 /// No run reaches the end of a freeze or a hang of this length.
 const FOREVER: u64 = 24 * 60 * 60 * SECOND;
 /// The load balancer removes a server this long after its failure. Until then, its clients see how it fails.
-// Permitted by docs/shared.md#when-a-node-cannot-serve: the others take over its feeds and webhooks within 20 seconds.
+// Permitted by docs/spec/relays.md#when-a-node-cannot-serve: the others take over its feeds and webhooks within 20 seconds.
 const REMOVAL_DELAY: u64 = 20 * SECOND;
 
 /// Causes the failures, and returns once they excuse nothing on the survivors.
@@ -74,7 +74,7 @@ async fn is_tolerated(app: &App, server: usize, failure: Failure) -> Check<bool>
     if server >= app.plan.nodes {
         return Ok(app.servers().len() > other_nodes + 1);
     }
-    // Permitted by docs/cluster.md#when-a-node-pauses: a stalled node is evicted only if the other live nodes are a majority.
+    // Permitted by docs/spec/cluster.md#when-a-node-pauses: a stalled node is evicted only if the other live nodes are a majority.
     // Permitted by docs/cluster.md#check-before-you-stop-a-node: without data directories, `can-stop` assumes a graceful stop.
     let needs_live_majority = failure == Failure::HangSibling || (failure != Failure::Stop && !app.plan.has_data_dir);
     let needed = if needs_live_majority { app.plan.nodes / 2 + 1 } else { 1 };
@@ -93,7 +93,7 @@ async fn lose_server(app: &App, round: Round, failure: Failure) -> Check {
     stage.sleep_until(round.start + round.span).await;
     stage.remove(round.victim);
     if failure == Failure::Partition {
-        // Permitted by docs/cluster.md#when-the-network-fails: of two nodes that cannot reach each other, either can be evicted.
+        // Permitted by docs/spec/cluster.md#when-the-network-fails: of two nodes that cannot reach each other, either can be evicted.
         stage.remove((round.victim + 1) % app.plan.nodes);
     }
     if failure == Failure::Isolate && round.victim < app.plan.nodes {

@@ -158,7 +158,7 @@ impl Ledger {
             Cursor::parse(&object["cursor"]).ok_or(format!("{object} has no cursor"))?;
         let message = self.see(object)?;
         let earlier = self.positions.iter().filter(|((other, _), _)| *other == consumer).map(|(_, position)| *position);
-        // Permitted by docs/shared.md#webhooks-on-relays: after a failover, it gets only the surviving messages that it lacks.
+        // Permitted by docs/spec/relays.md#webhooks-on-relays: after a failover, it gets only the surviving messages that it lacks.
         let skipped_max = if continues { earlier.max().unwrap_or(0) } else { 0 };
         let position = self.positions.entry((consumer, generation)).or_insert(skipped_max.min(offset - 1));
         let is_in_order = offset == *position + 1 || (offset <= *position && may_repeat(self.sent[message]));

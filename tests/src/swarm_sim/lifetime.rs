@@ -117,7 +117,7 @@ impl Lifetime {
 
     /// Extends the time for which a use keeps the channel by the restarts of its countdown. Its report can take `report_time`.
     fn extend(&self, mut kept: Range<u64>, report_time: u64, timeline: &Timeline) -> Range<u64> {
-        // Permitted by docs/expiry.md#expiry-after-a-failure: these failures delay an expiry by at most two timeouts in total. They
+        // Permitted by docs/spec/expiry.md#expiry-after-a-failure: these failures delay an expiry by at most two timeouts in total. They
         // count from the last reported use, which can be one timeout older than a use that has met a failure.
         let used = kept.end - self.timeout;
         let may_be_unreported = timeline.has_node_failure(&(used..used + report_time));
@@ -139,7 +139,7 @@ impl Lifetime {
             let reported = sent + REPORT_TIME_MAX;
             // Permitted by docs/expiry.md#when-channels-expire: a message without a receipt can arrive too late to stop an expiry.
             let is_in_time = kept.iter().any(|kept| kept.contains(&sent) && kept.contains(&reported));
-            // Permitted by docs/expiry.md#expiry-after-a-failure: a use is missed if its node fails before it has reported it.
+            // Permitted by docs/spec/expiry.md#expiry-after-a-failure: a use is missed if its node fails before it has reported it.
             if is_in_time && !timeline.may_miss_use(server, &(sent..reported)) {
                 // A send-only client's messages are reported twice per timeout.
                 kept.push(self.extend(sent..sent + self.timeout, self.timeout / 2 + REPORT_TIME_MAX, timeline));

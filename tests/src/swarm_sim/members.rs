@@ -52,7 +52,7 @@ impl Members {
     pub(super) fn record_leave(&self, app: &App, spec: &Spec, user: &Value) {
         let mut members = self.0.borrow_mut();
         let Some(member) = members.get_mut(&text(user)) else { return };
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: the users of a stalled relay leave and join again.
+        // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: the users of a stalled relay leave and join again.
         let may_leave = spec.has(Feature::Shared) && app.timeline.may_evict_relay(member.server, app.stage.now());
         member.was_reported_absent |= !may_leave;
     }

@@ -83,8 +83,8 @@ impl Drop for Session<'_> {
         let Some(opened) = self.opened.filter(|_| self.keeps_channel() && !std::thread::panicking()) else { return };
         let now = self.app.stage.now();
         let mut ended = now - TRANSIT_MAX;
-        // Permitted by docs/expiry.md#expiry-after-a-failure: the countdown starts 7 seconds after a node has become silent, even if it
-        // is still frozen then. Unless the channel had subscribers on that node, this is a limited delay, which `Lifetime` adds.
+        // Permitted by docs/spec/expiry.md#expiry-after-a-failure: the countdown starts 7 seconds after a node has become silent, even if
+        // it is still frozen then. Unless the channel had subscribers on that node, this is a limited delay, which `Lifetime` adds.
         if let Some(start) = self.app.timeline.silence_at(self.server, now).filter(|_| self.may_be_evicted) {
             ended = ended.min(start + if self.kind == Kind::Subscriber { SILENCE_DELAY } else { 0 });
         }

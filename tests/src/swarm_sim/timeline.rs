@@ -76,7 +76,7 @@ impl Episode {
             }
             // Permitted by docs/durability.md#histories-in-memory: a second node fails before the copy is complete.
             (Feature::Memory, Fault::Storm) => self.has_several_failed_nodes(),
-            // Permitted by docs/cluster.md#when-the-network-fails: a node without a leader keeps its histories for five minutes.
+            // Permitted by docs/spec/cluster.md#when-the-network-fails: a node without a leader keeps its histories for five minutes.
             (Feature::Memory, Fault::All(_)) => self.round.span > OUTAGE_MAX,
             // Permitted by docs/shared.md#after-a-failure: every failover resets the cursors.
             (Feature::Shared, Fault::One(Failure::Failover) | Fault::LossyFailover) => true,
@@ -84,7 +84,7 @@ impl Episode {
         }
     }
 
-    // Permitted by docs/expiry.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen, and a short
+    // Permitted by docs/spec/expiry.md#expiry-after-a-failure: the countdowns of a single node continue while it is frozen, and a short
     // pause of a cluster delays an expiry for a limited time.
     fn restart_of_all(&self, deployment: Deployment) -> Option<Restart> {
         let Round { fault, start, span, .. } = self.round;
@@ -188,7 +188,7 @@ impl Timeline {
 
     /// Whether a request to this server may get a 503, a 504 or no response.
     pub(super) fn may_fail(&self, server: usize, needs: Needs, status: u16, span: &Range<u64>) -> bool {
-        // Permitted by docs/cluster.md#when-the-network-fails: a node that cannot reach a leader returns 503.
+        // Permitted by docs/spec/cluster.md#when-the-network-fails: a node that cannot reach a leader returns 503.
         let has_outage = |episode: &Episode| episode.hits_several_nodes(|_| true) && episode.overlaps(span);
         (server < self.nodes && self.any(has_outage))
             || self.any_incident(|incident| incident.may_fail(server, needs, status, span))
@@ -196,7 +196,7 @@ impl Timeline {
 
     /// Whether this server may end a connection of this span with this code.
     pub(super) fn may_close(&self, server: usize, code: u16, span: &Range<u64>) -> bool {
-        // Permitted by docs/cluster.md#when-the-network-fails: a node that cannot reach a leader closes its clients with 1012.
+        // Permitted by docs/spec/cluster.md#when-the-network-fails: a node that cannot reach a leader closes its clients with 1012.
         (code == CLUSTER_LOST && self.outage_in(server, &(span.end..span.end)).is_some())
             || self.any_incident(|incident| incident.may_close(server, code, span))
     }
@@ -233,7 +233,7 @@ impl Timeline {
     /// How many different gaps a webhook, or a feed for one source, may have got so far for a history in this store.
     pub(super) fn gaps_max(&self, store: Feature) -> usize {
         let episodes = self.episodes.borrow();
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: each reset causes one gap.
+        // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: each reset causes one gap.
         let resets = episodes.iter().filter(|episode| episode.may_reset(self.deployment, store));
         // In these faults the nodes end one after another, and each end can reset a history in memory again.
         let is_series = |episode: &Episode| {

@@ -9,7 +9,7 @@ impl Model {
     pub fn check_response(&mut self, client_index: usize, response: &Response) {
         let status = response.status;
         *self.statuses.entry(status).or_default() += 1;
-        // Permitted by docs/limits.md#slow-connections: an incomplete request gets 408.
+        // Permitted by docs/spec/limits.md#slow-connections: an incomplete request gets 408.
         if status == 408
             && self.clients[client_index].pending_requests.iter().all(|request| request.received_at.is_none())
         {
@@ -241,7 +241,7 @@ impl Model {
         let now = self.now.time;
         let is_counted = |client_index: &&usize| {
             let client = &self.clients[**client_index];
-            // Permitted by docs/cluster.md#when-a-node-fails: the clients of an evicted node count for a limited time, in which
+            // Permitted by docs/spec/cluster.md#when-a-node-fails: the clients of an evicted node count for a limited time, in which
             // a paused one cannot close them.
             client.is_subscribed() && !(now < client.stalled_until && self.is_on_departed_node(client))
         };

@@ -193,7 +193,7 @@ impl HistoryRun {
     /// Whether a client retries a message while there are faults. A store never refuses a first attempt, not even one that arrives
     /// after its retry was stored and evicted. So where keys are evicted, the first attempt must have ended.
     fn may_retry(&self, message: u64) -> bool {
-        // Permitted by docs/publish.md#numbered-keys: a first attempt that arrives after its evicted retry is stored twice.
+        // Permitted by docs/spec/clients.md#numbered-keys: a first attempt that arrives after its evicted retry is stored twice.
         !self.evicts_keys || self.message_at.values().any(|stored| *stored == message)
     }
 

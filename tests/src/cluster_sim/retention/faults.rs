@@ -50,7 +50,7 @@ pub(super) fn pause(load: &mut Workload) -> Result<usize, String> {
     load.run_for(4 * SECOND);
     load.wait_until_ready()?;
     let nodes = &load.world.state.nodes;
-    // Permitted by docs/cluster.md#when-a-node-fails: the silent node itself can be evicted.
+    // Permitted by docs/spec/cluster.md#when-a-node-fails: the silent node itself can be evicted.
     if let Some(other) = (0..nodes.len()).find(|other| *other != slot && nodes[*other].evictions > 0) {
         return Err(format!("node {other} is evicted after the {kind} of node {slot} paused for {} ms", span / MILLI));
     }
@@ -120,7 +120,7 @@ pub(super) fn crash_after_ready(load: &mut Workload) -> Result<usize, String> {
     load.world.start(first);
     let mut unready = None;
     load.wait("the restarted node", |load| {
-        // Permitted by docs/cluster.md#when-the-network-fails: without a leader, no node is ready.
+        // Permitted by docs/spec/cluster.md#when-the-network-fails: without a leader, no node is ready.
         unready = unready.or_else(|| survivors.iter().copied().find(|slot| first != leader && !load.is_ready(*slot)));
         load.is_ready(first)
     })?;

@@ -12,7 +12,7 @@ const KEY_BYTES: u64 = 64;
 fn check_limit(load: &mut Workload) -> Result<u64, String> {
     load.world.run_for(SECOND);
     let used = load.metric("wrs_history_bytes");
-    // Permitted by docs/limits.md#bookkeeping: the counters of publishing threads can exceed the limit.
+    // Permitted by docs/spec/limits.md#bookkeeping: the counters of publishing threads can exceed the limit.
     if used <= LIMIT + LIMIT / 8 {
         Ok(used)
     } else {

@@ -104,7 +104,7 @@ impl Model {
             client.flow.progress.as_ref().is_some_and(|progress| progress.has_waited_for(now, period) && !meets_rate);
         let is_reading = now.saturating_sub(client.flow.flushed_at) < 100 * MILLI && !is_too_slow && client.is_prompt();
         let well_behaved = !client.behavior.may_stall && (!client.has_sent_fin || is_api_client);
-        // Permitted by docs/limits.md#slow-connections: a client that sends or reads too slowly is closed.
+        // Permitted by docs/spec/limits.md#slow-connections: a client that sends or reads too slowly is closed.
         if is_reading && unsent > 0 && well_behaved {
             self.record_violation(format!(
                 "client {client_index} was closed with {unsent} bytes unsent although it is reading"

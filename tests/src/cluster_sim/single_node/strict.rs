@@ -38,7 +38,7 @@ impl StrictModel {
     /// Whether the node may close a connection with responses outstanding.
     pub fn may_abort(&self) -> bool {
         // Permitted by docs/limits.md#configurable-limits: above `max-unsent`, clients with a backlog are closed.
-        // Permitted by docs/cluster.md#graceful-shutdown: a stopping node closes its clients, and can cut a response off.
+        // Permitted by docs/spec/cluster.md#graceful-shutdown: a stopping node closes its clients, and can cut a response off.
         self.exceeded_max_unsent || self.draining
     }
 }
@@ -133,7 +133,7 @@ impl Model {
         let waits = idle >= nanos(strict.config.keepalive_timeout) || client.reading != ReadSpeed::Prompt;
         let unsent = client.flow.unsent;
         // Permitted by docs/limits.md#slow-subscribers: a backlog above `send-buffer`.
-        // Permitted by docs/limits.md#slow-connections: a backlog that does not move.
+        // Permitted by docs/spec/limits.md#slow-connections: a backlog that does not move.
         unsent > strict.config.send_buffer_bytes_max || unsent > 0 && waits || strict.exceeded_max_unsent
     }
 

@@ -151,7 +151,7 @@ pub fn while_stalled(world: &mut World) -> Check {
 }
 
 pub fn while_packets_are_held(world: &mut World) -> Check {
-    // Permitted by docs/shared.md#shared-revocations: a relay needs 2 seconds to notice a silent connection.
+    // Permitted by docs/spec/relays.md#shared-revocations: a relay needs 2 seconds to notice a silent connection.
     let millis = duration(world, SILENCE_NOTICED);
     // The connections resume at different times.
     let heal = |world: &mut World| {

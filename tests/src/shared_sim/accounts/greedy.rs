@@ -57,7 +57,8 @@ pub fn fill_memory(world: &mut World) -> Check {
             ensure(number < earlier || total <= share, || format!("a user has published {total} of {share} bytes"))?;
             used = total;
         } else {
-            // Permitted by docs/shared.md#shares-of-the-engine: a refusal above the user's share. Frames and the user's name count too.
+            // Permitted by docs/spec/relays.md#shares-of-the-engine: a refusal above the user's share. Frames and the user's name count
+            // too.
             let fits = number < earlier || total + 64 * (number + 1) <= share;
             ensure(!fits, || format!("a user was refused at {total} of {share} bytes"))?;
             world.count("refused publishes");

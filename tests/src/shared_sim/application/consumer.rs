@@ -48,8 +48,8 @@ impl Consumer {
     fn forget_unmarked(&mut self, stage: &Stage) {
         self.backlog.forget(|message| {
             let has_gap = |source: &str| self.gaps.get(source).is_some_and(|arrived| *arrived >= message.sent);
-            // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: a gap instead of the message, or nothing if its relay has ended
-            // first.
+            // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: a gap instead of the message, or nothing if its relay has
+            // ended first.
             let is_excused = has_gap(&message.channel) || has_gap(FEED) || stage.removed.contains_key(&message.relay);
             is_excused && self.unmarked.contains(&message.number)
         });
@@ -76,7 +76,7 @@ impl Consumer {
             match object["event"].as_str() {
                 Some("hello") => continue,
                 Some("error") if object["status"] == 503 && stage.may_refuse(relay) => must_reconnect = true,
-                // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: a feed that the engine has lost is absent until it is
+                // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: a feed that the engine has lost is absent until it is
                 // created again.
                 Some("error") if object["status"] == 404 && !stage.knew_feed(relay, self.started) => {
                     must_reconnect = true
@@ -117,8 +117,8 @@ impl Consumer {
             let is_repeat = self.records.insert((time, number)) && !is_first;
             ensure!(!is_repeat || stage.may_repeat(*copied - stage.unix_time_of(0)), "the source is replayed");
             stage.count(if is_first { "copied messages" } else { "repeated copies" });
-            // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: the feed can lose records that were copied, if its reader gets a
-            // gap.
+            // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: the feed can lose records that were copied, if its reader
+            // gets a gap.
             let may_skip = stage.has_reset() && stage.lost_at.is_some() && self.reset_at >= Some(stage.failed_at);
             return self.order_check.check(
                 may_skip,
@@ -137,15 +137,15 @@ impl Consumer {
                 }
             }
             "gap" => {
-                // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: a gap for each source with waiting messages.
+                // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: a gap for each source with waiting messages.
                 ensure!(stage.has_reset(), "a gap without a reset of the engine");
                 self.gaps.insert(record["source"]["channel"].as_str().unwrap().to_owned(), stage.now());
             }
             "occupied" | "vacated" | "join" | "leave" => {
                 let (room, user) = (parse_room(&record["source"]["channel"]), parse_user(&record["user"]));
                 let arrives = matches!(name, "occupied" | "join");
-                // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: a user who has just closed a second connection can seem to
-                // leave.
+                // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: a user who has just closed a second connection can seem
+                // to leave.
                 let is_excused = !arrives && presence.has_closed_around_reset(stage, room, user);
                 if is_new && !is_excused && stage.is_overdue(self.started, 0) {
                     presence.check_change(stage, relay, room, user, arrives)?;

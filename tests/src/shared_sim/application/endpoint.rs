@@ -53,7 +53,7 @@ impl Endpoint {
         let id = head.lines().find_map(|line| line.strip_prefix("webhook-id: ")).unwrap();
         let body: Value = serde_json::from_slice(&call.request.bytes[1]).unwrap();
         if let Some((other, _)) = self.busy.filter(|(other, until)| now < *until && stage.serving.contains(other)) {
-            // Permitted by docs/shared.md#webhooks-on-relays: the previous relay's request can still be in flight after a takeover.
+            // Permitted by docs/spec/relays.md#webhooks-on-relays: the previous relay's request can still be in flight after a takeover.
             ensure!(other != relay && now <= stage.due.deliveries, "relays {other} and {relay} deliver at once");
         }
         let status = if stage.is_storm && now <= stage.due.last() && stage.random.chance(20_000) { 500 } else { 200 };
@@ -74,7 +74,7 @@ impl Endpoint {
         let messages = match body["type"].as_str().unwrap() {
             "message" => std::slice::from_ref(&body["data"]),
             "messages" => body["data"].as_array().unwrap(),
-            // Permitted by docs/shared.md#webhooks-on-relays: a gap after a failover.
+            // Permitted by docs/spec/relays.md#webhooks-on-relays: a gap after a failover.
             "gap" if stage.has_reset() => {
                 stage.count("gaps of webhooks");
                 return Ok(());

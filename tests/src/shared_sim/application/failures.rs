@@ -95,7 +95,7 @@ impl World {
         self.stage.due.deliveries = OPEN;
         self.stage.relays()[relay].stop();
         self.work_until(EVICTION, "the relay has stopped", |world| world.stage.fleet.relays[relay].has_ended())?;
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: a takeover within 2 seconds of a stop.
+        // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: a takeover within 2 seconds of a stop.
         self.stage.due.deliveries = self.stage.now() + HANDOVER;
         self.stage.removed.insert(relay, self.stage.now() + HANDOVER + LINGER);
         self.work(HANDOVER + LINGER + STEP)?;
@@ -105,7 +105,7 @@ impl World {
     fn kill_relay(&mut self) -> Check {
         let relay = self.pick_victim()?;
         self.kill(relay);
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: a takeover within 15 seconds of a kill.
+        // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: a takeover within 15 seconds of a kill.
         self.stage.due.deliveries = self.stage.now() + EVICTION;
         self.work(EVICTION + STEP)?;
         self.replace_relay()
@@ -119,7 +119,7 @@ impl World {
 
     /// The new relay can become an owner.
     fn replace_relay(&mut self) -> Check {
-        // Permitted by docs/shared.md#webhooks-on-relays: deliveries pause when a relay starts.
+        // Permitted by docs/spec/relays.md#webhooks-on-relays: deliveries pause when a relay starts.
         self.stage.due.deliveries = self.stage.now() + TAKEOVER + LAG;
         self.start_relay();
         self.work_until(LAG, "the new relay is ready", |world| world.starting.is_empty())
@@ -146,7 +146,7 @@ impl World {
         let relay = self.pick_victim()?;
         self.isolate(relay, failure);
         self.guests.withdraw(&self.stage);
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: a takeover within 15 seconds of a stall.
+        // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: a takeover within 15 seconds of a stall.
         self.stage.due.deliveries = self.stage.now() + EVICTION;
         let time = self.stage.random.between(LEASE + 1_000, EVICTION + 1_000);
         self.work(time)?;
@@ -166,7 +166,7 @@ impl World {
     }
 
     fn lose_engine(&mut self) -> Check {
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: lists stop changing and deliveries wait without the engine.
+        // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: lists stop changing and deliveries wait without the engine.
         self.stage.due = Due::all(OPEN);
         self.cut_off_all(true);
         let time = self.stage.random.between(2_000, LEASE + LINGER);
@@ -217,7 +217,7 @@ impl World {
             let lag = self.stage.random.between(STEP, 2_000);
             self.work(lag)?;
         }
-        // Permitted by docs/shared.md#presence-on-relays: lists can lack the users that Redis has just lost.
+        // Permitted by docs/spec/relays.md#presence-on-relays: lists can lack the users that Redis has just lost.
         self.stage.due = Due::all(self.stage.now() + EVICTION);
         let primary = self.reset(failure, has_lag);
         self.set_replication(false);
@@ -282,7 +282,7 @@ impl World {
 
     fn move_slot(&mut self) -> Check {
         let key = self.pick_key();
-        // Permitted by docs/shared.md#use-redis-cluster: messages can be late while their slot moves.
+        // Permitted by docs/spec/relays.md#moving-a-slot: messages can be late while their slot moves.
         self.stage.due = Due::all(OPEN);
         self.publishers.is_slot_moving = true;
         self.stage.reset_at = Some(self.stage.now());
@@ -302,7 +302,7 @@ impl World {
     }
 
     fn fill_engine(&mut self) -> Check {
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: joins, states and feeds wait for free memory.
+        // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: joins, states and feeds wait for free memory.
         self.stage.due = Due { arrivals: OPEN, departures: 0, deliveries: OPEN };
         self.stage.fleet.engine.is_full = true;
         self.work(LEASE + LINGER + LAG)?;

@@ -127,7 +127,7 @@ impl Guest {
             connection.close(stage.relays());
             self.connection = None;
         } else if let Right::Withdrawn { time, .. } = self.right {
-            // Permitted by docs/shared.md#leases: a relay without a lease delivers nothing, and rechecks when it returns.
+            // Permitted by docs/spec/relays.md#leases: a relay without a lease delivers nothing, and rechecks when it returns.
             let is_overdue = !stage.is_isolated(relay) && stage.is_overdue(time, stage.due.arrivals);
             ensure!(!is_overdue, "relay {relay} has not ended the subscription");
         }

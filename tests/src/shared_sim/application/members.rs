@@ -125,8 +125,8 @@ impl Member {
         if is_refused || stage.has_ended(&session.connection)? {
             self.leave(stage, presence);
         } else if !stage.is_isolated(relay) {
-            // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: the lists of a relay without the engine stop changing, so they
-            // are not compared.
+            // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: the lists of a relay without the engine stop changing, so
+            // they are not compared.
             let visit = &presence.visits[&session.visit];
             let is_waiting = visit.opened.is_none() || session.view.users.is_none();
             ensure!(

@@ -74,7 +74,7 @@ impl Mirror {
         let (relay, objects) = (connection.relay, connection.receive(stage.relays()));
         let mut must_reconnect = stage.has_ended(connection)?;
         for object in objects {
-            // Permitted by docs/shared.md#when-the-engine-is-full-or-refuses-writes: a full Redis 8 refuses new subscriptions.
+            // Permitted by docs/spec/relays.md#when-the-engine-is-full-or-refuses-writes: a full Redis 8 refuses new subscriptions.
             must_reconnect |=
                 object["status"] == 503 && (stage.may_refuse(relay) || stage.is_only_full && !self.is_open);
             if !must_reconnect {
@@ -96,7 +96,7 @@ impl Mirror {
         match object["event"].as_str() {
             Some("hello") => {}
             Some("open") => self.restart(stage, true),
-            // Permitted by docs/shared.md#wildcards-on-relays: a gap after a lost connection, a failover or a moved slot.
+            // Permitted by docs/spec/relays.md#wildcards-on-relays: a gap after a lost connection, a failover or a moved slot.
             Some("gap") if stage.may_refuse(relay) => {
                 stage.count("gaps of wildcards");
                 self.restart(stage, true);

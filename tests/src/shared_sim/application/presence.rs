@@ -47,7 +47,8 @@ pub struct Visit {
 impl Visit {
     /// Until when its state may be shown, and until when its user.
     fn limits(&self, stage: &Stage) -> (u64, u64) {
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: the users of a killed or stalled relay stay for up to 15 seconds.
+        // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: the users of a killed or stalled relay stay for up to 15
+        // seconds.
         let evicted = stage.isolated.get(&self.relay).map(|since| (since + EVICTION, since + EVICTION));
         let removed = stage.removed.get(&self.relay).map(|until| (*until, *until));
         evicted.or(self.ends.map(|ends| removed.unwrap_or(ends))).unwrap_or((u64::MAX, u64::MAX))
@@ -98,7 +99,7 @@ impl ExpectedPresence {
             visit.is_known = opened.is_some_and(|at| visit.is_known || stage.is_overdue(at, stage.due.arrivals));
             let bits = |applies: bool| if applies { 1 << visit.user | 1 << ANYBODY } else { 0 };
             present[visit.room] |= bits(visit.is_known || opened.is_some() && now > stage.due.arrivals);
-            // Permitted by docs/shared.md#presence-on-relays: a list can briefly lack a new connection on another relay.
+            // Permitted by docs/spec/relays.md#presence-on-relays: a list can briefly lack a new connection on another relay.
             seen[visit.room] |=
                 bits(visit.is_known || opened.is_some_and(|at| now >= at.max(stage.due.arrivals) + VISIT_MIN));
             if visit.ends.is_some() {
@@ -164,7 +165,7 @@ impl ExpectedPresence {
         let may_be_late = stage.now() <= stage.due.arrivals.max(stage.due.departures) + LAG || stage.is_isolated(relay);
         let earliest = if may_be_late { stage.failed_at.min(stage.now()) } else { stage.now() }.saturating_sub(LAG);
         let record = self.records[room][user];
-        // Permitted by docs/shared.md#presence-on-relays: a relay that has just returned can lack the new connections on others.
+        // Permitted by docs/spec/relays.md#presence-on-relays: a relay that has just returned can lack the new connections on others.
         let is_unaware =
             may_be_late && stage.last_isolated == Some(relay) && record.missing + LINGER + LAG >= stage.failed_at;
         let is_true = if arrives {
@@ -172,7 +173,7 @@ impl ExpectedPresence {
         } else {
             record.absent >= earliest || is_unaware
         };
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: users can seem to leave if their relay lacks the engine for 8
+        // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: users can seem to leave if their relay lacks the engine for 8
         // seconds, as when failures overlap.
         ensure!(
             is_true || stage.is_storm && !arrives,

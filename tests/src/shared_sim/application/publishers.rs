@@ -73,7 +73,7 @@ impl Publishers {
                     // outcome.
                     (Some(message), Some(404 | 503 | 504))
                         if self.erased_at.get(&message.channel) >= Some(&message.sent) => {}
-                    // Permitted by docs/shared.md#when-the-engine-is-full-or-refuses-writes: publishes get 503.
+                    // Permitted by docs/spec/relays.md#when-the-engine-is-full-or-refuses-writes: publishes get 503.
                     (Some(_), Some(503)) if stage.is_only_full && object["code"] == "storage-full" => {
                         stage.count("refused publishes")
                     }
@@ -87,8 +87,8 @@ impl Publishers {
                 ended.push(*relay);
             }
             for message in pending.values().filter(|_| !stage.is_isolated(*relay)) {
-                // Permitted by docs/shared.md#shares-of-the-engine: a publish can wait behind others of its channel, which wait for their
-                // slot.
+                // Permitted by docs/spec/relays.md#shares-of-the-engine: a publish can wait behind others of its channel, which wait for
+                // their slot.
                 let due = if self.is_slot_moving { message.sent + 2 * REDIRECTS_MAX + LAG } else { stage.due.arrivals };
                 ensure!(
                     !stage.is_overdue(message.sent, due),

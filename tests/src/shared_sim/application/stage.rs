@@ -132,7 +132,7 @@ impl Stage {
 
     /// Whether the current failure has made the relays write some of their rows of presence and occupancy again.
     pub fn has_reset_rows(&self) -> bool {
-        // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: presence and occupancy are rebuilt after a failover or a backup.
+        // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: presence and occupancy are rebuilt after a failover or a backup.
         self.has_reset() || self.backed_up_at.is_some_and(|at| at >= self.failed_at)
     }
 
@@ -208,7 +208,7 @@ impl Request {
     pub fn poll(&mut self, stage: &mut Stage) -> Result<Option<(u16, Value)>, String> {
         let (relay, target) = (self.connection.relay, &self.target);
         let Some(response) = self.connection.response(stage.relays()) else {
-            // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: the users of a stalled relay stay connected, and wait.
+            // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: the users of a stalled relay stay connected, and wait.
             if stage.is_isolated(relay) {
                 self.waits_since = stage.now();
             }

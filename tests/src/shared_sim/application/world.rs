@@ -202,8 +202,8 @@ impl World {
         let stage = &mut self.stage;
         for message in self.publishers.step(stage)? {
             if message.channel.starts_with("room:") {
-                // Permitted by docs/scaling.md#when-relays-or-the-engine-fail: a gap replaces what a new relay publishes before the feed is
-                // created again.
+                // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: a gap replaces what a new relay publishes before the
+                // feed is created again.
                 let knows_feed = stage.knew_feed(message.relay, message.sent);
                 if knows_feed {
                     self.consumer.expect(stage, &message);

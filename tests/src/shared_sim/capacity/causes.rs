@@ -70,8 +70,8 @@ fn lower_and_raise(world: &mut World) -> Check {
     let limits = low_limits(world);
     world.await_expiry(limits);
     world.reload(limits);
-    // Permitted by docs/scaling.md#what-stays-per-relay: evicted messages can return unless all relays have had the lower limit for a
-    // second.
+    // Permitted by docs/spec/relays.md#raising-a-history-limit: evicted messages can return unless all relays have had the lower limit for
+    // a second.
     for _ in 0..3 {
         world.step();
     }
@@ -137,7 +137,7 @@ fn fall_behind(world: &mut World, may_fill: bool) -> Check {
 
 /// If the backlog has filled the engine, the feed has no room for its records. Only a scan then finds the deleted rooms.
 fn catch_up(world: &mut World) -> Check {
-    // Permitted by docs/shared.md#how-memory-is-freed: unused channels are trimmed only by a scan.
+    // Permitted by docs/spec/relays.md#how-memory-is-freed: unused channels are trimmed only by a scan.
     fall_behind(world, world.may_scan)
 }
 

@@ -5,7 +5,7 @@ use crate::shared_sim::stored::{key_of, rows};
 
 pub fn check(world: &mut World) -> Check {
     world.await_expiry(world.room_limits);
-    // Permitted by docs/shared.md#how-memory-is-freed: memory is freed in the background.
+    // Permitted by docs/spec/relays.md#how-memory-is-freed: memory is freed in the background.
     world.eventually(accepts_publishes).map_err(|why| format!("service does not return: {why}"))?;
     world.eventually(is_within_limits).map_err(|why| format!("too much stays stored: {why}"))?;
     // A relay may still be reconnecting. A message that is lost does not return by waiting.

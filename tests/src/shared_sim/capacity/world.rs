@@ -152,7 +152,7 @@ impl World {
         let key = if self.random.coin() { key_of(self.room()) } else { REVOCATIONS.to_owned() };
         let Fleet { engine, relays, .. } = &mut self.fleet;
         let event = match self.random.below(8) {
-            // Permitted by docs/shared.md#how-memory-is-freed: without a scan, what a killed relay has left stays until its history
+            // Permitted by docs/spec/relays.md#how-memory-is-freed: without a scan, what a killed relay has left stays until its history
             // expires.
             0 if self.may_scan => {
                 relays[relay].kill(engine);
@@ -272,7 +272,7 @@ impl World {
                 self.confirmed.entry(room).or_default().extend(vec![row; count as usize]);
                 Ok(true)
             }
-            // Permitted by docs/shared.md#when-the-engine-is-full-or-refuses-writes: publishes get 503.
+            // Permitted by docs/spec/relays.md#when-the-engine-is-full-or-refuses-writes: publishes get 503.
             (_, problem) if problem["code"] == "storage-full" => {
                 self.events.insert("a publish is refused");
                 Ok(false)

@@ -129,7 +129,7 @@ pub fn check_listed_differences() -> Result<(), String> {
     let examples = examples();
     let shown: BTreeSet<_> = examples.iter().map(|example| example.name).collect();
     if shown != permitted::names() {
-        return Err(format!("docs/scaling.md lists {:?}, and the examples show {shown:?}", permitted::names()));
+        return Err(format!("docs/spec/relays.md lists {:?}, and the examples show {shown:?}", permitted::names()));
     }
     let failures: Vec<_> = examples.into_iter().filter_map(|example| example.check().err()).collect();
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }

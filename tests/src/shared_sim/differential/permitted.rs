@@ -1,4 +1,4 @@
-//! The manual's list of differences between relays and one node, and those of them that random steps meet.
+//! The specification's list of differences between relays and one node, and those of them that random steps meet.
 
 use std::collections::BTreeSet;
 
@@ -10,22 +10,22 @@ pub const COUNTS: &str = "counts";
 pub const LIFETIME: &str = "lifetime";
 pub const REFUSED: &str = "refused";
 
-/// The names in the manual's table.
+/// The names in the specification's table.
 pub fn names() -> BTreeSet<&'static str> {
-    let page = include_str!("../../../../docs/scaling.md");
+    let page = include_str!("../../../../docs/spec/relays.md");
     let section = page.split("\n## ").find(|section| section.starts_with("What stays per relay")).unwrap();
     section.lines().filter_map(|line| line.strip_prefix("| *")?.split_once("* |")).map(|(name, _)| name).collect()
 }
 
-/// Fails unless the manual lists the difference. Returns its name in the report.
+/// Fails unless the specification lists the difference. Returns its name in the report.
 pub fn listed(name: &str) -> Result<String, String> {
     if !names().contains(name) {
-        return Err(format!("docs/scaling.md does not list the difference \"{name}\""));
+        return Err(format!("docs/spec/relays.md does not list the difference \"{name}\""));
     }
     Ok(format!("difference: {name}"))
 }
 
-/// Makes both sides equal where they differ as the manual permits, and returns the names of those differences. The channels in
+/// Makes both sides equal where they differ as the specification permits, and returns the names of those differences. The channels in
 /// `expired` have expired on the node, and were deleted on the relays.
 pub fn remove_differences(
     node: &mut Observations,
@@ -38,7 +38,7 @@ pub fn remove_differences(
         // A connection with several channels ends with the code of its last one, and does not name it.
         let has_expired = expired.contains(&sequence.channel) || sequence.channel.is_empty() && !expired.is_empty();
         for (expected, actual) in expected.iter_mut().zip(relays.0.get_mut(sequence).into_iter().flatten()) {
-            // Permitted by docs/scaling.md#what-stays-per-relay: the `timeout` deletes no history, so the test has deleted it.
+            // Permitted by docs/spec/relays.md#what-stays-per-relay: the `timeout` deletes no history, so the test has deleted it.
             if has_expired && expected["code"] == 4408 && actual["code"] == 4404 {
                 actual["code"] = expected["code"].clone();
                 used.push(LIFETIME);
@@ -85,12 +85,12 @@ fn difference_in(field: &str, node: &Value, relays: &Value) -> Option<&'static s
     let is_only_about_expiry = |warnings: &Value| matches!(warnings.as_array().map(Vec::as_slice), Some([Value::String(only)]) if only.starts_with("This channel expires"));
     match field {
         _ if node == relays => None,
-        // Permitted by docs/scaling.md#what-stays-per-relay: `clients` covers only one relay.
+        // Permitted by docs/spec/relays.md#what-stays-per-relay: `clients` covers only one relay.
         "clients" if relays.as_u64()? < node.as_u64()? => Some(COUNTS),
-        // Permitted by docs/scaling.md#what-stays-per-relay: the `timeout` deletes no history.
+        // Permitted by docs/spec/relays.md#what-stays-per-relay: the `timeout` deletes no history.
         "countdown" if node.is_u64() && relays.is_u64() => Some(LIFETIME),
         "warnings" if is_only_about_expiry(node) && relays.is_null() => Some(LIFETIME),
-        // Permitted by docs/scaling.md#what-stays-per-relay: a shared channel has no token.
+        // Permitted by docs/spec/relays.md#what-stays-per-relay: a shared channel has no token.
         "token" if relays.is_null() => Some(REFUSED),
         _ => None,
     }

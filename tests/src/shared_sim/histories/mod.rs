@@ -114,7 +114,7 @@ impl World {
         }
         let mut waited = 0;
         while let Err(why) = self.check_recovery() {
-            // Permitted by docs/shared.md#resets: an idle channel that changes without a notification is checked within 200 seconds.
+            // Permitted by docs/spec/relays.md#resets: an idle channel that changes without a notification is checked within 200 seconds.
             if waited > if drops { RECOVERY_FROM_DROPS } else { RECOVERY } {
                 return Err(why);
             }

@@ -44,10 +44,10 @@ impl Sender {
         if self.is_gone {
             return;
         }
-        // Permitted by docs/limits.md#slow-connections: a sender that stalls is disconnected.
+        // Permitted by docs/spec/limits.md#slow-connections: a sender that stalls is disconnected.
         if node.conns[self.conn].is_ended && self.withheld == 0 && node.bytes_sent(self.conn) < KIB {
             let text = node.text(self.conn);
-            // Permitted by docs/limits.md#client-memory: a sender is refused if it has waited too long, or its data does not fit.
+            // Permitted by docs/spec/limits.md#client-memory: a sender is refused if it has waited too long, or its data does not fit.
             assert!(text.contains("WRS_CLIENT_MEMORY"), "a sender was disconnected with {text}");
         }
         if node.conns[self.conn].is_ended || random.below(5_000) == 0 {

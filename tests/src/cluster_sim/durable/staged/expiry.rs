@@ -34,7 +34,7 @@ fn expect_whole_timeout(stage: &mut Stage, channels: &[String], used: u64, timeo
         let left = (used + timeout).saturating_sub(stage.now()) / MILLI;
         ensure!(body["data"]["countdown"].as_u64() >= Some(left), "{left} ms must be left of {body}");
     }
-    // Permitted by docs/expiry.md#expiry-after-a-failure: the countdown starts again. An election can delay the eviction.
+    // Permitted by docs/spec/expiry.md#expiry-after-a-failure: the countdown starts again. An election can delay the eviction.
     stage.driver.step(timeout + 2 * SECOND)?;
     if let Some(evicted) = stage.world().state.model.evicted_at.values().copied().max() {
         stage.run_until(evicted + RESTART_AFTER_EVICTION + timeout)?;

@@ -47,7 +47,8 @@ impl Generator {
         let mut events = vec!["message"];
         if feed == FEEDS[0] {
             events.extend(["occupancy", "presence"]);
-            // Permitted by docs/scaling.md#what-stays-per-relay: earlier subscribers would get occupancy records, which shift all cursors.
+            // Permitted by docs/spec/relays.md#what-stays-per-relay: earlier subscribers would get occupancy records, which shift all
+            // cursors.
             if !std::mem::replace(&mut self.has_occupancy_feed, true) {
                 step.extend(self.connections.clone().iter().map(|open| self.disconnect_client(open.client)));
             }
@@ -86,7 +87,7 @@ impl Generator {
             _ => {}
         }
         self.with_webhooks.insert(channel);
-        // Permitted by docs/scaling.md#what-stays-per-relay: a webhook would create an absent channel on relays.
+        // Permitted by docs/spec/relays.md#what-stays-per-relay: a webhook would create an absent channel on relays.
         let mut step = if is_feed { Vec::new() } else { vec![self.operator(format!("PUT /channels/{channel}"))] };
         step.push(self.manage(format!("POST /channels/{channel}/hooks"), webhook));
         step
@@ -149,7 +150,7 @@ impl Generator {
             _ => {
                 let (limit, new) = self.pick(&HISTORY_LIMITS);
                 let old = std::mem::replace(&mut self.namespaces[namespace]["history"][limit], new.into());
-                // Permitted by docs/scaling.md#what-stays-per-relay: a higher limit could bring evicted messages back.
+                // Permitted by docs/spec/relays.md#raising-a-history-limit: a higher limit could bring evicted messages back.
                 if old.as_u64() < Some(new) {
                     for channel in &channels {
                         step.push(self.operator(format!("DELETE /channels/{channel}?everywhere=true")));
