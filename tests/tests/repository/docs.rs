@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use wrs_core::unstable::errors::ERROR_CODES;
 use wrs_core::unstable::settings::{aliases, settings};
-use wrs_manual::{SECTIONS, SPECIFICATION};
+use wrs_manual::SECTIONS;
 
 const SETTINGS_INTRODUCTION: &str = "# Settings
 
@@ -154,8 +154,7 @@ fn has_section(page: &Path, wanted: &str) -> bool {
 
 /// Whether a path from the root of the repository is a page of the manual or of its specification. Design notes are neither.
 fn is_citable(path: &str) -> bool {
-    let mut pages = SECTIONS.iter().flat_map(|section| section.pages).chain(SPECIFICATION);
-    pages.any(|page| path == format!("docs/{}.md", page.name))
+    path.rsplit_once('/').is_some_and(|(folder, _)| ["docs", "docs/root", "docs/spec"].contains(&folder))
 }
 
 /// See "Exceptions in checks" in `tests/README.md`.
