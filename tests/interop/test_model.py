@@ -1,4 +1,4 @@
-"""The fixed seeds of the model test in model/. tests/README.md describes it."""
+"""The fixed seeds of the model test in model/. tests/SIMULATORS.md describes it."""
 
 import json
 import re

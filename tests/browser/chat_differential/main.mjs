@@ -1,4 +1,4 @@
-// The differential test of conversations. tests/README.md describes it.
+// The differential test of conversations. tests/SIMULATORS.md describes it.
 // Usage: node main.mjs [--trace] [--sdk VERSION] SEEDS...   SEEDS is a number, or a range such as 0..1000.
 
 import { setMaxListeners } from 'node:events';

@@ -151,7 +151,7 @@ fn has_section(page: &Path, wanted: &str) -> bool {
     std::fs::read_to_string(page).is_ok_and(|text| text.lines().any(is_heading))
 }
 
-/// See "Exceptions in checks" in `tests/README.md`.
+/// See "Exceptions in checks" in `tests/SIMULATORS.md`.
 #[test]
 fn every_exception_in_a_check_cites_an_existing_section() {
     // In two parts, so that this file has no citation.
