@@ -157,7 +157,7 @@ fn is_citable(path: &str) -> bool {
     path.rsplit_once('/').is_some_and(|(folder, _)| ["docs", "docs/root", "docs/spec"].contains(&folder))
 }
 
-/// See "Exceptions in checks" in `tests/README.md`.
+/// See "Exceptions in checks" in `tests/SIMULATORS.md`.
 #[test]
 fn every_exception_in_a_check_cites_an_existing_section() {
     // In two parts, so that this file has no citation.
