@@ -201,6 +201,7 @@ describe('the guides', { skip: withoutChromium }, () => {
     async function bid(page, amount, outcome) {
       await page.getByPlaceholder('Amount').fill(String(amount));
       await page.keyboard.press('Enter');
+      await page.keyboard.press('Enter');
       await soon(() => page.locator('output').textContent(), `Your bid of ${amount}: ${outcome}`);
     }
     const leaders = (page) => page.locator('ol li').allTextContents();
@@ -217,7 +218,16 @@ describe('the guides', { skip: withoutChromium }, () => {
     // The worker would raise for this amount, and block the lot.
     const tooLarge = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: `{"amount":${2n ** 64n}}` };
     assert.equal((await fetch(`${origin}/api/lots/lamp/bids`, tooLarge)).status, 422);
+    // It would also raise for the channel of these users. The cookie has the escapes of Python's `http.cookies`.
+    for (const user of ['"jos\\351"', '"Ada Lovelace"', 'a'.repeat(196)]) {
+      const request = { method: 'POST', headers: { 'Content-Type': 'application/json', Cookie: `user=${user}` }, body: '{"amount":25}' };
+      assert.equal((await fetch(`${origin}/api/lots/lamp/bids`, request)).status, 403, user);
+    }
+    // Like a restart, this causes a gap, which clears the page's messages.
+    await relay.deleteChannel('user:bob');
     await bob.getByText('The auction has ended.').waitFor();
+    assert.equal(await bob.locator('output').textContent(), 'Your bid of 20: accepted');
+    assert.equal((await relay.history('user:ada')).length, 2, 'a second Enter adds no bid');
     await bid(ada, 30, 'not open');
     await ada.reload();
     await soon(() => leaders(ada), ['bob: 20', 'ada: 10']);
@@ -245,6 +255,23 @@ import auction`);
     startAuctioneer(t);
     await soon(async () => (await relay.history('lot:vase')).at(-1).json(), { leaders: [['bob', 8], ['ada', 7]], hasEnded: true });
     assert.deepEqual((await relay.history('user:ada')).map((event) => event.json()), [{ bid: cursor, text: 'Your bid of 7: accepted' }]);
+  });
+
+  test('let users add tasks: a timer is due at the deadline, and never blocks its lot', async (t) => {
+    await relay.request('DELETE', '/reset');
+    const queue = 'jobs:auction';
+    // This check is left over from a lot that the database no longer has.
+    await relay.publish(queue, {}, { name: 'check', group: 'house' });
+    await relay.publish(queue, { seconds: 40 * 86_400 }, { name: 'start', group: 'house' });
+    const { cursor } = await relay.publish(queue, { seconds: 600 }, { name: 'start', group: 'clock' });
+    const start = await relay.task(queue, cursor);
+    await soon(() => Date.now() > start.time + 1000, true);
+    startAuctioneer(t);
+    const timers = async () => (await relay.request('GET', `/channels/${queue}/tasks?state=delayed`)).data;
+    await soon(async () => (await timers()).map(({ name }) => name), ['timer', 'timer']);
+    const { time, due } = (await timers()).find(({ data }) => JSON.stringify(data).includes('clock'));
+    const [late, waited] = [due - (start.time + 600_000), time - start.time];
+    assert.ok(Math.abs(late) < waited / 2, `${late} ms late after a wait of ${waited} ms`);
   });
 
   test('let users add tasks: with their own token, but not take any', async () => {
