@@ -141,7 +141,7 @@ describe('examples', () => {
   });
 
   test('the quick start leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
-    const blocks = ['Start the server', 'Publish as a user', 'Subscribe', 'Connect from a browser'].flatMap((heading) => snippets('docs/quickstart.md', heading));
+    const blocks = ['Start the server', 'Send a message as a user', 'Subscribe', 'Connect from a browser'].flatMap((heading) => snippets('docs/quickstart.md', heading));
     const port = String(await freePort());
     const terminal = shell(inLanguage('sh', blocks), { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
     t.after(() => terminal.stop());

@@ -34,7 +34,10 @@ describe('the manual', { skip: withoutChromium }, () => {
   });
 
   test('opens the anchors of earlier versions', async () => {
-    const moved = { hooks: 'webhooks', 'several-nodes': 'cluster', sizing: 'limits', 'reconnect/resume-a-websocket': 'subscribe', faq: 'troubleshooting' };
+    const moved = {
+      hooks: 'webhooks', 'several-nodes': 'cluster', sizing: 'limits', 'reconnect/resume-a-websocket': 'subscribe', faq: 'troubleshooting',
+      'shared/when-a-thread-stalls': 'shared', 'changelog/0-9-0-unreleased': 'changelog',
+    };
     for (const [anchor, name] of Object.entries(moved)) {
       const { page, leave } = await visit(browser, node.origin, `/readme#${anchor}`);
       assert.deepEqual(await shown(page), [name]);
@@ -50,7 +53,7 @@ describe('the manual', { skip: withoutChromium }, () => {
       llm: 'guide-stream', progress: 'guide-job', test: 'testing', testing: 'testing', CORS: 'configuration', cors: 'configuration', rails: 'backend',
       php: 'guide-live', vue: 'views', svelte: 'views', useChat: 'guide-stream', logout: 'guide-live', cron: 'schedules', pause: 'queue-operations',
       django: 'django', security: 'security', changelog: 'changelog', upgrade: 'production', 'private channel': 'users', 'private channels': 'users',
-      timer: 'guide-tasks', 'let users add tasks': 'guide-tasks', leaderboard: 'guide-tasks',
+      timer: 'guide-tasks', 'let users add tasks': 'guide-tasks', leaderboard: 'guide-tasks', 'run multiple servers': 'scaling',
       'dead letter': 'queue-operations', docker: 'install', kuber: 'deployment', bullmq: 'guide-migrate', keycloak: 'providers',
     };
     for (const [word, name] of Object.entries(expected)) {
@@ -77,6 +80,7 @@ describe('the manual', { skip: withoutChromium }, () => {
       // This is not the plural of "http".
       https: 'configuration/https',
       'How do I change the port?': 'configuration/change-the-port',
+      'How do I send a message?': 'quickstart/send-a-message-as-a-user',
       'Do messages survive a restart?': 'durability/what-survives-a-restart',
       // No page has the last word.
       'How do I see who is online, xyzzy?': 'presence/show-who-is-online',
@@ -98,6 +102,7 @@ describe('the manual', { skip: withoutChromium }, () => {
     await page.click('#expiry a[href="#spec/expiry/expiry-after-a-failure"]');
     await eventually(() => shown(page), ['spec/expiry']);
     assert.equal(await page.title(), 'Exact rules of expiry · wrs');
+    assert.equal(await page.locator(':target').evaluate((heading) => getComputedStyle(heading, '::before').content), '"Specification"');
     assert.equal(await page.locator('#outline .current').count(), 0);
     await page.click('.page:not([hidden]) a[href="#expiry"]');
     await eventually(() => shown(page), ['expiry']);

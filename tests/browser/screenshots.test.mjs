@@ -47,6 +47,7 @@ describe('the screenshots', { skip: withoutChromium }, () => {
         assert.ok(width < 390 && Math.abs(height - width * declared[1] / declared[0]) < 2, 'it fits a phone, and keeps its proportions');
         assert.match(await image.getAttribute('alt'), /console/);
         shown.push(new URL(await image.getAttribute('src')).pathname.replace('/docs/', ''));
+        assert.equal(await image.evaluate((element) => element.closest('a')?.href), await image.getAttribute('src'), 'a tap opens the full image');
       }
       assert.deepEqual(shown.sort(), FILES);
       await leave();

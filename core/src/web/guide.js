@@ -14,7 +14,10 @@ for (const code of prose.querySelectorAll('pre code')) highlight(code);
 // If the access rules protect every page, the screenshots need the API token from this page's address.
 const auth = new URLSearchParams(location.search).get('auth');
 const query = auth ? `?${new URLSearchParams({ auth })}` : '';
-for (const image of prose.querySelectorAll('.page img')) image.src = `${service.http}/${image.getAttribute('src')}${query}`;
+for (const image of prose.querySelectorAll('.page img')) {
+  image.src = `${service.http}/${image.getAttribute('src')}${query}`;
+  image.closest('a')?.setAttribute('href', image.src);
+}
 
 // Let long paths and variable names in tables wrap between their parts.
 for (const code of prose.querySelectorAll('td code')) {

@@ -118,6 +118,9 @@ fn served_target(from: &Page, target: &str) -> Option<String> {
     if let Some(path) = target.strip_prefix(EXAMPLE_HTTP) {
         return Some(format!(".{path}"));
     }
+    if let Some(path) = screenshots::path(target) {
+        return Some(path);
+    }
     let (file, heading) = target.split_once('#').unwrap_or((target, ""));
     let page = if file.is_empty() { from } else { linked_page(from, file)? };
     Some(if heading.is_empty() { format!("#{}", page.name) } else { format!("#{}/{heading}", page.name) })

@@ -22,11 +22,16 @@ impl Screenshots {
     }
 }
 
+/// Returns the address of a screenshot relative to the manual, or `None` if there is none of this name.
+pub(super) fn path(name: &str) -> Option<String> {
+    SCREENSHOTS.iter().any(|screenshot| screenshot.name == name).then(|| format!("docs/{name}"))
+}
+
 /// Returns the attributes of the `<img>` for a screenshot, or `None` if there is none of this name. The size reserves its space, so that
 /// the headings below it do not move when it loads.
 pub(super) fn attributes(name: &str) -> Option<String> {
     let png = SCREENSHOTS.iter().find(|screenshot| screenshot.name == name)?.png;
     let (width, rest) = png.get(PNG_WIDTH_OFFSET..)?.split_first_chunk()?;
     let (width, height) = (u32::from_be_bytes(*width), u32::from_be_bytes(*rest.first_chunk()?));
-    Some(format!("loading=\"lazy\" src=\"docs/{name}\" width=\"{width}\" height=\"{height}\""))
+    Some(format!("loading=\"lazy\" src=\"{}\" width=\"{width}\" height=\"{height}\"", path(name)?))
 }
