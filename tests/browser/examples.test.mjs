@@ -12,7 +12,7 @@ import { fileURLToPath } from 'node:url';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { BINARY, startNode } from './node_of_wrs.mjs';
 import { freePort, freePortsAt } from './ports.mjs';
-import { snippets } from './snippets.mjs';
+import { section, snippets } from './snippets.mjs';
 
 const root = fileURLToPath(new URL('../../', import.meta.url));
 // The ticker's client ports, and its cluster ports.
@@ -105,6 +105,19 @@ describe('examples', () => {
     });
   }
 
+  test('the README starts with the test client, whose clients all receive a message', { skip: withoutChromium }, async (t) => {
+    const text = section('README.md', 'Connect two clients');
+    const [create, send] = [...text.matchAll(/select \*(.+?)\*/gi)].map(([, name]) => ({ name, exact: true }));
+    const browser = await startBrowser();
+    t.after(() => browser.close());
+    const page = await browser.newPage();
+    await page.goto(/<(.+?)>/.exec(text)[1].replace('http://127.0.0.1:8080', node.origin));
+    await page.getByRole('button', create).click();
+    await eventually(() => page.locator('.card[data-state=open]').count(), 3, 20000);
+    await page.getByRole('button', send).first().click();
+    await eventually(() => page.locator('#spread .count').allTextContents(), ['1', '1', '1'], 20000);
+  });
+
   test('the README leads to a chat, and to a job that shows its progress and stops, as printed', { skip: withoutChromium }, async (t) => {
     const blocks = snippets('README.md', 'Add users and jobs');
     assert.deepEqual(snippets('README.md').map(({ language }) => language), ['sh', 'js', 'sh', 'js', 'python', 'js', 'sh'], 'every block is tested');
@@ -128,7 +141,7 @@ describe('examples', () => {
   });
 
   test('the quick start leads to a user in a named room, as printed', { skip: withoutChromium }, async (t) => {
-    const blocks = ['Start the server', 'Publish as a user', 'Subscribe', 'Connect from a browser'].flatMap((heading) => snippets('docs/quickstart.md', heading));
+    const blocks = ['Start the server', 'Send a message as a user', 'Subscribe', 'Connect from a browser'].flatMap((heading) => snippets('docs/quickstart.md', heading));
     const port = String(await freePort());
     const terminal = shell(inLanguage('sh', blocks), { WRS_API_PORT: port, WRS_NODE_PORT: '0' });
     t.after(() => terminal.stop());

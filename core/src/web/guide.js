@@ -11,6 +11,14 @@ if (configured.http) {
 
 for (const code of prose.querySelectorAll('pre code')) highlight(code);
 
+// If the access rules protect every page, the screenshots need the API token from this page's address.
+const auth = new URLSearchParams(location.search).get('auth');
+const query = auth ? `?${new URLSearchParams({ auth })}` : '';
+for (const image of prose.querySelectorAll('.page img')) {
+  image.src = `${service.http}/${image.getAttribute('src')}${query}`;
+  image.closest('a')?.setAttribute('href', image.src);
+}
+
 // Let long paths and variable names in tables wrap between their parts.
 for (const code of prose.querySelectorAll('td code')) {
   code.replaceChildren(...code.textContent.split(/(?=[/&])|(?<=_)/).flatMap((part) => [document.createElement('wbr'), part]).slice(1));
@@ -68,18 +76,27 @@ resetMenu();
 // The built-in manual has several pages, of which one is shown. An operator's own guide has none.
 const pages = [...prose.querySelectorAll('.page')];
 
+/** @param {HTMLElement} page */
+function titleOf(page) {
+  // A heading ends with the link to itself.
+  return page.querySelector('h1').textContent.replace(/#$/, '');
+}
+
 function showPage() {
   const target = document.getElementById(location.hash.slice(1));
   const current = target?.closest('.page') ?? pages.find((page) => !page.hidden);
   for (const page of pages) {
     page.hidden = page !== current;
-    links.get(page.id).parentElement.classList.toggle('current', page === current);
+    links.get(page.id)?.parentElement.classList.toggle('current', page === current);
   }
-  document.title = `${links.get(current.id).textContent} · wrs`;
-  // Scroll the sidebar just far enough to show the page's entry and its sections.
-  const { offsetTop, offsetHeight } = links.get(current.id).parentElement;
-  const sidebar = menu.parentElement;
-  sidebar.scrollTop = Math.min(offsetTop, Math.max(sidebar.scrollTop, offsetTop + offsetHeight + 48 - sidebar.clientHeight));
+  document.title = `${titleOf(current)} · wrs`;
+  // The pages of the specification have no entry in the navigation.
+  if (links.has(current.id)) {
+    // Scroll the sidebar just far enough to show the page's entry and its sections.
+    const { offsetTop, offsetHeight } = links.get(current.id).parentElement;
+    const sidebar = menu.parentElement;
+    sidebar.scrollTop = Math.min(offsetTop, Math.max(sidebar.scrollTop, offsetTop + offsetHeight + 48 - sidebar.clientHeight));
+  }
   if (!target || target === current) scrollTo(0, 0);
   else target.scrollIntoView();
 }
@@ -90,5 +107,5 @@ if (pages.length > 0) {
     showPage();
   });
   showPage();
-  enableSearch(pages.map((page) => ({ page, link: links.get(page.id) })));
+  enableSearch(pages.map((page) => ({ page, title: titleOf(page) })));
 }
