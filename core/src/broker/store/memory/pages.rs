@@ -1,12 +1,12 @@
 //! Serves reads of a history at its primary, with flow control.
 //!
 //! A page is copied out of the log only when the window to the reader's shard has room, and within the iteration's
-//! [`Allowance`]. Other requests wait here, at most one for each reader. Channels are served round-robin, so many readers of one
-//! channel do not delay those of another. The requests of one shard for one channel keep their order, which
+//! [`Allowance`]. Other requests wait here, at most one for each reader. Next hops are served round-robin, and so are the channels
+//! of each, so many readers of one channel do not delay those of another.
+//! The requests of one shard for one channel keep their order, which
 //! `LinkMessage::Unfollow` relies on.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::Memory;
@@ -16,7 +16,7 @@ use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::stream_end::wanted_when_closed;
-use crate::peer_message::{LinkMessage, Question, Ticket};
+use crate::peer_message::{LinkMessage, PeerId, Question, Ticket};
 
 /// How often blocked requests are checked when no credit arrives. The lease may be back, or their reader's node may have left.
 const BLOCKED_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,29 +30,43 @@ pub(super) struct PageRequests {
     allowance: Allowance,
     /// Each request with the epoch in which it was made.
     waiting: BTreeMap<(Lane, Ticket), (u64, Box<Question>)>,
-    /// The lane that was served last.
-    last: Option<Lane>,
+    /// The lanes with requests, by their next hop, in the order of their turns. A full window is skipped with all its lanes.
+    turns: VecDeque<(Option<PeerId>, VecDeque<Lane>)>,
     timer: Option<Time>,
 }
 
 impl PageRequests {
-    fn has(&self, lane: Lane) -> bool {
-        self.waiting.range((lane, Ticket(0))..=(lane, Ticket(u64::MAX))).next().is_some()
+    fn oldest(&self, lane: Lane) -> Option<(Lane, Ticket)> {
+        self.waiting.range((lane, Ticket(0))..=(lane, Ticket(u64::MAX))).next().map(|(key, _)| *key)
     }
 
-    /// Removes the oldest request of the next lane for which `is_ready` holds.
-    fn pop(&mut self, is_ready: impl Fn(ShardAddr) -> bool) -> Option<(ChannelId, u64, Box<Question>)> {
-        let find = |mut after: Option<Lane>| loop {
-            let start = after.map_or(Bound::Unbounded, |lane| Bound::Excluded((lane, Ticket(u64::MAX))));
-            let (key @ (lane, _), _) = self.waiting.range((start, Bound::Unbounded)).next()?;
-            if is_ready(lane.1) {
-                return Some(*key);
+    fn has(&self, lane: Lane) -> bool {
+        self.oldest(lane).is_some()
+    }
+
+    /// `hop` is `None` if the reader's node has left.
+    fn push(&mut self, hop: Option<PeerId>, channel: ChannelId, epoch: u64, request: Box<Question>) {
+        let lane = (channel, request.from);
+        if !self.has(lane) {
+            match self.turns.iter_mut().find(|(of, _)| *of == hop) {
+                Some((_, lanes)) => lanes.push_back(lane),
+                None => self.turns.push_back((hop, [lane].into())),
             }
-            after = Some(*lane);
-        };
-        let key @ (lane, _) = find(self.last).or_else(|| find(None))?;
-        self.last = Some(lane);
-        self.waiting.remove(&key).map(|(epoch, request)| (lane.0, epoch, request))
+        }
+        self.waiting.insert((lane, request.ticket), (epoch, request));
+    }
+
+    /// Removes the oldest request of the next lane whose hop is not full.
+    fn pop(&mut self, is_full: impl Fn(PeerId) -> bool) -> Option<(ChannelId, u64, Box<Question>)> {
+        let turn = self.turns.iter().position(|(hop, _)| !hop.is_some_and(&is_full))?;
+        let (hop, mut lanes) = self.turns.remove(turn)?;
+        let lane = lanes.pop_front()?;
+        let oldest = self.oldest(lane).and_then(|key| self.waiting.remove(&key));
+        lanes.extend(self.has(lane).then_some(lane));
+        if !lanes.is_empty() {
+            self.turns.push_back((hop, lanes));
+        }
+        oldest.map(|(epoch, request)| (lane.0, epoch, request))
     }
 
     /// Makes the next iteration look at the queue, if it is not empty.
@@ -78,7 +92,7 @@ impl Memory {
             let bytes = self.serve_page(bus, channel, epoch, request);
             return self.pages.allowance.spend(bus.now, bytes);
         }
-        self.pages.waiting.insert((lane, request.ticket), (epoch, request));
+        self.pages.push(bus.membership().toward(request.from.0, request.from.1), channel, epoch, request);
         self.pages.schedule(bus);
     }
 
@@ -87,7 +101,7 @@ impl Memory {
         self.pages.timer = None;
         let (now, mut allowance) = (bus.now, Allowance::default());
         while allowance.is_left(now) {
-            let next = bus.router.may_decide(now).then(|| self.pages.pop(|to| bus.router.has_room_toward(to)));
+            let next = bus.router.may_decide(now).then(|| self.pages.pop(|hop| bus.router.windows.is_full(hop)));
             let Some((channel, epoch, request)) = next.flatten() else {
                 let at = (!self.pages.waiting.is_empty()).then(|| now + BLOCKED_INTERVAL);
                 return bus.set_timer(&mut self.pages.timer, Timer::Store(StoreTimer::Pages), at);
@@ -125,5 +139,51 @@ impl Memory {
         bus.send(LinkMessage::Page { to: from, channel, epoch, page });
         self.free_if_idle(bus, channel);
         bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::base::cursor::Since;
+    use crate::base::id::{NodeSession, ShardId};
+    use crate::broker::history::request::position_of;
+
+    fn push(requests: &mut PageRequests, shard: u16, channel: u128, ticket: u64) {
+        let from = (NodeSession(1), ShardId(shard));
+        let request = Box::new(Question { from, ticket: Ticket(ticket), wanted: position_of(Since::All) });
+        requests.push(Some(PeerId::Shard(from.1)), ChannelId::from_bits(channel, 4), 1, request);
+    }
+
+    #[test]
+    fn a_full_window_is_checked_once_per_page_however_many_channels_wait_for_it() {
+        let mut requests = PageRequests::default();
+        for channel in 0..1_000 {
+            push(&mut requests, 1, channel, 1);
+        }
+        for ticket in 0..10 {
+            push(&mut requests, 2, 7, ticket);
+        }
+        let checks = Cell::new(0);
+        let is_full = |hop| {
+            checks.set(checks.get() + 1);
+            hop == PeerId::Shard(ShardId(1))
+        };
+        assert_eq!(std::iter::from_fn(|| requests.pop(is_full)).count(), 10);
+        assert_eq!(checks.get(), 2 * 10 + 1);
+        assert_eq!(std::iter::from_fn(|| requests.pop(|_| false)).count(), 1_000);
+    }
+
+    #[test]
+    fn hops_and_their_channels_take_turns_and_a_lane_keeps_its_order() {
+        let mut requests = PageRequests::default();
+        for (shard, channel, ticket) in [(1, 5, 1), (1, 5, 2), (1, 5, 3), (1, 4, 4), (2, 5, 5), (2, 5, 6)] {
+            push(&mut requests, shard, channel, ticket);
+        }
+        let tickets = std::iter::from_fn(|| requests.pop(|_| false)).map(|(_, _, request)| request.ticket.0);
+        assert_eq!(tickets.collect::<Vec<_>>(), [1, 5, 4, 6, 2, 3]);
+        assert!(requests.turns.is_empty() && requests.waiting.is_empty());
     }
 }
