@@ -86,6 +86,22 @@ faults! {
         ConfirmsBeforeRoutes, "a subscription is confirmed before the other shards with subscribers know of it";
     }
 
+    /// Faults of the passes before and after an epoch opens, with their descriptions.
+    OF_EPOCHS {
+        KeepsOldClients, "an owner keeps the clients and the queue of the last epoch";
+        WaitsForAdoption, "an owner has no state for a channel until the pass through the catalogue reaches it";
+    }
+
+    /// Faults that need more histories and interests than one step or window holds, with their descriptions.
+    OF_HANDOVERS {
+        ForgetsDeferredGroups, "a live group that is not woken never asks the new primary";
+        ForgetsQueuedAnnouncements, "an announcement that waits for its turn is never sent";
+        SendsNoWakeUps, "a message waits until it is the turn of its channel's live groups";
+        ServesBeforeRoutes, "a new node admits clients before it knows the interests of the other nodes";
+        KeepsWithdrawnInterest, "a new node applies a reported interest that has been withdrawn meanwhile";
+        StopsDeparturesAtOpening, "the pass that drops the interests of an ended node stops when the epoch opens";
+    }
+
     /// Faults that delete a channel which is in use, with their descriptions.
     OF_WAITING {
         IgnoresWorkersWithoutTimeout, "a lease request is no use of a queue that has no timeout";

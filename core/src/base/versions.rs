@@ -66,3 +66,5 @@ pub(crate) const FORMAT_6_SINCE: u8 = 12;
 pub(crate) const PAGE_CAPS_SINCE: u8 = 12;
 /// The fences around an expiry (`Unicast::Fence`).
 pub(crate) const FENCES_SINCE: u8 = 12;
+/// A `LinkMessage::Live` for no shard. The releases before 0.10 ignore it.
+pub(crate) const WAKE_UPS_SINCE: u8 = 12;

@@ -69,7 +69,7 @@ use clients::bridge::Imports;
 use clients::publishes::Publishes;
 use clients::subscriptions::Subscriptions;
 use cluster::epochs::Epochs;
-use cluster::rebalance::Rebalance;
+use cluster::rebalance::{Adoption, Release};
 use cluster::status::Status;
 use cluster::summaries::Summaries;
 use consumers::feeds::Feeds;
@@ -156,7 +156,8 @@ pub(crate) struct Broker {
     unused: UnusedChannels,
     publisher_reports: PublisherReports,
     epochs: Epochs,
-    rebalance: Rebalance,
+    release: Release,
+    adoption: Adoption,
     departures: Departures,
     recounts: Recounts,
     releases: ReceivedReleases,
@@ -164,6 +165,8 @@ pub(crate) struct Broker {
     unshared: Unshared,
     retired: Retired,
     step_timer: Option<Time>,
+    /// When the background jobs continue, if the epoch has not opened by then.
+    background_pause: Option<Time>,
     status: Status,
     summaries: Summaries,
     namespace_check: NamespaceCheck,
@@ -213,7 +216,8 @@ impl Broker {
             unused: UnusedChannels::default(),
             publisher_reports: PublisherReports::default(),
             epochs: Epochs::default(),
-            rebalance: Rebalance::default(),
+            release: Release::default(),
+            adoption: Adoption::default(),
             departures: Departures::default(),
             recounts: Recounts::default(),
             releases: ReceivedReleases::default(),
@@ -221,6 +225,7 @@ impl Broker {
             unshared: Unshared::default(),
             retired: Retired::default(),
             step_timer: None,
+            background_pause: None,
             status: Status::new(is_alone, config.shards),
             schedules: Arc::default(),
             summaries: Summaries::new(0, 0, 0),

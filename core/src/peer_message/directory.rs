@@ -118,8 +118,8 @@ pub(crate) enum DirectoryMessage {
     Used(ChannelId, Time, Option<u64>),
     /// The key of `Used`, and the channel's subscribers in the whole cluster.
     Counted(u64, u64),
-    /// From shard 0 to the directory: a node has joined, and needs the channel's count.
-    ReportAgain(ChannelId),
+    /// From shard 0 to the directory: a node has joined, and needs the counts of these channels.
+    ReportAgain(Vec<ChannelId>),
     /// From a directory to shard 0, which reports it to the other nodes. At most [`LIST_MAX`](super::field::LIST_MAX).
     Usage(Vec<Usage>),
 }

@@ -68,7 +68,7 @@ pub struct ReplicatedBatch {
 pub struct Live {
     /// The destination node.
     pub to: NodeSession,
-    /// The destination's shards with live subscribers.
+    /// The destination's shards with live subscribers. Without any, the message only says that the history has a new batch.
     pub shards: Vec<ShardId>,
     /// The cursor before the first message.
     pub before: Cursor,

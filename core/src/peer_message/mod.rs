@@ -61,7 +61,7 @@ pub(crate) use webhooks::WebhookWait;
 
 pub use history::{Key, Live, LogReport, Page, PageRun, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted};
 pub use link_message::{Address, LinkMessage, Payload};
-pub(crate) use node_command::{NodeCommand, RateUse, RoomFor};
+pub(crate) use node_command::{NodeCommand, Paced, RateUse, RoomFor};
 pub use parts::{
     AssignedBatch, AssignedMessage, AssignmentRule, Count, LINK_LIST_MAX, Ledger, Step, SubscriptionRequest, Taken,
     Tally, Turns,

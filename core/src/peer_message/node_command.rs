@@ -48,6 +48,14 @@ impl RoomFor {
     }
 }
 
+/// Work that a crowd causes, and that a shard sends shard 0 at the pace of its acknowledgements.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Paced {
+    /// The announcements and admissions of new subscriptions.
+    Arrivals,
+    Departures,
+}
+
 /// A command within one node. Shard 0 has the control plane and the links to other nodes.
 #[derive(Clone, Debug)]
 pub(crate) enum NodeCommand {
@@ -87,9 +95,9 @@ pub(crate) enum NodeCommand {
     UserRefused(Arc<str>, ConnId),
     /// To shard 0: several `Uncount` and `UserLeft` commands.
     Releases(Vec<NodeCommand>),
-    /// To shard 0: follows the messages about a batch of departed clients. `DeparturesHandled` follows.
-    DeparturesSent,
-    DeparturesHandled,
+    /// To shard 0: follows the messages of a batch of work. `BatchHandled` follows.
+    BatchSent(Paced),
+    BatchHandled(Paced),
     /// To all shards: the node is out of file descriptors, so each evicts a batch of connections.
     MakeRoom(RoomFor),
     /// To the siblings: messages that count towards a namespace's `maxMessageRate`.
@@ -135,6 +143,12 @@ pub(crate) enum NodeCommand {
     Sealed(u64, Box<Ledger>),
     /// From shard 0: all nodes have reported, so owners may serve. Carries the state for this shard's channels.
     Opened(u64, Box<Ledger>),
+    /// From shard 0, once per node session: the directories have the interests of the other nodes.
+    RoutesKnown,
+    /// From a primary to shard 0: this history has its first batch of the epoch.
+    FirstBatch(ChannelId),
+    /// From shard 0 to the shards with subscribers: the same.
+    WakeGroup(ChannelId),
 
     /// To the same shard: messages for the client with this serial number, whose adapter encodes them.
     Caught(u64, Bytes),
@@ -164,6 +178,7 @@ impl NodeCommand {
                 | NodeCommand::RemoteHeld(..)
                 | NodeCommand::Sealed(..)
                 | NodeCommand::Opened(..)
+                | NodeCommand::RoutesKnown
                 | NodeCommand::Wildcards(WildcardCommand::Table(..) | WildcardCommand::Applied(_))
         )
     }

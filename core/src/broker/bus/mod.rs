@@ -6,12 +6,14 @@ pub(super) mod fences;
 pub(crate) mod interface;
 pub(super) mod lingering;
 pub(crate) mod outcomes;
+pub(super) mod pacing;
 pub(super) mod quota_state;
 pub(super) mod relays;
 pub(super) mod reservations;
 pub(super) mod retired;
 pub(super) mod withdrawals;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use super::history::page::StoredBatch;
 use super::router::authority::Authority;
 use super::router::flow_control::Credit;
 use super::router::membership::Membership;
+use super::router::owner::OwnerState;
 use super::router::table::{ChannelEntry, FirstHop, Receiver, SlotIndex};
 use super::router::{Router, Sender};
 use crate::auth::tokens::ScopedTokenId;
@@ -61,6 +64,8 @@ use quota_state::Quotas;
 
 /// The most events for which the queue keeps memory while it is empty.
 const IDLE_CAPACITY: usize = 64;
+/// Makes an urgent step eight ordinary ones on a server, and one with the small chunks of the simulators.
+const CHUNK_PER_URGENT_STEP: usize = 32;
 /// Enough bytes for the error message of any refusal.
 const REFUSAL_BYTES: usize = 192;
 
@@ -182,6 +187,7 @@ pub(super) struct Common {
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,
     pub(super) fences: fences::Fences,
+    pub(super) pacing: pacing::Pacing,
     pub(super) withdrawals: withdrawals::Withdrawals,
     /// The cost of the handled messages about row sets for which the link has no credit yet.
     pub(super) uncredited_rows: usize,
@@ -377,6 +383,16 @@ impl<'a> Bus<'a> {
         step_size(self.config.list_chunk)
     }
 
+    /// The items in one step of a pass for which all histories wait. A busy shard has long iterations, so such a pass takes few.
+    pub(super) fn urgent_step_size(&self) -> usize {
+        self.step_size() * self.config.list_chunk.div_ceil(CHUNK_PER_URGENT_STEP).max(1)
+    }
+
+    /// The items in one step of a pass that nothing waits for. Messages wait for each of its steps, so those are short.
+    pub(super) fn background_step_size(&self) -> usize {
+        self.config.list_chunk.max(1)
+    }
+
     /// The limit of a step or page, which the simulators shrink.
     pub(super) fn scaled(&self, limit: usize) -> usize {
         scaled(limit, self.config.list_chunk)
@@ -385,6 +401,12 @@ impl<'a> Bus<'a> {
     /// The length at which the lists of peer messages are split.
     pub(super) fn list_max(&self) -> usize {
         self.step_size().min(LIST_MAX)
+    }
+
+    /// How many histories a shard moves at a time in a new epoch, and for how many it asks again. All their messages pass through
+    /// shard 0, so the node's total decides how long a client's message waits there.
+    pub(super) fn handover_window(&self) -> usize {
+        self.step_size().div_ceil(4 * usize::from(self.shards()))
     }
 
     /// Advances a pass over the subscription table by one step, and returns the slots of that step.
@@ -402,9 +424,19 @@ impl<'a> Bus<'a> {
         self.membership().epoch()
     }
 
-    /// Whether owners accept requests of the current epoch.
+    /// Whether owners accept requests of the current epoch, and this shard may make its own.
     pub(super) fn is_epoch_open(&self) -> bool {
-        self.authority().is_open(self.epoch())
+        self.authority().is_open(self.epoch()) && self.authority().knows_routes()
+    }
+
+    /// The owner's state of a channel, if this shard owns it. It is created if the shard has not adopted the channel yet.
+    pub(super) fn owner_state(&mut self, channel: ChannelId) -> Option<&mut OwnerState> {
+        let Router { owners, membership, .. } = &mut *self.router;
+        match owners.entry(channel) {
+            Entry::Occupied(owner) => Some(owner.into_mut()),
+            Entry::Vacant(place) => (membership.is_owner(channel) && self.catalogue.get(channel).is_some())
+                .then(|| place.insert(OwnerState::default())),
+        }
     }
 
     /// Whether primaries serve in this epoch, or will as soon as there is a lease again.

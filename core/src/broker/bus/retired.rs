@@ -31,6 +31,11 @@ impl Retired {
         self.collections.is_empty() && self.logs.is_empty()
     }
 
+    /// Whether logs are left, whose timers could be mistaken for those of new ones.
+    pub(in crate::broker) fn has_logs(&self) -> bool {
+        !self.logs.is_empty()
+    }
+
     /// Adds a collection of small items.
     pub(in crate::broker) fn add<I: IntoIterator<IntoIter: Portable>>(&mut self, items: I) {
         self.add_nested(items, |_| 0);

@@ -1,34 +1,26 @@
 //! Paces what a shard tells others about ended subscriptions, so that a mass departure does not fill the inbox of shard 0.
 //!
-//! Every withdrawal of an interest goes to shard 0, and so does every message for another node. A shard asks it for an acknowledgement
-//! after each batch of departures. While two batches are unacknowledged, the shard is *ahead*. A subscription then still ends at once and
-//! receives nothing more, but the other shards and nodes learn of that later. Its channel keeps a pending subscription in its place.
+//! While a shard is [ahead](super::pacing), a subscription still ends at once and receives nothing more, but the other shards and nodes
+//! learn of that later. Its channel keeps a pending subscription in its place.
 //!
 //! The limits on clients must not count a departed one for long, so those commands wait only for the next acknowledgement, and are
 //! sent as one message. Shard 0 applies them in steps, and sooner if it would otherwise refuse a client.
 
 use std::collections::VecDeque;
 
+use super::pacing::DEPARTURES;
 use super::{Bus, Timer};
 use crate::base::allowance::next_iteration;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, ShardId};
 use crate::base::time::Time;
-use crate::peer_message::NodeCommand;
+use crate::peer_message::{NodeCommand, Paced};
 
-/// The departures that one acknowledgement covers.
-pub(in crate::broker) const BATCH: usize = 128;
-/// With a second batch, a shard need not wait for the acknowledgement of the first.
-const BATCHES_MAX: usize = 2;
 /// The batches of releases that shard 0 applies in one iteration.
 pub(in crate::broker) const RELEASE_BATCHES_PER_ITERATION: usize = 32;
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Withdrawals {
-    /// The departures in the current batch.
-    count: usize,
-    /// The batches that shard 0 has not acknowledged.
-    batches: usize,
     /// The commands that release clients from the node's limits, fewer than a batch.
     releases: Vec<NodeCommand>,
     /// The channels whose subscribers have left, and those of them that were members of its presence. There is at most one item
@@ -89,45 +81,28 @@ pub(in crate::broker) enum Withdrawal {
 }
 
 impl Withdrawals {
-    #[inline]
-    pub(in crate::broker) fn is_ahead(&self) -> bool {
-        self.batches >= BATCHES_MAX
-    }
-
     pub(in crate::broker) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.releases.is_empty()
-    }
-
-    /// Takes the next withdrawal, unless the shard is ahead.
-    pub(in crate::broker) fn next(&mut self) -> Option<Withdrawal> {
-        let channel = *self.waiting.keys().next().filter(|_| !self.is_ahead())?;
-        if let Some(member) = self.waiting.get_mut(&channel).and_then(Vec::pop) {
-            return Some(Withdrawal::Member(channel, member));
-        }
-        self.waiting.remove(&channel);
-        Some(Withdrawal::Subscribers(channel))
     }
 }
 
 impl Bus<'_> {
-    /// Records that other shards have been told of a departure.
-    #[inline]
-    pub(in crate::broker) fn count_departure(&mut self) {
-        if !self.is_first_shard() {
-            self.common.withdrawals.count += 1;
-            if self.common.withdrawals.count >= self.scaled(BATCH) {
-                self.common.withdrawals.count = 0;
-                self.common.withdrawals.batches += 1;
-                self.send_to_shard(FIRST_SHARD, NodeCommand::DeparturesSent);
-            }
+    /// Takes the next withdrawal, unless the shard is ahead.
+    pub(in crate::broker) fn next_withdrawal(&mut self) -> Option<Withdrawal> {
+        let waiting = &mut self.common.withdrawals.waiting;
+        let channel = *waiting.keys().next().filter(|_| !self.common.pacing.is_ahead(Paced::Departures))?;
+        if let Some(member) = waiting.get_mut(&channel).and_then(Vec::pop) {
+            return Some(Withdrawal::Member(channel, member));
         }
+        waiting.remove(&channel);
+        Some(Withdrawal::Subscribers(channel))
     }
 
     /// Returns true if the other shards must learn later that a subscriber leaves. `member` is its id in the channel's presence.
     /// Call this while it is still subscribed.
     #[inline]
     pub(in crate::broker) fn postpone_withdrawal(&mut self, channel: ChannelId, member: Option<ClientId>) -> bool {
-        self.common.withdrawals.is_ahead() && self.queue_withdrawal(channel, member)
+        self.common.pacing.is_ahead(Paced::Departures) && self.queue_withdrawal(channel, member)
     }
 
     #[cold]
@@ -141,12 +116,12 @@ impl Bus<'_> {
 
     /// Sends shard 0 a command that releases a client from a limit.
     pub(in crate::broker) fn release_from_limit(&mut self, command: NodeCommand) {
-        if !self.common.withdrawals.is_ahead() {
+        if !self.common.pacing.is_ahead(Paced::Departures) {
             self.send_to_shard(FIRST_SHARD, command);
-            return self.count_departure();
+            return self.count_paced(Paced::Departures);
         }
         self.common.withdrawals.releases.push(command);
-        if self.common.withdrawals.releases.len() >= self.scaled(BATCH) {
+        if self.common.withdrawals.releases.len() >= self.scaled(DEPARTURES) {
             self.send_releases();
         }
     }
@@ -158,16 +133,10 @@ impl Bus<'_> {
     }
 
     #[inline]
-    fn send_releases(&mut self) {
+    pub(in crate::broker) fn send_releases(&mut self) {
         if !self.common.withdrawals.releases.is_empty() {
             let releases = std::mem::take(&mut self.common.withdrawals.releases);
             self.send_to_shard(FIRST_SHARD, NodeCommand::Releases(releases));
         }
-    }
-
-    /// Shard 0 has handled a batch.
-    pub(in crate::broker) fn on_departures_handled(&mut self) {
-        self.common.withdrawals.batches = self.common.withdrawals.batches.saturating_sub(1);
-        self.send_releases();
     }
 }

@@ -40,7 +40,8 @@ impl Expiries {
         if let Some(owner) = bus.router.owners.get_mut(&channel) {
             owner.timer = None;
         }
-        if !has_timed_out(bus, channel) {
+        // The timer of a channel that has moved stays until the shard has visited it in the new epoch.
+        if !bus.membership().is_owner(channel) || !has_timed_out(bus, channel) {
             return false;
         }
         let starts = self.waiting.is_empty() && self.has_room(bus);
@@ -61,7 +62,7 @@ impl Expiries {
         for _ in 0..IN_PROGRESS_MAX {
             let has_room = self.has_room(bus);
             let Some(channel) = self.waiting.pop_front_if(|_| has_room) else { break };
-            if bus.router.owners.contains_key(&channel) && has_timed_out(bus, channel) {
+            if bus.membership().is_owner(channel) && has_timed_out(bus, channel) {
                 self.in_progress.insert(channel, bus.now);
                 started.push(channel);
             }

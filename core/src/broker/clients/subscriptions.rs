@@ -4,6 +4,7 @@
 //! client against the node's limits, the channel's owner admits it if the channel has a limit or a queue, and the primary sends the
 //! first page if there is a history. On a bridged channel it may also wait for the bridge, after the first step. A client may add subscriptions to further channels, which skip the second step.
 
+use std::collections::VecDeque;
 use std::net::IpAddr;
 
 use super::bridge::Waits;
@@ -29,7 +30,7 @@ use crate::broker::router::table::{ChannelEntry, Entry, FirstHop, Receiver, Slot
 use crate::model::pattern::Pattern;
 use crate::model::storage::StorageError;
 use crate::peer_message::presence::PresenceBroadcast;
-use crate::peer_message::{AssignedBatch, AssignedMessage, LinkMessage, NodeCommand, Page, Wanted};
+use crate::peer_message::{AssignedBatch, AssignedMessage, LinkMessage, NodeCommand, Paced, Page, Wanted};
 use crate::settings::Config;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Limit;
@@ -105,6 +106,8 @@ pub(in crate::broker) struct Subscriptions {
     /// Makes client ids unguessable. Its key is drawn at the first use.
     cipher: Option<SerialCipher>,
     bridge_waits: Waits,
+    /// The pending subscriptions that ask for admission once this shard is no longer ahead of shard 0.
+    paced: VecDeque<Key>,
 }
 
 fn is_decided_by_owner(bus: &Bus, channel: ChannelId, pull: bool) -> bool {
@@ -128,6 +131,7 @@ impl Subscriptions {
             count,
             cipher: None,
             bridge_waits: Waits::default(),
+            paced: VecDeque::new(),
         }
     }
 
@@ -256,7 +260,27 @@ impl Subscriptions {
         }
     }
 
+    /// An admitted subscription reads its first page and joins the presence, which other nodes take part in.
     fn ask_for_admission(&mut self, bus: &mut Bus, key: Key) {
+        let is_subscription = || self.pending.get(&key).is_some_and(|pending| pending.slot.is_some());
+        if bus.common.pacing.is_ahead(Paced::Arrivals) && is_subscription() {
+            return self.paced.push_back(key);
+        }
+        self.send_admission_request(bus, key);
+    }
+
+    /// Shard 0 has caught up. The subscriptions that have come furthest go first.
+    pub(in crate::broker) fn continue_admitting(&mut self, bus: &mut Bus) {
+        while !bus.common.pacing.is_ahead(Paced::Arrivals) {
+            let Some(key) = self.paced.pop_front() else {
+                self.paced = VecDeque::new();
+                return interest::continue_announcing(bus);
+            };
+            self.send_admission_request(bus, key);
+        }
+    }
+
+    fn send_admission_request(&mut self, bus: &mut Bus, key: Key) {
         if let Some(pending) = self.pending.get_mut(&key) {
             let (epoch, &Subscribe { ref grant, from, pull, .. }) = (bus.epoch(), &pending.request);
             pending.asked = Some(epoch);
@@ -276,6 +300,9 @@ impl Subscriptions {
                 Role::Added => {
                     bus.send(LinkMessage::Seated { client, verdict: Verdict::Seated, epoch: ANY_EPOCH, stamp: None })
                 }
+            }
+            if pending.slot.is_some() {
+                bus.count_paced(Paced::Arrivals);
             }
         }
     }
@@ -321,7 +348,7 @@ impl Subscriptions {
     pub(in crate::broker) fn decide(bus: &mut Bus, client: ClientId, channel: ChannelId, pull: bool, epoch: u64) {
         // Clients of a node that has left may still be connected, and count towards the limit.
         let is_uncertain = bus.members().lingering().next().is_some();
-        let (verdict, stamp) = match (bus.catalogue.get(channel), bus.router.owners.get_mut(&channel)) {
+        let (verdict, stamp) = match (bus.catalogue.get(channel), bus.owner_state(channel)) {
             (Some(entry), Some(_)) if entry.channel.client_limit.is_some() && is_uncertain => {
                 (Verdict::Undecided, None)
             }
@@ -543,14 +570,15 @@ impl Subscriptions {
 
     /// Tells the other shards of the departures that have waited, until this shard is ahead of shard 0 again.
     pub(in crate::broker) fn continue_withdrawing(bus: &mut Bus, readers: &mut Readers) {
-        while let Some(withdrawal) = bus.common.withdrawals.next() {
+        bus.send_releases();
+        while let Some(withdrawal) = bus.next_withdrawal() {
             match withdrawal {
                 Withdrawal::Member(channel, client) => {
                     // The members of an ended node session have been removed everywhere.
                     if client.life == bus.node_session() {
                         bus.broadcast(None, channel, client, PresenceBroadcast::Left);
                     }
-                    bus.count_departure();
+                    bus.count_paced(Paced::Departures);
                 }
                 Withdrawal::Subscribers(channel) => match bus.router.table.find(channel) {
                     Some(slot) => {
@@ -558,7 +586,7 @@ impl Subscriptions {
                         // Any number of subscribers may have left. A withdrawal implies the new number.
                         report_departure(bus, readers, channel, slot, if is_last { 0 } else { usize::MAX }, is_last);
                     }
-                    None => bus.count_departure(),
+                    None => bus.count_paced(Paced::Departures),
                 },
             }
         }
@@ -606,7 +634,7 @@ fn report_departure(
         readers.unfollow_if_idle(bus, channel);
     }
     bus.remove_if_idle(channel);
-    bus.count_departure();
+    bus.count_paced(Paced::Departures);
 }
 
 fn admit(bus: &mut Bus, pending: Pending, position: Option<u64>, page: Option<Box<Page>>, translated: Option<Cursor>) {

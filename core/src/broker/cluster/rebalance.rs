@@ -1,13 +1,18 @@
-//! Finds out, in bounded steps, which channels this shard owns after a membership change.
+//! Adjusts the channels that this shard owns to a new epoch, in two passes of bounded steps.
 //!
-//! The shard seals the old epoch only afterwards, so nothing is decided on a half-updated shard.
+//! [`Release`] visits only the channels that the shard has owned, and precedes the seal, so no owner starts from old state.
+//! [`Adoption`] visits the whole catalogue once the epoch is open. No request waits for it, because [`Bus::owner_state`] creates a
+//! missing state.
+
+use std::ops::Bound;
 
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::channels::expiry;
+use crate::broker::router::owner::owner_shard;
 use crate::broker::store::HistoryStore;
 
-/// How far the pass through the catalogue has come.
+/// How far a pass has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Progress {
     #[default]
@@ -15,45 +20,68 @@ enum Progress {
     After(Option<ChannelId>),
 }
 
+/// Removes the clients from the owner's state of each channel.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct Rebalance {
-    progress: Progress,
+pub(in crate::broker) struct Release(Progress);
+
+impl Release {
+    pub(in crate::broker) fn is_done(&self) -> bool {
+        self.0 == Progress::Done
+    }
+
+    pub(in crate::broker) fn start(&mut self, bus: &mut Bus) {
+        self.0 = Progress::After(None);
+        self.step(bus);
+    }
+
+    pub(in crate::broker) fn step(&mut self, bus: &mut Bus) {
+        let Progress::After(last) = self.0 else { return };
+        let (size, start) = (bus.urgent_step_size(), last.map_or(Bound::Unbounded, Bound::Excluded));
+        let mut owned = bus.router.owners.range_mut((start, Bound::Unbounded));
+        let last = owned.by_ref().take(size).fold(last, |_, (channel, owner)| {
+            owner.remove_clients();
+            Some(*channel)
+        });
+        self.0 = if owned.next().is_some() { Progress::After(last) } else { Progress::Done };
+    }
 }
 
-impl Rebalance {
+/// Starts the idle timers of the channels that this shard now owns, and drops the state of the others. It also drops what the logs know
+/// about ended nodes.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Adoption(Progress);
+
+impl Adoption {
     pub(in crate::broker) fn is_done(&self) -> bool {
-        self.progress == Progress::Done
+        self.0 == Progress::Done
     }
 
     pub(in crate::broker) fn start(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
-        self.progress = Progress::After(None);
+        self.0 = Progress::After(None);
         self.step(bus, store);
     }
 
     pub(in crate::broker) fn step(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
-        let size = bus.step_size();
-        if let Progress::After(mut last) = self.progress {
-            let mut count = 0;
-            for (channel, _) in bus.catalogue.range(last).take(size) {
+        let Progress::After(last) = self.0 else { return };
+        let (catalogue, here, shards) = (bus.catalogue, bus.shard(), bus.shards());
+        let mut channels = catalogue.range(last).map(|(channel, _)| channel);
+        let mut last = last;
+        for channel in channels.by_ref().take(bus.step_size()) {
+            last = Some(channel);
+            // On every node, a channel's id selects the only shard that can be its owner or have its log.
+            if owner_shard(channel, shards) == here {
                 store.forget_ended_publishers(bus, channel);
                 assign(bus, channel);
-                last = Some(channel);
-                count += 1;
             }
-            self.progress = if count < size { Progress::Done } else { Progress::After(last) };
         }
+        self.0 = if channels.next().is_some() { Progress::After(last) } else { Progress::Done };
     }
 }
 
-/// Resets the owner's state of a channel: empty if this shard owns it, none otherwise.
 fn assign(bus: &mut Bus, channel: ChannelId) {
     if !bus.membership().is_owner(channel) {
-        return expiry::disown(bus, channel);
-    }
-    let owner = bus.router.owners.entry(channel).or_default();
-    let timer = std::mem::take(owner).timer;
-    owner.timer = timer;
-    if timer.is_none() {
+        expiry::disown(bus, channel);
+    } else if bus.owner_state(channel).is_some_and(|owner| owner.timer.is_none()) {
         expiry::start(bus, channel);
     }
 }

@@ -3,6 +3,8 @@
 //! A reader asks the store for a page. Once it has reached the end it joins this shard's live group, to which the
 //! store sends every new message. Each reader receives every message after its cursor once and in order, or is notified of a gap.
 
+mod resuming;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -24,13 +26,14 @@ use crate::broker::history::request;
 use crate::broker::history::stream_end::{take_end, take_end_of_batch};
 use crate::broker::history::{CatchUpState, CatchingUp, Reading};
 use crate::broker::router::Sender;
-use crate::broker::router::table::{Receiver, SlotIndex};
+use crate::broker::router::table::Receiver;
 use crate::broker::store;
 use crate::effect::Effect;
 use crate::model::channel::Slow;
 use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::{Page, Ticket, Wanted};
 use crate::telemetry::metrics::Counter;
+use resuming::Resuming;
 
 /// A subscriber that catches up gets its next page when fewer bytes than this are unsent.
 pub(in crate::broker) const CATCH_UP_BELOW: usize = 64 << 10;
@@ -113,16 +116,7 @@ pub(in crate::broker) struct Readers {
     reads: BoxedMap<Key, Read>,
     /// For the subscribers that need several pages.
     page_sizes: BoxedMap<Key, PageSize>,
-    resuming: Option<Resuming>,
-}
-
-/// The progress of [`Readers::resume`].
-#[derive(Clone, Copy, Debug)]
-struct Resuming {
-    /// Queries up to this one were made before it began.
-    last_old: Ticket,
-    /// The next channel whose live group asks again.
-    slot: SlotIndex,
+    resuming: Resuming,
 }
 
 /// Asks for everything after `since`, including future messages.
@@ -182,8 +176,10 @@ impl Readers {
     pub(in crate::broker) fn drop_queries(&mut self, channel: Option<ChannelId>) -> Vec<(ChannelId, Reader)> {
         if channel.is_none() {
             self.page_sizes.clear();
+            self.resuming = Resuming::default();
         }
         let queries = self.queries.extract_if(.., |_, query| channel.is_none_or(|channel| query.channel == channel));
+        let queries = queries.inspect(|(ticket, _)| self.resuming.end_query(*ticket));
         queries.map(|(_, query)| (query.channel, query.reader)).collect()
     }
 
@@ -195,6 +191,7 @@ impl Readers {
         error: StorageError,
     ) -> Option<(ChannelId, Reader)> {
         let Query { channel, reader, .. } = self.queries.remove(&ticket)?;
+        self.resuming.end_query(ticket);
         if let Reader::Read(key) = reader
             && let Some(read) = self.reads.get(&key)
         {
@@ -251,56 +248,7 @@ impl Readers {
         read.waits_at
     }
 
-    /// Repeats all queries, because primaries may have changed. `is_granted` says whether a pending subscription still waits for
-    /// its page; otherwise it asks the new owner for admission first.
-    pub(in crate::broker) fn resume(&mut self, bus: &mut Bus, is_granted: impl Fn(Key) -> bool) {
-        self.resuming = Some(Resuming { last_old: bus.last_ticket(), slot: 0 });
-        self.continue_resuming(bus, is_granted);
-    }
-
-    pub(in crate::broker) fn is_resuming(&self) -> bool {
-        self.resuming.is_some()
-    }
-
-    /// Runs one step of [`Readers::resume`]. A group that has not asked again yet accepts only the messages right after its cursor.
-    pub(in crate::broker) fn continue_resuming(&mut self, bus: &mut Bus, is_granted: impl Fn(Key) -> bool) {
-        let Some(Resuming { last_old, mut slot }) = self.resuming else { return };
-        for _ in 0..bus.step_size() {
-            let Some((_, oldest)) = self.queries.pop_first_if(|ticket, _| *ticket <= last_old) else { break };
-            let Query { account, channel, reader, wanted, .. } = oldest;
-            let repeats = match reader {
-                Reader::Group => false,
-                Reader::Pending(key) => is_granted(key),
-                Reader::Subscriber(_) | Reader::Read(_) | Reader::Statistics(_) => true,
-            };
-            if repeats {
-                self.query_for(bus, account, channel, reader, wanted);
-            }
-        }
-        for slot in bus.next_slots(&mut slot) {
-            self.resume_group(bus, slot, last_old);
-        }
-        let is_done = slot >= bus.router.table.slot_count() && self.queries.range(..=last_old).next().is_none();
-        self.resuming = (!is_done).then_some(Resuming { last_old, slot });
-    }
-
-    fn resume_group(&mut self, bus: &mut Bus, slot: SlotIndex, last_old: Ticket) {
-        let Some(entry) = bus.router.table.at(slot) else { return };
-        let Some(reading) = entry.reading.as_deref_mut() else { return };
-        reading.follows = false;
-        // After a newer query the current primary sends live messages, and must be told when to stop.
-        if reading.followed <= last_old {
-            reading.followed = Ticket(0);
-        }
-        match (entry.id, reading.at) {
-            (channel, Some(at)) if !reading.is_idle(entry.receivers.len()) => {
-                self.query_for_group(bus, channel, at, PageSize::default())
-            }
-            _ => reading.at = None,
-        }
-    }
-
-    fn query_for_group(&mut self, bus: &mut Bus, channel: ChannelId, at: Cursor, mut size: PageSize) {
+    fn query_for_group(&mut self, bus: &mut Bus, channel: ChannelId, at: Cursor, mut size: PageSize) -> Ticket {
         let limit = size.next_limit(bus.now, bus.config.send_buffer_bytes_max);
         let ticket = self.query(bus, channel, Reader::Group, Wanted { limit, ..following(Since::Cursor(at)) });
         if let Some(query) = self.queries.get_mut(&ticket) {
@@ -309,6 +257,7 @@ impl Readers {
         if let Some((reading, _)) = reading(bus, channel) {
             reading.asked = Some(ticket);
         }
+        ticket
     }
 
     fn query_for_subscriber(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, at: Cursor) {
@@ -355,6 +304,8 @@ impl Readers {
         // A pending subscription joins the group only when its adapter activates it.
         bus.defer(Deferred::UnfollowIfIdle(channel));
         let Query { reader, translated, group_pages, .. } = self.queries.remove(&page.ticket)?;
+        self.resuming.end_query(page.ticket);
+        self.resume_if_deferred(bus, channel);
         match reader {
             Reader::Group => self.continue_group(bus, channel, page, translated, group_pages),
             Reader::Subscriber(key) => self.continue_subscriber(bus, channel, key, page, translated),

@@ -64,7 +64,16 @@ pub(in crate::broker) fn on_shard_count(bus: &mut Bus, shard: ShardId, channel: 
     }
 }
 
-/// At the directory: the number of this node's subscribers has changed, or a new node needs it.
+/// At the directory: a new node assumes one subscriber on each of these channels.
+pub(in crate::broker) fn report_again(bus: &mut Bus, channels: &[ChannelId]) {
+    for &channel in channels {
+        if bus.router.table.get(channel).is_some_and(|entry| on_this_node(entry) > 1) {
+            on_node_change(bus, channel);
+        }
+    }
+}
+
+/// At the directory: the number of this node's subscribers has changed.
 pub(in crate::broker) fn on_node_change(bus: &mut Bus, channel: ChannelId) {
     if is_alone(bus) || bus.catalogue.get(channel).is_none() {
         return;

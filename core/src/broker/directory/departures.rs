@@ -29,6 +29,9 @@ impl Departures {
     }
 
     pub(in crate::broker) fn step(&mut self, bus: &mut Bus) {
+        if self.is_done() {
+            return;
+        }
         for slot in bus.next_slots(&mut self.next) {
             if let Some(channel) = bus.router.table.at(slot).filter(|entry| entry.nodes.is_some()).map(|entry| entry.id)
             {
@@ -37,6 +40,8 @@ impl Departures {
                 }
             }
         }
+        // Channels that the pass had not reached yet may have sent messages to those nodes.
+        bus.remove_windows_of_ended_nodes();
         if self.next >= bus.router.table.slot_count() {
             self.ended.clear();
         }

@@ -4,6 +4,8 @@
 //! that no later message misses it. Shard 0 does the same among nodes. Only shard 0 knows which nodes are interested. The other
 //! shards with a route know whether any is, and send it one copy for all of them.
 
+use std::ops::Range;
+
 use super::counts;
 use super::usage::restart_countdown;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
@@ -11,7 +13,7 @@ use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::router::table::{ChannelEntry, InterestState, SlotIndex};
 use crate::peer_message::directory::{Change, DirectoryMessage};
-use crate::peer_message::{LinkMessage, NodeCommand, PeerId};
+use crate::peer_message::{LinkMessage, NodeCommand, Paced, PeerId};
 
 fn is_routed_everywhere(bus: &Bus, channel: ChannelId) -> bool {
     bus.router.table.get(channel).is_some_and(ChannelEntry::is_routed_everywhere)
@@ -58,12 +60,29 @@ fn send_to_shards(bus: &mut Bus, channel: ChannelId, has_subscribers: bool, mess
     }
 }
 
-/// Announces that this shard is about to have subscribers on a channel.
+/// Announces that this shard is about to have subscribers on a channel, unless that must wait until shard 0 has caught up.
 pub(in crate::broker) fn announce(bus: &mut Bus, channel: ChannelId) {
+    match bus.common.pacing.is_ahead(Paced::Arrivals) {
+        true => bus.router.table.queue_announcement(channel),
+        false => send_announcement(bus, channel),
+    }
+}
+
+/// Sends the announcements that have waited, until this shard is ahead of shard 0 again.
+pub(in crate::broker) fn continue_announcing(bus: &mut Bus) {
+    while !bus.common.pacing.is_ahead(Paced::Arrivals)
+        && let Some(channel) = bus.router.table.next_announcement()
+    {
+        send_announcement(bus, channel);
+    }
+}
+
+fn send_announcement(bus: &mut Bus, channel: ChannelId) {
     send_to_shards(bus, channel, true, || LinkMessage::Interest { channel });
     if notifies_nodes(bus) {
         announce_to_nodes(bus, FIRST_SHARD, channel);
     }
+    bus.count_paced(Paced::Arrivals);
 }
 
 /// Announces that this shard has no subscribers on a channel any more.
@@ -146,18 +165,26 @@ fn announce_to_nodes(bus: &mut Bus, shard: ShardId, channel: ChannelId) {
     }
 }
 
-/// On shard 0: returns the channel in a slot if new nodes must know of it, and marks it so that its withdrawal is announced too.
-pub(in crate::broker) fn introduce(bus: &mut Bus, slot: SlotIndex) -> Option<ChannelId> {
-    let entry = bus.router.table.at(slot).filter(|entry| entry.is_wanted_here())?;
-    let state = &mut entry.nodes().told;
-    if *state == InterestState::No {
-        *state = InterestState::Yes;
+/// On shard 0: returns the channels in some slots that new nodes must know of, and marks them so that their withdrawal is announced too.
+pub(in crate::broker) fn introduce(bus: &mut Bus, slots: Range<SlotIndex>) -> Vec<ChannelId> {
+    let mut channels = Vec::new();
+    let mut by_directory = vec![Vec::new(); bus.shards().into()];
+    for slot in slots {
+        let Some(entry) = bus.router.table.at(slot).filter(|entry| entry.is_wanted_here()) else { continue };
+        let state = &mut entry.nodes().told;
+        if *state == InterestState::No {
+            *state = InterestState::Yes;
+        }
+        let channel = entry.id;
+        channels.push(channel);
+        if let Some(list) = by_directory.get_mut(usize::from(bus.membership().directory(channel).0)) {
+            list.push(channel);
+        }
     }
-    let channel = entry.id;
-    if bus.catalogue.get(channel).is_some() {
-        bus.send_to_directory(channel, DirectoryMessage::ReportAgain(channel));
+    for (shard, list) in (0..).zip(by_directory).filter(|(_, list)| !list.is_empty()) {
+        bus.send_to_shard(ShardId(shard), DirectoryMessage::ReportAgain(list));
     }
-    Some(channel)
+    channels
 }
 
 /// On shard 0: a node has acknowledged this node's interest, or has left.

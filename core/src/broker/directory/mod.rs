@@ -11,10 +11,12 @@ pub(super) mod counts;
 pub(super) mod departures;
 pub(super) mod forwarding;
 pub(super) mod interest;
+pub(super) mod introductions;
 pub(super) mod publisher_reports;
 pub(super) mod recounts;
 pub(super) mod relay;
 pub(super) mod usage;
+pub(super) mod wake_ups;
 
 use super::bus::Bus;
 use super::bus::interface::{ShardAddr, Tag};

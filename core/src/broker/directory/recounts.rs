@@ -69,14 +69,14 @@ impl Recounts {
     /// Reports the next part of a channel's subscribers.
     fn report(&mut self, bus: &mut Bus, channel: ChannelId, progress: Progress) {
         let limit = bus.list_max();
-        let (Some(owner), Some(entry)) = (bus.membership().owner_address(channel), bus.entry(channel)) else { return };
+        let (Some(owner), Some(slot)) = (bus.membership().owner_address(channel), bus.router.table.find(channel))
+        else {
+            return;
+        };
+        let Some(entry) = bus.router.table.in_slot(slot) else { return };
         let serials: Vec<u64> =
             entry.receivers.iter_after(progress.after).map(|(serial, _)| *serial).take(limit).collect();
-        for serial in &serials {
-            if let Some(subscriber) = entry.receivers.get_mut(serial) {
-                subscriber.seated = true;
-            }
-        }
+        bus.router.table.mark_admitted(slot, &serials);
         if serials.len() == limit {
             self.due.insert((bus.now, channel), Progress { after: serials.last().copied(), ..progress });
         } else if !progress.is_repeat {
@@ -92,7 +92,7 @@ impl Recounts {
 /// At the owner: counts subscribers, even beyond the limit.
 pub(in crate::broker) fn on_report(bus: &mut Bus, channel: ChannelId, epoch: u64, clients: Vec<ClientId>) {
     if epoch == bus.epoch()
-        && let Some(owner) = bus.router.owners.get_mut(&channel)
+        && let Some(owner) = bus.owner_state(channel)
     {
         for client in clients {
             owner.restore_next(client, None);

@@ -36,7 +36,7 @@ impl Broker {
                 }
             }
             DirectoryMessage::Sync => bus.send_to_shard(from, DirectoryMessage::Synced),
-            DirectoryMessage::Synced => self.epochs.on_synced(bus),
+            DirectoryMessage::Synced => self.epochs.introductions().on_synced(bus),
 
             DirectoryMessage::Subscribers(channel, count) => counts::on_shard_count(bus, from, channel, count),
             DirectoryMessage::RemoteSubscribers(channel, count) => counts::on_remote_count(bus, channel, count),
@@ -53,7 +53,7 @@ impl Broker {
                 let sent = self.publishes.on_counted(Key(key), clients);
                 self.send_receipts(cx, sent);
             }
-            DirectoryMessage::ReportAgain(channel) => counts::on_node_change(bus, channel),
+            DirectoryMessage::ReportAgain(channels) => counts::report_again(bus, &channels),
             DirectoryMessage::Usage(list) => counts::on_directory_report(bus, list),
         }
     }

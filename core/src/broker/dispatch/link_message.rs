@@ -7,7 +7,7 @@ use crate::broker::bus::Deferred;
 use crate::broker::bus::interface::Key;
 use crate::broker::clients::subscriptions::{Decision, Subscriptions};
 use crate::broker::cluster::barrier::Position;
-use crate::broker::directory::interest;
+use crate::broker::directory::{interest, wake_ups};
 use crate::broker::router::Addressing;
 use crate::broker::store::LinkMessageOutcome;
 use crate::context::Cx;
@@ -112,7 +112,12 @@ impl Broker {
                 PeerId::Node(node) => interest::on_node_acknowledged(bus, node, channel),
                 PeerId::Shard(_) => self.on_interest_acknowledged(cx, channel),
             },
-            LinkMessage::Disinterest { channel, active } => interest::on_disinterest(bus, peer, channel, active),
+            LinkMessage::Disinterest { channel, active } => {
+                if let PeerId::Node(node) = peer {
+                    self.epochs.introductions().withdraw(node, channel);
+                }
+                interest::on_disinterest(bus, peer, channel, active)
+            }
             LinkMessage::Survey { ticket, channels } => statistics.on_query(bus, readers, peer, ticket, channels),
             LinkMessage::Surveyed { ticket, tallies } => statistics.on_response(bus, readers, peer, ticket, &tallies),
 
@@ -121,6 +126,7 @@ impl Broker {
                 return bus.router.land(channel, &frames, from, back, bus.out).into();
             }
             LinkMessage::Ask { channel, from, wish: rule, count, number, epoch } => {
+                bus.owner_state(channel);
                 bus.router.ask((channel, rule), from, count.0, (number, epoch), bus.out)
             }
             LinkMessage::Turns { number, epoch, turns, .. } => {
@@ -158,10 +164,16 @@ impl Broker {
                 self.epochs.on_held(bus, peer, step, Position { node: node_session, epoch });
                 self.seal_if_ready(cx);
             }
-            LinkMessage::Reported { epoch, ledger, more } => self.epochs.on_report(bus, peer, epoch, *ledger, more),
+            LinkMessage::Reported { epoch, ledger, more } => {
+                self.epochs.on_report(bus, peer, epoch, *ledger, more);
+                self.schedule_steps(cx);
+            }
             LinkMessage::Copies { epoch, copies: log_reports } => self.epochs.on_logs_reported(bus, epoch, log_reports),
 
             // Histories.
+            LinkMessage::Live { channel, ref live, .. } if wake_ups::is_wake_up(live) => {
+                wake_ups::wake_node(bus, channel)
+            }
             LinkMessage::Put { .. }
             | LinkMessage::Kept { .. }
             | LinkMessage::Read { .. }

@@ -9,11 +9,11 @@ use crate::broker::bus::reservations::Resource;
 use crate::broker::channels::expiry;
 use crate::broker::clients::subscriptions::{CountRequest, Subscriptions};
 use crate::broker::cluster::barrier::Position;
-use crate::broker::directory::interest;
+use crate::broker::directory::{interest, wake_ups};
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
 use crate::peer_message::relay::RelayResponse;
-use crate::peer_message::{NodeCommand, Ticket};
+use crate::peer_message::{NodeCommand, Paced, Ticket};
 use crate::redis::Content;
 use crate::telemetry::metrics::Metrics;
 
@@ -134,10 +134,13 @@ impl Broker {
                 self.releases.push(from, commands);
                 self.apply_releases(cx);
             }
-            NodeCommand::DeparturesSent => bus.send_to_shard(from, NodeCommand::DeparturesHandled),
-            NodeCommand::DeparturesHandled => {
-                bus.on_departures_handled();
-                Subscriptions::continue_withdrawing(bus, &mut self.readers);
+            NodeCommand::BatchSent(kind) => bus.send_to_shard(from, NodeCommand::BatchHandled(kind)),
+            NodeCommand::BatchHandled(kind) => {
+                bus.common.pacing.on_handled(kind);
+                match kind {
+                    Paced::Arrivals => self.subscriptions.continue_admitting(bus),
+                    Paced::Departures => Subscriptions::continue_withdrawing(bus, &mut self.readers),
+                }
             }
             NodeCommand::RemoteInterest(channel, is_interested) => {
                 interest::on_remote_interest(bus, channel, is_interested)
@@ -169,6 +172,9 @@ impl Broker {
                 self.schedule_steps(cx);
             }
             NodeCommand::Opened(epoch, ledger) => self.open_epoch(cx, epoch, *ledger),
+            NodeCommand::RoutesKnown => self.on_routes_known(cx),
+            NodeCommand::FirstBatch(channel) => wake_ups::wake_cluster(bus, channel),
+            NodeCommand::WakeGroup(channel) => self.readers.wake_group(bus, channel),
             NodeCommand::StoreRequests => self.store.run_requests(bus),
             NodeCommand::DefinitionsApplied => bus.common.lacks_definitions = false,
             NodeCommand::Caught(serial, frames) => bus.deliver(Key(serial), frames),

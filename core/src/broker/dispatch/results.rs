@@ -102,8 +102,9 @@ impl Broker {
         match reader {
             Reader::Statistics(ticket) => self.statistics.on_history_end(bus, ticket, channel, None),
             Reader::Pending(key) => self.subscriptions.settle(bus, &mut self.readers, key, decision),
-            // Their adapters end them.
-            Reader::Group | Reader::Subscriber(_) | Reader::Read(_) => {}
+            // The adapters end these readers.
+            Reader::Group => self.schedule_resuming(cx),
+            Reader::Subscriber(_) | Reader::Read(_) => {}
         }
     }
 

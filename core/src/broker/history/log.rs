@@ -111,7 +111,9 @@ pub struct HistoryLog {
     /// When the log is next checked for expired messages.
     pub timer: Option<Time>,
     /// The generation of [`Histories`](super::Histories) in which its primary became idle, or 0.
-    pub(super) idle_in: u64,
+    pub(super) idle_in: u32,
+    /// At the primary: whether the shards with subscribers have been woken in this epoch.
+    pub(super) has_woken_readers: bool,
 }
 
 impl HistoryLog {
@@ -128,6 +130,7 @@ impl HistoryLog {
             active: Time::ZERO,
             timer: None,
             idle_in: 0,
+            has_woken_readers: false,
         }
     }
 

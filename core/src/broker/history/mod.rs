@@ -53,7 +53,7 @@ use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
 
 /// In place of the generation in which a primary became idle: its state is freed soon.
-const LINGERING: u64 = u64::MAX;
+const LINGERING: u32 = u32::MAX;
 
 /// A shard address: the node session and the shard.
 pub type Place = (NodeSession, ShardId);
@@ -89,7 +89,7 @@ pub struct Histories {
     /// Histories that eviction has left empty since the last [`Histories::take_emptied`].
     emptied: u64,
     /// Increases when all primaries stop serving, which ends their idle state without a visit to each log.
-    generation: u64,
+    generation: u32,
     idle_primaries: usize,
 }
 
@@ -160,6 +160,12 @@ impl Histories {
                 PrimaryState { stage, released, copied, ..PrimaryState::new(replica, BTreeMap::new()) },
             );
         }
+    }
+
+    /// Records whether a history's readers have been woken in this epoch. Returns whether that has changed.
+    pub(crate) fn set_readers_woken(&mut self, channel: ChannelId, are_woken: bool) -> bool {
+        let log = self.copies.get_mut(&channel);
+        log.is_some_and(|log| std::mem::replace(&mut log.has_woken_readers, are_woken) != are_woken)
     }
 
     /// The number of histories whose primary is this shard.

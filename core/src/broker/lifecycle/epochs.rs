@@ -55,8 +55,8 @@ impl Broker {
         bus.router.asks.hold(true);
         self.epochs.abandon_steps();
         self.store.end_epoch(bus, &mut self.retired);
-        self.retired.step(bus);
-        self.rebalance.start(bus, &mut self.store);
+        self.adoption = Default::default();
+        self.release.start(bus);
         self.webhooks.stop_all(bus, &mut self.store);
         self.feeds.on_epoch_ended();
         self.wildcards.on_epoch_ended(bus);
@@ -68,11 +68,13 @@ impl Broker {
         bus.remove_windows_of_ended_nodes();
         if bus.is_first_shard() {
             self.departures.start(bus, &ended);
+            self.epochs.introductions().on_nodes_ended(&ended);
         }
         self.statistics.forget_nodes(bus, &mut self.readers, false);
         // This node may be stopping, and other nodes become owners.
         counts::flush(bus);
         epochs::announce(bus, Step::Decide);
+        self.pause_background(cx);
         self.schedule_steps(cx);
     }
 
@@ -103,8 +105,18 @@ impl Broker {
         self.subscriptions.request_again(bus, &mut self.readers);
         self.retry_postponed(cx);
         self.shared.router.ask_again(cx.out);
+        self.resume_background(cx);
         self.resume_histories(cx);
         self.warn_about_feed_sources(cx);
+        self.report_serving(cx);
+    }
+
+    /// Handles [`NodeCommand::RoutesKnown`]. If the epoch is open already, the shard now starts what it has left out then.
+    pub(in crate::broker) fn on_routes_known(&mut self, cx: &mut Cx) {
+        self.shared.router.authority.set_routes_known();
+        if self.shared.bus(cx).is_epoch_open() {
+            self.resume_histories(cx);
+        }
         self.report_serving(cx);
     }
 
@@ -115,6 +127,10 @@ impl Broker {
         self.readers.resume(bus, |key| self.subscriptions.is_granted(key));
         self.webhooks.resume(bus, &mut self.store);
         self.imports.review_all(bus);
+        // An idle timer must not delete a channel whose subscribers this node does not know yet.
+        if bus.is_epoch_open() {
+            self.adoption.start(bus, &mut self.store);
+        }
         self.wildcards.schedule(bus);
         self.update_feeds(cx);
         self.schedule_steps(cx);

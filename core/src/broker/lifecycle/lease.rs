@@ -117,7 +117,8 @@ impl Broker {
         router.authority = Default::default();
         self.departures = Default::default();
         self.retired.step(bus);
-        self.rebalance.start(bus, &mut self.store);
+        self.adoption = Default::default();
+        self.release.start(bus);
         self.statistics.forget_nodes(bus, &mut self.readers, true);
         // What this shard sends from now on belongs to the next node session.
         bus.send_to_siblings(|| NodeCommand::Out(evictions));

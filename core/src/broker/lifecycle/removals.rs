@@ -49,6 +49,7 @@ impl Broker {
         }
         expiry::disown(bus, channel);
         self.unused.remove(channel);
+        self.epochs.introductions().remove_channel(channel);
         if bus.common.fences.remove(channel) {
             self.publishes.refuse_held(bus, channel);
             if let Some(name) = &removed.name {

@@ -14,9 +14,10 @@ impl Broker {
         self.shared.common.allow_ephemeral();
     }
 
-    /// Whether the node is in a cluster and has a lease.
+    /// Whether the node is in a cluster, has a lease, and knows where to send its clients' messages.
     pub(crate) fn is_serving(&self, now: Time) -> bool {
-        self.shared.router.authority.is_serving(now) && !self.has_left()
+        let authority = &self.shared.router.authority;
+        authority.is_serving(now) && authority.knows_routes() && !self.has_left()
     }
 
     /// Whether another shard has stalled, and other relays can serve the clients. They cannot serve the queues in a data directory.

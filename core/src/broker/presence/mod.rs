@@ -98,6 +98,8 @@ pub(super) struct Presence {
     queries: Queries,
     /// The queries that wait for their channel's route, by key and adapter. `None` once cancelled.
     unrouted: BTreeMap<(Key, u8), Option<PageWanted>>,
+    /// Whether a node has ended since the lists were last cleaned.
+    has_ended_members: bool,
     scheduler: Scheduler<Task>,
     timer: Option<Time>,
 }
@@ -353,9 +355,16 @@ impl Presence {
         self.set_timer(bus);
     }
 
+    /// Their members stay in the lists until [`Presence::remove_ended_members`].
     pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         if !ended.is_empty() {
             self.queries.end_nodes(bus, ended);
+            self.has_ended_members = true;
+        }
+    }
+
+    pub(super) fn remove_ended_members(&mut self, bus: &mut Bus) {
+        if std::mem::take(&mut self.has_ended_members) {
             for channel in self.channels.keys() {
                 self.scheduler.push(Task::EndNodes(*channel));
             }

@@ -33,11 +33,14 @@ impl Router {
         {
             let memory = std::mem::take(&mut self.assignments);
             let turns = self.next_assignments(channel, kind, from, count, memory);
-            self.deliver_assigned(&batch, &turns, self.authority.opened(), out);
-            if let Turns::Taken(taken) = turns {
-                self.assignments = taken;
+            // The channel may only lack its owner's state, which a request creates.
+            if !matches!(turns, Turns::Gone) {
+                self.deliver_assigned(&batch, &turns, self.authority.opened(), out);
+                if let Turns::Taken(taken) = turns {
+                    self.assignments = taken;
+                }
+                return;
             }
-            return;
         }
         let number = self.asks.add(batch, count);
         self.pause_if_full(conn, out);

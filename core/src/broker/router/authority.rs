@@ -10,6 +10,7 @@ pub(crate) struct Authority {
     lease: Time,
     opened: u64,
     has_opened: bool,
+    knows_routes: bool,
     /// The epoch that was open when the lease was lost, or 0. It continues if the lease comes back.
     suspended: u64,
     /// When the first lease arrived, or the last one that came after the grace period of the one before.
@@ -23,7 +24,7 @@ pub(crate) struct Authority {
 impl Authority {
     /// For a node that is alone from the start, and therefore needs no lease.
     pub(crate) fn unlimited(epoch: u64) -> Self {
-        Authority { lease: Time::MAX, opened: epoch, has_opened: true, ..Authority::default() }
+        Authority { lease: Time::MAX, opened: epoch, has_opened: true, knows_routes: true, ..Authority::default() }
     }
 
     /// When the node's lease expires.
@@ -40,6 +41,16 @@ impl Authority {
     /// Whether any epoch has opened in this node session. Only then do all other nodes know the session.
     pub(crate) fn has_opened(&self) -> bool {
         self.has_opened
+    }
+
+    /// Whether the node knows on which channels the other nodes have subscribers. It learns that once per node session.
+    #[inline]
+    pub(crate) fn knows_routes(&self) -> bool {
+        self.knows_routes
+    }
+
+    pub(crate) fn set_routes_known(&mut self) {
+        self.knows_routes = true;
     }
 
     /// The latest epoch for whose handover this shard has reported its state, or 0.

@@ -61,6 +61,11 @@ impl OwnerState {
         self.queue.remove(client);
     }
 
+    /// Removes all clients, because the shards report them again in a new epoch.
+    pub(crate) fn remove_clients(&mut self) {
+        *self = OwnerState { timer: self.timer, ..OwnerState::default() };
+    }
+
     /// Replaces the state with the subscriptions that the shards report.
     pub fn restore(&mut self, subscriptions: &[SubscriptionRequest]) {
         self.clients = subscriptions.iter().map(|subscription| subscription.client).collect();

@@ -4,7 +4,7 @@
 //! shard that routes the channel's messages knows of it. A client therefore receives every message published on any shard after
 //! its subscription is confirmed. The table sends no messages. Its return values tell the caller what to send.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU64;
 
 use crate::base::dense::DenseMap;
@@ -38,6 +38,8 @@ pub struct Receiver {
 enum Announced {
     /// No interest is announced.
     No,
+    /// The announcement waits for its turn, and will then need this many acknowledgements. Shard 0 has no such state.
+    Queued(usize),
     /// This many acknowledgements are outstanding.
     Pending(usize),
     /// The interest is acknowledged.
@@ -149,6 +151,10 @@ impl Requests {
 }
 
 impl ChannelEntry {
+    pub(in crate::broker) fn has_primary(&self) -> bool {
+        self.has_primary
+    }
+
     pub(in crate::broker) fn is_acknowledged(&self) -> bool {
         self.announced == Announced::Yes
     }
@@ -294,6 +300,10 @@ pub struct SubscriptionTable {
     by_client: DenseMap<u64, SlotIndex>,
     /// The last use of each channel whose entry was [freed](SubscriptionTable::free_if_unused).
     last_uses: KeyedMap<ChannelId, Time>,
+    /// The slots that may have a subscriber whom the channel's owner has admitted. Sealing an epoch visits only these.
+    with_admitted: BTreeSet<SlotIndex>,
+    /// The slots whose announcement waits for its turn, unless their channel was removed.
+    queued: VecDeque<SlotIndex>,
 }
 
 impl Default for SubscriptionTable {
@@ -316,6 +326,8 @@ impl SubscriptionTable {
             recent: Hint::default(),
             by_client: DenseMap::default(),
             last_uses: KeyedMap::new(hash_key),
+            with_admitted: BTreeSet::new(),
+            queued: VecDeque::new(),
         }
     }
 
@@ -335,7 +347,9 @@ impl SubscriptionTable {
 
     /// Empties the table. Returns an iterator that frees one entry at a time.
     pub(crate) fn take_entries(&mut self) -> impl Iterator<Item = ()> + use<> {
-        let SubscriptionTable { slots, free, index, recent: _, by_client, last_uses } = self;
+        let SubscriptionTable { slots, free, index, recent: _, by_client, last_uses, with_admitted, queued } = self;
+        *queued = VecDeque::new();
+        with_admitted.clear();
         *free = Vec::new();
         *by_client = DenseMap::default();
         index.clear();
@@ -441,6 +455,7 @@ impl SubscriptionTable {
         self.last_uses.remove(&id);
         let slot = self.index.remove(&id)?;
         self.free.push(slot);
+        self.with_admitted.remove(&slot);
         let entry = self.slots.get_mut(slot)?.take()?;
         for serial in entry.receivers.keys() {
             self.by_client.remove(serial);
@@ -487,11 +502,36 @@ impl SubscriptionTable {
                 entry.awaiting_acks.push(serial);
                 Entry::Announce
             }
-            Announced::Pending(_) => {
+            Announced::Queued(_) | Announced::Pending(_) => {
                 entry.awaiting_acks.push(serial);
                 Entry::Wait
             }
         }
+    }
+
+    /// Postpones the announcement that [`SubscriptionTable::enter`] has asked for.
+    pub(crate) fn queue_announcement(&mut self, id: ChannelId) {
+        if let Some(slot) = self.find(id)
+            && let Some(entry) = self.at(slot)
+            && let Announced::Pending(acknowledgements) = entry.announced
+        {
+            entry.announced = Announced::Queued(acknowledgements);
+            self.queued.push_back(slot);
+        }
+    }
+
+    /// Returns the channel whose announcement has waited longest. The caller must send it.
+    pub(crate) fn next_announcement(&mut self) -> Option<ChannelId> {
+        while let Some(slot) = self.queued.pop_front() {
+            if let Some(entry) = self.at(slot)
+                && let Announced::Queued(acknowledgements) = entry.announced
+            {
+                entry.announced = Announced::Pending(acknowledgements);
+                return Some(entry.id);
+            }
+        }
+        self.queued = VecDeque::new();
+        None
     }
 
     /// Records an acknowledgement of this shard's interest. The last one returns the clients that can now proceed.
@@ -503,7 +543,7 @@ impl SubscriptionTable {
                 entry.announced = Announced::Yes;
                 return std::mem::take(&mut entry.awaiting_acks);
             }
-            Announced::No | Announced::Yes => {}
+            Announced::No | Announced::Queued(_) | Announced::Yes => {}
         }
         Vec::new()
     }
@@ -517,7 +557,25 @@ impl SubscriptionTable {
             if !self.by_client.contains_key(&serial) {
                 self.by_client.insert(serial, slot);
             }
+            if receiver.seated {
+                self.with_admitted.insert(slot);
+            }
         }
+    }
+
+    /// The channel's owner counts these subscribers from now on.
+    pub(crate) fn mark_admitted(&mut self, slot: SlotIndex, serials: &[u64]) {
+        for serial in serials {
+            if let Some(subscriber) = self.at(slot).and_then(|entry| entry.receivers.get_mut(serial)) {
+                subscriber.seated = true;
+                self.with_admitted.insert(slot);
+            }
+        }
+    }
+
+    /// Iterates over the channels from a slot on that may have a subscriber whom their owner has admitted.
+    pub(crate) fn with_admitted(&self, first: SlotIndex) -> impl Iterator<Item = (SlotIndex, &ChannelEntry)> {
+        self.with_admitted.range(first..).filter_map(|slot| Some((*slot, self.in_slot(*slot)?)))
     }
 
     /// Cancels a pending subscription. Returns `true` if none is left and the caller must withdraw the interest.

@@ -12,6 +12,7 @@ use crate::broker::history::Batch;
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::event::StoreEvent;
 use crate::broker::history::request::{Read, StoreRequest, TaskOptions};
+use crate::broker::router::table::ChannelEntry;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::Channel;
 use crate::model::leases::Leases;
@@ -38,6 +39,11 @@ pub(in crate::broker) fn read(bus: &mut Bus, read: Read, account: Option<Account
         }
         Kind::Disk | Kind::Redis => bus.router.request_store(StoreRequest::Read(read, account)),
     }
+}
+
+/// Whether the store wakes a channel's subscribers at its first batch of an epoch. A node that is alone has no links to spare.
+pub(in crate::broker) fn wakes_readers(bus: &Bus, entry: &ChannelEntry) -> bool {
+    entry.has_primary() && bus.members().live_count() > 1
 }
 
 /// The readers no longer need a channel's live messages, unless a read after `ticket` has asked for them.

@@ -107,6 +107,23 @@ impl Rig {
         self.reports(to).any(|(_, more)| !more)
     }
 
+    /// Lets the second node, which has just been added, complete its report.
+    fn complete_reports(&mut self, ledger: Ledger) {
+        self.iterations_until(|rig| rig.has_reported(NodeSession(2)));
+        let epoch = self.broker.members().epoch();
+        self.receive(OTHER, LinkMessage::Reported { epoch, ledger: Box::new(ledger), more: false });
+        self.iterations_until(|rig| rig.broker.shared.router.authority.opened() == epoch);
+    }
+
+    /// The channels whose first page, or whose live messages, this shard has asked the second node for.
+    fn reads(&self) -> Vec<ChannelId> {
+        let read = |(_, message): &(NodeSession, LinkMessage)| match message {
+            LinkMessage::Read { channel, .. } => Some(*channel),
+            _ => None,
+        };
+        self.broker.shared.router.outbox.iter().filter_map(read).collect()
+    }
+
     fn owned_by_other(&self, grants: &[Grant]) -> usize {
         grants.iter().filter(|grant| !self.broker.shared.router.membership.is_owner(grant.channel())).count()
     }
@@ -233,7 +250,7 @@ fn live_groups_resume_in_steps_and_miss_nothing() {
     let old = rig.call(|broker, cx| broker.shared.bus(cx).last_ticket());
     rig.add_node(2);
     rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
-    rig.iterations_until(|rig| rig.broker.readers.is_resuming());
+    rig.iterations_until(|rig| rig.broker.shared.router.authority.is_open(rig.broker.members().epoch()));
     let mut received = messages(&rig.publish(grants.last().unwrap().clone(), "hi")).len();
     rig.finish_in_steps(MANY, |rig, notifications| {
         received += messages(&notifications).len();
@@ -241,6 +258,106 @@ fn live_groups_resume_in_steps_and_miss_nothing() {
         rig.broker.entries().filter(|entry| followed(entry) > old).count()
     });
     assert_eq!(received, 1);
+}
+
+#[test]
+fn an_epoch_opens_before_the_passes_through_the_routes_and_the_catalogue() {
+    let mut rig = Rig::with_small_steps(2);
+    let grants = rig.create_many(Pattern::PubSub, None);
+    for grant in &grants {
+        rig.receive(OTHER, LinkMessage::Interest { channel: grant.channel() });
+    }
+    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    let iterations =
+        rig.iterations_until(|rig| rig.broker.shared.router.authority.is_open(rig.broker.members().epoch()));
+    assert!(iterations <= rig.broker.shared.router.owners.len() / STEP, "{iterations} iterations");
+    assert!(!rig.broker.departures.is_done() && !rig.broker.adoption.is_done());
+    rig.iterations_until(|rig| rig.broker.shared.router.owners.len() == MANY);
+}
+
+#[test]
+fn subscribers_that_a_new_client_limit_has_counted_are_sealed() {
+    let mut rig = Rig::with_small_steps(1);
+    let grant = rig.create(Pattern::PubSub, None, None);
+    rig.subscribe_each(std::slice::from_ref(&grant));
+    let old = rig.broker.catalogue().channel(grant.channel()).unwrap().clone();
+    let limited = Channel::from(Properties { client_limit: Some(1), ..Properties::clone(&old) });
+    rig.change(Command::update(grant.channel(), &old, limited));
+    rig.add_node(2);
+    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    rig.iterations_until(|rig| rig.broker.shared.router.authority.is_open(rig.broker.members().epoch()));
+    assert_eq!(rig.subscribe(grant, Sink::Adapter(None)).err(), Some(Rejection::ChannelFull));
+}
+
+#[test]
+fn the_interests_of_a_failed_node_are_dropped_even_if_the_epoch_does_not_open() {
+    let mut rig = Rig::with_small_steps(3);
+    let grants = rig.create_many(Pattern::PubSub, None);
+    for grant in &grants {
+        rig.receive(OTHER, LinkMessage::Interest { channel: grant.channel() });
+    }
+    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    rig.now = rig.now + Duration::from_millis(250);
+    rig.finish_in_steps(MANY, |rig, _| rig.broker.entries().filter(|entry| !entry.abroad).count());
+    assert!(!rig.broker.shared.router.authority.is_open(rig.broker.members().epoch()));
+}
+
+#[test]
+fn a_new_node_opens_its_epoch_before_it_has_the_interests_and_serves_clients_after_that() {
+    let mut rig = Rig::with_small_steps(1);
+    let channels: Vec<_> = rig.create_many(Pattern::PubSub, None).iter().map(Grant::channel).collect();
+    rig.broker.shared.router.authority = Authority::default();
+    rig.broker.shared.router.authority.set_lease(Time::MAX);
+    rig.add_node(2);
+    rig.complete_reports(Ledger { interests: channels.clone(), ..Ledger::default() });
+    // The last ones are applied first.
+    rig.receive(OTHER, LinkMessage::Disinterest { channel: channels[0], active: Time::ZERO });
+    rig.change(Command::Delete { id: channels[1], why: Removal::Deleted });
+    rig.change(Command::create(channels[1], rig.broker.catalogue().channel(channels[0]).unwrap().clone()));
+    rig.finish_in_steps(MANY - 2, |rig, _| {
+        let known = rig.broker.entries().filter(|entry| entry.abroad).count();
+        assert!(known == MANY - 2 || !rig.broker.is_serving(rig.now), "it serves with {known} interests");
+        known
+    });
+    rig.iterations_until(|rig| rig.broker.is_serving(rig.now));
+    assert_eq!(rig.broker.entries().filter(|entry| entry.abroad).count(), MANY - 2);
+}
+
+#[test]
+fn live_groups_ask_another_node_a_window_at_a_time_and_at_once_when_woken() {
+    let mut rig = Rig::with_small_steps(1);
+    let grants = rig.create_many(Pattern::PubSub, HISTORY);
+    rig.subscribe_each(&grants);
+    rig.add_node(2);
+    rig.complete_reports(Ledger::default());
+    rig.iterations_until(|rig| rig.broker.step_timer.is_none());
+    let (asked, window) = (rig.reads(), rig.call(|broker, cx| broker.shared.bus(cx).handover_window()));
+    assert!(!asked.is_empty() && asked.len() <= window && window < rig.owned_by_other(&grants), "{asked:?}");
+
+    let is_deferred = |id: &ChannelId| !rig.broker.shared.router.membership.is_owner(*id) && !asked.contains(id);
+    let channel = grants.iter().map(Grant::channel).rfind(is_deferred).unwrap();
+    for _ in 0..2 {
+        rig.command(NodeCommand::WakeGroup(channel));
+    }
+    assert_eq!(rig.reads()[asked.len()..], [channel]);
+}
+
+#[test]
+fn a_wake_up_crosses_a_link_of_protocol_12() {
+    let mut rig = Rig::new(2);
+    let channel = rig.create(Pattern::PubSub, None, HISTORY).channel();
+    rig.receive(OTHER, LinkMessage::Interest { channel });
+    let mut wake = |version| {
+        let member = Member { version, ..rig.broker.members().get(NodeId(2)).unwrap().clone() };
+        rig.change(Command::Node(NodeChange::Join { node: NodeId(2), member }));
+        rig.broker.outbox().clear();
+        rig.command(NodeCommand::FirstBatch(channel));
+        rig.broker.outbox().pop_front()
+    };
+    assert_eq!(wake(11), None);
+    let ((_, message), mut bytes) = (wake(12).unwrap(), bytes::BytesMut::new());
+    assert_eq!(message.encode(Time::ZERO, 12, &mut bytes).unwrap().bytes(), 0);
+    assert_eq!(LinkMessage::decode(bytes.freeze(), Time::ZERO, 12), Some(message));
 }
 
 #[test]

@@ -1,11 +1,12 @@
-//! A mass departure from one shard, counted in the inbox of shard 0.
+//! A mass departure from one shard, or a mass arrival, counted in the inbox of shard 0.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::*;
 use crate::auth::identity::{Rights, Validity};
-use crate::broker::bus::withdrawals::{BATCH, RELEASE_BATCHES_PER_ITERATION};
+use crate::broker::bus::pacing::DEPARTURES as BATCH;
+use crate::broker::bus::withdrawals::RELEASE_BATCHES_PER_ITERATION;
 use crate::peer_message::presence::PresenceBroadcast;
 use crate::peer_message::{Broadcast, Message, NodeCommand};
 
@@ -287,4 +288,23 @@ fn a_waiting_withdrawal_spares_a_new_channel_with_the_same_id() {
     node.settle();
     assert_eq!(node.publish(id), [conn(CLIENTS as u32)]);
     assert!(!node.withdrawn().contains(&id));
+}
+
+#[test]
+fn a_crowd_of_new_subscribers_waits_on_its_own_shard_and_is_admitted_completely() {
+    let mut node = Node::new();
+    let channels: Vec<_> = (0..CLIENTS).map(|_| node.create()).collect();
+    channels.iter().for_each(|channel| node.begin_subscribing(*channel));
+    for _ in 0..CLIENTS {
+        node.run(HERE);
+        // Each of two batches of 43 has at most two messages per item, and the responses to earlier ones may add as many.
+        assert!(node.inboxes[0].len() <= 400, "{} messages wait for shard 0", node.inboxes[0].len());
+        node.run(0);
+        channels.iter().for_each(|channel| node.confirm(*channel));
+        node.run(2);
+        if node.senders.len() == CLIENTS {
+            return;
+        }
+    }
+    panic!("only {} subscribers were admitted", node.senders.len());
 }

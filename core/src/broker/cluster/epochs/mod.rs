@@ -8,6 +8,7 @@
 //! 4. A node that has all reports *opens* the epoch: owners start from the reports, and pending requests are repeated.
 //!
 //! Echo and pub-sub without a history continue throughout. Steps 2 to 4 are each spread over iterations of the event loop.
+//! Everything else waits for them, so work that no owner needs runs afterwards (`lifecycle/steps`).
 
 mod opening;
 mod reporting;
@@ -19,11 +20,10 @@ use super::barrier::{Barriers, Position};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::broker::bus::Bus;
-use crate::broker::directory::interest;
+use crate::broker::directory::introductions::Introductions;
 use crate::broker::history::ReportedLogs;
 use crate::broker::router::owner::owner_shard;
 use crate::broker::store::HistoryStore;
-use crate::peer_message::directory::DirectoryMessage;
 use crate::peer_message::{Ledger, LinkMessage, LogReport, NodeCommand, PeerId, Step};
 use opening::Opening;
 use reporting::Reporting;
@@ -55,8 +55,7 @@ pub(in crate::broker) struct Epochs {
     reports: BoxedMap<u64, Reports>,
     /// On shard 0: the nodes that do not have all interests of this node yet. The next epoch continues an unfinished introduction.
     newcomers: BTreeSet<NodeSession>,
-    /// On shard 0: how often siblings have yet to confirm that they know the interests which other nodes have reported.
-    unsynced: usize,
+    introductions: Introductions,
     sealing: Option<Sealing>,
     reporting: Option<Reporting>,
     opening: Option<Opening>,
@@ -109,6 +108,14 @@ impl Epochs {
         self.sealing = None;
         self.reporting = None;
         self.opening = None;
+    }
+
+    pub(in crate::broker) fn introductions(&mut self) -> &mut Introductions {
+        &mut self.introductions
+    }
+
+    pub(in crate::broker) fn has_introductions(&self) -> bool {
+        self.introductions.is_busy()
     }
 
     pub(in crate::broker) fn is_busy(&self) -> bool {
@@ -240,28 +247,13 @@ impl Epochs {
         more: bool,
     ) {
         let PeerId::Node(node) = peer else { return };
-        // A new node admits no clients before its epoch opens, so these need no acknowledgement to the other node.
-        let interests = std::mem::take(&mut ledger.interests);
-        for channel in &interests {
-            interest::add_node(bus, node, *channel);
-        }
-        if !interests.is_empty() {
-            // The directories must have them before any shard of this node publishes.
-            self.unsynced += usize::from(bus.shards()) - 1;
-            bus.send_to_siblings(|| DirectoryMessage::Sync);
-        }
+        self.introductions.add(node, std::mem::take(&mut ledger.interests));
         if epoch >= bus.epoch() {
             let reports = self.reports.entry(epoch).or_default();
             reports.add(bus, ledger);
             reports.complete.extend((!more).then_some(node));
             self.open_if_complete(bus);
         }
-    }
-
-    /// On shard 0: handles [`DirectoryMessage::Synced`].
-    pub(in crate::broker) fn on_synced(&mut self, bus: &mut Bus) {
-        self.unsynced = self.unsynced.saturating_sub(1);
-        self.open_if_complete(bus);
     }
 
     /// On shard 0: handles `LinkMessage::Copies`, which precedes a report.
@@ -275,10 +267,10 @@ impl Epochs {
         let epoch = bus.epoch();
         self.reports.retain(|of, _| *of >= epoch);
         let is_complete = |reports: &Reports| bus.members().lives().all(|node| reports.complete.contains(&node));
-        if self.unsynced == 0
-            && self.reports.get(&epoch).is_some_and(is_complete)
+        if self.reports.get(&epoch).is_some_and(is_complete)
             && let Some(Reports { by_shard: mut parts, .. }) = self.reports.remove(&epoch)
         {
+            self.introductions.on_reports_complete(bus);
             for shard in (0..bus.shards()).map(ShardId) {
                 bus.send_to_shard(
                     shard,

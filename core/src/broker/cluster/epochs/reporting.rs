@@ -24,7 +24,7 @@ impl Reporting {
 
     /// Returns the next part, and whether more may follow. Send its interests at once, so that no withdrawal overtakes them.
     pub(super) fn next_part(&mut self, bus: &mut Bus, with_interests: bool) -> (Ledger, bool) {
-        let size = bus.step_size();
+        let size = bus.urgent_step_size();
         let mut part = Ledger {
             seats: self.subscriptions.by_ref().take(size).collect(),
             copies: self.logs.by_ref().take(size).collect(),
@@ -32,8 +32,9 @@ impl Reporting {
         };
         let mut more = part.seats.len() == size || part.copies.len() == size;
         if with_interests {
-            let slots = bus.next_slots(&mut self.slot);
-            part.interests = slots.filter_map(|slot| interest::introduce(bus, slot)).collect();
+            let slots = self.slot..bus.router.table.slot_count().min(self.slot + size);
+            self.slot = slots.end;
+            part.interests = interest::introduce(bus, slots);
             more |= self.slot < bus.router.table.slot_count();
         }
         (part, more)

@@ -1,4 +1,4 @@
-//! Collects a shard's subscriptions and logs at the end of an epoch, in bounded steps.
+//! Collects a shard's admitted subscriptions and its logs at the end of an epoch, in bounded steps.
 //!
 //! Neither can grow or move once the epoch is sealed. A subscriber may still leave, and its owner hears of that after it opens.
 
@@ -26,23 +26,24 @@ impl Sealing {
     }
 
     fn add_subscriptions(&mut self, bus: &Bus) -> bool {
-        let table = &bus.router.table;
-        let mut left = bus.step_size();
-        while self.slot < table.slot_count() {
-            if let Some(entry) = table.in_slot(self.slot) {
-                for (serial, subscriber) in entry.receivers.iter_after(self.last_subscriber) {
-                    if left == 0 {
-                        return false;
-                    }
-                    left -= 1;
-                    self.last_subscriber = Some(*serial);
-                    if subscriber.seated {
-                        self.ledger.seats.push(SubscriptionRequest {
-                            client: bus.client(Key(*serial)),
-                            channel: entry.id,
-                            stamp: subscriber.stamp,
-                        });
-                    }
+        let mut left = bus.urgent_step_size();
+        for (slot, entry) in bus.router.table.with_admitted(self.slot) {
+            // The channel at which the last step has stopped may be gone.
+            if std::mem::replace(&mut self.slot, slot) != slot {
+                self.last_subscriber = None;
+            }
+            for (serial, subscriber) in entry.receivers.iter_after(self.last_subscriber) {
+                if left == 0 {
+                    return false;
+                }
+                left -= 1;
+                self.last_subscriber = Some(*serial);
+                if subscriber.seated {
+                    self.ledger.seats.push(SubscriptionRequest {
+                        client: bus.client(Key(*serial)),
+                        channel: entry.id,
+                        stamp: subscriber.stamp,
+                    });
                 }
             }
 
@@ -58,7 +59,7 @@ impl Sealing {
 
     fn add_logs(&mut self, bus: &Bus, store: &HistoryStore) -> bool {
         let mut logs = store.inventory(bus, self.last_log);
-        self.ledger.copies.extend(logs.by_ref().take(bus.step_size()));
+        self.ledger.copies.extend(logs.by_ref().take(bus.urgent_step_size()));
         self.last_log = self.ledger.copies.last().map(|log| log.channel);
         logs.next().is_none()
     }

@@ -124,6 +124,7 @@ impl Memory {
         primary.released = last;
         primary.copied = last;
         let requests = std::mem::take(&mut primary.waiting);
+        self.histories.set_readers_woken(channel, false);
         self.finish_move(bus, channel);
         if has_consumers(bus, channel) {
             bus.report_store(StoreEvent::MayDeliver(channel));
@@ -206,6 +207,7 @@ impl Memory {
             return;
         }
         let end = log.end();
+        log.forget_ended(|node| bus.members().node_of(node).is_some());
         self.insert_log(bus, channel, log);
         self.evict(bus);
         match self.histories.keepers.get(&channel) {

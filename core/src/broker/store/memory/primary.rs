@@ -7,14 +7,14 @@ use super::audience::Audience;
 use super::consumers::has_consumers;
 use super::limits::{arm_log_expiry, trim_log};
 use crate::base::cursor::Cursor;
-use crate::base::id::ChannelId;
+use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::history::stream_end::{confirmation_after_end, outcome_unknown, refusal};
 use crate::broker::history::{Histories, HistoryLog, Numbered, Origin, Stage};
 use crate::codec::batch_keys::BatchKeys;
-use crate::peer_message::{LinkMessage, Put, ReplicatedBatch, Ticket};
+use crate::peer_message::{LinkMessage, NodeCommand, Put, ReplicatedBatch, Ticket};
 
 /// Confirms a stored batch to its publisher's shard.
 fn confirm(bus: &mut Bus, histories: &Histories, channel: ChannelId, batch: Numbered) {
@@ -71,6 +71,10 @@ impl Memory {
         }
         if let Some(queue) = self.request_queue(bus, channel) {
             return queue.push(LinkMessage::Put { channel, epoch, put });
+        }
+        // This includes a batch that is sent again, because it may have been stored and not delivered.
+        if bus.members().live_count() > 1 && self.histories.set_readers_woken(channel, true) {
+            bus.send_to_shard(FIRST_SHARD, NodeCommand::FirstBatch(channel));
         }
 
         let origin = origin_of(&put);

@@ -12,14 +12,6 @@ use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::{ReportedLogs, ShardReplication};
 use crate::peer_message::HistoryNotice;
 
-/// Histories that one shard moves at a time, as a multiple of the channels in one chunk of a list. All their messages pass
-/// through shard 0, which would otherwise receive them faster than it can handle them.
-const MOVING_CHUNKS_MAX: usize = 2;
-
-fn moving_max(bus: &Bus) -> usize {
-    bus.config.list_chunk.max(1) * MOVING_CHUNKS_MAX
-}
-
 impl Memory {
     /// The epoch is open: the histories that have a log somewhere are started.
     pub(in crate::broker::store) fn open_epoch(&mut self, bus: &mut Bus, logs: ReportedLogs) {
@@ -50,8 +42,9 @@ impl Memory {
     }
 
     fn start_next(&mut self, bus: &mut Bus) {
-        for _ in 0..moving_max(bus) {
-            let Some(channel) = self.shard.next().filter(|_| self.shard.moving() < moving_max(bus)) else { return };
+        let window = bus.handover_window();
+        for _ in 0..bus.background_step_size() {
+            let Some(channel) = self.shard.next().filter(|_| self.shard.moving() < window) else { return };
             self.start(bus, channel);
             self.shard.advance();
         }
