@@ -44,6 +44,8 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_CLUSTER, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_HISTORIES, |seed| cluster_sim::histories::run(seed).err()),
         (mutation::OF_KEYED_BATCHES, |seed| cluster_sim::histories::run(seed).err()),
+        (mutation::OF_EPOCHS, |seed| cluster_sim::run(seed).err()),
+        (mutation::OF_HANDOVERS, |seed| cluster_sim::handovers::run(seed).err()),
         (mutation::OF_PRESENCE, |seed| pusher_presence::run(seed).err()),
         (mutation::OF_DIRECTORY, |seed| cluster_sim::run(seed).err()),
         (mutation::OF_DURABLE, |seed| durable::run(seed).err()),

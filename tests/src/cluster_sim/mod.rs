@@ -46,6 +46,7 @@ pub mod engine_leases;
 pub mod event_reader;
 pub mod evictions;
 pub mod flow;
+pub mod handovers;
 pub mod histories;
 pub mod iteration;
 pub mod membership_change;

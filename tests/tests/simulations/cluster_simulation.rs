@@ -133,6 +133,12 @@ fn a_node_is_not_ready_while_one_shard_has_not_opened() {
 }
 
 #[test]
+#[ignore = "long: scripts/test-long"]
+fn a_message_waits_only_for_the_handover_of_its_own_history() {
+    replay::run_in_parallel(&replay::seeds(0..2, 0..60), wrs_tests::cluster_sim::handovers::run);
+}
+
+#[test]
 fn the_clients_of_an_evicted_node_count_until_they_are_closed() {
     replay::run_in_parallel(&replay::seeds(0..3, 0..20), races::an_evicted_node_returns);
 }
