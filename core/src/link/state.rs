@@ -186,6 +186,10 @@ impl Link {
         self.pong = Some(stamp);
     }
 
+    pub(super) fn shortest_round_trip(&self) -> Option<Duration> {
+        self.window.as_ref()?.shortest_round_trip()
+    }
+
     /// Handles the pong for the ping that was sent at `stamp`.
     pub(super) fn on_pong(&mut self, now: Time, stamp: u64) {
         let sample = now.since(Time::from_nanos(stamp));

@@ -68,6 +68,11 @@ impl PeerLinks {
         self.views().filter(|view| self.peers.get(&view.life).is_some_and(|peer| peer.is_wanted()))
     }
 
+    /// The round trip to the farthest node, without the time in queues.
+    pub(crate) fn longest_round_trip(&self) -> Duration {
+        self.peers.values().filter_map(|peer| peer.link.as_ref()?.shortest_round_trip()).max().unwrap_or_default()
+    }
+
     /// Adds the counts since the last call to the shard's metrics.
     pub fn count(&mut self, metrics: &mut Metrics) {
         metrics.increase(Counter::LinkFaults, std::mem::take(&mut self.faults));

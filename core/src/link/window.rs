@@ -45,6 +45,11 @@ impl Window {
         Window { delay_max, round_trip_min: Duration::MAX, size: BYTES_MIN, sent: 0, confirmed: 0, probes }
     }
 
+    /// The round trip without any queue, or `None` before the first pong.
+    pub(super) fn shortest_round_trip(&self) -> Option<Duration> {
+        (self.round_trip_min < Duration::MAX).then_some(self.round_trip_min)
+    }
+
     pub(super) fn is_open(&self) -> bool {
         self.sent - self.confirmed < self.size
     }

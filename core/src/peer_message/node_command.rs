@@ -113,6 +113,8 @@ pub(crate) enum NodeCommand {
 
     /// From shard 0: when this node's lease expires.
     Lease(Time),
+    /// From shard 0: the round trip to the farthest node has changed. See `Bus::handover_window`.
+    Distance(usize),
     /// To shard 0: a sibling has received a `Lease`, so it is running.
     LeaseAcknowledged,
     /// From shard 0, and from each shard to its siblings: the node has now been evicted this many times, and its

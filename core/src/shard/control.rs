@@ -499,6 +499,7 @@ impl Control {
             }
             Directive::Lease(until) => {
                 broker.send_command_to_all(cx, || NodeCommand::Lease(until));
+                broker.set_round_trip(cx, self.links.longest_round_trip());
                 self.stalls.on_renewal(now, cx.config.out_after());
                 self.report_stall(io);
             }

@@ -187,6 +187,8 @@ pub(super) struct Common {
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,
     pub(super) fences: fences::Fences,
+    /// The round trip to the farthest node, in units of 10 ms.
+    pub(super) distance: usize,
     pub(super) pacing: pacing::Pacing,
     pub(super) withdrawals: withdrawals::Withdrawals,
     /// The cost of the handled messages about row sets for which the link has no credit yet.
@@ -404,9 +406,10 @@ impl<'a> Bus<'a> {
     }
 
     /// How many histories a shard moves at a time in a new epoch, and for how many it asks again. All their messages pass through
-    /// shard 0, so the node's total decides how long a client's message waits there.
+    /// shard 0, so the node's total decides how long a client's message waits there. Those on their way to a distant node wait
+    /// in no inbox, so each unit of distance adds as many again.
     pub(super) fn handover_window(&self) -> usize {
-        self.step_size().div_ceil(4 * usize::from(self.shards()))
+        self.step_size().div_ceil(4 * usize::from(self.shards())) * (1 + self.common.distance)
     }
 
     /// Advances a pass over the subscription table by one step, and returns the slots of that step.

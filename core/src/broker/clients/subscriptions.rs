@@ -270,13 +270,17 @@ impl Subscriptions {
     }
 
     /// Shard 0 has caught up. The subscriptions that have come furthest go first.
-    pub(in crate::broker) fn continue_admitting(&mut self, bus: &mut Bus) {
+    pub(in crate::broker) fn continue_admitting(&mut self, bus: &mut Bus, readers: &mut Readers) {
         while !bus.common.pacing.is_ahead(Paced::Arrivals) {
             let Some(key) = self.paced.pop_front() else {
                 self.paced = VecDeque::new();
                 return interest::continue_announcing(bus);
             };
-            self.send_admission_request(bus, key);
+            // A client that has given up may have asked again, and must not take two turns.
+            match self.pending.get(&key).is_some_and(|pending| pending.adapter.is_none()) {
+                true => self.settle(bus, readers, key, Verdict::Undecided.into()),
+                false => self.send_admission_request(bus, key),
+            }
         }
     }
 

@@ -38,7 +38,7 @@ impl Broker {
         }
     }
 
-    /// Applies waiting releases until a new client fits, so that no limit refuses it because of clients that have left.
+    /// Applies waiting releases until a new client fits. Only those that a sibling has not sent yet can still make a limit refuse it.
     #[cold]
     fn make_room_for(&mut self, cx: &mut Cx, command: &NodeCommand) {
         loop {
@@ -138,7 +138,7 @@ impl Broker {
             NodeCommand::BatchHandled(kind) => {
                 bus.common.pacing.on_handled(kind);
                 match kind {
-                    Paced::Arrivals => self.subscriptions.continue_admitting(bus),
+                    Paced::Arrivals => self.subscriptions.continue_admitting(bus, &mut self.readers),
                     Paced::Departures => Subscriptions::continue_withdrawing(bus, &mut self.readers),
                 }
             }
@@ -152,6 +152,7 @@ impl Broker {
                 }
                 self.on_lease(cx, until);
             }
+            NodeCommand::Distance(distance) => bus.common.distance = distance,
             NodeCommand::LeaseAcknowledged => bus.request_control(ControlRequest::SiblingResponded(from)),
             NodeCommand::Out(evictions) => self.on_evicted(cx, from, evictions),
             NodeCommand::Life(node_session) => bus.router.membership.start_session(node_session),

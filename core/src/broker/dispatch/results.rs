@@ -102,10 +102,10 @@ impl Broker {
         match reader {
             Reader::Statistics(ticket) => self.statistics.on_history_end(bus, ticket, channel, None),
             Reader::Pending(key) => self.subscriptions.settle(bus, &mut self.readers, key, decision),
-            // The adapters end these readers.
-            Reader::Group => self.schedule_resuming(cx),
-            Reader::Subscriber(_) | Reader::Read(_) => {}
+            // Their adapters end them.
+            Reader::Group | Reader::Subscriber(_) | Reader::Read(_) => {}
         }
+        self.schedule_resuming(cx);
     }
 
     pub(in crate::broker) fn send_receipts(&mut self, cx: &mut Cx, sent: impl IntoIterator<Item = Sent>) {

@@ -75,7 +75,8 @@ impl Broker {
                 self.statistics.on_queue_counts(ticket, channel, counts);
                 self.statistics.on_history_end(bus, ticket, channel, Some(&page))
             }
-            Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), ..)) | None => self.schedule_resuming(cx),
+            Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), ..)) | None => {}
         }
+        self.schedule_resuming(cx);
     }
 }

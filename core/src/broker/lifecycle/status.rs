@@ -1,12 +1,20 @@
 //! Whether this node serves clients, and what its cluster supports.
 
+use std::time::Duration;
+
 use crate::base::id::NodeId;
 use crate::base::time::Time;
 use crate::base::versions::APPS_SINCE;
 use crate::broker::Broker;
 use crate::context::Cx;
+use crate::peer_message::NodeCommand;
 use crate::redis::Content;
 use crate::telemetry::metrics::Gauge;
+
+/// About the time that shard 0 needs for one window of a handover.
+const DISTANCE_UNIT: Duration = Duration::from_millis(10);
+/// The longest round trip that the manual allows between nodes.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 
 impl Broker {
     /// Adds [`Capabilities::ephemeral_channels`](crate::broker::Capabilities::ephemeral_channels). Call it before the first input.
@@ -18,6 +26,14 @@ impl Broker {
     pub(crate) fn is_serving(&self, now: Time) -> bool {
         let authority = &self.shared.router.authority;
         authority.is_serving(now) && authority.knows_routes() && !self.has_left()
+    }
+
+    /// On shard 0: tells all shards if the round trip to the farthest node has changed by a unit.
+    pub(crate) fn set_round_trip(&mut self, cx: &mut Cx, round_trip: Duration) {
+        let distance = (round_trip.min(ROUND_TRIP_MAX).as_millis() / DISTANCE_UNIT.as_millis()) as usize;
+        if std::mem::replace(&mut self.shared.common.distance, distance) != distance {
+            self.send_command_to_siblings(cx, || NodeCommand::Distance(distance));
+        }
     }
 
     /// Whether another shard has stalled, and other relays can serve the clients. They cannot serve the queues in a data directory.

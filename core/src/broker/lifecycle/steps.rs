@@ -55,7 +55,7 @@ impl Broker {
         }
     }
 
-    /// The query of a live group has ended, so another group may have its turn.
+    /// A query has ended, so another reader may have its turn.
     #[inline]
     pub(in crate::broker) fn schedule_resuming(&mut self, cx: &mut Cx) {
         if self.readers.can_resume(&self.shared.bus(cx)) {

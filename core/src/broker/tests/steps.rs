@@ -1,6 +1,7 @@
 //! The work after a membership change or an eviction, counted per iteration of the event loop.
 
 use super::*;
+use crate::base::cursor::LogId;
 use crate::model::channel::Properties;
 use crate::peer_message::{Ledger, NodeCommand, Step, SubscriptionRequest, Ticket};
 
@@ -340,6 +341,48 @@ fn live_groups_ask_another_node_a_window_at_a_time_and_at_once_when_woken() {
         rig.command(NodeCommand::WakeGroup(channel));
     }
     assert_eq!(rig.reads()[asked.len()..], [channel]);
+}
+
+#[test]
+fn a_distant_node_gets_a_larger_window() {
+    let mut rig = Rig::new(2);
+    let windows = [0, 9, 10, 100, 200, 5_000].map(|millis| {
+        rig.call(|broker, cx| {
+            broker.set_round_trip(cx, Duration::from_millis(millis));
+            broker.shared.bus(cx).handover_window() / 512
+        })
+    });
+    assert_eq!(windows, [1, 1, 2, 11, 21, 21]);
+}
+
+#[test]
+fn subscribers_that_arrive_between_epochs_get_their_first_pages_in_turns_on_a_quiet_shard() {
+    let mut rig = Rig::with_small_steps(1);
+    let mut grants = rig.create_many(Pattern::PubSub, HISTORY);
+    let member = Member { life: None, ..rig.broker.members().get(NodeId(1)).unwrap().clone() };
+    rig.change(Command::Node(NodeChange::Join { node: NodeId(2), member }));
+    rig.change(Command::Node(NodeChange::Live { node: NodeId(2), life: NodeSession(2) }));
+    grants.retain(|grant| !rig.broker.shared.router.membership.is_owner(grant.channel()));
+    for grant in grants.iter().cloned() {
+        let request = Subscribe { grant, from: FROM, echo: true, pull: false, since: Since::Now, once: false };
+        rig.call(|broker, cx| broker.subscribe(cx, ADAPTER, request));
+    }
+    rig.notifications();
+    rig.add_node(2);
+    rig.complete_reports(Ledger::default());
+    rig.iterations_until(|rig| rig.broker.step_timer.is_none());
+    let mut admitted = 0;
+    rig.finish_in_steps(grants.len(), |rig, _| {
+        for (_, message) in std::mem::take(rig.broker.outbox()) {
+            if let LinkMessage::Read { channel, epoch, question } = message {
+                let log = history::HistoryLog::new(LogId::of_bits(1));
+                let page = Box::new(log.page(question.ticket, &question.wanted, 0, rig.now));
+                rig.receive(OTHER, LinkMessage::Page { to: question.from, channel, epoch, page });
+            }
+        }
+        admitted += rig.notifications().iter().filter(|one| matches!(one, Notification::Admitted(_))).count();
+        admitted
+    });
 }
 
 #[test]
