@@ -9,7 +9,7 @@ use crate::base::id::FIRST_SHARD;
 use crate::peer_message::{NodeCommand, Paced};
 
 /// The departures in a batch.
-pub(in crate::broker) const DEPARTURES: usize = 128;
+pub(in crate::broker) const DEPARTURES: usize = 64;
 /// The steps of new subscriptions in a batch, for all shards together. Each can cause dozens of messages between nodes.
 const ARRIVALS_PER_NODE: usize = 128;
 /// With a second batch, a shard need not wait for the acknowledgement of the first.
