@@ -28,6 +28,6 @@ mod world;
 pub use charges::Charges;
 pub use clients::Deliveries;
 pub use meter::Clock;
-pub use phases::{Measurement, Phase, run};
-pub use plan::Plan;
+pub use phases::{Measurement, run};
+pub use plan::{Phase, Plan};
 pub use usage::{Counts, Usage};

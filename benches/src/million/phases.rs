@@ -1,12 +1,10 @@
 //! The phases of a run: what happens in each, when it ends, and what is measured.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::str::FromStr;
 
 use super::time::{MILLISECOND, Nanos, SECOND};
 use super::world::{PATIENCE, World};
-use super::{Deliveries, Plan, Usage};
+use super::{Deliveries, Phase, Plan, Usage};
 
 /// The least time for which the backend publishes in a phase.
 const POSTING_TIME: Nanos = 3 * SECOND;
@@ -24,50 +22,6 @@ const REFRESH_RATE: u64 = 20_000;
 const LAST_TOKEN_LIFETIME: Nanos = 5 * SECOND;
 /// The default `timeout` of a named channel.
 const CHANNEL_TIMEOUT: Nanos = 600 * SECOND;
-
-/// A part of a run.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Phase {
-    /// All users log in, which creates their channels.
-    Login,
-    /// The backend publishes, and nothing else happens.
-    Posts,
-    /// The follower with the most users crashes while the backend publishes. Its users reconnect.
-    Kill,
-    /// A stopped or killed node starts again while the backend publishes.
-    Start,
-    /// The follower with the most users shuts down gracefully while the backend publishes. Its users reconnect.
-    Stop,
-    /// The JWTs of all users expire in the same second, and nobody returns.
-    ExpireTokens,
-    /// All channels expire, ten minutes after their users have left.
-    ExpireChannels,
-}
-
-const NAMES: [(Phase, &str); 7] = [
-    (Phase::Login, "login"),
-    (Phase::Posts, "posts"),
-    (Phase::Kill, "kill"),
-    (Phase::Start, "start"),
-    (Phase::Stop, "stop"),
-    (Phase::ExpireTokens, "expire-tokens"),
-    (Phase::ExpireChannels, "expire-channels"),
-];
-
-impl fmt::Display for Phase {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(NAMES.iter().find(|(phase, _)| phase == self).map_or("", |(_, name)| name))
-    }
-}
-
-impl FromStr for Phase {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let phase = NAMES.iter().find(|(_, name)| *name == text).map(|(phase, _)| *phase);
-        phase.ok_or_else(|| format!("{text}: no such phase; there are {}", NAMES.map(|(_, name)| name).join(", ")))
-    }
-}
 
 /// The results of a phase. All times are virtual.
 #[derive(Clone, Debug)]

@@ -1,13 +1,59 @@
 //! The parameters of a run.
 
+use std::fmt;
+use std::str::FromStr;
 use std::time::Duration;
 
-use super::{Charges, Clock, Phase};
+use super::{Charges, Clock};
 
 /// The most nodes that have an address in the simulated network.
 const NODES_MAX: usize = 64;
 /// The most users that have an address there.
 const USERS_MAX: usize = 1 << 24;
+
+/// A part of a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Phase {
+    /// All users log in, which creates their channels.
+    Login,
+    /// The backend publishes, and nothing else happens.
+    Posts,
+    /// The follower with the most users crashes while the backend publishes. Its users reconnect.
+    Kill,
+    /// A stopped or killed node starts again while the backend publishes.
+    Start,
+    /// The follower with the most users shuts down gracefully while the backend publishes. Its users reconnect.
+    Stop,
+    /// The JWTs of all users expire in the same second, and nobody returns.
+    ExpireTokens,
+    /// All channels expire, ten minutes after their users have left.
+    ExpireChannels,
+}
+
+const NAMES: [(Phase, &str); 7] = [
+    (Phase::Login, "login"),
+    (Phase::Posts, "posts"),
+    (Phase::Kill, "kill"),
+    (Phase::Start, "start"),
+    (Phase::Stop, "stop"),
+    (Phase::ExpireTokens, "expire-tokens"),
+    (Phase::ExpireChannels, "expire-channels"),
+];
+
+impl fmt::Display for Phase {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(NAMES.iter().find(|(phase, _)| phase == self).map_or("", |(_, name)| name))
+    }
+}
+
+impl FromStr for Phase {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let phase = NAMES.iter().find(|(_, name)| *name == text).map(|(phase, _)| *phase);
+        phase.ok_or_else(|| format!("{text}: no such phase; there are {}", NAMES.map(|(_, name)| name).join(", ")))
+    }
+}
 
 /// What to simulate. The reference of the options in [the crate's documentation](crate) has the defaults.
 #[derive(Clone, Debug)]

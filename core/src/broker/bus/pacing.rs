@@ -10,8 +10,8 @@ use crate::peer_message::{NodeCommand, Paced};
 
 /// The departures in a batch.
 pub(in crate::broker) const DEPARTURES: usize = 64;
-/// The steps of new subscriptions in a batch, for all shards together. Each can cause dozens of messages between nodes.
-const ARRIVALS_PER_NODE: usize = 128;
+/// The steps of new subscriptions in a batch. Each can cause dozens of messages between nodes.
+const ARRIVALS: usize = 16;
 /// With a second batch, a shard need not wait for the acknowledgement of the first.
 const BATCHES_MAX: usize = 2;
 
@@ -59,7 +59,7 @@ impl Bus<'_> {
             return;
         }
         let batch = self.scaled(match kind {
-            Paced::Arrivals => ARRIVALS_PER_NODE.div_ceil(self.shards().into()),
+            Paced::Arrivals => ARRIVALS,
             Paced::Departures => DEPARTURES,
         });
         let pace = self.common.pacing.of(kind);

@@ -297,8 +297,8 @@ fn a_crowd_of_new_subscribers_waits_on_its_own_shard_and_is_admitted_completely(
     channels.iter().for_each(|channel| node.begin_subscribing(*channel));
     for _ in 0..CLIENTS {
         node.run(HERE);
-        // Each of two batches of 43 has at most two messages per item, and the responses to earlier ones may add as many.
-        assert!(node.inboxes[0].len() <= 400, "{} messages wait for shard 0", node.inboxes[0].len());
+        // Each of two batches of 16 has at most two messages per item, and the responses to earlier ones may add as many.
+        assert!(node.inboxes[0].len() <= 128, "{} messages wait for shard 0", node.inboxes[0].len());
         node.run(0);
         channels.iter().for_each(|channel| node.confirm(*channel));
         node.run(2);
