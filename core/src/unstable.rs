@@ -98,6 +98,11 @@ pub mod invariants {
     pub fn live_sessions(shard: &Shard) -> impl Iterator<Item = super::id::NodeSession> {
         shard.members().lives()
     }
+
+    /// The number of the last change of the catalogue that a node's first shard has applied. It is 0 on the other shards.
+    pub fn last_change(shard: &Shard) -> u64 {
+        shard.last_change()
+    }
 }
 
 pub mod metrics {

@@ -121,6 +121,10 @@ impl Control {
         self.links.configure(Arc::clone(config));
     }
 
+    pub(super) fn last_change(&self) -> u64 {
+        self.applied_here
+    }
+
     #[inline]
     pub(super) fn has_work(&self) -> bool {
         self.has_work

@@ -208,6 +208,10 @@ impl Shard {
         self.broker.members()
     }
 
+    pub(crate) fn last_change(&self) -> u64 {
+        self.control.as_ref().map_or(0, |control| control.last_change())
+    }
+
     /// Handles a call of the host that is not an [`Input`].
     pub(crate) fn call_adapters(&mut self, now: Time, out: &mut Actions, call: impl FnOnce(&mut Adapters, &mut Io)) {
         let mut dispatcher = self.dispatcher(now, out);

@@ -9,7 +9,7 @@ use wrs_core::host::{PeerMessage, perform};
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
 use wrs_core::time::Time;
-use wrs_core::unstable::invariants::{live_sessions, must_be_read};
+use wrs_core::unstable::invariants::{last_change, live_sessions, must_be_read};
 use wrs_core::unstable::metrics::Gauge;
 use wrs_core::unstable::peer_message::{LinkMessage, Order};
 
@@ -19,8 +19,28 @@ use super::state::{HostInput, SimHost, State, describe_input};
 use super::world::World;
 use crate::kit::client::Piece;
 
-/// How many timeouts a shard may ask for within a millisecond without any other input.
+/// How many timeouts a shard may ask for within a millisecond without any other input, and without progress.
 const CONSECUTIVE_TIMEOUTS_MAX: u32 = 500;
+
+/// A shard's latest timeouts, to detect a busy loop.
+#[derive(Debug, Default)]
+pub struct TimeoutSeries {
+    since: Time,
+    /// A node that loads its catalogue asks for one timeout per step, and a simulator's step can be a single change.
+    last_change: u64,
+    count: u32,
+}
+
+impl TimeoutSeries {
+    /// Records a timeout, and returns the length of its series.
+    fn extend(&mut self, now: Time, last_change: u64) -> u32 {
+        if now.since(self.since) > std::time::Duration::from_millis(1) || last_change > self.last_change {
+            *self = TimeoutSeries { since: now, last_change, count: 0 };
+        }
+        self.count += 1;
+        self.count
+    }
+}
 
 impl World {
     /// Gives a shard an input and performs its actions.
@@ -41,18 +61,11 @@ impl World {
         };
         state.digest.add(((slot * 64 + shard) * 16 + kind) as u64);
         state.digest.add(size as u64);
-        let (since, count) = &mut state.nodes[slot].workers[shard].timeouts;
-        if kind == 8 {
-            if local_time.since(*since) > std::time::Duration::from_millis(1) {
-                *since = local_time;
-                *count = 0;
-            }
-            *count += 1;
-            if *count > CONSECUTIVE_TIMEOUTS_MAX {
-                state.model.record_violation(format!("shard {shard} of node {slot} is in a busy loop of timeouts"));
-            }
-        } else {
-            *count = 0;
+        let timeouts = &mut state.nodes[slot].workers[shard].timeouts;
+        if !matches!(input, Input::Timeout) {
+            timeouts.count = 0;
+        } else if timeouts.extend(local_time, last_change(&self.processes[slot][shard])) > CONSECUTIVE_TIMEOUTS_MAX {
+            state.model.record_violation(format!("shard {shard} of node {slot} is in a busy loop of timeouts"));
         }
         if let Input::Peer { peer, message: PeerMessage::Mail(LinkMessage::Credit { bytes }) } = &input {
             state.record_credit(slot, shard, usize::from(peer.0), *bytes);

@@ -24,6 +24,7 @@ use super::bursts::Burst;
 use super::data_directory::DataDirectory;
 use super::endpoint::Endpoint;
 use super::histories::HistoryRun;
+use super::iteration::TimeoutSeries;
 use super::model::Model;
 use super::net::{Chunk, End, Socket, TcpConnection};
 use super::plan::Plan;
@@ -226,8 +227,7 @@ pub struct ShardWorker {
     pub listening: bool,
     /// Whether the shard has emitted `Stop`.
     pub stopped: bool,
-    /// The start and the length of the current series of timeouts, to detect a busy loop.
-    pub timeouts: (Time, u32),
+    pub timeouts: TimeoutSeries,
     /// The bytes that wait because their sockets are full.
     pub backlog: Backlog,
     /// The memory that the backlog uses.
