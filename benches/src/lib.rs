@@ -183,6 +183,8 @@
 //! | `expire-channels` | Ten minutes later, all channels expire. |
 //!
 //! A *delay* is the time from a POST to its delivery, for a user who stays connected. Messages for the other users are listed as *resumed*.
+//! The backend opens up to 5,000 connections to a node as it needs them, and they wait behind those of returning users. The delay *on an
+//! open connection* leaves that wait out.
 //! The *eviction time* is the part of a kill in which the leader waits for the node's lease to expire, at most 1.75 seconds. The rate of
 //! first logins is the number of users divided by the CPU time of the busiest shard in `login`.
 //!
@@ -200,8 +202,9 @@
 //! | `--baseline PROGRAM` | none | another build of `million`, which runs first with the same options |
 //! | `--json BOOL` | `false` | prints the results in the form that `--baseline` reads |
 //!
-//! The nodes have the settings of `wrs init`, with three limits raised as needed: `max-channels`, the `maxChannels` of the namespace `user`,
-//! and `client-memory`, to 256 MiB for every 40,000 users.
+//! The nodes have the settings of `wrs init`, with five limits raised as needed: `max-channels`, the `maxChannels` of the namespace `user`,
+//! `client-memory` to 256 MiB for every 40,000 users, `history-memory` to 64 MiB for every 31,250, and `drain-timeout` to 10 seconds for
+//! every 170,000.
 
 #[cfg(target_os = "linux")]
 pub mod cell;

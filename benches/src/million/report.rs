@@ -75,6 +75,7 @@ impl Report {
 fn summary(users: f64, measurements: &[Measurement]) -> Vec<(String, f64)> {
     let of = |phase| measurements.iter().filter(move |measurement| measurement.phase == phase);
     let delay = |phase| of(phase).map(|phase| phase.deliveries.longest_delay).max().map(millis);
+    let open_delay = |phase| of(phase).map(|phase| phase.deliveries.longest_open_delay).max().map(millis);
     let beyond_eviction = of(Phase::Kill).map(|kill| kill.deliveries.longest_delay.saturating_sub(kill.eviction_time));
     let longest = |time: fn(&Measurement) -> Nanos| measurements.iter().map(time).max().map(millis);
     let total =
@@ -85,6 +86,8 @@ fn summary(users: f64, measurements: &[Measurement]) -> Vec<(String, f64)> {
         ("Longest delay in a start, ms", delay(Phase::Start)),
         ("Longest delay in a kill, ms", delay(Phase::Kill)),
         ("The same without the eviction time, ms", beyond_eviction.max().map(millis)),
+        ("Longest delay on an open connection in a stop, ms", open_delay(Phase::Stop)),
+        ("Longest delay on an open connection in a kill, ms", open_delay(Phase::Kill)),
         ("Longest iteration, ms", longest(|phase| phase.usage.longest_iteration)),
         ("Longest wait in an inbox, ms", longest(|phase| phase.usage.longest_inbox_wait)),
         (

@@ -31,6 +31,8 @@ pub struct Reply {
     pub purpose: Purpose,
     pub status: u16,
     pub body: Vec<u8>,
+    /// When the request was sent, if its connection was open already.
+    pub reused_at: Option<Nanos>,
 }
 
 struct Connection {
@@ -40,6 +42,7 @@ struct Connection {
     /// The request, until the connection is open.
     unsent: Vec<u8>,
     received: Vec<u8>,
+    reused_at: Option<Nanos>,
 }
 
 #[derive(Default)]
@@ -88,14 +91,17 @@ impl Backend {
             Event::Bytes(bytes) => {
                 connection.received.extend_from_slice(&bytes);
                 let Response { status, body, is_last, .. } = Response::parse(&connection.received)?;
-                let reply = connection.purpose.take().map(|purpose| Reply { purpose, status, body: body.to_vec() });
+                let (body, reused_at) = (body.to_vec(), connection.reused_at);
+                let reply = connection.purpose.take().map(|purpose| Reply { purpose, status, body, reused_at });
                 connection.received = Vec::new();
                 if !is_last {
                     self.pools[node].idle.push((id, now));
                 }
                 reply
             }
-            Event::Closed => self.remove(id)?.purpose.map(|purpose| Reply { purpose, status: 0, body: Vec::new() }),
+            Event::Closed => {
+                self.remove(id)?.purpose.map(|purpose| Reply { purpose, status: 0, body: Vec::new(), reused_at: None })
+            }
         };
         self.send_next(servers, now, node);
         reply
@@ -115,15 +121,22 @@ impl Backend {
         };
         // A client reacts to an iteration's output in advance, so a connection can become idle later than `now`.
         if let Some((id, since)) = idle
-            && let Some(Connection { endpoint: Some(endpoint), purpose: slot, .. }) = self.connections.get_mut(&id)
+            && let Some(Connection { endpoint: Some(endpoint), purpose: slot, reused_at, .. }) =
+                self.connections.get_mut(&id)
         {
-            *slot = Some(purpose);
+            (*slot, *reused_at) = (Some(purpose), Some(now.max(since)));
             return servers.send(now.max(since), *endpoint, Arrival::Bytes(request));
         }
         pool.size += 1;
         self.last_id += 1;
-        let connection =
-            Connection { node, endpoint: None, purpose: Some(purpose), unsent: request, received: Vec::new() };
+        let connection = Connection {
+            node,
+            endpoint: None,
+            purpose: Some(purpose),
+            unsent: request,
+            received: Vec::new(),
+            reused_at: None,
+        };
         self.connections.insert(self.last_id, connection);
         servers.connect(now, node, Client::Backend(self.last_id), IpAddr::from(ADDRESS));
     }

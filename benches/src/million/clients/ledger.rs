@@ -11,6 +11,8 @@ pub struct Deliveries {
     pub statuses: BTreeMap<u16, u64>,
     /// The longest time from a POST to its delivery, for users who stayed connected.
     pub longest_delay: Nanos,
+    /// The same without any wait for a connection: from when a POST was sent on one that was open already.
+    pub longest_open_delay: Nanos,
     /// The number of messages that a user received after reconnecting.
     pub resumed: u64,
     /// The longest time from such a POST to its delivery. It includes the user's backoff.
@@ -26,7 +28,11 @@ struct Post {
     /// The attempt of the user's connection when the message was sent, if the user was online.
     connection: Option<u32>,
     status: Option<u16>,
+    /// When it was sent, if the backend's connection was open already.
+    reused_at: Option<Nanos>,
     is_delivered: bool,
+    /// When it was delivered, if the user stayed connected.
+    delivered_at: Option<Nanos>,
 }
 
 #[derive(Default)]
@@ -41,12 +47,20 @@ pub struct Ledger {
 impl Ledger {
     /// Records a POST, and returns its number.
     pub fn on_sent(&mut self, now: Nanos, connection: Option<u32>) -> usize {
-        self.posts.push(Post { sent_at: now, connection, status: None, is_delivered: false });
+        self.posts.push(Post {
+            sent_at: now,
+            connection,
+            status: None,
+            reused_at: None,
+            is_delivered: false,
+            delivered_at: None,
+        });
         self.posts.len() - 1
     }
 
-    pub fn on_response(&mut self, number: usize, status: u16) {
-        self.posts[number].status = Some(status);
+    pub fn on_response(&mut self, number: usize, status: u16, reused_at: Option<Nanos>) {
+        let post = &mut self.posts[number];
+        (post.status, post.reused_at) = (Some(status), reused_at);
     }
 
     pub fn on_delivered(&mut self, now: Nanos, number: usize, connection: u32) {
@@ -55,6 +69,7 @@ impl Ledger {
         if std::mem::replace(&mut post.is_delivered, true) {
             phase.duplicated += 1;
         } else if post.connection == Some(connection) {
+            post.delivered_at = Some(now);
             phase.longest_delay = phase.longest_delay.max(delay);
         } else {
             phase.resumed += 1;
@@ -73,6 +88,9 @@ impl Ledger {
         for post in &self.posts[self.first..] {
             *phase.statuses.entry(post.status.unwrap_or(0)).or_default() += 1;
             phase.lost += u64::from(post.status == Some(200) && !post.is_delivered);
+            if let (Some(sent), Some(delivered)) = (post.reused_at, post.delivered_at) {
+                phase.longest_open_delay = phase.longest_open_delay.max(delivered - sent);
+            }
         }
         self.first = self.posts.len();
         phase
@@ -88,14 +106,21 @@ mod tests {
         let mut ledger = Ledger::default();
         let [prompt, resumed, lost, timed_out] = [10, 20, 30, 40].map(|now| ledger.on_sent(now, Some(1)));
         for (number, status) in [(prompt, 200), (resumed, 200), (lost, 200), (timed_out, 504)] {
-            ledger.on_response(number, status);
+            ledger.on_response(number, status, Some(12));
         }
         ledger.on_delivered(15, prompt, 1);
         ledger.on_delivered(90, resumed, 2);
         assert!(ledger.is_settled_before(30) && !ledger.is_settled_before(31));
         let statuses = BTreeMap::from([(200, 3), (504, 1)]);
-        let expected =
-            Deliveries { statuses, longest_delay: 5, resumed: 1, longest_resumed_delay: 70, lost: 1, duplicated: 0 };
+        let expected = Deliveries {
+            statuses,
+            longest_delay: 5,
+            longest_open_delay: 3,
+            resumed: 1,
+            longest_resumed_delay: 70,
+            lost: 1,
+            duplicated: 0,
+        };
         assert_eq!(ledger.end_phase(), expected);
 
         ledger.on_delivered(100, prompt, 2);

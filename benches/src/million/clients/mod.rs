@@ -142,9 +142,9 @@ impl Clients {
         self.backend.request(servers, now, node, Purpose::Post(number), &path, &format!("{number:0MESSAGE_SIZE$}"));
     }
 
-    fn on_reply(&mut self, Reply { purpose, status, body }: Reply) {
+    fn on_reply(&mut self, Reply { purpose, status, body, reused_at }: Reply) {
         match purpose {
-            Purpose::Post(number) => self.ledger.on_response(number, status),
+            Purpose::Post(number) => self.ledger.on_response(number, status, reused_at),
             Purpose::Readiness(node) if status == 200 && self.starting.contains(&node) => {
                 self.starting.retain(|other| *other != node);
                 self.ready.push(node);

@@ -23,7 +23,7 @@ const READS_PER_ITERATION: usize = 1_024;
 const READS_PER_LINK: usize = 16;
 const ACCEPTS_PER_ITERATION: usize = 64;
 const WRITES_PER_ITERATION: usize = 6_144;
-/// The time that an iteration spends on the first input of new users.
+/// The time that an iteration spends on the first input of new connections. Before its TLS handshake, the backend's looks like any other.
 const NEWCOMER_TIME: Nanos = 2 * MILLISECOND;
 
 /// What a client's socket can report.
@@ -285,7 +285,7 @@ impl Iteration<'_> {
             return held.push(arrival);
         }
         let Some(socket) = self.sockets.get(conn) else { return };
-        let (is_new, peer) = (std::mem::take(&mut socket.is_new), socket.peer);
+        let is_new = std::mem::take(&mut socket.is_new);
         match (arrival, self.process.paused.get_mut(&conn)) {
             (Arrival::Reset, _) => {
                 self.close(conn);
@@ -293,10 +293,8 @@ impl Iteration<'_> {
             }
             (arrival, Some(held)) => held.push(arrival),
             (Arrival::Ended, None) => self.handle(Input::Ended { conn }),
-            (Arrival::Bytes(bytes), None) if is_new && matches!(peer, Peer::Client(Client::User { .. })) => {
-                self.process.newcomers.push_back((conn, bytes));
-            }
-            (Arrival::Bytes(bytes), None) => self.receive(conn, bytes, is_new),
+            (Arrival::Bytes(bytes), None) if is_new => self.process.newcomers.push_back((conn, bytes)),
+            (Arrival::Bytes(bytes), None) => self.receive(conn, bytes, false),
         }
     }
 
