@@ -227,6 +227,7 @@ pub struct ShardWorker {
     pub listening: bool,
     /// Whether the shard has emitted `Stop`.
     pub stopped: bool,
+    /// The current series of timeouts.
     pub timeouts: TimeoutSeries,
     /// The bytes that wait because their sockets are full.
     pub backlog: Backlog,
