@@ -62,7 +62,7 @@ impl Broker {
     }
 
     pub(crate) fn remove_members_of(&mut self, cx: &mut Cx, node: NodeSession) {
-        self.ephemeral.on_membership_changed(&mut self.shared.bus(cx), &[node]);
+        self.ephemeral.on_epoch_ended(&mut self.shared.bus(cx), &[node]);
     }
 }
 

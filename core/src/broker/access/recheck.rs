@@ -87,9 +87,11 @@ impl RecheckRequests {
     }
 
     /// An evicted node closes its clients and forgets its answers.
-    pub(in crate::broker) fn on_node_ended(&mut self, bus: &mut Bus, node: NodeSession) {
-        for key in self.keys() {
-            self.on_report(bus, node, key, Some(RecheckCounts::default()));
+    pub(in crate::broker) fn on_nodes_ended(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
+        for node in ended {
+            for key in self.keys() {
+                self.on_report(bus, *node, key, Some(RecheckCounts::default()));
+            }
         }
     }
 

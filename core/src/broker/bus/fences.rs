@@ -51,20 +51,25 @@ impl Fences {
     pub(in crate::broker) fn lift(&mut self, channel: ChannelId, by: NodeSession) -> bool {
         let Some(nodes) = self.by_channel.get_mut(&channel) else { return false };
         nodes.retain(|node| *node != by);
-        nodes.is_empty() && self.remove(channel)
+        nodes.is_empty() && self.by_channel.remove(&channel).is_some()
     }
 
     /// Lifts the fences of node sessions that have ended, whose proposals no longer apply. Returns the channels that have none left.
-    pub(in crate::broker) fn lift_ended(&mut self, has_ended: impl Fn(NodeSession) -> bool) -> Vec<ChannelId> {
+    pub(in crate::broker) fn on_nodes_ended(&mut self, ended: &[NodeSession]) -> Vec<ChannelId> {
         let freed = self.by_channel.extract_if(.., |_, nodes| {
-            nodes.retain(|node| !has_ended(*node));
+            nodes.retain(|node| !ended.contains(node));
             nodes.is_empty()
         });
         freed.map(|(channel, _)| channel).collect()
     }
 
+    /// This node was evicted. Returns the channels that had a fence.
+    pub(in crate::broker) fn reset(&mut self) -> Vec<ChannelId> {
+        std::mem::take(&mut self.by_channel).keys().copied().collect()
+    }
+
     /// Returns whether the channel had a fence.
-    pub(in crate::broker) fn remove(&mut self, channel: ChannelId) -> bool {
+    pub(in crate::broker) fn on_channel_removed(&mut self, channel: ChannelId) -> bool {
         self.by_channel.remove(&channel).is_some()
     }
 }

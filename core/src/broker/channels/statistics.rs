@@ -9,7 +9,7 @@ use wrs_storage::protocol::{QueueStats, Size};
 use crate::auth::account::Account;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Since};
-use crate::base::id::{ChannelId, FIRST_SHARD};
+use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Description, Notification, Tag};
 use crate::broker::bus::{Bus, Deferred};
@@ -19,6 +19,7 @@ use crate::broker::history::event::HistorySummary;
 use crate::broker::history::request::position_of;
 use crate::broker::store;
 use crate::codec::end::has_end;
+use crate::model::members::Members;
 use crate::peer_message::{LinkMessage, Page, PeerId, Tally, Ticket};
 
 /// Whom a query is for.
@@ -178,10 +179,18 @@ impl Statistics {
         }
     }
 
-    /// Stops waiting for nodes that have left, or for all other nodes.
-    pub(in crate::broker) fn forget_nodes(&mut self, bus: &mut Bus, readers: &mut Readers, all: bool) {
-        let is_gone =
-            |peer: &PeerId| matches!(peer, PeerId::Node(node) if all || bus.members().node_of(*node).is_none());
+    /// Stops waiting for the nodes that are not live.
+    pub(in crate::broker) fn on_nodes_ended(&mut self, bus: &mut Bus, readers: &mut Readers) {
+        self.stop_waiting(bus, readers, |members, node| members.node_of(node).is_none());
+    }
+
+    /// This node was evicted or has failed, so no other node responds. The siblings still do.
+    pub(in crate::broker) fn reset(&mut self, bus: &mut Bus, readers: &mut Readers) {
+        self.stop_waiting(bus, readers, |_, _| true);
+    }
+
+    fn stop_waiting(&mut self, bus: &mut Bus, readers: &mut Readers, has_ended: fn(&Members, NodeSession) -> bool) {
+        let is_gone = |peer: &PeerId| matches!(peer, PeerId::Node(node) if has_ended(bus.members(), *node));
         let asked = self.queries.iter().flat_map(|(ticket, query)| query.missing.keys().map(|peer| (*ticket, *peer)));
         for (ticket, peer) in asked.filter(|(_, peer)| is_gone(peer)).collect::<Vec<_>>() {
             let Some(query) = self.queries.get(&ticket) else { continue };
@@ -193,7 +202,7 @@ impl Statistics {
     }
 
     /// Reports the descriptions that adapters wait for with what is known so far. Checks for unused channels keep waiting.
-    pub(in crate::broker) fn finish_descriptions(&mut self, bus: &mut Bus) {
+    pub(in crate::broker) fn on_lease_lost(&mut self, bus: &mut Bus) {
         let is_awaited = |purpose: &Purpose| matches!(purpose, Purpose::Describe(_));
         for (_, query) in self.queries.extract_if(.., |_, query| is_awaited(&query.purpose)) {
             let Query { purpose, channels, counts, .. } = query;

@@ -355,7 +355,7 @@ impl Publishes {
     }
 
     /// The node session has ended, so it is unknown whether the fenced channels stay. The adapters have ended their requests.
-    pub(in crate::broker) fn forget_held(&mut self) {
+    pub(in crate::broker) fn reset(&mut self) {
         self.held.clear();
     }
 

@@ -495,7 +495,7 @@ impl Subscriptions {
     }
 
     /// A new epoch is open: requests that an owner has to decide are repeated.
-    pub(in crate::broker) fn request_again(&mut self, bus: &mut Bus, readers: &mut Readers) {
+    pub(in crate::broker) fn on_epoch_opened(&mut self, bus: &mut Bus, readers: &mut Readers) {
         let epoch = bus.epoch();
         let mut absent = Vec::new();
         for (key, pending) in &mut self.pending {

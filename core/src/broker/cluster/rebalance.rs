@@ -29,7 +29,7 @@ impl Release {
         self.0 == Progress::Done
     }
 
-    pub(in crate::broker) fn start(&mut self, bus: &mut Bus) {
+    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus) {
         self.0 = Progress::After(None);
         self.step(bus);
     }
@@ -56,7 +56,12 @@ impl Adoption {
         self.0 == Progress::Done
     }
 
-    pub(in crate::broker) fn start(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
+    pub(in crate::broker) fn on_epoch_ended(&mut self) {
+        self.0 = Progress::Done;
+    }
+
+    /// Starts the pass from the beginning.
+    pub(in crate::broker) fn resume(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
         self.0 = Progress::After(None);
         self.step(bus, store);
     }

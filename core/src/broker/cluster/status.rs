@@ -32,7 +32,8 @@ impl Status {
         self.serving.insert(shard)
     }
 
-    pub(in crate::broker) fn clear_serving(&mut self) {
+    /// The node was evicted, and no shard serves. The rest outlives a node session.
+    pub(in crate::broker) fn reset(&mut self) {
         self.serving.clear();
     }
 

@@ -19,7 +19,7 @@ impl Departures {
         self.ended.is_empty()
     }
 
-    pub(in crate::broker) fn start(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
+    pub(in crate::broker) fn on_nodes_ended(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         if !ended.is_empty() {
             bus.common.known_nodes.retain(|node| !ended.contains(node));
             self.ended.extend(ended);

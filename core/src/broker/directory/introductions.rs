@@ -57,7 +57,7 @@ impl Introductions {
     }
 
     /// A later channel may get the same id.
-    pub(in crate::broker) fn remove_channel(&mut self, channel: ChannelId) {
+    pub(in crate::broker) fn on_channel_removed(&mut self, channel: ChannelId) {
         for reported in self.waiting.values_mut() {
             reported.void.insert(channel);
         }

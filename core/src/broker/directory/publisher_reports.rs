@@ -76,7 +76,7 @@ impl PublisherReports {
         self.report(bus, channel);
     }
 
-    pub(in crate::broker) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
+    pub(in crate::broker) fn on_channel_removed(&mut self, bus: &mut Bus, channel: ChannelId) {
         if let Some(mut timer) = self.timers.remove(&channel) {
             self.overdue.remove(&channel);
             bus.set_timer(&mut timer, Timer::PublisherReport(channel), None);

@@ -31,8 +31,7 @@ pub(in crate::broker) struct Recounts {
 }
 
 impl Recounts {
-    /// A channel's settings have changed.
-    pub(in crate::broker) fn add(&mut self, bus: &mut Bus, channel: ChannelId) {
+    pub(in crate::broker) fn on_channel_updated(&mut self, bus: &mut Bus, channel: ChannelId) {
         if bus.router.table.get(channel).is_some()
             && bus.catalogue.is(channel, |channel| channel.client_limit.is_some())
         {

@@ -48,7 +48,7 @@ impl Sweep {
 
 impl EphemeralChannels {
     /// The set of live nodes has changed: the members on `ended` nodes are gone, and channels may have other owners.
-    pub(in crate::broker) fn on_membership_changed(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
+    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         self.sweep.ended.extend(ended);
         if self.occupancy.is_none() && self.sweep.ended.is_empty() {
             return;
@@ -112,7 +112,7 @@ impl EphemeralChannels {
             return 0;
         };
         ephemeral.generation = *generation;
-        let dead = ephemeral.list.end_nodes(|node| ended.contains(&node));
+        let dead = ephemeral.list.on_nodes_ended(|node| ended.contains(&node));
         let alive: Vec<_> = ephemeral.list.present().filter(|(client, _)| !ended.contains(&client.life)).collect();
         let work = dead.len() + alive.len();
         // If the owner has died too, its successor never knew the users who were lost. One shard tells it.

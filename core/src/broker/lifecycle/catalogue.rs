@@ -65,11 +65,11 @@ impl Broker {
         };
         let bus = &mut self.shared.bus(cx);
         match (command, outcome) {
-            (Command::Create { id, channel, .. }, Outcome::Created) => self.on_created(cx, *id, channel),
-            (Command::Update { id, .. }, Outcome::Noted) => self.on_updated(cx, *id),
+            (Command::Create { id, channel, .. }, Outcome::Created) => self.on_channel_created(cx, *id, channel),
+            (Command::Update { id, .. }, Outcome::Noted) => self.on_channel_updated(cx, *id),
             (Command::Delete { id, why }, Outcome::Deleted) => {
                 if let Some(removed) = removed {
-                    self.remove_channel(cx, *id, removed.clone(), *why)
+                    self.on_channel_removed(cx, *id, removed.clone(), *why)
                 }
             }
             (Command::Hook { channel, id, .. }, Outcome::Hooked) => {
@@ -97,14 +97,14 @@ impl Broker {
         }
     }
 
-    fn on_created(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
+    fn on_channel_created(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
         self.complete_removal(cx, id);
         let bus = &mut self.shared.bus(cx);
-        self.store.on_created(bus, channel);
-        self.entry_updates.on_created(bus, &mut self.control, &self.namespaces, id);
-        self.unused.add(bus, id, channel);
+        self.store.on_channel_created(bus, channel);
+        self.entry_updates.on_channel_created(bus, &mut self.control, &self.namespaces, id);
+        self.unused.on_channel_created(bus, id, channel);
         if let Some(name) = channel.name_for_wildcards() {
-            self.wildcards.on_created(bus, &mut self.store, name.namespace());
+            self.wildcards.on_channel_created(bus, &mut self.store, name.namespace());
         }
         if bus.membership().is_owner(id) {
             bus.router.owners.insert(id, Default::default());
@@ -126,7 +126,7 @@ impl Broker {
     }
 
     /// The change counts as a use, so a lower timeout does not delete the channel at once.
-    fn on_updated(&mut self, cx: &mut Cx, id: ChannelId) {
+    fn on_channel_updated(&mut self, cx: &mut Cx, id: ChannelId) {
         let bus = &mut self.shared.bus(cx);
         let now = bus.now;
         if let Some(entry) = bus.entry(id) {
@@ -134,8 +134,8 @@ impl Broker {
         }
         expiry::set_timer(bus, id, None);
         expiry::start(bus, id);
-        self.recounts.add(bus, id);
-        self.store.on_updated(bus, id);
+        self.recounts.on_channel_updated(bus, id);
+        self.store.on_channel_updated(bus, id);
     }
 
     /// The adapters have closed the connections before a [`BrokerEvent::RevocationReported`].

@@ -45,32 +45,32 @@ impl Broker {
             let lingers_for = if bus.members().is_lingering(*node) { bus.config.out_after() } else { Duration::ZERO };
             bus.common.last_departure = bus.common.last_departure.max(bus.now + lingers_for);
             bus.emit(BrokerEvent::NodeEnded(*node));
-            self.rechecks.on_node_ended(bus, *node);
+            self.rechecks.on_nodes_ended(bus, &[*node]);
         }
-        self.presence.end_nodes(bus, &ended);
+        self.presence.on_nodes_ended(bus, &ended);
         if bus.common.allows_ephemeral() {
-            self.ephemeral.on_membership_changed(bus, &ended);
+            self.ephemeral.on_epoch_ended(bus, &ended);
         }
         bus.router.authority.begin(bus.epoch());
         bus.router.asks.hold(true);
-        self.epochs.abandon_steps();
-        self.store.end_epoch(bus, &mut self.retired);
-        self.adoption = Default::default();
-        self.release.start(bus);
-        self.webhooks.stop_all(bus, &mut self.store);
+        self.epochs.on_epoch_ended();
+        self.store.on_epoch_ended(bus, &mut self.retired);
+        self.adoption.on_epoch_ended();
+        self.release.on_epoch_ended(bus);
+        self.webhooks.on_epoch_ended(bus, &mut self.store);
         self.feeds.on_epoch_ended();
         self.wildcards.on_epoch_ended(bus);
         self.fencing.on_epoch_ended(bus);
-        let unfenced = bus.common.fences.lift_ended(|node| ended.contains(&node));
+        let unfenced = bus.common.fences.on_nodes_ended(&ended);
         self.on_unfenced(cx, unfenced);
         self.retry_postponed(cx);
         let bus = &mut self.shared.bus(cx);
         bus.remove_windows_of_ended_nodes();
         if bus.is_first_shard() {
-            self.departures.start(bus, &ended);
+            self.departures.on_nodes_ended(bus, &ended);
             self.epochs.introductions().on_nodes_ended(&ended);
         }
-        self.statistics.forget_nodes(bus, &mut self.readers, false);
+        self.statistics.on_nodes_ended(bus, &mut self.readers);
         // This node may be stopping, and other nodes become owners.
         counts::flush(bus);
         epochs::announce(bus, Step::Decide);
@@ -101,8 +101,8 @@ impl Broker {
         let Some(logs) = self.epochs.continue_opening(bus) else { return };
         bus.router.authority.open(bus.epoch());
         self.summaries.on_epoch_opened(bus);
-        self.store.open_epoch(bus, logs);
-        self.subscriptions.request_again(bus, &mut self.readers);
+        self.store.on_epoch_opened(bus, logs);
+        self.subscriptions.on_epoch_opened(bus, &mut self.readers);
         self.retry_postponed(cx);
         self.shared.router.ask_again(cx.out);
         self.resume_background(cx);
@@ -129,9 +129,9 @@ impl Broker {
         self.imports.review_all(bus);
         // An idle timer must not delete a channel whose subscribers this node does not know yet.
         if bus.is_epoch_open() {
-            self.adoption.start(bus, &mut self.store);
+            self.adoption.resume(bus, &mut self.store);
         }
-        self.wildcards.schedule(bus);
+        self.wildcards.resume(bus);
         self.update_feeds(cx);
         self.schedule_steps(cx);
     }

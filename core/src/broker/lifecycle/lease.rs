@@ -35,7 +35,7 @@ impl Broker {
     /// timeout, because it is still stored if the lease comes back.
     #[cold]
     pub(crate) fn on_lease_lost(&mut self, cx: &mut Cx) {
-        self.statistics.finish_descriptions(&mut self.shared.bus(cx));
+        self.statistics.on_lease_lost(&mut self.shared.bus(cx));
         self.suspend_engine_lease(cx);
     }
 
@@ -92,7 +92,7 @@ impl Broker {
         }
         let paused = bus.router.asks.clear();
         bus.unthrottle(paused);
-        self.webhooks.stop_all(bus, &mut self.store);
+        self.webhooks.on_epoch_ended(bus, &mut self.store);
         self.store.reset(bus, &mut self.retired);
         bus.remove_windows(|_, _| true);
 
@@ -107,7 +107,7 @@ impl Broker {
         }
 
         self.epochs.reset();
-        self.status.clear_serving();
+        self.status.reset();
         bus.common.known_nodes.clear();
         self.retired.add(std::mem::take(&mut bus.common.unreported).into_iter().map(drop));
         let router = &mut *bus.router;
@@ -117,9 +117,9 @@ impl Broker {
         router.authority = Default::default();
         self.departures = Default::default();
         self.retired.step(bus);
-        self.adoption = Default::default();
-        self.release.start(bus);
-        self.statistics.forget_nodes(bus, &mut self.readers, true);
+        self.adoption.on_epoch_ended();
+        self.release.on_epoch_ended(bus);
+        self.statistics.reset(bus, &mut self.readers);
         // What this shard sends from now on belongs to the next node session.
         bus.send_to_siblings(|| NodeCommand::Out(evictions));
 
@@ -127,8 +127,8 @@ impl Broker {
         self.rights.clear(bus, &self.namespaces);
         self.fencing.reset();
         self.fence_requests = Default::default();
-        let unfenced = bus.common.fences.lift_ended(|_| true);
-        self.publishes.forget_held();
+        let unfenced = bus.common.fences.reset();
+        self.publishes.reset();
         self.on_unfenced(cx, unfenced);
         self.drop_history_queries(cx, None);
         self.report_evictions(cx);

@@ -38,32 +38,38 @@ impl Broker {
     /// Removes a channel now if it is waiting for that.
     pub(super) fn complete_removal(&mut self, cx: &mut Cx, channel: ChannelId) {
         if let Some(removed) = self.removals.take(channel) {
-            self.remove_channel(cx, channel, removed, Removal::Deleted);
+            self.on_channel_removed(cx, channel, removed, Removal::Deleted);
         }
     }
 
-    pub(super) fn remove_channel(&mut self, cx: &mut Cx, channel: ChannelId, removed: RemovedChannel, why: Removal) {
+    pub(super) fn on_channel_removed(
+        &mut self,
+        cx: &mut Cx,
+        channel: ChannelId,
+        removed: RemovedChannel,
+        why: Removal,
+    ) {
         let bus = &mut self.shared.bus(cx);
         if let Some(name) = removed.name.as_ref().filter(|_| removed.had_latest_value) {
-            self.wildcards.on_removed(bus, Some(channel), name);
+            self.wildcards.on_channel_removed(bus, Some(channel), name);
         }
         expiry::disown(bus, channel);
-        self.unused.remove(channel);
-        self.epochs.introductions().remove_channel(channel);
-        if bus.common.fences.remove(channel) {
+        self.unused.on_channel_removed(channel);
+        self.epochs.introductions().on_channel_removed(channel);
+        if bus.common.fences.on_channel_removed(channel) {
             self.publishes.refuse_held(bus, channel);
             if let Some(name) = &removed.name {
                 self.openings.on_unfenced(name);
                 self.openings.advance(bus, &mut self.control, &self.namespaces);
             }
         }
-        self.publisher_reports.remove_channel(bus, channel);
+        self.publisher_reports.on_channel_removed(bus, channel);
         let expired = removed.name.as_ref().filter(|_| why == Removal::TimedOut);
-        self.feeds.remove_source(bus, &mut self.store, channel, expired);
-        self.store.on_removed(bus, channel, &removed, why);
-        self.webhooks.remove_channel(bus, &mut self.store, channel);
-        self.presence.remove_channel(bus, channel);
-        self.imports.remove(bus, channel);
+        self.feeds.on_channel_removed(bus, &mut self.store, channel, expired);
+        self.store.on_channel_removed(bus, channel, &removed, why);
+        self.webhooks.on_channel_removed(bus, &mut self.store, channel);
+        self.presence.on_channel_removed(bus, channel);
+        self.imports.on_channel_removed(bus, channel);
         let entry = bus.router.table.remove(channel);
 
         bus.router.encoder.remove_label(channel);

@@ -95,7 +95,7 @@ impl Broker {
     /// The node cannot continue. Other nodes may evict it without its knowledge, so it no longer waits for their responses.
     pub(crate) fn fail(&mut self, cx: &mut Cx) {
         self.leave();
-        self.statistics.forget_nodes(&mut self.shared.bus(cx), &mut self.readers, true);
+        self.statistics.reset(&mut self.shared.bus(cx), &mut self.readers);
     }
 
     /// This shard has drained, so the link to the engine must not wait for it.

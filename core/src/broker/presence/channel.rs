@@ -223,12 +223,12 @@ impl PresenceChannel {
     }
 
     /// Returns the work done.
-    pub(super) fn end_nodes(&mut self, bus: &Bus) -> usize {
+    pub(super) fn on_nodes_ended(&mut self, bus: &Bus) -> usize {
         let has_ended = |node| self.peers.has_ended(bus, node);
         if let Some(states) = &mut self.states {
-            states.all.end_nodes(has_ended);
+            states.all.on_nodes_ended(has_ended);
         }
-        self.users.end_nodes(has_ended);
+        self.users.on_nodes_ended(has_ended);
         self.users.shown().client_count() / SCANNED_PER_WORK
     }
 

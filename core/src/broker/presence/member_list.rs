@@ -149,7 +149,7 @@ impl MemberList {
     }
 
     /// Stops waiting for the nodes that have ended, and returns their members who have not left yet.
-    pub(in crate::broker) fn end_nodes(
+    pub(in crate::broker) fn on_nodes_ended(
         &mut self,
         has_ended: impl Fn(NodeSession) -> bool,
     ) -> Vec<(ClientId, Arc<Member>)> {

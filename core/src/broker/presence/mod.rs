@@ -341,7 +341,7 @@ impl Presence {
 
     // Channels and nodes.
 
-    pub(super) fn remove_channel(&mut self, bus: &mut Bus, id: ChannelId) {
+    pub(super) fn on_channel_removed(&mut self, bus: &mut Bus, id: ChannelId) {
         if let Some(channel) = self.channels.remove(&id) {
             channel.close(bus, true);
         }
@@ -356,9 +356,9 @@ impl Presence {
     }
 
     /// Their members stay in the lists until [`Presence::remove_ended_members`].
-    pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
+    pub(super) fn on_nodes_ended(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         if !ended.is_empty() {
-            self.queries.end_nodes(bus, ended);
+            self.queries.on_nodes_ended(bus, ended);
             self.has_ended_members = true;
         }
     }
@@ -470,7 +470,7 @@ impl Presence {
                 work
             }
             (Some(channel), Task::EndNodes(_)) => {
-                let work = channel.end_nodes(bus);
+                let work = channel.on_nodes_ended(bus);
                 self.defer(id);
                 work
             }

@@ -153,7 +153,7 @@ impl Queries {
     }
 
     /// Stops waiting for nodes that have left.
-    pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
+    pub(super) fn on_nodes_ended(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         let complete = self.pending.extract_if(.., |_, query| {
             query.missing.retain(|(node, _)| !ended.contains(node));
             query.missing.is_empty()

@@ -122,9 +122,9 @@ impl Users {
     }
 
     /// The clients of ended nodes depart at once, apart from those that had left before: their users may be reconnecting.
-    pub(super) fn end_nodes(&mut self, has_ended: impl Fn(NodeSession) -> bool) {
+    pub(super) fn on_nodes_ended(&mut self, has_ended: impl Fn(NodeSession) -> bool) {
         self.arrivals.retain(|client, _| !has_ended(client.life));
-        for (client, _) in self.list.end_nodes(has_ended) {
+        for (client, _) in self.list.on_nodes_ended(has_ended) {
             if !self.lingering.contains(&client) {
                 self.list.depart(client);
             }

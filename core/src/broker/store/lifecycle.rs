@@ -24,28 +24,28 @@ impl HistoryStore {
 
     // The catalogue.
 
-    pub(in crate::broker) fn on_created(&mut self, bus: &mut Bus, channel: &Channel) {
+    pub(in crate::broker) fn on_channel_created(&mut self, bus: &mut Bus, channel: &Channel) {
         if channel.is_durable() {
             self.disk.on_control_change(bus);
         }
     }
 
-    pub(in crate::broker) fn on_updated(&mut self, bus: &mut Bus, channel: ChannelId) {
+    pub(in crate::broker) fn on_channel_updated(&mut self, bus: &mut Bus, channel: ChannelId) {
         self.memory.apply_limits(bus, channel);
-        self.disk.on_updated(bus, channel);
-        self.redis.on_updated(bus, channel);
+        self.disk.on_channel_updated(bus, channel);
+        self.redis.on_channel_updated(bus, channel);
     }
 
-    pub(in crate::broker) fn on_removed(
+    pub(in crate::broker) fn on_channel_removed(
         &mut self,
         bus: &mut Bus,
         id: ChannelId,
         channel: &RemovedChannel,
         why: Removal,
     ) {
-        self.memory.remove_channel(bus, id);
+        self.memory.on_channel_removed(bus, id);
         if let Some(key) = channel.storage_key {
-            self.disk.remove_channel(bus, key, why);
+            self.disk.on_channel_removed(bus, key, why);
         }
         self.redis.unfollow(bus, id, Ticket(u64::MAX));
         bus.router.outgoing.remove(id);
@@ -61,9 +61,9 @@ impl HistoryStore {
         self.memory.check_cluster(bus);
     }
 
-    /// The live nodes have changed. No history is served until [`HistoryStore::open_epoch`].
-    pub(in crate::broker) fn end_epoch(&mut self, bus: &mut Bus, retired: &mut Retired) {
-        self.memory.hold(retired);
+    /// The live nodes have changed. No history is served until [`HistoryStore::on_epoch_opened`].
+    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus, retired: &mut Retired) {
+        self.memory.on_epoch_ended(retired);
         bus.router.drop_store_reads();
         self.disk.on_epoch(bus);
     }
@@ -79,9 +79,9 @@ impl HistoryStore {
     }
 
     /// `logs` are those that all shards have reported for this shard's channels.
-    pub(in crate::broker) fn open_epoch(&mut self, bus: &mut Bus, logs: ReportedLogs) {
+    pub(in crate::broker) fn on_epoch_opened(&mut self, bus: &mut Bus, logs: ReportedLogs) {
         self.disk.on_epoch(bus);
-        self.memory.open_epoch(bus, logs);
+        self.memory.on_epoch_opened(bus, logs);
     }
 
     /// An epoch has opened, or the lease is back. Unconfirmed batches are sent again, and the readers repeat their reads.

@@ -73,7 +73,7 @@ impl UnusedChannels {
     }
 
     /// A channel was created, or was read from a snapshot.
-    pub(in crate::broker) fn add(&mut self, bus: &mut Bus, id: ChannelId, channel: &Channel) {
+    pub(in crate::broker) fn on_channel_created(&mut self, bus: &mut Bus, id: ChannelId, channel: &Channel) {
         if bus.is_first_shard()
             && store::is_permanent(channel)
             && channel.is_created_on_use()
@@ -84,7 +84,7 @@ impl UnusedChannels {
         }
     }
 
-    pub(in crate::broker) fn remove(&mut self, channel: ChannelId) {
+    pub(in crate::broker) fn on_channel_removed(&mut self, channel: ChannelId) {
         self.sweep.remove(channel);
     }
 

@@ -76,7 +76,7 @@ impl Imports {
     pub(in crate::broker) fn review(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(exports) = bus.router.exports.as_ref().filter(|_| bus.is_epoch_open()) else { return };
         let Some(name) = exports.imported(bus.catalogue, channel).filter(|_| bus.membership().is_owner(channel)) else {
-            return self.remove(bus, channel);
+            return self.unsubscribe(bus, channel);
         };
         match self.channels.get_mut(&channel) {
             None => {
@@ -92,7 +92,11 @@ impl Imports {
         }
     }
 
-    pub(in crate::broker) fn remove(&mut self, bus: &mut Bus, channel: ChannelId) {
+    pub(in crate::broker) fn on_channel_removed(&mut self, bus: &mut Bus, channel: ChannelId) {
+        self.unsubscribe(bus, channel);
+    }
+
+    fn unsubscribe(&mut self, bus: &mut Bus, channel: ChannelId) {
         if let Some(Import { name, .. }) = self.channels.remove(&channel) {
             bus.out.send_to_bridge(Control::Unsubscribe(bus.shard(), name));
         }

@@ -104,7 +104,7 @@ impl Epochs {
     }
 
     /// A newer epoch has begun, and starts from its own reports.
-    pub(in crate::broker) fn abandon_steps(&mut self) {
+    pub(in crate::broker) fn on_epoch_ended(&mut self) {
         self.sealing = None;
         self.reporting = None;
         self.opening = None;

@@ -148,7 +148,7 @@ impl Feeds {
     }
 
     /// Call this before the channel's log is removed. `expired` is its name unless a client has deleted it.
-    pub(in crate::broker) fn remove_source(
+    pub(in crate::broker) fn on_channel_removed(
         &mut self,
         bus: &mut Bus,
         store: &mut HistoryStore,

@@ -181,7 +181,7 @@ impl Webhooks {
                     self.start(bus, store, (channel, id), delivery);
                 }
             }
-            ConsumerEvent::Revoked(_) => self.remove_channel(bus, store, channel),
+            ConsumerEvent::Revoked(_) => self.stop_channel(bus, store, channel),
             ConsumerEvent::Page(id, page) => self.advance(bus, store, (channel, id), Some(page)),
             ConsumerEvent::OffsetStored(id, _) => {
                 if let Some(delivery) = self.deliveries.get_mut(&(channel, id)) {
@@ -268,7 +268,7 @@ impl Webhooks {
     }
 
     /// No webhook is called any more. None may start again while [`Webhooks::is_stopping`].
-    pub(in crate::broker) fn stop_all(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
+    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
         for channel in std::mem::take(&mut self.queues) {
             match bus.membership().is_owner(channel) {
                 true => _ = self.queues.insert(channel),
@@ -294,7 +294,16 @@ impl Webhooks {
         }
     }
 
-    pub(in crate::broker) fn remove_channel(&mut self, bus: &mut Bus, store: &mut HistoryStore, channel: ChannelId) {
+    pub(in crate::broker) fn on_channel_removed(
+        &mut self,
+        bus: &mut Bus,
+        store: &mut HistoryStore,
+        channel: ChannelId,
+    ) {
+        self.stop_channel(bus, store, channel);
+    }
+
+    fn stop_channel(&mut self, bus: &mut Bus, store: &mut HistoryStore, channel: ChannelId) {
         if self.queues.remove(&channel) {
             bus.emit(BrokerEvent::Queue(channel, QueueEvent::Webhooks));
         }

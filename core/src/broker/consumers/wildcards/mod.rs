@@ -202,8 +202,8 @@ impl Wildcards {
 
     // The timer.
 
-    /// Sets the timer if there is work. Call it also when an epoch has opened.
-    pub(in crate::broker) fn schedule(&mut self, bus: &mut Bus) {
+    /// Sets the timer if there is work.
+    fn schedule(&mut self, bus: &mut Bus) {
         for (key, event) in self.snapshots.take_events() {
             self.report(bus, key, event);
         }
@@ -246,6 +246,11 @@ impl Wildcards {
         }
     }
 
+    /// An epoch is open, so the patterns can be announced.
+    pub(in crate::broker) fn resume(&mut self, bus: &mut Bus) {
+        self.schedule(bus);
+    }
+
     /// Makes the adapters close the subscribers in some namespaces.
     fn close(&self, bus: &mut Bus, is_affected: impl Fn(&str) -> bool) {
         for (&key, subscriber) in
@@ -256,14 +261,19 @@ impl Wildcards {
     }
 
     /// A namespace has a new channel, which may be in another store than the others.
-    pub(in crate::broker) fn on_created(&self, bus: &mut Bus, store: &mut HistoryStore, namespace: &str) {
+    pub(in crate::broker) fn on_channel_created(&self, bus: &mut Bus, store: &mut HistoryStore, namespace: &str) {
         if self.namespaces.contains_key(namespace) {
             store.watch(bus, namespace);
         }
     }
 
     /// A channel's history is gone. It has an id if the channel has left the catalogue with it.
-    pub(in crate::broker) fn on_removed(&mut self, bus: &mut Bus, channel: Option<ChannelId>, name: &ChannelName) {
+    pub(in crate::broker) fn on_channel_removed(
+        &mut self,
+        bus: &mut Bus,
+        channel: Option<ChannelId>,
+        name: &ChannelName,
+    ) {
         if !self.subscribers.is_empty() {
             self.deliver(bus, &MatchedItem { name: name.clone(), content: MatchedContent::Removed(channel) });
         }
@@ -352,7 +362,7 @@ impl Wildcards {
             }
             WatchEvent::Interrupted(namespaces) => self.interrupt(|namespace| namespaces.contains(namespace)),
             WatchEvent::Ended(namespaces) => self.close(bus, |namespace| namespaces.contains(namespace)),
-            WatchEvent::Removed(name) => self.on_removed(bus, None, &name),
+            WatchEvent::Removed(name) => self.on_channel_removed(bus, None, &name),
             WatchEvent::Names(step, names) => self.snapshots.on_names(bus, store, step, names),
             WatchEvent::Latest(step, values, again) => self.snapshots.on_values(bus, step, values, again),
         }

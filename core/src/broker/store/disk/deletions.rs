@@ -9,7 +9,7 @@ use crate::model::catalogue::Removal;
 
 impl Disk {
     /// The channel with this storage key has left the catalogue. If a client has deleted it, its messages no longer wait for feeds.
-    pub(in crate::broker::store) fn remove_channel(&mut self, bus: &mut Bus, key: u64, why: Removal) {
+    pub(in crate::broker::store) fn on_channel_removed(&mut self, bus: &mut Bus, key: u64, why: Removal) {
         if why == Removal::Deleted && bus.is_first_shard() {
             self.coordinator.tombstones().discard(bus.catalogue, key);
         }

@@ -201,7 +201,7 @@ impl Disk {
     }
 
     /// A channel's settings have changed.
-    pub(super) fn on_updated(&mut self, bus: &Bus, channel: ChannelId) {
+    pub(super) fn on_channel_updated(&mut self, bus: &Bus, channel: ChannelId) {
         if bus.catalogue.storage_keys().contains_key(&channel) {
             self.settings_sync.add(channel);
         }

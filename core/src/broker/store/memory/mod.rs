@@ -152,7 +152,7 @@ impl Memory {
         }
     }
 
-    pub(in crate::broker::store) fn remove_channel(&mut self, bus: &mut Bus, channel: ChannelId) {
+    pub(in crate::broker::store) fn on_channel_removed(&mut self, bus: &mut Bus, channel: ChannelId) {
         self.remove_log(bus, channel);
         self.remove_offsets(channel);
         self.retry_afters.remove_channel(channel);
@@ -167,7 +167,7 @@ impl Memory {
     pub(in crate::broker::store) fn reset(&mut self, bus: &mut Bus, retired: &mut Retired) {
         retired.add_logs(self.histories.take_logs());
         retired.add(std::mem::take(&mut self.offsets));
-        self.hold(retired);
+        self.on_epoch_ended(retired);
         self.retry_afters = RetryAfters::default();
         self.budget = Budget::new(bus.config.history_bytes_max, bus.config.shards);
         self.set_limit(bus, self.budget.limit());
@@ -176,7 +176,7 @@ impl Memory {
     }
 
     /// A new epoch begins, and no history is served.
-    pub(in crate::broker::store) fn hold(&mut self, retired: &mut Retired) {
+    pub(in crate::broker::store) fn on_epoch_ended(&mut self, retired: &mut Retired) {
         retired.add(std::mem::take(&mut self.histories.keepers));
         self.histories.hold();
         self.arriving_records.clear();

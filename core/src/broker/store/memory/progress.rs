@@ -14,7 +14,7 @@ use crate::peer_message::HistoryNotice;
 
 impl Memory {
     /// The epoch is open: the histories that have a log somewhere are started.
-    pub(in crate::broker::store) fn open_epoch(&mut self, bus: &mut Bus, logs: ReportedLogs) {
+    pub(in crate::broker::store) fn on_epoch_opened(&mut self, bus: &mut Bus, logs: ReportedLogs) {
         self.shard = ShardReplication::new(bus.now, bus.epoch(), logs);
         self.cluster.note_transfer(bus.now);
         self.start_next(bus);

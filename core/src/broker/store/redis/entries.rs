@@ -63,7 +63,7 @@ impl EntryUpdates {
     }
 
     /// An entry may have been proposed before the last reload.
-    pub(in crate::broker) fn on_created(
+    pub(in crate::broker) fn on_channel_created(
         &mut self,
         bus: &mut Bus,
         control: &mut ControlRequests,

@@ -101,7 +101,7 @@ fn opened(caller: OpenCaller, existence: Result<Existence, StorageError>, histor
 
 impl Redis {
     /// The link renews a followed history with the limits of its last read, so the followers read again.
-    pub(super) fn on_updated(&mut self, bus: &mut Bus, channel: ChannelId) {
+    pub(super) fn on_channel_updated(&mut self, bus: &mut Bus, channel: ChannelId) {
         if let Some(event) = self.interrupt(bus, channel) {
             bus.report_store(event);
         }
