@@ -120,7 +120,7 @@ impl Shared {
     }
 }
 
-/// The broker of one shard.
+/// The broker of one shard. The functions in `lifecycle` name every field.
 pub(crate) struct Broker {
     shared: Shared,
     subscriptions: Subscriptions,

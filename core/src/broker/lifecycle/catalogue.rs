@@ -99,19 +99,36 @@ impl Broker {
 
     fn on_channel_created(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
         self.complete_removal(cx, id);
-        let bus = &mut self.shared.bus(cx);
-        self.store.on_channel_created(bus, channel);
-        self.entry_updates.on_channel_created(bus, &mut self.control, &self.namespaces, id);
-        self.unused.on_channel_created(bus, id, channel);
+        #[rustfmt::skip]
+        let Broker {
+            shared, store, entry_updates, control, namespaces, unused, wildcards, imports,
+            // Handled above, or by `on_applied`.
+            removals: _, feeds: _, definitions: _,
+            // Their requests continue when the change is settled or confirmed.
+            openings: _, defines: _, deletes: _,
+            // They learn of a channel when it is used or checked.
+            subscriptions: _, publishes: _, readers: _, webhooks: _, presence: _, rights: _, token_users: _, users: _,
+            statistics: _, expiries: _, fencing: _, fence_requests: _, publisher_reports: _, recounts: _, epochs: _,
+            postponed: _,
+            // Their passes need only the channels that existed when they started.
+            namespace_check: _, release: _, adoption: _, departures: _,
+            // They keep nothing about a channel of the catalogue.
+            authenticator: _, schedules: _, rechecks: _, key_waiters: _, relays: _, ephemeral: _, acknowledgements: _,
+            unshared: _, releases: _, retired: _, status: _, summaries: _, step_timer: _, background_pause: _,
+        } = self;
+        let bus = &mut shared.bus(cx);
+        store.on_channel_created(bus, channel);
+        entry_updates.on_channel_created(bus, control, namespaces, id);
+        unused.on_channel_created(bus, id, channel);
         if let Some(name) = channel.name_for_wildcards() {
-            self.wildcards.on_channel_created(bus, &mut self.store, name.namespace());
+            wildcards.on_channel_created(bus, store, name.namespace());
         }
         if bus.membership().is_owner(id) {
             bus.router.owners.insert(id, Default::default());
             expiry::start(bus, id);
         }
         if channel.name.is_some() {
-            self.imports.review(bus, id);
+            imports.review(bus, id);
         }
     }
 
@@ -127,15 +144,32 @@ impl Broker {
 
     /// The change counts as a use, so a lower timeout does not delete the channel at once.
     fn on_channel_updated(&mut self, cx: &mut Cx, id: ChannelId) {
-        let bus = &mut self.shared.bus(cx);
+        #[rustfmt::skip]
+        let Broker {
+            shared, recounts, store,
+            // Handled by `on_applied`.
+            presence: _, definitions: _,
+            // They read a channel's settings from the catalogue when they next need them.
+            subscriptions: _, publishes: _, readers: _, webhooks: _, feeds: _, wildcards: _, imports: _, statistics: _,
+            openings: _, defines: _, deletes: _, expiries: _, entry_updates: _, namespace_check: _, adoption: _,
+            epochs: _,
+            // They keep what they have derived from the earlier timeout.
+            unused: _, publisher_reports: _,
+            // They do not depend on a channel's settings.
+            rights: _, token_users: _, users: _, control: _, fencing: _, fence_requests: _, release: _, departures: _,
+            removals: _, postponed: _, authenticator: _, namespaces: _, schedules: _, rechecks: _, key_waiters: _,
+            relays: _, ephemeral: _, acknowledgements: _, unshared: _, releases: _, retired: _, status: _, summaries: _,
+            step_timer: _, background_pause: _,
+        } = self;
+        let bus = &mut shared.bus(cx);
         let now = bus.now;
         if let Some(entry) = bus.entry(id) {
             entry.active = now;
         }
         expiry::set_timer(bus, id, None);
         expiry::start(bus, id);
-        self.recounts.on_channel_updated(bus, id);
-        self.store.on_channel_updated(bus, id);
+        recounts.on_channel_updated(bus, id);
+        store.on_channel_updated(bus, id);
     }
 
     /// The adapters have closed the connections before a [`BrokerEvent::RevocationReported`].

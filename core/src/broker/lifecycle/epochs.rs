@@ -33,7 +33,25 @@ impl Broker {
 
     /// The set of live nodes is no longer `before`, and this shard decides nothing more in the old epoch.
     fn begin_epoch(&mut self, cx: &mut Cx, before: &[NodeSession]) {
-        let bus = &mut self.shared.bus(cx);
+        #[rustfmt::skip]
+        let Broker {
+            shared, rechecks, presence, ephemeral, epochs, store, retired, adoption, release, webhooks, feeds,
+            wildcards, fencing,
+            // Handled below.
+            openings: _, publishes: _, postponed: _, departures: _, statistics: _, readers: _, step_timer: _,
+            background_pause: _,
+            // They catch up when the next epoch is open.
+            subscriptions: _, imports: _, summaries: _, recounts: _,
+            // Each of their requests ends with a result or a timeout.
+            control: _, relays: _, defines: _, deletes: _, expiries: _, unused: _,
+            // They wait for no other node.
+            rights: _, key_waiters: _, token_users: _, users: _, fence_requests: _, publisher_reports: _, releases: _,
+            status: _,
+            // They follow the catalogue or the settings.
+            acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
+            authenticator: _, namespaces: _, schedules: _,
+        } = self;
+        let bus = &mut shared.bus(cx);
         let ended: Vec<NodeSession> = before
             .iter()
             .copied()
@@ -45,22 +63,22 @@ impl Broker {
             let lingers_for = if bus.members().is_lingering(*node) { bus.config.out_after() } else { Duration::ZERO };
             bus.common.last_departure = bus.common.last_departure.max(bus.now + lingers_for);
             bus.emit(BrokerEvent::NodeEnded(*node));
-            self.rechecks.on_nodes_ended(bus, &[*node]);
+            rechecks.on_nodes_ended(bus, &[*node]);
         }
-        self.presence.on_nodes_ended(bus, &ended);
+        presence.on_nodes_ended(bus, &ended);
         if bus.common.allows_ephemeral() {
-            self.ephemeral.on_epoch_ended(bus, &ended);
+            ephemeral.on_epoch_ended(bus, &ended);
         }
         bus.router.authority.begin(bus.epoch());
         bus.router.asks.hold(true);
-        self.epochs.on_epoch_ended();
-        self.store.on_epoch_ended(bus, &mut self.retired);
-        self.adoption.on_epoch_ended();
-        self.release.on_epoch_ended(bus);
-        self.webhooks.on_epoch_ended(bus, &mut self.store);
-        self.feeds.on_epoch_ended();
-        self.wildcards.on_epoch_ended(bus);
-        self.fencing.on_epoch_ended(bus);
+        epochs.on_epoch_ended();
+        store.on_epoch_ended(bus, retired);
+        adoption.on_epoch_ended();
+        release.on_epoch_ended(bus);
+        webhooks.on_epoch_ended(bus, store);
+        feeds.on_epoch_ended();
+        wildcards.on_epoch_ended(bus);
+        fencing.on_epoch_ended(bus);
         let unfenced = bus.common.fences.on_nodes_ended(&ended);
         self.on_unfenced(cx, unfenced);
         self.retry_postponed(cx);
@@ -97,12 +115,29 @@ impl Broker {
 
     /// Once the owners are restored, the epoch is open and pending requests are repeated.
     pub(super) fn continue_opening(&mut self, cx: &mut Cx) {
-        let bus = &mut self.shared.bus(cx);
-        let Some(logs) = self.epochs.continue_opening(bus) else { return };
+        #[rustfmt::skip]
+        let Broker {
+            shared, epochs, summaries, store, subscriptions, readers,
+            // Handled below, by `resume_histories` and `report_serving`.
+            webhooks: _, feeds: _, wildcards: _, imports: _, adoption: _, status: _, entry_updates: _,
+            namespace_check: _,
+            // They continue below, with the postponed messages and the background jobs.
+            postponed: _, presence: _, departures: _, retired: _, step_timer: _, background_pause: _,
+            // Their timers try again until an epoch is open.
+            recounts: _, expiries: _, fencing: _, unused: _, definitions: _,
+            // The store and the readers repeat their requests.
+            publishes: _, statistics: _,
+            // They do not wait for an epoch to open.
+            rights: _, rechecks: _, key_waiters: _, token_users: _, users: _, ephemeral: _, control: _, relays: _,
+            openings: _, defines: _, deletes: _, fence_requests: _, publisher_reports: _, release: _, releases: _,
+            acknowledgements: _, removals: _, unshared: _, authenticator: _, namespaces: _, schedules: _,
+        } = self;
+        let bus = &mut shared.bus(cx);
+        let Some(logs) = epochs.continue_opening(bus) else { return };
         bus.router.authority.open(bus.epoch());
-        self.summaries.on_epoch_opened(bus);
-        self.store.on_epoch_opened(bus, logs);
-        self.subscriptions.on_epoch_opened(bus, &mut self.readers);
+        summaries.on_epoch_opened(bus);
+        store.on_epoch_opened(bus, logs);
+        subscriptions.on_epoch_opened(bus, readers);
         self.retry_postponed(cx);
         self.shared.router.ask_again(cx.out);
         self.resume_background(cx);
@@ -122,16 +157,33 @@ impl Broker {
 
     /// Primaries may have missed this shard's messages, and this shard their responses.
     pub(super) fn resume_histories(&mut self, cx: &mut Cx) {
-        let bus = &mut self.shared.bus(cx);
-        self.store.resume(bus);
-        self.readers.resume(bus, |key| self.subscriptions.is_granted(key));
-        self.webhooks.resume(bus, &mut self.store);
-        self.imports.review_all(bus);
+        #[rustfmt::skip]
+        let Broker {
+            shared, store, readers, subscriptions, webhooks, imports, adoption, wildcards,
+            // Handled below.
+            feeds: _, step_timer: _,
+            // The store and the readers repeat their requests.
+            publishes: _, statistics: _,
+            // Each of their requests ends with a result or a timeout.
+            control: _, relays: _, openings: _, defines: _, deletes: _, expiries: _, fencing: _, unused: _,
+            // They send nothing to primaries.
+            rights: _, rechecks: _, key_waiters: _, token_users: _, users: _, ephemeral: _, presence: _,
+            fence_requests: _, publisher_reports: _, recounts: _, epochs: _, release: _, departures: _, releases: _,
+            retired: _, background_pause: _, status: _, summaries: _, postponed: _,
+            // They follow the catalogue or the settings.
+            acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
+            authenticator: _, namespaces: _, schedules: _,
+        } = self;
+        let bus = &mut shared.bus(cx);
+        store.resume(bus);
+        readers.resume(bus, |key| subscriptions.is_granted(key));
+        webhooks.resume(bus, store);
+        imports.review_all(bus);
         // An idle timer must not delete a channel whose subscribers this node does not know yet.
         if bus.is_epoch_open() {
-            self.adoption.resume(bus, &mut self.store);
+            adoption.resume(bus, store);
         }
-        self.wildcards.resume(bus);
+        wildcards.resume(bus);
         self.update_feeds(cx);
         self.schedule_steps(cx);
     }

@@ -35,7 +35,25 @@ impl Broker {
     /// timeout, because it is still stored if the lease comes back.
     #[cold]
     pub(crate) fn on_lease_lost(&mut self, cx: &mut Cx) {
-        self.statistics.on_lease_lost(&mut self.shared.bus(cx));
+        #[rustfmt::skip]
+        let Broker {
+            shared, statistics,
+            // Handled below.
+            status: _,
+            // They follow their clients, which the adapters close.
+            subscriptions: _, readers: _, wildcards: _, ephemeral: _, presence: _, rights: _, token_users: _, users: _,
+            publisher_reports: _, recounts: _, releases: _,
+            // Each of their requests ends with a result or a timeout.
+            publishes: _, rechecks: _, key_waiters: _, control: _, relays: _, openings: _, defines: _, deletes: _,
+            expiries: _, fencing: _, fence_requests: _, unused: _,
+            // They continue when the lease comes back, or end with the eviction.
+            store: _, webhooks: _, feeds: _, imports: _, epochs: _, release: _, adoption: _, departures: _, retired: _,
+            summaries: _, postponed: _, step_timer: _, background_pause: _,
+            // They follow the catalogue or the settings.
+            acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
+            authenticator: _, namespaces: _, schedules: _,
+        } = self;
+        statistics.on_lease_lost(&mut shared.bus(cx));
         self.suspend_engine_lease(cx);
     }
 
@@ -81,8 +99,24 @@ impl Broker {
     /// Drops everything of the node session that has ended.
     pub(in crate::broker) fn reset(&mut self, cx: &mut Cx, evictions: u64) {
         self.suspend_engine_lease(cx);
-        let bus = &mut self.shared.bus(cx);
-        for (peer, message) in std::mem::take(&mut self.postponed) {
+        #[rustfmt::skip]
+        let Broker {
+            shared, postponed, webhooks, store, retired, feeds, wildcards, imports, ephemeral, presence, epochs, status,
+            departures, adoption, release, statistics, readers, rights, namespaces, fencing, fence_requests, publishes,
+            // They follow their clients, which `on_evicted` and the adapters have ended.
+            subscriptions: _, rechecks: _, token_users: _, users: _, releases: _,
+            // Each of their requests ends with a result or a timeout.
+            key_waiters: _, control: _, relays: _, openings: _, defines: _, deletes: _, expiries: _, unused: _,
+            // Their timers drop a channel that has no clients here.
+            publisher_reports: _, recounts: _,
+            // The next epoch updates them.
+            summaries: _, step_timer: _, background_pause: _,
+            // They follow the catalogue or the settings, which outlive a node session.
+            acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
+            authenticator: _, schedules: _,
+        } = self;
+        let bus = &mut shared.bus(cx);
+        for (peer, message) in std::mem::take(postponed) {
             if let Some(bytes) = message.data()
                 && peer != PeerId::Shard(bus.shard())
             {
@@ -92,43 +126,43 @@ impl Broker {
         }
         let paused = bus.router.asks.clear();
         bus.unthrottle(paused);
-        self.webhooks.on_epoch_ended(bus, &mut self.store);
-        self.store.reset(bus, &mut self.retired);
+        webhooks.on_epoch_ended(bus, store);
+        store.reset(bus, retired);
         bus.remove_windows(|_, _| true);
 
-        self.feeds.reset(&mut self.retired);
-        self.wildcards.on_epoch_ended(bus);
-        self.imports.reset(bus, &mut self.retired);
-        self.ephemeral.reset(&mut self.retired);
-        self.presence.reset(&mut self.retired);
+        feeds.reset(retired);
+        wildcards.on_epoch_ended(bus);
+        imports.reset(bus, retired);
+        ephemeral.reset(retired);
+        presence.reset(retired);
         // Presence and feeds have dropped their row sets.
         if bus.config.engine.is_some() {
             bus.send_to_engine(Content::Rows(RowsRequest::CloseAll));
         }
 
-        self.epochs.reset();
-        self.status.reset();
+        epochs.reset();
+        status.reset();
         bus.common.known_nodes.clear();
-        self.retired.add(std::mem::take(&mut bus.common.unreported).into_iter().map(drop));
+        retired.add(std::mem::take(&mut bus.common.unreported).into_iter().map(drop));
         let router = &mut *bus.router;
         router.outbox.clear();
-        self.retired.add(router.table.take_entries());
-        self.retired.add(router.encoder.take_labels());
+        retired.add(router.table.take_entries());
+        retired.add(router.encoder.take_labels());
         router.authority = Default::default();
-        self.departures = Default::default();
-        self.retired.step(bus);
-        self.adoption.on_epoch_ended();
-        self.release.on_epoch_ended(bus);
-        self.statistics.reset(bus, &mut self.readers);
+        *departures = Default::default();
+        retired.step(bus);
+        adoption.on_epoch_ended();
+        release.on_epoch_ended(bus);
+        statistics.reset(bus, readers);
         // What this shard sends from now on belongs to the next node session.
         bus.send_to_siblings(|| NodeCommand::Out(evictions));
 
         // The node may have missed rechecks while it was cut off.
-        self.rights.clear(bus, &self.namespaces);
-        self.fencing.reset();
-        self.fence_requests = Default::default();
+        rights.clear(bus, namespaces);
+        fencing.reset();
+        *fence_requests = Default::default();
         let unfenced = bus.common.fences.reset();
-        self.publishes.reset();
+        publishes.reset();
         self.on_unfenced(cx, unfenced);
         self.drop_history_queries(cx, None);
         self.report_evictions(cx);

@@ -49,32 +49,48 @@ impl Broker {
         removed: RemovedChannel,
         why: Removal,
     ) {
-        let bus = &mut self.shared.bus(cx);
+        #[rustfmt::skip]
+        let Broker {
+            shared, wildcards, unused, epochs, publishes, openings, control, namespaces, publisher_reports, feeds,
+            store, webhooks, presence, imports,
+            // Handled below, or by the callers.
+            readers: _, statistics: _, subscriptions: _, removals: _, definitions: _,
+            // They follow the channel's clients, which the adapters end.
+            rights: _, token_users: _, users: _,
+            // Their next step finds that the channel is gone.
+            defines: _, deletes: _, expiries: _, fencing: _, fence_requests: _, recounts: _, postponed: _,
+            entry_updates: _, namespace_check: _, release: _, adoption: _, departures: _,
+            // They keep nothing about a channel of the catalogue.
+            authenticator: _, schedules: _, rechecks: _, key_waiters: _, relays: _, ephemeral: _, acknowledgements: _,
+            unshared: _, releases: _, retired: _, status: _, summaries: _, step_timer: _, background_pause: _,
+        } = self;
+        let bus = &mut shared.bus(cx);
         if let Some(name) = removed.name.as_ref().filter(|_| removed.had_latest_value) {
-            self.wildcards.on_channel_removed(bus, Some(channel), name);
+            wildcards.on_channel_removed(bus, Some(channel), name);
         }
         expiry::disown(bus, channel);
-        self.unused.on_channel_removed(channel);
-        self.epochs.introductions().on_channel_removed(channel);
+        unused.on_channel_removed(channel);
+        epochs.introductions().on_channel_removed(channel);
         if bus.common.fences.on_channel_removed(channel) {
-            self.publishes.refuse_held(bus, channel);
+            publishes.refuse_held(bus, channel);
             if let Some(name) = &removed.name {
-                self.openings.on_unfenced(name);
-                self.openings.advance(bus, &mut self.control, &self.namespaces);
+                openings.on_unfenced(name);
+                openings.advance(bus, control, namespaces);
             }
         }
-        self.publisher_reports.on_channel_removed(bus, channel);
+        publisher_reports.on_channel_removed(bus, channel);
         let expired = removed.name.as_ref().filter(|_| why == Removal::TimedOut);
-        self.feeds.on_channel_removed(bus, &mut self.store, channel, expired);
-        self.store.on_channel_removed(bus, channel, &removed, why);
-        self.webhooks.on_channel_removed(bus, &mut self.store, channel);
-        self.presence.on_channel_removed(bus, channel);
-        self.imports.on_channel_removed(bus, channel);
+        feeds.on_channel_removed(bus, store, channel, expired);
+        store.on_channel_removed(bus, channel, &removed, why);
+        webhooks.on_channel_removed(bus, store, channel);
+        presence.on_channel_removed(bus, channel);
+        imports.on_channel_removed(bus, channel);
         let entry = bus.router.table.remove(channel);
-
         bus.router.encoder.remove_label(channel);
+
         self.drop_history_queries(cx, Some(channel));
-        let (Some(entry), bus) = (entry, &mut self.shared.bus(cx)) else { return };
+        let Some(entry) = entry else { return };
+        let bus = &mut self.shared.bus(cx);
         // These wait for acknowledgements that no longer count.
         for serial in entry.waiting() {
             self.subscriptions.settle(bus, &mut self.readers, Key(*serial), Verdict::Absent.into());
