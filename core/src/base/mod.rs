@@ -14,6 +14,7 @@ pub mod id;
 pub(crate) mod lookup_map;
 pub mod mutation;
 pub(crate) mod name;
+pub(crate) mod pending_peers;
 pub mod random;
 pub(crate) mod scheduler;
 pub(crate) mod serial_map;

@@ -3,12 +3,12 @@
 //! The members of the cluster get a recheck over their links, and all other relays through the engine. An evicted node may only be
 //! cut off, and serves its clients until it notices, so the report waits for that too.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::auth::backend_response::Scope;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{FIRST_SHARD, NodeSession};
+use crate::base::pending_peers::PendingPeers;
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Notification, RECHECK, Tag};
 use crate::broker::bus::outcomes::{RecheckError, Report, Warning};
@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 struct Pending {
     caller: Tag,
     /// The nodes that have not finished.
-    nodes: BTreeSet<NodeSession>,
+    nodes: PendingPeers<NodeSession>,
     /// The evicted nodes that have missed it.
     evicted: Vec<NodeSession>,
     awaits_relays: bool,
@@ -48,15 +48,15 @@ impl RecheckRequests {
         let key = caller.key;
         let user = scope.user.as_deref().map(str::to_owned);
 
-        let nodes: BTreeSet<NodeSession> = bus.members().lives().collect();
-        for node in &nodes {
-            bus.unicast(None, (*node, FIRST_SHARD), Unicast::Recheck(key.0, user.clone(), scope.channel.clone()));
+        let nodes: PendingPeers<NodeSession> = bus.members().lives().collect();
+        for node in nodes.iter() {
+            bus.unicast(None, (node, FIRST_SHARD), Unicast::Recheck(key.0, user.clone(), scope.channel.clone()));
         }
 
         let awaits_relays = bus.config.engine.is_some();
         if awaits_relays {
             let request = RelayRequest::Recheck { user, channel: scope.channel.as_ref().map(ToString::to_string) };
-            let others = Recipients::AllExcept(nodes.iter().copied().collect());
+            let others = Recipients::AllExcept(nodes.iter().collect());
             relays.ask(bus, Asker::Adapter(Tag { adapter: RECHECK, key }), others, request);
         }
 
@@ -76,9 +76,9 @@ impl RecheckRequests {
         key: Key,
         counts: Option<RecheckCounts>,
     ) {
-        let Some(pending) = self.pending.get_mut(&key).filter(|pending| pending.nodes.contains(&node)) else { return };
+        let Some(pending) = self.pending.get_mut(&key).filter(|pending| pending.nodes.contains(node)) else { return };
         let Some(counts) = counts else { return self.finish(bus, key, Err(RecheckError::TooMany)) };
-        pending.nodes.remove(&node);
+        pending.nodes.on_response(node);
         pending.counts += counts;
         if bus.members().is_lingering(node) {
             pending.evicted.push(node);
@@ -86,7 +86,7 @@ impl RecheckRequests {
         self.confirm(bus, key);
     }
 
-    /// An evicted node closes its clients and forgets its answers.
+    /// An evicted node closes its clients and forgets its answers, so its end counts as its report.
     pub(in crate::broker) fn on_nodes_ended(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         for node in ended {
             for key in self.keys() {

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::id::{ClientId, NodeSession};
+use crate::base::pending_peers::PendingPeers;
 use crate::broker::bus::interface::ShardAddr;
 use crate::model::presence::{Member, PresenceSet};
 
@@ -38,7 +39,7 @@ enum SyncState {
     #[default]
     NotStarted,
     /// These shards have not sent all of their members yet.
-    Waiting(BTreeSet<ShardAddr>),
+    Waiting(PendingPeers<ShardAddr>),
     Complete,
 }
 
@@ -94,7 +95,7 @@ impl MemberList {
     /// A shard has sent its last members.
     pub(in crate::broker) fn mark_synced(&mut self, shard: ShardAddr) {
         if let SyncState::Waiting(missing) = &mut self.sync {
-            missing.remove(&shard);
+            missing.on_response(shard);
         }
     }
 
@@ -154,7 +155,7 @@ impl MemberList {
         has_ended: impl Fn(NodeSession) -> bool,
     ) -> Vec<(ClientId, Arc<Member>)> {
         if let SyncState::Waiting(missing) = &mut self.sync {
-            missing.retain(|(node, _)| !has_ended(*node));
+            missing.on_nodes_ended(&has_ended);
         }
         let dead = self.present().filter(|(client, _)| has_ended(client.life));
         dead.map(|(client, member)| (client, Arc::clone(member))).collect()

@@ -1,10 +1,9 @@
 //! Requests for one page of a channel's users. Every source is asked for its members, so the asking shard needs no subscribers.
 
-use std::collections::BTreeSet;
-
 use super::peers::{Peers, member_in};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, NodeSession};
+use crate::base::pending_peers::PendingPeers;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, ShardAddr, Tag};
 use crate::model::presence::{Attendee, ListedUser, PresencePage};
@@ -31,7 +30,7 @@ struct Query {
     has_states: bool,
     peers: Peers,
     /// The shards that have not sent all members of the page yet.
-    missing: BTreeSet<ShardAddr>,
+    missing: PendingPeers<ShardAddr>,
     /// The first users so far. One more than `limit` shows that another page follows.
     users: BoxedMap<String, User>,
 }
@@ -118,7 +117,7 @@ impl Queries {
     ) {
         let next = response.next();
         let MembersResponse { id, channel, members, .. } = response;
-        let Some(query) = self.pending.get_mut(&id).filter(|query| query.missing.contains(&from)) else { return };
+        let Some(query) = self.pending.get_mut(&id).filter(|query| query.missing.contains(from)) else { return };
         let mut states = BoxedMap::from_iter(states);
         for (serial, attendee) in members {
             query.add(ClientId { life: from.0, shard: from.1, serial }, attendee, states.remove(&serial));
@@ -126,7 +125,7 @@ impl Queries {
         if let Some(after) = next.filter(|after| query.needs_more(after.user.as_bytes())) {
             return query.request(bus, from, channel, after);
         }
-        query.missing.remove(&from);
+        query.missing.on_response(from);
         if query.missing.is_empty()
             && let Some(query) = self.pending.remove(&id)
         {
@@ -155,7 +154,7 @@ impl Queries {
     /// Stops waiting for nodes that have left.
     pub(super) fn on_nodes_ended(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         let complete = self.pending.extract_if(.., |_, query| {
-            query.missing.retain(|(node, _)| !ended.contains(node));
+            query.missing.on_nodes_ended(|node| ended.contains(&node));
             query.missing.is_empty()
         });
         for (_, query) in complete {

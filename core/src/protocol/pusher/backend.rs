@@ -22,6 +22,7 @@ use crate::api::reason::Reason;
 use crate::api::{PusherOperation, Response};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
+use crate::base::pending_peers::PendingPeers;
 use crate::base::text;
 use crate::broker::bus::interface::{Key, ShardAddr, Tag};
 use crate::broker::ephemeral::EphemeralChannel;
@@ -72,7 +73,7 @@ pub(super) enum Subject {
 pub(super) struct Query {
     conn: ConnId,
     shape: Shape,
-    missing: BTreeSet<ShardAddr>,
+    missing: PendingPeers<ShardAddr>,
     /// The subscribers and users of each channel.
     channels: BoxedMap<String, (u64, u64)>,
     users: BTreeSet<String>,
@@ -166,6 +167,11 @@ impl Query {
             attributes.insert("subscription_count".to_owned(), clients.into());
         }
         attributes
+    }
+
+    fn complete(self, io: &mut Io) {
+        let response = self.response(io);
+        io.complete(self.conn, response);
     }
 
     fn response(&self, io: &mut Io) -> Result<Response, Problem> {
@@ -388,7 +394,7 @@ impl Pusher {
         let mut query = Query {
             conn: stream.conn(),
             shape,
-            missing: other_shards(io.broker),
+            missing: other_shards(io.broker).into_iter().collect(),
             channels: BoxedMap::new(),
             users: BTreeSet::new(),
             cached: None,
@@ -410,7 +416,7 @@ impl Pusher {
                 match &wanted {
                     Rooms::Named(names) => query.add_channels(views_by_name(io.broker, app, names)),
                     // A list takes several steps, so this shard responds to itself like any other.
-                    Rooms::From(_) => _ = query.missing.insert(here),
+                    Rooms::From(_) => query.missing.add(here),
                 }
                 EphemeralUnicast::AskRooms(key.0, app.id.clone(), wanted)
             }
@@ -425,8 +431,8 @@ impl Pusher {
             return query.response(io).map(Some);
         }
         io.defer(stream, Tag { adapter: ID, key }, app_label(config, index)?, io.cx.now + QUERY_TIMEOUT);
-        for shard in &query.missing {
-            send_unicast(io, *shard, unicast.clone());
+        for shard in query.missing.iter() {
+            send_unicast(io, shard, unicast.clone());
         }
         self.queries.insert(key, query);
         Ok(None)
@@ -481,17 +487,23 @@ impl Pusher {
     ) {
         let Some(query) = self.queries.get_mut(&key) else { return };
         add(query);
-        if !more && query.missing.remove(&from) && query.missing.is_empty() {
-            let response = query.response(io);
-            io.complete(query.conn, response);
-            self.queries.remove(&key);
+        if !more {
+            query.missing.on_response(from);
+        }
+        if query.missing.is_empty()
+            && let Some(query) = self.queries.remove(&key)
+        {
+            query.complete(io);
         }
     }
 
-    pub(super) fn forget_shards_on(&mut self, io: &mut Io, node: NodeSession) {
-        let asked = self.queries.iter().flat_map(|(key, query)| query.missing.iter().map(|shard| (*key, *shard)));
-        for (key, shard) in asked.filter(|(_, (of, _))| *of == node).collect::<Vec<_>>() {
-            self.on_query_response(io, key, shard, false, |_| {});
+    pub(super) fn forget_shards_on(&mut self, io: &mut Io, ended: NodeSession) {
+        let complete = self.queries.extract_if(.., |_, query| {
+            query.missing.on_nodes_ended(|node| node == ended);
+            query.missing.is_empty()
+        });
+        for (_, query) in complete {
+            query.complete(io);
         }
     }
 }

@@ -12,6 +12,7 @@ use super::codec::{ServerEvent, channel_event, is_cached, socket_id};
 use super::watchers::publish_to_tap;
 use super::{Pusher, codec, send_unicast};
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
+use crate::base::pending_peers::PendingPeers;
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::ephemeral::EphemeralMessage;
 use crate::broker::router::owner::owner_shard;
@@ -30,7 +31,7 @@ pub(super) struct CacheQuery {
     ticket: Key,
     subscribers: BTreeSet<Key>,
     /// The stores that have not responded yet.
-    missing: Vec<ShardAddr>,
+    missing: PendingPeers<ShardAddr>,
     /// The time and the frame of the latest event so far.
     latest: Option<(u64, Bytes)>,
 }
@@ -119,11 +120,11 @@ impl Pusher {
         }
         let query = self.cache_queries.entry(channel).or_insert_with(|| {
             let ticket = io.broker.next_key(&mut io.cx);
-            let missing = stores(io.broker, channel);
-            for store in &missing {
+            let stores = stores(io.broker, channel);
+            for store in &stores {
                 send_unicast(io, *store, EphemeralUnicast::AskKept(ticket.0, channel));
             }
-            CacheQuery { ticket, subscribers: BTreeSet::new(), missing, latest: None }
+            CacheQuery { ticket, subscribers: BTreeSet::new(), missing: stores.into_iter().collect(), latest: None }
         });
         query.subscribers.insert(key);
     }
@@ -142,26 +143,25 @@ impl Pusher {
         if !frame.is_empty() && query.latest.as_ref().is_none_or(|(latest, _)| time >= *latest) {
             query.latest = Some((time, frame));
         }
-        self.remove_stores(io, channel, |store| store == from);
+        query.missing.on_response(from);
+        if query.missing.is_empty() {
+            self.complete_cache_query(io, channel);
+        }
     }
 
-    pub(super) fn forget_stores_on(&mut self, io: &mut Io, node: NodeSession) {
+    pub(super) fn forget_stores_on(&mut self, io: &mut Io, ended: NodeSession) {
         for channel in self.cache_queries.keys().copied().collect::<Vec<_>>() {
-            self.remove_stores(io, channel, |(of, _)| of == node);
+            let Some(query) = self.cache_queries.get_mut(&channel) else { continue };
+            query.missing.on_nodes_ended(|node| node == ended);
+            if query.missing.is_empty() {
+                self.complete_cache_query(io, channel);
+            }
         }
     }
 
-    /// Stops waiting for some stores, and completes the query if no other is missing.
-    fn remove_stores(&mut self, io: &mut Io, channel: ChannelId, is_done: impl Fn(ShardAddr) -> bool) {
-        let Some(query) = self.cache_queries.get_mut(&channel) else { return };
-        query.missing.retain(|store| !is_done(*store));
-        if !query.missing.is_empty() {
-            return;
-        }
-        let (Some(query), Some(named)) = (self.cache_queries.remove(&channel), io.broker.ephemeral().get(channel))
-        else {
-            return;
-        };
+    fn complete_cache_query(&mut self, io: &mut Io, channel: ChannelId) {
+        let Some(query) = self.cache_queries.remove(&channel) else { return };
+        let Some(named) = io.broker.ephemeral().get(channel) else { return };
         let (name, app) = (named.name().to_owned(), self.app_index(named.namespace()));
         if let Some((time, frame)) = &query.latest {
             // The copy expires with the stored event.
