@@ -265,27 +265,17 @@ impl Statistics {
         }
     }
 
-    /// Call it before [`Statistics::on_history_end`].
-    pub(in crate::broker) fn on_queue_counts(
-        &mut self,
-        ticket: Ticket,
-        channel: ChannelId,
-        counts: Option<QueueStats>,
-    ) {
-        if let Some(incomplete) = self.incomplete.get_mut(&ticket) {
-            incomplete.description.queues.extend(counts.map(|counts| (channel, counts)));
-        }
-    }
-
-    /// `page` is `None` if the primary will not respond.
+    /// `page` is `None` if the primary will not respond. Only a work queue has `queue_counts`.
     pub(in crate::broker) fn on_history_end(
         &mut self,
         bus: &mut Bus,
         ticket: Ticket,
         channel: ChannelId,
         page: Option<&Page>,
+        queue_counts: Option<QueueStats>,
     ) {
         let Some(incomplete) = self.incomplete.get_mut(&ticket) else { return };
+        incomplete.description.queues.extend(queue_counts.map(|counts| (channel, counts)));
         incomplete.description.ends.extend(page.map(|page| (channel, page.end)));
         if page.is_some_and(|page| has_end(&page.frames)) {
             incomplete.description.closed.insert(channel);

@@ -22,52 +22,57 @@ enum Progress {
 
 /// Removes the clients from the owner's state of each channel.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct Release(Progress);
+pub(in crate::broker) struct Release {
+    progress: Progress,
+}
 
 impl Release {
     pub(in crate::broker) fn is_done(&self) -> bool {
-        self.0 == Progress::Done
+        self.progress == Progress::Done
     }
 
     pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus) {
-        self.0 = Progress::After(None);
+        self.progress = Progress::After(None);
         self.step(bus);
     }
 
     pub(in crate::broker) fn step(&mut self, bus: &mut Bus) {
-        let Progress::After(last) = self.0 else { return };
-        let (size, start) = (bus.urgent_step_size(), last.map_or(Bound::Unbounded, Bound::Excluded));
+        let Progress::After(last) = self.progress else { return };
+        let size = bus.urgent_step_size();
+        let start = last.map_or(Bound::Unbounded, Bound::Excluded);
         let mut owned = bus.router.owners.range_mut((start, Bound::Unbounded));
         let last = owned.by_ref().take(size).fold(last, |_, (channel, owner)| {
             owner.remove_clients();
             Some(*channel)
         });
-        self.0 = if owned.next().is_some() { Progress::After(last) } else { Progress::Done };
+        self.progress = if owned.next().is_some() { Progress::After(last) } else { Progress::Done };
     }
 }
 
 /// Starts the idle timers of the channels that this shard now owns, and drops the state of the others. It also drops what the logs know
 /// about ended nodes.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct Adoption(Progress);
+pub(in crate::broker) struct Adoption {
+    progress: Progress,
+}
 
 impl Adoption {
     pub(in crate::broker) fn is_done(&self) -> bool {
-        self.0 == Progress::Done
+        self.progress == Progress::Done
     }
 
     pub(in crate::broker) fn on_epoch_ended(&mut self) {
-        self.0 = Progress::Done;
+        self.progress = Progress::Done;
     }
 
     /// Starts the pass from the beginning.
     pub(in crate::broker) fn resume(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
-        self.0 = Progress::After(None);
+        self.progress = Progress::After(None);
         self.step(bus, store);
     }
 
     pub(in crate::broker) fn step(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
-        let Progress::After(last) = self.0 else { return };
+        let Progress::After(last) = self.progress else { return };
         let (catalogue, here, shards) = (bus.catalogue, bus.shard(), bus.shards());
         let mut channels = catalogue.range(last).map(|(channel, _)| channel);
         let mut last = last;
@@ -79,7 +84,7 @@ impl Adoption {
                 assign(bus, channel);
             }
         }
-        self.0 = if channels.next().is_some() { Progress::After(last) } else { Progress::Done };
+        self.progress = if channels.next().is_some() { Progress::After(last) } else { Progress::Done };
     }
 }
 

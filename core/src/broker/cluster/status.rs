@@ -24,7 +24,8 @@ pub(in crate::broker) struct Status {
 impl Status {
     /// `is_alone`: the node serves from the start.
     pub(in crate::broker) fn new(is_alone: bool, shards: u16) -> Self {
-        Status { serving: (0..shards.max(1)).map(ShardId).filter(|_| is_alone).collect(), ..Status::default() }
+        let serving = if is_alone { (0..shards.max(1)).map(ShardId).collect() } else { BTreeSet::new() };
+        Status { serving, ..Status::default() }
     }
 
     /// Returns whether that is news.

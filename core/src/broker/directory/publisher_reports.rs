@@ -36,7 +36,7 @@ impl PublisherReports {
         let mut timer = self.timers.remove(&channel).flatten();
         let has_publishers = bus.router.table.get(channel).is_some_and(|table_entry| table_entry.guests.is_some());
         let is_due = has_publishers || has_long_wait(bus, channel);
-        let lifetime = bus.catalogue.channel(channel).and_then(usage::lifetime).filter(|_| is_due);
+        let lifetime = if is_due { bus.catalogue.channel(channel).and_then(usage::lifetime) } else { None };
         let at = lifetime.map(|lifetime| bus.now + lifetime.max(usage::NAMED_TIMEOUT_MIN) / 2);
         bus.set_timer(&mut timer, Timer::PublisherReport(channel), at);
 

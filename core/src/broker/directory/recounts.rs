@@ -49,11 +49,12 @@ impl Recounts {
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) {
         self.timer = None;
         for _ in 0..bus.step_size().div_ceil(bus.list_max()) {
-            let Some(entry) = self.due.first_entry().filter(|entry| entry.key().0 <= bus.now && bus.is_epoch_open())
-            else {
+            let Some(entry) = self.due.first_entry() else { break };
+            let (at, channel) = *entry.key();
+            if at > bus.now || !bus.is_epoch_open() {
                 break;
-            };
-            let ((_, channel), progress) = entry.remove_entry();
+            }
+            let progress = entry.remove();
             self.report(bus, channel, progress);
         }
         self.schedule(bus);

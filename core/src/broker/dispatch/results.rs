@@ -100,7 +100,7 @@ impl Broker {
     ) {
         let bus = &mut self.shared.bus(cx);
         match reader {
-            Reader::Statistics(ticket) => self.statistics.on_history_end(bus, ticket, channel, None),
+            Reader::Statistics(ticket) => self.statistics.on_history_end(bus, ticket, channel, None, None),
             Reader::Pending(key) => self.subscriptions.settle(bus, &mut self.readers, key, decision),
             // Their adapters end them.
             Reader::Group | Reader::Subscriber(_) | Reader::Read(_) => {}

@@ -72,8 +72,7 @@ impl Broker {
                 self.subscriptions.on_first_page(bus, key, page, translated)
             }
             Some((Reader::Statistics(ticket), page, _)) => {
-                self.statistics.on_queue_counts(ticket, channel, counts);
-                self.statistics.on_history_end(bus, ticket, channel, Some(&page))
+                self.statistics.on_history_end(bus, ticket, channel, Some(&page), counts)
             }
             Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), ..)) | None => {}
         }

@@ -153,7 +153,10 @@ impl EphemeralChannels {
             return;
         };
         let previous = std::mem::replace(&mut ephemeral.owner, addressing::owner_of(bus.members(), channel));
-        let Some(owner) = ephemeral.owner.filter(|_| ephemeral.owner != previous) else { return };
+        if ephemeral.owner == previous {
+            return;
+        }
+        let Some(owner) = ephemeral.owner else { return };
         let is_known = previous.is_some();
         bus.unicast(
             None,

@@ -26,7 +26,8 @@ impl Broker {
         let previous = self.shared.router.membership.replace_members(members);
         // Another cluster's epochs have the same numbers.
         if self.members().epoch() != previous.epoch() || !self.members().lives().eq(previous.lives()) {
-            self.begin_epoch(cx, &previous.lives().filter(|_| !switched).collect::<Vec<_>>());
+            let before = if switched { Vec::new() } else { previous.lives().collect() };
+            self.begin_epoch(cx, &before);
         }
         self.store.on_members_changed(&mut self.shared.bus(cx));
     }
@@ -97,7 +98,8 @@ impl Broker {
     }
 
     pub(in crate::broker) fn seal_if_ready(&mut self, cx: &mut Cx) {
-        let (is_cleaned_up, bus) = (self.is_cleaned_up(), &mut self.shared.bus(cx));
+        let is_cleaned_up = self.is_cleaned_up();
+        let bus = &mut self.shared.bus(cx);
         if self.epochs.pass_barriers(bus) && is_cleaned_up {
             self.epochs.seal(bus, &self.store);
             self.schedule_steps(cx);
@@ -124,13 +126,14 @@ impl Broker {
             // They continue below, with the postponed messages and the background jobs.
             postponed: _, presence: _, departures: _, retired: _, step_timer: _, background_pause: _,
             // Their timers try again until an epoch is open.
-            recounts: _, expiries: _, fencing: _, unused: _, definitions: _,
+            recounts: _, expiries: _, fencing: _, unused: _,
             // The store and the readers repeat their requests.
             publishes: _, statistics: _,
             // They do not wait for an epoch to open.
             rights: _, rechecks: _, key_waiters: _, token_users: _, users: _, ephemeral: _, control: _, relays: _,
             openings: _, defines: _, deletes: _, fence_requests: _, publisher_reports: _, release: _, releases: _,
-            acknowledgements: _, removals: _, unshared: _, authenticator: _, namespaces: _, schedules: _,
+            acknowledgements: _, removals: _, unshared: _, definitions: _, authenticator: _, namespaces: _,
+            schedules: _,
         } = self;
         let bus = &mut shared.bus(cx);
         let Some(logs) = epochs.continue_opening(bus) else { return };

@@ -65,7 +65,9 @@ impl Broker {
             unshared: _, releases: _, retired: _, status: _, summaries: _, step_timer: _, background_pause: _,
         } = self;
         let bus = &mut shared.bus(cx);
-        if let Some(name) = removed.name.as_ref().filter(|_| removed.had_latest_value) {
+        if removed.had_latest_value
+            && let Some(name) = &removed.name
+        {
             wildcards.on_channel_removed(bus, Some(channel), name);
         }
         expiry::disown(bus, channel);
@@ -79,7 +81,8 @@ impl Broker {
             }
         }
         publisher_reports.on_channel_removed(bus, channel);
-        let expired = removed.name.as_ref().filter(|_| why == Removal::TimedOut);
+        let expired = if why == Removal::TimedOut { removed.name.as_ref() } else { None };
+        // The feeds still need the log, which the store removes next.
         feeds.on_channel_removed(bus, store, channel, expired);
         store.on_channel_removed(bus, channel, &removed, why);
         webhooks.on_channel_removed(bus, store, channel);

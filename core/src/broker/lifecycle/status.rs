@@ -64,8 +64,10 @@ impl Broker {
 
     /// A live node's release, and the settings in which it differs from this node. `None` if it has not reported them.
     pub(crate) fn release_and_differences(&self, node: NodeId) -> Option<(&str, Vec<&'static str>)> {
-        let (node_session, own) = (self.members().get(node)?.life?, self.summaries.own());
-        let summary = if node_session == self.addr().0 { own } else { self.summaries.of(node_session)? };
+        let node_session = self.members().get(node)?.life?;
+        let own = self.summaries.own();
+        let (own_session, _) = self.addr();
+        let summary = if node_session == own_session { own } else { self.summaries.of(node_session)? };
         Some((&summary.release, own.differences(summary)))
     }
 

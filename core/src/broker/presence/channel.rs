@@ -149,11 +149,12 @@ impl PresenceChannel {
             Some(after) => self.peers.continue_sync(bus, self.id, self.sync_id, from, after),
             None => self.users.list_mut().mark_synced(from),
         }
+        let (node_session, shard) = from;
         for (serial, attendee) in response.members {
-            self.users.join(ClientId { life: from.0, shard: from.1, serial }, attendee);
+            self.users.join(ClientId { life: node_session, shard, serial }, attendee);
         }
         for (serial, state) in states {
-            self.on_state(ClientId { life: from.0, shard: from.1, serial }, state);
+            self.on_state(ClientId { life: node_session, shard, serial }, state);
         }
     }
 
@@ -313,7 +314,9 @@ impl PresenceChannel {
 
     /// The state of an unknown member is ignored, because it follows with the member's page of the sync.
     pub(super) fn on_state(&mut self, client: ClientId, state: State) {
-        if let Some(states) = self.states.as_mut().filter(|_| self.users.is_connected(client)) {
+        if let Some(states) = &mut self.states
+            && self.users.is_connected(client)
+        {
             states.all.receive(client, state, self.users.shown());
         }
     }
@@ -326,7 +329,8 @@ impl PresenceChannel {
 
     /// Sends one batch of states to the watchers. Returns the work done.
     pub(super) fn apply_states(&mut self, bus: &mut Bus) -> usize {
-        let (Some(states), recipients) = (&mut self.states, self.watchers.live_count()) else { return 0 };
+        let Some(states) = &mut self.states else { return 0 };
+        let recipients = self.watchers.live_count();
         let (changes, bytes) = states.all.apply(self.users.shown(), recipients);
         // Timers are no more precise than a step, and small channels need no delay.
         let delay = Some(BATCH_DELAY_PER_WATCHER * recipients as u32).filter(|delay| *delay >= STEP_INTERVAL);

@@ -15,9 +15,15 @@ use crate::peer_message::presence::{MembersRequest, MembersResponse, Position};
 const USER_STATES_MAX: usize = 16;
 
 #[derive(Debug)]
+struct Connection {
+    client: ClientId,
+    attendee: Attendee,
+}
+
+#[derive(Debug)]
 struct User {
     /// The connection with the newest token.
-    newest: (ClientId, Attendee),
+    newest: Connection,
     connections: usize,
     /// The states with the lowest member ids, so that every node lists the same.
     states: Vec<State>,
@@ -37,15 +43,16 @@ struct Query {
 
 impl Query {
     fn add(&mut self, client: ClientId, attendee: Attendee, state: Option<State>) {
-        let new = || User { newest: (client, attendee.clone()), connections: 0, states: Vec::new() };
+        let new =
+            || User { newest: Connection { client, attendee: attendee.clone() }, connections: 0, states: Vec::new() };
         let user = self.users.entry(attendee.member.user.clone()).or_insert_with(new);
         user.connections += 1;
         if let Some(state) = state {
             user.states.insert(user.states.partition_point(|other| other.id < state.id), state);
             user.states.truncate(USER_STATES_MAX);
         }
-        if (attendee.issued, client) > (user.newest.1.issued, user.newest.0) {
-            user.newest = (client, attendee);
+        if (attendee.issued, client) > (user.newest.attendee.issued, user.newest.client) {
+            user.newest = Connection { client, attendee };
         }
         if self.users.len() > self.limit + 1 {
             self.users.pop_last();
@@ -69,7 +76,7 @@ impl Query {
     fn finish(self, bus: &mut Bus) {
         let more = self.users.len() > self.limit;
         let users = self.users.into_values().take(self.limit).map(|User { newest, connections, states }| ListedUser {
-            member: newest.1.member,
+            member: newest.attendee.member,
             connections,
             states: self.has_states.then_some(states),
         });
@@ -119,8 +126,9 @@ impl Queries {
         let MembersResponse { id, channel, members, .. } = response;
         let Some(query) = self.pending.get_mut(&id).filter(|query| query.missing.contains(from)) else { return };
         let mut states = BoxedMap::from_iter(states);
+        let (node_session, shard) = from;
         for (serial, attendee) in members {
-            query.add(ClientId { life: from.0, shard: from.1, serial }, attendee, states.remove(&serial));
+            query.add(ClientId { life: node_session, shard, serial }, attendee, states.remove(&serial));
         }
         if let Some(after) = next.filter(|after| query.needs_more(after.user.as_bytes())) {
             return query.request(bus, from, channel, after);

@@ -137,7 +137,7 @@ impl Users {
         while batch_has_room(batch.members(), batch.bytes, recipients) {
             // Arrivals go first, because a departure may be of a user who has already reconnected.
             let may_depart = self.arrivals.is_empty() || self.list.departure_count() > MEMBERS_MAX;
-            if let Some(client) = self.list.next_departure().filter(|_| may_depart) {
+            if may_depart && let Some(client) = self.list.next_departure() {
                 self.remove(client, &mut batch);
             } else if let Some((client, attendee)) = self.next_arrival() {
                 self.add(client, attendee, &mut batch);

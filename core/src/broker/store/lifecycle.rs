@@ -124,7 +124,9 @@ impl HistoryStore {
             return self.memory.on_link_message(bus, message);
         };
         // The replica's acknowledgement has no ticket.
-        if let Some(ticket) = self.consumers.storing(channel, hook).filter(|_| bus.is_current(epoch)) {
+        if let Some(ticket) = self.consumers.storing(channel, hook)
+            && bus.is_current(epoch)
+        {
             bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(hook, ticket)));
         }
         LinkMessageOutcome::default()

@@ -66,7 +66,8 @@ fn report_gap(bus: &mut Bus, channel: ChannelId) {
 }
 
 fn send_ready(bus: &mut Bus, to: ShardAddr, name: &ChannelName) {
-    if bus.membership().toward(to.0, to.1).is_some() {
+    let (node, shard) = to;
+    if bus.membership().toward(node, shard).is_some() {
         bus.unicast(None, to, Unicast::BridgeReady(name.clone()));
     }
 }
@@ -74,7 +75,10 @@ fn send_ready(bus: &mut Bus, to: ShardAddr, name: &ChannelName) {
 impl Imports {
     /// Subscribes or unsubscribes if a channel's owner or namespace has changed.
     pub(in crate::broker) fn review(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let Some(exports) = bus.router.exports.as_ref().filter(|_| bus.is_epoch_open()) else { return };
+        let Some(exports) = &bus.router.exports else { return };
+        if !bus.is_epoch_open() {
+            return;
+        }
         let Some(name) = exports.imported(bus.catalogue, channel).filter(|_| bus.membership().is_owner(channel)) else {
             return self.unsubscribe(bus, channel);
         };
@@ -120,7 +124,9 @@ impl Imports {
 
     /// Continues the pass, and gives the link credit unless peers or primaries cannot keep up.
     pub(in crate::broker) fn step(&mut self, bus: &mut Bus) {
-        if let Some(after) = self.pass.take().filter(|_| bus.is_epoch_open()) {
+        if let Some(after) = self.pass.take()
+            && bus.is_epoch_open()
+        {
             let (catalogue, size) = (bus.catalogue, bus.step_size());
             for (index, (channel, _)) in catalogue.range(after).take(size).enumerate() {
                 self.review(bus, channel);

@@ -147,7 +147,7 @@ impl Feeds {
         }
     }
 
-    /// Call this before the channel's log is removed. `expired` is its name unless a client has deleted it.
+    /// The store still has the channel's log. `expired` is the channel's name unless a client has deleted it.
     pub(in crate::broker) fn on_channel_removed(
         &mut self,
         bus: &mut Bus,

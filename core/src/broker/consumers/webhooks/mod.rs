@@ -252,7 +252,8 @@ impl Webhooks {
 
     /// Cancels a request in progress. The shard that resumes delivery sends it again.
     fn stop(&mut self, bus: &mut Bus, store: &mut HistoryStore, webhook: WebhookId) {
-        store.cancel_request(webhook.0, webhook.1);
+        let (channel, id) = webhook;
+        store.cancel_request(channel, id);
         let Some(delivery) = self.deliveries.remove(&webhook) else { return };
         bus.metrics().set_gauge(Gauge::Hooks, self.deliveries.len() as u64);
         self.cancel(bus, webhook, delivery);
@@ -261,7 +262,8 @@ impl Webhooks {
     fn cancel(&mut self, bus: &mut Bus, webhook: WebhookId, mut delivery: Delivery) {
         self.read_ahead.remove(webhook);
         set_lag(bus, &mut self.lag, &mut delivery, 0);
-        bus.set_timer(&mut delivery.timer, Timer::Webhook(webhook.0, webhook.1), None);
+        let (channel, id) = webhook;
+        bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), None);
         if let Some(call) = delivery.call {
             self.calls.cancel(bus.out, call);
         }
@@ -457,7 +459,8 @@ impl Webhooks {
             None => self.advance(bus, store, webhook, None),
             // The response may be waiting to be read.
             Some(_) if has_stalled => {
-                bus.set_timer(&mut delivery.timer, Timer::Webhook(webhook.0, webhook.1), Some(bus.now + RECHECK_AFTER));
+                let (channel, id) = webhook;
+                bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), Some(bus.now + RECHECK_AFTER));
             }
             Some(call) => {
                 bus.out.emit(Effect::HangUp { call });

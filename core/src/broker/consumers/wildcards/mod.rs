@@ -123,10 +123,20 @@ impl Wildcards {
             return Err(WildcardRefusal::TooManyPatterns);
         }
         let bytes = SUBSCRIPTION_BYTES + SEGMENT_BYTES * pattern.as_str().split(SEPARATOR).count();
-        let charge = bus.env.memory.has_room_for_subscriptions(bytes).then(|| bus.env.memory.try_charge(bytes).ok());
-        let (_charge, key) = (charge.flatten().ok_or(WildcardRefusal::MemoryExhausted)?, Key::of(bus.next_client()));
-        let (status, is_open, restarts) = (Status::Pending, false, 0);
-        let subscriber = Subscriber { adapter, pattern: pattern.clone(), snapshot, status, is_open, restarts, _charge };
+        if !bus.env.memory.has_room_for_subscriptions(bytes) {
+            return Err(WildcardRefusal::MemoryExhausted);
+        }
+        let charge = bus.env.memory.try_charge(bytes).map_err(|_| WildcardRefusal::MemoryExhausted)?;
+        let key = Key::of(bus.next_client());
+        let subscriber = Subscriber {
+            adapter,
+            pattern: pattern.clone(),
+            snapshot,
+            status: Status::Pending,
+            is_open: false,
+            restarts: 0,
+            _charge: charge,
+        };
         self.subscribers.insert(key, subscriber);
         self.patterns.add(pattern, key);
         *self.namespaces.entry(pattern.namespace().to_owned()).or_default() += 1;
@@ -208,7 +218,8 @@ impl Wildcards {
             self.report(bus, key, event);
         }
         let has_work = self.patterns.can_announce() || !self.to_connect.is_empty();
-        let at = earlier(has_work.then_some(bus.now), self.snapshots.deadline()).filter(|_| bus.is_epoch_open());
+        let at =
+            if bus.is_epoch_open() { earlier(has_work.then_some(bus.now), self.snapshots.deadline()) } else { None };
         let at = earlier(at, (!self.backlog.is_empty()).then_some(bus.now));
         let at = earlier(self.timer, at.map(|at| at.max(next_iteration(bus.now))));
         if at != self.timer {
@@ -316,13 +327,13 @@ impl Wildcards {
     pub(in crate::broker) fn on_message(
         &mut self,
         bus: &mut Bus,
-
         from: ShardAddr,
         message: WildcardMessage,
     ) -> Option<PeerId> {
         match message {
             WildcardMessage::Batch(batch) => {
-                let full = (from.0 != bus.node_session()).then(|| forwarding::pass_to_siblings(bus, &batch)).flatten();
+                let (node, _) = from;
+                let full = if node == bus.node_session() { None } else { forwarding::pass_to_siblings(bus, &batch) };
                 self.on_batch(bus, *batch);
                 return full.or_else(|| backlog::full_window(bus));
             }

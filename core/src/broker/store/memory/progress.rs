@@ -44,7 +44,10 @@ impl Memory {
     fn start_next(&mut self, bus: &mut Bus) {
         let window = bus.handover_window();
         for _ in 0..bus.background_step_size() {
-            let Some(channel) = self.shard.next().filter(|_| self.shard.moving() < window) else { return };
+            let Some(channel) = self.shard.next() else { return };
+            if self.shard.moving() >= window {
+                return;
+            }
             self.start(bus, channel);
             self.shard.advance();
         }
