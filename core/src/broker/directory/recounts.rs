@@ -31,8 +31,7 @@ pub(in crate::broker) struct Recounts {
 }
 
 impl Recounts {
-    /// A channel's settings have changed.
-    pub(in crate::broker) fn add(&mut self, bus: &mut Bus, channel: ChannelId) {
+    pub(in crate::broker) fn on_channel_updated(&mut self, bus: &mut Bus, channel: ChannelId) {
         if bus.router.table.get(channel).is_some()
             && bus.catalogue.is(channel, |channel| channel.client_limit.is_some())
         {
@@ -50,11 +49,12 @@ impl Recounts {
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) {
         self.timer = None;
         for _ in 0..bus.step_size().div_ceil(bus.list_max()) {
-            let Some(entry) = self.due.first_entry().filter(|entry| entry.key().0 <= bus.now && bus.is_epoch_open())
-            else {
+            let Some(entry) = self.due.first_entry() else { break };
+            let (at, channel) = *entry.key();
+            if at > bus.now || !bus.is_epoch_open() {
                 break;
-            };
-            let ((_, channel), progress) = entry.remove_entry();
+            }
+            let progress = entry.remove();
             self.report(bus, channel, progress);
         }
         self.schedule(bus);

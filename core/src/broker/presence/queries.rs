@@ -1,10 +1,9 @@
 //! Requests for one page of a channel's users. Every source is asked for its members, so the asking shard needs no subscribers.
 
-use std::collections::BTreeSet;
-
 use super::peers::{Peers, member_in};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, NodeSession};
+use crate::base::pending_peers::PendingPeers;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, ShardAddr, Tag};
 use crate::model::presence::{Attendee, ListedUser, PresencePage};
@@ -16,9 +15,15 @@ use crate::peer_message::presence::{MembersRequest, MembersResponse, Position};
 const USER_STATES_MAX: usize = 16;
 
 #[derive(Debug)]
+struct Connection {
+    client: ClientId,
+    attendee: Attendee,
+}
+
+#[derive(Debug)]
 struct User {
     /// The connection with the newest token.
-    newest: (ClientId, Attendee),
+    newest: Connection,
     connections: usize,
     /// The states with the lowest member ids, so that every node lists the same.
     states: Vec<State>,
@@ -31,22 +36,23 @@ struct Query {
     has_states: bool,
     peers: Peers,
     /// The shards that have not sent all members of the page yet.
-    missing: BTreeSet<ShardAddr>,
+    missing: PendingPeers<ShardAddr>,
     /// The first users so far. One more than `limit` shows that another page follows.
     users: BoxedMap<String, User>,
 }
 
 impl Query {
     fn add(&mut self, client: ClientId, attendee: Attendee, state: Option<State>) {
-        let new = || User { newest: (client, attendee.clone()), connections: 0, states: Vec::new() };
+        let new =
+            || User { newest: Connection { client, attendee: attendee.clone() }, connections: 0, states: Vec::new() };
         let user = self.users.entry(attendee.member.user.clone()).or_insert_with(new);
         user.connections += 1;
         if let Some(state) = state {
             user.states.insert(user.states.partition_point(|other| other.id < state.id), state);
             user.states.truncate(USER_STATES_MAX);
         }
-        if (attendee.issued, client) > (user.newest.1.issued, user.newest.0) {
-            user.newest = (client, attendee);
+        if (attendee.issued, client) > (user.newest.attendee.issued, user.newest.client) {
+            user.newest = Connection { client, attendee };
         }
         if self.users.len() > self.limit + 1 {
             self.users.pop_last();
@@ -70,7 +76,7 @@ impl Query {
     fn finish(self, bus: &mut Bus) {
         let more = self.users.len() > self.limit;
         let users = self.users.into_values().take(self.limit).map(|User { newest, connections, states }| ListedUser {
-            member: newest.1.member,
+            member: newest.attendee.member,
             connections,
             states: self.has_states.then_some(states),
         });
@@ -118,15 +124,16 @@ impl Queries {
     ) {
         let next = response.next();
         let MembersResponse { id, channel, members, .. } = response;
-        let Some(query) = self.pending.get_mut(&id).filter(|query| query.missing.contains(&from)) else { return };
+        let Some(query) = self.pending.get_mut(&id).filter(|query| query.missing.contains(from)) else { return };
         let mut states = BoxedMap::from_iter(states);
+        let (node_session, shard) = from;
         for (serial, attendee) in members {
-            query.add(ClientId { life: from.0, shard: from.1, serial }, attendee, states.remove(&serial));
+            query.add(ClientId { life: node_session, shard, serial }, attendee, states.remove(&serial));
         }
         if let Some(after) = next.filter(|after| query.needs_more(after.user.as_bytes())) {
             return query.request(bus, from, channel, after);
         }
-        query.missing.remove(&from);
+        query.missing.on_response(from);
         if query.missing.is_empty()
             && let Some(query) = self.pending.remove(&id)
         {
@@ -153,9 +160,9 @@ impl Queries {
     }
 
     /// Stops waiting for nodes that have left.
-    pub(super) fn end_nodes(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
+    pub(super) fn on_nodes_ended(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         let complete = self.pending.extract_if(.., |_, query| {
-            query.missing.retain(|(node, _)| !ended.contains(node));
+            query.missing.on_nodes_ended(|node| ended.contains(&node));
             query.missing.is_empty()
         });
         for (_, query) in complete {

@@ -122,9 +122,9 @@ impl Users {
     }
 
     /// The clients of ended nodes depart at once, apart from those that had left before: their users may be reconnecting.
-    pub(super) fn end_nodes(&mut self, has_ended: impl Fn(NodeSession) -> bool) {
+    pub(super) fn on_nodes_ended(&mut self, has_ended: impl Fn(NodeSession) -> bool) {
         self.arrivals.retain(|client, _| !has_ended(client.life));
-        for (client, _) in self.list.end_nodes(has_ended) {
+        for (client, _) in self.list.on_nodes_ended(has_ended) {
             if !self.lingering.contains(&client) {
                 self.list.depart(client);
             }
@@ -137,7 +137,7 @@ impl Users {
         while batch_has_room(batch.members(), batch.bytes, recipients) {
             // Arrivals go first, because a departure may be of a user who has already reconnected.
             let may_depart = self.arrivals.is_empty() || self.list.departure_count() > MEMBERS_MAX;
-            if let Some(client) = self.list.next_departure().filter(|_| may_depart) {
+            if may_depart && let Some(client) = self.list.next_departure() {
                 self.remove(client, &mut batch);
             } else if let Some((client, attendee)) = self.next_arrival() {
                 self.add(client, attendee, &mut batch);

@@ -147,8 +147,8 @@ impl Feeds {
         }
     }
 
-    /// Call this before the channel's log is removed. `expired` is its name unless a client has deleted it.
-    pub(in crate::broker) fn remove_source(
+    /// The store still has the channel's log. `expired` is the channel's name unless a client has deleted it.
+    pub(in crate::broker) fn on_channel_removed(
         &mut self,
         bus: &mut Bus,
         store: &mut HistoryStore,

@@ -181,7 +181,7 @@ impl Webhooks {
                     self.start(bus, store, (channel, id), delivery);
                 }
             }
-            ConsumerEvent::Revoked(_) => self.remove_channel(bus, store, channel),
+            ConsumerEvent::Revoked(_) => self.stop_channel(bus, store, channel),
             ConsumerEvent::Page(id, page) => self.advance(bus, store, (channel, id), Some(page)),
             ConsumerEvent::OffsetStored(id, _) => {
                 if let Some(delivery) = self.deliveries.get_mut(&(channel, id)) {
@@ -252,7 +252,8 @@ impl Webhooks {
 
     /// Cancels a request in progress. The shard that resumes delivery sends it again.
     fn stop(&mut self, bus: &mut Bus, store: &mut HistoryStore, webhook: WebhookId) {
-        store.cancel_request(webhook.0, webhook.1);
+        let (channel, id) = webhook;
+        store.cancel_request(channel, id);
         let Some(delivery) = self.deliveries.remove(&webhook) else { return };
         bus.metrics().set_gauge(Gauge::Hooks, self.deliveries.len() as u64);
         self.cancel(bus, webhook, delivery);
@@ -261,14 +262,15 @@ impl Webhooks {
     fn cancel(&mut self, bus: &mut Bus, webhook: WebhookId, mut delivery: Delivery) {
         self.read_ahead.remove(webhook);
         set_lag(bus, &mut self.lag, &mut delivery, 0);
-        bus.set_timer(&mut delivery.timer, Timer::Webhook(webhook.0, webhook.1), None);
+        let (channel, id) = webhook;
+        bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), None);
         if let Some(call) = delivery.call {
             self.calls.cancel(bus.out, call);
         }
     }
 
     /// No webhook is called any more. None may start again while [`Webhooks::is_stopping`].
-    pub(in crate::broker) fn stop_all(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
+    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
         for channel in std::mem::take(&mut self.queues) {
             match bus.membership().is_owner(channel) {
                 true => _ = self.queues.insert(channel),
@@ -294,7 +296,16 @@ impl Webhooks {
         }
     }
 
-    pub(in crate::broker) fn remove_channel(&mut self, bus: &mut Bus, store: &mut HistoryStore, channel: ChannelId) {
+    pub(in crate::broker) fn on_channel_removed(
+        &mut self,
+        bus: &mut Bus,
+        store: &mut HistoryStore,
+        channel: ChannelId,
+    ) {
+        self.stop_channel(bus, store, channel);
+    }
+
+    fn stop_channel(&mut self, bus: &mut Bus, store: &mut HistoryStore, channel: ChannelId) {
         if self.queues.remove(&channel) {
             bus.emit(BrokerEvent::Queue(channel, QueueEvent::Webhooks));
         }
@@ -448,7 +459,8 @@ impl Webhooks {
             None => self.advance(bus, store, webhook, None),
             // The response may be waiting to be read.
             Some(_) if has_stalled => {
-                bus.set_timer(&mut delivery.timer, Timer::Webhook(webhook.0, webhook.1), Some(bus.now + RECHECK_AFTER));
+                let (channel, id) = webhook;
+                bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), Some(bus.now + RECHECK_AFTER));
             }
             Some(call) => {
                 bus.out.emit(Effect::HangUp { call });

@@ -123,10 +123,20 @@ impl Wildcards {
             return Err(WildcardRefusal::TooManyPatterns);
         }
         let bytes = SUBSCRIPTION_BYTES + SEGMENT_BYTES * pattern.as_str().split(SEPARATOR).count();
-        let charge = bus.env.memory.has_room_for_subscriptions(bytes).then(|| bus.env.memory.try_charge(bytes).ok());
-        let (_charge, key) = (charge.flatten().ok_or(WildcardRefusal::MemoryExhausted)?, Key::of(bus.next_client()));
-        let (status, is_open, restarts) = (Status::Pending, false, 0);
-        let subscriber = Subscriber { adapter, pattern: pattern.clone(), snapshot, status, is_open, restarts, _charge };
+        if !bus.env.memory.has_room_for_subscriptions(bytes) {
+            return Err(WildcardRefusal::MemoryExhausted);
+        }
+        let charge = bus.env.memory.try_charge(bytes).map_err(|_| WildcardRefusal::MemoryExhausted)?;
+        let key = Key::of(bus.next_client());
+        let subscriber = Subscriber {
+            adapter,
+            pattern: pattern.clone(),
+            snapshot,
+            status: Status::Pending,
+            is_open: false,
+            restarts: 0,
+            _charge: charge,
+        };
         self.subscribers.insert(key, subscriber);
         self.patterns.add(pattern, key);
         *self.namespaces.entry(pattern.namespace().to_owned()).or_default() += 1;
@@ -202,13 +212,14 @@ impl Wildcards {
 
     // The timer.
 
-    /// Sets the timer if there is work. Call it also when an epoch has opened.
-    pub(in crate::broker) fn schedule(&mut self, bus: &mut Bus) {
+    /// Sets the timer if there is work.
+    fn schedule(&mut self, bus: &mut Bus) {
         for (key, event) in self.snapshots.take_events() {
             self.report(bus, key, event);
         }
         let has_work = self.patterns.can_announce() || !self.to_connect.is_empty();
-        let at = earlier(has_work.then_some(bus.now), self.snapshots.deadline()).filter(|_| bus.is_epoch_open());
+        let at =
+            if bus.is_epoch_open() { earlier(has_work.then_some(bus.now), self.snapshots.deadline()) } else { None };
         let at = earlier(at, (!self.backlog.is_empty()).then_some(bus.now));
         let at = earlier(self.timer, at.map(|at| at.max(next_iteration(bus.now))));
         if at != self.timer {
@@ -246,6 +257,11 @@ impl Wildcards {
         }
     }
 
+    /// An epoch is open, so the patterns can be announced.
+    pub(in crate::broker) fn resume(&mut self, bus: &mut Bus) {
+        self.schedule(bus);
+    }
+
     /// Makes the adapters close the subscribers in some namespaces.
     fn close(&self, bus: &mut Bus, is_affected: impl Fn(&str) -> bool) {
         for (&key, subscriber) in
@@ -256,14 +272,19 @@ impl Wildcards {
     }
 
     /// A namespace has a new channel, which may be in another store than the others.
-    pub(in crate::broker) fn on_created(&self, bus: &mut Bus, store: &mut HistoryStore, namespace: &str) {
+    pub(in crate::broker) fn on_channel_created(&self, bus: &mut Bus, store: &mut HistoryStore, namespace: &str) {
         if self.namespaces.contains_key(namespace) {
             store.watch(bus, namespace);
         }
     }
 
     /// A channel's history is gone. It has an id if the channel has left the catalogue with it.
-    pub(in crate::broker) fn on_removed(&mut self, bus: &mut Bus, channel: Option<ChannelId>, name: &ChannelName) {
+    pub(in crate::broker) fn on_channel_removed(
+        &mut self,
+        bus: &mut Bus,
+        channel: Option<ChannelId>,
+        name: &ChannelName,
+    ) {
         if !self.subscribers.is_empty() {
             self.deliver(bus, &MatchedItem { name: name.clone(), content: MatchedContent::Removed(channel) });
         }
@@ -306,13 +327,13 @@ impl Wildcards {
     pub(in crate::broker) fn on_message(
         &mut self,
         bus: &mut Bus,
-
         from: ShardAddr,
         message: WildcardMessage,
     ) -> Option<PeerId> {
         match message {
             WildcardMessage::Batch(batch) => {
-                let full = (from.0 != bus.node_session()).then(|| forwarding::pass_to_siblings(bus, &batch)).flatten();
+                let (node, _) = from;
+                let full = if node == bus.node_session() { None } else { forwarding::pass_to_siblings(bus, &batch) };
                 self.on_batch(bus, *batch);
                 return full.or_else(|| backlog::full_window(bus));
             }
@@ -352,7 +373,7 @@ impl Wildcards {
             }
             WatchEvent::Interrupted(namespaces) => self.interrupt(|namespace| namespaces.contains(namespace)),
             WatchEvent::Ended(namespaces) => self.close(bus, |namespace| namespaces.contains(namespace)),
-            WatchEvent::Removed(name) => self.on_removed(bus, None, &name),
+            WatchEvent::Removed(name) => self.on_channel_removed(bus, None, &name),
             WatchEvent::Names(step, names) => self.snapshots.on_names(bus, store, step, names),
             WatchEvent::Latest(step, values, again) => self.snapshots.on_values(bus, step, values, again),
         }
