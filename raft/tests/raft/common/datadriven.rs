@@ -40,9 +40,10 @@ impl fmt::Display for Case {
 
 /// Reads every file in a folder of the checkout, in the order of their names.
 pub fn scripts(folder: &str) -> Vec<Script> {
-    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/vectors/raft/etcd-testdata");
-    let folder = std::env::var_os("WRS_VECTORS").map_or_else(default, PathBuf::from).join(folder);
-    assert!(folder.is_dir(), "no vectors at {} (set WRS_VECTORS to a checkout of etcd-io/raft)", folder.display());
+    const HINT: &str = "set WRS_VECTORS to the absolute path of a checkout of etcd-io/raft";
+    let checkout = std::env::var_os("WRS_VECTORS").unwrap_or_else(|| panic!("no vectors: {HINT}"));
+    let folder = Path::new(&checkout).join(folder);
+    assert!(folder.is_dir(), "no vectors at {}: {HINT}", folder.display());
     let mut paths: Vec<PathBuf> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths.iter().map(|path| read(path)).collect()
