@@ -4,7 +4,6 @@
 macro_rules! export {
     ($($name:ident = $($module:ident)::+;)*) => {
         $(pub mod $name {
-            #[allow(unused_imports, reason = "the mutants are behind a feature")]
             pub use crate::$($module)::+::*;
         })*
     };
@@ -17,7 +16,6 @@ export! {
     cursor = base::cursor;
     link = link;
     members = model::members;
-    mutation = base::mutation;
     owner = broker::router::owner;
     pattern = model::pattern;
     pusher = protocol::pusher::codec;

@@ -6,7 +6,9 @@
 //! `protocol` messages with its shards.
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
 #[doc(hidden)]
+#[path = "../../tests/mutants/storage_names.rs"]
 pub mod mutants;
 
 #[doc(hidden)]

@@ -8,6 +8,8 @@ pub mod dropped;
 pub mod kit;
 pub mod memory_disk;
 pub mod mutants;
+#[path = "../mutants/core_names.rs"]
+pub mod mutation;
 pub mod patterns;
 pub mod raft_sim;
 pub mod real;

@@ -12,7 +12,6 @@ pub(crate) mod error_code;
 pub(crate) mod hint;
 pub mod id;
 pub(crate) mod lookup_map;
-pub mod mutation;
 pub(crate) mod name;
 pub mod random;
 pub(crate) mod scheduler;

@@ -45,8 +45,7 @@ pub(crate) mod history;
 pub(crate) mod log_entry;
 mod methods;
 pub(crate) mod metrics;
-#[cfg(feature = "mutants")]
-mod mutant;
+mod mutants;
 pub(crate) mod order;
 pub(crate) mod paths;
 mod pattern;

@@ -13,13 +13,6 @@ macro_rules! released {
     };
 }
 
-#[doc(hidden)]
-#[deprecated = "use `mutation`"]
-pub mod mutant {
-    #[cfg(feature = "mutants")]
-    pub use crate::compat::mutant::*;
-}
-
 released! {
     admission = auth::admission;
     asks = broker::router::assignments {
@@ -53,7 +46,8 @@ released! {
         pub use crate::webhook::{RESPONSE_BYTES_MAX as ANSWER_BYTES_MAX, UrlResponse as UrlAnswer};
     };
     members = model::members;
-    mutation = base::mutation;
+    mutant = compat::mutants::mutant;
+    mutation = compat::mutants::mutation;
     openapi = web::openapi;
     operator = model::operator;
     pages = web;

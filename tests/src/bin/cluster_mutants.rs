@@ -16,10 +16,10 @@ struct Mutant {
 }
 
 fn mutants() -> Vec<Mutant> {
-    use wrs_core::unstable::mutation::{self, Mutation};
     use wrs_tests::cluster_sim::{
         self, closing, durable, evictions, presence, pusher_presence, races, rechecks, retention, version_race,
     };
+    use wrs_tests::mutation::{self, Mutation};
     use wrs_tests::shared_sim::{accounts, application, capacity, histories, limits};
     let mut application_mutants = [
         mutation::OF_GENERATIONS,

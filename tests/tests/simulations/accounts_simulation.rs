@@ -3,8 +3,8 @@
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout)]
 
-use wrs_core::unstable::mutation::{Mutation, OF_ACCOUNTS, switch_on};
 use wrs_tests::cluster_sim::replay;
+use wrs_tests::mutation::{Mutation, OF_ACCOUNTS, switch_on};
 use wrs_tests::shared_sim::accounts::{self, Report};
 
 #[test]

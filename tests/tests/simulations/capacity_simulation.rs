@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use wrs_core::unstable::mutation::{OF_CAPACITY, switch_on};
 use wrs_tests::cluster_sim::replay;
+use wrs_tests::mutation::{OF_CAPACITY, switch_on};
 use wrs_tests::shared_sim::capacity;
 
 #[test]

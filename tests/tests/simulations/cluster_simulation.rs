@@ -9,11 +9,11 @@
 
 use std::ops::Range;
 
-use wrs_core::unstable::mutation::{OF_EVICTIONS, switch_on};
 use wrs_tests::cluster_sim;
 use wrs_tests::cluster_sim::plan::Aim;
 use wrs_tests::cluster_sim::version_race::{self, Winner};
 use wrs_tests::cluster_sim::{evictions, races, replay};
+use wrs_tests::mutation::{OF_EVICTIONS, switch_on};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..6;

@@ -3,8 +3,8 @@
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout, clippy::panic)]
 
-use wrs_core::unstable::mutation::{self, Mutation};
 use wrs_tests::cluster_sim::replay;
+use wrs_tests::mutation::{self, Mutation};
 use wrs_tests::shared_sim::differential::{self, Report};
 
 /// What the default seeds must observe, so that the comparison cannot pass by seeing nothing.

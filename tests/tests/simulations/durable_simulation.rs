@@ -5,11 +5,11 @@
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
 
-use wrs_core::unstable::mutation::{OF_SWARM, switch_on};
 use wrs_core::unstable::settings::PROTOCOL;
 use wrs_tests::cluster_sim::durable::saturation;
 use wrs_tests::cluster_sim::durable::staged::{self, SCENARIOS};
 use wrs_tests::cluster_sim::{durable, replay};
+use wrs_tests::mutation::{OF_SWARM, switch_on};
 
 #[test]
 fn nothing_confirmed_is_lost_or_duplicated() {

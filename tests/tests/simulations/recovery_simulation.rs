@@ -5,9 +5,9 @@
 // Tests report failures by panicking.
 #![allow(clippy::panic, clippy::print_stdout)]
 
-use wrs_core::unstable::mutation::{self, Mutation};
 use wrs_core::unstable::settings::PROTOCOL;
 use wrs_tests::cluster_sim::replay;
+use wrs_tests::mutation::{self, Mutation};
 use wrs_tests::recovery_sim::{self, Consumer, Deployment, Fault, Plan, SITUATIONS};
 
 #[test]

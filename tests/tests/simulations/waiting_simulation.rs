@@ -3,8 +3,8 @@
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout)]
 
-use wrs_core::unstable::mutation::{OF_WAITING, switch_on};
 use wrs_tests::cluster_sim::replay;
+use wrs_tests::mutation::{OF_WAITING, switch_on};
 use wrs_tests::waiting_sim;
 
 #[test]

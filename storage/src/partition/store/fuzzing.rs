@@ -15,7 +15,6 @@ use super::table::Table;
 use super::version::{Manifest, Version};
 use super::writer::TableWriter;
 use crate::machine::{Direction, StoreError};
-use crate::mutants::{self, Mutant};
 use crate::partition::Sizes;
 use crate::partition::background::Cancellation;
 use crate::partition::checkpoint::{self, Checkpoint};
@@ -74,13 +73,12 @@ pub fn check_table(disk: impl Disk + 'static, changes: &[Change<'_>], damage: im
     }
 
     // Checksums are varints in the parent blocks, so repairing one would move other bytes. Accepting all has the same effect.
-    // `scripts/fuzz` builds the copy with mutants for this. Elsewhere, these reads end at the first wrong checksum.
-    mutants::set(Some(Mutant::IgnoresChecksums));
+    // So the copy that `scripts/fuzz` builds makes these reads with the mutant `IgnoresChecksums`. Elsewhere, they end at the
+    // first wrong checksum.
     info.root.length = (bytes.len() as u64).saturating_sub(info.root.offset);
     if let Ok(table) = open(info) {
         read_everything(&alone(table), changes);
     }
-    mutants::set(None);
 }
 
 /// Writes a store with these runs, oldest first, and reads it back. Then reads it again after `damage` has changed the checkpoint

@@ -388,7 +388,7 @@ fn durable_sources_and_feeds_behave_the_same() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant_of_expiry() {
-    use wrs_core::unstable::mutation::{Mutation::*, switch_on};
+    use wrs_tests::mutation::{Mutation::*, switch_on};
     let scenarios: [(_, _, fn()); _] = [
         (ExpiresAwaitedSource, Store::Memory, messages_wait_for_a_full_queue_and_keep_their_source_from_expiring),
         (

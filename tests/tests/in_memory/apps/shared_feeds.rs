@@ -745,7 +745,7 @@ fn a_publish_and_its_copy_stay_within_their_cost_in_the_engine() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
-    use wrs_core::unstable::mutation::{Mutation::*, OF_SHARED_FEEDS, switch_on};
+    use wrs_tests::mutation::{Mutation::*, OF_SHARED_FEEDS, switch_on};
     for (fault, what) in OF_SHARED_FEEDS {
         let scenario: fn() = match fault {
             PublishesBeforeDefinitions => a_new_relay_neither_publishes_nor_denies_a_feed_before_it_has_the_definitions,

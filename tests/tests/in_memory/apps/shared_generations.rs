@@ -376,7 +376,7 @@ fn a_header_of_an_older_relay_is_read_and_gets_generations() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
-    use wrs_core::unstable::mutation::{Mutation::*, OF_GENERATIONS, switch_on};
+    use wrs_tests::mutation::{Mutation::*, OF_GENERATIONS, switch_on};
     for (fault, what) in OF_GENERATIONS {
         let scenario: fn() = match fault {
             RenamesOldMessages => a_webhook_gets_the_surviving_messages_under_their_ids_and_then_one_gap,

@@ -297,7 +297,7 @@ fn the_history_of_an_idle_feed_does_not_expire() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
-    use wrs_core::unstable::mutation::{Mutation, OF_OPENING, switch_on};
+    use wrs_tests::mutation::{Mutation, OF_OPENING, switch_on};
     for (mutant, _) in OF_OPENING {
         let test: fn() = match mutant {
             Mutation::OpensWithoutEngine => only_a_creation_counts_towards_the_quotas,

@@ -710,9 +710,9 @@ fn lists_converge_and_no_older_state_follows_a_newer_one() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
-    use wrs_core::unstable::mutation::Mutation::*;
-    use wrs_core::unstable::mutation::{OF_ROW_SETS, switch_on};
-    let mut survivors = Vec::<&wrs_core::unstable::mutation::Mutation>::new();
+    use wrs_tests::mutation::Mutation::*;
+    use wrs_tests::mutation::{OF_ROW_SETS, switch_on};
+    let mut survivors = Vec::<&wrs_tests::mutation::Mutation>::new();
     for (mutant, _) in OF_ROW_SETS {
         let test: fn() = match mutant {
             AppliesPageBeforeFence => a_list_waits_for_the_notifications_that_are_older,

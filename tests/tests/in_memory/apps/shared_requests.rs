@@ -490,7 +490,7 @@ fn a_deletion_everywhere_erases_the_history_and_closes_all_subscribers() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
-    use wrs_core::unstable::mutation::{Mutation, OF_RELAYS, switch_on};
+    use wrs_tests::mutation::{Mutation, OF_RELAYS, switch_on};
     for (mutant, _) in OF_RELAYS {
         let test: fn() = match mutant {
             Mutation::TrustsLeaseAfterFailover => a_relay_rechecks_if_a_failover_has_undone_its_eviction,

@@ -387,7 +387,7 @@ fn a_relay_without_webhooks_owns_none_and_logs_if_no_other_delivers() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
-    use wrs_core::unstable::mutation::{Mutation, OF_SHARED_WEBHOOKS, switch_on};
+    use wrs_tests::mutation::{Mutation, OF_SHARED_WEBHOOKS, switch_on};
     for (mutant, _) in OF_SHARED_WEBHOOKS {
         let test: fn() = match mutant {
             Mutation::EveryRelayDelivers | Mutation::TakesOverWebhooksAtOnce => {

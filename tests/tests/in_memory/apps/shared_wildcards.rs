@@ -358,7 +358,7 @@ fn a_relay_without_a_lease_delivers_nothing_that_needs_authorize() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
-    use wrs_core::unstable::mutation::{Mutation, OF_SHARED_WILDCARDS, switch_on};
+    use wrs_tests::mutation::{Mutation, OF_SHARED_WILDCARDS, switch_on};
     for (mutant, _) in OF_SHARED_WILDCARDS {
         let test: fn() = match mutant {
             Mutation::SpreadsWildcardNamespace => {

@@ -60,7 +60,7 @@ fn an_old_streaming_response_has_time_to_read_its_end() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
-    use wrs_core::unstable::mutation::{Mutation, OF_TIMERS, switch_on};
+    use wrs_tests::mutation::{Mutation, OF_TIMERS, switch_on};
     for (mutant, _) in OF_TIMERS {
         let test: fn() = match mutant {
             Mutation::ExpiresUnderPublisher => a_send_only_client_keeps_its_channel_through_a_pause,

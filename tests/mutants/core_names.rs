@@ -1,40 +1,32 @@
-//! The names of the core's mutants: deliberate faults that the simulators must detect. They need the feature `mutants`.
+//! The names and descriptions of the core's mutants: deliberate faults that the simulators must detect.
 //!
-//! The faults themselves are in `tests/mutants`, and exist only in the copy of the source that `scripts/mutants` writes.
+//! Tests import this file as `wrs_tests::mutation`. In the copy that `scripts/mutants` writes, it is a module of the core instead,
+//! which the tests' crate re-exports.
 
-#[cfg(feature = "mutants")]
 std::thread_local! {
     static ON: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
 }
 
 /// Enables one fault on this thread, or disables all. This has an effect only in the copy.
-#[cfg(feature = "mutants")]
 pub fn switch_on(fault: Option<Mutation>) {
     ON.set(fault);
+}
+
+/// Returns the fault that is enabled on this thread.
+pub fn active() -> Option<Mutation> {
+    ON.get()
 }
 
 /// Defines `Mutation`, and one list of faults with their descriptions for each simulator.
 macro_rules! faults {
     ($($(#[$doc:meta])* $list:ident { $($name:ident, $what:literal;)* })*) => {
         /// An injectable fault.
-        #[cfg(feature = "mutants")]
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Mutation {
             $($(#[doc = $what] $name,)*)*
         }
 
-        #[cfg(feature = "mutants")]
-        impl Mutation {
-            pub(crate) const fn description(self) -> &'static str {
-                match self {
-                    $($(Mutation::$name => $what,)*)*
-                }
-            }
-        }
-
         $($(#[$doc])*
-        #[cfg(feature = "mutants")]
         pub const $list: &[(Mutation, &str)] = &[$((Mutation::$name, $what),)*];)*
     };
 }

@@ -1,0 +1,306 @@
+//! The names and descriptions of the storage's mutants: deliberate faults that its tests must detect.
+//!
+//! This file is the module `wrs_storage::mutants`, but only in that crate's unit tests and in the copy that `scripts/mutants` writes.
+
+use std::cell::Cell;
+
+thread_local! {
+    static ACTIVE: Cell<Option<Mutant>> = const { Cell::new(None) };
+}
+
+/// Switches one fault on for this thread, or all off.
+pub fn set(mutant: Option<Mutant>) {
+    ACTIVE.set(mutant);
+}
+
+pub fn is_on(mutant: Mutant) -> bool {
+    ACTIVE.get() == Some(mutant)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mutant {
+    /// A repeated write is applied again.
+    ReappliesRepeats,
+    /// A write is applied although its predecessor is missing.
+    AcceptsGaps,
+    /// A checkpoint lacks the write sessions.
+    SkipsSessionFlush,
+    /// A channel header leaves the cache without being written.
+    EvictsUnwritten,
+    /// Idempotency keys are not looked up.
+    IgnoresKeys,
+    /// Of a batch with a key for each message, only the first key is looked up.
+    ChecksFirstKeyOnly,
+    /// Of such a batch, only the first key is stored.
+    StoresFirstKeyOnly,
+    /// The records of publishers are not looked up.
+    IgnoresRecords,
+    /// A message below its publisher's floor is stored.
+    IgnoresFloor,
+    /// A retry is stored although its key or record may have been evicted.
+    ForgetsEvictions,
+    /// A publisher's record is new on each channel that it moves to.
+    NeverReadsRecords,
+    /// An expired record counts until the store drops its row.
+    ReadsExpiredRecords,
+    /// A publisher's cached row is never written.
+    SkipsPublisherFlush,
+    /// The keys from before format 3 are not looked up afterwards.
+    IgnoresOlderKeys,
+    /// A key counts as used if another one has its fingerprint.
+    TrustsFingerprints,
+    /// The stored fingerprints of a channel's keys are not read.
+    NeverLoadsFingerprints,
+    /// A backup has the evicted keys that share a row with others.
+    ExportsEvictedKeys,
+    /// A span's charge includes the messages that were deleted on their own.
+    RefundsSpansTwice,
+    /// A write revives a deleted channel.
+    AcceptsAfterDelete,
+    /// Cursors stay valid after a recovery.
+    KeepsLogIds,
+    /// Readers see the rows that retention has not deleted yet.
+    ShowsTrimmed,
+    /// An earlier lease can fail or extend the current one.
+    IgnoresLeaseSerial,
+    /// A task's next lease does not read its state.
+    ForgetsAttempts,
+    /// The removed rows of a queue's indexes stay apart until a read passes them.
+    NeverScansIndexHeads,
+    /// An ack is ignored once its lease has ended.
+    IgnoresLateAck,
+    /// A group has one more active task than its limit.
+    ExceedsGroupLimit,
+    /// A task gives up its place in the group during its backoff.
+    UnblocksOnFailure,
+    /// Deleting a blocked task or a dead letter activates another task.
+    UnblocksOnAnyDelete,
+    /// The newest blocked task of a group is activated first.
+    UnblocksNewest,
+    /// Cancelling a leased task has no effect.
+    CancelSkipsLeased,
+    /// Cancelling all tasks of a list includes those that have entered it meanwhile.
+    CancelsLaterTasks,
+    /// Listing or cancelling the tasks of a group includes those of other groups.
+    IgnoresGroupFilter,
+    /// A row's checksum is not verified.
+    IgnoresChecksums,
+    /// A page skips missing rows.
+    IgnoresMissingRows,
+    /// Reads do not wait for a read index.
+    ReadsWithoutIndex,
+    /// Log time is the leader's own clock.
+    StampsOwnClock,
+    /// Log records count as durable before they are synced.
+    AnswersBeforeSync,
+    /// A checkpoint lacks the rows that the machine keeps in memory.
+    CheckpointsWithoutFlush,
+    /// The log is cut at a checkpoint that is not durable yet.
+    DropsLogBeforeCheckpoint,
+    /// A leader confirms its own leadership for reads.
+    ReadsWithoutMajority,
+    /// A founder whose files are missing creates empty ones.
+    FoundsAgain,
+    /// The founder serves clients before the other nodes vote.
+    ServesBeforeReplicasVote,
+    /// A replica with a new incarnation is not replaced.
+    KeepsLostReplica,
+    /// A leader that is stopping or short of disk space keeps leading.
+    NeverHandsOver,
+    /// A copy replaces the store before it is durable.
+    InstallsBeforeSync,
+    /// A copy continues after a chunk was lost.
+    AcceptsChunkAfterGap,
+    /// A replica that needs entries from disk gets a copy of the store instead.
+    NeverReadsLogFromDisk,
+    /// Producers keep their speed while a replica catches up.
+    NeverSlowsProducers,
+    /// The store's tables are not verified when it is opened.
+    SkipsIntegrityCheck,
+    /// An open store is never verified again.
+    NeverScrubs,
+    /// Writes keep their speed while a checkpoint is late.
+    NeverPaces,
+    /// The number of edits starts no checkpoint.
+    IgnoresEdits,
+    /// A starting node is ready once it has reached the leader's last checkpoint.
+    ReadyAtOldCheckpoint,
+    /// The log may end before the record that the checkpoint names.
+    TrustsShortLog,
+    /// A recovery drops the entries after the checkpoint.
+    RecoveryIgnoresLog,
+    /// A recovery is not followed by a new generation of the state machine.
+    RecoveryKeepsCursors,
+    /// A node without data recovers although a member that may have some is down or damaged.
+    RecoversWithoutData,
+    /// A new store replaces the files of another group.
+    OverwritesOtherGroup,
+    /// A node offers the files from an earlier cluster as its new cluster's group.
+    AdoptsForeignFiles,
+    /// A starting node is ready at once.
+    ReadyWithoutReplica,
+    /// The replica of a leaving node is removed before it is replaced.
+    RemovesBeforeAdding,
+    /// The leader accepts appends that its followers have no room for.
+    IgnoresFollowerSpace,
+    /// The time in which the leader is blocked counts towards leases.
+    CountsStalls,
+    /// A backup has the last checkpoint, however old that is.
+    BacksUpLastCheckpoint,
+    /// A backup has what its replica knows to be committed, without asking the leader.
+    BacksUpWithoutLeader,
+    /// A restored group has the generation of its source.
+    RestoreKeepsCursors,
+    /// A restore or a recovery does not record which earlier cursors stay valid.
+    ForgetsEarlierLogs,
+    /// A backup continues until the disk is nearly full.
+    BackupNeverYields,
+    /// A table is not synced.
+    SkipsTableSync,
+    /// A manifest can be durable before the names of its tables.
+    ListsUnsyncedTables,
+    /// The inputs of a merge are deleted before the manifest without them is durable.
+    DeletesTablesEarly,
+    /// A merge drops removed ranges although there are older runs.
+    MergeDropsRemovals,
+    /// The rewrite of a table does the same.
+    RewriteDropsRemovals,
+    /// The output of a merge becomes the newest run.
+    MergesToTop,
+    /// Runs are never merged.
+    NeverMerges,
+    /// Tables are never rewritten for their garbage.
+    NeverReclaims,
+    /// Small tables are never rewritten, however many there are.
+    KeepsSmallTables,
+    /// Every scan steps over the same removed spans again.
+    KeepsRemovedSpans,
+    /// The file of an earlier version is not verified.
+    SkipsLegacyCheck,
+    /// The legacy file can be renamed before the manifest that lists it is durable.
+    RenamesLegacyFileFirst,
+    /// Migrated rows hide the changes that were made to them since.
+    MigratesToTop,
+    /// The old file is given up after the first step of its migration.
+    EndsMigrationEarly,
+    /// A node starts although its disk has no room for the migration.
+    MigratesWithoutRoom,
+    /// During a migration, appends need their whole reserve beside its room.
+    MigrationAddsToReserve,
+    /// A directory that cannot be opened counts as a failed sync.
+    OpensDirectoryInSync,
+    /// A history's limits are raised before the messages that they hide are deleted.
+    RaisesLimitsAtOnce,
+    /// The stored header of a history omits which messages its earlier limits have removed.
+    ForgetsRemovedMessages,
+    /// A paused queue starts leases.
+    IgnoresPause,
+    /// A pause before the first task has no effect.
+    ForgetsEarlyPause,
+    /// A queue's pause, limits and totals are not stored.
+    ForgetsControls,
+    /// A queue has one more lease than its concurrency.
+    ExceedsConcurrency,
+    /// Only first attempts count towards the rate.
+    ExemptsRetriesFromRate,
+    /// The end of a lease does not wake the workers that wait for the concurrency.
+    SleepsAfterLeaseEnds,
+    /// A resume or a higher limit does not wake the waiting workers.
+    SleepsAfterResume,
+    /// The workers that wait for the rate have no timer.
+    SleepsAfterRate,
+    /// The leader proposes leases for a queue that is held back.
+    ProposesBeyondAllowance,
+    /// A task that was not added as a replacement can be replaced.
+    ReplacesOrdinaryTasks,
+    /// A task replaces one with another name or user.
+    ReplacesOtherIdentities,
+    /// A task replaces one that has had a lease.
+    ReplacesLeasedTasks,
+    /// A replacement gets the later due time.
+    PostponesReplacedTasks,
+    /// Running a task now lets it overtake its group.
+    RunsBlockedTasks,
+    /// Each repetition of an ack counts as a success.
+    CountsRepeatedAcks,
+    /// A schedule's run is added as often as it is offered.
+    ForgetsLastRun,
+    /// A new schedule starts with a run from before it existed.
+    CatchesUpNewSchedules,
+    /// A schedule counts as new on each leader, so no run is added after an outage.
+    RestartsSchedules,
+    /// A schedule's stored time is never reset.
+    KeepsFutureRuns,
+    /// A schedule's stored time is reset however little it is ahead.
+    ResetsAfterAnyStep,
+    /// Only a schedule's current queue knows its last run, as in format 4.
+    KeepsSchedulesInQueues,
+    /// An edit passes over a run that was due before it, as in format 4.
+    IgnoresOverdueRuns,
+    /// An overdue run is added although the edited schedule does not have it.
+    KeepsEveryOverdueRun,
+    /// In format 5, a schedule starts without the state that its queues have.
+    SkipsScheduleImport,
+    /// The records of finished tasks count towards the store's limit.
+    ChargesRecords,
+    /// Records take all the room that the channels leave.
+    RecordsIgnoreBudget,
+    /// Records use their budget although the store is full.
+    RecordsIgnoreRoom,
+    /// An append evicts no record.
+    RecordsNeverYield,
+    /// The newest records are evicted first.
+    EvictsNewestRecords,
+    /// One write evicts all records that exceed a lower limit.
+    LowerLimitEvictsAll,
+    /// A skipped record is not counted.
+    HidesSkippedRecords,
+    /// A checkpoint lacks the totals of the records.
+    ForgetsRecordTotals,
+    /// All records of a queue expire with its oldest.
+    ExpiresRecordsEarly,
+    /// A queue's timer is not set again for its remaining records.
+    ForgetsRecordTimer,
+    /// Records outlast their queue.
+    KeepsRecordsOfDeletedQueues,
+    /// A backup has the records.
+    ExportsTaskRecords,
+    /// After a late ack, the record names the worker of the task's next lease.
+    CreditsLateAckToNewWorker,
+    /// An extended lease loses its start and its worker.
+    ExtensionForgetsWorker,
+    /// A new record is skipped while older ones exceed the room, as in format 5.
+    SkipsRecordsAfterShrink,
+    /// A replica follows the rules of format 6 before the switch.
+    UsesFormat6Early,
+    /// A command of format 5 takes the store back to that format.
+    LeavesFormat6,
+    /// A backup reads the records that it leaves out.
+    BackupReadsRecords,
+}
+
+impl Mutant {
+    /// The faults of the state machine and the leader's service.
+    pub const MACHINE: [Mutant; 20] = [
+        Mutant::ReappliesRepeats,
+        Mutant::AcceptsGaps,
+        Mutant::SkipsSessionFlush,
+        Mutant::EvictsUnwritten,
+        Mutant::IgnoresKeys,
+        Mutant::AcceptsAfterDelete,
+        Mutant::KeepsLogIds,
+        Mutant::ShowsTrimmed,
+        Mutant::IgnoresLeaseSerial,
+        Mutant::IgnoresLateAck,
+        Mutant::ExceedsGroupLimit,
+        Mutant::UnblocksOnFailure,
+        Mutant::UnblocksOnAnyDelete,
+        Mutant::UnblocksNewest,
+        Mutant::CancelSkipsLeased,
+        Mutant::IgnoresGroupFilter,
+        Mutant::IgnoresChecksums,
+        Mutant::IgnoresMissingRows,
+        Mutant::ReadsWithoutIndex,
+        Mutant::StampsOwnClock,
+    ];
+}
