@@ -180,10 +180,7 @@ fn start(seed: u64, has_wake_ups: bool) -> Check<Stage> {
 fn recover<'a>(run: &'a Run, scheduler: &mut Scheduler<'a>, change: &str) -> Check {
     let until = run.stage.now() + RECOVERY_TIME;
     scheduler.run((0..PUBLISHERS).map(|_| run.publisher(until)))?;
-    scheduler.finish(async {
-        run.stage.sleep(2 * run.delivery_time_max).await;
-        Ok(())
-    })?;
+    scheduler.run_for(2 * run.delivery_time_max)?;
     run.check_deliveries(change)
 }
 

@@ -11,9 +11,12 @@ macro_rules! ensure {
 pub(crate) use ensure;
 
 mod connection;
+mod exchange;
+pub(crate) mod ledger;
 mod relays;
 mod scheduler;
 pub(crate) mod servers;
+pub(crate) mod subscription;
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeSet;
@@ -26,6 +29,7 @@ use crate::kit::client::upgrade;
 use crate::shared_sim::connection::API_TOKEN;
 use crate::sim::{MILLI, Random, SECOND};
 pub(crate) use connection::{ABORTED, Connection, Received};
+pub(crate) use exchange::Response;
 pub(crate) use relays::Relays;
 pub(crate) use scheduler::{Scheduler, Script};
 use servers::Servers;
@@ -150,6 +154,15 @@ impl Stage {
         self.sleep_until(self.now() + span).await
     }
 
+    /// Repeats an attempt until it returns `Ok(Ok(()))`. The inner error says what is still missing, and the outer one ends the run.
+    pub(crate) async fn eventually(&self, deadline: u64, mut attempt: impl AsyncFnMut() -> Check<Check>) -> Check {
+        while let Err(missing) = attempt().await? {
+            ensure!(self.now() < deadline, "no recovery: {missing}");
+            self.sleep(500 * MILLI).await;
+        }
+        Ok(())
+    }
+
     /// Returns `None` if the server refuses the connection.
     pub(crate) fn connect(&self, server: usize) -> Option<Connection<'_>> {
         if self.is_removed(server) {
@@ -160,10 +173,13 @@ impl Stage {
         Some(Connection::new(self, server, number))
     }
 
+    /// Like [`Stage::connect`], and sends a request.
+    pub(crate) fn open_on(&self, server: usize, request: String) -> Option<Connection<'_>> {
+        self.connect(server).inspect(|connection| connection.write(request))
+    }
+
     fn open(&self, request: String) -> Connection<'_> {
-        let connection = self.connect(self.any_server()).expect("every server listens");
-        connection.write(request);
-        connection
+        self.open_on(self.any_server(), request).expect("every server listens")
     }
 
     /// Sends a request with the API token to any server, all of which must be running. `line` is its method and target.

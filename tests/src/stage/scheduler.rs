@@ -52,6 +52,15 @@ impl<'a> Scheduler<'a> {
         Ok(result.take().expect("the script has ended"))
     }
 
+    /// Runs the scripts in the background for this long.
+    pub(crate) fn run_for(&mut self, span: u64) -> Check {
+        let stage = self.stage;
+        self.run([async move {
+            stage.sleep(span).await;
+            Ok(())
+        }])
+    }
+
     fn step(&mut self) -> Check {
         let (time, index) = *self.timers.first().expect("every script has a timer");
         if time <= self.stage.now() {

@@ -9,14 +9,13 @@ use serde_json::json;
 
 use super::channel::Channel;
 use super::incident::Needs;
-use super::plan::Transport;
 use super::readers::sign;
 use super::session::{Kind, Session};
-use super::subscription::Subscription;
 use super::timeline::Round;
-use super::{App, PATIENCE, RECOVERY_MAX, Response};
+use super::{App, PATIENCE, RECOVERY_MAX};
 use crate::sim::SECOND;
-use crate::stage::{Check, Scheduler, ensure, http_request};
+use crate::stage::subscription::{Subscription, Transport};
+use crate::stage::{Check, Response, Scheduler, ensure, http_request};
 
 struct Ban {
     token: String,
@@ -105,7 +104,7 @@ impl Bans {
                 && self.0.borrow()[number].response.as_ref().is_some_and(Response::is_refused);
             let request = http_request("GET /channels/other:room/messages", &self.0.borrow()[number].token, "", "");
             let attempt = async || {
-                let response = app.exchange(server, request.clone(), PATIENCE).await;
+                let response = app.stage.exchange(server, request.clone()).response(PATIENCE).await;
                 if app.is_excused(server, needs(app), &response) {
                     return Ok(Err(format!("guest-{number} gets {response:?}")));
                 }
@@ -118,7 +117,7 @@ impl Bans {
                 );
                 Ok(Ok(()))
             };
-            app.eventually(deadline, attempt).await?;
+            app.stage.eventually(deadline, attempt).await?;
         }
         Ok(())
     }

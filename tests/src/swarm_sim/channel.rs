@@ -5,16 +5,16 @@ use std::cell::{OnceCell, RefCell, RefMut};
 use serde_json::Value;
 
 use super::incident::Needs;
-use super::ledger::{Cursor, Ledger, Receipt};
 use super::lifetime::Lifetime;
 use super::members::Members;
 use super::plan::{Feature, HISTORY_SIZE, HISTORY_TTL, Spec, Usage};
 use super::timeline::Timeline;
 use super::webhook_records::Webhooks;
-use super::{App, PATIENCE, Response, TRANSIT_MAX};
+use super::{App, PATIENCE, TRANSIT_MAX};
 use crate::shared_sim::connection::API_TOKEN;
 use crate::sim::MILLI;
-use crate::stage::{Check, RESPONSE_TIME_MAX, ensure, http_request, text};
+use crate::stage::ledger::{Cursor, Ledger, Receipt};
+use crate::stage::{Check, RESPONSE_TIME_MAX, Response, ensure, http_request, text};
 
 pub(super) struct Channel {
     pub(super) spec: Spec,
@@ -132,7 +132,7 @@ impl Channel {
             _ if line.starts_with("POST") && line.contains("/messages") => self.publish_needs(app),
             _ => self.needs(),
         };
-        let response = app.exchange(server, request, patience).await;
+        let response = app.stage.exchange(server, request).response(patience).await;
         let is_expected = match response.status {
             200 | 201 => true,
             404 => {

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::channel::Channel;
-use super::ledger::Consumer;
 use super::members::users_of;
-use super::plan::{Ending, Feature, HISTORY_TTL, Transport};
-use super::subscription::{STREAM_END, Subscription};
+use super::plan::{Ending, Feature, HISTORY_TTL};
 use super::{App, PATIENCE, RECOVERY_MAX, publishers, webhooks, workers};
 use crate::sim::{MILLI, SECOND};
+use crate::stage::ledger::Consumer;
 use crate::stage::servers::Failure;
+use crate::stage::subscription::{STREAM_END, Subscription, Transport};
 use crate::stage::{Check, Scheduler, ensure, text};
 
 /// An unused channel is deleted at most this long after its timeout.
@@ -17,7 +17,7 @@ const EXPIRY_TIME_MAX: u64 = 5 * SECOND;
 /// A webhook that is added late in a long run needs this much longer, because the endpoint takes about six requests per second from it.
 const LONG_BACKLOG_TIME: u64 = 300 * SECOND;
 
-/// Ends an attempt of [`App::eventually`] unless the condition holds.
+/// Ends an attempt of [`crate::stage::Stage::eventually`] unless the condition holds.
 macro_rules! retry_unless {
     ($condition:expr, $($message:tt)+) => {
         if !$condition {
@@ -40,14 +40,14 @@ pub(super) fn check_service<'a>(app: &'a App, scheduler: &mut Scheduler<'a>) -> 
 async fn check_channel(app: &App, channel: &Channel, deadline: u64) -> Check {
     // These come first, because a publish would create a lost channel again.
     for server in channel.servers(app) {
-        app.eventually(deadline, async || read(app, channel, server).await).await?;
+        app.stage.eventually(deadline, async || read(app, channel, server).await).await?;
     }
     for server in channel.servers(app) {
-        app.eventually(deadline, async || unless_gone(channel, deliver(app, channel, server).await)).await?;
+        app.stage.eventually(deadline, async || unless_gone(channel, deliver(app, channel, server).await)).await?;
     }
     let before = app.stage.now();
     let deadline = deadline + if app.plan.is_long { LONG_BACKLOG_TIME } else { 0 };
-    app.eventually(deadline, async || unless_gone(channel, catch_up(app, channel, before).await)).await
+    app.stage.eventually(deadline, async || unless_gone(channel, catch_up(app, channel, before).await)).await
 }
 
 fn unless_gone(channel: &Channel, attempt: Check<Check>) -> Check<Check> {
@@ -181,7 +181,7 @@ async fn await_expiry(app: &App, channel: &Channel) -> Check {
             );
             Ok(Ok(()))
         };
-        app.eventually(deadline, is_absent).await?;
+        app.stage.eventually(deadline, is_absent).await?;
     }
     Ok(())
 }

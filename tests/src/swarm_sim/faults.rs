@@ -170,7 +170,7 @@ async fn suffer(app: &App, servers: &[usize], failure: Failure, span: u64) -> Ch
             let running = servers.iter().find(|server| !app.stage.servers().has_exited(**server));
             Ok(running.map_or(Ok(()), |server| Err(format!("server {server} has not stopped"))))
         };
-        app.eventually(app.stage.now() + RECOVERY_MAX, have_exited).await?;
+        app.stage.eventually(app.stage.now() + RECOVERY_MAX, have_exited).await?;
         app.timeline.record(Incident::on_exited, app.stage.now());
     }
     app.stage.sleep_until(end).await;
@@ -206,5 +206,5 @@ pub(super) async fn await_recovery(app: &App) -> Check {
         }
         Ok(Ok(()))
     };
-    app.eventually(app.stage.now() + RECOVERY_MAX, are_ready).await
+    app.stage.eventually(app.stage.now() + RECOVERY_MAX, are_ready).await
 }

@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::channel::Channel;
-use super::ledger::{Consumer, Receipt};
-use super::plan::{Deployment, Feature, HISTORY_SIZE, HISTORY_TTL, Plan, Spec, Transport, Usage};
+use super::plan::{Deployment, Feature, HISTORY_SIZE, HISTORY_TTL, Plan, Spec, Usage};
 use super::readers::Reader;
 use super::{App, PATIENCE};
 use crate::sim::SECOND;
+use crate::stage::ledger::{Consumer, Receipt};
+use crate::stage::subscription::Transport;
 use crate::stage::{Check, ensure, text};
 
 pub(super) struct Feed {

@@ -175,7 +175,7 @@ impl Incident {
         is_silent && server == self.server
     }
 
-    /// Whether a request to this server may get this status, which can also be [`super::NO_RESPONSE`].
+    /// Whether a request to this server may get this status, which is 0 if there was no response.
     pub(super) fn may_fail(&self, server: usize, needs: Needs, status: u16, span: &Range<u64>) -> bool {
         let takeover = self.start..self.effect().end.min(self.start + TAKEOVER_MAX);
         let is_of_disk = self.failure == Failure::HangStorage || (self.failure == Failure::Fill && self.nodes == 1);

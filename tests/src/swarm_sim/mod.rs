@@ -9,8 +9,8 @@
 //! |---|---|
 //! | `plan`, `coverage` | What a seed picks, and which features have met which faults |
 //! | `faults`, `incident`, `timeline` | The faults, and what the manual permits after each |
-//! | `ledger`, `lifetime`, `members`, `webhook_records` | The checks of a channel's messages, expiry, presence and webhooks |
-//! | `channel`, `session`, `subscription` | Requests and connections, whose results go to those checks |
+//! | `lifetime`, `members`, `webhook_records` | The checks of a channel's expiry, presence and webhooks. The stage's ledger checks its messages. |
+//! | `channel`, `session` | Requests and connections, whose results go to those checks |
 //! | `publishers`, `senders`, `readers`, `workers`, `webhooks`, `feed`, `wildcards`, `bans`, `names` | The users |
 //! | `lasting` | The failures of the second ending |
 //! | `ending` | The checks after the last fault |
@@ -23,7 +23,6 @@ mod faults;
 mod feed;
 mod incident;
 mod lasting;
-mod ledger;
 mod lifetime;
 mod members;
 mod names;
@@ -32,19 +31,14 @@ mod publishers;
 mod readers;
 mod senders;
 mod session;
-mod subscription;
 mod timeline;
 mod webhook_records;
 mod webhooks;
 mod wildcards;
 mod workers;
 
-use std::ops::Range;
-
-use serde_json::Value;
-
 use crate::sim::{MILLI, Random, SECOND};
-use crate::stage::{Check, Received, Scheduler, Stage, ensure, http_request};
+use crate::stage::{Check, Response, Scheduler, Stage};
 use channel::Channel;
 use coverage::Pair;
 use incident::Needs;
@@ -57,29 +51,6 @@ const RECOVERY_MAX: u64 = 60 * SECOND;
 const PATIENCE: u64 = 3 * SECOND;
 /// A request or an event takes at most this long between a client and its server.
 const TRANSIT_MAX: u64 = 100 * MILLI;
-/// The status of a request that has got no response.
-const NO_RESPONSE: u16 = 0;
-/// The status of a request whose connection was refused.
-const NOT_SENT: u16 = 1;
-
-#[derive(Debug)]
-struct Response {
-    status: u16,
-    body: Value,
-    /// From sending the request until its outcome.
-    span: Range<u64>,
-}
-
-impl Response {
-    fn is_refused(&self) -> bool {
-        matches!(self.status, NOT_SENT | 503)
-    }
-
-    /// Whether the server has failed to decide the request.
-    fn has_failed(&self) -> bool {
-        self.is_refused() || matches!(self.status, NO_RESPONSE | 504)
-    }
-}
 
 /// What the scripts of a run share.
 struct App {
@@ -123,37 +94,15 @@ impl App {
         self.stage.any_of_first(self.plan.nodes)
     }
 
-    async fn exchange(&self, server: usize, request: String, patience: u64) -> Response {
-        let sent = self.stage.now();
-        let Some(mut connection) = self.stage.connect(server) else {
-            return Response { status: NOT_SENT, body: Value::Null, span: sent..sent };
-        };
-        connection.write(request);
-        let (status, body) = match connection.next(sent + patience).await {
-            Some(Received::Response(status, body)) => (status, body),
-            _ => (NO_RESPONSE, Value::Null),
-        };
-        Response { status, body, span: sent..self.stage.now() }
-    }
-
     /// Sends a request with the API token. `line` is its method and target.
     async fn manage(&self, server: usize, line: &str, body: &str, patience: u64) -> Response {
-        self.exchange(server, http_request(line, crate::shared_sim::connection::API_TOKEN, "", body), patience).await
+        self.stage.manage(server, line, body).response(patience).await
     }
 
     /// Whether a request has failed, and the manual permits that.
     fn is_excused(&self, server: usize, needs: Needs, response: &Response) -> bool {
         response.has_failed()
             && (self.stage.is_removed(server) || self.timeline.may_fail(server, needs, response.status, &response.span))
-    }
-
-    /// Repeats an attempt until it returns `Ok(Ok(()))`. The inner error says what is still missing, and the outer one ends the run.
-    async fn eventually(&self, deadline: u64, mut attempt: impl AsyncFnMut() -> Check<Check>) -> Check {
-        while let Err(missing) = attempt().await? {
-            ensure!(self.stage.now() < deadline, "no recovery: {missing}");
-            self.stage.sleep(500 * MILLI).await;
-        }
-        Ok(())
     }
 
     async fn set_up(&self, channel: &Channel) -> Check {
@@ -218,11 +167,7 @@ impl App {
         scheduler.run(self.feed.iter().map(|feed| feed.create(self)))?;
         scheduler.run(self.channels.iter().map(|channel| self.set_up(channel)))?;
         self.start_users(&mut scheduler);
-        let pause = async |span| {
-            self.stage.sleep(span).await;
-            Ok(())
-        };
-        scheduler.run([pause(self.plan.longest_timeout())])?;
+        scheduler.run_for(self.plan.longest_timeout())?;
         let mut pairs = Vec::new();
         for fault in &self.plan.faults {
             pairs.extend(coverage::pairs(self, *fault));
@@ -235,7 +180,7 @@ impl App {
             lasting::check_changes(self, &mut scheduler)?;
         }
         // A countdown that a fault has shortened needs time to end.
-        scheduler.run([pause(self.stage.below(self.plan.longest_timeout()))])?;
+        scheduler.run_for(self.stage.below(self.plan.longest_timeout()))?;
         ending::check_service(self, &mut scheduler)?;
         drop(scheduler);
         ending::check_expiry(self).map(|()| pairs)

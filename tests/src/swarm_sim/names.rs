@@ -70,7 +70,7 @@ impl Names {
     pub(super) async fn check(&self, app: &App, server: usize, deadline: u64) -> Check {
         let names: Vec<_> = self.0.borrow().keys().cloned().collect();
         for name in names {
-            app.eventually(deadline, async || self.look_up(app, server, &name).await).await?;
+            app.stage.eventually(deadline, async || self.look_up(app, server, &name).await).await?;
         }
         Ok(())
     }

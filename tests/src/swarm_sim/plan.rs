@@ -10,6 +10,7 @@ use crate::shared_sim::differential::settings;
 use crate::shared_sim::redis;
 use crate::sim::{MILLI, Random, SECOND};
 use crate::stage::servers::{Failure, Servers};
+use crate::stage::subscription::Transport;
 use crate::stage::{Check, Relays};
 
 const NAMESPACES: usize = 6;
@@ -149,26 +150,14 @@ impl Fault {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Transport {
-    Multiplexed,
-    /// A WebSocket on one channel.
-    Socket,
-    Events,
-    Lines,
-    Poll,
-}
+const TRANSPORTS: [Transport; 5] =
+    [Transport::Multiplexed, Transport::Socket, Transport::Events, Transport::Lines, Transport::Poll];
 
-impl Transport {
-    pub(super) const ALL: [Transport; 5] =
-        [Transport::Multiplexed, Transport::Socket, Transport::Events, Transport::Lines, Transport::Poll];
-
-    /// Replaces a transport that needs a history, if the channel has none.
-    pub(super) fn for_channel(self, spec: &Spec) -> Transport {
-        match self {
-            Transport::Poll | Transport::Socket if spec.has(Feature::Live) => Transport::Lines,
-            other => other,
-        }
+/// Replaces a transport that needs a history, if the channel has none.
+fn transport_for(spec: &Spec, transport: Transport) -> Transport {
+    match transport {
+        Transport::Poll | Transport::Socket if spec.has(Feature::Live) => Transport::Lines,
+        other => other,
     }
 }
 
@@ -282,7 +271,7 @@ impl Plan {
             faults,
         };
         let enabled = some(random, Feature::Memory.options());
-        let transports = some(random, &Transport::ALL);
+        let transports = some(random, &TRANSPORTS);
         let timeouts = some(random, &[4 * SECOND, 10 * SECOND, 20 * SECOND]);
         for namespace in 0..NAMESPACES {
             let store = pick(random, &stores);
@@ -354,7 +343,7 @@ fn with_users(mut spec: Spec, transports: &[Transport], random: &mut Random) -> 
         Usage::Occupied => random.between(1, 2),
         Usage::Expiring => 0,
     };
-    spec.consumers = (0..count).map(|_| pick(random, transports).for_channel(&spec)).collect();
+    spec.consumers = (0..count).map(|_| transport_for(&spec, pick(random, transports))).collect();
     // A connected publisher keeps a named channel from expiring, and a WebSocket on a queue is a worker.
     let can_use_socket = (spec.usage == Usage::Busy || spec.has(Feature::Unnamed)) && !spec.has(Feature::Queue);
     spec.has_send_only_socket = can_use_socket && random.below(3) == 0;

@@ -4,9 +4,9 @@ use super::channel::Channel;
 use super::incident::TAKEOVER_MAX;
 use super::plan::{Feature, Usage};
 use super::timeline::Round;
-use super::{App, PATIENCE, RECOVERY_MAX, Response};
+use super::{App, PATIENCE, RECOVERY_MAX};
 use crate::sim::{MILLI, SECOND};
-use crate::stage::{Check, ensure};
+use crate::stage::{Check, Response, ensure};
 
 /// Publishes a new message, and returns its number and the last response. Half of the messages have a key, and are retried once.
 pub(super) async fn publish(app: &App, channel: &Channel, server: usize, patience: u64) -> Check<(usize, Response)> {

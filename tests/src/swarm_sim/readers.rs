@@ -5,15 +5,15 @@
 use serde_json::{Value, json};
 
 use super::channel::Channel;
-use super::ledger::{Consumer, Cursor};
-use super::plan::{Feature, Transport};
+use super::plan::Feature;
 use super::session::{Kind, Session, back_off};
-use super::subscription::{STREAM_END, Subscription};
 use super::{App, PATIENCE};
 use crate::kit::jwt;
 use crate::kit::node::START;
 use crate::shared_sim::connection::SECRET;
 use crate::sim::SECOND;
+use crate::stage::ledger::{Consumer, Cursor};
+use crate::stage::subscription::{STREAM_END, Subscription, Transport};
 use crate::stage::{Check, ensure};
 
 /// A token that gives a user one right on one channel.

@@ -7,10 +7,10 @@ use super::plan::Feature;
 use super::publishers::next_time;
 use super::readers::sign;
 use super::session::{Kind, Session, back_off};
-use super::subscription::STREAM_END;
 use super::{App, PATIENCE};
 use crate::kit::client::upgrade;
 use crate::sim::SECOND;
+use crate::stage::subscription::STREAM_END;
 use crate::stage::{ABORTED, Check, Received, ensure, text};
 
 /// A store reports within this time that it has not confirmed a message.

@@ -5,10 +5,10 @@
 use super::channel::Channel;
 use super::incident::{CLUSTER_LOST, GOING_AWAY};
 use super::plan::Feature;
-use super::subscription::{PAGE_END, STREAM_END};
 use super::timeline::SILENCE_DELAY;
 use super::{App, TRANSIT_MAX};
 use crate::sim::SECOND;
+use crate::stage::subscription::{PAGE_END, STREAM_END};
 use crate::stage::{ABORTED, Check, ensure};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

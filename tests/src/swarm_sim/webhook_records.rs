@@ -2,9 +2,9 @@
 
 use std::cell::RefCell;
 
-use super::ledger::Consumer;
-use super::{App, Response};
-use crate::stage::{Check, ensure};
+use super::App;
+use crate::stage::ledger::Consumer;
+use crate::stage::{Check, Response, ensure};
 
 #[derive(Default)]
 struct Webhook {

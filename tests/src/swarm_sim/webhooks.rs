@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 use wrs_core::host::{UrlRequest, UrlResponse};
 
 use super::channel::Channel;
-use super::ledger::{Consumer, Cursor};
 use super::plan::Feature;
 use super::timeline::Round;
 use super::{App, RECOVERY_MAX};
 use crate::shared_sim::connection::API_TOKEN;
 use crate::sim::MILLI;
+use crate::stage::ledger::{Consumer, Cursor};
 use crate::stage::{Check, ensure};
 
 pub(super) async fn add(app: &App, channel: &Channel, server: usize) -> Check {

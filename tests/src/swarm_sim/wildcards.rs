@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::channel::Channel;
-use super::ledger::{Consumer, Cursor};
-use super::plan::Transport;
 use super::session::{Kind, Session, back_off};
-use super::subscription::Subscription;
 use super::{App, TRANSIT_MAX};
 use crate::sim::MILLI;
+use crate::stage::ledger::{Consumer, Cursor};
+use crate::stage::subscription::{Subscription, Transport};
 use crate::stage::{Check, ensure, text};
 
 /// Healthy servers report a loss within this time.

@@ -3,13 +3,13 @@
 use serde_json::{Value, json};
 
 use super::channel::Channel;
-use super::ledger::Consumer;
-use super::plan::Transport;
 use super::session::{Kind, Session, back_off};
-use super::{App, PATIENCE, Response};
+use super::{App, PATIENCE};
 use crate::kit::client::upgrade;
 use crate::sim::{MILLI, SECOND};
-use crate::stage::{ABORTED, Check, Received};
+use crate::stage::ledger::Consumer;
+use crate::stage::subscription::Transport;
+use crate::stage::{ABORTED, Check, Received, Response};
 
 pub(super) async fn work(app: &App, channel: &Channel, transport: Transport) -> Check {
     while !channel.is_gone() {

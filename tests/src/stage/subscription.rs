@@ -5,15 +5,24 @@ use std::collections::VecDeque;
 use serde_json::{Value, json};
 
 use super::ledger::Cursor;
-use super::plan::Transport;
+use super::{ABORTED, Connection, Received, Stage, http_request};
 use crate::kit::client::upgrade;
-use crate::stage::{ABORTED, Connection, Received, Stage, http_request};
 
 /// The code with which a poll ends after its page.
-pub(super) const PAGE_END: u16 = 200;
-pub(super) const STREAM_END: u16 = 4410;
+pub(crate) const PAGE_END: u16 = 200;
+pub(crate) const STREAM_END: u16 = 4410;
 
-pub(super) struct Subscription<'a> {
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Transport {
+    Multiplexed,
+    /// A WebSocket on one channel.
+    Socket,
+    Events,
+    Lines,
+    Poll,
+}
+
+pub(crate) struct Subscription<'a> {
     transport: Transport,
     /// `None` if the server has refused it.
     connection: Option<Connection<'a>>,
@@ -28,7 +37,7 @@ pub(super) struct Subscription<'a> {
 }
 
 impl<'a> Subscription<'a> {
-    pub(super) fn start(
+    pub(crate) fn start(
         stage: &'a Stage,
         server: usize,
         transport: Transport,
@@ -53,14 +62,14 @@ impl<'a> Subscription<'a> {
         if let Some(since) = since {
             operation["since"] = since.into();
         }
-        let connection = stage.connect(server).inspect(|connection| connection.write(request));
+        let connection = stage.open_on(server, request);
         let (frames, line, event_name, event_id) = Default::default();
         Subscription { transport, connection, operation, frames, line, event_name, event_id }
     }
 
     /// Returns the next event or message. An error is the close code or status with which the subscription has ended. It is
     /// [`ABORTED`] at the deadline.
-    pub(super) async fn next(&mut self, deadline: u64) -> Result<Value, u16> {
+    pub(crate) async fn next(&mut self, deadline: u64) -> Result<Value, u16> {
         while self.frames.is_empty() {
             let connection = self.connection.as_mut().ok_or(ABORTED)?;
             if matches!(self.transport, Transport::Events | Transport::Lines) {

@@ -8,22 +8,22 @@ use std::ops::Range;
 
 use serde_json::Value;
 
-use crate::stage::{Check, ensure};
+use super::Check;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Cursor {
+pub(crate) struct Cursor {
     /// It changes when the history is reset, or the channel is created again.
-    pub(super) generation: String,
-    pub(super) offset: u64,
+    pub(crate) generation: String,
+    pub(crate) offset: u64,
 }
 
 impl Cursor {
-    pub(super) fn parse(value: &Value) -> Option<Cursor> {
+    pub(crate) fn parse(value: &Value) -> Option<Cursor> {
         let (generation, offset) = value.as_str()?.rsplit_once('-')?;
         Some(Cursor { generation: generation.to_owned(), offset: offset.parse().ok()? })
     }
 
-    pub(super) fn follows(&self, previous: &Cursor) -> bool {
+    pub(crate) fn follows(&self, previous: &Cursor) -> bool {
         self.generation == previous.generation && self.offset == previous.offset + 1
     }
 }
@@ -35,16 +35,16 @@ impl std::fmt::Display for Cursor {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Receipt {
-    pub(super) message: usize,
-    pub(super) cursor: Cursor,
+pub(crate) struct Receipt {
+    pub(crate) message: usize,
+    pub(crate) cursor: Cursor,
     /// From the first attempt until the confirmation.
-    pub(super) span: Range<u64>,
+    pub(crate) span: Range<u64>,
 }
 
 /// Who has received a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Consumer {
+pub(crate) enum Consumer {
     Reader(usize),
     Webhook(usize),
     Feed,
@@ -54,7 +54,7 @@ pub(super) enum Consumer {
 }
 
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     /// The channel's name, with which its messages start.
     name: String,
     /// When each message was first sent.
@@ -77,41 +77,41 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         Ledger { name: name.to_owned(), ..Ledger::default() }
     }
 
     /// Returns the number and the text of a new message.
-    pub(super) fn add_message(&mut self, now: u64) -> (usize, String) {
+    pub(crate) fn add_message(&mut self, now: u64) -> (usize, String) {
         let message = self.sent.len();
         self.sent.push(now);
         (message, format!("{}/{message}", self.name))
     }
 
-    pub(super) fn sent_at(&self, message: usize) -> u64 {
+    pub(crate) fn sent_at(&self, message: usize) -> u64 {
         self.sent[message]
     }
 
     /// When the newest message that a consumer has received was first sent, or zero.
-    pub(super) fn newest_delivered_sent_at(&self, consumer: Consumer) -> u64 {
+    pub(crate) fn newest_delivered_sent_at(&self, consumer: Consumer) -> u64 {
         let newest = self.delivered.range((consumer, 0)..=(consumer, usize::MAX)).next_back();
         newest.map_or(0, |(_, message)| self.sent[*message])
     }
 
-    pub(super) fn receipts(&self) -> &[Receipt] {
+    pub(crate) fn receipts(&self) -> &[Receipt] {
         &self.receipts
     }
 
-    pub(super) fn confirm(&mut self, message: usize, cursor: Cursor, now: u64) -> Check {
+    pub(crate) fn confirm(&mut self, message: usize, cursor: Cursor, now: u64) -> Check {
         self.receipts.push(Receipt { message, cursor: cursor.clone(), span: self.sent[message]..now });
         self.store(message, cursor)
     }
 
-    pub(super) fn refuse(&mut self, message: usize) {
+    pub(crate) fn refuse(&mut self, message: usize) {
         self.refused.insert(message);
     }
 
-    pub(super) fn record_end(&mut self, cursor: Cursor) {
+    pub(crate) fn record_end(&mut self, cursor: Cursor) {
         self.ends.insert(cursor);
     }
 
@@ -122,7 +122,7 @@ impl Ledger {
     }
 
     /// Records a message object that any client has received, and returns the message's number.
-    pub(super) fn see(&mut self, object: &Value) -> Check<usize> {
+    pub(crate) fn see(&mut self, object: &Value) -> Check<usize> {
         let number =
             object["data"].as_str().and_then(|text| text.strip_prefix(&self.name)?.strip_prefix('/')?.parse().ok());
         let message = number.ok_or_else(|| format!("nobody has published {object} to {}", self.name))?;
@@ -132,7 +132,7 @@ impl Ledger {
     }
 
     /// Like [`Ledger::see`]. Invariant: a message without a cursor arrives at most once on a connection.
-    pub(super) fn deliver(&mut self, consumer: Consumer, object: &Value) -> Check {
+    pub(crate) fn deliver(&mut self, consumer: Consumer, object: &Value) -> Check {
         let message = self.see(object)?;
         self.delivered.insert((consumer, message));
         let is_new = self.delivered_on_connection.entry(consumer).or_default().insert(message);
@@ -140,14 +140,14 @@ impl Ledger {
         Ok(())
     }
 
-    pub(super) fn record_disconnect(&mut self, consumer: Consumer) {
+    pub(crate) fn record_disconnect(&mut self, consumer: Consumer) {
         // Permitted by docs/durability.md#live-messages: a client that reconnects to another node can get a message again.
         self.delivered_on_connection.remove(&consumer);
     }
 
     /// Like [`Ledger::deliver`]. Invariant: a webhook or a feed skips no message, and repeats one only if `may_repeat`
     /// accepts the time at which it was first sent. It starts each generation at its first message, or where it was if it `continues`.
-    pub(super) fn deliver_in_order(
+    pub(crate) fn deliver_in_order(
         &mut self,
         consumer: Consumer,
         object: &Value,
@@ -169,7 +169,7 @@ impl Ledger {
 
     /// Invariant: a gap is repeated only where a message may be. `may_repeat` gets the time of its first arrival.
     /// Returns how many different gaps the consumer has received, including this one.
-    pub(super) fn record_gap(
+    pub(crate) fn record_gap(
         &mut self,
         consumer: Consumer,
         cursor: &Value,
@@ -184,26 +184,26 @@ impl Ledger {
         Ok(gaps.len())
     }
 
-    pub(super) fn forget_gaps(&mut self, consumer: Consumer) {
+    pub(crate) fn forget_gaps(&mut self, consumer: Consumer) {
         self.gaps.remove(&consumer);
     }
 
     /// Invariant: a task gets no lease that was requested after its confirmed ack.
-    pub(super) fn lease(&mut self, task: &Value, requested: u64) -> Check {
+    pub(crate) fn lease(&mut self, task: &Value, requested: u64) -> Check {
         let acked = Cursor::parse(&task["cursor"]).and_then(|cursor| self.acks.get(&cursor));
         ensure!(acked.is_none_or(|acked| requested <= *acked), "{task} was leased after its ack");
         self.see(task).map(drop)
     }
 
-    pub(super) fn confirm_ack(&mut self, task: &Value, now: u64) {
+    pub(crate) fn confirm_ack(&mut self, task: &Value, now: u64) {
         self.acks.entry(Cursor::parse(&task["cursor"]).unwrap()).or_insert(now);
     }
 
-    pub(super) fn has_delivered(&self, consumer: Consumer, message: usize) -> bool {
+    pub(crate) fn has_delivered(&self, consumer: Consumer, message: usize) -> bool {
         self.delivered.contains(&(consumer, message))
     }
 
-    pub(super) fn check(&self) -> Check {
+    pub(crate) fn check(&self) -> Check {
         if let Some(message) = self.refused.intersection(&self.seen).next() {
             return Err(format!("message {message} was refused, but a client has received it"));
         }
