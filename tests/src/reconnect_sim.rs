@@ -51,8 +51,8 @@ impl Crowd {
             self.stage.servers().serve_calls_later(&mut |request| {
                 self.requests.set(self.requests.get() + 1);
                 busy_until = now.max(busy_until) + self.stage.below(2 * BACKEND_TIME / self.clients);
-                (busy_until, memberships.respond(request))
-            });
+                Ok((busy_until, Ok(memberships.respond(request))))
+            })?;
             self.stage.sleep(20 * MILLI).await;
         }
     }

@@ -1,34 +1,38 @@
 //! The backend of a run about rights, which is slow and may fail.
 
-use wrs_core::host::{UrlRequest, UrlResponse};
+use std::cell::{Cell, RefCell};
+
+use wrs_core::host::UrlResponse;
 
 use crate::backend::Memberships;
-use crate::sim::Random;
+use crate::stage::{Check, Stage};
 
-/// The backend that nodes ask for rights.
-#[derive(Default, Debug)]
-pub struct Backend {
+#[derive(Default)]
+pub(super) struct Backend {
     /// The rights that it grants.
-    pub memberships: Memberships,
+    pub(super) memberships: RefCell<Memberships>,
     /// The longest time until it responds.
-    pub delay_max: u64,
+    pub(super) delay_max: Cell<u64>,
     /// Whether some of its requests fail or get no response.
-    pub fails: bool,
+    pub(super) fails: Cell<bool>,
 }
 
 impl Backend {
-    /// Decides at once, so that a late response is as outdated as it can be. Returns the delay and the outcome, if there is one.
-    pub(super) fn on_request(
-        &self,
-        random: &mut Random,
-        request: &UrlRequest,
-    ) -> Option<(u64, Result<UrlResponse, String>)> {
-        let outcome = match if self.fails { random.below(12) } else { 3 } {
-            0 => return None,
-            1 => Err("the connection broke".to_owned()),
-            2 => Ok(UrlResponse { status: 500, ..self.memberships.respond(request) }),
-            _ => Ok(self.memberships.respond(request)),
-        };
-        Some((random.below(self.delay_max), outcome))
+    /// Decides at once, so that a late response is as outdated as it can be.
+    pub(super) async fn serve(&self, stage: &Stage) -> Check {
+        loop {
+            let now = stage.now();
+            stage.servers().serve_calls_later(&mut |request| {
+                let time = now + stage.below(self.delay_max.get());
+                let response = self.memberships.borrow().respond(request);
+                Ok(match self.fails.get().then(|| stage.below(12)) {
+                    Some(0) => (u64::MAX, Ok(response)),
+                    Some(1) => (time, Err("the connection broke".to_owned())),
+                    Some(2) => (time, Ok(UrlResponse { status: 500, ..response })),
+                    _ => (time, Ok(response)),
+                })
+            })?;
+            stage.wait_for_call(u64::MAX).await;
+        }
     }
 }

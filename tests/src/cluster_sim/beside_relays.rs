@@ -8,8 +8,8 @@ use crate::shared_sim::redis::Engine;
 use crate::shared_sim::server::Server;
 use crate::shared_sim::uplink::Uplink;
 use crate::sim::{MILLI, Random, SECOND};
-use crate::stage::Relays;
 use crate::stage::servers::{Endpoint, Failure, Servers, SlowEndpoint};
+use crate::stage::{Check, Relays};
 
 /// The nodes have formed their cluster after this time.
 const FORMING_TIME: u64 = 6 * SECOND;
@@ -125,7 +125,8 @@ impl ClusterAndRelays {
     fn settle(&mut self) -> Vec<usize> {
         let mut ready = Vec::new();
         loop {
-            ready.extend(self.relays.settle().into_iter().map(|connection| FIRST_RELAY_CONNECTION + connection));
+            // `CALLS` keeps its number.
+            ready.extend(self.relays.settle().into_iter().map(|number| number.saturating_add(FIRST_RELAY_CONNECTION)));
             let mut is_busy = false;
             for slot in 0..self.cluster.count() {
                 is_busy |= self.run_uplink(slot);
@@ -187,9 +188,9 @@ impl Servers for ClusterAndRelays {
         self.relays.serve_calls(endpoint);
     }
 
-    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) {
-        self.cluster.serve_calls_later(endpoint);
-        self.relays.serve_calls_later(endpoint);
+    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) -> Check {
+        self.cluster.serve_calls_later(endpoint)?;
+        self.relays.serve_calls_later(endpoint)
     }
 
     fn reload(&mut self, server: usize, reload: &Reload) {

@@ -21,7 +21,7 @@ pub(crate) struct Call {
 }
 
 /// Gives a random plan these settings, and removes its faults. The caller must set `shards`.
-pub(super) fn plan(drawn: Plan, nodes: usize, settings: &[&str]) -> Result<Plan, String> {
+pub(super) fn plan(drawn: Plan, nodes: usize, settings: &[String]) -> Result<Plan, String> {
     let variables = settings.iter().filter_map(|setting| setting.split_once('='));
     let variables = variables.map(|(name, value)| (name.into(), value.into()));
     let (parsed, options) =
@@ -65,7 +65,8 @@ impl DrivenCluster {
     pub(crate) fn start(seed: u64, settings: &[&str], latency: u64, protocol: u8) -> Result<Self, String> {
         let root = Random::new(seed);
         let random = &mut root.branch(7);
-        let plan = plan(Plan::of(seed, Aim::default(), &mut root.branch(1)), NODES, settings)?;
+        let settings: Vec<_> = settings.iter().map(|setting| setting.to_string()).collect();
+        let plan = plan(Plan::of(seed, Aim::default(), &mut root.branch(1)), NODES, &settings)?;
         let plan = Plan {
             shards: (0..NODES).map(|_| random.between(1, 2) as u16).collect(),
             delay: (latency * MILLI + 100 * MICRO, 100 * MICRO),

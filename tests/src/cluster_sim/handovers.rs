@@ -163,8 +163,7 @@ fn departing() -> impl Iterator<Item = String> {
 
 fn start(seed: u64, has_wake_ups: bool) -> Check<Stage> {
     let namespaces = json!({"stored": {"pattern": "pub-sub", "history": true}, "plain": {"pattern": "pub-sub"}});
-    let mut variables = settings::variables(&namespaces, false);
-    variables.retain(|variable| !variable.starts_with("WRS_MAX_"));
+    let variables = settings::variables_without_quotas(&namespaces);
     let (mut plan, random) = (servers::plan_nodes(CHANGING + 1, &variables, seed)?, &mut Random::new(seed).branch(13));
     // A shard moves one history at a time.
     plan.config.list_chunk = 2;

@@ -31,7 +31,7 @@
 //! | `evictions` | Which faults lead to an eviction, and when |
 //! | `races` | Staged races around the start or the eviction of a node |
 
-pub mod backend;
+mod backend;
 pub(crate) mod beside_relays;
 pub mod boot;
 pub mod bursts;

@@ -11,7 +11,8 @@ use super::plan::{Aim, Plan, pick};
 use super::state::{Event, SimHost};
 use super::world::World;
 use crate::sim::{MILLI, Partition, Random};
-use crate::stage::servers::{Endpoint, Failure, Servers, SlowEndpoint};
+use crate::stage::servers::{CALLS, Endpoint, Failure, Servers, SlowEndpoint};
+use crate::stage::{Check, Stage};
 
 /// Starts nodes with the default timings, on links and disks that take time. `settings` have the form `NAME=value`.
 pub(crate) fn start_nodes(count: usize, settings: &[String], seed: u64) -> Result<World, String> {
@@ -24,7 +25,7 @@ pub(super) fn plan_nodes(count: usize, settings: &[String], seed: u64) -> Result
     let aim = Aim { lag_us: pick(random, &[0, 500, 4_000]), ..Aim::default() };
     let drawn = Plan::of(seed, aim, &mut root.branch(1));
     let Config { startup_delay_max, list_chunk, snapshot_length, .. } = drawn.config;
-    let plan = driven::plan(drawn, count, &settings.iter().map(String::as_str).collect::<Vec<_>>())?;
+    let plan = driven::plan(drawn, count, settings)?;
     let plan = Plan {
         shards: (0..count).map(|_| pick(random, &[1, 1, 2, 2, 3])).collect(),
         config: Config { startup_delay_max, list_chunk, snapshot_length, ..plan.config },
@@ -32,6 +33,28 @@ pub(super) fn plan_nodes(count: usize, settings: &[String], seed: u64) -> Result
     };
     wrs_storage::steps::set_small(false);
     Ok(plan)
+}
+
+/// Starts three or four nodes with drifting clocks, and with the small buffers, windows and timeouts of a random plan.
+/// Of the `settings`, only the options and the API token apply.
+pub(super) fn start_cramped_cluster(seed: u64, settings: &[String], has_disks: bool) -> Check<Stage> {
+    let root = Random::new(seed);
+    let random = &mut root.branch(7);
+    let aim = Aim { lag_us: pick(random, &[0, 0, 4_000]), ..Aim::default() };
+    let (drawn, nodes) = (Plan::of(seed, aim, &mut root.branch(1)), pick(random, &[3, 3, 4]));
+    let plan = driven::plan(drawn.clone(), nodes, settings)?;
+    let (auth, snapshot_length) = (plan.config.auth.clone(), pick(random, &[4, 20]));
+    let plan = Plan {
+        shards: (0..nodes).map(|_| pick(random, &[1, 2, 3])).collect(),
+        drift_ppm: (0..nodes).map(|_| random.below(20_001) as i32 - 10_000).collect(),
+        memory: !has_disks,
+        link_window: drawn.link_window,
+        config: Config { auth, snapshot_length, channels_max: 1_000, ..drawn.config },
+        ..plan
+    };
+    wrs_storage::steps::set_small(false);
+    let world = driven::form(plan).map_err(|reason| format!("seed {seed}: {reason}"))?;
+    Ok(Stage::new(Box::new(world), root.branch(11)))
 }
 
 impl World {
@@ -68,6 +91,10 @@ impl Servers for World {
                 self.state.agenda.at(time, Event::Idle);
             }
             self.step();
+            if self.awaits_call && self.state.calls.as_ref().is_some_and(|calls| !calls.is_empty()) {
+                self.awaits_call = false;
+                self.readable_clients.insert(CALLS);
+            }
             // The caller hosts the links to the engine.
             if self.state.nodes.iter().any(|node| !node.engine_requests.is_empty()) {
                 break;
@@ -109,11 +136,13 @@ impl Servers for World {
         }
     }
 
-    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) {
+    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) -> Check {
+        self.awaits_call = true;
         for Call { slot, pid, shard, id, request } in self.state.calls.replace(Vec::new()).unwrap_or_default() {
-            let (time, response) = endpoint(&request);
-            self.state.agenda.at(time, Event::UrlResponse { slot, pid, shard, call: id, outcome: Ok(response) });
+            let (time, outcome) = endpoint(&request)?;
+            self.state.agenda.at(time, Event::UrlResponse { slot, pid, shard, call: id, outcome });
         }
+        Ok(())
     }
 
     fn reload(&mut self, slot: usize, reload: &Reload) {

@@ -19,7 +19,6 @@ use wrs_core::unstable::members::NodeChange;
 use wrs_core::unstable::peer_message::Order;
 use wrs_core::wire::backlog::{Backlog, Held};
 
-use super::backend::Backend;
 use super::bursts::Burst;
 use super::data_directory::DataDirectory;
 use super::endpoint::Endpoint;
@@ -358,8 +357,6 @@ pub struct State {
     pub bandwidth: Option<u64>,
     /// The state of a run about a channel's history.
     pub histories: Option<Box<HistoryRun>>,
-    /// The backend of a run about rights.
-    pub backend: Option<Backend>,
     /// The URL of the run's work queue, if that has a webhook.
     pub(super) endpoint: Option<Endpoint>,
     /// The outgoing requests of a `driven` run that its driver has yet to take.

@@ -130,11 +130,10 @@ impl State {
             return calls.push(super::driven::Call { slot, pid, shard, id: call, request: request.clone() });
         }
         self.update_history_failures();
-        let result = match (&self.backend, &mut self.histories, &mut self.endpoint) {
-            (Some(backend), ..) => Ok(backend.on_request(&mut self.random, request)),
-            (None, Some(histories), _) => histories.on_webhook_request(request),
-            (None, None, Some(endpoint)) => endpoint.on_request(request),
-            (None, None, None) => Err("a node sent an HTTP request in a run without an endpoint".to_owned()),
+        let result = match (&mut self.histories, &mut self.endpoint) {
+            (Some(histories), _) => histories.on_webhook_request(request),
+            (None, Some(endpoint)) => endpoint.on_request(request),
+            (None, None) => Err("a node sent an HTTP request in a run without an endpoint".to_owned()),
         };
         match result {
             Ok(Some((delay, outcome))) => {

@@ -44,6 +44,8 @@ pub struct World {
     pub(super) join_checks: Vec<Option<usize>>,
     /// The recorded clients that have new input, or whose connection has ended.
     pub(super) readable_clients: BTreeSet<usize>,
+    /// Whether to report the next outgoing request to the stage.
+    pub(super) awaits_call: bool,
     /// The state apart from the shards.
     pub state: State,
 }
@@ -100,6 +102,7 @@ impl World {
             has_joined: vec![false; plan.slots],
             join_checks: vec![None; plan.slots],
             readable_clients: BTreeSet::new(),
+            awaits_call: false,
             client_memory: vec![ClientMemory::new(0); plan.slots],
             state: State {
                 network: Network::new(plan.slots, faults, root.branch(3)),
@@ -123,7 +126,6 @@ impl World {
                 link_bytes: 0,
                 bandwidth: None,
                 histories: None,
-                backend: None,
                 endpoint: None,
                 calls: None,
                 pusher_presence: None,

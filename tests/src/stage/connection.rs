@@ -93,6 +93,15 @@ impl<'a> Connection<'a> {
         }
     }
 
+    /// Returns all that arrives by the deadline as text, without parsing it.
+    pub(crate) async fn read_all(&mut self, deadline: u64) -> String {
+        let mut received = Vec::new();
+        while let Some(bytes) = self.read(deadline).await {
+            received.extend(bytes);
+        }
+        String::from_utf8_lossy(&received).into_owned()
+    }
+
     /// For a response that does not end: returns what has arrived once it contains `text`, or at the deadline.
     pub(crate) async fn read_until(&mut self, text: &str, deadline: u64) -> String {
         let mut received = String::new();

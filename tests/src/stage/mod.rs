@@ -12,6 +12,7 @@ pub(crate) use ensure;
 
 mod connection;
 mod exchange;
+mod health;
 pub(crate) mod ledger;
 mod relays;
 mod scheduler;
@@ -29,10 +30,10 @@ use crate::kit::client::upgrade;
 use crate::shared_sim::connection::API_TOKEN;
 use crate::sim::{MILLI, Random, SECOND};
 pub(crate) use connection::{ABORTED, Connection, Received};
-pub(crate) use exchange::Response;
+pub(crate) use exchange::{Exchange, Response};
 pub(crate) use relays::Relays;
 pub(crate) use scheduler::{Scheduler, Script};
-use servers::Servers;
+use servers::{CALLS, Failure, Servers};
 
 /// An error describes the invariant that was violated.
 pub(crate) type Check<T = ()> = Result<T, String>;
@@ -99,6 +100,16 @@ impl Stage {
         }
     }
 
+    /// Adds the seed and the time to the reason for which a run has failed.
+    pub(crate) fn describe_failure(&self, seed: u64, reason: &str) -> String {
+        format!("seed {seed} at {:.3} s: {reason}", self.now() as f64 / 1e9)
+    }
+
+    pub(crate) fn fail(&self, server: usize, failure: Failure, span: u64) {
+        self.trace(|| format!("server {server} has the failure {failure:?}"));
+        self.servers().fail(server, failure, span);
+    }
+
     pub(crate) fn below(&self, bound: u64) -> u64 {
         self.random.borrow_mut().below(bound)
     }
@@ -110,6 +121,11 @@ impl Stage {
     pub(crate) fn any_server(&self) -> usize {
         let count = self.servers().count();
         self.any_of_first(count)
+    }
+
+    pub(crate) fn any_running_server(&self) -> usize {
+        let servers = self.servers();
+        self.pick(&Vec::from_iter((0..servers.count()).filter(|server| !servers.has_exited(*server))))
     }
 
     /// Picks one of the first `count` servers. It has been removed only if they all have.
@@ -154,6 +170,11 @@ impl Stage {
         self.sleep_until(self.now() + span).await
     }
 
+    /// Waits for the first outgoing request since [`Servers::serve_calls_later`], or until the deadline.
+    pub(crate) async fn wait_for_call(&self, deadline: u64) {
+        self.suspend(Wait { until: deadline, connection: Some(CALLS) }).await
+    }
+
     /// Repeats an attempt until it returns `Ok(Ok(()))`. The inner error says what is still missing, and the outer one ends the run.
     pub(crate) async fn eventually(&self, deadline: u64, mut attempt: impl AsyncFnMut() -> Check<Check>) -> Check {
         while let Err(missing) = attempt().await? {
@@ -178,13 +199,9 @@ impl Stage {
         self.connect(server).inspect(|connection| connection.write(request))
     }
 
-    fn open(&self, request: String) -> Connection<'_> {
-        self.open_on(self.any_server(), request).expect("every server listens")
-    }
-
     /// Sends a request with the API token to any server, all of which must be running. `line` is its method and target.
     pub(crate) fn send(&self, line: &str, body: &str) -> Connection<'_> {
-        self.open(http_request(line, API_TOKEN, "", body))
+        self.open_on(self.any_server(), http_request(line, API_TOKEN, "", body)).expect("every server listens")
     }
 
     /// Returns the status and the body of the response.
@@ -204,7 +221,12 @@ impl Stage {
     }
 
     pub(crate) async fn websocket(&self, target: &str, token: &str) -> Check<Connection<'_>> {
-        let mut socket = self.open(upgrade(target, &format!("Authorization: Bearer {token}\r\n")));
+        self.websocket_on(self.any_server(), target, token).await
+    }
+
+    pub(crate) async fn websocket_on(&self, server: usize, target: &str, token: &str) -> Check<Connection<'_>> {
+        let request = upgrade(target, &format!("Authorization: Bearer {token}\r\n"));
+        let mut socket = self.open_on(server, request).ok_or("the connection was refused")?;
         match socket.next(self.now() + RESPONSE_TIME_MAX).await {
             Some(Received::Response(101, _)) => Ok(socket),
             other => Err(format!("the handshake for {target} got {other:?}")),

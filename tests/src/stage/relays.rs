@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use wrs_core::access::Reload;
-use wrs_core::host::UrlResponse;
 
-use super::servers::{Endpoint, Failure, Servers, SlowEndpoint};
+use super::Check;
+use super::servers::{CALLS, Endpoint, Failure, Outcome, Servers, SlowEndpoint};
 use crate::kit::node::{Call, Conn};
 use crate::shared_sim::redis::{Engine, Kind};
 use crate::shared_sim::relay::{Fleet, Relay};
@@ -41,16 +41,27 @@ pub(crate) struct Relays {
     connections: BTreeMap<usize, Connection>,
     connections_opened: usize,
     /// The responses that are not yet due, each with its time and its process.
-    responses: Vec<(u64, usize, Call, UrlResponse)>,
+    responses: Vec<(u64, usize, Call, Outcome)>,
+    /// Whether to report the next outgoing request.
+    awaits_call: bool,
 }
 
 impl Relays {
     /// `settings` have the form `NAME=value`.
     pub(crate) fn start(count: usize, engine: Kind, latency: u64, settings: Vec<String>, random: Random) -> Self {
         let fleet = Fleet::new(Engine::new(engine));
-        let (servers, connections, connections_opened, responses) = Default::default();
-        let mut relays =
-            Relays { fleet, settings, latency, random, servers, connections, connections_opened, responses };
+        let (servers, connections, connections_opened, responses, awaits_call) = Default::default();
+        let mut relays = Relays {
+            fleet,
+            settings,
+            latency,
+            random,
+            servers,
+            connections,
+            connections_opened,
+            responses,
+            awaits_call,
+        };
         relays.servers = (0..count).map(|_| relays.start_process()).collect();
         for _ in 0..40 {
             relays.fleet.settle();
@@ -70,8 +81,15 @@ impl Relays {
     /// Runs until nothing more happens at the present time, and returns the connections with input.
     pub(crate) fn settle(&mut self) -> Vec<usize> {
         self.deliver_requests();
+        self.deliver_responses();
         self.fleet.settle();
-        self.collect_input()
+        let mut ready = self.collect_input();
+        if self.awaits_call && self.fleet.relays.iter().any(|relay| relay.is_running() && !relay.node.calls.is_empty())
+        {
+            self.awaits_call = false;
+            ready.push(CALLS);
+        }
+        ready
     }
 
     /// If all relays are frozen, when the first one continues. Nothing happens until then.
@@ -107,6 +125,15 @@ impl Relays {
             if relay.is_running() && !connection.has_ended {
                 let conn = *connection.conn.get_or_insert_with(|| relay.node.open([192, 0, 2, 1].into(), false));
                 relay.write(conn, &std::mem::take(&mut connection.unsent));
+            }
+        }
+    }
+
+    fn deliver_responses(&mut self) {
+        let now = self.now();
+        for (process, relay) in self.fleet.relays.iter_mut().enumerate().filter(|(_, relay)| relay.is_running()) {
+            for (.., call, outcome) in self.responses.extract_if(.., |(time, to, ..)| *time <= now && *to == process) {
+                relay.node.respond(&call, outcome);
             }
         }
     }
@@ -177,17 +204,15 @@ impl Servers for Relays {
         }
     }
 
-    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) {
-        let now = self.now();
+    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) -> Check {
+        self.awaits_call = true;
         for (process, relay) in self.fleet.relays.iter_mut().enumerate().filter(|(_, relay)| relay.is_running()) {
-            for (.., call, response) in self.responses.extract_if(.., |(time, to, ..)| *time <= now && *to == process) {
-                relay.node.respond(&call, Ok(response));
-            }
             for call in std::mem::take(&mut relay.node.calls) {
-                let (time, response) = endpoint(&call.request);
-                self.responses.push((time, process, call, response));
+                let (time, outcome) = endpoint(&call.request)?;
+                self.responses.push((time, process, call, outcome));
             }
         }
+        Ok(())
     }
 
     fn reload(&mut self, server: usize, reload: &Reload) {

@@ -3,6 +3,8 @@
 use wrs_core::access::Reload;
 use wrs_core::host::{UrlRequest, UrlResponse};
 
+use super::Check;
+
 /// What can happen to one server. Some failures exist only for nodes, and some only for relays.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Failure {
@@ -32,11 +34,17 @@ pub(crate) enum Failure {
     Failover,
 }
 
-/// Responds to a server's outgoing request.
-pub(crate) type Endpoint<'a> = dyn FnMut(&UrlRequest) -> Result<UrlResponse, String> + 'a;
+/// The response to a server's outgoing request, or why there is none.
+pub(crate) type Outcome = Result<UrlResponse, String>;
 
-/// Returns the time of its response to a server's outgoing request, and the response.
-pub(crate) type SlowEndpoint<'a> = dyn FnMut(&UrlRequest) -> (u64, UrlResponse) + 'a;
+/// Responds to a server's outgoing request.
+pub(crate) type Endpoint<'a> = dyn FnMut(&UrlRequest) -> Outcome + 'a;
+
+/// Checks a server's outgoing request. Returns the time of its outcome, and the outcome.
+pub(crate) type SlowEndpoint<'a> = dyn FnMut(&UrlRequest) -> Check<(u64, Outcome)> + 'a;
+
+/// Among the connections with input, this number says that an outgoing request is waiting.
+pub(crate) const CALLS: usize = usize::MAX;
 
 /// Servers with a common clock. Times are in nanoseconds. Servers and connections are numbered, and a restarted server keeps its number.
 pub(crate) trait Servers {
@@ -60,8 +68,8 @@ pub(crate) trait Servers {
     /// Passes the waiting outgoing requests to their endpoint.
     fn serve_calls(&mut self, endpoint: &mut Endpoint);
 
-    /// Like [`Servers::serve_calls`]. Call it regularly, because a response may arrive only in the first call after its time.
-    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint);
+    /// Like [`Servers::serve_calls`]. [`Servers::run_until_input`] then reports the next request as [`CALLS`], once.
+    fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) -> Check;
 
     fn reload(&mut self, server: usize, reload: &Reload);
 

@@ -78,6 +78,11 @@ pub fn variables(namespaces: &Value, is_shared: bool) -> Vec<String> {
     pairs.iter().map(|(name, value)| format!("WRS_{name}={value}")).collect()
 }
 
+/// For servers that share nothing, and whose users may have any number of clients.
+pub(crate) fn variables_without_quotas(namespaces: &Value) -> Vec<String> {
+    variables(namespaces, false).into_iter().filter(|variable| !variable.starts_with("WRS_MAX_")).collect()
+}
+
 pub fn reload(namespaces: &Value, is_shared: bool) -> Reload {
     let reload = Reload::namespaces(Ok(render(namespaces, is_shared).as_bytes()), &Config::default());
     assert!(reload.is_ok(), "{}", reload.event().text(4));
