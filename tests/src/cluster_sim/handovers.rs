@@ -185,7 +185,7 @@ fn recover<'a>(run: &'a Run, scheduler: &mut Scheduler<'a>, change: &str) -> Che
 
 fn run_changes(run: &Run) -> Check {
     let (stage, mut scheduler) = (&run.stage, Scheduler::new(&run.stage));
-    (0..CONNECTIONS).for_each(|connection| scheduler.spawn(run.subscriber(connection)));
+    (0..CONNECTIONS).for_each(|connection| _ = scheduler.spawn(run.subscriber(connection)));
     let leaving = scheduler.finish(async {
         while run.subscribed.get() < CONNECTIONS {
             stage.sleep(100 * MILLI).await;

@@ -10,7 +10,7 @@ use super::net::End;
 use super::plan::{Aim, Plan, pick};
 use super::state::{Event, SimHost};
 use super::world::World;
-use crate::sim::{MILLI, Partition, Random};
+use crate::sim::{MICRO, MILLI, Partition, Random};
 use crate::stage::servers::{CALLS, Endpoint, Failure, Servers, SlowEndpoint};
 use crate::stage::{Check, Stage};
 
@@ -33,6 +33,25 @@ pub(super) fn plan_nodes(count: usize, settings: &[String], seed: u64) -> Result
     };
     wrs_storage::steps::set_small(false);
     Ok(plan)
+}
+
+/// Starts nodes with the default limits, whose packets to each other take `latency`. `protocol` is the version of their peer protocol.
+pub(crate) fn start_distant_nodes(
+    count: usize,
+    settings: &[String],
+    latency: u64,
+    protocol: u8,
+    seed: u64,
+) -> Check<World> {
+    let root = Random::new(seed);
+    let random = &mut root.branch(7);
+    let plan = driven::plan(Plan::of(seed, Aim::default(), &mut root.branch(1)), count, settings)?;
+    driven::form(Plan {
+        shards: (0..count).map(|_| random.between(1, 2) as u16).collect(),
+        delay: (latency + 100 * MICRO, 100 * MICRO),
+        config: Config { protocol, ..plan.config },
+        ..plan
+    })
 }
 
 /// Starts three or four nodes with drifting clocks, and with the small buffers, windows and timeouts of a random plan.

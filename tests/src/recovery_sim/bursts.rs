@@ -2,84 +2,64 @@
 
 use serde_json::{Value, json};
 
-use super::connection::Connection;
-use super::{DEADLINE, Deployment, Fault, Plan, Run, SECOND};
-use crate::kit::client::Piece;
+use super::{DEADLINE, Deployment, Plan, setup};
 use crate::shared_sim::connection::API_TOKEN;
+use crate::sim::{MILLI, SECOND};
+use crate::stage::{Check, Scheduler, Stage, ensure};
 
-const ROUND_TRIP: u64 = 70;
+const LATENCY: u64 = 35 * MILLI;
 
 /// Servers with one channel. Each count is the highest of any server that the client uses.
-pub struct Bursts(Run);
+pub struct Bursts {
+    stage: Stage,
+    plan: Plan,
+}
 
 impl Bursts {
     /// Starts the servers, and creates the channel.
     pub fn start(deployment: Deployment, channel: &'static str) -> Bursts {
-        let plan = Plan {
-            deployment,
-            channel,
-            latency: ROUND_TRIP / 2,
-            consumers: Vec::new(),
-            fault: Fault::Burst,
-            ..Plan::of(0)
-        };
-        let mut run = Run::start(0, plan).unwrap();
+        let plan = Plan::without_load(deployment, LATENCY, channel);
+        let stage = setup::start(0, &plan).unwrap();
         // The storage adds its other replicas.
-        run.servers.advance(5 * SECOND).unwrap();
-        Bursts(run)
+        Scheduler::new(&stage).run_for(5 * SECOND).unwrap();
+        Bursts { stage, plan }
     }
 
     /// Publishes the messages in one `POST /messages`.
-    pub fn post(&mut self, messages: &[Value]) -> u64 {
+    pub fn post(&self, messages: &[Value]) -> u64 {
         let mut messages = messages.to_vec();
         for message in &mut messages {
-            message["channels"] = json!([self.0.plan.channel]);
+            message["channels"] = json!([self.plan.channel]);
         }
-        self.on_each_server(|bursts, connection, _| {
-            connection.request(&mut bursts.0.servers, "POST /messages", &json!({"messages": messages}).to_string());
-            bursts.wait_for(connection, 1, |response| response["failed"] == 0)
+        let body = json!({"messages": messages}).to_string();
+        self.on_each_server(async |server| {
+            let response = self.stage.manage(server, "POST /messages", &body).response(DEADLINE).await;
+            ensure!(response.body["failed"] == 0, "{response:?}");
+            Ok(())
         })
     }
 
     /// Publishes the messages like `wrs.js`: in a pipeline, with numbered keys, and each in its own packet.
-    pub fn pipeline(&mut self, messages: &[Value]) -> u64 {
-        self.on_each_server(|bursts, connection, server| {
-            connection.upgrade(&mut bursts.0.servers, API_TOKEN, "/connect?keys=strict", "");
-            bursts.wait_for(connection, 1, |frame| frame["event"] == "hello");
+    pub fn pipeline(&self, messages: &[Value]) -> u64 {
+        self.on_each_server(async |server| {
+            let mut socket = self.stage.websocket_on(server, "/connect?keys=strict", API_TOKEN).await?;
+            let deadline = self.stage.now() + DEADLINE;
+            socket.expect_event("hello", deadline).await?;
             for (id, message) in messages.iter().enumerate() {
-                let (channel, key) = (bursts.0.plan.channel, format!("~{server:022}.{id}.0"));
+                let (channel, key) = (self.plan.channel, format!("~{server:022}.{id}.0"));
                 let mut operation = json!({"op": "publish", "id": id, "channel": channel, "pipeline": 1, "key": key});
                 operation.as_object_mut().unwrap().extend(message.as_object().unwrap().clone());
-                connection.send(&mut bursts.0.servers, &operation.to_string());
+                socket.send(&operation);
             }
-            bursts.wait_for(connection, messages.len(), |frame| frame["event"] == "ok")
+            for _ in messages {
+                socket.expect_event("ok", deadline).await?;
+            }
+            Ok(())
         })
     }
 
-    fn on_each_server(&mut self, measure: impl Fn(&mut Self, &mut Connection, usize) -> u64) -> u64 {
-        let counts = (0..self.0.plan.deployment.servers()).map(|server| {
-            let mut connection = Connection::open(&mut self.0.servers, server).unwrap();
-            measure(self, &mut connection, server)
-        });
-        counts.max().unwrap()
-    }
-
-    /// Returns the round trips until so many responses or frames have arrived.
-    fn wait_for(&mut self, connection: &mut Connection, mut missing: usize, is_right: fn(&Value) -> bool) -> u64 {
-        let servers = &mut self.0.servers;
-        let start = servers.now();
-        while missing > 0 {
-            assert!(servers.now() < start + DEADLINE, "{missing} responses are missing");
-            servers.advance(ROUND_TRIP / 10).unwrap();
-            for piece in connection.pieces(servers) {
-                let value: Value = match piece {
-                    Piece::Response(response) => serde_json::from_slice(&response.body).unwrap(),
-                    Piece::Frame(_, payload) => serde_json::from_slice(&payload).unwrap(),
-                };
-                assert!(is_right(&value), "{value}");
-                missing -= 1;
-            }
-        }
-        (servers.now() - start).div_ceil(ROUND_TRIP)
+    fn on_each_server(&self, script: impl AsyncFn(usize) -> Check) -> u64 {
+        let count = |server| setup::count_round_trips(&self.stage, LATENCY, script(server)).unwrap();
+        (0..self.plan.deployment.servers()).map(count).max().unwrap()
     }
 }

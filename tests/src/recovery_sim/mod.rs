@@ -6,64 +6,56 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `plan` | What a seed selects |
-//! | `servers`, `settings` | The node of `kit`, the cluster of `cluster_sim` or the relays of `shared_sim`, and their configuration |
-//! | `connection`, `clients` | The publisher, and the consumers that connect to a server |
-//! | `endpoint` | The endpoints of webhooks, and the checks of `Retry-After` and of probes |
-//! | `attempts` | The check of each pushed task's attempts and backoff |
+//! | `plan`, `setup` | What a seed selects, and its servers and channel |
+//! | `clients` | The publisher, and the consumers that connect to a server |
+//! | `endpoint` | What all endpoints share, and the check of each pushed task's attempts and backoff |
+//! | `webhooks` | The endpoints of a plan's webhooks, and the checks of `Retry-After` and of probes |
+//! | `progress` | Whether each consumer gets its messages in time |
 //! | `situations`, `pushes` | A queue's webhook against endpoints that fail in typical ways, with targets for delays and dead letters |
 //! | `bursts` | Counts the round trips of many publishes on the same servers, without a fault |
-//! | `ledger` | What was published, and what each consumer has received |
 //! | `replay` | Without a fault: the round trips in which a returning user catches up on many channels |
-//!
-//! Times are in milliseconds.
 
-mod attempts;
 mod bursts;
 mod clients;
-mod connection;
 mod endpoint;
-mod ledger;
 mod plan;
+mod progress;
 mod pushes;
 mod replay;
-mod servers;
-mod settings;
+mod setup;
 mod situations;
+mod webhooks;
 
-use serde_json::json;
+use std::cell::{RefCell, RefMut};
 
-use crate::kit::client::Piece;
+use crate::shared_sim::connection::API_TOKEN;
+use crate::sim::{MILLI, SECOND};
+use crate::stage::{Check, Scheduler, Stage, ensure, http_request, servers};
 pub use bursts::Bursts;
-use clients::{Client, Publisher};
-use connection::Connection;
-use endpoint::Endpoints;
-use ledger::Ledger;
+use clients::Client;
 pub use plan::{Consumer, Deployment, Fault, Plan};
-use plan::{FEED, Failure, QUEUE};
+use plan::{Failure, QUEUE};
+use progress::Progress;
 pub use pushes::run_situation;
 pub use replay::{ReplayCost, replay_costs};
-use servers::Servers;
 pub use situations::SITUATIONS;
+use webhooks::{FAILING_TASK, Webhooks};
 
-/// The interval at which clients and endpoints act.
-const TICK: u64 = 50;
+/// The interval of the checks, and the unit of the plans' latencies and rates.
+const TICK: u64 = 50 * MILLI;
 /// How long an endpoint or a worker takes for a request, and how long a polling client takes between two.
-const WORK: u64 = 100;
+const WORK: u64 = 100 * MILLI;
 /// All consumers must be well this long after a fault has ended.
-const DEADLINE: u64 = 60_000;
+const DEADLINE: u64 = 60 * SECOND;
 /// After this long, the backoff of tasks that always fail leaves the others time to catch up.
 const FAILING_TASKS_DEADLINE: u64 = 600 * SECOND;
-const SECOND: u64 = 1_000;
 const HOUR: u64 = 3_600 * SECOND;
 
+/// What the scripts of a run share.
 struct Run {
     plan: Plan,
-    servers: Servers,
-    ledger: Ledger,
-    publisher: Publisher,
-    clients: Vec<Client>,
-    endpoints: Endpoints,
+    stage: Stage,
+    progress: RefCell<Progress>,
 }
 
 /// The result of a seed.
@@ -73,7 +65,7 @@ pub struct Report {
     pub plan: Plan,
     /// The number of gaps that the consumers got.
     pub gaps: u64,
-    /// The time from the end of the fault until all consumers were well.
+    /// The nanoseconds from the end of the fault until all consumers were well.
     pub recovery: u64,
 }
 
@@ -83,154 +75,109 @@ pub struct Report {
 /// Describes the check that has failed.
 pub fn run(seed: u64) -> Result<Report, String> {
     let plan = Plan::of(seed);
-    let describe = |why| format!("seed {seed}: {why}, with {plan:?}");
     wrs_storage::steps::set_small(plan.has_small_pages);
-    let result = Run::start(seed, plan.clone()).and_then(|mut run| {
-        let recovery = run.simulate().map_err(|why| format!("{why} at {} ms", run.servers.now()))?;
-        Ok(Report { plan: run.plan, gaps: run.ledger.gaps(), recovery })
+    let result = setup::start(seed, &plan).map_err(|why| format!("seed {seed}: {why}")).and_then(|stage| {
+        let run = Run { plan: plan.clone(), stage, progress: RefCell::new(Progress::new(&plan)) };
+        run.simulate().map_err(|why| run.stage.describe_failure(seed, &why))
     });
     wrs_storage::steps::set_small(false);
-    result.map_err(describe)
+    result.map_err(|why| format!("{why}, with {plan:?}"))
 }
 
 impl Run {
-    fn start(seed: u64, plan: Plan) -> Result<Run, String> {
-        let servers = Servers::start(seed, &plan)?;
-        let (ledger, endpoints) = (Ledger::new(&plan), Endpoints::new(&plan));
-        let mut run = Run { publisher: Publisher::new(&plan), clients: Vec::new(), plan, servers, ledger, endpoints };
-        let channel = format!("/channels/{}", run.plan.channel);
-        run.request(&format!("POST {channel}/messages"), "first")?;
-        if run.plan.fault == Fault::TwoOutages {
-            // The first outage must end without a success, so its task has to die in it.
-            let is_queue = run.plan.channel == QUEUE;
-            let change = if is_queue { json!({"queue": {"attempts": 2}}) } else { json!({"timeout": -1}) };
-            run.request(&format!("PATCH {channel}"), &change.to_string())?;
-        }
-        if run.plan.consumers.iter().any(|consumer| matches!(consumer, Consumer::Feed | Consumer::FeedWebhook)) {
-            let feed = json!({"pattern": "pub-sub", "history": true, "feed": {"channels": [run.plan.channel]}});
-            run.request(&format!("PUT /channels/{FEED}"), &feed.to_string())?;
-        }
-        for (index, consumer) in run.plan.consumers.clone().into_iter().enumerate() {
-            let Some(mut webhook) = consumer.webhook() else {
-                run.clients.push(Client::new(&run.plan, index));
-                continue;
-            };
-            (webhook["url"], webhook["verify"]) = (format!("http://{index}.example/").into(), false.into());
-            let channel = if consumer == Consumer::FeedWebhook { FEED } else { run.plan.channel };
-            run.request(&format!("POST /channels/{channel}/hooks"), &webhook.to_string())?;
-        }
-        Ok(run)
+    fn progress(&self) -> RefMut<'_, Progress> {
+        self.progress.borrow_mut()
     }
 
-    /// Repeats a request of the backend while the servers are not ready for it.
-    fn request(&mut self, line: &str, body: &str) -> Result<(), String> {
-        let (mut connection, deadline) = (None, self.servers.now() + DEADLINE);
-        while self.servers.now() < deadline {
-            if connection.is_none() {
-                connection = Connection::open(&mut self.servers, 0);
-                connection.iter().for_each(|connection| connection.request(&mut self.servers, line, body));
+    fn simulate(&self) -> Check<Report> {
+        let Run { plan, stage, .. } = self;
+        let clients: Vec<_> = (0..plan.consumers.len()).filter_map(|index| Client::new(self, index)).collect();
+        let webhooks = RefCell::new(Webhooks::new(self));
+        let mut scheduler = Scheduler::new(stage);
+        scheduler.spawn(endpoint::serve(stage, &webhooks));
+        let publisher = scheduler.spawn(clients::publish(self));
+        let consumers: Vec<_> = clients.iter().map(|client| scheduler.spawn(client.consume())).collect();
+        scheduler.finish(self.wait_until_well()).map_err(|why| format!("before the fault, {why}"))?;
+        match plan.fault {
+            Fault::Outage(failure, span) => {
+                consumers.into_iter().for_each(|consumer| scheduler.cancel(consumer));
+                webhooks.borrow_mut().fail(failure, span);
+                scheduler.run_for(span)?;
+                clients.iter().for_each(|client| _ = scheduler.spawn(client.consume()));
             }
-            self.servers.advance(TICK)?;
-            let pieces = connection.as_mut().map(|connection| connection.pieces(&mut self.servers));
-            let Some(Piece::Response(response)) = pieces.unwrap_or_default().pop() else { continue };
-            connection.take().into_iter().for_each(|connection| connection.close(&mut self.servers));
-            match response.status {
-                200..300 => return Ok(()),
-                // Permitted by docs/errors.md#status-codes: a server that is not ready responds with 503.
-                503 => {}
-                status => return Err(format!("{line} got {status}: {}", response.body.escape_ascii())),
-            }
-        }
-        Err(format!("{line} has not succeeded"))
-    }
-
-    /// Returns how long the recovery has taken.
-    fn simulate(&mut self) -> Result<u64, String> {
-        self.run_until_well().map_err(|why| format!("before the fault, {why}"))?;
-        match self.plan.fault {
-            Fault::Outage(failure, span) => self.outage(failure, span, TICK)?,
-            Fault::Burst => self.burst(&vec!["filler"; if self.plan.channel == QUEUE { 30 } else { 150 }])?,
-            Fault::FailingTasks => self.burst(&[endpoint::FAILING_TASK; 20])?,
+            Fault::Burst => scheduler.finish(self.burst("filler", if plan.channel == QUEUE { 30 } else { 150 }))?,
+            Fault::FailingTasks => scheduler.finish(self.burst(FAILING_TASK, 20))?,
             Fault::Pause(span) => {
-                self.servers.pause(self.plan.deployment.servers() - 1, span);
-                self.run_for(span, TICK)?;
+                stage.fail(plan.deployment.servers() - 1, servers::Failure::Freeze, span);
+                scheduler.run_for(span)?;
             }
-            Fault::TwoOutages => self.two_outages()?,
+            Fault::TwoOutages => {
+                scheduler.cancel(publisher);
+                scheduler.finish(self.two_outages(&webhooks))?;
+                scheduler.spawn(clients::publish(self));
+            }
         }
-        let healed = self.servers.now();
-        self.run_until_well()?;
-        let well = self.servers.now();
-        while self.ledger.awaits_messages(self.servers.now(), healed, healed)? {
-            self.run_for(SECOND, TICK)?;
+        let healed = stage.now();
+        scheduler.finish(self.wait_until_well())?;
+        let recovery = stage.now() - healed;
+        while self.progress().awaits_messages(stage.now(), healed, healed)? {
+            scheduler.run_for(SECOND)?;
         }
-        self.endpoints.check_probes()?;
-        Ok(well - healed)
+        webhooks.borrow().check_probes()?;
+        Ok(Report { plan: plan.clone(), gaps: self.progress().finish()?, recovery })
     }
 
-    fn burst(&mut self, messages: &[&str]) -> Result<(), String> {
+    async fn burst(&self, text: &str, count: usize) -> Check {
         let line = format!("POST /channels/{}/messages", self.plan.channel);
-        let connection = Connection::open(&mut self.servers, 0).ok_or("the first server refuses connections")?;
-        connection.request(&mut self.servers, &line, &messages.join("\n"));
-        self.run_for(SECOND, TICK)
-    }
-
-    /// Clients cannot reach the servers, and endpoints fail.
-    fn outage(&mut self, failure: Failure, span: u64, tick: u64) -> Result<(), String> {
-        self.clients.iter_mut().for_each(|client| client.go_offline(&mut self.servers, span));
-        self.endpoints.fail(self.servers.now(), failure, span);
-        self.run_for(span, tick)
-    }
-
-    /// The channel gets only one message in each. The first outage lasts until that message has expired.
-    fn two_outages(&mut self) -> Result<(), String> {
-        self.publisher.is_paused = true;
-        self.run_for(SECOND, TICK)?;
-        for (span, tick, quiet) in [(400 * SECOND, 10 * SECOND, 25 * HOUR), (700 * SECOND, 10 * SECOND, 0)] {
-            self.endpoints.fail(self.servers.now(), Failure::Status(503), span);
-            self.request(&format!("POST /channels/{}/messages", self.plan.channel), "filler")?;
-            self.run_for(span, tick)?;
-            self.run_for(quiet, HOUR)?;
-        }
-        // Permitted by docs/webhooks.md#retries: the next attempt can follow after five minutes.
-        self.run_for(400 * SECOND, 10 * SECOND)?;
-        self.publisher.is_paused = false;
+        let body = vec![text; count].join("\n");
+        let request = http_request(&line, API_TOKEN, "Content-Type: application/x-ndjson\r\n", &body);
+        let end = self.stage.now() + SECOND;
+        let response = self.stage.exchange(0, request).response(SECOND).await;
+        ensure!(response.status == 200, "the burst got {response:?}");
+        self.stage.sleep_until(end).await;
         Ok(())
     }
 
-    fn run_for(&mut self, span: u64, tick: u64) -> Result<(), String> {
-        (0..span / tick).try_for_each(|_| self.step(tick))
+    /// The channel gets only one message in each. The first outage lasts until that message has expired.
+    async fn two_outages(&self, webhooks: &RefCell<Webhooks<'_>>) -> Check {
+        let Run { plan, stage, .. } = self;
+        stage.sleep(SECOND).await;
+        for (span, quiet_hours) in [(400 * SECOND, 25), (700 * SECOND, 0)] {
+            webhooks.borrow_mut().fail(Failure::Status(503), span);
+            setup::request(stage, &format!("POST /channels/{}/messages", plan.channel), "filler").await?;
+            stage.sleep(span).await;
+            for _ in 0..quiet_hours {
+                // The idle node runs only once an hour, because its timers take too long to simulate.
+                stage.fail(0, servers::Failure::Freeze, HOUR);
+                stage.sleep(HOUR + SECOND).await;
+            }
+        }
+        // Permitted by docs/webhooks.md#retries: the next attempt can follow after five minutes.
+        stage.sleep(400 * SECOND).await;
+        Ok(())
     }
 
-    fn run_until_well(&mut self) -> Result<(), String> {
-        let (start, has_failing_tasks) = (self.servers.now(), self.plan.fault == Fault::FailingTasks);
+    async fn wait_until_well(&self) -> Check {
+        let Run { plan, stage, .. } = self;
+        let (start, has_failing_tasks) = (stage.now(), plan.fault == Fault::FailingTasks);
         let deadline = if has_failing_tasks {
             // Permitted by docs/spec/queues.md#when-the-endpoint-fails: failing tasks delay the others whenever they return.
             FAILING_TASKS_DEADLINE
-        } else if self.plan.padding > 0 {
+        } else if plan.padding > 0 {
             // Subscribers have no retry delays to wait for, and a heavy load is expensive to simulate.
             DEADLINE / 4
         } else {
             DEADLINE
         };
-        self.ledger.start_window(start);
-        while let Some(trouble) = self.ledger.trouble(self.servers.now()) {
-            if self.servers.now() > start + deadline {
-                return Err(trouble.to_owned());
-            }
+        self.progress().start_window(start);
+        loop {
+            let Some(trouble) = self.progress().trouble(stage.now()) else { return Ok(()) };
+            ensure!(stage.now() <= start + deadline, "{trouble}");
             // Each of the other tasks must still meet the usual deadline.
-            if has_failing_tasks && self.servers.now().is_multiple_of(SECOND) {
-                self.ledger.awaits_messages(self.servers.now(), u64::MAX, start)?;
+            if has_failing_tasks && (stage.now() - start).is_multiple_of(SECOND) {
+                self.progress().awaits_messages(stage.now(), u64::MAX, start)?;
             }
-            self.step(TICK)?;
+            stage.sleep(TICK).await;
         }
-        Ok(())
-    }
-
-    fn step(&mut self, millis: u64) -> Result<(), String> {
-        let Run { servers, ledger, .. } = self;
-        self.publisher.step(servers, ledger)?;
-        self.clients.iter_mut().try_for_each(|client| client.step(servers, ledger))?;
-        self.endpoints.step(servers, ledger)?;
-        servers.advance(millis)
     }
 }

@@ -3,9 +3,8 @@
 use serde_json::{Value, json};
 use wrs_core::unstable::settings::PROTOCOL;
 
-use super::{SECOND, TICK};
-use crate::cluster_sim::driven::NODES;
-use crate::sim::Random;
+use super::TICK;
+use crate::sim::{Random, SECOND};
 
 pub(super) const QUEUE: &str = "jobs:mail";
 pub(super) const FEED: &str = "feed:app";
@@ -27,7 +26,7 @@ impl Deployment {
     pub(super) fn servers(self) -> usize {
         match self {
             Deployment::Node => 1,
-            Deployment::Cluster => NODES,
+            Deployment::Cluster => 3,
             Deployment::Relays => 2,
         }
     }
@@ -108,7 +107,7 @@ pub enum Fault {
     TwoOutages,
 }
 
-/// The parameters of a run.
+/// The parameters of a run. Times are in nanoseconds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     /// Its servers.
@@ -168,6 +167,19 @@ impl Plan {
             (15..50, _) => plan.with_queue(random),
             _ => plan.with_history(random),
         }
+    }
+
+    /// A channel whose users are the caller's own.
+    pub(super) fn without_load(deployment: Deployment, latency: u64, channel: &'static str) -> Plan {
+        Plan { deployment, latency, channel, consumers: Vec::new(), fault: Fault::Burst, ..Plan::of(0) }
+    }
+
+    pub(super) fn namespace(&self) -> &'static str {
+        self.channel.split(':').next().unwrap()
+    }
+
+    pub(super) fn channel_of(&self, consumer: Consumer) -> &'static str {
+        if matches!(consumer, Feed | FeedWebhook) { FEED } else { self.channel }
     }
 
     /// Whether the channel is in the namespace `stream`, which is on disk unless it is shared.

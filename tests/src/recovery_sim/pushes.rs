@@ -1,24 +1,22 @@
 //! Runs a queue's webhook against one of the `situations`, and compares the outcome with its targets.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::attempts::Attempts;
-use super::connection::Connection;
-use super::endpoint::response;
+use super::endpoint::{self, Endpoint, Request};
 use super::plan::{Failure, QUEUE};
-use super::servers::{Call, Servers};
 use super::situations::{self, Fails, Outcome, SITUATIONS, Situation};
-use super::{Deployment, Fault, HOUR, Plan, Run, SECOND, TICK};
-use crate::kit::client::Piece;
+use super::{Deployment, HOUR, Plan, TICK, setup};
 use crate::shared_sim::connection::API_TOKEN;
-use crate::sim::Random;
+use crate::sim::{MILLI, SECOND};
+use crate::stage::{Check, Received, Scheduler, Stage, ensure};
 
 /// The round trip to the endpoint.
-const ROUND_TRIP: u64 = 5;
+const ROUND_TRIP: u64 = 5 * MILLI;
 /// The latency between the nodes of a cluster in one region.
-const LATENCY: u64 = 2;
+const LATENCY: u64 = 2 * MILLI;
 const GROUPS: usize = 50;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,24 +26,11 @@ enum Variant {
     Cluster,
 }
 
-struct Request {
-    call: Call,
-    number: usize,
-    cursor: String,
-    is_last: bool,
-    failure: Option<Failure>,
-    responds_at: u64,
-}
-
-/// The publisher and the endpoint. Their times count from `start`.
-struct Pushes {
-    situation: Situation,
-    variant: Variant,
-    random: Random,
+/// The endpoint. The situation's times count from `start`.
+struct Pushes<'a> {
+    stage: &'a Stage,
+    situation: &'a Situation,
     start: u64,
-    published: usize,
-    requests: Vec<Request>,
-    attempts: Attempts,
     /// The tasks that can succeed, and are neither done nor dead.
     left: BTreeSet<usize>,
     dead: usize,
@@ -65,124 +50,89 @@ pub fn run_situation(seed: u64) -> Result<String, String> {
         _ => Variant::Plain,
     };
     let (title, target) = (format!("seed {seed}: {name} ({variant:?})"), situation.target);
-    let outcome = simulate(seed, situation, variant).map_err(|why| format!("{title}: {why}"))?;
-    if outcome.wait > target.wait || outcome.dead > target.dead || outcome.left > target.left {
-        return Err(format!("{title}: {outcome:?} exceeds {target:?}"));
-    }
-    Ok(format!("{title}: {outcome:?}"))
+    let outcome = simulate(seed, &situation, variant).map_err(|why| format!("{title}: {why}"))?;
+    let is_met = outcome.wait <= target.wait && outcome.dead <= target.dead && outcome.left <= target.left;
+    ensure!(is_met, "{title}: {outcome} exceeds {target}");
+    Ok(format!("{title}: {outcome}"))
 }
 
-fn simulate(seed: u64, situation: Situation, variant: Variant) -> Result<Outcome, String> {
+fn simulate(seed: u64, situation: &Situation, variant: Variant) -> Check<Outcome> {
     let deployment = if variant == Variant::Cluster { Deployment::Cluster } else { Deployment::Node };
-    let plan = Plan {
-        deployment,
-        latency: LATENCY,
-        channel: QUEUE,
-        consumers: Vec::new(),
-        fault: Fault::Burst,
-        ..Plan::of(0)
-    };
-    let mut run = Run::start(seed, plan)?;
-    run.request(&format!("PATCH /channels/{QUEUE}"), &json!({"queue": {"attempts": situation.attempts}}).to_string())?;
-    let webhook = json!({"url": "http://0.example/", "verify": false, "concurrency": situation.concurrency});
-    run.request(&format!("POST /channels/{QUEUE}/hooks"), &webhook.to_string())?;
-    let servers = &mut run.servers;
-    let mut publisher = Connection::open(servers, 0).ok_or("the connection is refused")?;
-    publisher.upgrade(servers, API_TOKEN, "/connect", "");
-    // The storage adds its other replicas, and the task that has created the queue arrives.
-    (0..5 * SECOND / TICK).try_for_each(|_| servers.advance(TICK))?;
-    servers.take_calls().iter().for_each(|call| servers.respond(call, response(None)));
+    let stage = &setup::start(seed, &Plan::without_load(deployment, LATENCY, QUEUE))?;
+    Scheduler::new(stage).finish(add_webhook(stage, situation))?;
 
-    let mut pushes = Pushes::new(seed, situation, variant, servers.now());
+    let (start, end) = (stage.now(), stage.now() + situation.end);
+    let left = (0..situation.arrivals.len()).filter(|number| situation.can_succeed(*number)).collect();
+    let pushes = RefCell::new(Pushes { stage, situation, start, left, dead: 0, longest_wait: 0 });
+    let mut scheduler = Scheduler::new(stage);
+    scheduler.spawn(endpoint::serve(stage, &pushes));
+    scheduler.spawn(publish(stage, situation, variant));
+    while !pushes.borrow().left.is_empty() && stage.now() < end {
+        scheduler.run_for(SECOND.min(end - stage.now()))?;
+    }
+    let Pushes { left, dead, longest_wait, .. } = &*pushes.borrow();
+    let oldest = left.first().map_or(0, |number| situation.end - situation.arrivals[*number]);
+    Ok(Outcome { wait: oldest.max(*longest_wait), dead: *dead, left: left.len() })
+}
+
+async fn add_webhook(stage: &Stage, situation: &Situation) -> Check {
+    let change = json!({"queue": {"attempts": situation.attempts}});
+    setup::request(stage, &format!("PATCH /channels/{QUEUE}"), &change.to_string()).await?;
+    let webhook = json!({"url": "http://0.example/", "verify": false, "concurrency": situation.concurrency});
+    setup::request(stage, &format!("POST /channels/{QUEUE}/hooks"), &webhook.to_string()).await?;
+    // The storage adds its other replicas, and the task that has created the queue arrives.
+    stage.sleep(5 * SECOND).await;
+    stage.servers().serve_calls(&mut |_| endpoint::outcome(None));
+    stage.sleep(TICK).await;
+    Ok(())
+}
+
+async fn publish(stage: &Stage, situation: &Situation, variant: Variant) -> Check {
+    let start = stage.now();
+    let mut socket = stage.websocket_on(0, "/connect", API_TOKEN).await?;
+    let mut number = 0;
     loop {
-        let now = servers.now() - pushes.start;
-        pushes.publish(now, servers, &mut publisher)?;
-        pushes.respond(now, servers);
-        servers.take_calls().into_iter().try_for_each(|call| pushes.accept(now, call))?;
-        if pushes.left.is_empty() || now >= pushes.situation.end {
-            return Ok(pushes.outcome(now));
+        match socket.next(situation.arrivals.get(number).map_or(u64::MAX, |time| start + time)).await {
+            Some(Received::Message(event)) if event["event"] != "error" => continue,
+            Some(other) => return Err(format!("the publisher got {other:?}")),
+            None => {}
         }
-        servers.advance(pushes.next_step(now) - now)?;
+        let mut publish = json!({"op": "publish", "id": number, "channel": QUEUE, "data": number.to_string()});
+        if variant == Variant::Groups {
+            // Permitted by docs/groups.md#groups: a failing task blocks its group, so those that always fail get their own.
+            let group = if situation.can_succeed(number) { number % GROUPS } else { GROUPS + number };
+            publish["group"] = group.to_string().into();
+        }
+        socket.send(&publish);
+        number += 1;
     }
 }
 
-impl Pushes {
-    fn new(seed: u64, situation: Situation, variant: Variant, start: u64) -> Self {
-        let can_succeed = |number: &usize| !matches!(situation.fails, Fails::Tasks(fails) if fails(*number));
-        let left = (0..situation.arrivals.len()).filter(can_succeed).collect();
-        let (published, requests, attempts, dead, longest_wait) = Default::default();
-        let random = Random::new(seed).branch(13);
-        Pushes { situation, variant, random, start, published, requests, attempts, left, dead, longest_wait }
+fn number_of(request: &Request) -> usize {
+    request.body["data"]["data"].as_str().unwrap().parse().unwrap()
+}
+
+impl Endpoint for Pushes<'_> {
+    fn accept(&mut self, now: u64, request: &Request, busy: usize) -> Check<(u64, Option<Failure>)> {
+        let (Pushes { stage, situation, .. }, time) = (&*self, now - self.start);
+        let fails = match situation.fails {
+            Fails::AtCapacity(capacity, until) => busy >= capacity && time < until,
+            Fails::Percent(percent) => stage.below(100) < percent,
+            Fails::Tasks(fails) => fails(number_of(request)),
+            Fails::During(periods) => periods.iter().any(|(start, end)| (*start..*end).contains(&time)),
+        };
+        let mean = ROUND_TRIP + if fails { situation.failure_time } else { situation.success_time };
+        Ok((mean * (70 + stage.below(61)) / 100, fails.then_some(situation.failure)))
     }
 
-    fn publish(&mut self, now: u64, servers: &mut Servers, connection: &mut Connection) -> Result<(), String> {
-        for piece in connection.pieces(servers) {
-            let Piece::Frame(_, text) = piece else { return Err(format!("the publisher got {piece:?}")) };
-            if serde_json::from_slice::<Value>(&text).unwrap()["event"] == "error" {
-                return Err(format!("the publisher got {}", text.escape_ascii()));
-            }
-        }
-        while self.situation.arrivals.get(self.published).is_some_and(|time| *time <= now) {
-            let number = self.published;
-            let mut publish = json!({"op": "publish", "id": number, "channel": QUEUE, "data": number.to_string()});
-            if self.variant == Variant::Groups {
-                // Permitted by docs/groups.md#groups: a failing task blocks its group, so those that always fail get their own.
-                let group = if self.left.contains(&number) { number % GROUPS } else { GROUPS + number };
-                publish["group"] = group.to_string().into();
-            }
-            connection.send(servers, &publish.to_string());
-            self.published += 1;
+    fn on_response(&mut self, now: u64, request: &Request, failure: Option<Failure>) -> Check {
+        let number = number_of(request);
+        if failure.is_none() {
+            self.left.remove(&number);
+            self.longest_wait = self.longest_wait.max(now - self.start - self.situation.arrivals[number]);
+        } else if request.task().is_some_and(|(_, attempt)| attempt == self.situation.attempts) {
+            self.dead += usize::from(self.left.remove(&number));
         }
         Ok(())
-    }
-
-    fn accept(&mut self, now: u64, call: Call) -> Result<(), String> {
-        let task = serde_json::from_slice::<Value>(&call.request().bytes[1]).unwrap()["data"].take();
-        let number = task["data"].as_str().unwrap().parse().unwrap();
-        let (cursor, attempt) = (task["cursor"].as_str().unwrap().to_owned(), task["attempt"].as_u64().unwrap());
-        self.attempts.on_request(now, &cursor, attempt)?;
-        let busy = self.requests.iter().filter(|request| request.failure.is_none()).count();
-        let fails = match self.situation.fails {
-            Fails::AtCapacity(capacity, until) => busy >= capacity && now < until,
-            Fails::Percent(percent) => self.random.below(100) < percent,
-            Fails::Tasks(fails) => fails(number),
-            Fails::During(periods) => periods.iter().any(|(start, end)| (*start..*end).contains(&now)),
-        };
-        let mean = ROUND_TRIP + if fails { self.situation.failure_time } else { self.situation.success_time };
-        let responds_at = now + mean * self.random.between(70, 130) / 100;
-        let (is_last, failure) = (attempt == self.situation.attempts, fails.then_some(self.situation.failure));
-        self.requests.push(Request { call, number, cursor, is_last, failure, responds_at });
-        Ok(())
-    }
-
-    fn respond(&mut self, now: u64, servers: &mut Servers) {
-        for request in self.requests.extract_if(.., |request| request.responds_at <= now) {
-            if let Some(failure) = request.failure {
-                self.attempts.on_failure(now, &request.cursor, failure);
-                self.dead += usize::from(request.is_last && self.left.remove(&request.number));
-            } else {
-                self.left.remove(&request.number);
-                self.longest_wait = self.longest_wait.max(now - self.situation.arrivals[request.number]);
-            }
-            servers.respond(&request.call, response(request.failure));
-        }
-    }
-
-    fn next_step(&self, now: u64) -> u64 {
-        let tick = match self.variant {
-            // Only a long outage lasts until then.
-            _ if now > 200 * SECOND => 2 * SECOND,
-            // A node sends its next request as soon as it has a response, but a cluster does so between two steps.
-            Variant::Cluster => ROUND_TRIP,
-            _ => TICK,
-        };
-        let responses = self.requests.iter().map(|request| request.responds_at);
-        responses.chain(self.situation.arrivals.get(self.published).copied()).fold(now + tick, u64::min)
-    }
-
-    fn outcome(&self, now: u64) -> Outcome {
-        let oldest =
-            self.left.first().map_or(0, |number| now.min(self.situation.end) - self.situation.arrivals[*number]);
-        Outcome { wait: self.longest_wait.max(oldest), dead: self.dead, left: self.left.len() }
     }
 }

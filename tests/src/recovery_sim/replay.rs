@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::connection::Connection;
-use super::{DEADLINE, Deployment, Fault, Plan, Run, TICK};
-use crate::kit::client::Piece;
-use crate::kit::jwt;
-use crate::kit::node::START;
-use crate::shared_sim::connection::SECRET;
+use super::{DEADLINE, Deployment, Plan, TICK, setup};
+use crate::shared_sim::connection::API_TOKEN;
+use crate::stage::{Check, Received, Scheduler, Stage, ensure, http_request};
 
 const LATENCY: u64 = TICK;
 
@@ -34,69 +31,51 @@ pub fn replay_costs(
     channels: usize,
     sizes: &[usize],
 ) -> Result<Vec<ReplayCost>, String> {
-    let (consumers, fault) = (Vec::new(), Fault::Burst);
-    let plan = Plan { deployment, protocol, latency: LATENCY, channel: prefix, consumers, fault, ..Plan::of(0) };
-    let mut run = Run::start(0, plan)?;
+    let stage = &setup::start(0, &Plan { protocol, ..Plan::without_load(deployment, LATENCY, prefix) })?;
+    let mut scheduler = Scheduler::new(stage);
     let channels: Vec<_> = (0..channels).map(|index| format!("{prefix}-{index}")).collect();
     let texts: Vec<_> = sizes.iter().enumerate().map(|(index, size)| format!("{index:0size$}")).collect();
     let messages: Vec<_> = texts.iter().map(|text| json!({"channels": channels, "data": text})).collect();
     for messages in messages.chunks(10) {
-        run.request("POST /messages", &json!({"messages": messages}).to_string())?;
+        let body = json!({"messages": messages}).to_string();
+        scheduler.finish(async move { setup::request(stage, "POST /messages", &body).await })?;
     }
     // The last replicas get their copies.
-    run.servers.advance(10 * LATENCY)?;
+    scheduler.run_for(10 * LATENCY)?;
     let cost = |server| {
-        let before = received_bytes(&mut run, server)?;
-        let round_trips = replay(&mut run, server, &channels, &texts)?;
-        Ok(ReplayCost { round_trips, bytes: received_bytes(&mut run, server)? - before })
+        let before = scheduler.finish(received_bytes(stage, server))?;
+        let round_trips = setup::count_round_trips(stage, LATENCY, replay(stage, server, &channels, &texts))?;
+        Ok(ReplayCost { round_trips, bytes: scheduler.finish(received_bytes(stage, server))? - before })
     };
     (0..deployment.servers()).map(cost).collect()
 }
 
-fn received_bytes(Run { servers, .. }: &mut Run, server: usize) -> Result<usize, String> {
-    if let Some(bytes) = servers.script_reply_bytes() {
+async fn received_bytes(stage: &Stage, server: usize) -> Check<usize> {
+    if let Some(bytes) = stage.servers().script_reply_bytes() {
         return Ok(bytes);
     }
-    let mut connection = Connection::open(servers, server).ok_or("the connection is refused")?;
-    connection.request(servers, "GET /metrics", "");
-    servers.advance(TICK)?;
-    let Some(Piece::Response(response)) = connection.pieces(servers).pop() else { return Err("no metrics".into()) };
-    connection.close(servers);
-    let metrics = String::from_utf8_lossy(&response.body);
+    let mut connection = stage.open_on(server, http_request("GET /metrics", API_TOKEN, "", "")).ok_or("no metrics")?;
+    let metrics = connection.read_all(stage.now() + TICK).await;
     let series = metrics.lines().filter(|line| line.starts_with("wrs_link_received_bytes_total"));
     Ok(series.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum())
 }
 
-fn replay(Run { servers, .. }: &mut Run, server: usize, channels: &[String], texts: &[String]) -> Result<u64, String> {
-    let mut connection = Connection::open(servers, server).ok_or("the connection is refused")?;
-    let token = jwt::sign(SECRET, &json!({"sub": "ada", "iat": START, "exp": START + 3_600}));
-    connection.upgrade(servers, &token, "/connect", "");
-    servers.advance(TICK)?;
+async fn replay(stage: &Stage, server: usize, channels: &[String], texts: &[String]) -> Check {
+    let mut socket = stage.websocket_on(server, "/connect", &setup::user_token()).await?;
     for channel in channels {
-        connection.send(servers, &json!({"op": "subscribe", "channel": channel, "since": "all"}).to_string());
+        socket.send(&json!({"op": "subscribe", "channel": channel, "since": "all"}));
     }
-    let (start, mut received) = (servers.now(), BTreeMap::<String, usize>::new());
+    let (deadline, mut received) = (stage.now() + DEADLINE, BTreeMap::<String, usize>::new());
     while received.values().sum::<usize>() < channels.len() * texts.len() {
-        if servers.now() - start > DEADLINE {
-            return Err(format!("server {server} has replayed only {received:?}"));
-        }
-        // Work that is spread over iterations must not look like round trips.
-        servers.advance(LATENCY / 10)?;
-        for piece in connection.pieces(servers) {
-            let Piece::Frame(_, payload) = piece else { return Err(format!("server {server} sent {piece:?}")) };
-            let frame: Value = serde_json::from_slice(&payload).unwrap();
-            if frame["event"] == "error" {
-                return Err(format!("server {server} sent {frame}"));
-            }
-            if frame.get("event").is_none() {
+        match socket.next(deadline).await {
+            Some(Received::Message(frame)) if frame["event"].is_null() => {
                 let count = received.entry(frame["channel"].to_string()).or_default();
-                if frame["data"] != texts[*count] {
-                    return Err(format!("server {server} sent {frame} as message {count}"));
-                }
+                ensure!(frame["data"] == texts[*count], "server {server} sent {frame} as message {count}");
                 *count += 1;
             }
+            Some(Received::Message(event)) if event["event"] != "error" => {}
+            other => return Err(format!("server {server} sent {other:?} after {received:?}")),
         }
     }
-    connection.close(servers);
-    Ok((servers.now() - start).div_ceil(2 * LATENCY))
+    Ok(())
 }

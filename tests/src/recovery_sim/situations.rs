@@ -1,7 +1,8 @@
 //! Endpoints that a queue's webhook must cope with, each with its load and its targets. `pushes` runs them.
 
+use super::HOUR;
 use super::plan::Failure::{self, RetryAfter, Status, Unreachable};
-use super::{HOUR, SECOND};
+use crate::sim::{MILLI, SECOND};
 
 /// Which requests fail.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +26,12 @@ pub(super) struct Outcome {
     pub(super) left: usize,
 }
 
+impl std::fmt::Display for Outcome {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "a wait of {} ms, {} dead, {} left", self.wait / MILLI, self.dead, self.left)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Situation {
     pub(super) fails: Fails,
@@ -41,6 +48,12 @@ pub(super) struct Situation {
     pub(super) target: Outcome,
 }
 
+impl Situation {
+    pub(super) fn can_succeed(&self, task: usize) -> bool {
+        !matches!(self.fails, Fails::Tasks(fails) if fails(task))
+    }
+}
+
 /// A backlog, followed by `rate` tasks per second.
 fn load(backlog: usize, rate: u64, seconds: u64) -> Vec<u64> {
     std::iter::repeat_n(0, backlog).chain((0..rate * seconds).map(|number| number * SECOND / rate)).collect()
@@ -51,7 +64,7 @@ fn situation(fails: Fails, failure: Failure, arrivals: Vec<u64>, wait: u64) -> S
     Situation {
         fails,
         failure,
-        success_time: 100,
+        success_time: 100 * MILLI,
         failure_time: 0,
         arrivals,
         concurrency: 32,
@@ -65,7 +78,7 @@ fn capacity(failure: Failure, concurrency: u32, arrivals: Vec<u64>) -> Situation
     let base = situation(Fails::AtCapacity(3, u64::MAX), failure, arrivals, 85 * SECOND);
     // Permitted by docs/spec/queues.md#when-the-endpoint-fails: the refusals of an endpoint at its capacity use attempts.
     let target = Outcome { dead: base.arrivals.len() / 100, ..base.target };
-    Situation { success_time: 200, concurrency, attempts: 5, target, ..base }
+    Situation { success_time: 200 * MILLI, concurrency, attempts: 5, target, ..base }
 }
 
 /// The run ends with the load, so the newest tasks are still in flight.
@@ -86,7 +99,7 @@ fn two_outages() -> Situation {
 
 fn failing_tasks() -> Situation {
     let base = situation(Fails::Tasks(|number| number < 20), Status(504), load(20, 1, 150), 60 * SECOND);
-    Situation { concurrency: 4, failure_time: 100, ..base }
+    Situation { concurrency: 4, failure_time: 100 * MILLI, ..base }
 }
 
 fn deploy(attempts: u64, dead: usize) -> Situation {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use wrs_core::unstable::codec::deflate::Inflate;
 
-use super::{Stage, Wait};
+use super::{Check, Stage, Wait};
 use crate::kit::client::{Piece, Stream, frame};
 
 #[derive(PartialEq, Debug)]
@@ -90,6 +90,14 @@ impl<'a> Connection<'a> {
                     None => return self.has_ended.then_some(Received::Close(ABORTED)),
                 },
             }
+        }
+    }
+
+    /// Fails unless the next message is this event.
+    pub(crate) async fn expect_event(&mut self, name: &str, deadline: u64) -> Check {
+        match self.next(deadline).await {
+            Some(Received::Message(event)) if event["event"] == name => Ok(()),
+            other => Err(format!("a connection got {other:?} instead of the event {name}")),
         }
     }
 

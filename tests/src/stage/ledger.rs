@@ -57,6 +57,8 @@ pub(crate) enum Consumer {
 pub(crate) struct Ledger {
     /// The channel's name, with which its messages start.
     name: String,
+    /// The number of a message has leading zeros up to this length.
+    padding: usize,
     /// When each message was first sent.
     sent: Vec<u64>,
     receipts: Vec<Receipt>,
@@ -81,21 +83,30 @@ impl Ledger {
         Ledger { name: name.to_owned(), ..Ledger::default() }
     }
 
+    pub(crate) fn with_padding(self, padding: usize) -> Self {
+        Ledger { padding, ..self }
+    }
+
     /// Returns the number and the text of a new message.
     pub(crate) fn add_message(&mut self, now: u64) -> (usize, String) {
         let message = self.sent.len();
         self.sent.push(now);
-        (message, format!("{}/{message}", self.name))
+        (message, format!("{}/{message:01$}", self.name, self.padding))
     }
 
-    pub(crate) fn sent_at(&self, message: usize) -> u64 {
-        self.sent[message]
+    /// When each message was first sent.
+    pub(crate) fn sent(&self) -> &[u64] {
+        &self.sent
+    }
+
+    /// The numbers of the messages that a consumer has received, in ascending order.
+    pub(crate) fn delivered_to(&self, consumer: Consumer) -> impl DoubleEndedIterator<Item = usize> {
+        self.delivered.range((consumer, 0)..=(consumer, usize::MAX)).map(|(_, message)| *message)
     }
 
     /// When the newest message that a consumer has received was first sent, or zero.
     pub(crate) fn newest_delivered_sent_at(&self, consumer: Consumer) -> u64 {
-        let newest = self.delivered.range((consumer, 0)..=(consumer, usize::MAX)).next_back();
-        newest.map_or(0, |(_, message)| self.sent[*message])
+        self.delivered_to(consumer).next_back().map_or(0, |message| self.sent[message])
     }
 
     pub(crate) fn receipts(&self) -> &[Receipt] {
@@ -121,11 +132,15 @@ impl Ledger {
         Ok(())
     }
 
+    /// Returns `None` unless the object has the text of one of its messages.
+    pub(crate) fn number_of(&self, object: &Value) -> Option<usize> {
+        object["data"].as_str()?.strip_prefix(&self.name)?.strip_prefix('/')?.parse().ok()
+    }
+
     /// Records a message object that any client has received, and returns the message's number.
     pub(crate) fn see(&mut self, object: &Value) -> Check<usize> {
-        let number =
-            object["data"].as_str().and_then(|text| text.strip_prefix(&self.name)?.strip_prefix('/')?.parse().ok());
-        let message = number.ok_or_else(|| format!("nobody has published {object} to {}", self.name))?;
+        let message =
+            self.number_of(object).ok_or_else(|| format!("nobody has published {object} to {}", self.name))?;
         self.seen.insert(message);
         Cursor::parse(&object["cursor"]).map_or(Ok(()), |cursor| self.store(message, cursor))?;
         Ok(message)

@@ -215,6 +215,10 @@ impl Servers for Relays {
         Ok(())
     }
 
+    fn script_reply_bytes(&self) -> Option<usize> {
+        Some(self.fleet.engine.script_reply_bytes)
+    }
+
     fn reload(&mut self, server: usize, reload: &Reload) {
         self.relay(server).node.reload(reload);
     }

@@ -26,16 +26,23 @@ impl<'a> Scheduler<'a> {
         Scheduler { stage, scripts: Vec::new(), timers: BTreeSet::new(), readers: BTreeMap::new() }
     }
 
-    /// Adds a script that runs in the background of [`Scheduler::run`].
-    pub(crate) fn spawn(&mut self, script: impl Future<Output = Check> + 'a) {
-        self.timers.insert((0, self.scripts.len()));
+    /// Adds a script that runs in the background of [`Scheduler::run`]. Returns its index.
+    pub(crate) fn spawn(&mut self, script: impl Future<Output = Check> + 'a) -> usize {
+        let index = self.scripts.len();
+        self.timers.insert((0, index));
         self.scripts.push(Some((Box::pin(script), Wait::default())));
+        index
+    }
+
+    /// Ends a running script, and closes its connections.
+    pub(crate) fn cancel(&mut self, index: usize) {
+        drop(self.take(index));
     }
 
     /// Runs until these scripts have ended, or until any script fails.
     pub(crate) fn run(&mut self, scripts: impl IntoIterator<Item = impl Future<Output = Check> + 'a>) -> Check {
         let first = self.scripts.len();
-        scripts.into_iter().for_each(|script| self.spawn(script));
+        scripts.into_iter().for_each(|script| _ = self.spawn(script));
         for awaited in first..self.scripts.len() {
             while self.scripts[awaited].is_some() {
                 self.step()?;
@@ -79,12 +86,17 @@ impl<'a> Scheduler<'a> {
         Ok(())
     }
 
-    fn poll(&mut self, index: usize) -> Check {
-        let (mut script, wait) = self.scripts[index].take().expect("only running scripts wait");
+    fn take(&mut self, index: usize) -> Script<'a> {
+        let (script, wait) = self.scripts[index].take().expect("only running scripts wait");
         self.timers.remove(&(wait.until, index));
         if let Some(connection) = wait.connection {
             self.readers.remove(&connection);
         }
+        script
+    }
+
+    fn poll(&mut self, index: usize) -> Check {
+        let mut script = self.take(index);
         if let Poll::Ready(result) = script.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return result;
         }

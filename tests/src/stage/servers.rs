@@ -71,6 +71,11 @@ pub(crate) trait Servers {
     /// Like [`Servers::serve_calls`]. [`Servers::run_until_input`] then reports the next request as [`CALLS`], once.
     fn serve_calls_later(&mut self, endpoint: &mut SlowEndpoint) -> Check;
 
+    /// The bytes that the engine's scripts have returned, if all servers are relays.
+    fn script_reply_bytes(&self) -> Option<usize> {
+        None
+    }
+
     fn reload(&mut self, server: usize, reload: &Reload);
 
     /// Freezes and hangs end after `span`, and the other failures with [`Servers::heal`].

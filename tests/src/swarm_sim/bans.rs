@@ -78,7 +78,7 @@ impl Bans {
                 session.open();
                 if frame["event"].is_null() {
                     let message = channel.ledger().see(&frame)?;
-                    let sent = channel.ledger().sent_at(message);
+                    let sent = channel.ledger().sent()[message];
                     ensure!(
                         self.enforced_at(app, number).is_none_or(|at| sent <= at),
                         "guest-{number} is banned, but got {frame}"

@@ -56,11 +56,8 @@ impl<'a> Waiter<'a> {
             Kind::Subscription => {
                 let mut socket = stage.websocket("/connect", API_TOKEN).await?;
                 socket.send(&json!({"op": "subscribe", "channel": channel}));
-                for expected in ["hello", "open"] {
-                    let event = socket.next(deadline).await;
-                    let is_expected = matches!(&event, Some(Received::Message(event)) if event["event"] == expected);
-                    ensure!(is_expected, "a subscription got {event:?}");
-                }
+                socket.expect_event("hello", deadline).await?;
+                socket.expect_event("open", deadline).await?;
                 Some(socket)
             }
             Kind::Socket | Kind::SocketWorker => Some(stage.websocket(&format!("{path}/connect"), API_TOKEN).await?),

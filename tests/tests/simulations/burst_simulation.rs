@@ -11,7 +11,7 @@ fn the_tasks_of_a_group_share_their_round_trips() {
         let (name, delay) = (format!("step-{}", number % 2), format!("{}h", 1 + number % 3));
         json!({"data": "x", "group": "a", "name": name, "delay": delay, "replace": number % 5 == 0})
     }));
-    let mut bursts = Bursts::start(Deployment::Cluster, "jobs:a");
+    let bursts = Bursts::start(Deployment::Cluster, "jobs:a");
     let counts = [bursts.post(&tasks), bursts.pipeline(&tasks)];
     assert!(counts.iter().all(|count| (2..=ROUND_TRIPS_MAX).contains(count)), "{counts:?}");
 }

@@ -9,6 +9,7 @@ use wrs_core::unstable::mutation::{self, Mutation};
 use wrs_core::unstable::settings::PROTOCOL;
 use wrs_tests::cluster_sim::replay;
 use wrs_tests::recovery_sim::{self, Consumer, Deployment, Fault, Plan, SITUATIONS};
+use wrs_tests::sim::SECOND;
 
 #[test]
 #[ignore = "long: scripts/test-long"]
@@ -126,7 +127,7 @@ fn the_property_notices_each_mutant() {
                 Mutation::WaitsOutFailingTasks => has(Consumer::PushQueue) && plan.fault == Fault::FailingTasks,
                 Mutation::JoinsDistantOutages => has(Consumer::PushQueue) && plan.fault == Fault::TwoOutages,
                 Mutation::KeepsFailuresWhileIdle => has(Consumer::RawWebhook) && plan.fault == Fault::TwoOutages,
-                _ => has(Consumer::PushQueue) && matches!(plan.fault, Fault::Outage(_, 10_000..)),
+                _ => has(Consumer::PushQueue) && matches!(plan.fault, Fault::Outage(_, span) if span >= 10 * SECOND),
             }
         });
     }
