@@ -163,8 +163,7 @@ fn departing() -> impl Iterator<Item = String> {
 
 fn start(seed: u64, has_wake_ups: bool) -> Check<Stage> {
     let namespaces = json!({"stored": {"pattern": "pub-sub", "history": true}, "plain": {"pattern": "pub-sub"}});
-    let mut variables = settings::variables(&namespaces, false);
-    variables.retain(|variable| !variable.starts_with("WRS_MAX_"));
+    let variables = settings::variables_without_quotas(&namespaces);
     let (mut plan, random) = (servers::plan_nodes(CHANGING + 1, &variables, seed)?, &mut Random::new(seed).branch(13));
     // A shard moves one history at a time.
     plan.config.list_chunk = 2;
@@ -180,16 +179,13 @@ fn start(seed: u64, has_wake_ups: bool) -> Check<Stage> {
 fn recover<'a>(run: &'a Run, scheduler: &mut Scheduler<'a>, change: &str) -> Check {
     let until = run.stage.now() + RECOVERY_TIME;
     scheduler.run((0..PUBLISHERS).map(|_| run.publisher(until)))?;
-    scheduler.finish(async {
-        run.stage.sleep(2 * run.delivery_time_max).await;
-        Ok(())
-    })?;
+    scheduler.run_for(2 * run.delivery_time_max)?;
     run.check_deliveries(change)
 }
 
 fn run_changes(run: &Run) -> Check {
     let (stage, mut scheduler) = (&run.stage, Scheduler::new(&run.stage));
-    (0..CONNECTIONS).for_each(|connection| scheduler.spawn(run.subscriber(connection)));
+    (0..CONNECTIONS).for_each(|connection| _ = scheduler.spawn(run.subscriber(connection)));
     let leaving = scheduler.finish(async {
         while run.subscribed.get() < CONNECTIONS {
             stage.sleep(100 * MILLI).await;

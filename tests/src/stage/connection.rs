@@ -3,7 +3,7 @@
 use serde_json::Value;
 use wrs_core::unstable::codec::deflate::Inflate;
 
-use super::{Stage, Wait};
+use super::{Check, Stage, Wait};
 use crate::kit::client::{Piece, Stream, frame};
 
 #[derive(PartialEq, Debug)]
@@ -91,6 +91,23 @@ impl<'a> Connection<'a> {
                 },
             }
         }
+    }
+
+    /// Fails unless the next message is this event.
+    pub(crate) async fn expect_event(&mut self, name: &str, deadline: u64) -> Check {
+        match self.next(deadline).await {
+            Some(Received::Message(event)) if event["event"] == name => Ok(()),
+            other => Err(format!("a connection got {other:?} instead of the event {name}")),
+        }
+    }
+
+    /// Returns all that arrives by the deadline as text, without parsing it.
+    pub(crate) async fn read_all(&mut self, deadline: u64) -> String {
+        let mut received = Vec::new();
+        while let Some(bytes) = self.read(deadline).await {
+            received.extend(bytes);
+        }
+        String::from_utf8_lossy(&received).into_owned()
     }
 
     /// For a response that does not end: returns what has arrived once it contains `text`, or at the deadline.
