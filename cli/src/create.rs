@@ -1,6 +1,7 @@
 //! `wrs create`: creates a channel.
 
 use serde_json::{Map, Value, json};
+use wrs_core::unstable::channel_settings::QUEUE_FIELDS;
 use wrs_core::unstable::pattern::Pattern;
 use wrs_core::unstable::text;
 
@@ -59,20 +60,6 @@ fn history(arguments: &Arguments) -> Result<Option<Value>, Failure> {
     Ok((arguments.has("--history") || !given.is_empty()).then_some(Value::Object(given)))
 }
 
-/// The fields of `queue`.
-const QUEUE_FIELDS: [&str; 11] = [
-    "lease",
-    "attempts",
-    "backoff",
-    "size",
-    "bytes",
-    "groupLimit",
-    "ownTasks",
-    "deadLetters",
-    "concurrency",
-    "rate",
-    "keep",
-];
 /// The settings that an older server ignores, and their flags.
 const CONFIRMED_SETTINGS: [(&str, &str); 3] =
     [("closable", "--closable"), ("durable", "--durable"), ("presenceState", "--presence-state")];
@@ -151,23 +138,33 @@ pub fn changeable_settings(arguments: &Arguments) -> Result<Map<String, Value>, 
     Ok(wanted)
 }
 
-/// Creates a channel.
-pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
-    let mut wanted = changeable_settings(&arguments)?;
+/// The first flag that turns on presence.
+fn presence_flag(arguments: &Arguments) -> Option<&'static str> {
+    ["--presence", "--presence-state"].into_iter().find(|flag| arguments.has(flag))
+}
+
+/// Reads the pattern and the flags for all settings of a new channel.
+fn all_settings(arguments: &mut Arguments) -> Result<Map<String, Value>, Failure> {
+    let mut wanted = changeable_settings(arguments)?;
     let pattern = arguments.next().unwrap_or_default();
     // An unknown pattern is passed on, because the node's error lists the valid ones.
     let pattern = Pattern::parse(text::value(&pattern)).map_or(pattern, |pattern| pattern.as_str().to_owned());
     wanted.insert("pattern".to_owned(), Value::from(pattern));
-    let presence = ["--presence", "--presence-state"].into_iter().find(|flag| arguments.has(flag));
-    wanted.extend(presence.map(|_| ("presence".to_owned(), true.into())));
-    wanted.extend(feed(&arguments)?.map(|feed| ("feed".to_owned(), feed)));
+    wanted.extend(presence_flag(arguments).map(|_| ("presence".to_owned(), true.into())));
+    wanted.extend(feed(arguments)?.map(|feed| ("feed".to_owned(), feed)));
     for (field, flag) in CONFIRMED_SETTINGS {
         wanted.extend(arguments.has(flag).then(|| (field.to_owned(), true.into())));
     }
+    Ok(wanted)
+}
+
+/// Creates a channel.
+pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
+    let wanted = all_settings(&mut arguments)?;
     let (method, path) = match arguments.text("--name") {
         Some(name) if is_name(name) => ("PUT", format!("/channels/{name}")),
         Some(_) => return Err(arguments.wrong("--name", "a channel name such as room:42")),
-        None => match presence {
+        None => match presence_flag(&arguments) {
             Some(flag) => return Err(Failure::usage(format!("{flag} requires --name"))),
             None => ("POST", "/channels".to_owned()),
         },
@@ -181,4 +178,31 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
         false => format!("{} {}", channel.id, channel.token),
     };
     Output::new().last(line.as_bytes()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use wrs_core::unstable::channel_settings::SETTING_NAMES;
+
+    use super::*;
+    use crate::arguments::Read;
+
+    #[test]
+    fn every_channel_setting_has_a_flag_that_sends_it() {
+        for name in SETTING_NAMES {
+            let mut words = vec!["pub-sub".to_owned()];
+            if name != "pattern" {
+                let flag = GRAMMAR.flags.iter().find(|flag| text::is_same_name(flag.name, name));
+                let flag = flag.unwrap_or_else(|| panic!("`create` has no flag for {name}"));
+                words.push(flag.name.to_owned());
+                match flag.value {
+                    "" => {}
+                    "SETTINGS" => words.push("size=1".to_owned()),
+                    _ => words.push("1".to_owned()),
+                }
+            }
+            let Ok(Read::Arguments(mut arguments)) = GRAMMAR.read(&words) else { panic!("{words:?}") };
+            assert!(all_settings(&mut arguments).unwrap().contains_key(name), "{words:?} does not send {name}");
+        }
+    }
 }

@@ -74,6 +74,10 @@ pub mod patterns {
     }
 }
 
+pub mod channel_settings {
+    pub use crate::model::settings::{QUEUE_FIELDS, SETTING_NAMES};
+}
+
 pub mod errors {
     pub use crate::base::error_code::{ERROR_CODES, ErrorDescription};
 }

@@ -12,7 +12,7 @@ use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
 use crate::base::name::{BadName, ChannelName};
 use crate::codec::http::put_decimal;
-use crate::model::channel::{Channel, QueueSettings, Retention, TTL_NEVER};
+use crate::model::channel::{Channel, Properties, QueueSettings, Retention, TTL_NEVER};
 use crate::model::feed::Feed;
 use crate::model::rate;
 
@@ -191,22 +191,39 @@ impl ChannelObject<'_> {
     /// This avoids serde, because a list of a million channels is written on the thread that relays messages.
     fn put(&self, out: &mut BytesMut, rendering: Rendering) {
         let channel = self.channel;
+        let Properties {
+            token: _,
+            pattern,
+            client_limit,
+            timeout_ms,
+            history,
+            presence,
+            presence_state,
+            slow,
+            // The object has the size that applies on this node.
+            send_buffer: _,
+            closable,
+            shared,
+            storage,
+            revision: _,
+            creator: _,
+            feed,
+        } = &**channel;
         out.put_slice(b"{\"id\":\"");
         put_id(out, self.id, rendering.id_length);
         out.put_slice(b"\",\"port\":");
         put_decimal(out, u64::from(rendering.port));
         out.put_slice(b",\"pattern\":\"");
-        out.put_slice(channel.pattern.as_str().as_bytes());
+        out.put_slice(pattern.as_str().as_bytes());
         out.put_slice(b"\",\"timeout\":");
-        put_bound(out, channel.timeout_ms);
+        put_bound(out, *timeout_ms);
         out.put_slice(b",\"countdown\":");
         put_bound(out, self.countdown_ms);
         out.put_slice(b",\"clientLimit\":");
-        put_bound(out, channel.client_limit);
+        put_bound(out, *client_limit);
         out.put_slice(b",\"clients\":");
         put_decimal(out, self.clients);
-        // A work queue's limits are shown in `queue`.
-        if let (Some(retention), None) = (channel.history, channel.queue()) {
+        if let Some(retention) = channel.history_limits() {
             put_history(out, retention, self.cursor);
         }
         if let Some(name) = &channel.name {
@@ -214,33 +231,33 @@ impl ChannelObject<'_> {
             put_json_text(out, name.as_str());
         }
         if !channel.is_basic() {
-            out.put_slice(if channel.presence { b",\"presence\":true" } else { b",\"presence\":false" });
+            out.put_slice(if *presence { b",\"presence\":true" } else { b",\"presence\":false" });
             out.put_slice(b",\"slow\":");
-            put_json_text(out, channel.slow.as_str());
+            put_json_text(out, slow.as_str());
             out.put_slice(b",\"sendBuffer\":");
             put_decimal(out, channel.send_buffer_bytes(self.send_buffer_max) as u64);
         }
-        if channel.presence_state {
+        if *presence_state {
             out.put_slice(b",\"presenceState\":true");
         }
-        if channel.closable {
+        if *closable {
             out.put_slice(b",\"closable\":true");
         }
         if self.is_closed {
             out.put_slice(b",\"closed\":true");
         }
-        if channel.shared {
+        if *shared {
             out.put_slice(b",\"shared\":true");
         }
-        if channel.is_durable() {
+        if storage.is_some() {
             out.put_slice(b",\"durable\":true");
         }
-        if let Some((queue, limits)) = channel.queue().zip(channel.history) {
+        if let Some((queue, limits)) = channel.queue().zip(*history) {
             put_queue(out, queue, limits);
             put_task_counts(out, self.tasks);
             put_activity(out, self.tasks.and_then(|tasks| tasks.activity));
         }
-        if let Some(feed) = &channel.feed {
+        if let Some(feed) = feed {
             put_feed(out, feed);
         }
         if let Some(Size { messages, bytes }) = self.size {
@@ -298,6 +315,28 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::model::settings_tests::examples;
+
+    #[test]
+    fn every_setting_is_shown() {
+        for (setting, channel) in examples() {
+            let object = ChannelObject {
+                id: ChannelId::from_bits(1, 4),
+                channel: &channel,
+                countdown_ms: None,
+                clients: 0,
+                cursor: None,
+                is_closed: false,
+                send_buffer_max: usize::MAX,
+                tasks: None,
+                size: None,
+            };
+            let mut out = BytesMut::new();
+            object.put(&mut out, Rendering { id_length: 4, port: 80 });
+            let shown: serde_json::Value = serde_json::from_slice(&out).unwrap();
+            assert!(shown.get(setting.name).is_some(), "{shown} lacks {}", setting.name);
+        }
+    }
 
     proptest! {
         #[test]

@@ -9,58 +9,15 @@ use crate::base::text::{self, shorten};
 use crate::codec::http::{FieldName, Fields, Query};
 use crate::codec::members;
 use crate::model::channel::Channel;
-use crate::model::settings::{self, PartialSettings};
+use crate::model::settings::{self, PartialSettings, Scope};
 
 /// The known fields of a body. `auth` is read with the credentials, and is listed here only to reject a duplicate.
-pub(super) const POST_FIELDS: [&str; 11] = [
-    "pattern",
-    "clientLimit",
-    "timeout",
-    "history",
-    "slow",
-    "sendBuffer",
-    "closable",
-    "durable",
-    "queue",
-    "feed",
-    "auth",
-];
+pub(super) const POST_FIELDS: [&str; Scope::Unnamed.count() + 2] = Scope::Unnamed.fields(&["feed", "auth"]);
 /// `auth` is not listed, because a query may have several tokens of which one is valid.
-pub(super) const QUERY_FIELDS: [&str; 10] =
-    ["pattern", "clientLimit", "timeout", "history", "slow", "sendBuffer", "closable", "durable", "queue", "feed"];
-/// Only a named channel has `presence` and `presenceState`.
-pub(super) const PUT_FIELDS: [&str; 13] = [
-    "pattern",
-    "clientLimit",
-    "timeout",
-    "history",
-    "presence",
-    "presenceState",
-    "slow",
-    "sendBuffer",
-    "closable",
-    "durable",
-    "queue",
-    "feed",
-    "auth",
-];
-pub(super) const PATCH_FIELDS: [&str; 15] = [
-    "pattern",
-    "clientLimit",
-    "timeout",
-    "history",
-    "presence",
-    "presenceState",
-    "slow",
-    "sendBuffer",
-    "closable",
-    "durable",
-    "queue",
-    "feed",
-    "inherit",
-    "recreate",
-    "auth",
-];
+pub(super) const QUERY_FIELDS: [&str; Scope::Unnamed.count() + 1] = Scope::Unnamed.fields(&["feed"]);
+pub(super) const PUT_FIELDS: [&str; Scope::Named.count() + 2] = Scope::Named.fields(&["feed", "auth"]);
+pub(super) const PATCH_FIELDS: [&str; Scope::Named.count() + 4] =
+    Scope::Named.fields(&["feed", "inherit", "recreate", "auth"]);
 
 /// The maximum timeout in milliseconds, and the maximum client limit. It is the largest integer that JSON carries exactly.
 pub const MILLIS_OR_CLIENTS_MAX: u64 = settings::NUMBER_MAX;
@@ -72,23 +29,26 @@ pub(crate) fn is_form(headers: &impl Fields) -> Result<bool, Problem> {
     Ok(headers.all(FieldName::ContentType).any(|value| media_type(value).eq_ignore_ascii_case(FORM)))
 }
 
-/// Parses the texts of [`QUERY_FIELDS`] without `feed`.
-pub(crate) fn unnamed_settings(fields: [Option<String>; 9], send_buffer_max: usize) -> Result<Channel, Problem> {
-    let [pattern, client_limit, timeout, history, slow, send_buffer, closable, durable, queue] = fields;
-    let fields = [pattern, client_limit, timeout, history, None, None, slow, send_buffer, closable, durable, queue];
-    PartialSettings::parse(fields, send_buffer_max).and_then(|given| given.complete(None)).map_err(Problem::bad_request)
+/// Parses the settings of a channel without a name, from the `texts` of the fields `names`.
+pub(crate) fn unnamed_settings(
+    names: &[&'static str],
+    texts: &[Option<String>],
+    send_buffer_max: usize,
+) -> Result<Channel, Problem> {
+    let given = PartialSettings::parse(names, texts, send_buffer_max);
+    given.and_then(|given| given.complete(None)).map_err(Problem::bad_request)
 }
 
 /// Reads the body of `POST /channels`.
 pub(crate) fn post_settings(headers: &impl Fields, body: &[u8], send_buffer_max: usize) -> Result<Channel, Problem> {
-    let [fields @ .., feed, _] = members::read(body, is_form(headers)?, POST_FIELDS)?;
-    feed.map_or_else(|| unnamed_settings(fields, send_buffer_max), |_| Err(needs_name()))
+    let [texts @ .., feed, _auth] = members::read(body, is_form(headers)?, POST_FIELDS)?;
+    if feed.is_some() { Err(needs_name()) } else { unnamed_settings(&POST_FIELDS, &texts, send_buffer_max) }
 }
 
 /// Reads the parameters of `GET /channels/create`.
 pub(crate) fn query_settings(query: Query<'_>, send_buffer_max: usize) -> Result<Channel, Problem> {
-    let [fields @ .., feed] = members::of_fields(query, QUERY_FIELDS)?;
-    feed.map_or_else(|| unnamed_settings(fields, send_buffer_max), |_| Err(needs_name()))
+    let [texts @ .., feed] = members::of_fields(query, QUERY_FIELDS)?;
+    if feed.is_some() { Err(needs_name()) } else { unnamed_settings(&QUERY_FIELDS, &texts, send_buffer_max) }
 }
 
 /// Reads the body of `PUT /channels/{name}`, and the text of its field `feed`.
@@ -97,8 +57,8 @@ pub(crate) fn put_settings(
     body: &[u8],
     send_buffer_max: usize,
 ) -> Result<(PartialSettings, Option<String>), Problem> {
-    let [fields @ .., feed, _] = members::read(body, is_form(headers)?, PUT_FIELDS)?;
-    Ok((PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)?, feed))
+    let [texts @ .., feed, _auth] = members::read(body, is_form(headers)?, PUT_FIELDS)?;
+    Ok((PartialSettings::parse(&PUT_FIELDS, &texts, send_buffer_max).map_err(Problem::bad_request)?, feed))
 }
 
 /// The body of `PATCH /channels/{id}`.
@@ -113,7 +73,7 @@ pub(crate) struct Patch {
 }
 
 pub(crate) fn patch_settings(headers: &impl Fields, body: &[u8], send_buffer_max: usize) -> Result<Patch, Problem> {
-    let [fields @ .., feed, inherit, recreate, _] = members::read(body, is_form(headers)?, PATCH_FIELDS)?;
+    let [texts @ .., feed, inherit, recreate, _auth] = members::read(body, is_form(headers)?, PATCH_FIELDS)?;
     let switch = |field: &str, given: Option<String>| {
         let is_on = given.map_or(Some(false), |given| text::switch(text::value(&given)));
         is_on.ok_or_else(|| Problem::bad_request(format!("The field \"{field}\" must be true or false.")))
@@ -122,7 +82,7 @@ pub(crate) fn patch_settings(headers: &impl Fields, body: &[u8], send_buffer_max
     if recreates && !inherits {
         return Err(Problem::bad_request("The field \"recreate\" needs \"inherit\":true."));
     }
-    let given = PartialSettings::parse(fields, send_buffer_max).map_err(Problem::bad_request)?;
+    let given = PartialSettings::parse(&PATCH_FIELDS, &texts, send_buffer_max).map_err(Problem::bad_request)?;
     Ok(Patch { given, feed, inherits, recreates })
 }
 

@@ -319,6 +319,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::model::settings::SETTINGS;
 
     #[test]
     fn every_field_of_the_openapi_document_is_known() {
@@ -330,6 +331,17 @@ mod tests {
             let fields = document["components"]["schemas"][name]["properties"].as_object().unwrap();
             let unknown: Vec<_> = fields.keys().filter(|field| !schema.names.contains(&field.as_str())).collect();
             assert!(unknown.is_empty(), "{name}: add {unknown:?} to the field list of its parser");
+        }
+    }
+
+    #[test]
+    fn every_channel_setting_has_its_warnings() {
+        for setting in SETTINGS {
+            let name = setting.name;
+            let has_hint = CHANNEL.hints.iter().any(|(names, _)| names.split(' ').any(|hinted| hinted == name));
+            assert_eq!(has_hint, setting.needs_name, "a hint must tell POST /channels that {name} needs a name");
+            let object = CHANNEL.objects.iter().find(|(object, _)| *object == name);
+            assert_eq!(object.map_or(&[][..], |(_, schema)| schema.names), setting.fields, "the fields of {name}");
         }
     }
 

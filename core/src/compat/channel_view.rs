@@ -32,19 +32,18 @@ pub struct CreateChannel {
 
 impl CreateChannel {
     pub(super) fn of_body(body: &[u8], may_be_form: bool) -> Result<Self, Problem> {
-        let [pattern, client_limit, timeout, history, _] = members::read(body, may_be_form, MEMBERS)?;
-        CreateChannel::new([pattern, client_limit, timeout, history])
+        CreateChannel::new(&MEMBERS, &members::read(body, may_be_form, MEMBERS)?)
     }
 
     /// Reads the parameters of `GET /channels/create`. An empty value counts as missing, because forms send unused inputs
     /// that way.
     pub(super) fn of_query(query: Query<'_>) -> Result<Self, Problem> {
-        CreateChannel::new(members::of_fields(query, PARAMETERS)?)
+        CreateChannel::new(&PARAMETERS, &members::of_fields(query, PARAMETERS)?)
     }
 
-    fn new([pattern, client_limit, timeout, history]: [Option<String>; 4]) -> Result<Self, Problem> {
+    fn new(names: &[&'static str], texts: &[Option<String>]) -> Result<Self, Problem> {
         let Properties { pattern, client_limit, timeout_ms, history, .. } =
-            *unnamed_settings([pattern, client_limit, timeout, history, None, None, None, None, None], usize::MAX)?;
+            *unnamed_settings(names, texts, usize::MAX)?;
         if pattern == Pattern::WorkQueue {
             return Err(Problem::bad_request("The pattern work-queue is not supported here."));
         }

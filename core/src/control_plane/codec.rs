@@ -77,9 +77,8 @@ impl Logged {
     pub(super) fn since(&self) -> u8 {
         match &self.command {
             Command::Create { channel, .. } => channel.since(),
-            Command::Update { channel, .. } if channel.has_lease_limits() => CONTROLS_SINCE,
-            Command::Update { changes_features: true, .. } => FEATURE_UPDATES_SINCE,
-            Command::Update { .. } => UPDATES_SINCE,
+            Command::Update { channel, changes_features: true, .. } => channel.since().max(FEATURE_UPDATES_SINCE),
+            Command::Update { channel, .. } => channel.since().max(UPDATES_SINCE),
             Command::Delete { .. } | Command::Reset | Command::Node(_) => 1,
             Command::Hook { change, .. } if change.sets_push_options() => TASKS_SINCE,
             Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
@@ -345,6 +344,7 @@ pub(super) mod tests {
     use crate::model::members::Member;
     use crate::model::name::ChannelName;
     use crate::model::pattern::Pattern;
+    use crate::model::settings_tests::examples;
     use crate::settings::NodeAddress;
     use crate::webhook::{BasicAuth, BodyFormat, Headers, Hook, HookId, RequestOptions};
 
@@ -525,6 +525,20 @@ pub(super) mod tests {
                 assert_eq!(decode(&entry.slice(..index)), None);
                 let damaged = Bytes::from([&entry[..index], &[byte], &entry[index + 1..]].concat());
                 assert!(decode(&damaged).is_none_or(|other| encode(&other, VERSION).unwrap() == damaged));
+            }
+        }
+    }
+
+    #[test]
+    fn every_channel_setting_round_trips_and_is_kept_from_older_members() {
+        let id = ChannelId::from_bits(1, 16);
+        for (setting, channel) in examples() {
+            let since = channel.since();
+            for command in [Command::update(id, &channel, channel.clone()), Command::create(id, channel)] {
+                let logged = Logged { from: None, command };
+                assert!(encode(&logged, since - 1).is_err(), "{}", setting.name);
+                let entry = encode(&logged, VERSION).expect("PROTOCOL must be the newest version");
+                assert_eq!(decode(&entry), Some(logged), "{}", setting.name);
             }
         }
     }

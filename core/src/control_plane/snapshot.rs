@@ -42,7 +42,7 @@ use crate::base::versions::{
     WEBHOOKS_SINCE,
 };
 use crate::model::catalogue::{Catalogue, Command};
-use crate::model::channel::Channel;
+use crate::model::channel::{Channel, Properties};
 use crate::model::members::Members;
 use crate::record::channel_codec::{
     base_version, put_attributes, put_channel, put_feed, put_revision, put_storage_settings, read_attributes,
@@ -166,7 +166,9 @@ impl Builder {
         let mut room = SLICE_CHANNELS;
         if !self.is_first_pass_done {
             let mut channels = catalogue.range(self.cursor);
-            while let Some((id, entry)) = if room > 0 { channels.next() } else { None } {
+            while room > 0
+                && let Some((id, entry)) = channels.next()
+            {
                 put_item(&mut self.out, id, Some(&entry.channel));
                 room = room.saturating_sub(
                     1 + put_tokens(&mut self.out, id, catalogue) + put_hooks(&mut self.out, id, catalogue),
@@ -175,7 +177,9 @@ impl Builder {
             }
             self.is_first_pass_done = catalogue.range(self.cursor).next().is_none();
         }
-        while let Some(id) = if room > 0 { self.dirty.pop_first() } else { None } {
+        while room > 0
+            && let Some(id) = self.dirty.pop_first()
+        {
             put_item(&mut self.out, id, catalogue.get(id).map(|entry| &entry.channel));
             room = room
                 .saturating_sub(1 + put_tokens(&mut self.out, id, catalogue) + put_hooks(&mut self.out, id, catalogue));
@@ -185,41 +189,54 @@ impl Builder {
 }
 
 fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
-    match channel {
-        Some(channel) => {
-            match base_version(channel) {
-                FIRST => out.put_u8(CHANNEL),
-                since => out.put_slice(&[NEWER_CHANNEL, since]),
-            }
-            put_channel(out, id, channel);
-
-            if !channel.is_basic() {
-                out.put_u8(ATTRIBUTES);
-                put_attributes(out, channel);
-                if channel.has_storage_settings() {
-                    out.put_u8(STORAGE_SETTINGS);
-                    put_storage_settings(out, channel);
-                }
-            }
-            if channel.revision > 0 || channel.creator.is_some() {
-                out.put_u8(REVISION);
-                put_revision(out, channel);
-            }
-            if channel.presence_state {
-                out.put_u8(PRESENCE_STATE);
-            }
-            if channel.shared {
-                out.put_u8(SHARED);
-            }
-            if let Some(feed) = &channel.feed {
-                out.put_u8(FEED);
-                put_feed(out, feed);
-            }
+    let Some(channel) = channel else {
+        out.put_u8(DELETED_CHANNEL);
+        return out.put_u128_le(id.bits());
+    };
+    // The fields with `_` are written by the functions of `channel_codec`.
+    let Properties {
+        token: _,
+        pattern: _,
+        client_limit: _,
+        timeout_ms: _,
+        history: _,
+        presence: _,
+        presence_state,
+        slow: _,
+        send_buffer: _,
+        closable: _,
+        shared,
+        storage: _,
+        revision,
+        creator,
+        feed,
+    } = &**channel;
+    match base_version(channel) {
+        FIRST => out.put_u8(CHANNEL),
+        since => out.put_slice(&[NEWER_CHANNEL, since]),
+    }
+    put_channel(out, id, channel);
+    if !channel.is_basic() {
+        out.put_u8(ATTRIBUTES);
+        put_attributes(out, channel);
+        if channel.has_storage_settings() {
+            out.put_u8(STORAGE_SETTINGS);
+            put_storage_settings(out, channel);
         }
-        None => {
-            out.put_u8(DELETED_CHANNEL);
-            out.put_u128_le(id.bits());
-        }
+    }
+    if *revision > 0 || creator.is_some() {
+        out.put_u8(REVISION);
+        put_revision(out, channel);
+    }
+    if *presence_state {
+        out.put_u8(PRESENCE_STATE);
+    }
+    if *shared {
+        out.put_u8(SHARED);
+    }
+    if let Some(feed) = feed {
+        out.put_u8(FEED);
+        put_feed(out, feed);
     }
 }
 
@@ -496,7 +513,7 @@ pub(super) mod tests {
     use super::*;
     use crate::base::id::NodeId;
     use crate::base::time::Time;
-    use crate::model::channel::Properties;
+    use crate::model::settings_tests::examples;
     use crate::record::hooks::tests::change;
 
     impl Builder {
@@ -528,6 +545,16 @@ pub(super) mod tests {
         let (older, newer) = (written(HANDOVER_SINCE - 1), written(HANDOVER_SINCE));
         assert_eq!(newer[1..], [&older[1..], &[1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]].concat());
         assert_eq!(read(&newer).unwrap().members, members);
+    }
+
+    #[test]
+    fn every_channel_setting_round_trips() {
+        for (setting, channel) in examples() {
+            let (id, mut builder) = (ChannelId::from_bits(1, 16), Builder::new());
+            put_item(&mut builder.out, id, Some(&channel));
+            let decoded = read(&builder.finish(channel.since(), &Members::new(), &BoxedMap::new()));
+            assert_eq!(decoded.map(|decoded| decoded.state.channels), Some(vec![(id, channel)]), "{}", setting.name);
+        }
     }
 
     #[test]

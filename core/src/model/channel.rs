@@ -30,6 +30,8 @@ const SKIP_BUFFER_DEFAULT: usize = 64 << 10;
 /// The longest that a relay keeps the entry of an unused shared channel. The engine keeps a history for at least 600 seconds after
 /// a renewal, and a subscription renews it every 200, so the entry goes first.
 const SHARED_IDLE_MS_MAX: u64 = 300_000;
+/// What an error calls a feature that has no name of its own.
+const OTHER_FEATURE: &str = "this kind of channel";
 
 /// What happens to a subscriber that exceeds the channel's send buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -226,6 +228,29 @@ impl Properties {
             feed: None,
         }
     }
+
+    pub(crate) fn is_durable(&self) -> bool {
+        self.storage.is_some()
+    }
+
+    /// `None` unless the channel is a work queue.
+    pub(crate) fn queue(&self) -> Option<QueueSettings> {
+        self.storage.as_ref()?.queue
+    }
+
+    /// The limits of its history. `None` for a work queue, whose limits belong to the setting `queue`.
+    pub(crate) fn history_limits(&self) -> Option<Retention> {
+        self.history.filter(|_| self.queue().is_none())
+    }
+}
+
+/// What a channel may need of every node in the cluster.
+struct Requirement {
+    is_used: bool,
+    /// The protocol version that introduced it.
+    since: u8,
+    /// What an error calls it.
+    feature: &'static str,
 }
 
 impl Channel {
@@ -234,25 +259,57 @@ impl Channel {
         Properties::new(pattern).into()
     }
 
+    /// Any value of a setting but its default needs the version that introduced it. An error names the first requirement that is
+    /// used, so add a new one at the top.
+    // Every creation calls `since`, which must not pay for the texts.
+    #[inline(always)]
+    fn requirements(&self) -> [Requirement; 10] {
+        let Properties {
+            token: _,
+            pattern,
+            client_limit: _,
+            timeout_ms: _,
+            history,
+            presence,
+            presence_state,
+            slow,
+            send_buffer,
+            closable,
+            shared,
+            storage,
+            revision: _,
+            creator,
+            feed,
+        } = &**self;
+        let has_attributes = self.name.is_some() || *presence || *slow != Slow::Close || send_buffer.is_some();
+        let has_queue_features = self.queue_features().is_some_and(|features| *features != QueueFeatures::NONE);
+        [
+            Requirement { is_used: feed.is_some(), since: UPDATES_SINCE, feature: "feeds" },
+            Requirement { is_used: *presence_state, since: PRESENCE_STATE_SINCE, feature: "presence state" },
+            Requirement {
+                is_used: *closable || storage.is_some(),
+                since: STORAGE_SINCE,
+                feature: "closable or durable channels",
+            },
+            Requirement { is_used: self.has_lease_limits(), since: CONTROLS_SINCE, feature: OTHER_FEATURE },
+            Requirement { is_used: has_queue_features, since: TASKS_SINCE, feature: OTHER_FEATURE },
+            Requirement { is_used: creator.is_some(), since: UPDATES_SINCE, feature: OTHER_FEATURE },
+            Requirement { is_used: *shared, since: SHARED_SINCE, feature: OTHER_FEATURE },
+            Requirement { is_used: has_attributes, since: APPS_SINCE, feature: OTHER_FEATURE },
+            Requirement { is_used: history.is_some(), since: HISTORIES_SINCE, feature: OTHER_FEATURE },
+            Requirement { is_used: true, since: pattern.since(), feature: OTHER_FEATURE },
+        ]
+    }
+
     /// The lowest cluster protocol version that can represent this channel. The channel is appended to the Raft log only if every
     /// member supports that version.
-    ///
-    /// Add each new setting here: any value but its default needs the version that introduced it.
     pub(crate) fn since(&self) -> u8 {
-        let needs = [
-            (self.history.is_some(), HISTORIES_SINCE),
-            (
-                self.name.is_some() || self.presence || self.slow != Slow::Close || self.send_buffer.is_some(),
-                APPS_SINCE,
-            ),
-            (self.has_storage_settings(), STORAGE_SINCE),
-            (self.presence_state, PRESENCE_STATE_SINCE),
-            (self.shared, SHARED_SINCE),
-            (self.creator.is_some() || self.feed.is_some(), UPDATES_SINCE),
-            (self.queue_features().is_some_and(|features| *features != QueueFeatures::NONE), TASKS_SINCE),
-            (self.has_lease_limits(), CONTROLS_SINCE),
-        ];
-        needs.into_iter().filter_map(|(is_used, since)| is_used.then_some(since)).fold(self.pattern.since(), u8::max)
+        self.requirements().iter().filter(|needed| needed.is_used).map(|needed| needed.since).fold(0, u8::max)
+    }
+
+    /// What to call the channel in the error that an older node does not support it.
+    pub(crate) fn feature_name(&self) -> &'static str {
+        self.requirements().iter().find(|needed| needed.is_used).map_or(OTHER_FEATURE, |needed| needed.feature)
     }
 
     /// Whether it has no name, and no settings but a client limit, a timeout and a history in memory.
@@ -282,10 +339,6 @@ impl Channel {
     /// Whether the channel is closable or durable.
     pub(crate) fn has_storage_settings(&self) -> bool {
         self.closable || self.is_durable()
-    }
-
-    pub(crate) fn is_durable(&self) -> bool {
-        self.storage.is_some()
     }
 
     /// Whether it is a feed whose sources are shared. All relays have it.
@@ -325,11 +378,6 @@ impl Channel {
     /// A channel that first use has created has no token of its own.
     pub(crate) fn is_created_on_use(&self) -> bool {
         *self.token.as_bytes() == NO_TOKEN
-    }
-
-    /// `None` unless the channel is a work queue.
-    pub(crate) fn queue(&self) -> Option<QueueSettings> {
-        self.storage.as_ref()?.queue
     }
 
     /// `None` unless the channel is a work queue.

@@ -3,7 +3,7 @@
 //! A channel that first use has created is meant to equal a new one. A channel from `PUT` may have features of its own, so only the
 //! settings that the namespace mentions apply to it.
 
-use super::channel::Channel;
+use super::channel::{Channel, Properties};
 use super::pattern::Pattern;
 use super::settings::{PartialRetention, PartialSettings};
 
@@ -33,7 +33,7 @@ impl Comparison {
     /// A feed never differs, because it is created with settings of its own. Nor does a shared channel, which follows its
     /// namespace.
     pub(crate) fn difference(&self, channel: &Channel) -> Difference {
-        if channel.feed.is_some() || channel.shared && self.namespace.shared {
+        if channel.feed.is_some() || (channel.shared && self.namespace.shared) {
             return Difference::default();
         }
         let compare = |wanted: &Channel| wanted.differences(channel, self.send_buffer_max);
@@ -58,14 +58,12 @@ impl PartialSettings {
         let Some(pattern) = self.pattern.filter(|_| channel.is_created_on_use()) else { return *self };
         let is_work_queue = pattern == Pattern::WorkQueue;
         let is_durable = self.durable.unwrap_or(is_work_queue);
+        let default_features = Self::default().with_features_of(&Self::of(&Properties::new(pattern)));
         PartialSettings {
             history: self.history.or(Some((is_durable && !is_work_queue).then(PartialRetention::default))),
-            presence: self.presence.or(Some(false)),
-            presence_state: self.presence_state.or(Some(false)),
-            closable: self.closable.or(Some(false)),
             durable: Some(is_durable),
             queue: is_work_queue.then(|| self.queue.unwrap_or_default().with_group_limit()),
-            ..*self
+            ..self.or(&default_features)
         }
     }
 
@@ -78,24 +76,16 @@ impl PartialSettings {
 
     /// The pattern and the features of a namespace, without its limits. Those that it does not mention come from `old`.
     pub(super) fn features_over(&self, old: &Channel) -> Self {
-        let PartialSettings { pattern, presence, presence_state, closable, durable, history, .. } = self.over(old);
-        let history = self.history.or(history.map(|_| Some(PartialRetention::default())));
-        PartialSettings { pattern, presence, presence_state, closable, durable, history, ..Self::default() }
+        let features = Self::default().with_features_of(&self.over(old));
+        let history = self.history.or(features.history.map(|_| Some(PartialRetention::default())));
+        PartialSettings { history, ..features }
     }
 
     /// Returns the channel that replaces `old` in `namespace`. It has the same name, and the same token unless it is shared.
     pub(crate) fn replacement(self, old: &Channel, namespace: &PartialSettings) -> Result<Channel, String> {
         let namespace = namespace.applying_to(old);
         let kept = namespace.features_over(old);
-        let with_old_features = PartialSettings {
-            pattern: kept.pattern,
-            presence: kept.presence,
-            presence_state: kept.presence_state,
-            closable: kept.closable,
-            durable: kept.durable,
-            history: kept.history,
-            ..namespace
-        };
+        let with_old_features = namespace.with_features_of(&kept);
         // Another pattern may not support the old features.
         let without = PartialSettings { pattern: kept.pattern, ..namespace };
         let mut new = self.complete(Some(&with_old_features)).or_else(|_| self.complete(Some(&without)))?;

@@ -23,6 +23,9 @@ pub mod refusal;
 pub(crate) mod revocations;
 pub(crate) mod row_set;
 pub(crate) mod settings;
+mod settings_table;
+#[cfg(test)]
+pub(crate) mod settings_tests;
 pub(crate) mod storage;
 pub(crate) mod wildcard_table;
 

@@ -1,5 +1,6 @@
-//! The settings of a new channel, as a request or a namespace gives them.
+//! The settings of a channel, as a request or a namespace gives them.
 //!
+//! Each is declared once, in the table below. Requests and namespaces take their fields from it, and report errors in its order.
 //! Errors are sentences for the client. They name the field, its value and the allowed values.
 
 use std::num::NonZeroU32;
@@ -15,6 +16,7 @@ use super::channel::{
 };
 use super::pattern::Pattern;
 use super::rate;
+use super::settings_table::{Given, Setting, channel_settings};
 use crate::base::text::{self, shorten};
 use crate::codec::members;
 
@@ -29,7 +31,7 @@ const SHARED_TIMEOUT_MS_DEFAULT: u64 = 120_000;
 /// The fields of `history`.
 pub(crate) const HISTORY_FIELDS: [&str; 3] = ["size", "ttl", "bytes"];
 /// The fields of `queue`.
-pub(crate) const QUEUE_FIELDS: [&str; 11] = [
+pub const QUEUE_FIELDS: [&str; 11] = [
     "lease",
     "attempts",
     "backoff",
@@ -54,6 +56,116 @@ const QUEUE_DEFAULT: QueueSettings =
     QueueSettings { lease_ms: 30_000, attempts: Some(5), backoff_ms: 1_000, features: QueueFeatures::NONE };
 /// Tasks never expire. The largest possible age limit stands for a queue without `keep`.
 const QUEUE_RETENTION: Retention = Retention { ttl_ms: NUMBER_MAX, ..DURABLE_RETENTION };
+
+channel_settings! {
+    pattern: Pattern {
+        name: "pattern", needs_name: false, is_feature: true, fields: &[],
+        parse: |given| Pattern::parse(given.text).ok_or_else(|| invalid_pattern(Some(given.text))),
+        value: |channel| Some(channel.pattern),
+        example: r#"{"pattern":"echo"}"#,
+    }
+    client_limit: Option<u64> {
+        name: "clientLimit", needs_name: false, is_feature: false, fields: &[],
+        parse: |given| limit(given, text::whole, "a whole number"),
+        value: |channel| Some(channel.client_limit),
+        example: r#"{"pattern":"pub-sub","clientLimit":3}"#,
+    }
+    timeout_ms: Option<u64> {
+        name: "timeout", needs_name: false, is_feature: false, fields: &[],
+        parse: |given| limit(given, millis, "milliseconds or a duration such as \"10m\""),
+        value: |channel| Some(channel.timeout_ms),
+        example: r#"{"pattern":"pub-sub","timeout":"1h"}"#,
+    }
+    history: Option<PartialRetention> {
+        name: "history", needs_name: false, is_feature: true, fields: &HISTORY_FIELDS,
+        parse: |given| retention(given.text),
+        value: |channel| channel.history_limits().map(|limits| Some(limits.into())),
+        example: r#"{"pattern":"pub-sub","history":{"size":5}}"#,
+    }
+    presence: bool {
+        name: "presence", needs_name: true, is_feature: true, fields: &[],
+        parse: switch,
+        value: |channel| Some(channel.presence),
+        example: r#"{"pattern":"pub-sub","presence":true}"#,
+    }
+    presence_state: bool {
+        name: "presenceState", needs_name: true, is_feature: true, fields: &[],
+        parse: switch,
+        value: |channel| Some(channel.presence_state),
+        example: r#"{"pattern":"pub-sub","presence":true,"presenceState":true}"#,
+    }
+    slow: Slow {
+        name: "slow", needs_name: false, is_feature: false, fields: &[],
+        parse: |given| Slow::parse(given.text).ok_or_else(|| invalid(given.name, given.text, "\"close\" or \"skip\"")),
+        value: |channel| Some(channel.slow),
+        example: r#"{"pattern":"pub-sub","slow":"skip"}"#,
+    }
+    send_buffer: usize {
+        name: "sendBuffer", needs_name: false, is_feature: false, fields: &[],
+        parse: buffer_size,
+        value: |channel| channel.send_buffer,
+        example: r#"{"pattern":"pub-sub","sendBuffer":"8KiB"}"#,
+    }
+    closable: bool {
+        name: "closable", needs_name: false, is_feature: true, fields: &[],
+        parse: switch,
+        value: |channel| Some(channel.closable),
+        example: r#"{"pattern":"pub-sub","history":true,"closable":true}"#,
+    }
+    durable: bool {
+        name: "durable", needs_name: false, is_feature: true, fields: &[],
+        parse: switch,
+        value: |channel| Some(channel.is_durable()),
+        example: r#"{"pattern":"pub-sub","durable":true}"#,
+    }
+    queue: PartialQueue {
+        name: "queue", needs_name: false, is_feature: false, fields: &QUEUE_FIELDS,
+        parse: |given| parse_queue(given.text),
+        value: |channel| Some(PartialQueue::of(channel.queue()?, channel.history?)),
+        example: r#"{"pattern":"work-queue","queue":{"attempts":3}}"#,
+    }
+}
+
+/// The names of all settings.
+pub const SETTING_NAMES: [&str; SETTINGS.len()] = Scope::Named.fields(&[]);
+
+/// The kind of channel that a request or a namespace configures.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Scope {
+    Named,
+    Unnamed,
+}
+
+#[expect(clippy::indexing_slicing, reason = "these run at compile time, where iterators are not available")]
+impl Scope {
+    const fn includes(self, setting: &Setting) -> bool {
+        matches!(self, Scope::Named) || !setting.needs_name
+    }
+
+    /// The number of its settings.
+    pub(crate) const fn count(self) -> usize {
+        let (mut row, mut count) = (0, 0);
+        while row < SETTINGS.len() {
+            count += self.includes(&SETTINGS[row]) as usize;
+            row += 1;
+        }
+        count
+    }
+
+    /// The names of its settings, followed by `others`. Use it for constants, which do not compile if `N` is wrong.
+    pub(crate) const fn fields<const N: usize>(self, others: &[&'static str]) -> [&'static str; N] {
+        let (mut names, mut row, mut count) = ([""; N], 0, 0);
+        while row < SETTINGS.len() {
+            if self.includes(&SETTINGS[row]) {
+                names[count] = SETTINGS[row].name;
+                count += 1;
+            }
+            row += 1;
+        }
+        names.split_at_mut(count).1.copy_from_slice(others);
+        names
+    }
+}
 
 /// The limits of a history, whose defaults depend on whether it is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -88,6 +200,22 @@ pub(crate) struct PartialQueue {
 }
 
 impl PartialQueue {
+    fn of(QueueSettings { lease_ms, attempts, backoff_ms, features }: QueueSettings, limits: Retention) -> Self {
+        let QueueFeatures { group_limit, own_tasks, dead_letters, lease_limits } = features;
+        let LeaseLimits { concurrency, rate } = lease_limits;
+        PartialQueue {
+            lease_ms: Some(lease_ms),
+            attempts: Some(attempts),
+            backoff_ms: Some(backoff_ms),
+            limits: limits.into(),
+            group_limit: Some(group_limit),
+            own_tasks: Some(own_tasks),
+            dead_letters: Some(dead_letters),
+            concurrency: Some(concurrency),
+            rate: Some(rate),
+        }
+    }
+
     /// Returns these settings with the default `groupLimit` if they have none.
     pub(super) fn with_group_limit(self) -> Self {
         PartialQueue { group_limit: self.group_limit.or(Some(QUEUE_DEFAULT.features.group_limit)), ..self }
@@ -116,77 +244,21 @@ impl PartialQueue {
     }
 }
 
-/// Settings of which any may be omitted. An inner `None` stands for no limit, no timeout or no history.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct PartialSettings {
-    pub(crate) pattern: Option<Pattern>,
-    pub(crate) client_limit: Option<Option<u64>>,
-    pub(crate) timeout_ms: Option<Option<u64>>,
-    pub(crate) history: Option<Option<PartialRetention>>,
-    pub(crate) presence: Option<bool>,
-    pub(crate) presence_state: Option<bool>,
-    pub(crate) slow: Option<Slow>,
-    pub(crate) send_buffer: Option<usize>,
-    pub(crate) closable: Option<bool>,
-    pub(crate) durable: Option<bool>,
-    pub(crate) queue: Option<PartialQueue>,
-    /// Only a namespace has it. See [`PartialSettings::into_shared`].
-    pub(crate) shared: bool,
-}
-
 impl PartialSettings {
-    /// The field names, in the order that [`PartialSettings::parse`] expects.
-    pub(crate) const FIELDS: [&'static str; 11] = [
-        "pattern",
-        "clientLimit",
-        "timeout",
-        "history",
-        "presence",
-        "presenceState",
-        "slow",
-        "sendBuffer",
-        "closable",
-        "durable",
-        "queue",
-    ];
-
-    /// Parses the text of each field, as [`members::read`] returns it. `send_buffer_max` is `WRS_SEND_BUFFER`.
-    pub(crate) fn parse(fields: [Option<String>; 11], send_buffer_max: usize) -> Result<Self, String> {
-        let [
-            pattern,
-            client_limit,
-            timeout,
-            history,
-            presence,
-            presence_state,
-            slow,
-            send_buffer,
-            closable,
-            durable,
-            queue,
-        ] = fields.each_ref().map(|field| field.as_deref().map(text::value));
-        let duration = "milliseconds or a duration such as \"10m\"";
-        let switch = |field, given: Option<&str>| {
-            given.map(|text| text::switch(text).ok_or_else(|| invalid(field, text, "true or false"))).transpose()
-        };
-        Ok(PartialSettings {
-            pattern: pattern.map(|text| Pattern::parse(text).ok_or_else(|| invalid_pattern(Some(text)))).transpose()?,
-            client_limit: client_limit
-                .map(|text| limit("clientLimit", text, text::whole, "a whole number"))
-                .transpose()?,
-            timeout_ms: timeout.map(|text| limit("timeout", text, millis, duration)).transpose()?,
-            history: history.map(retention).transpose()?,
-            presence: switch("presence", presence)?,
-            presence_state: switch("presenceState", presence_state)?,
-            slow: slow
-                .map(|text| Slow::parse(text).ok_or_else(|| invalid("slow", text, "\"close\" or \"skip\"")))
-                .transpose()?,
-            send_buffer: send_buffer.map(|text| buffer_size(text, send_buffer_max)).transpose()?,
-            closable: switch("closable", closable)?,
-            durable: switch("durable", durable)?,
-            queue: queue.map(parse_queue).transpose()?,
-            shared: false,
-        })
+    /// Parses the `texts` that [`members::read`] has returned for `names`. Skips the fields that are not settings.
+    /// `send_buffer_max` is `WRS_SEND_BUFFER`.
+    pub(crate) fn parse(
+        names: &[&'static str],
+        texts: &[Option<String>],
+        send_buffer_max: usize,
+    ) -> Result<Self, String> {
+        let mut settings = PartialSettings::default();
+        for (name, text) in names.iter().zip(texts) {
+            if let Some(text) = text {
+                settings.set(Given { name, text: text::value(text), send_buffer_max })?;
+            }
+        }
+        Ok(settings)
     }
 
     /// Makes these the settings of a namespace with `shared`. The error continues a sentence about that field.
@@ -207,54 +279,62 @@ impl PartialSettings {
     /// Takes omitted settings from the channel's namespace if it has one, and otherwise from the defaults. The result has no name
     /// and no token yet.
     pub(crate) fn complete(self, namespace: Option<&PartialSettings>) -> Result<Channel, String> {
-        let inherited = namespace.copied().unwrap_or_default();
-        let pattern = self.pattern.or(inherited.pattern).ok_or_else(|| invalid_pattern(None))?;
+        let PartialSettings {
+            pattern,
+            client_limit,
+            timeout_ms,
+            history: given_history,
+            presence,
+            presence_state,
+            slow,
+            send_buffer,
+            closable,
+            durable,
+            queue,
+            shared,
+        } = namespace.map_or(self, |namespace| self.or(namespace));
+        let pattern = pattern.ok_or_else(|| invalid_pattern(None))?;
         let is_work_queue = pattern == Pattern::WorkQueue;
-        let queue = is_work_queue
-            .then(|| self.queue.or(inherited.queue).unwrap_or_default().or(QUEUE_DEFAULT, QUEUE_RETENTION));
-        let is_durable = self.durable.or(inherited.durable).unwrap_or(is_work_queue);
+        let queue = is_work_queue.then(|| queue.unwrap_or_default().or(QUEUE_DEFAULT, QUEUE_RETENTION));
+        let is_durable = durable.unwrap_or(is_work_queue);
         let storage = Storage { queue: queue.map(|(settings, _)| settings), ..Storage::default() };
         let mut channel = Channel::from(Properties {
-            client_limit: self.client_limit.or(inherited.client_limit).flatten(),
-            presence: self.presence.or(inherited.presence).unwrap_or_default(),
-            presence_state: self.presence_state.or(inherited.presence_state).unwrap_or_default(),
-            slow: self.slow.or(inherited.slow).unwrap_or_default(),
-            send_buffer: self.send_buffer.or(inherited.send_buffer),
-            closable: self.closable.or(inherited.closable).unwrap_or_default(),
-            shared: self.shared || inherited.shared,
+            client_limit: client_limit.flatten(),
+            presence: presence.unwrap_or_default(),
+            presence_state: presence_state.unwrap_or_default(),
+            slow: slow.unwrap_or_default(),
+            send_buffer,
+            closable: closable.unwrap_or_default(),
+            shared,
             storage: (is_durable || is_work_queue).then(|| Arc::new(storage)),
             ..Properties::new(pattern)
         });
-        let given_history = self.history.or(inherited.history);
         let remedy = |value: &str, is_inherited: bool| match is_inherited {
             true => format!("override the namespace with {value}"),
             false => "remove the field".into(),
         };
-        let is_pub_sub = pattern == Pattern::PubSub;
+        let unsupported = |what: &str, value: &str, is_inherited: bool| {
+            let (name, remedy) = (pattern.as_str(), remedy(value, is_inherited));
+            Err(format!("The pattern {name} does not support {what}. Use pub-sub, or {remedy}."))
+        };
         let keeps_history = pattern.keeps_history();
-        for (is_unsupported, what, value, is_inherited) in [
-            (
-                given_history.flatten().is_some() && !keeps_history,
-                "\"history\"",
-                "\"history\":false",
-                self.history.is_none(),
-            ),
-            (channel.slow == Slow::Skip && !is_pub_sub, "\"slow\":\"skip\"", "\"slow\":\"close\"", self.slow.is_none()),
-            (
-                is_durable && !keeps_history && !is_work_queue,
-                "\"durable\"",
-                "\"durable\":false",
-                self.durable.is_none(),
-            ),
-            (!is_durable && is_work_queue, "\"durable\":false", "\"durable\":true", self.durable.is_none()),
-            (channel.closable && !keeps_history, "\"closable\"", "\"closable\":false", self.closable.is_none()),
-            (channel.presence && is_work_queue, "\"presence\"", "\"presence\":false", self.presence.is_none()),
-        ] {
-            if is_unsupported {
-                let name = pattern.as_str();
-                let remedy = remedy(value, is_inherited);
-                return Err(format!("The pattern {name} does not support {what}. Use pub-sub, or {remedy}."));
-            }
+        if given_history.flatten().is_some() && !keeps_history {
+            return unsupported("\"history\"", "\"history\":false", self.history.is_none());
+        }
+        if channel.slow == Slow::Skip && pattern != Pattern::PubSub {
+            return unsupported("\"slow\":\"skip\"", "\"slow\":\"close\"", self.slow.is_none());
+        }
+        if is_durable && !keeps_history && !is_work_queue {
+            return unsupported("\"durable\"", "\"durable\":false", self.durable.is_none());
+        }
+        if !is_durable && is_work_queue {
+            return unsupported("\"durable\":false", "\"durable\":true", self.durable.is_none());
+        }
+        if channel.closable && !keeps_history {
+            return unsupported("\"closable\"", "\"closable\":false", self.closable.is_none());
+        }
+        if channel.presence && is_work_queue {
+            return unsupported("\"presence\"", "\"presence\":false", self.presence.is_none());
         }
         if channel.presence_state && !channel.presence {
             let remedy = remedy("\"presenceState\":false", self.presence_state.is_none());
@@ -287,8 +367,7 @@ impl PartialSettings {
             Some(_) => Some(NAMESPACE_TIMEOUT_MS_DEFAULT.max(history.map_or(0, |history| history.ttl_ms))),
             None => Some(TIMEOUT_MS_DEFAULT),
         };
-        let timeout_ms = self.timeout_ms.or(inherited.timeout_ms).unwrap_or(default_timeout);
-        channel.timeout_ms = timeout_ms;
+        channel.timeout_ms = timeout_ms.unwrap_or(default_timeout);
         channel.history = history;
         Ok(channel)
     }
@@ -312,41 +391,23 @@ impl From<Retention> for PartialRetention {
 impl PartialSettings {
     /// Takes omitted settings from an existing channel.
     pub(super) fn over(self, old: &Channel) -> Self {
-        let history = old.history.filter(|_| old.queue().is_none());
+        let history = old.history_limits().map(|limits| self.history.flatten().unwrap_or_default().or(limits));
         let queue = old.queue().zip(old.history).map(|(settings, limits)| {
-            let (QueueSettings { lease_ms, attempts, backoff_ms, features }, limits) =
-                self.queue.unwrap_or_default().or(settings, limits);
-            PartialQueue {
-                lease_ms: Some(lease_ms),
-                attempts: Some(attempts),
-                backoff_ms: Some(backoff_ms),
-                limits: limits.into(),
-                group_limit: Some(features.group_limit),
-                own_tasks: Some(features.own_tasks),
-                dead_letters: Some(features.dead_letters),
-                concurrency: Some(features.lease_limits.concurrency),
-                rate: Some(features.lease_limits.rate),
-            }
+            let (settings, limits) = self.queue.unwrap_or_default().or(settings, limits);
+            PartialQueue::of(settings, limits)
         });
         PartialSettings {
-            pattern: self.pattern.or(Some(old.pattern)),
-            client_limit: self.client_limit.or(Some(old.client_limit)),
-            timeout_ms: self.timeout_ms.or(Some(old.timeout_ms)),
-            history: history.map(|limits| Some(self.history.flatten().unwrap_or_default().or(limits).into())),
-            presence: self.presence.or(Some(old.presence)),
+            history: history.map(|limits| Some(limits.into())),
             presence_state: self.presence_state.or(Some(old.presence_state && self.presence != Some(false))),
-            slow: self.slow.or(Some(old.slow)),
-            send_buffer: self.send_buffer.or(old.send_buffer),
-            closable: self.closable.or(Some(old.closable)),
-            durable: self.durable.or(Some(old.is_durable())),
             queue: queue.or(self.queue),
             shared: old.shared,
+            ..self.or(&Self::of(old))
         }
     }
 
     /// The given fields that differ from a channel's, and that cannot change.
     pub(super) fn fixed_differences(&self, old: &Channel) -> Vec<&'static str> {
-        let has_history = old.history.is_some() && old.queue().is_none();
+        let has_history = old.history_limits().is_some();
         let group_limits = self.queue.and_then(|queue| queue.group_limit).zip(old.queue_features());
         let fields = [
             ("pattern", self.pattern.is_some_and(|pattern| pattern != old.pattern)),
@@ -391,31 +452,17 @@ impl PartialSettings {
 impl Channel {
     /// The names of the settings in which two channels differ on a node whose `WRS_SEND_BUFFER` is `send_buffer_max`.
     pub(crate) fn differences(&self, other: &Channel, send_buffer_max: usize) -> Vec<&'static str> {
-        let history = |channel: &Self| channel.history.filter(|_| channel.queue().is_none());
-        let queue = |channel: &Self| channel.queue().zip(channel.history);
-        let differs = [
-            self.pattern != other.pattern,
-            self.client_limit != other.client_limit,
-            self.timeout_ms != other.timeout_ms,
-            history(self) != history(other),
-            self.presence != other.presence,
-            self.presence_state != other.presence_state,
-            self.slow != other.slow,
-            self.send_buffer_bytes(send_buffer_max) != other.send_buffer_bytes(send_buffer_max),
-            self.closable != other.closable,
-            self.is_durable() != other.is_durable(),
-            queue(self) != queue(other),
-        ];
+        let settings = |channel: &Self| PartialSettings {
+            send_buffer: Some(channel.send_buffer_bytes(send_buffer_max)),
+            ..PartialSettings::of(channel)
+        };
         let is_same_feed = match (&self.feed, &other.feed) {
             (Some(one), Some(other)) => one.has_same_settings(other),
             (one, other) => one.is_none() && other.is_none(),
         };
-        PartialSettings::FIELDS
-            .into_iter()
-            .zip(differs)
-            .chain([("feed", !is_same_feed)])
-            .filter_map(|(field, differs)| differs.then_some(field))
-            .collect()
+        let mut fields = settings(self).differences(&settings(other));
+        fields.extend((!is_same_feed).then_some("feed"));
+        fields
     }
 }
 
@@ -429,6 +476,10 @@ fn invalid_pattern(given: Option<&str>) -> String {
         Some(text) => invalid("pattern", text, &format!("one of {names}")),
         None => format!("The field \"pattern\" is missing; it must be one of {names}."),
     }
+}
+
+fn switch(given: Given<'_>) -> Result<bool, String> {
+    text::switch(given.text).ok_or_else(|| invalid(given.name, given.text, "true or false"))
 }
 
 /// Parses `history`: `true`, `false`, or an object with limits.
@@ -531,7 +582,11 @@ fn nested<T>(
 }
 
 /// Parses -1 as `None`, or a number from 0 to [`NUMBER_MAX`].
-fn limit(field: &str, text: &str, parse: fn(&str) -> Option<u64>, unit: &str) -> Result<Option<u64>, String> {
+fn limit(
+    Given { name, text, .. }: Given<'_>,
+    parse: fn(&str) -> Option<u64>,
+    unit: &str,
+) -> Result<Option<u64>, String> {
     let number = match text.strip_prefix('-') {
         Some(negative) => match text::whole(negative) {
             Some(1) => return Ok(None),
@@ -539,14 +594,14 @@ fn limit(field: &str, text: &str, parse: fn(&str) -> Option<u64>, unit: &str) ->
         },
         None => parse(text),
     };
-    let error = || invalid(field, text, &format!("{unit}, from 0 to {NUMBER_MAX}, or -1 for no limit"));
+    let error = || invalid(name, text, &format!("{unit}, from 0 to {NUMBER_MAX}, or -1 for no limit"));
     number.filter(|&number| number <= NUMBER_MAX).map(Some).ok_or_else(error)
 }
 
-fn buffer_size(text: &str, max: usize) -> Result<usize, String> {
+fn buffer_size(Given { name, text, send_buffer_max: max }: Given<'_>) -> Result<usize, String> {
     let allowed = || format!("a size such as \"64KiB\", from {SEND_BUFFER_MIN} to {max} bytes (WRS_SEND_BUFFER)");
     let size = text::size(text).and_then(|size| usize::try_from(size).ok());
-    size.filter(|size| (SEND_BUFFER_MIN..=max).contains(size)).ok_or_else(|| invalid("sendBuffer", text, &allowed()))
+    size.filter(|size| (SEND_BUFFER_MIN..=max).contains(size)).ok_or_else(|| invalid(name, text, &allowed()))
 }
 
 /// Parses a duration. A bare number is in milliseconds.

@@ -179,13 +179,32 @@ const HAS_FEED: u8 = 2;
 const HAS_PRESENCE_STATE: u8 = 4;
 /// Set for a shared channel. The bit is the whole setting.
 const IS_SHARED: u8 = 8;
+const KNOWN_PARTS: u8 = HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE | IS_SHARED;
 
 /// Writes all parts, for entries that only version 7 can read.
 pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
+    // The fields with `_` are written by the functions below.
+    let Properties {
+        token: _,
+        pattern: _,
+        client_limit: _,
+        timeout_ms: _,
+        history: _,
+        presence: _,
+        presence_state,
+        slow: _,
+        send_buffer: _,
+        closable: _,
+        shared,
+        storage: _,
+        revision: _,
+        creator: _,
+        feed,
+    } = &**channel;
     let parts = u8::from(channel.has_storage_settings()) * HAS_STORAGE_SETTINGS
-        + u8::from(channel.feed.is_some()) * HAS_FEED
-        + u8::from(channel.presence_state) * HAS_PRESENCE_STATE
-        + u8::from(channel.shared) * IS_SHARED;
+        + u8::from(feed.is_some()) * HAS_FEED
+        + u8::from(*presence_state) * HAS_PRESENCE_STATE
+        + u8::from(*shared) * IS_SHARED;
     out.put_slice(&[base_version(channel), parts]);
     put_channel(out, id, channel);
     put_attributes(out, channel);
@@ -193,16 +212,14 @@ pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
         put_storage_settings(out, channel);
     }
     put_revision(out, channel);
-    if let Some(feed) = &channel.feed {
+    if let Some(feed) = feed {
         put_feed(out, feed);
     }
 }
 
 pub(crate) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
-    let (since, parts) = (
-        reader.u8()?,
-        reader.u8().filter(|parts| *parts <= HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE | IS_SHARED)?,
-    );
+    let since = reader.u8()?;
+    let parts = reader.u8().filter(|parts| parts & !KNOWN_PARTS == 0)?;
     let (id, mut channel) = read_channel(reader, since)?;
     read_attributes(reader, &mut channel)?;
     channel.presence_state = parts & HAS_PRESENCE_STATE != 0;

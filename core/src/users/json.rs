@@ -107,8 +107,9 @@ impl<'j> Node<'j> {
     /// The fields of an object with arbitrary names, sorted by name.
     pub(super) fn entries(&self) -> Result<Vec<(String, Node<'j>)>, String> {
         let Entries(mut entries) = serde_json::from_str(self.json).map_err(|_| self.expected("an object"))?;
-        entries.sort_by(|a, b| a.0.cmp(&b.0));
-        if let Some(((name, _), _)) = entries.iter().zip(entries.iter().skip(1)).find(|(a, b)| a.0 == b.0) {
+        entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let names = entries.iter().map(|(name, _)| name);
+        if let Some((name, _)) = names.clone().zip(names.skip(1)).find(|(name, next)| name == next) {
             return Err(self.repeated(name));
         }
         let separator = if self.path.is_empty() { "" } else { "." };
@@ -119,9 +120,20 @@ impl<'j> Node<'j> {
     /// The fields of an object that may only have these names. Case, `-` and `_` are ignored, as in request bodies.
     pub(super) fn fields<const N: usize>(&self, names: [&str; N]) -> Result<[Option<Node<'j>>; N], String> {
         let mut fields = [const { None }; N];
+        self.fill(&names, &mut fields)?;
+        Ok(fields)
+    }
+
+    /// Checks the names of an object's fields like [`Node::fields`].
+    pub(super) fn check_fields(&self, names: &[&str]) -> Result<(), String> {
+        self.fill(names, &mut names.iter().map(|_| None).collect::<Vec<_>>())
+    }
+
+    /// Puts each field into the slot that corresponds to its name.
+    fn fill(&self, names: &[&str], slots: &mut [Option<Node<'j>>]) -> Result<(), String> {
         for (name, node) in self.entries()? {
-            let Some((_, slot)) = names.iter().zip(&mut fields).find(|(known, _)| is_same_name(known, &name)) else {
-                let hint = match nearest(&name, names.into_iter().map(str::to_owned)) {
+            let Some((_, slot)) = names.iter().zip(&mut *slots).find(|(known, _)| is_same_name(known, &name)) else {
+                let hint = match nearest(&name, names.iter().copied().map(str::to_owned)) {
                     Some(meant) => format!("did you mean {meant:?}?"),
                     None => format!("the fields are {}", names.join(", ")),
                 };
@@ -131,7 +143,7 @@ impl<'j> Node<'j> {
                 return Err(self.repeated(&name));
             }
         }
-        Ok(fields)
+        Ok(())
     }
 
     /// `None` for `null`.

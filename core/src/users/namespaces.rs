@@ -11,7 +11,7 @@ use crate::model::channel::Channel;
 use crate::model::feed::Feed;
 use crate::model::name::{ChannelName, NAME_BYTES_MAX, is_segment};
 use crate::model::pattern::Pattern;
-use crate::model::settings::{HISTORY_FIELDS, PartialSettings, QUEUE_FIELDS};
+use crate::model::settings::{PartialSettings, SETTINGS, Scope};
 use crate::settings::{BridgeSettings, BridgeSystem, Config};
 
 /// The size limit of `WRS_NAMESPACES`.
@@ -63,19 +63,15 @@ pub(crate) struct WildcardSettings {
 impl WildcardSettings {
     fn parse(switch: Option<Node>, snapshot: Option<Node>, defaults: Channel) -> Result<Option<Self>, String> {
         let is_on = switch.as_ref().map_or(Ok(false), |node| node.read("true or false", text::switch))?;
-        match (switch, snapshot) {
-            (_, Some(node)) if !is_on => Err(node.error("requires \"wildcards\":true")),
-            _ if !is_on => Ok(None),
-            (Some(node), _) if defaults.pattern != Pattern::PubSub => {
-                Err(node.error("requires \"pattern\":\"pub-sub\""))
-            }
-            (_, snapshot) => {
-                let count = |text: &str| text::whole(text).filter(|count| (1..=MAX_SNAPSHOT_MAX).contains(count));
-                let snapshot_max =
-                    snapshot.map(|node| node.read("a whole number from 1 to 1000000", count)).transpose()?;
-                Ok(Some(WildcardSettings { snapshot_max: snapshot_max.unwrap_or(MAX_SNAPSHOT_DEFAULT), defaults }))
-            }
+        let Some(switch) = switch.filter(|_| is_on) else {
+            return snapshot.map_or(Ok(None), |node| Err(node.error("requires \"wildcards\":true")));
+        };
+        if defaults.pattern != Pattern::PubSub {
+            return Err(switch.error("requires \"pattern\":\"pub-sub\""));
         }
+        let count = |text: &str| text::whole(text).filter(|count| (1..=MAX_SNAPSHOT_MAX).contains(count));
+        let snapshot_max = snapshot.map(|node| node.read("a whole number from 1 to 1000000", count)).transpose()?;
+        Ok(Some(WildcardSettings { snapshot_max: snapshot_max.unwrap_or(MAX_SNAPSHOT_DEFAULT), defaults }))
     }
 }
 
@@ -104,19 +100,7 @@ impl Namespace {
                 "{field} belongs inside queue, as in queue = {{ concurrency = 20, rate = \"10/s\" }}"
             )));
         }
-        let [a, b, c, d, e, f, g, h, i, j, k] = PartialSettings::FIELDS;
-        let fields = node.fields([
-            a,
-            b,
-            c,
-            d,
-            e,
-            f,
-            g,
-            h,
-            i,
-            j,
-            k,
+        const FIELDS: [&str; Scope::Named.count() + 11] = Scope::Named.fields(&[
             "maxChannels",
             "allow",
             "authorize",
@@ -128,7 +112,7 @@ impl Namespace {
             "wildcards",
             "maxSnapshot",
             "shared",
-        ])?;
+        ]);
         let [
             settings @ ..,
             max_channels,
@@ -142,21 +126,19 @@ impl Namespace {
             wildcards,
             max_snapshot,
             shared,
-        ] = fields.map(|field| field.and_then(Node::non_null));
+        ] = node.fields(FIELDS)?.map(|field| field.and_then(Node::non_null));
         // A request may have unknown fields in `history`, but a misspelled limit in a file must not go unnoticed.
-        if let [_, _, _, Some(history), ..] = &settings
-            && history.is_object()
-        {
-            history.fields(HISTORY_FIELDS)?;
-        }
-        if let [.., Some(queue)] = &settings
-            && queue.is_object()
-        {
-            queue.fields(QUEUE_FIELDS)?;
+        for (setting, value) in SETTINGS.iter().zip(&settings) {
+            if let Some(value) = value
+                && value.is_object()
+                && !setting.fields.is_empty()
+            {
+                value.check_fields(setting.fields)?;
+            }
         }
         let texts = settings.map(|field| field.map(|field| field.text()));
         let mut settings =
-            PartialSettings::parse(texts, config.send_buffer_bytes_max).map_err(|why| node.error(why))?;
+            PartialSettings::parse(&FIELDS, &texts, config.send_buffer_bytes_max).map_err(|why| node.error(why))?;
         if let Some(shared) = &shared
             && shared.read("true or false", text::switch)?
         {

@@ -8,6 +8,7 @@ use super::rules::Rules;
 use super::survey::Differing;
 use crate::model::catalogue::Catalogue;
 use crate::model::pattern::Pattern;
+use crate::model::settings::PartialSettings;
 
 /// A row of `GET /namespaces`.
 #[derive(Debug, Serialize)]
@@ -42,18 +43,32 @@ impl<'a> NamespaceSummary<'a> {
         catalogue: &Catalogue,
         differing: Option<Differing>,
     ) -> Self {
-        let settings = &namespace.settings;
-        let is_work_queue = settings.pattern == Some(Pattern::WorkQueue);
-        let is_durable = settings.durable.unwrap_or(is_work_queue);
+        // The summary shows the features, but not the limits.
+        let PartialSettings {
+            pattern,
+            client_limit: _,
+            timeout_ms: _,
+            history,
+            presence,
+            presence_state,
+            slow: _,
+            send_buffer: _,
+            closable,
+            durable,
+            queue: _,
+            shared,
+        } = namespace.settings;
+        let is_work_queue = pattern == Some(Pattern::WorkQueue);
+        let is_durable = durable.unwrap_or(is_work_queue);
         NamespaceSummary {
             name,
-            pattern: settings.pattern.map(Pattern::as_str),
-            history: !is_work_queue && (is_durable || settings.history.flatten().is_some()),
+            pattern: pattern.map(Pattern::as_str),
+            history: !is_work_queue && (is_durable || history.flatten().is_some()),
             durable: is_durable,
-            closable: settings.closable.unwrap_or_default(),
-            presence: settings.presence.unwrap_or_default(),
-            presence_state: settings.presence_state.unwrap_or_default(),
-            shared: settings.shared,
+            closable: closable.unwrap_or_default(),
+            presence: presence.unwrap_or_default(),
+            presence_state: presence_state.unwrap_or_default(),
+            shared,
             wildcards: namespace.wildcards.is_some(),
             bridge: match namespace.bridge {
                 Directions { is_in: true, is_out: true } => Some("both"),
@@ -70,5 +85,28 @@ impl<'a> NamespaceSummary<'a> {
 
     pub(crate) fn name(&self) -> &'a str {
         self.name
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::model::settings::SETTINGS;
+    use crate::settings::Config;
+    use crate::users::namespaces::Namespaces;
+
+    #[test]
+    fn the_openapi_document_has_the_settings_that_a_summary_shows() {
+        let document: Value = serde_json::from_slice(&crate::web::openapi::document("0")).unwrap();
+        let documented = &document["components"]["schemas"]["Namespace"]["properties"];
+        for setting in SETTINGS {
+            let json = format!(r#"{{"room":{}}}"#, setting.example);
+            let all = Namespaces::parse(json.as_bytes(), &Config::default()).unwrap();
+            let summary = NamespaceSummary::new("room", all.get("room").unwrap(), &Catalogue::new(), None);
+            let is_shown = serde_json::to_value(summary).unwrap().get(setting.name).is_some();
+            assert_eq!(is_shown, documented.get(setting.name).is_some(), "{}", setting.name);
+        }
     }
 }

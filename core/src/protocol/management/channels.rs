@@ -108,15 +108,7 @@ fn creation_problem(io: &Io, channel: &Channel, error: DefineError) -> Problem {
                 .because(Reason::TooManyChannels)
         }
         DefineError::Engine(error) => error.into(),
-        DefineError::Cluster(Outcome::TooNew) => {
-            let feature = match channel {
-                _ if channel.feed.is_some() => "feeds",
-                _ if channel.presence_state => "presence state",
-                _ if channel.has_storage_settings() => "closable or durable channels",
-                _ => "this kind of channel",
-            };
-            too_new(io.broker, channel.since(), feature)
-        }
+        DefineError::Cluster(Outcome::TooNew) => too_new(io.broker, channel.since(), channel.feature_name()),
         DefineError::Cluster(_) => change_unconfirmed(),
     }
 }
