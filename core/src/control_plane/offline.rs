@@ -37,7 +37,7 @@ pub(crate) struct Export {
 impl Export {
     pub(crate) fn new(catalogue: Catalogue) -> Export {
         let has_limits = catalogue.storage_keys().iter().any(|(id, _)| catalogue.is(*id, Channel::has_lease_limits));
-        let version = if has_limits { CONTROLS_SINCE } else { EXPORT_VERSION };
+        let version = if has_limits { CONTROLS_SINCE.max(EXPORT_VERSION) } else { EXPORT_VERSION };
         Export { catalogue, builder: Some(Builder::streaming(version)) }
     }
 }
