@@ -125,7 +125,7 @@ impl ClusterAndRelays {
     fn settle(&mut self) -> Vec<usize> {
         let mut ready = Vec::new();
         loop {
-            // `CALLS` keeps its number.
+            // The marker `CALLS` is the largest number, so the saturating addition leaves it unchanged.
             ready.extend(self.relays.settle().into_iter().map(|number| number.saturating_add(FIRST_RELAY_CONNECTION)));
             let mut is_busy = false;
             for slot in 0..self.cluster.count() {

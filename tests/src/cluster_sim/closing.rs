@@ -8,7 +8,7 @@
 use serde_json::{Value, json};
 
 use super::checks::frames::check_reconnect_code;
-use super::servers::start_cramped_cluster;
+use super::servers::start_with_small_limits;
 use crate::sim::{MILLI, SECOND};
 use crate::stage::ledger::Cursor;
 use crate::stage::servers::Failure;
@@ -222,7 +222,7 @@ async fn delete_among_publishes(stage: &Stage) -> Check {
 /// Describes the first invariant that was violated.
 pub fn run(seed: u64) -> Result<usize, String> {
     let (has_disks, has_durable_round) = (seed % 2 == 1, seed % 4 == 3);
-    let stage = start_cramped_cluster(seed, &[], has_disks)?;
+    let stage = start_with_small_limits(seed, &[], has_disks)?;
     let result = Scheduler::new(&stage).finish(async {
         let mut refused = 0;
         for number in 0..ROUNDS + usize::from(has_durable_round) {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::backend::Backend;
 use super::plan::UNIX_START;
-use super::servers::start_cramped_cluster;
+use super::servers::start_with_small_limits;
 use crate::backend::BOTH;
 use crate::kit::client::upgrade;
 use crate::kit::jwt;
@@ -121,8 +121,8 @@ impl<'a> Channel<'a> {
         let mut recheck = None;
         for number in 0..RACERS {
             if number + 3 == withdraws_at {
-                // Subscriptions then wait for their admission.
-                let hang = stage.pick(&[Failure::HangShard, Failure::HangSibling]);
+                // Subscriptions then wait for their admission. A third of the nodes have only their first shard.
+                let hang = stage.pick(&[Failure::HangShard, Failure::HangShard, Failure::HangSibling]);
                 stage.fail(stage.any_server(), hang, stage.below(60 * MILLI));
             }
             if number == withdraws_at {
@@ -215,8 +215,10 @@ pub fn run(seed: u64) -> Result<u64, String> {
         "room": {"pattern": "pub-sub", "authorize": authorize},
         "log": {"pattern": "pub-sub", "history": true, "durable": seed % 4 == 1, "authorize": authorize},
     });
-    let (stage, backend) =
-        (start_cramped_cluster(seed, &settings::variables_without_quotas(&namespaces), has_disks)?, Backend::default());
+    let (stage, backend) = (
+        start_with_small_limits(seed, &settings::variables_without_quotas(&namespaces), has_disks)?,
+        Backend::default(),
+    );
     let mut scheduler = Scheduler::new(&stage);
     scheduler.spawn(backend.serve(&stage));
     let result = scheduler.finish(async {

@@ -56,7 +56,7 @@ pub(crate) fn start_distant_nodes(
 
 /// Starts three or four nodes with drifting clocks, and with the small buffers, windows and timeouts of a random plan.
 /// Of the `settings`, only the options and the API token apply.
-pub(super) fn start_cramped_cluster(seed: u64, settings: &[String], has_disks: bool) -> Check<Stage> {
+pub(super) fn start_with_small_limits(seed: u64, settings: &[String], has_disks: bool) -> Check<Stage> {
     let root = Random::new(seed);
     let random = &mut root.branch(7);
     let aim = Aim { lag_us: pick(random, &[0, 0, 4_000]), ..Aim::default() };

@@ -67,7 +67,7 @@ impl<'a> Client<'a> {
                 Consumer::Socket => self.read(Transport::Socket).await?,
                 Consumer::Multiplexed | Consumer::Wildcard => self.read(Transport::Multiplexed).await?,
                 Consumer::Events => self.read(Transport::Events).await?,
-                Consumer::Poll => self.read(Transport::Poll).await?,
+                Consumer::Poll => self.read(Transport::LongPoll).await?,
                 _ => self.read(Transport::Lines).await?,
             };
             if code == PAGE_END {

@@ -169,7 +169,7 @@ impl Plan {
         }
     }
 
-    /// A channel whose users are the caller's own.
+    /// A plan with one channel and no consumers, for a test that brings its own clients.
     pub(super) fn without_load(deployment: Deployment, latency: u64, channel: &'static str) -> Plan {
         Plan { deployment, latency, channel, consumers: Vec::new(), fault: Fault::Burst, ..Plan::of(0) }
     }

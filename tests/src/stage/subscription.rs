@@ -19,7 +19,10 @@ pub(crate) enum Transport {
     Socket,
     Events,
     Lines,
+    /// It waits for 3 seconds.
     Poll,
+    /// It waits for 20 seconds, so its timeout cannot hide a missed wake-up.
+    LongPoll,
 }
 
 pub(crate) struct Subscription<'a> {
@@ -57,6 +60,7 @@ impl<'a> Subscription<'a> {
             Transport::Events => get("events?format=json"),
             Transport::Lines => get("stream?heartbeat=30s"),
             Transport::Poll => get("messages?wait=3s"),
+            Transport::LongPoll => get("messages?wait=20s"),
         };
         let mut operation = json!({"op": "subscribe", "channel": channel});
         if let Some(since) = since {

@@ -10,7 +10,7 @@ use wrs_tests::cluster_sim::{closing, replay};
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn all_readers_see_the_same_end() {
-    let runs = replay::run_in_parallel(&replay::seeds(0..3, 0..60), closing::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..60), closing::run);
     let refused: usize = runs.iter().sum();
     println!("{} seeds: {refused} messages were refused after the end", runs.len());
     assert!(refused > 0 || runs.len() == 1, "no publish raced with a close");
