@@ -34,6 +34,8 @@ pub(super) struct Update {
     patch: Patch,
     /// The protocol version that the last proposal needs.
     since: u8,
+    /// Whether it changes presence, presenceState or closable.
+    changes_features: bool,
     attempts: u32,
 }
 
@@ -74,7 +76,7 @@ impl Management {
         }
         let (current, target) = (channel(io.broker, id)?, patch.given.queue.and_then(|queue| queue.dead_letters()));
         super::dead_letters::check_target(io, request, current.name.as_ref(), Some(current), target)?;
-        let update = Update { id, patch, since: UPDATES_SINCE, attempts: 0 };
+        let update = Update { id, patch, since: UPDATES_SINCE, changes_features: false, attempts: 0 };
         self.propose_update(io, request.stream, Box::new(update))
     }
 
@@ -102,7 +104,8 @@ impl Management {
         if new.has_lease_limits() {
             require_controls(io.broker, "\"concurrency\" and \"rate\"")?;
         }
-        update.since = if old.has_same_features(&new) { UPDATES_SINCE } else { FEATURE_UPDATES_SINCE };
+        update.changes_features = !old.has_same_features(&new);
+        update.since = new.since().max(if update.changes_features { FEATURE_UPDATES_SINCE } else { UPDATES_SINCE });
         update.attempts += 1;
         let command = Command::update(id, old, new);
         self.propose(io, stream, Pending::Update(update), command)
@@ -118,7 +121,7 @@ impl Management {
             Outcome::Taken => {
                 Problem::unavailable("Other requests keep changing this channel. Retry later.", RETRY_AFTER)
             }
-            Outcome::TooNew if update.since == FEATURE_UPDATES_SINCE => {
+            Outcome::TooNew if update.changes_features => {
                 too_new(io.broker, update.since, "changes of presence, presenceState and closable")
             }
             Outcome::TooNew => too_new(io.broker, update.since, "changes of settings"),
