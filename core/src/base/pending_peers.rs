@@ -2,6 +2,9 @@
 //!
 //! A peer is awaited until it responds or its node ends. The request then completes with the responses that it has, so this type suits
 //! requests about state that ends with its node, such as its clients. It has no timeout.
+//!
+//! Other requests have other rules. Fencing, wildcards and feeds fail or start again in a new epoch. Statistics count an ended node as a
+//! use, and an operator's query reports it as missing. Withdrawals wait until it has stopped lingering.
 
 use std::collections::BTreeSet;
 

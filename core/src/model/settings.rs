@@ -152,7 +152,7 @@ impl Scope {
         count
     }
 
-    /// The names of its settings, followed by `others`. Use it for constants, which do not compile if `N` is wrong.
+    /// The names of its settings, followed by `others`. `N` must be their total number, which the compiler checks in a constant.
     pub(crate) const fn fields<const N: usize>(self, others: &[&'static str]) -> [&'static str; N] {
         let (mut names, mut row, mut count) = ([""; N], 0, 0);
         while row < SETTINGS.len() {

@@ -104,7 +104,9 @@ impl Broker {
             shared, postponed, webhooks, store, retired, feeds, wildcards, imports, ephemeral, presence, epochs, status,
             departures, adoption, release, statistics, readers, rights, namespaces, fencing, fence_requests, publishes,
             // They follow their clients, which `on_evicted` and the adapters have ended.
-            subscriptions: _, rechecks: _, token_users: _, users: _, releases: _,
+            subscriptions: _, rechecks: _, token_users: _, users: _,
+            // Its timer empties it.
+            releases: _,
             // Each of their requests ends with a result or a timeout.
             key_waiters: _, control: _, relays: _, openings: _, defines: _, deletes: _, expiries: _, unused: _,
             // Their timers drop a channel that has no clients here.

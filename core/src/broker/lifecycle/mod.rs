@@ -6,12 +6,15 @@
 //! |---|---|---|
 //! | A channel was created or updated | `on_channel_created`, `on_channel_updated` | `catalogue` |
 //! | A channel was deleted or has expired | `on_channel_removed` | `removals` |
-//! | The live nodes have changed, or this node was evicted | `on_epoch_ended` | `epochs`, `lease` |
+//! | The live nodes have changed | `on_epoch_ended` | `epochs` |
 //! | Other nodes have left | `on_nodes_ended` | `epochs` |
 //! | The owners of the new epoch may decide | `on_epoch_opened` | `epochs` |
 //! | Primaries serve again, after an opening or a lapse of the lease | `resume` | `epochs` |
 //! | This node has lost its lease | `on_lease_lost` | `lease` |
 //! | This node was evicted | `reset` | `lease` |
+//!
+//! A part that needs nothing more after an eviction than after any epoch gets `on_epoch_ended` instead of `reset`. A method that also
+//! serves a reload or a timer keeps the name of what it does, such as `rights.clear` and `imports.review`.
 //!
 //! The functions that call them destructure `Broker` without `..`, so a new part does not compile until each of them has decided
 //! about it. Bind the part and call it, or add it to the group that says why it needs nothing. Do not add the `..` that the compiler

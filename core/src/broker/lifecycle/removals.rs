@@ -60,7 +60,7 @@ impl Broker {
             // Their next step finds that the channel is gone.
             defines: _, deletes: _, expiries: _, fencing: _, fence_requests: _, recounts: _, postponed: _,
             entry_updates: _, namespace_check: _, release: _, adoption: _, departures: _,
-            // They keep nothing about a channel of the catalogue.
+            // They know no channel of the catalogue, or only queue work that needs no update.
             authenticator: _, schedules: _, rechecks: _, key_waiters: _, relays: _, ephemeral: _, acknowledgements: _,
             unshared: _, releases: _, retired: _, status: _, summaries: _, step_timer: _, background_pause: _,
         } = self;
