@@ -21,7 +21,9 @@ allow = [{ channels = "news:*", may = ["receive"] }]
 "#;
 /// How many subscriptions with presence fit into the default `client-memory` of 256 MiB.
 const USERS_PER_CLIENT_MEMORY: usize = 40_000;
-/// How many users' messages fit into the default `history-memory` of 64 MiB, with room for those of a failed node.
+/// The `history-memory` of that file, in MiB.
+const HISTORY_MEMORY_MIN: usize = 384;
+/// How many users' messages fit into 64 MiB of `history-memory`, with room for those of a failed node.
 const USERS_PER_HISTORY_MEMORY: usize = 31_250;
 /// How many users' histories move within the default `drain-timeout` of 10 seconds.
 const USERS_PER_DRAIN_TIMEOUT: usize = 170_000;
@@ -65,7 +67,10 @@ fn variables(plan: &Plan, node: usize) -> BTreeMap<String, String> {
         ("WRS_SHARDS", plan.shards.to_string()),
         ("WRS_MAX_CHANNELS", (plan.users * 11 / 10).max(1_000_000).to_string()),
         ("WRS_CLIENT_MEMORY", format!("{}MiB", 256 * plan.users.div_ceil(USERS_PER_CLIENT_MEMORY))),
-        ("WRS_HISTORY_MEMORY", format!("{}MiB", 64 * plan.users.div_ceil(USERS_PER_HISTORY_MEMORY))),
+        (
+            "WRS_HISTORY_MEMORY",
+            format!("{}MiB", HISTORY_MEMORY_MIN.max(64 * plan.users.div_ceil(USERS_PER_HISTORY_MEMORY))),
+        ),
         ("WRS_DRAIN_TIMEOUT", (10_000 * plan.users.div_ceil(USERS_PER_DRAIN_TIMEOUT)).to_string()),
     ];
     if plan.nodes > 1 {
