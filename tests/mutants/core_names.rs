@@ -122,6 +122,7 @@ faults! {
         WritesBeforeAdmission, "a new node session writes to durable channels before the other nodes know it";
         DelaysFirstReport, "a restarted node delays the report of a use, although the others are about to delete the channel";
         DelaysPublisherReport, "a publish-only client's message waits for the next report, although its channel is about to be deleted";
+        KeepsReportInterval, "publish-only clients are reported as rarely as before an update that has shortened the timeout";
     }
 
     /// Faults that show only while a node stays out of its cluster, with their descriptions.

@@ -86,6 +86,7 @@ fn mutants() -> Vec<Mutant> {
                 }
                 Mutation::DelaysFirstReport
                 | Mutation::DelaysPublisherReport
+                | Mutation::KeepsReportInterval
                 | Mutation::RefusesUntilOwnWrite
                 | Mutation::RenewsAfterDrain
                 | Mutation::SendsToUnreadyLeader

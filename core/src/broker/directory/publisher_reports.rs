@@ -76,6 +76,11 @@ impl PublisherReports {
         self.report(bus, channel);
     }
 
+    /// The timeout may have changed, and the interval of the reports with it.
+    pub(in crate::broker) fn on_channel_updated(&mut self, bus: &mut Bus, channel: ChannelId) {
+        self.report(bus, channel);
+    }
+
     pub(in crate::broker) fn on_channel_removed(&mut self, bus: &mut Bus, channel: ChannelId) {
         if let Some(mut timer) = self.timers.remove(&channel) {
             self.overdue.remove(&channel);

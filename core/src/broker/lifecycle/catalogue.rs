@@ -146,15 +146,15 @@ impl Broker {
     fn on_channel_updated(&mut self, cx: &mut Cx, id: ChannelId) {
         #[rustfmt::skip]
         let Broker {
-            shared, recounts, store,
+            shared, recounts, store, publisher_reports,
             // Handled by `on_applied`.
             presence: _, definitions: _,
             // They read a channel's settings from the catalogue when they next need them.
             subscriptions: _, publishes: _, readers: _, webhooks: _, feeds: _, wildcards: _, imports: _, statistics: _,
             openings: _, defines: _, deletes: _, expiries: _, entry_updates: _, namespace_check: _, adoption: _,
             epochs: _,
-            // They keep what they have derived from the earlier timeout.
-            unused: _, publisher_reports: _,
+            // An update makes no channel a candidate for the sweep.
+            unused: _,
             // They do not depend on a channel's settings.
             rights: _, token_users: _, users: _, control: _, fencing: _, fence_requests: _, release: _, departures: _,
             removals: _, postponed: _, authenticator: _, namespaces: _, schedules: _, rechecks: _, key_waiters: _,
@@ -170,6 +170,7 @@ impl Broker {
         expiry::start(bus, id);
         recounts.on_channel_updated(bus, id);
         store.on_channel_updated(bus, id);
+        publisher_reports.on_channel_updated(bus, id);
     }
 
     /// The adapters have closed the connections before a [`BrokerEvent::RevocationReported`].

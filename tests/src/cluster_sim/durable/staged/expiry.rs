@@ -268,3 +268,18 @@ pub(super) fn the_node_of_rare_publishers_crashes(stage: &mut Stage) -> Result<(
     stage.crash();
     expect_whole_timeout(stage, &channels, used, TIMEOUT)
 }
+
+/// The clients have connected while their channels had a longer timeout, or none.
+pub(super) fn the_node_of_publishers_crashes_after_an_update(stage: &mut Stage) -> Result<(), String> {
+    let mut channels = stage.create_unnamed(&history(300 * TIMEOUT))?;
+    channels.extend(stage.create_unnamed(&json!({"pattern": "pub-sub", "history": true, "timeout": -1}))?);
+    let mut clients = connect(stage, &channels, &["send"])?;
+    stage.driver.step(SECOND)?;
+    for channel in &channels {
+        stage.request(&format!("PATCH {channel}"), &json!({"timeout": TIMEOUT / MILLI}).to_string())?;
+    }
+    keep_publishing(stage, &mut clients)?;
+    let used = keep_publishing(stage, &mut clients)?;
+    stage.crash();
+    expect_whole_timeout(stage, &channels, used, TIMEOUT)
+}

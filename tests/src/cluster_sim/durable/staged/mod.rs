@@ -31,7 +31,7 @@ const HEALING_TIMEOUT: u64 = 30 * SECOND;
 
 type Scenario = fn(&mut Stage) -> Result<(), String>;
 
-const ALL: [Scenario; 18] = [
+const ALL: [Scenario; 19] = [
     expiry::sources_time_out_between_epochs,
     expiry::each_node_is_evicted,
     expiry::the_node_of_all_clients_crashes,
@@ -50,6 +50,7 @@ const ALL: [Scenario; 18] = [
     stops::each_node_stops_during_creations,
     stops::a_drain_ends_during_a_stall,
     expiry::webhooks_respond_to_an_evicted_node,
+    expiry::the_node_of_publishers_crashes_after_an_update,
 ];
 
 /// This many consecutive seeds run every scenario once.
