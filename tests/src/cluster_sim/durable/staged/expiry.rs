@@ -74,10 +74,20 @@ fn keep_publishing(stage: &mut Stage, clients: &mut [Connection]) -> Result<u64,
     Ok(used)
 }
 
+/// An epoch opens within milliseconds, so the timeouts are spread over the whole time in which the eviction can come.
 pub(super) fn sources_time_out_between_epochs(stage: &mut Stage) -> Result<(), String> {
     let feed = json!({"pattern": "pub-sub", "history": true, "feed": {"channels": ["room:*"]}});
     stage.request("PUT /channels/feed:app", &feed.to_string())?;
-    let channels = stage.create(&history(SECOND))?;
+    let (mut channels, mut requests) = (Vec::new(), Vec::new());
+    for timeout in (SECOND..2 * SECOND).step_by(4 * MILLI as usize) {
+        let channel = stage.new_name();
+        requests.push(stage.send(stage.survivor, &format!("PUT {channel}"), &history(timeout).to_string()));
+        channels.push(channel);
+    }
+    for request in requests {
+        let reply = stage.reply(request)?;
+        ensure!(reply.status == 201, "a source was not created: {reply:?}");
+    }
     stage.crash();
     stage.driver.step(TIMEOUT)?;
     stage.publish(stage.survivor, &channels)
