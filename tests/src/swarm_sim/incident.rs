@@ -108,6 +108,10 @@ impl Incident {
         self.exited.get_or_insert(now);
     }
 
+    pub(super) fn is_lasting_partition(&self) -> bool {
+        self.failure == Failure::Partition && self.healed.is_none()
+    }
+
     pub(super) fn on_healed(&mut self, now: u64) {
         self.healed.get_or_insert(now);
     }

@@ -41,6 +41,8 @@ pub(super) struct Restart {
 struct Episode {
     round: Round,
     spares_leader: bool,
+    /// Whether two nodes still could not reach each other when it began.
+    begins_in_partition: bool,
     /// When the servers had recovered.
     end: u64,
     incidents: Vec<Incident>,
@@ -78,6 +80,9 @@ impl Episode {
             (Feature::Memory, Fault::Storm) => self.has_several_failed_nodes(),
             // Permitted by docs/spec/cluster.md#when-the-network-fails: a node without a leader keeps its histories for five minutes.
             (Feature::Memory, Fault::All(_)) => self.round.span > OUTAGE_MAX,
+            // Permitted by docs/spec/cluster.md#when-the-network-fails: the next leader can evict the other node of the partition, which has
+            // the last copy. `can-stop` has objected to this kill.
+            (Feature::Memory, Fault::OneTooMany(Failure::Kill)) => self.begins_in_partition,
             // Permitted by docs/shared.md#after-a-failure: every failover resets the cursors.
             (Feature::Shared, Fault::One(Failure::Failover) | Fault::LossyFailover) => true,
             _ => false,
@@ -139,7 +144,9 @@ impl Timeline {
     }
 
     pub(super) fn begin(&self, round: Round, spares_leader: bool) {
-        self.episodes.borrow_mut().push(Episode { round, spares_leader, end: u64::MAX, incidents: Vec::new() });
+        let begins_in_partition = self.any_incident(Incident::is_lasting_partition);
+        let episode = Episode { round, spares_leader, begins_in_partition, end: u64::MAX, incidents: Vec::new() };
+        self.episodes.borrow_mut().push(episode);
     }
 
     /// `span` matters only for a failure that ends by itself.
