@@ -90,15 +90,17 @@ impl Cluster {
         !self.needs_handover(self.me.life) || !self.has_remaining_peer()
     }
 
-    fn may_have_histories(&self) -> bool {
-        self.handover.replicated.is_some() && self.catalogue.has_channels() && self.log_version >= HISTORIES_SINCE
+    /// Pusher's channels are in no catalogue, but their owners send webhooks, and would lose those of the moment in which they leave.
+    fn may_own_channels(&self) -> bool {
+        let may_have_histories = self.catalogue.has_channels() && self.log_version >= HISTORIES_SINCE;
+        self.handover.replicated.is_some() && (may_have_histories || self.config.pusher_hook.is_some())
     }
 
     /// Whether the other nodes still depend on the copies that this session holds.
     fn needs_handover(&self, session: NodeSession) -> bool {
         let stopping = self.members.stopping();
         let has_successor = self.members.lives().any(|other| other != session && !stopping.contains(&other));
-        if !self.may_have_histories() || self.members.node_of(session).is_none() || !has_successor {
+        if !self.may_own_channels() || self.members.node_of(session).is_none() || !has_successor {
             return false;
         }
 
@@ -137,7 +139,7 @@ impl Cluster {
     /// Asks the leader to mark this node as stopping, until it has.
     pub(super) fn tick_handover(&mut self) {
         let session = self.me.life;
-        if !self.handover.is_wanted || self.departures.is_leaving() || !self.may_have_histories() {
+        if !self.handover.is_wanted || self.departures.is_leaving() || !self.may_own_channels() {
             return;
         }
         match self.leader {
