@@ -16,6 +16,8 @@ pub(crate) enum Phase {
     Serving,
     /// The shard still serves, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Stopping,
+    /// The shard closes its clients in batches, and still serves the others.
+    Pacing,
     /// The shard accepts nothing new.
     Draining,
 }
@@ -56,6 +58,11 @@ impl Cx<'_> {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.env.phase == Phase::Draining
+    }
+
+    /// Whether the time of `WRS_DRAIN_TIMEOUT` is running.
+    pub(crate) fn has_drain_deadline(&self) -> bool {
+        matches!(self.env.phase, Phase::Pacing | Phase::Draining)
     }
 
     pub(crate) fn report(&mut self, event: Event) {

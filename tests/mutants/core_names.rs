@@ -94,6 +94,14 @@ faults! {
         StopsDeparturesAtOpening, "the pass that drops the interests of an ended node stops when the epoch opens";
     }
 
+    /// Faults of the pace at which a stopping server closes its clients, with their descriptions.
+    OF_STOPPING {
+        ClosesCrowdAtOnce, "a stopping node closes all its clients at once";
+        KeepsPusherChannels, "with an empty catalogue, a stopping node owns Pusher's channels until it leaves";
+        PacesBeyondTimeout, "the batches of a stopping node do not grow when time is short";
+        PacesSingleNode, "a single node delays its restart, although its clients have no other server";
+    }
+
     /// Faults that delete a channel which is in use, with their descriptions.
     OF_WAITING {
         IgnoresWorkersWithoutTimeout, "a lease request is no use of a queue that has no timeout";

@@ -19,5 +19,6 @@ pub mod recovery_sim;
 pub mod shared_sim;
 pub mod sim;
 mod stage;
+pub mod stopping_sim;
 pub mod swarm_sim;
 pub mod waiting_sim;

@@ -678,6 +678,23 @@ impl Adapters {
     }
 }
 
+/// Closes up to `count` clients ahead of [`NodeEvent::Draining`], from `position` in the table of connections. Returns the position
+/// after them, or `None` at the end of the table.
+pub(crate) fn drain_clients(io: &mut Io, mut position: usize, mut count: usize) -> Option<usize> {
+    while count > 0 {
+        let (index, client) = io.transport.client_at(position)?;
+        position = index + 1;
+        let Some(ClientInfo { adapter, sender, .. }) = client else { continue };
+        count -= 1;
+        // Workers are few, and keep their leases only if the shard is draining.
+        if adapter != queue::ID {
+            io.conns().refuse_streams_beside(sender.conn);
+            io.spawn(Task::Drain(sender.conn));
+        }
+    }
+    Some(position)
+}
+
 impl Directory for Adapters {
     fn scan(&mut self, io: &Io, position: &mut ScanPosition) -> Option<ClientInfo> {
         let (next, client) = match *position {

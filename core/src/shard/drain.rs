@@ -1,5 +1,6 @@
 //! Shutting a shard down.
 
+use super::pacing::Pacing;
 use crate::base::time::Time;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -7,6 +8,13 @@ pub(super) enum Drain {
     No,
     /// The shard serves until then, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Announced(Time),
+    /// The shard has stopped listening, and closes its clients in batches. It still serves the others, and stops by `until`.
+    Pacing {
+        until: Time,
+        pacing: Pacing,
+        /// Where the next batch begins in the table of connections.
+        position: usize,
+    },
     /// The shard accepts nothing new, and stops by `until`. `next` is its next step, unless it has drained before.
     Until {
         until: Time,
@@ -32,6 +40,7 @@ impl Drain {
     pub(super) fn deadline(self) -> Option<Time> {
         match self {
             Drain::Announced(until) => Some(until),
+            Drain::Pacing { pacing, .. } => Some(pacing.deadline()),
             Drain::Until { next, .. } => next.map(|(at, _)| at),
             Drain::No | Drain::Done => None,
         }

@@ -11,6 +11,7 @@ mod dispatch;
 mod drain;
 mod loading;
 mod operator;
+mod pacing;
 mod shutdown;
 mod stalls;
 #[cfg(test)]

@@ -2,12 +2,14 @@
 
 use super::dispatch::Dispatcher;
 use super::drain::{Drain, Step};
+use super::pacing::Pacing;
 use crate::base::allowance::{next_iteration, scaled};
 use crate::base::id::FIRST_SHARD;
+use crate::base::time::Time;
 use crate::context;
 use crate::effect::Effect;
 use crate::peer_message::NodeCommand;
-use crate::protocol::adapter::NodeEvent;
+use crate::protocol::{self, adapter::NodeEvent};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Gauge;
 
@@ -49,13 +51,11 @@ impl Dispatcher<'_> {
         let config = self.io.cx.config;
         match &mut *self.drain {
             Drain::Announced(_) => {
-                let until = now + config.drain_timeout;
-                let last_call = until - config.discard_timeout.min(config.drain_timeout / 4);
-                *self.drain = Drain::Until { until, next: Some((last_call, Step::LastCall)) };
-                self.io.cx.env.phase = context::Phase::Draining;
                 self.io.cx.out.emit(Effect::StopListening);
-                self.adapters.on_node(&mut self.io, NodeEvent::Draining);
+                let pacing = Pacing::new(now, config, self.io.transport.client_count());
+                self.close_batch(now + config.drain_timeout, pacing, 0);
             }
+            &mut Drain::Pacing { until, pacing, position } => self.close_batch(until, pacing, position),
             Drain::Until { until, next: next @ Some((_, Step::LastCall)) } if now < *until => {
                 // These responses need only to be written, so the departure gets most of the remaining time.
                 *next = Some((now + until.since(now) / 4, Step::Abort));
@@ -79,6 +79,31 @@ impl Dispatcher<'_> {
             }
             Drain::No | Drain::Done => {}
         }
+    }
+
+    /// Whether this node still serves, and its clients have another server. Otherwise pacing would only delay the restart.
+    fn can_pace(&self) -> bool {
+        let (broker, now) = (&*self.io.broker, self.io.cx.now);
+        let (members, own) = (broker.members(), broker.addr().0);
+        let has_other_node = members.lives().any(|node| node != own && !members.stopping().contains(&node));
+        let has_other_relay =
+            broker.leases().nodes().iter().any(|node| *node != own && members.node_of(*node).is_none());
+        broker.is_serving(now) && (has_other_node || has_other_relay)
+    }
+
+    /// Closes the next batch of clients. With the last one, the shard accepts nothing new and closes all connections.
+    fn close_batch(&mut self, until: Time, mut pacing: Pacing, position: usize) {
+        let batch_size = pacing.next_batch().filter(|_| self.can_pace());
+        let io = &mut self.io;
+        if let Some(position) = batch_size.and_then(|size| protocol::drain_clients(io, position, size)) {
+            io.cx.env.phase = context::Phase::Pacing;
+            *self.drain = Drain::Pacing { until, pacing, position };
+            return;
+        }
+        let last_call = until - io.cx.config.discard_timeout.min(io.cx.config.drain_timeout / 4);
+        *self.drain = Drain::Until { until, next: Some((last_call, Step::LastCall)) };
+        io.cx.env.phase = context::Phase::Draining;
+        self.adapters.on_node(io, NodeEvent::Draining);
     }
 
     /// Stops the shard once its last connection has closed. Shard 0 also waits until the node has left the cluster.

@@ -243,6 +243,13 @@ impl Connections<'_> {
         }
     }
 
+    /// If `conn` is an HTTP/2 stream, makes its client use a new connection for further requests.
+    pub(crate) fn refuse_streams_beside(&mut self, conn: ConnId) {
+        if let Some(stream) = self.state.http2.streams.get(&conn) {
+            self.drain_http2(stream.connection);
+        }
+    }
+
     /// The session of a connection or a stream has been removed. `is_by_client`: the shard did not close it.
     #[cold]
     pub(super) fn forget_http2(&mut self, session: &Session, is_by_client: bool) {

@@ -195,6 +195,11 @@ impl Transport {
         self.sessions.get(conn).is_some_and(|session| !session.has_pause_cause())
     }
 
+    /// Counts the clients, by visiting every connection.
+    pub(crate) fn client_count(&self) -> usize {
+        self.sessions.iter().filter(|session| session.client().is_some()).count()
+    }
+
     /// The first slot of the table of connections from `index` on: its index and its client. Returns `None` after the last.
     pub(crate) fn client_at(&self, index: usize) -> Option<(usize, Option<ClientInfo>)> {
         self.sessions.at(index).map(|(index, session)| (index, session.and_then(client_of)))

@@ -68,6 +68,7 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_NAMES, |seed| wrs_tests::swarm_sim::run(seed).err()),
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
         (mutation::OF_RECONNECTS, |seed| wrs_tests::reconnect_sim::run(seed).err()),
+        (mutation::OF_STOPPING, |seed| wrs_tests::stopping_sim::run(seed).err()),
         (mutation::OF_EVICTIONS, |seed| evictions::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),
         (mutation::OF_CATALOGUE_PRESENCE, |seed| presence::run(seed).err()),
@@ -92,6 +93,7 @@ fn mutants() -> Vec<Mutant> {
                 | Mutation::SendsToUnreadyLeader
                 | Mutation::WritesBeforeAdmission => |seed| durable::staged::run(seed).err(),
                 Mutation::EvictsLastCopy => |index| wrs_tests::swarm_sim::run_with_stalls(index).err(),
+                Mutation::KeepsPusherChannels => |seed| wrs_tests::stopping_sim::pusher::run(seed).err(),
                 Mutation::ReadyEarly => |seed| races::a_shard_opens_late(seed).err(),
                 Mutation::TakesOldLifeForNew => |seed| races::an_evicted_node_returns(seed).err(),
                 Mutation::AnswersForTheDead => |seed| races::a_decision_is_for_a_failed_node(seed).err(),

@@ -20,6 +20,7 @@ mod reconnect_simulation;
 mod recovery_simulation;
 mod retention_simulation;
 mod shared_simulation;
+mod stopping_simulation;
 mod swarm_simulation;
 mod waiting_simulation;
 mod wildcard_simulation;

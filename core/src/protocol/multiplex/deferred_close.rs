@@ -14,7 +14,7 @@ impl Client {
 }
 
 impl Session<'_, '_> {
-    /// Completes a deferred close once every operation has its response. A draining node refuses those that start later.
+    /// Completes a deferred close once every operation has its response. Those that start later are refused or never read.
     #[inline]
     pub(super) fn close_if_settled(&mut self) {
         if self.client.is_close_deferred

@@ -164,7 +164,7 @@ impl Pushes {
     fn free_slots(&self, io: &Io, id: WebhookId) -> Option<u32> {
         let webhook =
             self.webhooks.get(&id).filter(|_| enabled(io, id).is_some_and(|hook| hook.options.push.is_some()))?;
-        let may_send = !webhook.is_ending && !io.cx.is_draining() && io.cx.now >= webhook.not_before;
+        let may_send = !webhook.is_ending && !io.cx.has_drain_deadline() && io.cx.now >= webhook.not_before;
         webhook.pacing.free_slots(io.cx.now, webhook.in_flight).filter(|_| may_send)
     }
 

@@ -1,4 +1,4 @@
-//! When a stopping node or relay gives up on the connections that do not end.
+//! When a stopping node or relay closes its clients, and when it gives up on the connections that do not end.
 
 use std::time::Duration;
 
@@ -87,4 +87,55 @@ fn a_pipeline_gets_its_receipts_before_the_close_or_is_closed_at_the_last_call()
         assert_eq!(responses, expected);
         assert_eq!(app.node.text(waiting.conn).contains("operations without a response had no effect"), is_released);
     }
+}
+
+#[test]
+fn the_clients_of_later_batches_are_served_until_they_are_closed() {
+    let queue = json!({"pattern": "work-queue"});
+    let namespaces = json!({"room": {"pattern": "pub-sub"}, "jobs": queue});
+    let gateways = ["WRS_HTTP2=true", "WRS_SOCKJS=true", "WRS_PUSHER_APP=one:key:secret"];
+    let settings = [&gateways[..], &["WRS_DATA_DIR=data", "WRS_HOOKS=true", "WRS_MAX_CLIENTS=2000"]].concat();
+    let mut relays = Relays::start(Kind::Single, 2, &namespaces, &settings);
+    relays.manage(0, "POST", "/channels/jobs:pushed/messages", "early");
+    let webhook = json!({"url": "https://receiver.example/tasks", "verify": false, "concurrency": 2});
+    relays.manage(0, "POST", "/channels/jobs:pushed/hooks", &webhook.to_string());
+    // The first connections are in the first batch.
+    let mut worker = relays.socket(0, "/channels/jobs:leased/connect", API_TOKEN);
+    let pusher = relays.socket(0, "/app/key", "");
+    let sockjs = relays.send(0, "POST", "/channels/room:1/sockjs/0/a/xhr_streaming", API_TOKEN, "", "").conn;
+    let http2 = relays.node(0).open([192, 0, 2, 1].into(), false);
+    relays.node(0).start_http2(http2);
+    let request = http::Request::get("http://a/channels/room:1/stream");
+    let request = request.header("authorization", format!("Bearer {API_TOKEN}"));
+    let stream = relays.node(0).open_stream(http2, &request.body(()).unwrap().into_parts().0, false);
+    let mut crowd: Vec<_> = (0..1_200).map(|_| relays.socket(0, "/connect", API_TOKEN)).collect();
+    relays.wait(Duration::from_secs(3));
+    let (_, pushed) = relays.take_calls().remove(0);
+    relays.respond(0, &pushed, 200, "");
+
+    relays.start_stopping(0);
+    assert!(relays.close_code(&pusher).is_some());
+    let node = relays.node(0);
+    assert!(node.text(sockjs).contains("c[1001,"), "{}", node.text(sockjs));
+    assert!(node.text(stream).contains("1001"), "{}", node.text(stream));
+    assert!(node.has_ended(http2), "the client could reconnect on the same connection");
+    let closed = crowd.iter().filter(|socket| relays.close_code(socket) == Some(1001)).count();
+    assert!((490..500).contains(&closed), "each of the two shards closes a batch, but {closed} clients are closed");
+
+    let last = crowd.last_mut().unwrap();
+    relays.call(last, &json!({"op": "subscribe", "channel": "room:2"}));
+    relays.wait(Duration::from_millis(100));
+    for channel in ["room:2", "jobs:leased", "jobs:pushed"] {
+        relays.manage(0, "POST", &format!("/channels/{channel}/messages"), "late");
+    }
+    for socket in [last, &mut worker] {
+        assert!(relays.frames(socket).iter().any(|frame| frame["data"] == "late"));
+    }
+    assert!(relays.take_calls().is_empty(), "the stop could cut off a task that is pushed now");
+
+    relays.wait(Duration::from_millis(500));
+    assert!(crowd.iter().chain([&worker]).all(|socket| relays.close_code(socket) == Some(1001)));
+    relays.wait(Duration::from_secs(3));
+    let log = &relays.node(0).log;
+    assert!(log.contains(&"drained") && !log.contains(&"drain-timed-out"), "{log:?}");
 }
