@@ -25,8 +25,8 @@ const USERS_PER_CLIENT_MEMORY: usize = 40_000;
 const HISTORY_MEMORY_MIN: usize = 384;
 /// How many users' messages fit into 64 MiB of `history-memory`, with room for those of a failed node.
 const USERS_PER_HISTORY_MEMORY: usize = 31_250;
-/// How many users' histories move within the default `drain-timeout` of 10 seconds.
-const USERS_PER_DRAIN_TIMEOUT: usize = 170_000;
+/// With this many users, a node that has half of them closes them at its slowest pace within the default `drain-timeout` of 10 seconds.
+const USERS_PER_DRAIN_TIMEOUT: usize = 70_000;
 
 /// The address on which a node listens for other nodes.
 pub fn address(node: usize) -> SocketAddr {
@@ -71,7 +71,7 @@ fn variables(plan: &Plan, node: usize) -> BTreeMap<String, String> {
             "WRS_HISTORY_MEMORY",
             format!("{}MiB", HISTORY_MEMORY_MIN.max(64 * plan.users.div_ceil(USERS_PER_HISTORY_MEMORY))),
         ),
-        ("WRS_DRAIN_TIMEOUT", (10_000 * plan.users.div_ceil(USERS_PER_DRAIN_TIMEOUT)).to_string()),
+        ("WRS_DRAIN_TIMEOUT", (10_000 * (plan.users / USERS_PER_DRAIN_TIMEOUT).max(1)).to_string()),
     ];
     if plan.nodes > 1 {
         let seeds: Vec<_> = (0..plan.nodes).map(|node| address(node).to_string()).collect();
