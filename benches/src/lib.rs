@@ -204,7 +204,7 @@
 //!
 //! The nodes have the settings of `wrs init`, with five limits raised as needed: `max-channels`, the `maxChannels` of the namespace `user`,
 //! `client-memory` to 256 MiB for every 40,000 users, `history-memory` to 64 MiB for every 31,250, and `drain-timeout` to 10 seconds for
-//! every 170,000.
+//! every 70,000.
 
 #[cfg(target_os = "linux")]
 pub mod cell;
