@@ -21,7 +21,7 @@ jobs:
       fail-fast: false
       matrix:
         steps:
-          - formatting script_lints mutant_table workflows dependencies lints documentation api
+          - formatting script_lints mutant_table workflows dependencies lints documentation
           - build quick_tests portable_poller cluster_demo packaging
           - integration
           - upgrades

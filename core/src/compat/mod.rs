@@ -1,7 +1,6 @@
 //! Converts between the internal types and the released ones, so that programs written against a release keep working.
 //!
-//! Only the host boundary imports this module. To change an internal type that is released, leave its released shape here with a
-//! conversion. `scripts/check-api` reports what is missing.
+//! Only the host boundary imports this module. Add nothing to it: `tests/COMPATIBILITY.md` says which names a release promises.
 //!
 //! # Renamed items
 //!

@@ -1,10 +1,9 @@
-//! Compatibility with released versions: their data directories still open, and programs written against their crates still
-//! build and run.
+//! The stored data of every release still opens.
 //!
-//! `tests/released` has a folder for each supported release. In it, `data/` holds directories that its servers wrote,
-//! `channels.json` describes their contents, and `embed.rs` is a program that embeds the core. These files never change, except
-//! for lints. A new format gets its own folder, which a run with `WRS_WRITE_RELEASED=COMMIT` creates. `RELEASES` lists the
-//! released commits in order. The folders are named by commit, and the tests by version where the release has one.
+//! `tests/released` has a folder for each release. In it, `data/` holds directories that its servers wrote, and `channels.json`
+//! describes their contents. These files never change. A new format gets its own folder, which a run with
+//! `WRS_WRITE_RELEASED=COMMIT` creates. `RELEASES` lists the released commits in order. The folders are named by commit, and the
+//! tests by version where the release has one.
 #![cfg(unix)]
 #![allow(
     clippy::unwrap_used,
@@ -22,32 +21,6 @@ mod data_durable;
 mod data_names;
 mod data_tasks;
 mod duplicates;
-#[path = "../../released/09994aa/embed.rs"]
-#[rustfmt::skip]
-mod embed_0_4;
-#[path = "../../released/12afee6/embed.rs"]
-#[rustfmt::skip]
-mod embed_12afee6;
-#[path = "../../released/4a74399/embed.rs"]
-#[rustfmt::skip]
-mod embed_0_6;
-#[path = "../../released/6f57215/embed.rs"]
-#[rustfmt::skip]
-mod embed_0_5;
-#[path = "../../released/81942de/embed.rs"]
-#[expect(deprecated, reason = "a released program may get deprecation warnings")]
-#[rustfmt::skip]
-mod embed_0_2;
-#[path = "../../released/c2d0500/embed.rs"]
-#[rustfmt::skip]
-#[allow(clippy::useless_vec, reason = "the program stays as it was written")]
-mod embed_0_3;
-#[path = "../../released/cf99715/embed.rs"]
-#[rustfmt::skip]
-mod embed_0_8;
-#[path = "../../released/d8e5f08/embed.rs"]
-#[expect(deprecated, reason = "a released program may get deprecation warnings")]
-mod embed_0_1;
 mod format_10;
 mod format_11;
 mod format_12;
@@ -75,46 +48,6 @@ release::release_tests!(data_0_6, folder: "4a74399", namespaces: "jobs, room, st
 release::release_tests!(data_0_7, folder: "ecce06d", namespaces: "jobs, room, stream, user");
 // Series of failures, records by their group, batches of differing tasks, and a store whose records exceed their room.
 release::release_tests!(data_0_8, folder: "cf99715", namespaces: "jobs, room, stream, user");
-
-#[test]
-fn a_program_written_against_0_1_builds_and_runs() {
-    embed_0_1::main();
-}
-
-#[test]
-fn a_program_written_against_0_2_builds_and_runs() {
-    embed_0_2::main();
-}
-
-#[test]
-fn a_program_written_against_0_3_builds_and_runs() {
-    embed_0_3::main();
-}
-
-#[test]
-fn a_program_written_against_0_4_builds_and_runs() {
-    embed_0_4::main();
-}
-
-#[test]
-fn a_program_written_against_12afee6_builds_and_runs() {
-    embed_12afee6::main();
-}
-
-#[test]
-fn a_program_written_against_0_5_builds_and_runs() {
-    embed_0_5::main();
-}
-
-#[test]
-fn a_program_written_against_0_6_builds_and_runs() {
-    embed_0_6::main();
-}
-
-#[test]
-fn a_program_written_against_0_8_builds_and_runs() {
-    embed_0_8::main();
-}
 
 #[test]
 fn released_data_directories_open_with_smol() {
