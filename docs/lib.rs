@@ -192,10 +192,3 @@ pub static SPECIFICATION: &[Page] = &[
     page!("spec/clients"),
     page!("spec/conversations"),
 ];
-
-/// The other anchors that lead to `heading`, which has the form `page/heading`. They keep links to merged pages and
-/// renamed headings working.
-pub fn former_anchors(heading: &str) -> impl Iterator<Item = &'static str> {
-    let mut lines = include_str!("moved.txt").lines().filter_map(|line| line.split_once(' '));
-    lines.find(|(target, _)| *target == heading).map_or("", |(_, anchors)| anchors).split_whitespace()
-}

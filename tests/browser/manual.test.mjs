@@ -33,19 +33,6 @@ describe('the manual', { skip: withoutChromium }, () => {
     await leave();
   });
 
-  test('opens the anchors of earlier versions', async () => {
-    const moved = {
-      hooks: 'webhooks', 'several-nodes': 'cluster', sizing: 'limits', 'reconnect/resume-a-websocket': 'subscribe', faq: 'troubleshooting',
-      'shared/when-a-thread-stalls': 'shared', 'changelog/0-9-0-unreleased': 'changelog',
-    };
-    for (const [anchor, name] of Object.entries(moved)) {
-      const { page, leave } = await visit(browser, node.origin, `/readme#${anchor}`);
-      assert.deepEqual(await shown(page), [name]);
-      await eventually(() => isNearTop(page, anchor), true);
-      await leave();
-    }
-  });
-
   test('ranks the right page first in a search', async () => {
     const { page, leave } = await visit(browser, node.origin, '/readme');
     const expected = {

@@ -145,6 +145,8 @@ pub(super) fn anchor_headings(events: &mut [Event<'_>], prefix: &str) -> String 
 /// Returns a unique anchor for a heading: its words in lower case, joined by hyphens, with a number if the anchor is already in use.
 /// `taken` maps each anchor in use to the last number that was tried for it.
 fn free_anchor(title: &str, taken: &mut BoxedMap<String, u32>) -> String {
+    // Markdown viewers drop these two, so the links that work there need the same anchors here.
+    let title = title.replace(['\'', '/'], "");
     let words: Vec<String> =
         title.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).map(str::to_lowercase).collect();
     let base = if words.is_empty() { "section".to_owned() } else { words.join("-") };

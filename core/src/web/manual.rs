@@ -4,7 +4,7 @@
 //! page at a time. A single document needs no further routes, works below any proxy path, and can be searched in the browser.
 
 use pulldown_cmark::{CowStr, Event, Tag, TagEnd};
-use wrs_manual::{Page, Part, SECTIONS, SPECIFICATION, Section, former_anchors};
+use wrs_manual::{Page, Part, SECTIONS, SPECIFICATION, Section};
 
 use super::guide::{self, Guide};
 use super::{escape, screenshots};
@@ -73,10 +73,6 @@ fn render_page(page: &Page, http: &str, ws: &str) -> Guide {
     let mut events = events.into_iter();
     while let Some(mut event) = events.next() {
         match &mut event {
-            Event::Start(Tag::Heading { id: Some(id), .. }) => {
-                let spans = former_anchors(id).map(|old| format!("<span id=\"{old}\"></span>"));
-                rendered.extend(spans.map(|span| Event::Html(span.into())));
-            }
             Event::Start(Tag::Link { dest_url, .. }) => match served_target(page, dest_url) {
                 Some(target) => *dest_url = CowStr::from(target),
                 None => {

@@ -98,19 +98,13 @@ fn the_manual_is_small_enough_to_be_compressed() {
 }
 
 #[test]
-fn every_link_and_every_released_anchor_has_exactly_one_target() {
+fn every_link_has_exactly_one_target() {
     let html = served(web::Page::Readme);
     let values = |opening| html.split(opening).skip(1).map(|rest| rest.split('"').next().unwrap());
     let ids: Vec<&str> = values(" id=\"").collect();
-    // The first two releases had no recorded anchors.
-    let commits = include_str!("../../released/RELEASES").lines().skip(2);
-    let files = commits.map(|commit| format!("{}/released/{commit}/anchors.txt", env!("CARGO_MANIFEST_DIR")));
-    let released: Vec<String> = files.map(|path| std::fs::read_to_string(path).unwrap()).collect();
-    let released = released.iter().flat_map(|file| file.lines());
-    let moved = include_str!("../../../docs/moved.txt").lines().filter(|line| !line.starts_with('#'));
-    let anchors = values("href=\"#").chain(released).chain(moved.flat_map(str::split_whitespace));
+    let anchors = values("href=\"#");
     let broken: BTreeSet<&str> = anchors.filter(|anchor| ids.iter().filter(|id| *id == anchor).count() != 1).collect();
-    assert!(broken.is_empty(), "fix these links, or update docs/moved.txt: {broken:#?}");
+    assert!(broken.is_empty(), "fix these links: {broken:#?}");
 }
 
 #[test]

@@ -46,7 +46,7 @@ let session = new AbortController();
 /** @param {string} title */
 function tokenNotSet(title) {
   const text = 'This view is only for operators, so it needs an API token. Set auth and auth-token-file in the configuration, and restart the server. ';
-  return [heading(title, null), html('div', { class: 'panel card' }, html('p', { class: 'empty' }, text, html('a', { href: 'readme#access' }, 'Read about authentication'), '.'))];
+  return [heading(title, null), html('div', { class: 'panel card' }, html('p', { class: 'empty' }, text, html('a', { href: 'readme#users/kinds-of-token' }, 'Read about authentication'), '.'))];
 }
 
 /** @param {string} name */

@@ -77,7 +77,7 @@ export function showNamespaces(root, _params, signal) {
   const list = liveList(table, signal, {
     load: (query, signal) => request('namespaces', { query: { ...query, differing: 'true' }, signal }),
     after: ({ name }) => name,
-    empty: () => html('span', {}, 'This node has no namespaces. ', html('a', { href: 'readme#namespaces' }, 'Read how to add one'), '.'),
+    empty: () => html('span', {}, 'This node has no namespaces. ', html('a', { href: 'readme#channels/namespaces' }, 'Read how to add one'), '.'),
   });
   const description = 'A namespace gives its settings and rules to all channels whose names start with it. With a pattern, it creates them on first use.';
   root.append(heading('Namespaces', description), html('div', { class: 'panel card' }, list.element));
