@@ -12,7 +12,7 @@ import { ROOT } from './installed.mjs';
 
 // The release whose guide had a route to copy.
 const RELEASE = '6f57215';
-const ROUTE_RELEASES = { 0.6: '4a74399', 0.7: 'ecce06d', 0.8: 'cf99715', 0.9: 'de18165' };
+const ROUTE_RELEASES = { 0.6: '4a74399', 0.7: 'ecce06d', 0.8: 'cf99715', 0.9: 'de18165', '0.10': '7de11ec' };
 
 const parent = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
 process.on('exit', () => rmSync(parent, { recursive: true }));

@@ -38,7 +38,7 @@ process.on('exit', () => {
 });
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
 const releasedTransports = { 0.5: await importReleasedTransport() };
-for (const release of ['0.6', '0.7', '0.8', '0.9']) releasedTransports[release] = (await importReleasedChat(release)).chatTransport;
+for (const release of ['0.6', '0.7', '0.8', '0.9', '0.10']) releasedTransports[release] = (await importReleasedChat(release)).chatTransport;
 const releasedRoute = await importReleasedRoute();
 // These modules replace the timers, which the server's start still needs.
 const { simulate } = await import('./clock.mjs');

@@ -51,7 +51,7 @@ export class Tab {
 
   /** Versions before 0.7 cannot remove a failed turn. */
   get canRecover() {
-    return !this.isReleased || Number(this.#world.release) >= 0.7;
+    return !this.isReleased || !['0.5', '0.6'].includes(this.#world.release);
   }
 
   get isBusy() {

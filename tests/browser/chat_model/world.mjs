@@ -16,7 +16,7 @@ const TOOLS = ['talk', 'talk', 'mail', 'draw', 'locate', 'locate', 'locate', 'bo
 const TAB_STEPS = ['ask', 'ask', 'ask', 'ask', 'race', 'approve', 'approve', 'edit', 'stop', 'reload', 'offline', 'cut', 'lag', 'mishap', 'login'];
 const WRITER_STEPS = ['append', 'fail'];
 const FAULTS = ['crash', 'crash', 'freeze', 'outage', 'expire', 'redeliver'];
-const RELEASES = ['0.7', '0.7', '0.6', '0.5', '0.8', '0.6', '0.9', '0.5', '0.6'];
+const RELEASES = ['0.7', '0.7', '0.6', '0.5', '0.8', '0.6', '0.9', '0.5', '0.10'];
 const WAIT_SECONDS_MAX = 45;
 // A slow tool, or the backoff of a load or a connection, can follow a wait.
 const HEALING_SECONDS_MAX = 120;
@@ -58,7 +58,7 @@ export class World {
     });
     this.tokens = Object.fromEntries(this.#users.map((user) => [user, sign(user)]));
     this.#backends = [new Backend(this), new Backend(this)];
-    this.#tabs = [false, false, plan.chance(Number(this.release) >= 0.7 ? 0.6 : 0.3)].map((isReleased, index) => new Tab(this, `tab${index}`, this.#users[0], isReleased || Boolean(product.releasedRoute)));
+    this.#tabs = [false, false, plan.chance(['0.5', '0.6'].includes(this.release) ? 0.3 : 0.6)].map((isReleased, index) => new Tab(this, `tab${index}`, this.#users[0], isReleased || Boolean(product.releasedRoute)));
     this.log(JSON.stringify({ ...this.options, release: this.release, released: this.#tabs.map(({ isReleased }) => isReleased) }));
   }
 
