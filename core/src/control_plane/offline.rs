@@ -24,7 +24,7 @@ use crate::webhook::HookChange;
 /// backup. They ignore the rows that they do not know, and get all others in their own format (`Export` in wrs-storage).
 const EXPORT_VERSION: u8 = 7;
 const _: () =
-    assert!(VERSION == 12, "raise EXPORT_VERSION if the new version adds anything to backups that older ones misread");
+    assert!(VERSION == 13, "raise EXPORT_VERSION if the new version adds anything to backups that older ones misread");
 
 /// The snapshot of a catalogue, without members, in parts that each take little time.
 #[derive(Debug)]

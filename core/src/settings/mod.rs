@@ -70,7 +70,7 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
 /// The newest cluster protocol version. A node writes it once all members support it.
-pub const PROTOCOL: u8 = 12;
+pub const PROTOCOL: u8 = 13;
 /// The oldest supported version.
 pub const PROTOCOL_MIN: u8 = 1;
 /// The most shards of a node.
