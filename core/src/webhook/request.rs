@@ -35,10 +35,12 @@ impl CallId {
 
     /// How long a host should wait for the response. A shard cancels the request earlier if a task's webhook has a shorter timeout.
     pub fn timeout(self) -> Duration {
-        match self.0 & CallId::TASK {
-            0 => CALL_TIMEOUT,
-            _ => Duration::from_millis(TASK_TIMEOUT_MS_MAX),
-        }
+        if self.is_task() { Duration::from_millis(TASK_TIMEOUT_MS_MAX) } else { CALL_TIMEOUT }
+    }
+
+    /// Whether the request delivers a task. A host must never send it twice, because the queue counts the attempts.
+    pub fn is_task(self) -> bool {
+        self.0 & CallId::TASK != 0
     }
 
     /// The id of a request to a URL from the node's settings.

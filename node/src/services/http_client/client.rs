@@ -47,18 +47,22 @@ impl Client {
     }
 
     /// The timeout restarts after each `CALL_PROGRESS_BYTES` of the body, so that a large message also reaches a distant receiver.
+    ///
+    /// A pooled connection that ends without a response may have been closed just as the request was sent, or the request may have
+    /// killed its handler. With `may_resend`, the request is then sent once more, on a new connection.
     pub(super) async fn call(
         &self,
         request: &UrlRequest,
         filter: Filter,
+        may_resend: bool,
         timeout: Duration,
     ) -> Result<UrlResponse, String> {
         let progress = Cell::new(Instant::now());
         let respond = async {
-            // The server may have closed a pooled connection just as the request was sent. The request is then retried.
-            while let Some(stream) = self.pool.take(request, filter) {
-                if let Ok(response) = self.exchange(request, filter, stream, &progress).await? {
-                    return Ok(response);
+            if let Some(stream) = self.pool.take(request, filter).await {
+                let response = self.exchange(request, filter, stream, &progress).await?;
+                if response.is_ok() || !may_resend {
+                    return response;
                 }
             }
             let stream = self.connector.connect(request, filter).await?;

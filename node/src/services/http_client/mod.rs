@@ -42,7 +42,7 @@ pub(crate) fn download(url: &str, body_max: usize, timeout: Duration) -> Result<
     let allowed = ["0.0.0.0/0", "::/0"].into_iter().filter_map(AddressBlock::parse).collect();
     let roots = if request.is_tls { trusted_roots() } else { RootCertStore::empty() };
     let client = Client::new(Callable { allowed, own_ports: Vec::new() }, roots, body_max);
-    match smol::block_on(client.call(&request, Filter::Strict, timeout))? {
+    match smol::block_on(client.call(&request, Filter::Strict, true, timeout))? {
         UrlResponse { status: 200, body, .. } => Ok(body),
         UrlResponse { status: status @ 300..400, .. } => {
             Err(format!("HTTP status {status}; redirects are not followed"))

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use smol::Timer;
 use smol::channel::{Receiver, Sender, bounded};
+use smol::future::poll_once;
+use smol::io::AsyncReadExt;
 use wrs_client::Stream;
 use wrs_core::host::UrlRequest;
 
@@ -47,8 +49,18 @@ impl Pool {
         Pool { idle: RefCell::default(), has_idle: bounded(1) }
     }
 
-    /// Takes the most recently used connection to the request's server, unless it has expired.
-    pub(super) fn take(&self, request: &UrlRequest, filter: Filter) -> Option<Stream> {
+    /// Takes the most recently used connection to the request's server that is still open.
+    pub(super) async fn take(&self, request: &UrlRequest, filter: Filter) -> Option<Stream> {
+        loop {
+            let mut stream = self.pop(request, filter)?;
+            // An idle connection has nothing to read, unless the server has closed it or is about to.
+            if poll_once(stream.read(&mut [0])).await.is_none() {
+                return Some(stream);
+            }
+        }
+    }
+
+    fn pop(&self, request: &UrlRequest, filter: Filter) -> Option<Stream> {
         let mut idle = self.idle.borrow_mut();
         let IdleConnection { expires, stream } = idle.get_mut(&Key::new(request, filter))?.pop()?;
         (expires > Instant::now()).then_some(stream)

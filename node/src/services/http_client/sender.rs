@@ -93,7 +93,7 @@ async fn serve(commands: &Receiver<Command>, client: &Rc<Client>, for_rights: &R
                     let others = tasks.clone();
                     let task = executor.spawn(async move {
                         let filter = if call.is_configured() { Filter::Configured } else { Filter::Strict };
-                        let response = client.call(&request, filter, call.timeout()).await;
+                        let response = client.call(&request, filter, !call.is_task(), call.timeout()).await;
                         if let Some(task) = others.borrow_mut().remove(&(from, call)) {
                             task.detach();
                         }

@@ -1,7 +1,7 @@
 //! Tests of the client and its thread, against servers on the loopback interface.
 
 use std::io::{self, Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
@@ -117,7 +117,7 @@ fn the_timeout_measures_the_silence_of_a_slow_receiver() {
     });
     let allowed = AddressBlock::parse("127.0.0.1").into_iter().collect();
     let client = Client::new(Callable { allowed, own_ports: Vec::new() }, RootCertStore::empty(), 0);
-    let call = || smol::block_on(client.call(&request, Filter::Strict, TIMEOUT)).map(|response| response.status);
+    let call = || smol::block_on(client.call(&request, Filter::Strict, true, TIMEOUT)).map(|response| response.status);
     assert_eq!(call(), Ok(204));
     assert_eq!(call(), Err("no response within 2 s".to_owned()));
     join(serve);
@@ -143,6 +143,69 @@ fn connection_is_reused_and_reopened_after_a_close() {
         webhooks.send(ShardId(0), CallId(number), challenge(port), notifier.clone());
         assert_eq!(next(&completions).1.unwrap().status, 200, "request {number}");
     }
+    join(serve);
+}
+
+/// An id that a shard gives to the request for a task.
+const TASK: CallId = CallId(1 << 60);
+
+/// Leaves `count` connections to the listener in the sender's pool, and returns their other ends.
+fn fill_pool(
+    listener: &TcpListener,
+    count: u64,
+    send: impl Fn(CallId),
+    completions: &mpsc::Receiver<Completion>,
+) -> Vec<TcpStream> {
+    (0..count).for_each(|number| send(CallId(number)));
+    let mut streams: Vec<_> = (0..count).map(|_| listener.accept().unwrap().0).collect();
+    for stream in &mut streams {
+        assert!(stream.read(&mut [0; 4_096]).unwrap() > 0);
+        stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+        assert_eq!(next(completions).1.unwrap().status, 204);
+    }
+    streams
+}
+
+#[test]
+fn a_request_that_kills_its_handler_is_resent_once_and_a_task_never() {
+    for (call, expected) in [(TASK, 1), (CallId(9), 2)] {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        let address = listener.local_addr().unwrap();
+        let (webhooks, notifier, completions) = on_loopback();
+        let send = |call| webhooks.send(ShardId(0), call, challenge(address.port()), notifier.clone());
+        let pooled = fill_pool(&listener, 5, send, &completions);
+        let (received, requests) = mpsc::channel();
+        let die = move |mut stream: TcpStream| {
+            if stream.read(&mut [0; 4_096]).is_ok_and(|length| length > 0) {
+                received.send(()).unwrap();
+            }
+        };
+        for (stream, die) in pooled.into_iter().zip(std::iter::repeat(die.clone())) {
+            thread::spawn(move || die(stream));
+        }
+        let accept = thread::spawn(move || die(listener.accept().unwrap().0));
+        send(call);
+        assert_eq!(next(&completions).1.unwrap_err(), "the connection closed before the response");
+        assert_eq!(requests.try_iter().count(), expected, "{call:?}");
+        drop(TcpStream::connect(address));
+        join(accept);
+    }
+}
+
+#[test]
+fn a_task_is_not_written_to_a_connection_that_the_receiver_has_closed() {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let (webhooks, notifier, completions) = on_loopback();
+    let send = |call| webhooks.send(ShardId(0), call, challenge(port), notifier.clone());
+    drop(fill_pool(&listener, 3, send, &completions));
+    let serve = thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        assert!(stream.read(&mut [0; 4_096]).unwrap() > 0);
+        stream.write_all(b"HTTP/1.1 202 Accepted\r\nContent-Length: 0\r\n\r\n").unwrap();
+    });
+    send(TASK);
+    assert_eq!(next(&completions).1.unwrap().status, 202);
     join(serve);
 }
 
@@ -212,7 +275,7 @@ fn a_configured_url_may_be_private_but_its_connection_is_not_shared() {
         }
     });
     let client = |own_ports| Client::new(Callable { allowed: Vec::new(), own_ports }, RootCertStore::empty(), 64);
-    let call = |client: &Client, filter| smol::block_on(client.call(&challenge(port), filter, WITHIN));
+    let call = |client: &Client, filter| smol::block_on(client.call(&challenge(port), filter, true, WITHIN));
     let shared = client(Vec::new());
     assert_eq!(call(&shared, Filter::Configured).unwrap().status, 204);
     assert!(call(&shared, Filter::Strict).unwrap_err().contains("not public"));
