@@ -59,7 +59,7 @@ describe('EventSource', { skip: withoutChromium }, () => {
     const channel = await node.create('pub-sub', { history: { bytes: '8MiB' } });
     for (const text of TEXTS) await post(channel, text);
     const { page, leave } = await visit(browser, cutter.origin, '/client');
-    await listen(page, channel, '&since=all');
+    await listen(page, channel, '&since=all&format=plain');
     await eventually(() => page.evaluate(() => globalThis.got), TEXTS, 20000);
     await leave();
   });

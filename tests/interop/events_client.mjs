@@ -10,7 +10,7 @@ const got = [];
 let lastId = "";
 while (got.length < wanted) {
   // As a page does that is opened anew and has kept its last id.
-  const source = new EventSource(`${url}&since=${lastId || "all"}`);
+  const source = new EventSource(`${url}&format=plain&since=${lastId || "all"}`);
   const most = got.length + 3;
   await new Promise((resolve, reject) => {
     const take = (read) => (event) => {

@@ -94,7 +94,7 @@ def test_requests_polls_and_reads_lines(full):
         assert [value(next(objects)) for _ in TEXTS + BYTES] == TEXTS + BYTES
 
 
-@pytest.mark.parametrize("form", ["", "&format=json"])
+@pytest.mark.parametrize("form", ["&format=plain", "&format=json"])
 def test_httpx_reads_events(full, form):
     with httpx.Client(timeout=SOON) as client, httpx_sse.connect_sse(client, "GET", full.url("events", f"&since=all{form}")) as source:
         events = source.iter_sse()
@@ -104,7 +104,7 @@ def test_httpx_reads_events(full, form):
 
 
 def test_httpx_reads_all_text_as_messages(full):
-    with httpx.Client(timeout=SOON) as client, httpx_sse.connect_sse(client, "GET", full.url("events", "&since=all&format=text")) as source:
+    with httpx.Client(timeout=SOON) as client, httpx_sse.connect_sse(client, "GET", full.url("events", "&since=all")) as source:
         events = source.iter_sse()
         assert next(events).event == "wrs.open"
         received = [next(events) for _ in TEXTS]

@@ -103,12 +103,13 @@ impl StreamWishes {
 /// The parameter `format` of an event stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum EventFormat {
+    /// Text with a carriage return arrives unchanged, as a `wrs.json` event.
     Plain,
     /// Each event is the JSON object of a poll.
     Json,
     /// A message's name is the type of its event.
     Named,
-    /// Like `Plain`, with line ends normalized so that no text needs a `wrs.json` event.
+    /// The default. Line ends are normalized, so that `onmessage` sees all text.
     Text,
     /// `Named` and `Text` together.
     NamedText,
@@ -117,7 +118,7 @@ pub(crate) enum EventFormat {
 impl EventFormat {
     pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
         let words = [
-            ("", Self::Plain),
+            ("", Self::Text),
             ("plain", Self::Plain),
             ("json", Self::Json),
             ("named", Self::Named),
@@ -126,7 +127,7 @@ impl EventFormat {
         ];
         let find = |text: &str| words.into_iter().find(|(word, _)| text::is_same_name(word, text));
         Ok(read(query, "format", "plain, text, json, named or named-text", find)?
-            .map_or(Self::Plain, |(_, format)| format))
+            .map_or(Self::Text, |(_, format)| format))
     }
 }
 

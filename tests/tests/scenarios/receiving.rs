@@ -46,7 +46,7 @@ fn every_text_arrives_unchanged_on_every_transport() {
         for history in ["false", "true"] {
             let channel = server.create(&format!(r#"{{"pattern":"pub-sub","history":{history}}}"#));
             let (mut events, mut as_json) =
-                (server.events(&channel, "", &[]), server.events(&channel, "&format=json", &[]));
+                (server.events(&channel, "&format=plain", &[]), server.events(&channel, "&format=json", &[]));
             let mut objects = server.objects(&channel, "", &[]);
             let mut numbered = server.connect(&channel.path(""), &[("Sec-WebSocket-Protocol", "wrs.cursor")]);
             let mut plain = server.join(&channel);

@@ -18,21 +18,20 @@ fn start(settings: &[&str]) -> App {
 fn the_text_formats_normalize_line_ends_for_live_and_stored_messages() {
     let mut app = start(&[]);
     let open = |app: &mut App| {
-        ["text", "named-text", "plain"].map(|format| {
-            app.send("GET", &format!("/channels/room:1/events?since=all&format={format}"), API_TOKEN, "", "")
-        })
+        ["", "&format=text", "&format=named-text", "&format=plain"]
+            .map(|format| app.send("GET", &format!("/channels/room:1/events?since=all{format}"), API_TOKEN, "", ""))
     };
     let live = open(&mut app);
     app.request("POST", "/channels/room:1/messages", API_TOKEN, "WRS-Name: row\r\n", "a\r\nb\rid: x\r\r\nc\n\r");
     app.request("POST", "/channels/room:1/messages", API_TOKEN, "Content-Type: application/octet-stream\r\n", "\r\n");
     let text = "data: a\ndata: b\ndata: id: x\ndata: \ndata: c\ndata: \ndata: \n\nevent: wrs.binary\ndata: DQo=\n\n";
     for readers in [live, open(&mut app)] {
-        let [unnamed, named, plain] = readers.map(|conn| {
+        let [default, unnamed, named, plain] = readers.map(|conn| {
             let all = received(&app, conn);
             let messages = all.split_once("\n\n").unwrap().1.split_inclusive('\n');
             messages.filter(|line| !line.starts_with("id: ")).collect::<String>()
         });
-        assert_eq!((&*unnamed, &*named), (text, &*format!("event: row\n{text}")));
+        assert_eq!((&*default, &*unnamed, &*named), (text, text, &*format!("event: row\n{text}")));
         assert!(plain.starts_with("event: wrs.json\n"), "{plain}");
     }
     let old = app.node.open([192, 0, 2, 1].into(), false);
