@@ -143,7 +143,7 @@ pub async fn reset(arguments: &Arguments, node: Node) -> Result<(), Failure> {
 /// Validates an address or a node id, so that it is safe to use in a path.
 fn path_segment(text: &str) -> Result<&str, Failure> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
-    match !text.is_empty() && text.bytes().all(plain) {
+    match !matches!(text, "" | "." | "..") && text.bytes().all(plain) {
         true => Ok(text),
         false => Err(Failure::usage("expected HOST:PORT or a node id")),
     }
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn an_address_that_could_change_the_path_is_refused() {
-        for text in ["", "a/b", "..%2f", "a?force=true", "a b"] {
+        for text in ["", ".", "..", "a/b", "..%2f", "a?force=true", "a b"] {
             assert!(path_segment(text).is_err(), "{text}");
         }
         assert_eq!(path_segment("[::1]:4000"), Ok("[::1]:4000"));

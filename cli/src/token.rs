@@ -33,7 +33,9 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
     let tokens = format!("/channels/{}/tokens", channel.id);
-    let (permissions, ttl, revoked) = (arguments.text("--may"), arguments.text("--ttl"), arguments.text("--revoke"));
+    let (permissions, ttl) = (arguments.text("--may"), arguments.text("--ttl"));
+    // An unset variable in a script must not turn a revocation into a listing.
+    let revoked = arguments.has("--revoke").then(|| arguments.text("--revoke").unwrap_or_default());
     let (method, path, body) = match (permissions, revoked) {
         (Some(_), Some(_)) => {
             return Err(Failure::usage("--may cannot be combined with --revoke"));
@@ -42,7 +44,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
             return Err(Failure::usage("--ttl applies to a new token and requires --may"));
         }
         (Some(permissions), None) => ("POST", tokens, Some(json!({"may": permissions, "ttl": ttl}).to_string())),
-        (None, Some(id)) if id.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
+        (None, Some(id)) if !id.is_empty() && id.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
             ("DELETE", format!("{tokens}/{id}"), None)
         }
         (None, Some(_)) => {

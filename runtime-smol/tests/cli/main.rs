@@ -621,6 +621,7 @@ fn a_scoped_token_can_subscribe_only_until_it_is_revoked() {
     assert_eq!(ended.out, "yes\n");
     assert!(ended.failed(1).contains("revoked"));
     on(&["--revoke", "x y"]).failed(2);
+    on(&["--revoke", ""]).failed(2);
     on(&["--ttl", "1h"]).failed(2);
     on(&["--may", "read"]).failed(1);
 }

@@ -85,12 +85,8 @@ fn no_spelling_bypasses_a_rule() {
                 "/channel",
                 "//channels",
                 "/channels/",
-                "/./channels",
-                "/x/../channels",
                 "/%63hannels",
                 "/channel%73",
-                "/%2e/channels",
-                "/x/%2e%2e/channels",
                 "/channels?x=y",
                 "/channels/0000-0000",
                 "/channel/0000-0000/connect?token=x",
@@ -98,6 +94,9 @@ fn no_spelling_bypasses_a_rule() {
             ] {
                 assert_eq!(server.get(path).status, 401, "{rules} {path}");
                 assert_eq!(server.send("HEAD", path, &[], "").status, 401, "{rules} HEAD {path}");
+            }
+            for path in ["/./channels", "/x/../channels", "/%2e/channels", "/x/%2e%2e/channels", "/x%2F..%2Fchannels"] {
+                assert_eq!(server.get(path).status, 400, "{rules} {path}");
             }
             assert_eq!(server.get("/cluster").status, 200, "{rules}");
         }

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use wrs_tests::real::{ClosedPort, Server, scenario};
+use wrs_tests::real::{Channel, ClosedPort, Server, scenario};
 
 const DAY_MS: u64 = 86_400_000;
 const MOST: u64 = 1 << 53;
@@ -119,7 +119,7 @@ fn both_spellings_name_one_resource() {
         let document = response.json();
         let (id, token) = (document["data"]["id"].as_str().unwrap(), document["token"].as_str().unwrap());
         assert_eq!(response.header("Location"), Some(format!("/channels/{id}").as_str()));
-        for path in ["/channel", "/channels", "//channels", "/%63hannels", "/x/../channels", "/channels/"] {
+        for path in ["/channel", "/channels", "//channels", "/%63hannels", "/channels/"] {
             assert_eq!(server.get(path).json()["data"][0]["id"], id, "{path}");
             assert_eq!(server.get(&format!("{path}/{id}")).json()["data"]["id"], id, "{path}");
         }
@@ -600,4 +600,22 @@ fn each_size_limit_has_its_status() {
 fn still_serves(server: &Server) {
     let body: Value = server.get("/channels").json();
     assert_eq!(body["data"], json!([]));
+}
+
+#[test]
+fn a_name_or_id_cannot_reach_another_channel() {
+    scenario(|runtime| {
+        let server = runtime.start(&[]);
+        let Channel { id, token } = server.channel("pub-sub");
+        for path in [
+            format!("room%3Ax%2F..%2F{id}"),
+            format!("room:x/../{id}"),
+            format!("{id}/tokens/.."),
+            format!("{id}/tokens/%2E%2E"),
+        ] {
+            let response = server.delete(&format!("/channels/{path}?token={token}"));
+            assert!(response.status == 400 && response.text().contains("must be one segment"), "{}", response.text());
+        }
+        assert_eq!(server.get(&format!("/channels/{id}")).status, 200);
+    });
 }

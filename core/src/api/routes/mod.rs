@@ -26,8 +26,6 @@ use crate::codec::http::Target;
 use crate::model::catalogue::Catalogue;
 use crate::settings::Config;
 
-const SLASH_IN_NAME: &str = "The channel name contains a slash (%2F). Segments may use A-Z a-z 0-9 _ - . @ | = + ~.";
-
 /// The routes that a node has with its settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Routes {
@@ -65,7 +63,7 @@ impl Routes {
         target: &'p Target,
     ) -> Result<(Route<'p>, Checks), Problem> {
         let name = PathName::of(catalogue, target.path());
-        self.find(|_| true, method, target, name).unwrap_or_else(|| Err(self.explain_unrouted(method, target, name)))
+        self.find(|_| true, method, target, name).unwrap_or_else(|| Err(self.explain_put(method, target.path(), name)))
     }
 
     /// Searches the enabled rows that `includes` accepts. Returns `None` if none of them has the path.
@@ -120,19 +118,6 @@ impl Routes {
             Method::OPTIONS => Ok((Route::Options(allow), Checks { needs: Needs::Connection, meters_body })),
             _ => Err(Problem::method_not_allowed(allow)),
         })
-    }
-
-    /// The error for a request without a route.
-    #[cold]
-    fn explain_unrouted(self, method: &Method, target: &Target, name: PathName) -> Problem {
-        let problem = self.explain_put(method, target.path(), name);
-        // Decoding has turned an encoded slash into the end of the name, so the path's own error would mislead.
-        match split_channel(target.raw_path()) {
-            Some((channel, _)) if channel.to_ascii_uppercase().contains("%2F") => {
-                Problem { detail: SLASH_IN_NAME.into(), ..problem }
-            }
-            _ => problem,
-        }
     }
 
     /// Like [`Routes::explain_missing`], except that `PUT /channels/{name}` reports why its name is invalid.

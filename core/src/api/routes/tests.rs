@@ -126,3 +126,24 @@ fn the_pusher_routes_are_those_of_its_libraries() {
         assert_eq!(problem(ALL, request).status, StatusCode::NOT_FOUND, "{request}");
     }
 }
+
+proptest::proptest! {
+    /// A client encodes each argument as one segment. Some leave dots as they are.
+    #[test]
+    fn no_parameter_changes_the_route_or_another_parameter(
+        text in "(/|\\.\\.|\\.|%2F|%2e|%|\\\\|\\?|#|;|room:x|messages|channel|é| ){1,6}",
+        keeps_dots: bool,
+    ) {
+        let encoded = percent_encoding::utf8_percent_encode(&text, percent_encoding::NON_ALPHANUMERIC).to_string();
+        let encoded = if keeps_dots { encoded.replace("%2E", ".") } else { encoded };
+        let is_one_segment = !text.contains('/') && text != "." && text != "..";
+        for row in TABLE.iter().filter(|row| row.path.contains('{')) {
+            let segments = row.path.split('/').map(|segment| if segment.starts_with('{') { &encoded } else { segment });
+            let target = Target::parse(&Method::GET, segments.collect::<Vec<_>>().join("/").as_bytes());
+            let captured = target.as_ref().ok().map(|target| row.capture(target.path()).unwrap());
+            let parameters = captured.as_ref().map(|captured| &captured[..row.path.matches('{').count()]);
+            proptest::prop_assert_eq!(parameters.is_some(), is_one_segment, "{}", row.path);
+            proptest::prop_assert!(parameters.into_iter().flatten().all(|parameter| *parameter == text), "{}", row.path);
+        }
+    }
+}

@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn the_authority_replaces_the_host_header() {
-        let head = read("https://a.example/x/../y?z=1", &[("host", "b.example")], false).unwrap();
+        let head = read("https://a.example//%79?z=1", &[("host", "b.example")], false).unwrap();
         assert_eq!((head.host(), head.target.path(), head.target.query().raw()), ("a.example", "/y", "z=1"));
         assert_eq!(read("/", &[("host", "b.example")], false).unwrap().host(), "b.example");
         assert_eq!(read("/", &[], false).unwrap_err(), HttpFault::Host);

@@ -74,6 +74,8 @@ pub enum HttpFault {
     Plain,
     /// The target has none of the forms of RFC 9112 §3.2, or does not decode to a valid path.
     Target,
+    /// A segment of the path is `.` or `..`, or contains an encoded slash.
+    Segment,
     /// The query has more than [`QUERY_PARAMETERS_MAX`] parameters.
     TooManyParameters,
     /// The major version is not 1. This includes the connection preface of HTTP/2.
@@ -118,6 +120,7 @@ impl HttpFault {
             | HttpFault::Encrypted
             | HttpFault::Plain
             | HttpFault::Target
+            | HttpFault::Segment
             | HttpFault::TooManyParameters
             | HttpFault::BareLineFeed
             | HttpFault::Header
@@ -145,6 +148,9 @@ impl HttpFault {
             HttpFault::Encrypted => "This port expects plain HTTP but received TLS: use http:// or ws://.",
             HttpFault::Plain => "This port expects TLS but received plain HTTP: use https:// or wss://.",
             HttpFault::Target => "The request target is not a valid path.",
+            HttpFault::Segment => {
+                "A segment of the path contains a slash (%2F), or is \".\" or \"..\". A name, cursor or id must be one segment."
+            }
             HttpFault::TooManyParameters => "The query has too many parameters.",
             HttpFault::Version => "Only HTTP/1.0 and HTTP/1.1 are supported.",
             HttpFault::BareLineFeed => "The request line and headers must end with CRLF.",

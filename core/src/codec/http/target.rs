@@ -1,8 +1,10 @@
 //! Parses and normalizes the request target (RFC 9112 §3.2).
 //!
 //! Routing and access rules use only [`Target::path`], which has one canonical form per resource. Variants such as `//channels`,
-//! `/%63hannels`, `/x/../channels` and `/channel` therefore cannot bypass a rule. The path is percent-decoded exactly once, so
-//! any `%` that remains is a literal character.
+//! `/%63hannels` and `/channel` therefore cannot bypass a rule. Each segment is percent-decoded exactly once, so any `%` that
+//! remains is a literal character.
+//!
+//! A segment may be a user's text, which must never change the route. So `.`, `..` and an encoded slash are refused, and not resolved.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -77,8 +79,8 @@ impl Target {
         Self::origin_form(raw, Some(authority.to_owned()))
     }
 
-    /// The canonical path. It is percent-decoded, has no empty, `.` or `..` segment and no trailing slash, and has `/channels` in
-    /// place of `/channel`. It starts with `/`, or is [`Target::ASTERISK`].
+    /// The canonical path. It is percent-decoded, has no empty segment and no trailing slash, and has `/channels` in place of
+    /// `/channel`. It starts with `/`, or is [`Target::ASTERISK`].
     pub fn path(&self) -> &str {
         self.normal.as_deref().unwrap_or(self.raw_path())
     }
@@ -120,23 +122,12 @@ fn is_normal(path: &str) -> bool {
 
 /// Returns the canonical form of a path that starts with `/`.
 fn normalise(path: &str) -> Result<String, HttpFault> {
-    let decoded = decode_path(path)?;
-    let mut segments: Vec<&str> = Vec::new();
-    for segment in decoded.split('/') {
-        match segment {
-            "" | "." => {}
-            // `..` has no effect at the root (RFC 3986 §5.2.4).
-            ".." => drop(segments.pop()),
-            _ => segments.push(segment),
-        }
-    }
-    if let Some(first) = segments.first_mut().filter(|first| **first == "channel") {
-        *first = "channels";
-    }
-    let mut normal = String::with_capacity(decoded.len() + 2);
-    for segment in &segments {
+    let mut normal = String::with_capacity(path.len() + 1);
+    for segment in split(path, b'/').filter(|segment| !segment.is_empty()) {
+        let segment = decode_segment(segment)?;
+        let is_old_spelling = normal.is_empty() && segment == "channel";
         normal.push('/');
-        normal.push_str(segment);
+        normal.push_str(if is_old_spelling { "channels" } else { &segment });
     }
     if normal.is_empty() {
         normal.push('/');
@@ -144,21 +135,17 @@ fn normalise(path: &str) -> Result<String, HttpFault> {
     Ok(normal)
 }
 
-/// Percent-decodes a path once. Rejects malformed escapes, invalid UTF-8 and control characters.
-fn decode_path(path: &str) -> Result<String, HttpFault> {
-    let mut pieces = path.split('%');
-    pieces.next();
-    for piece in pieces {
-        let digits = piece.as_bytes().get(..2).ok_or(HttpFault::Target)?;
-        if !digits.iter().all(u8::is_ascii_hexdigit) {
-            return Err(HttpFault::Target);
-        }
-    }
-    let decoded = percent_encoding::percent_decode_str(path).decode_utf8().map_err(|_| HttpFault::Target)?;
-    if decoded.chars().any(char::is_control) {
+/// Percent-decodes a segment once. Rejects malformed escapes, invalid UTF-8, control characters, and anything but one segment.
+fn decode_segment(segment: &str) -> Result<Cow<'_, str>, HttpFault> {
+    let has_digits = |piece: &str| piece.as_bytes().get(..2).is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
+    let decoded = percent_encoding::percent_decode_str(segment).decode_utf8().map_err(|_| HttpFault::Target)?;
+    if !split(segment, b'%').skip(1).all(has_digits) || decoded.chars().any(char::is_control) {
         return Err(HttpFault::Target);
     }
-    Ok(decoded.into_owned())
+    if decoded.contains('/') || matches!(&*decoded, "." | "..") {
+        return Err(HttpFault::Segment);
+    }
+    Ok(decoded)
 }
 
 /// The parameters of a query, which are decoded on access: `%xx`, and `+` as a space. Invalid UTF-8 becomes U+FFFD, so it matches
@@ -264,14 +251,8 @@ mod tests {
             ("/channel/", "/channels"),
             ("/channel/D679-05F5", "/channels/D679-05F5"),
             ("/%63hannel/D679-05F5/connect?token=x", "/channels/D679-05F5/connect"),
-            ("/x/../channels", "/channels"),
-            ("/x/%2e%2E/channels", "/channels"),
-            ("/./channels/.", "/channels"),
-            ("/../../channels", "/channels"),
-            ("/x/../channel", "/channels"),
-            ("/channels%2FAB", "/channels/AB"),
-            ("/channels/..", "/"),
-            ("/x//..//channels", "/channels"),
+            ("/channels/room:a..b/...", "/channels/room:a..b/..."),
+            ("/channels/a%252Fb", "/channels/a%2Fb"),
             ("/channelss", "/channelss"),
             ("/channels/%2563", "/channels/%63"),
             ("/.well-known", "/.well-known"),
@@ -312,6 +293,22 @@ mod tests {
             "a:80",
         ] {
             assert_eq!(path(sent), Err(HttpFault::Target), "{sent}");
+        }
+    }
+
+    #[test]
+    fn a_segment_cannot_lead_to_another_path() {
+        for sent in [
+            "/channels/room%3Ax%2F..%2Fuser%3Abob/messages",
+            "/channels/room:x/../user:bob/messages",
+            "/channels/room:x%2fmessages",
+            "/channels/room:x/hooks/..",
+            "/channels/room:x/hooks/%2e%2E",
+            "/channels/room:x/hooks/.%2e",
+            "/./channels",
+            "http://a.example/x/../reset",
+        ] {
+            assert_eq!(path(sent), Err(HttpFault::Segment), "{sent}");
         }
     }
 
@@ -362,8 +359,9 @@ mod tests {
 
         #[test]
         fn a_normalized_path_is_unchanged(path in "(/|\\.|channel|s|a|é){0,12}") {
-            let once = normalise(&format!("/{path}")).unwrap();
-            prop_assert_eq!(normalise(&once), Ok(once));
+            if let Ok(once) = normalise(&format!("/{path}")) {
+                prop_assert_eq!(normalise(&once), Ok(once));
+            }
         }
 
         #[test]

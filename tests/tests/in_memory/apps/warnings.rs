@@ -214,8 +214,6 @@ fn a_404_names_its_cause() {
         ("DELETE /channels/D679-05F5/hooks/0123456789abcdef", "WRS_HOOKS"),
         ("GET /channels/create", "WRS_BROWSER_ONLY"),
         ("GET /app/key", "WRS_PUSHER_APP"),
-        ("POST /channels/room:a%2Fb/messages", "contains a slash"),
-        ("PUT /channels/room%3Aa%2fb", "contains a slash"),
         ("GET /channels/room:1/nothing", "Endpoint not found"),
         ("GET /channels/D679-05F5/nothing", "Endpoint not found"),
     ] {

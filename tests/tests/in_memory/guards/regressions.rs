@@ -156,7 +156,7 @@ fn manage_leaves_tokens_and_webhooks_to_the_channels_own_token() {
         ("DELETE", &token_path, &own, 200),
         ("DELETE", &channel, &own, 401),
         ("DELETE", &format!("{channel}/"), &own, 401),
-        ("DELETE", &format!("{channel}/tokens/.."), &own, 401),
+        ("DELETE", &format!("{channel}/tokens/.."), &own, 400),
         ("DELETE", &channel.replace("channels", "channel").to_lowercase(), &own, 401),
         ("GET", &format!("{channel}/delete"), &own, 401),
     ] {
