@@ -1,14 +1,18 @@
-"""When a task starts that was enqueued inside a transaction."""
+"""When a task that was enqueued inside a transaction starts, and when it is cancelled."""
 
+import asyncio
 import contextlib
+import os
 import unittest
+import unittest.mock
 from datetime import timedelta
 
 import pytest
 import respx
-from asgiref.sync import async_to_sync
+from asgiref.sync import async_to_sync, sync_to_async
 from backend_cases import with_options
-from django.db import transaction
+from django.core.exceptions import ImproperlyConfigured
+from django.db import IntegrityError, connections, transaction
 from django.test import TestCase
 from django.utils import timezone
 from site_tasks import Refused, count_down, echo
@@ -37,18 +41,17 @@ def test_tasks_start_in_order_at_the_last_commit(server, states, aliases):
 
 
 @pytest.mark.parametrize("kind", ["JWT", "scoped"])
-def test_a_token_that_may_only_send_holds_no_task(server, states, caplog, kind):
+def test_a_token_that_cannot_cancel_is_refused_inside_a_transaction(server, states, kind):
     echo.enqueue()
     scoped = server.relay.request("POST", "/channels/jobs:default/tokens", {"may": ["send"]})["token"]
     with (
         with_options(TOKEN=scoped if kind == "scoped" else server.token("site", send=["jobs:*"])),
         transaction.atomic(),
     ):
-        echo.enqueue()
-        echo.enqueue()
-        assert states() == ["ready"] * 3
-    [warning] = caplog.messages
-    assert "Use the API token" in warning
+        with pytest.raises(ImproperlyConfigured, match="Use the API token, or enqueue with transaction.on_commit"):
+            echo.enqueue()
+        transaction.on_commit(echo.enqueue)
+    assert states() == ["ready"] * 2
 
 
 def test_a_deferred_task_keeps_its_time(states):
@@ -57,29 +60,126 @@ def test_a_deferred_task_keeps_its_time(states):
     assert states() == ["delayed"]
 
 
-def test_a_rollback_starts_the_task_too(states):
-    with pytest.raises(Refused), transaction.atomic():
-        echo.enqueue()
+@contextlib.contextmanager
+def rolled_back(*arguments, **options):
+    with pytest.raises(Refused), transaction.atomic(*arguments, **options):
+        yield
         raise Refused
+
+
+def test_a_rollback_cancels_its_tasks(states, caplog):
+    with rolled_back():
+        later = echo.using(run_after=timezone.now() + timedelta(minutes=10))
+        results = [echo.enqueue(), async_to_sync(echo.aenqueue)(), later.enqueue()]
+    assert (states(), [echo.get_result(result.id).status for result in results]) == ([], ["FAILED"] * 3)
+    [warning] = caplog.messages
+    assert "Cancelling 3 tasks" in warning
+    with transaction.atomic():
+        echo.enqueue()
     assert states() == ["ready"]
+
+
+def test_a_rollback_in_an_async_view_cancels_its_task(states):
+    @sync_to_async
+    def view():
+        with rolled_back():
+            async_to_sync(echo.aenqueue)()
+
+    asyncio.run(view())
+    assert states() == []
 
 
 @pytest.mark.parametrize("inner", ["default", "other"])
-def test_an_inner_rollback_does_not_start_the_tasks_of_the_outer_transaction(states, inner):
+def test_an_inner_rollback_cancels_only_its_own_tasks(states, inner):
+    with transaction.atomic():
+        kept = [echo.enqueue()]
+        with rolled_back(inner), transaction.atomic(inner):
+            echo.enqueue()
+        assert states() == ["delayed"]
+        with transaction.atomic(inner):
+            kept.append(echo.enqueue())
+        with rolled_back(inner):
+            pass
+    assert (states(), [echo.get_result(result.id).status for result in kept]) == (["ready"] * 2, ["READY"] * 2)
+
+
+@pytest.mark.parametrize("inner", ["default", "other"])
+def test_an_outer_rollback_cancels_the_tasks_of_an_inner_block_that_has_succeeded(states, inner):
+    with rolled_back(), transaction.atomic(inner):
+        echo.enqueue()
+    assert states() == []
+
+
+def test_a_manual_savepoint_cancels_the_tasks_after_it(states):
+    with transaction.atomic():
+        kept = echo.enqueue()
+        savepoint = transaction.savepoint()
+        echo.enqueue()
+        transaction.savepoint_rollback(savepoint)
+    assert (states(), echo.get_result(kept.id).status) == (["ready"], "READY")
+
+
+def test_a_rollback_without_an_exception_cancels_too(states):
     with transaction.atomic():
         echo.enqueue()
-        with pytest.raises(Refused), transaction.atomic(inner):
-            echo.enqueue()
-            raise Refused
-        assert states() == ["delayed"] * 2
-    assert states() == ["ready"] * 2
+        transaction.set_rollback(True)
+    with transaction.atomic():
+        echo.enqueue()
+        with rolled_back(savepoint=False):
+            pass
+    assert states() == []
+
+
+def test_a_commit_that_fails_cancels(states, monkeypatch):
+    monkeypatch.setattr(connections["default"], "_commit", unittest.mock.Mock(side_effect=IntegrityError))
+    with pytest.raises(IntegrityError), transaction.atomic():
+        echo.enqueue()
+    assert states() == []
+
+
+def test_a_lost_connection_cancels(states, monkeypatch):
+    # Django never closes a database in memory.
+    monkeypatch.setattr(connections["other"], "is_in_memory_db", lambda: False)
+    with transaction.atomic("other"), transaction.atomic():
+        echo.enqueue()
+        connections["other"].close()
+        echo.enqueue()
+    assert states() == []
+
+
+def test_a_forked_child_does_not_cancel_the_tasks_of_its_parent(states):
+    with transaction.atomic():
+        savepoint = transaction.savepoint()
+        echo.enqueue()
+        if not (child := os.fork()):
+            try:
+                transaction.savepoint_rollback(savepoint)
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+    assert states() == ["ready"]
 
 
 def test_an_earlier_commit_hook_that_raises(states):
-    with contextlib.suppress(ZeroDivisionError), transaction.atomic():
+    with pytest.raises(ZeroDivisionError), transaction.atomic():
         transaction.on_commit(lambda: 1 / 0)
         echo.enqueue()
     assert states() == ["ready"]
+
+
+def test_a_task_starts_between_the_commit_hooks_around_it(states):
+    seen = []
+
+    def roll_back_another():
+        with rolled_back():
+            echo.enqueue()
+        seen.extend(states())
+
+    with transaction.atomic():
+        transaction.on_commit(roll_back_another)
+        echo.enqueue()
+        transaction.on_commit(lambda: seen.extend(states()))
+    assert seen == ["delayed", "ready"]
 
 
 def test_polling_starts_only_the_awaited_task(states):
@@ -118,7 +218,7 @@ def test_an_outage_at_the_commit_costs_one_request_and_loses_no_task(states, mon
 
 @pytest.mark.parametrize("status", [404, 500])
 def test_the_error_of_a_proxy_does_not_end_the_holding_of_tasks(states, status):
-    _transactions.may_hold.cache_clear()
+    _transactions.check_token.cache_clear()
     with transaction.atomic():
         with respx.mock, pytest.raises(RelayError, match="is not from wrs"):
             respx.post().respond(status)
@@ -127,25 +227,47 @@ def test_the_error_of_a_proxy_does_not_end_the_holding_of_tasks(states, status):
         assert states() == ["delayed"]
 
 
-def test_manual_transaction_management_holds_no_task(states):
+def test_an_outage_at_the_rollback_names_the_tasks_that_will_run(monkeypatch, caplog):
+    fail = unittest.mock.AsyncMock(side_effect=RelayError("wrs is down.", code="unreachable"))
+    with monkeypatch.context() as patch, rolled_back():
+        cursors = [echo.enqueue().id.split(":")[1] for _ in range(2)]
+        patch.setattr(Http, "request", fail)
+    error = caplog.records[-1]
+    assert (fail.call_count, error.levelname, all(each in error.message for each in cursors)) == (1, "ERROR", True)
+
+
+@pytest.mark.parametrize(("end", "left"), [(transaction.commit, ["ready"]), (transaction.rollback, [])])
+def test_without_autocommit_the_task_of_a_block_waits_for_the_manual_end(states, end, left):
     transaction.set_autocommit(False)
     try:
         with transaction.atomic():
             echo.enqueue()
-            assert states() == ["ready"]
+        assert states() == ["delayed"]
+        end()
+        assert states() == left
     finally:
         transaction.set_autocommit(True)
 
 
-def test_a_test_case_holds_no_task(states):
+def test_a_test_case_holds_no_task_and_only_its_own_rollbacks_cancel(states):
     class Case(TestCase):
+        @classmethod
+        def setUpTestData(cls):
+            with transaction.atomic():
+                echo.enqueue()
+
         def test(self):
             with self.captureOnCommitCallbacks() as callbacks, transaction.atomic():
                 echo.enqueue()
-            assert (states(), callbacks) == (["ready"], [])
+            with rolled_back():
+                echo.enqueue()
+            assert (states(), callbacks) == (["ready"] * 2, [])
 
     outcome = unittest.TestSuite([Case("test")]).run(unittest.TestResult())
-    assert (outcome.testsRun, outcome.errors, outcome.failures) == (1, [], [])
+    assert (outcome.testsRun, outcome.errors, outcome.failures, states()) == (1, [], [], ["ready"] * 2)
+    with rolled_back():
+        echo.enqueue()
+    assert states() == ["ready"] * 2
 
 
 def test_run_tasks_does_not_wait_for_the_commit_of_its_thread():

@@ -106,7 +106,7 @@ class Backend(BaseTaskBackend):
         return list(check_backend(self.alias, self._params))
 
     def enqueue(self, task: "Task[..., Any]", args: Any, kwargs: Any) -> Result:
-        """Returns once the task is on disk, or raises `RelayError`. Inside a transaction, the task starts when that ends."""
+        """Returns once the task is on disk, or raises `RelayError`. Inside a transaction, the commit starts the task, and a rollback cancels it."""
         self.validate_task(task)
         _check_runnable(task)
         now = math.floor(time.time() * 1000)
@@ -121,15 +121,18 @@ class Backend(BaseTaskBackend):
             nonce=get_random_string(NONCE_LENGTH),
         )
         relay, channel, delay = self._caller_relay, CHANNEL_PREFIX + task.queue_name, _delay(task)
+        if transactions := _transactions.open_transactions():
+            _transactions.check_token(relay, channel)
         # wrs can end a delay but not shorten it, so a deferred task keeps its own.
-        is_held = delay is None and _transactions.open_transactions() and _transactions.may_hold(relay, channel)
+        is_held = delay is None and any(map(_transactions.will_commit, transactions))
         hold = _transactions.HOLD_SECONDS if is_held else None
-        sent_at = time.monotonic()
+        held_until = hold and time.monotonic() + hold
         cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=hold or delay).cursor
         result = new_result(task, self.alias, invocation, cursor)
-        if hold and cursor:
-            _transactions.start_at_commit(result.id, _transactions.HeldTask(relay, channel, cursor, sent_at + hold))
-        # The task will run, so a receiver's exception must not tell the caller otherwise. Django logs it.
+        if transactions and cursor:
+            pending = _transactions.PendingTask(relay, channel, cursor, held_until)
+            _transactions.settle_with(transactions, result.id, pending)
+        # The task is stored, so a receiver's exception must not tell the caller otherwise. Django logs it.
         signals.task_enqueued.send_robust(type(self), task_result=result)
         return result
 

@@ -1,4 +1,4 @@
-"""Holds a task back until the transactions around its `enqueue` have ended, so that it reads what they have written.
+"""Ties a task to the transactions around its `enqueue`: their commits start it, and a rollback of any of them cancels it.
 
 The task is stored at once with a delay, which the commit ends. `enqueue` can therefore return an id or raise, and a process that dies after
 its commit loses no task.
@@ -7,12 +7,14 @@ its commit loses no task.
 # mypy: disable-error-code="import-untyped"
 
 import functools
-import threading
+import itertools
+import os
 import time
-import weakref
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Any
 
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from .._blocking import Relay
@@ -29,104 +31,224 @@ POLL_SECONDS = 0.5
 UNUSED_CURSOR = "AAAAAAAA-1"
 CHECKED_QUEUES_MAX = 256
 
+# Orders tasks and savepoints.
+_sequence = itertools.count(1)
+
 
 @dataclass
-class HeldTask:
+class PendingTask:
     relay: Relay
     channel: str
     cursor: str
-    due: float
+    held_until: float | None
+    """The end of the delay that holds the task back, if it has one."""
     first_polled_at: float | None = None
+    number: int = field(default_factory=lambda: next(_sequence))
+    process: int = field(default_factory=os.getpid)
+    uncommitted: set["_Observer"] = field(default_factory=set)
+    """The connections that can still cancel the task."""
 
 
-class _Transaction:
-    """The held tasks of a thread, by the ids of their results. Only Django's commit hooks keep this object alive."""
+class _Observer:
+    """The pending tasks of one connection. Django has no hook for a rollback, so this wraps the methods that end a transaction."""
 
-    def __init__(self) -> None:
-        self.tasks: dict[str, HeldTask] = {}
-        # Django has no hook for a rollback, but it drops the commit hooks. It also does so if one of them raises, so this must not cancel.
-        weakref.finalize(self, _start, self.tasks).atexit = False
+    def __init__(self, connection: Any) -> None:
+        self.tasks: dict[str, PendingTask] = {}
+        self._connection = connection
+        # The numbers of the savepoints that are newer than some pending task.
+        self._savepoints: dict[str, int] = {}
+        # The savepoints with which a `TestCase` cleans up, or `None` outside one.
+        self._test_savepoints: set[str] | None = None
+        self._is_in_hook = False
+        self._wrap("savepoint", self._savepoint)
+        self._wrap("savepoint_rollback", self._savepoint_rollback)
+        self._wrap("commit", self._commit)
+        self._wrap("run_and_clear_commit_hooks", self._run_hooks)
+        self._wrap("rollback", self._rollback)
+        self._wrap("close", self._close)
 
-    def on_commit(self) -> None:
-        if not open_transactions():
-            _start(self.tasks)
+    def _wrap(self, name: str, wrapper: Callable[..., Any]) -> None:
+        setattr(self._connection, name, functools.partial(wrapper, getattr(self._connection, name)))
 
+    def add(self, result_id: str, task: PendingTask) -> None:
+        connection = self._connection
+        self.tasks[result_id] = task
+        task.uncommitted.add(self)
+        test_depth = sum(block._from_testcase for block in connection.atomic_blocks)
+        # The outermost block has no savepoint.
+        self._test_savepoints = set(connection.savepoint_ids[: test_depth - 1]) if test_depth else None
+        if connection.closed_in_transaction:
+            self._cancel_after(0)
+        elif connection.commit_on_exit and not test_depth:
+            # The task starts after the hooks that were registered before it.
+            connection.on_commit(self._start_committed)
 
-_thread = threading.local()
+    def _savepoint(self, create: Callable[[], str]) -> str:
+        sid = create()
+        if self.tasks:
+            self._savepoints[sid] = next(_sequence)
+        return sid
 
+    def _savepoint_rollback(self, roll_back: Callable[[str], None], sid: str) -> None:
+        roll_back(sid)
+        self._cancel_after(self._savepoints.get(sid, 0), is_cleanup=sid in (self._test_savepoints or ()))
 
-def _current() -> _Transaction | None:
-    return _thread.transaction() if hasattr(_thread, "transaction") else None
+    def _commit(self, commit: Callable[[], None]) -> None:
+        commit()
+        for result_id, task in list(self.tasks.items()):
+            if self not in task.uncommitted:
+                continue
+            task.uncommitted.remove(self)
+            if task.uncommitted:
+                del self.tasks[result_id]
+        # Without autocommit, no hooks follow.
+        if not self._connection.commit_on_exit:
+            self._start_committed()
+
+    def _run_hooks(self, run_hooks: Callable[[], None]) -> None:
+        # A hook can have a transaction of its own.
+        if self._is_in_hook:
+            return run_hooks()
+        self._is_in_hook = True
+        try:
+            run_hooks()
+        finally:
+            self._is_in_hook = False
+            # Django drops the remaining hooks if one raises.
+            self._start_committed()
+
+    def _rollback(self, roll_back: Callable[[], None]) -> None:
+        roll_back()
+        self._cancel_after(0, is_cleanup=self._test_savepoints is not None)
+
+    def _close(self, close: Callable[[], None]) -> None:
+        try:
+            close()
+        finally:
+            # A database in memory ignores the call.
+            if self._connection.connection is None or self._connection.closed_in_transaction:
+                self._cancel_after(0)
+
+    def _take(self, is_wanted: Callable[[PendingTask], bool]) -> list[PendingTask]:
+        """Removes tasks from all connections. A forked child only forgets those of its parent."""
+        taken = {result_id: task for result_id, task in self.tasks.items() if is_wanted(task)}
+        for result_id, task in taken.items():
+            for observer in {self, *task.uncommitted}:
+                del observer.tasks[result_id]
+        if not self.tasks:
+            self._savepoints.clear()
+        return [task for task in taken.values() if task.process == os.getpid()]
+
+    def _start_committed(self) -> None:
+        _start(self._take(lambda task: not task.uncommitted))
+
+    def _cancel_after(self, number: int, *, is_cleanup: bool = False) -> None:
+        tasks = self._take(lambda task: self in task.uncommitted and task.number > number)
+        # The server of a finished test may be gone.
+        if tasks and not is_cleanup:
+            _cancel(tasks)
 
 
 def open_transactions() -> list[Any]:
-    """This thread's connections that will run their commit hooks. That excludes manual transaction management, and a `TestCase`."""
-    atomic = (each for each in connections.all(initialized_only=True) if each.in_atomic_block and each.commit_on_exit)
-    return [each for each in atomic if not any(block._from_testcase for block in each.atomic_blocks)]
+    """This thread's connections that are inside `atomic`, apart from the blocks of a `TestCase` itself."""
+    opened = connections.all(initialized_only=True)
+    return [each for each in opened if not all(block._from_testcase for block in each.atomic_blocks)]
+
+
+def will_commit(connection: Any) -> bool:
+    """A `TestCase` never commits, so its tasks cannot wait for that."""
+    return not any(block._from_testcase for block in connection.atomic_blocks)
 
 
 @functools.lru_cache(CHECKED_QUEUES_MAX)
-def may_hold(relay: Relay, channel: str) -> bool:
-    """Whether the token may end a delay, which a JWT may not. Only the server knows the kind of a token, so this asks it once."""
+def check_token(relay: Relay, channel: str) -> None:
+    """Raises unless the token may start and cancel tasks. Only the server knows the rights of a token, so this asks it once."""
     try:
-        _run(relay, channel, UNUSED_CURSOR)
+        _request(relay, channel, UNUSED_CURSOR, "run")
     except RelayError as error:
-        # The task could not be stored either, and the cause may be gone at the next call.
-        if error.is_temporary or error.status == 401 or (isinstance(error, ForeignResponse) and error.is_outage):
+        if error.status != 403 or isinstance(error, ForeignResponse):
             raise
-        log.warning(
-            "The tasks of %s start before their transactions have ended. Use the API token as TOKEN: %s", channel, error
-        )
-        return False
-    return True
+        raise ImproperlyConfigured(
+            f"TOKEN may not cancel the tasks of {channel}, so they would run after a rollback. "
+            "Use the API token, or enqueue with transaction.on_commit()."
+        ) from error
 
 
-def start_at_commit(result_id: str, task: HeldTask) -> None:
-    transaction = _current() or _Transaction()
-    _thread.transaction = weakref.ref(transaction)
-    transaction.tasks[result_id] = task
-    for connection in open_transactions():
-        connection.on_commit(transaction.on_commit)
+def settle_with(transactions: list[Any], result_id: str, task: PendingTask) -> None:
+    # A connection that is already lost cancels the task at once, so it must come last.
+    for connection in sorted(transactions, key=lambda each: each.closed_in_transaction):
+        if not hasattr(connection, "_wrs_observer"):
+            connection._wrs_observer = _Observer(connection)
+        connection._wrs_observer.add(result_id, task)
+        if connection.closed_in_transaction:
+            break
+
+
+def _pending_tasks() -> Iterator[dict[str, PendingTask]]:
+    opened = connections.all(initialized_only=True)
+    return (each._wrs_observer.tasks for each in opened if hasattr(each, "_wrs_observer"))
 
 
 def start_if_awaited(result_id: str) -> None:
     """Otherwise the task and its caller would wait for each other."""
-    if (transaction := _current()) and (task := transaction.tasks.get(result_id)):
-        task.first_polled_at = task.first_polled_at or time.monotonic()
-        if time.monotonic() - task.first_polled_at >= POLL_SECONDS:
-            _run(task.relay, task.channel, task.cursor)
-            del transaction.tasks[result_id]
+    for tasks in _pending_tasks():
+        if (task := tasks.get(result_id)) and task.held_until:
+            task.first_polled_at = task.first_polled_at or time.monotonic()
+            if time.monotonic() - task.first_polled_at >= POLL_SECONDS:
+                _end_hold(task)
 
 
 def start_held_tasks() -> None:
-    if transaction := _current():
-        _start(transaction.tasks)
+    for tasks in _pending_tasks():
+        _start(list(tasks.values()))
 
 
-def _start(tasks: dict[str, HeldTask]) -> None:
+def _end_hold(task: PendingTask) -> None:
+    _request(task.relay, task.channel, task.cursor, "run")
+    task.held_until = None
+
+
+def _start(tasks: list[PendingTask]) -> None:
     """Does not raise, because the transaction has ended. It stops at a failure, so that an outage costs the caller `RETRY_FOR` only once."""
-    if early := [task.cursor for task in tasks.values() if task.due <= time.monotonic()]:
+    if early := [task.cursor for task in tasks if task.held_until and task.held_until <= time.monotonic()]:
         text = "A transaction has lasted over %g seconds, so %d tasks may have run without its changes. The first is %s. Enqueue them with on_commit."
         log.warning(text, HOLD_SECONDS, len(early), early[0])
     try:
-        for result_id, task in list(tasks.items()):
-            _run(task.relay, task.channel, task.cursor)
-            del tasks[result_id]
+        for task in tasks:
+            if task.held_until:
+                _end_hold(task)
     except RelayError as error:
         log.warning(
             "Cannot start %d tasks after their transaction. They are stored, and start within %g seconds: %s",
-            len(tasks),
+            sum(bool(task.held_until) for task in tasks),
             HOLD_SECONDS,
             error,
         )
-        tasks.clear()
 
 
-def _run(relay: Relay, channel: str, cursor: str) -> None:
+def _cancel(tasks: list[PendingTask]) -> None:
+    """Like `_start`, this does not raise, and stops at a failure."""
+    labels = [f"{task.channel} {task.cursor}" for task in tasks]
+    log.warning(
+        "Cancelling %d tasks, because their transaction was rolled back. The first is %s. "
+        "To run a task in any case, enqueue it outside atomic().",
+        len(tasks),
+        labels[0],
+    )
+    for index, task in enumerate(tasks):
+        try:
+            _request(task.relay, task.channel, task.cursor, "cancel")
+        except RelayError as error:
+            text = "Cannot cancel these tasks of a transaction that was rolled back, so they will run unless you cancel them: %s. %s"
+            log.error(text, ", ".join(labels[index:]), error)
+            return
+
+
+def _request(relay: Relay, channel: str, cursor: str, action: str) -> None:
     try:
         # Unlike `Relay.request`, this repeats a POST whose response was lost.
-        run(relay._http.request("POST", channel_path(channel, "tasks", cursor, "run")))
+        run(relay._http.request("POST", channel_path(channel, "tasks", cursor, action)))
     except RelayError as error:
-        # The task has already started, or was cancelled.
+        # The task has already started, or has ended.
         if error.code not in ("not-waiting", "no-task", "no-channel"):
             raise
