@@ -209,17 +209,12 @@ print(seen)
     ) == ("[1, 2]", [])
 
 
-@both_kinds
-def test_an_uncommitted_change_to_a_row_of_the_callers_flask_session_is_logged_once(run, kind):
-    assert run(
-        kind,
-        ["read", "own", "committed", "changed", "changed", "flushed"],
-        """
+FLASK_SQLALCHEMY = """
 import flask, flask_sqlalchemy, logging
-app, stop, handled, errors = flask.Flask("shop"), threading.Event(), [], []
+app, stop, failed = flask.Flask("shop"), threading.Event(), []
 app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite:///" + os.environ["DATABASE"]
 db = flask_sqlalchemy.SQLAlchemy(app)
-logging.getLogger("wrs_client").addFilter(lambda record: record.levelname != "ERROR" or errors.append((len(handled), *record.args)))
+logging.getLogger("wrs_client").addFilter(lambda record: not record.exc_info or failed.append(str(record.exc_info[1]).split(" were")[0]))
 
 class Counter:
     id = db.Column(db.Integer, primary_key=True)
@@ -228,28 +223,86 @@ class Counter:
 class Campaign(Counter, db.Model): pass
 class Account(Counter, db.Model): pass
 
+def work(handle, **options):
+    working = (Relay if os.environ["KIND"] == "threads" else AsyncRelay)(URL, API).work(os.environ["QUEUE"], handle, stop=stop, **options)
+    if working:
+        asyncio.run(working)
+
+app.app_context().push()
+db.create_all()
+db.session.add_all([campaign := Campaign(), account := Account()])
+db.session.commit()
+"""
+
+
+@both_kinds
+def test_a_task_fails_if_it_leaves_a_change_in_the_callers_flask_session(run, kind):
+    assert run(
+        kind,
+        ["read", "committed", "changed", "read", "same", "raised", "read", "flushed", "own"],
+        FLASK_SQLALCHEMY
+        + """
 def handle(task):
-    handled.append(campaign.id)
     if task.data == "own":
         db.session.get(Campaign, 1).sent += 1
-    elif task.data in ("committed", "changed"):
-        campaign.sent += 1
+        stop.set()
     elif task.data == "flushed":
         account.sent += 1
         db.object_session(account).flush()
-        stop.set()
+    elif task.data == "read":
+        campaign.sent
+    else:
+        campaign.sent += task.data != "same"
+    if task.data == "raised":
+        raise ValueError("raised")
     (db.object_session(campaign) if task.data == "committed" else db.session).commit()
 
-with app.app_context():
-    db.create_all()
-    db.session.add_all([campaign := Campaign(), account := Account()])
-    db.session.commit()
-    working = (Relay if os.environ["KIND"] == "threads" else AsyncRelay)(URL, API).work(os.environ["QUEUE"], handle, stop=stop)
-    if working:
-        asyncio.run(working)
-print(errors)
+work(handle)
+db.session.commit()
+print(failed, campaign.sent, account.sent)
 """,
-    ) == ("[(4, 'Campaign'), (6, 'Account')]", [])
+    ) == ("['Changes to Campaign', 'raised', 'Changes to Account'] 2 0", [("dead", 1)] * 3)
+
+
+def test_a_task_fails_if_the_end_of_another_has_rolled_back_its_change(run):
+    assert run(
+        "threads",
+        "abc",
+        FLASK_SQLALCHEMY
+        + """
+has_changed, has_rolled_back = threading.Event(), threading.Event()
+
+def handle(task):
+    if task.data == "a":
+        campaign.sent += 1
+        has_changed.set()
+        has_rolled_back.wait()
+    elif task.data == "b":
+        has_changed.wait()
+    else:
+        has_rolled_back.set()
+        stop.set()
+
+work(handle, concurrency=2)
+print(len(failed))
+""",
+    ) == ("2", [("dead", 1)] * 2)
+
+
+@both_kinds
+def test_a_worker_does_not_start_with_uncommitted_changes_of_its_caller(run, kind):
+    assert run(
+        kind,
+        "a",
+        FLASK_SQLALCHEMY
+        + """
+campaign.sent = 7
+try:
+    work(lambda task: stop.set())
+except RuntimeError as error:
+    print(campaign.sent, error)
+""",
+    ) == ("7 db.session has uncommitted changes to Campaign. Commit them before you call work().", [("ready", 0)])
 
 
 @pytest.mark.parametrize(("before", "count"), [("pass", 3), ("db.session.add(Campaign())", 1)])
