@@ -22,7 +22,7 @@ describe('htmx', { skip: withoutChromium }, () => {
     site = createServer((request, response) => {
       const script = SCRIPTS[/^\/(\d)\.js$/.exec(request.url)?.[1]];
       if (script) return response.writeHead(200, { 'Content-Type': 'text/javascript' }).end(script);
-      const list = EXAMPLE.replace('http://127.0.0.1:8080', node.origin).replace('/room:42/', `/${channel.id}/`).replace('TOKEN', channel.token);
+      const list = EXAMPLE.replace('http://127.0.0.1:8080', node.origin).replace('/user:ada/', `/${channel.id}/`).replace('TOKEN', channel.token);
       return response.writeHead(200, { 'Content-Type': 'text/html; charset=utf-8' }).end(`<!doctype html>
         <script src="0.js"></script><script src="1.js"></script>
         <script>

@@ -29,6 +29,8 @@ export async function startNginx(node, path, { tls = false } = {}) {
   }
   const site = readFileSync(SAMPLE, 'utf8')
     .replace('listen 80;', lines.join(' '))
+    .replace(/error_log .*;/, '')
+    .replace('/var/log/nginx', folder)
     .replace('location /relay/', `location ${path}`)
     .replace('http://127.0.0.1:8080/', `${node.origin}/`);
   const temporary = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi'].map((name) => `${name}_temp_path ${folder}/${name};`);

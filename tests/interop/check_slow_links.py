@@ -111,7 +111,7 @@ class Deployment:
             file.write_text(file.read_text().replace(f"127.0.0.1:{self._site.port}", f"{PROXY_ADDRESS}:{self._site.port}"))
         if proxy == "nginx":
             # The namespace has no other user.
-            command += ["-g", "user root; master_process off;"]
+            command += ["-g", "master_process off;"]
         if proxy != "haproxy":
             [setting] = test_docs.examples("proxies.md", "text", "Notice lost users")
             name, value = setting.split(" = ")

@@ -219,21 +219,24 @@ def nginx(site, server, below, grpc=False):
 
 def nginx_command(site, whole):
     """The command that runs nginx with this file in its conf.d."""
+    whole = whole.replace("/var/log/nginx", str(site.folder))
+    # Another user could not write a large body to the folder.
+    user = "user root; " if os.geteuid() == 0 else ""
     (site.folder / "nginx.conf").write_text(
-        f"daemon off; pid {site.folder}/pid; error_log stderr; events {{}}\n"
-        f"http {{ access_log off; client_body_temp_path {site.folder}/body; proxy_temp_path {site.folder}/proxy;\n"
+        f"{user}daemon off; pid {site.folder}/pid; error_log stderr; events {{}}\n"
+        f"http {{ access_log {site.folder}/access.log; client_body_temp_path {site.folder}/body; proxy_temp_path {site.folder}/proxy;\n"
         f"fastcgi_temp_path {site.folder}/f; uwsgi_temp_path {site.folder}/u; scgi_temp_path {site.folder}/s;\n{whole}}}\n"
     )
     return ["nginx", "-e", "stderr", "-p", str(site.folder), "-c", f"{site.folder}/nginx.conf"]
 
 
 def caddy(site, server, below, grpc=False):
-    *files, for_grpc = examples("proxies.md", "caddy")
+    options, *files, for_grpc = examples("proxies.md", "caddy")
     whole = files[below].replace("    reverse_proxy", f"{for_grpc}    reverse_proxy") if grpc else files[below]
     # A certificate of its own, since nobody on the internet vouches for this machine.
     certificate = f"tls {site.folder}/chain.pem {site.folder}/relay.key"
     whole = re.sub(r"^(\S+) \{$", rf"https://\1:{site.port} {{\n    {certificate}", whole, count=1, flags=re.MULTILINE)
-    options = "{\n    admin off\n    auto_https disable_redirects\n    skip_install_trust\n}\n"
+    options = options.replace("{\n", "{\n    admin off\n    auto_https disable_redirects\n    skip_install_trust\n", 1)
     (site.folder / "Caddyfile").write_text(options + whole.replace("8080", str(server.port)))
     return ["caddy", "run", "--config", f"{site.folder}/Caddyfile", "--adapter", "caddyfile"]
 

@@ -1,4 +1,4 @@
-"""Clients that leave and a server that restarts, behind every proxy configuration of the manual, deploy/ and examples/.
+"""Clients that leave, a server that restarts, large bodies and logs, behind every proxy configuration of the manual, deploy/ and examples/.
 
 All proxies run at once in front of one server, so that the tests wait for their starts and health checks only once.
 """
@@ -29,6 +29,7 @@ RECIPES = [*MANUAL, "deploy-nginx", "deploy-haproxy", "examples-haproxy"]
 # Without the proxy's help, a request ends after its `wait`, and a stream at a heartbeat. The tests must give up before either.
 WAIT_SECONDS = 55
 LEAVE_SECONDS_MAX = 30
+BODY_BYTES_MAX = (2 << 20) + (16 << 10)
 LEASE = f"leases?wait={WAIT_SECONDS}s"
 
 
@@ -104,6 +105,9 @@ class Proxy:
     def await_ready(self) -> None:
         eventually(lambda: self.request("/readyz")[0] == 200, lambda: self._process.lines)
 
+    def logs(self) -> str:
+        return "".join([*self._process.lines, *(file.read_text() for file in self._site.folder.glob("*.log"))])
+
     def open_websocket(self, stack: contextlib.ExitStack, path: str) -> socket.socket:
         raw = stack.enter_context(socket.create_connection(("127.0.0.1", self._site.port), PATIENCE))
         context = sync_client_context(self._site.ca) if self._url.startswith("https") else None
@@ -146,6 +150,39 @@ def test_a_client_that_has_left_is_gone_and_takes_no_task(deployment: Deployment
         server.await_count(channel, 0, LEAVE_SECONDS_MAX)
     server.call("POST", f"{queue}/messages", "task")
     assert [(task["data"], task["attempt"]) for task in server.call("POST", f"{queue}/{LEASE}")] == [("task", 1)]
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_the_largest_body_passes(deployment: Deployment, tmp_path: pathlib.Path, recipe: str) -> None:
+    body = json.dumps({"messages": [{"channels": ["room:large"], "data": "text"}]})
+    (tmp_path / "body").write_text(body.ljust(BODY_BYTES_MAX))
+    status, text = deployment[1][recipe].request("/messages", "--data-binary", f"@{tmp_path}/body", "-H", "Content-Type: application/json")
+    assert status == 200, text
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+@pytest.mark.parametrize("name", ["room:x%2F..%2Froom:probe", "room:x%2f%2e%2e%2froom:probe", "room:probe%2Fmessages%3F"])
+def test_an_encoded_slash_reaches_no_other_channel(deployment: Deployment, recipe: str, name: str) -> None:
+    assert deployment[1][recipe].request(f"/channels/{name}/messages")[0] in (400, 404)
+
+
+def test_no_log_has_a_token(deployment: Deployment) -> None:
+    server, proxies = deployment
+    headers = ["-H", "Sec-WebSocket-Protocol: wrs.token.SECRET", "-H", "Referer: https://relay.example/?auth=SECRET"]
+
+    def request_all() -> set[int]:
+        return {proxy.request("/channels/room:logged?token=SECRET", *headers)[0] for proxy in proxies.values()}
+
+    assert request_all() <= {401, 404}
+    server.process.stop(signal.SIGKILL)
+    statuses = request_all()
+    server.start()
+    assert statuses <= {502, 503}
+    for proxy in proxies.values():
+        proxy.await_ready()
+    logs = {recipe: proxy.logs() for recipe, proxy in proxies.items()}
+    assert [recipe for recipe, text in logs.items() if "SECRET" in text or API_TOKEN in text] == []
+    assert all("/channels/room:logged" in logs[recipe] for recipe in ("nginx-root", "deploy-nginx", "caddy-root"))
 
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL], ids=["stop", "crash"])
