@@ -32,10 +32,7 @@ const counting = relay.work('jobs:primes', (task) => relay.stream(`stream:${task
 // A worker that crashes in the last attempt cannot end its stream. Without `error`, closing it would mean that the user has stopped the job.
 const reporting = relay.work('jobs:failures', async (report) => {
   const { queue, cursor } = report.json();
-  const { data: task } = await relay.request('GET', `/channels/${queue}/tasks/${cursor}`).catch((error) => {
-    if (error.status === 404) return { data: null };
-    throw error;
-  });
+  const task = await relay.task(queue, cursor);
   // Someone may have retried or discarded the dead letter since this report.
   if (task?.state === 'dead') await relay.closeStream(`stream:${task.user}:${cursor}`, { error: 'The job keeps crashing its worker.' });
 }, { lease: 3 });

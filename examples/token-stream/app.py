@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import json
 import logging
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -39,15 +38,10 @@ def create_app(url: str, api_token: str, jwt_secret: str) -> FastAPI:
 
     async def fail_answer(report: Task) -> None:
         """Ends the stream of a dead letter, in case its last attempt has crashed. Without `error`, closing it would mean Stop."""
-        try:
-            task = (await relay.request("GET", f"/channels/{PROMPTS}/tasks/{report.json()['cursor']}"))["data"]
-        except RelayError as error:
-            if error.status == 404:
-                return
-            raise
+        task = await relay.task(PROMPTS, report.json()["cursor"])
         # Someone may have retried the dead letter since this report.
-        if task["state"] == "dead":
-            await relay.close_stream(json.loads(task["data"])["channel"], error="The answer was interrupted.")
+        if task and task.state == "dead":
+            await relay.close_stream(task.json()["channel"], error="The answer was interrupted.")
 
     async def keep_working(queue: str, handler: Callable[[Task], Awaitable[None]]) -> None:
         """`work` raises if wrs refuses the worker. In a background task, nobody would see that, and prompts would wait for ever."""

@@ -318,10 +318,10 @@ describe('test client', { skip: withoutChromium }, () => {
 
   test('a hostile link is text too, and reaches no other resource', async () => {
     const id = encodeURIComponent('../cluster?<img src=x onerror=alert(1)>');
-    const { page, asked, leave } = await visit(browser, node.origin, `/client#id=${id}&token=x`, { allowed: /status of 40[04]/ });
-    await eventually(async () => (await page.textContent('#notice')).slice(0, 2), '40');
+    const { page, asked, leave } = await visit(browser, node.origin, `/client#id=${id}&token=x`);
+    await page.locator('#notice', { hasText: 'must be one path segment' }).waitFor();
     assert.equal(await page.locator('main img').count(), 0);
-    assert.deepEqual(asked.filter((url) => new URL(url).pathname.startsWith('/cluster')), []);
+    assert.deepEqual(asked.filter((url) => /^\/(cluster|channels)/.test(new URL(url).pathname)), []);
     await leave();
   });
 

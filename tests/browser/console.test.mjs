@@ -27,6 +27,8 @@ const SETTINGS = {
   WRS_PUSHER_APP: '3:key:secret', WRS_HOOKS: 'true', WRS_HOOKS_ALLOW: '127.0.0.0/8',
 };
 
+const LINKS = ['#/channel?id=room:x%2F..%2F..%2Fbackup', '#/pusher-channel?app=3&name=..'];
+
 const eventually = (read, wanted) => within(read, wanted, 30000);
 
 function jwt(sub) {
@@ -244,6 +246,19 @@ describe('console', { skip: withoutChromium }, () => {
     await signIn();
     await page.locator('#tabs').getByRole('link', { name: 'Refusals' }).click();
     await page.getByText('Nothing was refused recently.').waitFor();
+    await leave();
+  });
+
+  test('a link cannot make the console request another route', async () => {
+    const { page, asked, leave } = await visit(browser, node.origin, '/', { allowed: /status of 401/ });
+    await page.getByLabel('API token').fill(API_TOKEN);
+    await page.keyboard.press('Enter');
+    await page.locator('#tabs').waitFor();
+    for (const link of LINKS) {
+      await page.evaluate((hash) => { location.hash = hash; }, link);
+      await page.getByText('must be one path segment').first().waitFor();
+    }
+    assert.deepEqual(asked.filter((url) => /backup|stream/.test(url.split('#')[0])), []);
     await leave();
   });
 

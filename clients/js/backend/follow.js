@@ -74,7 +74,8 @@ export function follow(http, channel, options) {
  * @returns {AsyncGenerator<Event | null, void>}
  */
 async function* receive(http, channel, { since, stop, resync }, openBy) {
-  const isWildcard = channel.includes('*');
+  // A feed, which is read with `resync`, is always one channel.
+  const isWildcard = !resync && channel.includes('*');
   const path = isWildcard ? `/stream?channels=${encodeURIComponent(channel)}&` : `${channelPath(channel, 'stream')}?`;
   let backoff = new Backoff();
   /** @type {string | null} */

@@ -1,4 +1,5 @@
 // Requests to the nodes of a cluster, and the rules for retrying them.
+import { checkSegment } from '../src/segments.js';
 import { now, sleep } from './clock.js';
 import { Endpoint } from './endpoint.js';
 import { PublisherPool } from './keys.js';
@@ -24,7 +25,7 @@ const OWN_OPTION_WARNING =
 
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
 export const channelPath = (/** @type {string[]} */ ...segments) =>
-  `/channels/${segments.map((segment) => encodeURIComponent(segment).replaceAll('%3A', ':')).join('/')}`;
+  `/channels/${segments.map((segment) => encodeURIComponent(checkSegment(segment)).replaceAll('%3A', ':')).join('/')}`;
 
 /** @param {number | undefined} seconds */
 export function duration(seconds) {

@@ -1,4 +1,5 @@
 // The client. types.d.ts documents its methods.
+import { checkPath, checkSegment } from '../src/segments.js';
 import { Batcher, encodeMessage } from './batcher.js';
 import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
 import { Http, RelayError, channelPath, duration } from './http.js';
@@ -81,6 +82,8 @@ export class Relay {
         replace: replace || undefined,
         ...trace,
       });
+    // The server refuses the names of a list one by one, so that a bad name does not keep the message from the others.
+    if (!Array.isArray(channel)) checkSegment(channel);
     const content = payload(data);
     const message = 'then' in content ? content.then(toMessage) : toMessage(content);
     if (!Array.isArray(channel)) {
@@ -99,7 +102,7 @@ export class Relay {
 
   /** @template T @param {string} channel @param {(out: StreamWriter) => T | Promise<T>} block @param {StreamOptions} options */
   async stream(channel, block, options = {}) {
-    await this.#publisher.flush(channel);
+    await this.#publisher.flush(checkSegment(channel));
     return writeStream(this.#http, channel, block, checkOptions('stream', options));
   }
 
@@ -118,7 +121,7 @@ export class Relay {
   /** @param {string} channel @param {FollowOptions} options */
   follow(channel, options = {}) {
     const { since = 'now', stop } = checkOptions('follow', options);
-    return follow(this.#http, channel, { since, stop });
+    return follow(this.#http, checkSegment(channel), { since, stop });
   }
 
   /** @param {string} name @param {string[]} channels */
@@ -136,7 +139,7 @@ export class Relay {
   /** @param {string} name @param {FollowOptions} options */
   followFeed(name, options = {}) {
     const { since = 'all', stop } = checkOptions('followFeed', options);
-    return new Feed(this.#http, name, { since, stop });
+    return new Feed(this.#http, checkSegment(name), { since, stop });
   }
 
   /** @param {string} feed */
@@ -219,6 +222,7 @@ export class Relay {
   /** @param {string} method @param {string} path @param {unknown} [body] */
   async request(method, path, body) {
     if (!path.startsWith('/')) throw new TypeError('The path must start with a slash.');
+    if (path !== '/') checkPath(path.split('?')[0]);
     const verb = method.toUpperCase();
     if (!/^[A-Z]+$/.test(verb)) throw new TypeError('Expected a method such as GET or POST.');
     if (body !== undefined && ['GET', 'HEAD'].includes(verb)) {

@@ -25,10 +25,6 @@ export class NoResult extends Error {
 
 /** Retries end at `deadline`, if that comes before `retryFor` has passed. @param {Http} http @param {string} queue @param {string} cursor */
 export async function loadTask(http, queue, cursor, deadline = Infinity, inLoop = false) {
-  // A URL with these dots would address another route.
-  if (typeof cursor !== 'string' || ['', '.', '..'].includes(cursor)) {
-    throw new TypeError('Expected the cursor of a task.');
-  }
   const path = `${channelPath(queue, 'tasks', cursor)}?finished=true`;
   const attempt = () =>
     http.send('GET', path, undefined, {

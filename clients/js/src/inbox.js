@@ -1,6 +1,7 @@
 // Delivers the messages of one channel: tracks the cursor, drops duplicates and own messages, and reports gaps.
 import { asCursor, distance, splitCursor } from './cursor.js';
 import { ENDED, createEvent, markOpen, messageEvent } from './events.js';
+import { checkSegment } from './segments.js';
 
 /** @import { Fields } from './internal.js' */
 /** @typedef {import('./events.js').Emitter & { evicted: number }} Target */
@@ -27,7 +28,7 @@ export class Inbox {
   constructor(target, since, echoes, waitsForReceipts) {
     this.#target = target;
     this.#position = asCursor(since);
-    this.#start = String(since || 'now');
+    this.#start = checkSegment(String(since || 'now'));
     this.#echoes = echoes;
     this.#waitsForReceipts = waitsForReceipts;
   }

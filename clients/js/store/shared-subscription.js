@@ -176,14 +176,14 @@ export class SharedSubscription {
     this.#unsubscribe();
     const relay = this.#session.connect();
     if (!relay) return this.#close(this.#active(), /** @type {CloseReason} */ (this.#session.closeReason));
+    this.#start = start;
     try {
       this.#subscription = relay.subscribe(this.#channel, { since: start });
     } catch (error) {
-      // The name is invalid, or the application has subscribed by itself.
-      return this.#close(this.#active(), { code: INVALID, reason: messageOf(error) });
+      // The name or one view's cursor is invalid, or the application has subscribed by itself.
+      return this.#onClose({ code: INVALID, reason: messageOf(error) });
     }
     const subscription = this.#subscription;
-    this.#start = start;
     this.#position = asCursor(start);
     for (const type of EVENTS) {
       subscription.addEventListener(

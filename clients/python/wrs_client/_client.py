@@ -10,6 +10,7 @@ from ._follow import load_occupancy
 from ._http import Http, channel_path, present
 from ._publish import Receipt, encode, publish_many, publish_one
 from ._responses import ForeignResponse
+from ._segments import check_path, check_segment
 from ._tasks import load_task, wait_for_result
 from ._tracing import tracer
 
@@ -81,7 +82,8 @@ class Client:
         `traceparent` and `tracestate` reach the worker of a task. They replace the trace context that `instrument` adds.
         """
         message = encode(data, name, user, key, delay, group, replace)
-        destination = channel if isinstance(channel, str) else list(channel)
+        # The server refuses the names of a list one by one, so that a bad name does not keep the message from the others.
+        destination = check_segment(channel) if isinstance(channel, str) else list(channel)
         with tracer().send(destination, name) as span:
             message |= (
                 present({"traceparent": traceparent, "tracestate": tracestate}) if traceparent else span.trace_context()
@@ -196,4 +198,8 @@ class Client:
         """Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried."""
         if not path.startswith("/"):
             raise ValueError("The path must start with a slash.")
+        if path != "/":
+            check_path(path.partition("?")[0])
+        if not (method.isascii() and method.isalpha()):
+            raise ValueError("Expected a method such as GET or POST.")
         return await self._http.request(method, path, body, repeatable=method.upper() in ("GET", "PUT"))

@@ -10,6 +10,7 @@ from ._events import Event, Occupancy, parse_event
 from ._http import Backoff, Frames, Http, channel_path, log, present
 from ._io import Flag
 from ._responses import warn_of_retry
+from ._segments import check_segment
 
 # A third of the read timeout, which therefore detects a dead connection.
 HEARTBEAT = "5s"
@@ -25,10 +26,11 @@ class Follower:
 
     def __init__(self, http: Http, channel: str, since: str, *, resync: bool = False) -> None:
         self._http = http
-        self._channel = channel
+        self._channel = check_segment(channel)
         self._since = since
         self._resync = resync
-        self._is_wildcard = "*" in channel
+        # A feed, which is read with `resync`, is always one channel.
+        self._is_wildcard = not resync and "*" in channel
         self._frames: Frames | None = None
         self._events: collections.deque[Event] = collections.deque()
         self._backoff = Backoff()

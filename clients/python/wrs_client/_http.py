@@ -7,6 +7,7 @@ import json
 import logging
 import math
 import random
+import re
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, Literal, TypeVar
@@ -20,6 +21,7 @@ from ._io import Io, Lines
 from ._keys import PublisherPool
 from ._request_log import logged_only_at_debug
 from ._responses import ForeignLog, ForeignResponse, refusal, unexpected_body, without_secrets
+from ._segments import check_segment
 from ._upload_rate import UploadRate
 
 # The server gives up on its storage and on other nodes after 10 seconds.
@@ -58,7 +60,7 @@ class Backoff:
 
 
 def channel_path(channel: str, *segments: str) -> str:
-    return "/channels/" + "/".join(quote(segment, safe=":") for segment in (channel, *segments))
+    return "/channels/" + "/".join(quote(check_segment(segment), safe=":") for segment in (channel, *segments))
 
 
 def duration(seconds: float | None) -> str | None:
@@ -89,6 +91,9 @@ class Http:
     """Sends requests to one node, and moves on to the next after a temporary failure."""
 
     def __init__(self, io: Io, urls: list[str], token: str | None, retry_for: float) -> None:
+        # httpx would retry such a header, and repeat it in its error.
+        if token and re.search(r"[^\t -~]", token.strip()):
+            raise ValueError("The token can have only printable ASCII characters.")
         self.io = io
         self.retry_for = retry_for
         self.timeout_max = math.inf

@@ -16,6 +16,7 @@ from ._events import Task
 from ._fate import Fate, fate_of_task, has_timed_out
 from ._http import Http, log, to_json
 from ._observed_event import ObservedEvent
+from ._segments import check_segment
 from ._stream_channel import StreamChannel
 from ._stream_outbox import StreamOutbox
 from ._stream_sender import HEARTBEAT_SECONDS, StreamSender
@@ -191,7 +192,7 @@ class Writer:
         self.error: Any = None
         """The JSON value that readers get if the block raises. They never see the exception."""
         self._http = http
-        self._options = _Options(channel, task, interval, last_attempt)
+        self._options = _Options(check_segment(channel), task, interval, last_attempt)
         self._cancelled = ObservedEvent()
         self._block: _Block | None = None
         self._is_in_use = False

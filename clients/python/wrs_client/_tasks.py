@@ -19,9 +19,6 @@ async def load_task(
     http: Http, queue: str, cursor: str, deadline: float = math.inf, *, in_loop: bool = False
 ) -> TaskInfo | None:
     """Retries end at `deadline`, if that comes before `retry_for` has passed."""
-    # A URL with these dots would address another route.
-    if not cursor or cursor in (".", ".."):
-        raise ValueError("Expected the cursor of a task.")
     path = f"{channel_path(queue, 'tasks', cursor)}?finished=true"
 
     async def attempt() -> Any:

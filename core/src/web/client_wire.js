@@ -72,7 +72,11 @@ function subjectOf(jwt) {
   }
 }
 
-const pathOf = (id) => `channels/${encodeURIComponent(id)}`;
+// A link to this page can name any channel. The browser resolves dots, and some proxies decode slashes.
+function pathOf(id) {
+  if (/^\.{0,2}$|[/\\%?#;]/.test(id)) throw new Error('A name or id must be one path segment, without any of / \\ % ? # ;');
+  return `channels/${encodeURIComponent(id)}`;
+}
 
 // Credentials are a JWT or channel `token` and an `apiToken`. Either may be empty.
 function headersOf({ token, apiToken }) {

@@ -3,6 +3,7 @@ import { endpointsOf } from '../endpoint.js';
 import { CLOSED } from '../errors.js';
 import { CLOSING, CONNECTING, Emitter, fireUnlessClosed, markOpen } from '../events.js';
 import { Link } from '../link.js';
+import { checkSegment } from '../segments.js';
 import { Authenticator } from './authenticator.js';
 import { probes } from './probes.js';
 import { Producer } from './producer.js';
@@ -74,9 +75,8 @@ export class Connection extends Emitter {
   /** @param {string} channel @param {SubscribeOptions} [options] */
   subscribe(channel, options = {}) {
     if (this.readyState >= CLOSING) throw new Error(CLOSED);
-    if (this.#subscriptions.get(channel) || channel.includes(',')) {
-      throw new Error(`The channel ${channel} is invalid or already subscribed.`);
-    }
+    checkSegment(channel);
+    if (this.#subscriptions.get(channel)) throw new Error(`The channel ${channel} is already subscribed.`);
     const owner = {
       session: this.#session,
       publish: this.publish.bind(this),

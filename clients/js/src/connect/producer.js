@@ -3,6 +3,7 @@ import { cleanToken } from '../endpoint.js';
 import { errorOf, isFailure } from '../errors.js';
 import { Outbox, RETRY_MS_MAX, checkQueueSize, newSequencer } from '../outbox.js';
 import { encode, sizeOf, toPayload } from '../payload.js';
+import { checkSegment } from '../segments.js';
 
 /** @import { Fields } from '../internal.js' */
 
@@ -35,6 +36,7 @@ export class Producer {
 
   /** @param {string} channel @param {unknown} data @param {import('../../wrs.d.ts').PublishOptions} [options] */
   async publish(channel, data, { name, key, token, delay, group, replace } = {}) {
+    checkSegment(channel);
     const payload = toPayload(data);
     const size = sizeOf(payload);
     const deadline = Date.now() + RETRY_MS_MAX;

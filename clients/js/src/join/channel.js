@@ -6,6 +6,7 @@ import { CLOSING, Emitter } from '../events.js';
 import { Inbox } from '../inbox.js';
 import { Link } from '../link.js';
 import { blobOf, sizeOf } from '../payload.js';
+import { checkChannelUrl } from '../segments.js';
 import { Sender } from './sender.js';
 import { transports } from './transports.js';
 
@@ -22,6 +23,7 @@ export class Channel extends Emitter {
   /** @param {Urls} urls @param {import('../../wrs.d.ts').Options} options */
   constructor(urls, { token, since, echo, confirm = true }) {
     super('message', 'gap');
+    [urls].flat().forEach(checkChannelUrl);
     const endpoints = endpointsOf(urls, { token, echo });
     const skipsOwn = endpoints.some(({ query }) => /(^|&)echo=(false|no|off|0)(&|$)/i.test(query));
     /** @type {EchoFilter<string | Blob>} */

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from .._events import Task
+from .._segments import check_segment
 
 Handler = Callable[[Task], object]
 
@@ -35,6 +36,7 @@ class Options:
     worker: str = field(default_factory=_worker_name)
 
     def __post_init__(self) -> None:
+        check_segment(self.queue)
         if self.concurrency < 1:
             raise ValueError("concurrency must be at least 1.")
         # These comparisons also refuse NaN.

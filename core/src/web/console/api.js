@@ -3,6 +3,8 @@
 import { apiToken } from './session.js';
 
 const TIMEOUT_MS = 15000;
+// A link to the console can name any channel or task. The browser resolves dots, and some proxies decode slashes.
+const NOT_ONE_SEGMENT = /\/\.{0,2}(\/|%3b|$)|%(25)*(2f|5c)|%(25)+2e/i;
 
 /**
  * @typedef {object} RequestOptions
@@ -53,6 +55,7 @@ export function queryString(query = {}) {
  * @param {RequestOptions} options
  */
 async function send(resource, { method, query, body, text, signal, token = apiToken() }) {
+  if (NOT_ONE_SEGMENT.test(resource)) throw new ApiError(400, 'A name or id must be one path segment, without a slash or a backslash.');
   const headers = new Headers(token ? { Authorization: `Bearer ${token}` } : {});
   if (body) headers.set('Content-Type', 'application/json');
   const response = await fetch(resource + queryString(query), { method, headers, body: body ? JSON.stringify(body) : text, cache: 'no-store', signal });
