@@ -159,7 +159,7 @@ class Relay {
     if (route === 'readyz') return Response.json({ message: 'Success: the node is ready.' });
     if (route === 'events') return this.#openStream(new URL(url).searchParams.get('channels'), token, signal);
     if (route === 'connections') [...this.#sessions].find((session) => session.id === id).setToken(token);
-    return Response.json({});
+    return Response.json({ message: 'Success: done.' });
   }
 
   #openStream(channels, token, signal) {

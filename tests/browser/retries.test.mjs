@@ -11,6 +11,7 @@ const ORIGIN = 'http://127.0.0.1:1';
 const NUMBERED = /^~([\w-]{22})\.(0|[1-9]\d*)\.(0|[1-9]\d*)$/;
 const streamOpen = (url) => `event: wrs.open\ndata: {"client":"c","channels":[${url.includes('channels=a') ? '{"channel":"a","cursor":"a-0"}' : ''}]}\n\n`;
 const LOSE = { isLost: true };
+const success = (fields) => Response.json({ message: 'Success: done.', ...fields });
 
 let copies = 0;
 
@@ -47,13 +48,14 @@ async function network(t, transport, script, { isStrict = true } = {}) {
   };
   t.mock.method(globalThis, 'fetch', async (url, { method, body, headers }) => {
     if (url.includes('/events')) return new Response(new ReadableStream({ start: (stream) => stream.enqueue(Buffer.from(streamOpen(url))) }));
-    if (method !== 'POST') return new Response();
+    if (method !== 'POST') return success();
     const resent = new URL(url).searchParams.get('resent');
     const steps = (transport === 'join' ? [{ key: headers.get('Idempotency-Key'), resent: resent === null ? undefined : Number(resent) }] : JSON.parse(body).messages).map(respond);
     const [{ isLost, status, code }] = steps;
     if (isLost) throw new TypeError('fetch failed');
-    if (status) return Response.json(code ? { status, code, detail: 'No.' } : {}, { status });
-    return Response.json(transport === 'join' ? { data: { cursor: 'a-1', keys: keysFor(url) } } : { keys: keysFor(url), data: steps.map(() => ({ cursor: 'a-1' })) });
+    if (code) return Response.json({ code, message: 'No.' }, { status, headers: { 'Content-Type': 'application/problem+json' } });
+    if (status) return Response.json({}, { status });
+    return success(transport === 'join' ? { data: { cursor: 'a-1', keys: keysFor(url) } } : { keys: keysFor(url), data: steps.map(() => ({ cursor: 'a-1' })) });
   });
   // This shortens the backoff.
   t.mock.method(Math, 'random', () => 0.01);

@@ -162,7 +162,7 @@ const TEXT = 'x'.repeat(40);
 const MESSAGE = JSON.stringify({ channel: 'room:1', cursor: '1-1', data: TEXT });
 const OPENED = '{"client":"1","channels":[{"channel":"room:1","cursor":"1-0"}]}';
 const DOWNLOADS = {
-  'a poll': ['/messages?', [...`{"data":[${MESSAGE}]}`], (t) => closeAfter(t, join(CHANNEL))],
+  'a poll': ['/messages?', [...`{"message":"Success: read.","data":[${MESSAGE}]}`], (t) => closeAfter(t, join(CHANNEL))],
   'an event of join': ['/events?', ['event: wrs.open\nid: 1-0\ndata: {}\n\n', ...`event: wrs.json\ndata: ${MESSAGE}\n\n`], (t) => closeAfter(t, join(CHANNEL))],
   'an event of connect': [
     '/events?', [...`event: wrs.open\ndata: ${OPENED}\n\ndata: ${MESSAGE}\n\n`], (t) => closeAfter(t, connect(RELAY)).subscribe('room:1'),
@@ -192,9 +192,9 @@ test('a first poll that stalls is abandoned', async (t) => {
 test('queued messages wait for as long as earlier ones get receipts', async (t) => {
   let isUp = true;
   const world = fakeWorld(t, async (url) => {
-    if (!url.includes('/messages?')) return Response.json({});
+    if (!url.includes('/messages?')) return Response.json({ message: 'Success: done.' });
     await new Promise((resolve) => { setTimeout(resolve, 20_000); });
-    return isUp ? Response.json({ data: [{ cursor: '1-1' }] }) : Response.json({ code: 'rate-limited' }, { status: 429 });
+    return isUp ? Response.json({ message: 'Success: sent.', data: [{ cursor: '1-1' }] }) : Response.json({ code: 'rate-limited' }, { status: 429 });
   });
   world.acceptsSockets = false;
   const connection = closeAfter(t, connect(RELAY));

@@ -6,6 +6,9 @@ export const LOST = 'The connection was lost.';
 export const CLOSED = 'The connection is closed.';
 export const NO_RECEIPT = 'Timed out waiting for a publish receipt.';
 
+/** The error code of a request that a proxy has not forwarded. */
+export const UNREACHABLE = 'unreachable';
+
 /** The close code after the last message of a closed stream. */
 export const STREAM_CLOSED = 4410;
 

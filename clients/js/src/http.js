@@ -1,5 +1,5 @@
 // HTTP requests and event streams.
-import { STREAM_CLOSED, failure } from './errors.js';
+import { UNREACHABLE, failure } from './errors.js';
 
 /** @import { Fields } from './internal.js' */
 
@@ -15,19 +15,50 @@ export const uploadMs = (size) => Math.ceil(size / SLOW_BYTES_PER_MS);
 /** @param {number} size The size of the request's body. */
 export const responseTimeout = (size) => AbortSignal.timeout(RESPONSE_MS + uploadMs(size));
 
+/**
+ * The error for a response that a proxy has sent, which says nothing about a channel or a token, and is never final.
+ * A proxy responds with 404 while it has no route to wrs. Like the 503 of wrs, that is temporary and has changed nothing.
+ * @param {Response} response
+ */
+export const foreignFailure = ({ status, ok }) =>
+  failure(
+    `The response ${status} is not from wrs.`,
+    status === 404 ? { status: 503, code: UNREACHABLE } : { status: ok ? 0 : status },
+  );
+
+/** Returns `{}` unless `text` is JSON. @param {string} text @returns {Fields} */
+export function parse(text) {
+  try {
+    return JSON.parse(text) ?? {};
+  } catch {
+    return {};
+  }
+}
+
 /** Sends a request. Throws with the server's reason if it fails. @param {string} url @param {string | null} token @param {RequestInit} options */
 export async function request(url, token, options) {
   const headers = new Headers(options.headers);
   if (token) headers.set('Authorization', `Bearer ${token}`);
   const response = await fetch(url, { cache: 'no-store', ...options, headers });
   if (response.ok) return response;
-  // The error page of a proxy has no `status` field, so it is never final.
-  const { detail, status, code } = await response.json().catch(() => ({}));
-  throw failure(detail ?? `HTTP status ${response.status}`, {
-    status: response.status,
-    code,
-    isFinal: FINAL_STATUSES.includes(status),
-  });
+  const { status } = response;
+  const { message, code } = await response.text().then(parse, () => parse(''));
+  // The JSON of a gateway often has one of the two.
+  if (!message || !response.headers.get('Content-Type')?.startsWith('application/problem+json')) {
+    throw foreignFailure(response);
+  }
+  throw failure(message, { status, code, isOwn: true, isFinal: FINAL_STATUSES.includes(status) });
+}
+
+/** Whether a body is a success of wrs. A proxy can respond with 200 too, for example with the application's start page. @param {Fields} body */
+export const isSuccess = ({ message }) => /^Success: /.test(message);
+
+/** Returns the JSON of a success, or throws if that is not from wrs. @param {Response} response @param {() => void} [onBytes] */
+export async function readSuccess(response, onBytes = () => {}) {
+  const body = parse(await readText(response, onBytes));
+  // The message of a batch explains its first failure instead.
+  if (isSuccess(body) || (body.failed > 0 && Array.isArray(body.data))) return body;
+  throw foreignFailure(response);
 }
 
 /** Passes on the text of a body as it arrives. @param {ReadableStream<Uint8Array>} body @param {(text: string) => void} onText */
@@ -59,7 +90,8 @@ export async function readText(response, onBytes) {
  * @param {() => void} onBytes
  */
 export async function readEvents({ body, status }, onEvent, onBytes) {
-  if (status === 204) return onEvent('close', { code: STREAM_CLOSED }, '');
+  // wrs responds with 204 at the end of a closed stream, but so can a proxy. The next transport finds out which it was.
+  if (status === 204) return;
   let text = '';
   let name = '';
   let id = '';

@@ -5,7 +5,8 @@ export type Urls = string | URL | (string | URL)[];
 /** A JSON object of the server's protocol: an event, an operation, or the result of an operation. */
 export type Fields = Record<string, any>;
 
-export type Failure = Error & { status?: number; code?: string; isFinal?: boolean };
+/** `isOwn` says that the response is from wrs, and not from a proxy. */
+export type Failure = Error & { status?: number; code?: string; isOwn?: boolean; isFinal?: boolean };
 
 /** A channel or a server, on one node. */
 export interface Endpoint {

@@ -1,7 +1,7 @@
 // Checks without a token whether a node takes clients. A probe emits `ready` or `close`, and its `close` is never final.
 import { openSocket, urlOf } from '../endpoint.js';
 import { messageOf } from '../errors.js';
-import { request } from '../http.js';
+import { readSuccess, request } from '../http.js';
 
 /** @typedef {import('../internal.js').Transport<unknown>} Probe */
 
@@ -9,10 +9,9 @@ import { request } from '../http.js';
 function readiness(endpoint, _, emit) {
   const controller = new AbortController();
   request(urlOf(endpoint, 'readyz'), null, { signal: controller.signal })
-    .then((response) => response.text())
+    .then(readSuccess)
     .then(
-      // A proxy can respond with 200 too, for example with an empty body or the application's start page.
-      (text) => emit(/^{\s*"message": ?"Success/.test(text) ? 'ready' : 'close'),
+      () => emit('ready'),
       (error) => emit('close', { reason: messageOf(error) }),
     );
   return { stop: () => controller.abort() };

@@ -1,7 +1,7 @@
 // The transports of `connect`: a WebSocket, or one event stream with HTTP requests. Each emits `open` with a `Multiplexer`.
 import { openSocket, urlOf } from '../endpoint.js';
-import { LOST, closeEventOf, isRefusal } from '../errors.js';
-import { readEvents, request, responseTimeout } from '../http.js';
+import { LOST, UNREACHABLE, closeEventOf, isRefusal } from '../errors.js';
+import { readEvents, readSuccess, request, responseTimeout } from '../http.js';
 
 /** @import { Emit, Endpoint, Failure, Fields, Publisher, Transport } from '../internal.js' */
 /** @import { Subscription } from './subscription.js' */
@@ -125,7 +125,9 @@ const httpOperations = (endpoint, auth, emit, client) => ({
       body,
       priority: 'high',
       signal: responseTimeout(0),
-    }).then(() => onResult({}), onResult);
+    })
+      .then(readSuccess)
+      .then(() => onResult({}), onResult);
   },
   publish(outgoing, stamp) {
     const messages = outgoing.map((message) => {
@@ -137,7 +139,7 @@ const httpOperations = (endpoint, auth, emit, client) => ({
       method: 'POST',
       body,
       signal: responseTimeout(body.length),
-    }).then((response) => response.json());
+    }).then(readSuccess);
     // Without a stream, only a failed request shows that the node is gone.
     results.catch((error) => client || isRefusal(error.status ?? 0) || emit('close', { reason: error.message }));
     return messages.map((_, index) =>
@@ -174,7 +176,7 @@ const eventStream = abortable(async (endpoint, { auth, subscriptions }, emit, si
       requested: new Set(requested),
     });
   const openWithoutStream = async () => {
-    await request(urlOf(endpoint, 'healthz'), null, { signal });
+    await request(urlOf(endpoint, 'healthz'), null, { signal }).then(readSuccess);
     if (!hasStream) open({});
   };
   // Only a user can have a stream without channels. It reports who the user is, and when the token expires or is revoked.
@@ -206,12 +208,12 @@ const eventStream = abortable(async (endpoint, { auth, subscriptions }, emit, si
       () => emit('bytes'),
     );
   } catch (error) {
-    const { isFinal, status = 0, code = '' } = /** @type {Failure} */ (error);
+    const { isOwn, isFinal, status = 0, code = '' } = /** @type {Failure} */ (error);
     if (TOKEN_ERRORS.includes(code)) throw error;
     // The token is not a JWT, the server is older, or a proxy blocks event streams.
-    if (!requested.length && isRefusal(status)) return openWithoutStream();
+    if (!requested.length && (isRefusal(status) || code === UNREACHABLE)) return openWithoutStream();
     // With 409, a namespace does not allow a wildcard.
-    if (!isFinal && status !== 409) throw error;
+    if (!isFinal && !(isOwn && status === 409)) throw error;
     // The server has refused every channel, and reports only the first reason. Unless that is a missing login, the others ask again.
     return open({ channels: status === 401 ? requested.map(() => error) : [error] });
   } finally {

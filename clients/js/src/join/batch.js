@@ -1,6 +1,6 @@
 // One HTTP request of `join` that publishes one or more messages. A retry repeats the whole request with the same idempotency key.
 import { urlOf } from '../endpoint.js';
-import { request, responseTimeout } from '../http.js';
+import { foreignFailure, isSuccess, parse, request, responseTimeout } from '../http.js';
 import { sizeOf } from '../payload.js';
 
 // Small requests use `keepalive`, so that the browser completes them after the page unloads. It rejects such requests once those in
@@ -23,7 +23,7 @@ export class Batch {
     this.messages = end < 0 ? candidates : candidates.slice(0, end || 1);
   }
 
-  /** Returns the body of the response. @param {import('../internal.js').Endpoint} endpoint @param {{ key: string, resent?: number }} stamp */
+  /** Returns the receipt, which is empty on an `echo` channel. @param {import('../internal.js').Endpoint} endpoint @param {{ key: string, resent?: number }} stamp */
   async post(endpoint, { key, resent }) {
     const [first] = this.messages;
     const [body, type] =
@@ -46,7 +46,12 @@ export class Batch {
         signal: responseTimeout(size),
       });
       // The browser counts a request towards the quota until its response has been read.
-      return await response.text();
+      const text = await response.text();
+      const result = parse(text);
+      if (isSuccess(result)) return result.data ?? {};
+      // An `echo` channel returns the request.
+      if (text.trim() === (await new globalThis.Response(body).text()).trim()) return {};
+      throw foreignFailure(response);
     } finally {
       if (keepalive) keepaliveSize -= size;
     }

@@ -98,11 +98,10 @@ export class Sender {
   async #post(batch, stamp) {
     const { link, inbox, echoes } = this.#owner;
     try {
-      const body = await batch.post(/** @type {Endpoint} */ (link.active?.endpoint), stamp);
-      if (inbox.position) echoes?.confirm(JSON.parse(body).data.cursor, batch.messages.length);
+      const { cursor, keys } = await batch.post(/** @type {Endpoint} */ (link.active?.endpoint), stamp);
+      if (inbox.position) echoes?.confirm(cursor, batch.messages.length);
       link.resetBackoff();
-      // The response of an `echo` channel is not JSON.
-      return { keys: body.includes('"strict"') };
+      return { keys };
     } catch (error) {
       const { status = 0, code, message, isFinal } = /** @type {Failure} */ (error);
       if (isFinal && (status === 401 || status === 404)) {

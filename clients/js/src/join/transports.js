@@ -2,7 +2,7 @@
 import { splitCursor } from '../cursor.js';
 import { openSocket, urlOf } from '../endpoint.js';
 import { STREAM_CLOSED, closeEventOf } from '../errors.js';
-import { readEvents, readText, request } from '../http.js';
+import { readEvents, readSuccess, request } from '../http.js';
 import { decode } from '../payload.js';
 
 /** @import { Emit, Transport } from '../internal.js' */
@@ -73,7 +73,7 @@ const longPolling = overHttp(async (get, emit) => {
   // The first poll returns immediately and confirms that this transport works.
   for (let wait = 1; ; wait = POLL_MS) {
     const response = await get('messages', { limit: '1000', wait: String(wait) });
-    const { data, cursor, resume, lost, evicted, closed } = JSON.parse(await readText(response, () => emit('bytes')));
+    const { data, cursor, resume, lost, evicted, closed } = await readSuccess(response, () => emit('bytes'));
     const [epoch, first] = splitCursor(data[0]?.cursor);
     emit('open', { cursor: epoch ? `${epoch}-${first - 1}` : cursor, resume, lost, evicted });
     for (const message of data) emit('message', decode(message));
