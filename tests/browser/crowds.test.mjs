@@ -81,7 +81,7 @@ const MUTANTS = {
     ['js/src/connect/transports.js', 'const requested = subscriptions()', 'await auth.nextToken(true);\n  const requested = subscriptions()'],
   ]],
   'each round calls the token function': ['pages spare the backend during an outage', [['js/src/link.js', '!probes ||', 'true ||']]],
-  'any 200 counts as a node': ["a proxy's 200 is not a node", [['js/src/connect/probes.js', "'ready' : 'close'", "'ready' : 'ready'"]]],
+  'any 200 counts as a node': ["a proxy's 200 is not a node", [['js/src/connect/probes.js', '.then(readSuccess)', '']]],
   'refreshes are not spread': ['refreshes are spread, and no token expires', [['js/src/connect/authenticator.js', 'Math.random()', '0']]],
   'an overdue load is aborted': ['views become current, although a load takes minutes', [
     ['js/store/live.js', 'setTimeout(this.#repeat,', 'setTimeout(this.#reload,'],

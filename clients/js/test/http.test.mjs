@@ -101,10 +101,11 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
       const relay = new Relay(url, 'token\n');
       for (const [path, sent] of [
         ['/a:b?c=d', '/wrs/a:b?c=d'],
-        ['/é\r\nX: 1#end', '/wrs/%C3%A9X:%201'],
+        ['/é?\r\nX: 1#end', '/wrs/%C3%A9?X:%201'],
       ]) {
         assert.deepEqual(await relay.request('get', path), [sent, `127.0.0.1:${port}`, 'Bearer token']);
       }
+      await assert.rejects(relay.request('GET', '/a\r\nX: 1'), TypeError);
       await assert.rejects(relay.request('GET /', '/'), TypeError);
       await assert.rejects(relay.request('GET', '/', {}), TypeError);
       assert.throws(() => new Relay(url, 'a\r\nX: 1'), TypeError);
