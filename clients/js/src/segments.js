@@ -5,7 +5,7 @@
 // What separates the parts of a URL or of a list of channels, and control characters. No name, id or cursor has them.
 const NOT_ONE_SEGMENT = /^\.{0,2}$|[/\\%?#,;]|[^ -~\xa0-\uffff]/;
 // An empty or dot segment, or an encoded slash or control character. Some proxies decode twice, or ignore what follows a semicolon.
-const AMBIGUOUS_PATH = /\/(\.|%(25)*2e){0,2}([/;]|%3b|$)|%(25)*(2f|5c|[01])|[\\#\s]|[^ -~\xa0-\uffff]/i;
+const AMBIGUOUS_PATH = /\/(\.|%(25)*2e){0,2}([/;]|%3b|$)|%(25)*(2f|5c|[01])|[\\#]| $|[^ -~\xa0-\uffff]/i;
 
 /** Returns a name, an id or a cursor, or throws. The error does not repeat it, because it may be a secret. @param {unknown} text */
 export function checkSegment(text) {
@@ -22,7 +22,7 @@ export function checkPath(path) {
 
 /** Checks the name in the URL of a channel before a parser resolves it. What precedes `channels` may be relative. @param {unknown} url */
 export function checkChannelUrl(url) {
-  const path = /(?:^|\/)channels(\/[^?]*?)(\/connect)?\/?(\?|$)/.exec(String(url))?.[1];
+  const path = /(?:^|\/)channels(\/[^?]*?)(\/connect)?\/?(\?|$)/.exec(String(url).trim())?.[1];
   if (!path) return;
   checkPath(path);
   // A proxy's own prefix can have a segment `channels` too.

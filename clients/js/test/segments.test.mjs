@@ -149,6 +149,7 @@ test('request sends a path that no proxy can change, or nothing', async () => {
     if (REFUSAL.test(error.message)) assert.deepEqual([requests, NAMES.includes(text)], [[], false]);
     else assert.ok(/[?#]/.test(text) || requests[0].segments.length === 5, JSON.stringify(text));
   }
+  assert.match((await callBackend((relay) => relay.request('GET', '/channels/.. '))).error.message, REFUSAL);
   for (const text of ['', '..', 'a/../b', 'a/%2E%2e/b', 'a/.\t./b', 'a\\b', 'a%2Fb', 'a#', 'a/..;/b']) {
     const { requests, error } = await callBackend(call, text);
     assert.deepEqual([requests, REFUSAL.test(error.message)], [[], true], text);

@@ -204,7 +204,7 @@ def test_all_parts_of_a_url_reach_the_server(peer: Peer, connect: Connect, url: 
 
 
 def test_a_token_with_a_line_break_is_not_sent(peer: Peer, connect: Connect) -> None:
-    with pytest.raises(RelayError, match="Illegal header"):
+    with pytest.raises(ValueError, match="^The token can have only printable ASCII characters.$"):
         connect(peer.url, "first line\r\nsecond line")("GET", "/")
 
 

@@ -154,8 +154,3 @@ def test_request_sends_a_path_that_no_proxy_can_change_or_nothing(sent):
     with pytest.raises(ValueError, match="Expected a method"):
         relay.request("GET /reset", "/channels")
     assert not sent
-
-
-def test_a_token_cannot_add_a_header():
-    with pytest.raises(ValueError, match="^The token can have only printable ASCII characters.$"):
-        Relay(URL, "secret\r\nHost: other")

@@ -10,17 +10,19 @@ import re
 NOT_ONE_SEGMENT = re.compile(r"^\.{0,2}\Z|[/\\%?#,;\x00-\x1f\x7f-\x9f]")
 # An empty or dot segment, or an encoded slash or control character. Some proxies decode twice, or ignore what follows a semicolon.
 AMBIGUOUS_PATH = re.compile(
-    r"/(\.|%(25)*2e){0,2}([/;]|%3b|\Z)|%(25)*(2f|5c|[01])|[\\#\s\x00-\x1f\x7f-\x9f]", re.IGNORECASE
+    r"/(\.|%(25)*2e){0,2}([/;]|%3b|\Z)|%(25)*(2f|5c|[01])|[\\#\x00-\x1f\x7f-\x9f]", re.IGNORECASE
 )
 
 
 def check_segment(text: str) -> str:
     """Returns a name, an id or a cursor, or raises. The error does not repeat it, because it may be a secret."""
     if not isinstance(text, str):
-        raise TypeError(f"A name, id or cursor must be one path segment. Found {type(text).__name__}.")
-    if fault := NOT_ONE_SEGMENT.search(text):
-        raise ValueError(f"A name, id or cursor must be one path segment. Found {json.dumps(fault[0])}.")
-    return text
+        fault = type(text).__name__
+    elif found := NOT_ONE_SEGMENT.search(text):
+        fault = json.dumps(found[0])
+    else:
+        return text
+    raise ValueError(f"A name, id or cursor must be one path segment. Found {fault}.")
 
 
 def check_path(path: str) -> None:
