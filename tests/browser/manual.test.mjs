@@ -100,7 +100,7 @@ describe('the manual', { skip: withoutChromium }, () => {
     const { page, leave } = await visit(browser, node.origin, '/readme');
     // Each query is a heading that only the specification has, so its section would otherwise rank first.
     const expected = {
-      'Uploads over HTTP/2': 'spec/limits/uploads-over-http-2',
+      'Uploads over HTTP/2': 'spec/limits/uploads-over-http2',
       'When a thread stalls': 'spec/relays/when-a-thread-stalls',
     };
     for (const [query, id] of Object.entries(expected)) {
