@@ -37,6 +37,24 @@ impl Raft {
         self.role == Role::Leader && quorum == VoteResult::Won
     }
 
+    /// Returns whether this node is the only member once the committed changes are applied, and remains so through the
+    /// rest of its log. Unlike [`Raft::conf`], it is up to date directly after a restart.
+    #[must_use]
+    pub fn is_only_member(&self) -> bool {
+        let has_no_others = |conf: &Conf| conf.members() == [self.config.id];
+        let (mut conf, mut at) = (self.conf.clone(), self.activated);
+        while let Some(entry) = self.log.next_conf(at, self.log.last_index()) {
+            at = entry.index;
+            if at > self.log.committed() && !has_no_others(&conf) {
+                return false;
+            }
+            if let Some(Ok(changed)) = ConfChange::decode(&entry.payload).map(|change| conf.after(&change, at)) {
+                conf = changed.conf;
+            }
+        }
+        has_no_others(&conf)
+    }
+
     /// Records that all entries up to `index` are applied, and activates the membership changes among them.
     #[inline]
     pub(super) fn applied(&mut self, index: Index) -> Result<(), Ignored> {
