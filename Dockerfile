@@ -29,6 +29,7 @@ COPY --from=build /out/wrs /wrs
 # A new volume gets the owner of the directory that it covers.
 COPY --from=build --chown=65532:65532 /out/data /data
 USER 65532:65532
+# With this address, the server starts only with WRS_AUTH_TOKEN or WRS_AUTH=false.
 ENV WRS_BIND=:: WRS_API_PORT=80
 EXPOSE 80 443 4000
 STOPSIGNAL SIGTERM

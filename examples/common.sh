@@ -37,11 +37,12 @@ wait_for_node() {
 # exits. Sets `nodes` to their process ids, and `urls` to their URLs.
 start_cluster() {
     local n running deadline=$((SECONDS + ready_within)) seeds=127.0.0.1:$2,127.0.0.1:$(($2 + 1)),127.0.0.1:$(($2 + 2))
+    local cluster_secret=$(secret)
     nodes=()
     urls=()
     trap 'kill "${nodes[@]}" 2>/dev/null || true' EXIT
     for n in 0 1 2; do
-        "$wrs" --config "$here/wrs.toml" --port-api $(($1 + n)) --port-node $(($2 + n)) --seeds "$seeds" >/dev/null &
+        WRS_CLUSTER_SECRET=$cluster_secret "$wrs" --config "$here/wrs.toml" --port-api $(($1 + n)) --port-node $(($2 + n)) --seeds "$seeds" >/dev/null &
         nodes+=($!)
         urls+=("http://127.0.0.1:$(($1 + n))")
     done

@@ -109,6 +109,7 @@ def start_wrs(cleanup: contextlib.ExitStack, binary: str, nodes: int, **more_set
         "WRS_AUTH": "true",
         "WRS_AUTH_RESOURCES": "manage",
         "WRS_AUTH_TOKEN": API_TOKEN,
+        "WRS_CLUSTER_SECRET": "a-secret-of-this-benchmark",
         "WRS_MAX_STARTUP_DELAY": "0",
         "WRS_NAMESPACES": json.dumps({"jobs": {"pattern": "work-queue"}}),
         "WRS_SEEDS": " ".join(f"{HOST}:{link}" for link in links) if nodes > 1 else "",

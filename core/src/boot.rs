@@ -64,9 +64,10 @@ impl Boot {
         Boot { config, pages, stored: None, founders, ..*self }
     }
 
-    /// The address of the cluster port.
-    pub fn node_address(&self) -> SocketAddr {
-        SocketAddr::new(self.config.node_bind(), self.node_port)
+    /// The address of the cluster port, or `None` if the node must open none because it has an API token and no cluster secret.
+    pub fn node_address(&self) -> Option<SocketAddr> {
+        let config = self.config.to_internal();
+        config.has_cluster_port().then(|| SocketAddr::new(config.node_bind(), self.node_port))
     }
 
     /// The text for a user who starts the node in a terminal. `port` is the one that it listens on.
@@ -98,13 +99,15 @@ impl Boot {
 
     fn greeting_around(&self, runtime: &str, port: u16, suggestion: &str) -> String {
         let (local, base) = (self.local_url(port), self.client_url(port));
+        let joining = match self.node_address() {
+            Some(address) => format!("other nodes join at {address}"),
+            None => "other nodes cannot join without a cluster secret".to_owned(),
+        };
         format!(
             "wrs {VERSION} ({runtime}, {} shards, up to {} clients) listening on {local}\n\
              {suggestion}\n\
-             the manual is at {base}/readme; other nodes join at {}; stop with Ctrl-C",
-            self.config.shards,
-            self.config.clients_max,
-            self.node_address()
+             the manual is at {base}/readme; {joining}; stop with Ctrl-C",
+            self.config.shards, self.config.clients_max
         )
     }
 

@@ -51,7 +51,7 @@ keep_relay_running() {
     trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
     trap exit TERM
     while true; do
-        "$wrs" --config "$2" --port-api "$3" --port-node 0 >/dev/null &
+        "$wrs" --config "$2" --port-api "$3" >/dev/null &
         wait_for_node $! "http://127.0.0.1:$3" "$4"
         echo "Relay $1 is running. To kill it: kill -9 $!"
         # The redirection hides bash's own report of a killed process.

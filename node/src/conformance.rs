@@ -585,7 +585,7 @@ pub fn cluster_port_binds_to_loopback_without_a_secret(serve: Serve) {
     let secret = Config { cluster_secret: Some(Secret::new("known to all nodes".to_owned())), ..everywhere.clone() };
     for (config, expected) in [(everywhere, "127.0.0.1"), (secret, "0.0.0.0")] {
         let node = prepare(config);
-        let address = node.control.links.local_addr().unwrap().as_socket().unwrap();
+        let address = node.control.links.as_ref().unwrap().local_addr().unwrap().as_socket().unwrap();
         assert_eq!(address.ip().to_string(), expected);
         let (control, boot) = (node.control, node.boot);
         drop(control);

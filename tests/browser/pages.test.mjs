@@ -241,7 +241,7 @@ describe('pages', { skip: withoutChromium }, () => {
     const quiet = await visit(browser, node.origin, '/');
     assert.equal(await quiet.page.locator('.warning').count(), 0);
     await quiet.leave();
-    const open = await startNode({ WRS_BIND: '0.0.0.0' });
+    const open = await startNode({ WRS_BIND: '0.0.0.0', WRS_AUTH: 'false' });
     try {
       const loud = await visit(browser, open.origin, '/');
       assert.ok(await loud.page.locator('.warning').isVisible());

@@ -57,7 +57,7 @@ export async function startCluster(t, settings, binary) {
   const ports = await Promise.all([0, 1, 2].map(freePort));
   const seeds = ports.map((port) => `127.0.0.1:${port}`).join();
   const nodes = await Promise.all(ports.map(async (port) => {
-    const node = await startNode({ ...SETTINGS, ...settings, WRS_NODE_PORT: String(port), WRS_SEEDS: seeds }, binary);
+    const node = await startNode({ ...SETTINGS, ...settings, WRS_NODE_PORT: String(port), WRS_SEEDS: seeds, WRS_CLUSTER_SECRET: SECRET }, binary);
     t.after(() => node.stop());
     return node;
   }));

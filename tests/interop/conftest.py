@@ -96,6 +96,7 @@ class Server:
                 self.scheme, self.port = found[1], int(found[2])
             if found := re.search(r"other nodes join at 127\.0\.0\.1:(\d+)", line):
                 self.node_port = int(found[1])
+            if "stop with Ctrl-C" in line:
                 break
         else:
             raise AssertionError(f"the server ended with {self.process.wait()}")

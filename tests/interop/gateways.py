@@ -48,6 +48,7 @@ class Node(Process):
             "WRS_AUTH": "true",
             "WRS_AUTH_TOKEN": API_TOKEN,
             "WRS_AUTH_RESOURCES": "manage",
+            "WRS_CLUSTER_SECRET": SECRET,
             "WRS_JWT_SECRET": SECRET,
             "WRS_NAMESPACES": json.dumps(NAMESPACES),
             "WRS_SHARDS": "2",

@@ -62,7 +62,7 @@ class Relay(Process):
 
     def __init__(self, stack: ExitStack, wrs: str, urls: str, directions: Mapping[str, str], **settings: str) -> None:
         namespaces = {name: {"pattern": "pub-sub", "bridge": direction} for name, direction in directions.items()}
-        auth = {"WRS_AUTH": "true", "WRS_AUTH_TOKEN": API_TOKEN, "WRS_AUTH_RESOURCES": "manage"}
+        auth = {"WRS_AUTH": "true", "WRS_AUTH_TOKEN": API_TOKEN, "WRS_AUTH_RESOURCES": "manage", "WRS_CLUSTER_SECRET": API_TOKEN}
         own = {"WRS_BRIDGE": urls, "WRS_NAMESPACES": json.dumps(namespaces), "WRS_SHARDS": "2"}
         super().__init__(stack, [wrs, "--port-api", "0", "--port-node", "0"], auth | own | settings)
         self.stack, self.address = stack, self.logged(r"listening on http://(\S+)")[1]

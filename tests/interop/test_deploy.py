@@ -256,7 +256,7 @@ def test_the_kubernetes_restore_fills_the_volume_of_the_first_node(binary, start
     backup = subprocess.check_output([binary, "backup", "-", "--url", old.http], env=common)
     subprocess.run([binary, *container["args"]], env=settings, input=backup, check=True)
     # The first node must become ready while its seeds are absent, because the others start only then.
-    new = start(WRS_SEEDS=f"localhost:{reserve_port(stack)}", WRS_CLUSTER_SIZE="3", **settings, **common)
+    new = start(WRS_SEEDS=f"localhost:{reserve_port(stack)}", WRS_CLUSTER_SIZE="3", WRS_CLUSTER_SECRET=token, **settings, **common)
     eventually(lambda: call(new, "/readyz")[0] == 200, lambda: call(new, "/readyz"))
     eventually(lambda: b'"saved"' in call(new, "/channels/log:a/messages?since=all&wait=0", token)[1], lambda: "not restored")
 
@@ -340,7 +340,7 @@ def test_an_ordinary_user_listens_on_port_80(binary, stack, tmp_path, bounds, po
         exec setpriv --securebits +noroot --inh-caps -all --bounding-set {bounds} "$1/wrs"
     """
     command = [*unshared("--map-root-user"), "sh", "-ec", script, binary, tmp_path]
-    Process(stack, command, {"WRS_API_PORT": str(port), "WRS_BIND": "0.0.0.0"}).logged(expected)
+    Process(stack, command, {"WRS_API_PORT": str(port), "WRS_BIND": "0.0.0.0", "WRS_AUTH_TOKEN": "token"}).logged(expected)
 
 
 @needs("promtool")

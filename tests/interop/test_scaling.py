@@ -250,7 +250,7 @@ def start_relays(steps: Steps, first: Machine, relays: list[Machine]) -> None:
     with steps.next() as step:
         for relay in relays:
             relay.copy_from(first)
-            keys = map(step, ("data-dir", "seeds", "cluster-secret-file", "node-*", "domain", "public-api-port", "pusher-*"))
+            keys = map(step, ("data-dir", "seeds", "cluster-secret-file", "node-*", "pusher-*"))
             relay.config = without_table(without_table(without_keys(relay.config, *keys), "schedules.nightly"), "namespaces.jobs")
         relays[0].run(step("wrs check"))
     with steps.next():

@@ -14,12 +14,13 @@ use serde_json::{Value, json};
 pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// The key of the tokens that [`jwt`] signs.
 pub const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
-/// The settings with which a server accepts [`API_TOKEN`] and [`jwt`].
-pub const AUTH: [(&str, &str); 4] = [
+/// The settings with which a server accepts [`API_TOKEN`] and [`jwt`], and can form a cluster.
+pub const AUTH: [(&str, &str); 5] = [
     ("WRS_AUTH", "true"),
     ("WRS_AUTH_TOKEN", API_TOKEN),
     ("WRS_AUTH_RESOURCES", "manage"),
     ("WRS_JWT_SECRET", JWT_SECRET),
+    ("WRS_CLUSTER_SECRET", "the secret that all nodes of the cluster share"),
 ];
 
 /// The first two parts of a JWT that is valid for an hour. It has `info` unless that is null.

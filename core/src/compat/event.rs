@@ -16,7 +16,7 @@ use crate::telemetry::event::{Event as Internal, Level, LimitLog, LogEvent, Plai
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs)]
 pub enum Event {
-    Listening { address: SocketAddr, cluster: SocketAddr, tls: bool, shards: u16 },
+    Listening { address: SocketAddr, cluster: Option<SocketAddr>, tls: bool, shards: u16 },
     DataDirectory { path: String },
     ConfigDoubtful { why: String },
     ClientJoined { channel: ChannelId, client: ClientId },
@@ -213,7 +213,7 @@ mod tests {
         vec![
             Event::Listening {
                 address: SocketAddr::new(from, 8080),
-                cluster: SocketAddr::new(from, 4000),
+                cluster: Some(SocketAddr::new(from, 4000)),
                 tls: true,
                 shards: 4,
             },

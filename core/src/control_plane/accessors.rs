@@ -12,6 +12,11 @@ impl Cluster {
         &self.members
     }
 
+    /// Returns whether other nodes can link with this one.
+    pub(crate) fn has_cluster_port(&self) -> bool {
+        self.config.has_cluster_port()
+    }
+
     /// Returns this node's id.
     pub fn node(&self) -> NodeId {
         self.me.node

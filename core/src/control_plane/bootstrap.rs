@@ -25,7 +25,7 @@ use super::{Cluster, Directive};
 use crate::base::id::{NodeId, NodeSession};
 use crate::base::time::{Time, earlier};
 use crate::link::Introduction;
-use crate::settings::NodeAddress;
+use crate::settings::{NEEDS_CLUSTER_SECRET, NodeAddress};
 use crate::telemetry::event::Event;
 
 /// The interval between attempts to identify the node at a seed's address.
@@ -89,6 +89,20 @@ impl Bootstrap {
 }
 
 impl Cluster {
+    /// Refuses to start a node that would wait forever for other nodes, because it has no cluster port.
+    pub(super) fn check_alone(&self) -> Result<(), StartError> {
+        let has_others = || self.group.as_ref().is_some_and(|group| !group.raft.is_only_member());
+        match self.config.has_cluster_port() {
+            false if has_others() => {
+                Err(StartError::Stored(format!("it lists other nodes, but {NEEDS_CLUSTER_SECRET}")))
+            }
+            false if !self.config.seeds.is_empty() => {
+                Err(StartError::Settings(format!("WRS_SEEDS is set, but {NEEDS_CLUSTER_SECRET}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Bootstraps a single-node cluster, unless seeds are configured.
     pub(super) fn start_formation(&mut self) -> Result<(), StartError> {
         if self.config.seeds.is_empty() {
@@ -98,9 +112,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts probing `WRS_DOMAIN` after a random delay, unless seeds are configured.
+    /// Starts probing `WRS_DOMAIN` after a random delay, unless seeds are configured or the node stays alone.
     pub(super) fn start_probing(&mut self) {
-        if self.config.seeds.is_empty() {
+        if self.config.seeds.is_empty() && self.config.has_cluster_port() {
             let delay = u64::try_from(self.config.startup_delay_max.as_nanos()).unwrap_or(u64::MAX);
             let delay = Duration::from_nanos(self.random.below(delay));
             self.bootstrap.startup_delay = Some(delay);

@@ -67,6 +67,9 @@ impl Cluster {
     /// Handles an operator's request to join the cluster of the node at `address`. The result is a [`Directive::Response`].
     pub fn join(&mut self, now: Time, ticket: Ticket, address: NodeAddress, force: bool) {
         self.advance(now);
+        if !self.config.has_cluster_port() {
+            return self.respond(ticket, Err(Refused::NoClusterSecret));
+        }
         let others = self.members.iter().any(|(node, _)| node != self.me.node);
         let has_operator_join = self.joining.as_ref().is_some_and(|joining| joining.ticket.is_some());
         let refused = if has_operator_join || self.departures.is_leaving() {

@@ -295,6 +295,7 @@ impl Cluster {
             Some(loaded) => cluster.start_from_disk(loaded)?,
             None => false,
         };
+        cluster.check_alone()?;
         match founders {
             _ if is_restored => cluster.start_probing(),
             Some(founders) => cluster.start_preconfigured(founders)?,

@@ -219,8 +219,10 @@ impl std::fmt::Debug for PeerLinks {
 
 impl PeerLinks {
     /// Creates an instance without links. `random` must be a stream that nothing else uses.
-    pub(crate) fn with_config(config: Arc<Config>, introduction: Introduction, random: Random) -> Self {
-        let current = config.cluster_secret.as_ref().map(Secret::expose).unwrap_or_default();
+    pub(crate) fn with_config(config: Arc<Config>, introduction: Introduction, mut random: Random) -> Self {
+        // A host may open a cluster port although the node must have none. Nobody can prove a random secret there.
+        let unprovable = (!config.has_cluster_port()).then(|| Secret::new(random.hex(64)));
+        let current = config.cluster_secret.as_ref().or(unprovable.as_ref()).map(Secret::expose).unwrap_or_default();
         let secrets = config.cluster_secret_old.as_ref().map(Secret::expose).into_iter().chain([current]);
         PeerLinks {
             secrets: secrets.map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret)).collect(),

@@ -78,7 +78,7 @@ pub struct ClusterView {
 pub struct NodeView {
     /// The node's id.
     pub id: String,
-    /// The node's advertised address, if known.
+    /// The node's advertised address, or `None` if it has no cluster port.
     pub address: Option<String>,
     /// The node's Raft role.
     pub role: &'static str,
@@ -142,6 +142,8 @@ pub enum Refused {
     WouldLoseChannels,
     /// This node would leave another cluster (409).
     WouldLeaveCluster,
+    /// This node has an API token and no cluster secret (409).
+    NoClusterSecret,
     /// Another such request is in progress (409).
     Busy,
     /// No cluster node responds at the address (502).
@@ -169,6 +171,7 @@ impl fmt::Display for Refused {
             Refused::WouldLeaveCluster => {
                 f.write_str("this node would leave its current cluster; use force to join anyway")
             }
+            Refused::NoClusterSecret => f.write_str(crate::settings::NEEDS_CLUSTER_SECRET),
             Refused::Busy => f.write_str("another join request is in progress"),
             Refused::Unreachable(why) => write!(f, "the address is unreachable: {why}"),
             Refused::NotAccepted(why) => write!(f, "the other node refused: {why}"),

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use super::values::MESSAGES_MIN;
+use super::values::{MESSAGES_MIN, NEEDS_CLUSTER_SECRET};
 use super::{Auth, Config, HostFacts, Origin, Origins, Rules, SHARDS_MAX, Secret, TlsPaths, clients_max_by_open_files};
 
 /// Variables whose meaning depends on others wait here beside the rest.
@@ -12,10 +12,10 @@ use super::{Auth, Config, HostFacts, Origin, Origins, Rules, SHARDS_MAX, Secret,
 pub(super) struct Draft {
     pub config: Config,
     pub api_port: Option<u16>,
-    pub auth: bool,
+    pub auth: Option<bool>,
     pub auth_token: Option<Secret>,
     pub auth_rules: Option<Rules>,
-    pub ssl: bool,
+    pub ssl: Option<bool>,
     pub ssl_cert: Option<PathBuf>,
     pub ssl_key: Option<PathBuf>,
     pub public_ssl: Option<bool>,
@@ -35,10 +35,10 @@ impl Draft {
         Draft {
             config: Config::default(),
             api_port: None,
-            auth: false,
+            auth: None,
             auth_token: None,
             auth_rules: None,
-            ssl: false,
+            ssl: None,
             ssl_cert: None,
             ssl_key: None,
             public_ssl: None,
@@ -63,7 +63,7 @@ impl Draft {
         check_cluster(&self.config, warnings)?;
         self.know_secret_as_written();
         let config = self.config;
-        if config.api_port == config.node_port && config.api_port != 0 {
+        if config.has_cluster_port() && config.api_port == config.node_port && config.api_port != 0 {
             return Err(conflict(format!(
                 "WRS_API_PORT and WRS_NODE_PORT must differ, but both are {}",
                 config.api_port
@@ -73,7 +73,7 @@ impl Draft {
         check_jsonp(&config)?;
         if config.is_open() {
             warnings.push(format!(
-                "listening on {} without WRS_AUTH: anyone who can reach this machine can create, list and delete channels",
+                "listening on {} with WRS_AUTH=false: anyone who can reach this machine can create, list and delete channels",
                 config.bind
             ));
         }
@@ -82,15 +82,19 @@ impl Draft {
 
     fn take_auth(&mut self, warnings: &mut Vec<String>) -> Result<(), Conflict> {
         self.config.api_token = self.auth_token.clone();
-        if !self.auth {
+        self.config.is_auth_declined = self.auth == Some(false);
+        if self.config.is_auth_declined {
             let idle =
                 [("WRS_AUTH_TOKEN", self.auth_token.is_some()), ("WRS_AUTH_RESOURCES", self.auth_rules.is_some())];
             let idle = idle.into_iter().filter(|(_, is_set)| *is_set);
-            warnings.extend(idle.map(|(name, _)| format!("{name} protects nothing because WRS_AUTH is not true")));
+            warnings.extend(idle.map(|(name, _)| format!("{name} protects nothing because WRS_AUTH is false")));
             return Ok(());
         }
-        let Some(token) = self.auth_token.take() else {
-            return Err(conflict("WRS_AUTH=true requires WRS_AUTH_TOKEN"));
+        let token = match self.auth_token.take() {
+            Some(token) => token,
+            None if self.auth.is_some() => return Err(conflict("WRS_AUTH=true requires WRS_AUTH_TOKEN")),
+            None if self.auth_rules.is_some() => return Err(conflict("WRS_AUTH_RESOURCES requires WRS_AUTH_TOKEN")),
+            None => return Ok(()),
         };
         if !token.expose().iter().all(|&b| is_tchar(b)) {
             warnings.push(
@@ -105,22 +109,24 @@ impl Draft {
 
     fn take_tls(&mut self, warnings: &mut Vec<String>) -> Result<(), Conflict> {
         self.config.tls = match (self.ssl, self.ssl_cert.take(), self.ssl_key.take()) {
-            (true, Some(cert), Some(key)) => Some(TlsPaths { cert, key }),
-            (true, _, _) => return Err(conflict("WRS_SSL=true requires WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH")),
-            (false, None, None) => None,
-            (false, cert, _) => {
+            (None | Some(false), None, None) => None,
+            (Some(false), cert, _) => {
                 let name = if cert.is_some() { "WRS_SSL_CERT_PATH" } else { "WRS_SSL_KEY_PATH" };
-                warnings.push(format!("{name} is ignored because WRS_SSL is not true: serving plain HTTP"));
+                warnings.push(format!("{name} is ignored because WRS_SSL is false: serving plain HTTP"));
                 None
             }
+            (_, Some(cert), Some(key)) => Some(TlsPaths { cert, key }),
+            (Some(true), _, _) => return Err(conflict("WRS_SSL=true requires WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH")),
+            (None, _, _) => return Err(conflict("WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH must be set together")),
         };
         self.config.node_tls = match (self.node_cert.take(), self.node_key.take()) {
             (Some(cert), Some(key)) => Some(TlsPaths { cert, key }),
             (None, None) => None,
             _ => return Err(conflict("WRS_NODE_SSL_CERT_PATH and WRS_NODE_SSL_KEY_PATH must be set together")),
         };
-        self.config.public_ssl = self.public_ssl.unwrap_or(self.ssl);
-        self.config.api_port = self.api_port.unwrap_or(if self.ssl { 8443 } else { 8080 });
+        let has_tls = self.config.tls.is_some();
+        self.config.public_ssl = self.public_ssl.unwrap_or(has_tls);
+        self.config.api_port = self.api_port.unwrap_or(if has_tls { 8443 } else { 8080 });
         Ok(())
     }
 
@@ -197,12 +203,27 @@ impl Draft {
     }
 }
 
+/// Refuses to start a node that would be open by accident. Client commands open no port, so they skip this check.
+pub(super) fn check_exposure(config: &Config) -> Result<(), Conflict> {
+    if config.is_open() && !config.is_auth_declined {
+        return Err(conflict(format!(
+            "WRS_BIND={} accepts other machines, and anyone could list and delete channels: set WRS_AUTH_TOKEN, or \
+             WRS_AUTH=false to allow that",
+            config.bind
+        )));
+    }
+    if !config.has_cluster_port() && !config.seeds.is_empty() {
+        return Err(conflict(format!("WRS_SEEDS is set, but {NEEDS_CLUSTER_SECRET}")));
+    }
+    Ok(())
+}
+
 /// Checks the listeners against each other and against the other settings.
 fn check_listeners(config: &Config) -> Result<(), Conflict> {
-    let mut taken = vec![
-        (SocketAddr::new(config.bind, config.api_port), "WRS_API_PORT"),
-        (SocketAddr::new(config.node_bind(), config.node_port), "WRS_NODE_PORT"),
-    ];
+    let mut taken = vec![(SocketAddr::new(config.bind, config.api_port), "WRS_API_PORT")];
+    if config.has_cluster_port() {
+        taken.push((SocketAddr::new(config.node_bind(), config.node_port), "WRS_NODE_PORT"));
+    }
     for listener in &config.listeners {
         let address = listener.address();
         if listener.is_tls() && config.tls.is_none() {

@@ -47,6 +47,11 @@ fn default(row: &Variable, config: &Config) -> String {
     match row.name {
         "WRS_API_PORT" => config.api_port.to_string(),
         "WRS_PUBLIC_API_PORT" => config.public_api_port.unwrap_or(config.api_port).to_string(),
+        "WRS_AUTH" if config.auth.is_some() => "true".to_owned(),
+        // This differs from false, which opens the node.
+        "WRS_AUTH" => "unset".to_owned(),
+        "WRS_SSL" => config.tls.is_some().to_string(),
+        "WRS_NODE_PORT" if !config.has_cluster_port() => "closed".to_owned(),
         "WRS_PUBLIC_SSL" => config.public_ssl.to_string(),
         "WRS_SEND_BUFFER" => size(config.send_buffer_bytes_max),
         "WRS_MAX_UNSENT" => size(config.unsent_bytes_max),

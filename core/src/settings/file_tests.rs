@@ -113,9 +113,9 @@ fn an_error_has_its_line_and_cause() {
         ("data-dir = '~/data'", "data-dir: ~ and $NAME are not expanded"),
         ("jwt-secret = 's3cr3t'", "jwt-secret: must be at least 32 bytes"),
         ("jwt-secret = s3cr3t", "invalid TOML"),
-        ("auth-token = 's3cr3t'\nauth = false", "auth-token has no effect without auth = true"),
-        ("auth-token-file = 'x'", "auth-token-file has no effect without auth = true"),
-        ("ssl-cert-path = 'x'", "ssl-cert-path has no effect without ssl = true"),
+        ("auth-resources = 'manage'", "auth-resources requires auth-token"),
+        ("ssl-cert-path = 'x'", "ssl-cert-path and ssl-key-path must be set together"),
+        ("bind = '::'", "bind=:: accepts other machines"),
         ("auth = true", "auth=true requires auth-token"),
         ("cluster-secret-file = 's3cr3t'", "cluster-secret-file: not found"),
     ] {
@@ -129,12 +129,30 @@ fn an_error_has_its_line_and_cause() {
 }
 
 #[test]
-fn a_switch_may_come_from_outside_the_file() {
-    let files = [("token", &b"auth-token = 'x'"[..]), ("guarded", GUARDED.as_bytes())];
-    assert!(start("--config token --auth", &[], &files).unwrap().config.auth.is_some());
+fn a_token_from_any_source_turns_authentication_on_unless_that_is_false() {
+    let files = [
+        ("token", &b"auth-token = 'x'"[..]),
+        ("token-file", b"auth-token-file = 'secret'"),
+        ("declined", b"auth-token = 'x'\nauth = false"),
+        ("secret", b"x"),
+        ("guarded", GUARDED.as_bytes()),
+    ];
+    let has_auth = |args, env: &[(&str, &str)]| start(args, env, &files).unwrap().config.auth.is_some();
+    for args in
+        ["--config token", "--config token-file", "-t x", "--token x", "--auth-token x", "--auth-token-file secret"]
+    {
+        assert!(has_auth(args, &[]) && !has_auth(args, &[("WRS_AUTH", "false")]), "{args}");
+    }
+    for variable in [("WRS_AUTH_TOKEN", "x"), ("wrs_auth_token", "x"), ("WRS_AUTH_TOKEN_FILE", "secret")] {
+        assert!(
+            has_auth("serve", &[variable, ("WRS_AUTH", "")]) && !has_auth("--auth false", &[variable]),
+            "{variable:?}"
+        );
+    }
+    assert!(!has_auth("--config declined", &[]) && has_auth("--config declined --auth", &[]));
     let off = start("--config guarded --auth false", &[], &files).unwrap();
     assert!(off.config.auth.is_none());
-    assert_eq!(off.warnings[0], "guarded:3: auth-token protects nothing because --auth is not true");
+    assert_eq!(off.warnings[0], "guarded:3: auth-token protects nothing because --auth is false");
 }
 
 #[test]

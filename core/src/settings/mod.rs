@@ -62,7 +62,7 @@ pub use rules::{RULE_REGEX_BYTES_MAX, RULE_REGEX_DEPTH_MAX, RULES_MAX, Rule, Rul
 pub(crate) use schedules::ScheduleSource;
 pub use secret::Secret;
 pub(crate) use sources::Sources;
-pub(crate) use values::Config;
+pub(crate) use values::{Config, NEEDS_CLUSTER_SECRET};
 
 /// Bytes in a KiB.
 const KIB: usize = 1024;
@@ -92,7 +92,7 @@ impl Default for HostFacts {
     }
 }
 
-/// The API token and what it guards (`WRS_AUTH=true`).
+/// The API token and what it guards.
 #[derive(Clone, Debug)]
 pub struct Auth {
     /// `WRS_AUTH_TOKEN`.

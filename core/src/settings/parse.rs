@@ -8,6 +8,7 @@ use std::ffi::{OsStr, OsString};
 use std::sync::Arc;
 
 use super::commands::Subcommand;
+use super::draft::{Conflict, check_exposure};
 use super::error::ConfigError;
 use super::expansion::Environment;
 use super::file::{SYNONYMS, Scope};
@@ -90,6 +91,9 @@ pub(crate) fn load(
         warnings.retain(|other| *other != warning);
     }
     let config = sources.config(&mut warnings)?;
+    if matches!(mode, Mode::Serve | Mode::Run(Subcommand::Check, _)) {
+        check_exposure(&config).map_err(|Conflict(why)| ConfigError::Conflict(sources.explain(&why)))?;
+    }
     Ok(Invocation { mode, config, sources, warnings })
 }
 

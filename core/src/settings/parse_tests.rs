@@ -359,6 +359,9 @@ fn conflicting_settings_are_refused() {
         (&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "")], "WRS_AUTH_TOKEN"),
         (&[("WRS_SSL", "true")], "WRS_SSL_CERT_PATH"),
         (&[("WRS_SSL", "true"), ("WRS_SSL_CERT_PATH", "c")], "WRS_SSL_KEY_PATH"),
+        (&[("WRS_AUTH_RESOURCES", "manage")], "WRS_AUTH_TOKEN"),
+        (&[("WRS_SSL_CERT_PATH", "c")], "WRS_SSL_KEY_PATH"),
+        (&[("WRS_SSL_KEY_PATH", "k")], "WRS_SSL_CERT_PATH"),
         (&[("WRS_NODE_SSL_CERT_PATH", "c")], "WRS_NODE_SSL_KEY_PATH"),
         (&[("WRS_SEND_BUFFER", "2097151")], "WRS_SEND_BUFFER"),
         (&[("WRS_MAX_MESSAGE_SIZE", "4MiB"), ("WRS_SEND_BUFFER", "4MiB")], "WRS_SEND_BUFFER"),
@@ -442,18 +445,59 @@ fn both_spellings_of_a_variable_work_and_the_right_one_wins() {
 }
 
 #[test]
+fn a_certificate_turns_tls_on_unless_that_is_false() {
+    let certificate = [("WRS_SSL_CERT_PATH", "c"), ("WRS_SSL_KEY_PATH", "k")];
+    let tls = |config: Config| (config.tls.is_some(), config.public_ssl, config.api_port);
+    assert_eq!(tls(config(&[], &certificate)), (true, true, 8443));
+    assert_eq!(tls(config(&["--ssl", "false"], &certificate)), (false, false, 8080));
+}
+
+#[test]
+fn a_node_beyond_loopback_needs_a_token_or_an_explicit_false() {
+    for address in ["0.0.0.0", "::", "192.0.2.1", "::ffff:192.0.2.1", "fe80::1"] {
+        let bind = ("WRS_BIND", address);
+        for command in [&[][..], &["serve"], &["check"]] {
+            let text = refusal(command, &[bind, ("WRS_AUTH_TOKEN", ""), ("WRS_AUTH", "")]);
+            assert!(text.ends_with("set WRS_AUTH_TOKEN, or WRS_AUTH=false to allow that"), "{text}");
+            assert!(!config(command, &[bind, ("WRS_AUTH_TOKEN", "x")]).is_open());
+            assert!(config(command, &[bind, ("WRS_AUTH", "false")]).is_open());
+        }
+        // The image sets the address for its client commands too.
+        for command in ["health", "init", "settings", "restore", "test-server"] {
+            assert!(run(&[command], &[bind]).is_ok(), "{command}");
+        }
+    }
+    for address in ["127.0.0.2", "::1", "::ffff:127.0.0.1"] {
+        assert!(!config(&["--bind", address], &[]).is_open());
+    }
+}
+
+#[test]
+fn a_node_with_a_token_needs_a_secret_for_its_seeds() {
+    let [token, seeds] = [("WRS_AUTH_TOKEN", "x"), ("WRS_SEEDS", "127.0.0.1:4000")];
+    for command in ["serve", "check"] {
+        assert!(refusal(&[command], &[token, seeds]).contains("set WRS_CLUSTER_SECRET"));
+    }
+    assert!(run(&["health"], &[token, seeds]).is_ok() && run(&[], &[seeds]).is_ok());
+    assert!(run(&[], &[token, seeds, ("WRS_CLUSTER_SECRET", "s")]).is_ok());
+    assert_eq!(config(&["-p", "4000"], &[token]).api_port, 4000, "the cluster port's number is free");
+}
+
+#[test]
 fn risky_settings_get_a_warning() {
-    assert!(warnings(&[("WRS_BIND", "0.0.0.0")])[0].contains("without WRS_AUTH"));
-    assert!(config(&["--bind", "0.0.0.0"], &[]).is_open() && !config(&["--bind", "::1"], &[]).is_open());
-    let guarded = [("WRS_BIND", "0.0.0.0"), ("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "x")];
-    assert_eq!(warnings(&guarded), Vec::<String>::new());
+    let declined = ("WRS_AUTH", "false");
+    assert!(warnings(&[("WRS_BIND", "0.0.0.0"), declined])[0].contains("with WRS_AUTH=false"));
+    assert_eq!(warnings(&[("WRS_BIND", "0.0.0.0"), ("WRS_AUTH_TOKEN", "x")]), Vec::<String>::new());
     for idle in ["WRS_AUTH_TOKEN", "WRS_AUTH_RESOURCES"] {
-        assert_eq!(warnings(&[(idle, "*:/x")]), [format!("{idle} protects nothing because WRS_AUTH is not true")]);
+        assert_eq!(
+            warnings(&[(idle, "*:/x"), declined]),
+            [format!("{idle} protects nothing because WRS_AUTH is false")]
+        );
     }
     for idle in ["WRS_SSL_CERT_PATH", "WRS_SSL_KEY_PATH"] {
         assert_eq!(
-            warnings(&[(idle, "x")]),
-            [format!("{idle} is ignored because WRS_SSL is not true: serving plain HTTP")]
+            warnings(&[(idle, "x"), ("WRS_SSL", "false")]),
+            [format!("{idle} is ignored because WRS_SSL is false: serving plain HTTP")]
         );
     }
     assert!(warnings(&[("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", "a/b")])[0].contains("subprotocol"));

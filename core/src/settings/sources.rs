@@ -22,14 +22,6 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::duration_scale::Scale;
 use crate::base::text::{self, shorten};
 
-/// Settings that have no effect without the switch beside them. In the file that is an error, and elsewhere a warning.
-const NEEDS_SWITCH: [(&str, &str); 4] = [
-    ("WRS_AUTH_TOKEN", "WRS_AUTH"),
-    ("WRS_AUTH_RESOURCES", "WRS_AUTH"),
-    ("WRS_SSL_CERT_PATH", "WRS_SSL"),
-    ("WRS_SSL_KEY_PATH", "WRS_SSL"),
-];
-
 /// The texts of flags or variables, by the variable's name. None is empty.
 pub(super) type Texts = BoxedMap<&'static str, String>;
 
@@ -98,7 +90,6 @@ impl Sources {
         }
         sources.add(&variables, Source::Variable, warnings);
         sources.add(&flags, Source::Flag, warnings);
-        sources.check_switches().map_err(ConfigError::Conflict)?;
         warnings.extend(sources.given.values().filter_map(|given| sources.literal_path_warning(given, read)));
         sources.read_secrets(read).map_err(ConfigError::Conflict)?;
         warnings.extend(sources.given.values().filter_map(|given| sources.placeholder_warning(given)));
@@ -152,19 +143,6 @@ impl Sources {
                 self.given.insert(row.file_of.unwrap_or(row.name), given);
             }
         }
-    }
-
-    fn check_switches(&self) -> Result<(), String> {
-        for (name, switch) in NEEDS_SWITCH {
-            let Some(given) = self.given.get(name).filter(|given| given.is_in_file()) else { continue };
-            // A flag or a variable may turn the switch off for one run.
-            if self.given.get(switch).is_none_or(|value| value.is_in_file() && text::switch(&value.text) == Some(false))
-            {
-                let switch = table::row(switch).map(Variable::key).unwrap_or_default();
-                return Err(format!("{} has no effect without {switch} = true", self.label(given)));
-            }
-        }
-        Ok(())
     }
 
     /// Client commands read `@path` as a file, so users expect the same of a secret.

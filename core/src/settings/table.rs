@@ -89,7 +89,8 @@ const SERVICE: &[Variable] = &[
         "WRS_BIND",
         "ADDRESS",
         "127.0.0.1",
-        "IP address to listen on. Use :: for all interfaces, or 0.0.0.0 for all IPv4 interfaces.",
+        "IP address to listen on. Use :: for all interfaces, or 0.0.0.0 for all IPv4 interfaces. Beyond loopback, it \
+         requires WRS_AUTH_TOKEN or WRS_AUTH=false.",
         |d, t| put(&mut d.config.bind, v::ip(t)),
     ),
     value(
@@ -129,20 +130,18 @@ const SERVICE: &[Variable] = &[
 ];
 
 const AUTHENTICATION: &[Variable] = &[
-    switch(
+    value(
         "WRS_AUTH",
-        "Require the API token for requests that match WRS_AUTH_RESOURCES. Without it, anyone who can reach the \
-         node can create, list and delete channels.",
-        |d, t| put(&mut d.auth, v::switch(t)),
+        "",
+        "true with WRS_AUTH_TOKEN",
+        "Require the API token for requests that match WRS_AUTH_RESOURCES. Set it to false to let other machines and \
+         other sites' pages create, list and delete channels without a token.",
+        |d, t| put(&mut d.auth, v::switch(t).map(Some)),
     )
     .flags(&["-a", "--auth"]),
-    value(
-        "WRS_AUTH_TOKEN",
-        "TOKEN",
-        "none",
-        "The API token. Required when WRS_AUTH is true. Client commands send it to the node.",
-        |d, t| put(&mut d.auth_token, v::token(t)),
-    )
+    value("WRS_AUTH_TOKEN", "TOKEN", "none", "The API token. Client commands send it to the node.", |d, t| {
+        put(&mut d.auth_token, v::token(t))
+    })
     .flags(&["-t", "--token"])
     .secret(),
     secret_file!("WRS_AUTH_TOKEN"),
@@ -263,9 +262,13 @@ const USERS: &[Variable] = &[
 ];
 
 const TLS: &[Variable] = &[
-    switch("WRS_SSL", "Serve HTTPS and WSS. Requires WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH.", |d, t| {
-        put(&mut d.ssl, v::switch(t))
-    })
+    value(
+        "WRS_SSL",
+        "",
+        "true with WRS_SSL_CERT_PATH",
+        "Serve HTTPS and WSS, with WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH.",
+        |d, t| put(&mut d.ssl, v::switch(t).map(Some)),
+    )
     .flags(&["-s", "--ssl"]),
     value("WRS_SSL_CERT_PATH", "PATH", "none", "TLS certificate chain in PEM format. Reloaded on SIGHUP.", |d, t| {
         put(&mut d.ssl_cert, v::path(t))
@@ -683,7 +686,8 @@ const CLUSTER: &[Variable] = &[
         "WRS_CLUSTER_SECRET",
         "SECRET",
         "none",
-        "Shared secret that authenticates nodes to each other. Without it, only nodes on the same machine can join.",
+        "Shared secret that authenticates nodes to each other. Without it, a node with WRS_AUTH opens no cluster port, \
+         and any other node accepts only nodes on the same machine.",
         |d, t| {
             put(&mut d.cluster_secret_written, v::secret(t))?;
             put(&mut d.config.cluster_secret, v::secret(text::value(t)))

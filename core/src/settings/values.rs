@@ -15,6 +15,9 @@ use super::{
 const CLIENT_MEMORY_DEFAULT: usize = 256 * MIB;
 /// `WRS_CLIENT_MEMORY` must be at least this many times `WRS_MAX_MESSAGE_SIZE`.
 pub(super) const MESSAGES_MIN: usize = 8;
+/// The end of each error that results from [`Config::has_cluster_port`].
+pub(crate) const NEEDS_CLUSTER_SECRET: &str = "a node with an API token needs a secret to be in a cluster: set \
+    WRS_CLUSTER_SECRET to the same value on all nodes, such as one from \"openssl rand -hex 32\"";
 
 /// A node's configuration. After parsing, every field is valid and consistent with the others.
 #[derive(Clone, Debug)]
@@ -33,6 +36,8 @@ pub(crate) struct Config {
     pub(crate) id_length: usize,
     /// `WRS_AUTH`. `None` protects nothing.
     pub(crate) auth: Option<Auth>,
+    /// Whether `WRS_AUTH` is explicitly false, which opens the node to other machines and to other sites' pages.
+    pub(crate) is_auth_declined: bool,
     /// `WRS_AUTH_TOKEN`. Client commands send it even if `auth` is `None`.
     pub(crate) api_token: Option<Secret>,
     /// `WRS_SSL`. `None` serves plain HTTP.
@@ -123,7 +128,7 @@ pub(crate) struct Config {
     pub(crate) seeds: Vec<NodeAddress>,
     /// `WRS_CLUSTER_SIZE`.
     pub(crate) cluster_size: Option<u16>,
-    /// `WRS_CLUSTER_SECRET`. `None` keeps the cluster port on loopback.
+    /// `WRS_CLUSTER_SECRET`. See [`Config::has_cluster_port`] and [`Config::node_bind`].
     pub(crate) cluster_secret: Option<Secret>,
     /// `WRS_CLUSTER_SECRET_OLD`.
     pub(crate) cluster_secret_old: Option<Secret>,
@@ -201,6 +206,7 @@ impl Default for Config {
             token_length: 16,
             id_length: 4,
             auth: None,
+            is_auth_declined: false,
             api_token: None,
             tls: None,
             public_ssl: false,
@@ -297,6 +303,11 @@ impl Config {
     /// Whether anyone who can reach this machine may use the API.
     pub(crate) fn is_open(&self) -> bool {
         self.auth.is_none() && !self.bind.to_canonical().is_loopback()
+    }
+
+    /// Whether other nodes may link with this one. Without a secret, any local process could join, and so bypass the API token.
+    pub(crate) fn has_cluster_port(&self) -> bool {
+        self.auth.is_none() || self.cluster_secret.is_some()
     }
 
     /// The address of the cluster port. Without a secret, peers cannot be authenticated, so it is loopback.

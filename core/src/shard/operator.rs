@@ -122,7 +122,7 @@ fn view(now: Time, cluster: &Cluster, peer_links: &PeerLinks, not_ready: Option<
     let has_leader = cluster.is_led();
     let nodes = cluster.members().iter().map(|(node, member)| NodeView {
         id: node.to_string(),
-        address: Some(member.address.to_string()),
+        address: cluster.has_cluster_port().then(|| member.address.to_string()),
         role: cluster.role_of(node).as_str(),
         live: has_leader && member.life.is_some(),
         version: member.version,

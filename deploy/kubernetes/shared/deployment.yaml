@@ -46,7 +46,6 @@ spec:
           ports:
             - name: http
               containerPort: 8080
-          # Do not set WRS_SEEDS or WRS_DOMAIN. With either, the relays would try to form a cluster.
           env:
             # Not every cluster lets a non-root user bind a port below 1024.
             - name: WRS_API_PORT

@@ -42,10 +42,10 @@ impl<W: Watched> Listeners<W> {
         Listeners { clients: None, links: None, extra: Vec::new() }
     }
 
-    /// Creates the set from the API port and the cluster port.
-    pub fn new(clients: W, links: W) -> Self {
+    /// Creates the set from the API port and the cluster port, if the node has one.
+    pub fn new(clients: W, links: Option<W>) -> Self {
         let open = |watched| Some(Listener { watched, paused_until: None });
-        Listeners { clients: open(clients), links: open(links), extra: Vec::new() }
+        Listeners { clients: open(clients), links: links.and_then(open), extra: Vec::new() }
     }
 
     /// Adds the next socket of `WRS_LISTEN`.

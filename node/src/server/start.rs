@@ -177,14 +177,15 @@ pub struct Node {
 pub struct ControlResources {
     /// The API port, where clients connect.
     pub clients: Socket,
-    /// The cluster port, where other nodes connect.
-    pub links: Socket,
+    /// The cluster port, where other nodes connect. See [`Boot::node_address`].
+    pub links: Option<Socket>,
     /// The data directory, if one is configured.
     pub directory: Option<Directory>,
 }
 
 fn start_sender(boot: &Boot, port: u16) -> Result<WebhookSender, Failure> {
-    let own_ports = vec![port, boot.public_port, boot.node_port];
+    let own_ports =
+        [port, boot.public_port].into_iter().chain(boot.node_address().map(|address| address.port())).collect();
     WebhookSender::start(Callable { allowed: boot.config.hooks_allow.clone(), own_ports })
         .map_err(Failure::cannot("cannot start the webhook sender"))
 }
@@ -209,15 +210,15 @@ impl Node {
         let Checked { certificates, readme, warnings: mut startup_warnings } =
             check(&config).map_err(Failure::bad_configuration)?;
         let clients = open_port(SocketAddr::new(config.bind, config.api_port), "")?;
-        let link_address = SocketAddr::new(config.node_bind(), config.node_port);
-        let links = open_port(link_address, " for other nodes (WRS_NODE_PORT)")?;
         let mut key = [0; 32];
         getrandom::fill(&mut key).map_err(|error| {
             Failure::cannot_run(format!("cannot get random bytes from the operating system: {error}"))
         })?;
         let port = listen::port(&clients);
         let mut boot = Boot::new(config.clone(), key, port, readme);
-        boot.node_port = listen::port(&links);
+        let links =
+            boot.node_address().map(|address| open_port(address, " for other nodes (WRS_NODE_PORT)")).transpose()?;
+        boot.node_port = links.as_ref().map_or(config.node_port, listen::port);
         let meter = Meter::start(log.clone()).map_err(Failure::cannot("cannot start the process metrics thread"))?;
         let calls = (config.hooks || config.pusher_hook.is_some()).then(|| start_sender(&boot, port)).transpose()?;
         let mut directory = None;

@@ -118,7 +118,8 @@ impl ShardSetup {
         let config = self.boot.config.clone();
         let (mut listeners, mut services) = (Listeners::none(), None);
         if let Some(ControlResources { clients, links, directory }) = self.control {
-            listeners = Listeners::new(watcher.listen(clients, Port::Clients)?, watcher.listen(links, Port::Links)?);
+            let clients = watcher.listen(clients, Port::Clients)?;
+            listeners = Listeners::new(clients, links.map(|links| watcher.listen(links, Port::Links)).transpose()?);
             services = Some(NodeServices::new(&config, directory, self.mesh.notifier(self.here))?);
         }
         for (index, socket) in self.listener_sockets.into_iter().enumerate() {

@@ -14,6 +14,8 @@ use super::{Channel, Links, PATIENCE, Runtime, Server, Ws, until};
 pub const ELECTION_MIN: Duration = Duration::from_millis(800);
 /// `WRS_NODE_MAX_ELECTION_TIMEOUT`.
 pub const ELECTION_MAX: Duration = Duration::from_millis(1_200);
+/// The secret of nodes that have an API token, unless their settings have another.
+const CLUSTER_SECRET: &str = "WRS_CLUSTER_SECRET=a-secret-of-this-test-cluster";
 /// The maximum number of clusters that one test process runs at once, regardless of its number of threads.
 const AT_ONCE: usize = 4;
 
@@ -107,6 +109,9 @@ impl Cluster {
             format!("WRS_NODE_MAX_ELECTION_TIMEOUT={}", ELECTION_MAX.as_millis()),
             "WRS_MAX_STARTUP_DELAY=0".to_owned(),
         ];
+        if settings.iter().any(|setting| setting.starts_with("WRS_AUTH_TOKEN")) {
+            own.push(CLUSTER_SECRET.to_owned());
+        }
         own.extend(settings.iter().map(|setting| (*setting).to_owned()));
         self.settings.push(own);
         let shards = if index.is_multiple_of(2) { runtime.shards } else { 1 };

@@ -176,7 +176,8 @@ impl Server {
         Server::start_on(self.runtime, settings, self.port, self.node_port)
     }
 
-    fn start_on(runtime: Runtime, settings: &[&str], port: u16, node_port: u16) -> Result<Server, String> {
+    /// Like [`Server::try_start`], on these ports.
+    pub fn start_on(runtime: Runtime, settings: &[&str], port: u16, node_port: u16) -> Result<Server, String> {
         let mut command = command(runtime, settings);
         command.args(["--port-api", &port.to_string(), "--port-node", &node_port.to_string()]);
         let mut child =
@@ -421,10 +422,12 @@ fn port_in(line: &str) -> Option<u16> {
     address.rsplit(':').next()?.parse().ok()
 }
 
-/// Parses the port from the log line `… other nodes join at 127.0.0.1:4000; …`, or from its JSON form.
+/// Parses the port from the log line `… other nodes join at 127.0.0.1:4000; …`, or from its JSON form. It is 0 without a cluster port.
 fn node_port_in(line: &str) -> Option<u16> {
     let address = match serde_json::from_str::<Value>(line) {
-        Ok(event) => event["cluster"].as_str()?.to_owned(),
+        Ok(event) if event["event"] == "listening" => event["cluster"].as_str().unwrap_or("0").to_owned(),
+        Ok(_) => return None,
+        Err(_) if line.contains("other nodes cannot join") => return Some(0),
         Err(_) => line.split("other nodes join at ").nth(1)?.split(';').next()?.to_owned(),
     };
     address.rsplit(':').next()?.parse().ok()

@@ -195,19 +195,6 @@ fn no_token_is_ever_shown() {
 }
 
 #[test]
-fn serving_beyond_loopback_without_auth_is_a_warning() {
-    scenario(|runtime| {
-        let open = runtime.start(&["WRS_BIND=0.0.0.0"]);
-        assert!(open.log().iter().any(|line| line.contains("warn") && line.contains("WRS_AUTH")), "{:?}", open.log());
-        assert!(open.get("/").text().contains("WRS_AUTH"), "the landing page shows the warning");
-        let closed = runtime.start(&["WRS_BIND=0.0.0.0", AUTH, TOKEN]);
-        assert!(!closed.log().iter().any(|line| line.contains("without WRS_AUTH")), "{:?}", closed.log());
-        let local = runtime.start(&[]);
-        assert!(!local.log().iter().any(|line| line.contains("without WRS_AUTH")), "{:?}", local.log());
-    });
-}
-
-#[test]
 fn a_rule_that_covers_nothing_is_a_warning() {
     scenario(|runtime| {
         let server = runtime.start(&[AUTH, TOKEN, "WRS_AUTH_RESOURCES=GET:/chanels DELETE:/channels"]);

@@ -172,7 +172,7 @@ fn a_setting_without_effect_is_a_warning() {
     scenario(|runtime| {
         let certificate = Certificate::new();
         let (cert, key) = (certificate.cert_setting(), certificate.key_setting());
-        let server = runtime.start(&[&cert, &key, "WRS_AUTH_RESOURCES=manage"]);
+        let server = runtime.start(&[&cert, &key, "WRS_SSL=false", "WRS_AUTH_RESOURCES=manage", "WRS_AUTH=false"]);
         for name in ["WRS_SSL_CERT_PATH is ignored", "WRS_AUTH_RESOURCES protects nothing"] {
             assert!(server.logged(name).contains("warn"), "{name}");
         }

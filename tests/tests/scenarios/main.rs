@@ -17,6 +17,7 @@ mod auth;
 mod authorize;
 mod browser_only;
 mod close;
+mod closed_by_default;
 mod configuration;
 mod connect;
 mod drain;

@@ -146,11 +146,11 @@ fn a_stopped_node_restarts_immediately_on_its_ports() {
 #[test]
 fn the_cluster_port_is_beyond_loopback_only_with_a_secret() {
     scenario(|runtime| {
-        let beyond = ["WRS_BIND=0.0.0.0"];
+        let beyond = ["WRS_BIND=0.0.0.0", "WRS_AUTH=false"];
         let server = runtime.start(&beyond);
         assert!(server.logged("other nodes join at").contains(&format!("127.0.0.1:{}", server.node_port)));
         drop(TcpStream::connect(("127.0.0.1", server.node_port)).unwrap());
-        let server = runtime.start(&[beyond[0], "WRS_CLUSTER_SECRET=s3cret"]);
+        let server = runtime.start(&[beyond[0], beyond[1], "WRS_CLUSTER_SECRET=s3cret"]);
         assert!(server.logged("other nodes join at").contains(&format!("0.0.0.0:{}", server.node_port)));
         drop(TcpStream::connect(("127.0.0.1", server.node_port)).unwrap());
         assert!(!server.log().iter().any(|line| line.contains("s3cret")), "{:?}", server.log());

@@ -62,3 +62,20 @@ fn an_expected_peer_links_with_either_secret() {
         assert_eq!(harness.numbers(1, 2), [1], "{others:?}");
     }
 }
+
+#[test]
+fn a_node_with_an_api_token_and_no_secret_links_with_nobody() {
+    let links = |n: usize, has_token: bool| {
+        let auth = has_token.then(|| crate::settings::Auth { token: Secret::new("token"), rules: Default::default() });
+        let config = Arc::new(Config { auth, ..Config::default() });
+        PeerLinks::with_config(config, introduction(n as u64), Random::stream([n as u8; 32], 7))
+    };
+    for tokens in [[false, false], [false, true], [true, false], [true, true]] {
+        let mut harness = Harness::with(vec![links(1, tokens[0]), links(2, tokens[1])], 1);
+        harness.expect(1, &[2]);
+        harness.expect(2, &[1]);
+        harness.write(1, 2, 1);
+        harness.run_until(5_000);
+        assert_eq!(harness.reported.iter().all(Vec::is_empty), tokens.contains(&true), "{tokens:?}");
+    }
+}

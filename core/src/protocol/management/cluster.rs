@@ -58,6 +58,7 @@ fn problem(refused: &Refused) -> Problem {
     let status = match refused {
         Refused::WouldLoseChannels
         | Refused::WouldLeaveCluster
+        | Refused::NoClusterSecret
         | Refused::Busy
         | Refused::HasLeader
         | Refused::Alone => StatusCode::CONFLICT,

@@ -50,8 +50,8 @@ macro_rules! events {
 }
 
 events! {
-    /// The node serves clients at `address`, and other nodes at `cluster`.
-    Info "listening" Listening { address: SocketAddr, cluster: SocketAddr, tls: bool, shards: u16 }
+    /// The node serves clients at `address`, and other nodes at `cluster` if it has a cluster port.
+    Info "listening" Listening { address: SocketAddr, cluster: Option<SocketAddr>, tls: bool, shards: u16 }
     /// The node is about to read its data directory.
     Info "data-directory" DataDirectory { path: String }
     /// The configuration is valid, but probably not what was meant.

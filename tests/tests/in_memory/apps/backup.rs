@@ -60,7 +60,7 @@ fn the_api_token_is_required_under_every_rule() {
         }
         assert!(back_up(&mut app).0.contains("1 (1 durable)"), "{rules}");
     }
-    for settings in [&[][..], &[&*format!("WRS_AUTH_TOKEN={API_TOKEN}")]] {
+    for settings in [&[][..], &["WRS_AUTH=false", &*format!("WRS_AUTH_TOKEN={API_TOKEN}")]] {
         let mut open = App { node: Node::start(settings) };
         assert_eq!(open.request("GET", "/backup", API_TOKEN, "", "").status, 403);
     }
