@@ -16,6 +16,7 @@ mod denied;
 mod error_body;
 pub(crate) mod feed;
 pub(crate) mod filters;
+mod foreign_page;
 pub(crate) mod grpc;
 mod guarded;
 mod hook_options;
@@ -56,6 +57,7 @@ pub(crate) use create::{Patch, patch_settings, post_settings, put_settings, quer
 pub(crate) use cross_origin::cors_for;
 pub use cross_origin::{effective_method, is_let_in, is_preflight, options};
 pub(crate) use error_body::ErrorBody;
+pub(crate) use foreign_page::refuse_foreign_page;
 pub(crate) use guarded::{is_guarded, is_request_guarded};
 pub use hooks::{HookCall, HookView, Progress, WantedHook};
 pub(crate) use meta::{check_name, requested_meta};

@@ -93,6 +93,20 @@ pub(crate) enum Multiplexed {
 }
 
 impl Route<'_> {
+    /// Whether only the API token protects this route. The others are public, or check a channel's token or an app's key.
+    #[inline]
+    pub(crate) fn is_management(&self) -> bool {
+        match self {
+            Route::Channel(_, call) => {
+                matches!(call, ChannelCall::Get | ChannelCall::Delete | ChannelCall::DeleteByGet)
+            }
+            Route::Multiplexed(_) | Route::Batch | Route::Presence(_) | Route::Occupancy(_) | Route::Queue(_) => false,
+            Route::Pusher(_) | Route::Page(_) | Route::DocsAsset(_) => false,
+            Route::Health | Route::Readiness | Route::Options(_) => false,
+            _ => true,
+        }
+    }
+
     /// The channel that the body is a message for.
     pub(crate) fn publishes_to(&self) -> Option<&ChannelRef> {
         match self {

@@ -31,8 +31,8 @@ use crate::api::queue::QueueCall;
 use crate::api::route::{ChannelCall, Route};
 use crate::api::routes::{Checks, Needs};
 use crate::api::{Cors, Response, StreamTiming, StreamWishes, Warnings};
-use crate::auth::admission::client_address;
-use crate::auth::grant::Intent;
+use crate::auth::admission::{Credentials, client_address};
+use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::name::ChannelRef;
 use crate::broker::Broker;
@@ -58,6 +58,21 @@ fn check_api_token(config: &Config, broker: &Broker, head: &RequestHead, body: &
         return Ok(());
     }
     verify_api_token(&auth.token, head, body)
+}
+
+/// While `WRS_AUTH` is unset, another site's page can manage only a channel whose token it has.
+#[inline(never)]
+fn check_page(io: &mut Io, head: &RequestHead, route: &Route) -> Result<(), Problem> {
+    let Err(refusal) = api::refuse_foreign_page(io.cx.config, head) else { return Ok(()) };
+    let has_token = Credentials::of(head.target.query(), &head.headers).offer_channel();
+    match route {
+        Route::Channel(ChannelRef::Id(id), _) if has_token => {
+            authorize(io.broker, head, *id, Intent::Describe).map(drop)
+        }
+        // No channel has this name. A page with a token must still learn that its channel is gone.
+        Route::Channel(ChannelRef::Name(_), _) if has_token => Err(Denied::NoNamedChannel.into()),
+        _ => Err(refusal),
+    }
 }
 
 /// Refuses a request on an overflow connection, and finds the client's address. Returns `None` if the connection is gone.
@@ -349,6 +364,9 @@ impl Adapters {
         let (route, checks) = self.routes.resolve(io.broker.catalogue(), api::effective_method(head), &head.target)?;
         if let (Route::Options(allow), false) = (&route, checks.meters_body) {
             return Ok(Some(api::options(*allow, head, io.transport.cors(conn))));
+        }
+        if config.auth.is_none() && !config.is_auth_declined && route.is_management() {
+            check_page(io, head, &route)?;
         }
         let decoded = decoded.transpose().map_err(|problem| {
             let limit = self.limit_of_body(config, io.broker, head);

@@ -49,7 +49,7 @@ fn a_wrong_parameter_is_named() {
 #[test]
 fn a_cross_origin_page_changes_nothing() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_BROWSER_ONLY=true", "WRS_CORS_ORIGINS=https://a.example"]);
+        let server = runtime.start(&["WRS_AUTH=false", "WRS_BROWSER_ONLY=true", "WRS_CORS_ORIGINS=https://a.example"]);
         let foreign = [("Origin", "https://b.example")];
         server.send("GET", "/channels/create?pattern=echo", &foreign, "").problem(403);
         let channel = server.channel("echo");

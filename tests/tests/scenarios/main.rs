@@ -21,6 +21,7 @@ mod closed_by_default;
 mod configuration;
 mod connect;
 mod drain;
+mod foreign_pages;
 mod history;
 mod hooks;
 mod http;

@@ -463,9 +463,9 @@ fn an_unknown_path_is_404() {
 }
 
 #[test]
-fn every_page_may_use_the_api_by_default() {
+fn every_page_may_use_the_api_if_authentication_is_declined() {
     scenario(|runtime| {
-        let server = runtime.start(&[]);
+        let server = runtime.start(&["WRS_AUTH=false"]);
         let origin = ("Origin", "https://app.example");
         let allowed = |headers: &[(&str, &str)], method: &str, path: &str, body: &str| {
             let response = server.send(method, path, headers, body);
@@ -492,7 +492,7 @@ fn every_page_may_use_the_api_by_default() {
 #[test]
 fn a_list_of_origins_is_enforced() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_CORS_ORIGINS=https://a.example https://b.example:8443"]);
+        let server = runtime.start(&["WRS_AUTH=false", "WRS_CORS_ORIGINS=https://a.example https://b.example:8443"]);
         let (listed, foreign) = (("Origin", "https://b.example:8443"), ("Origin", "https://b.example"));
         let body = r#"{"pattern":"echo"}"#;
         let response = server.send("POST", "/channels", &[listed], body);
@@ -519,7 +519,7 @@ fn a_list_of_origins_is_enforced() {
 #[test]
 fn operator_endpoints_are_closed_to_other_origins() {
     scenario(|runtime| {
-        let server = runtime.start(&[]);
+        let server = runtime.start(&["WRS_AUTH=false"]);
         let kept = server.channel("echo");
         let foreign = ("Origin", "https://app.example");
         let closed = ClosedPort::reserve();
