@@ -274,7 +274,9 @@ describe('connect()', { skip: withoutChromium, concurrency: 8 }, () => {
     });
 
     test(`${transport}: the server's report counts where another claim names the user`, async (t) => {
-      const other = await startNode({ ...SETTINGS, WRS_JWT_USER: 'email' });
+      const other = await startNode({
+        ...SETTINGS, WRS_JWT_USER: 'email', WRS_NAMESPACES: SETTINGS.WRS_NAMESPACES.replaceAll('{sub}', '{email}'),
+      });
       t.after(() => other.stop());
       const gate = await openGate(other, { ...blocked });
       t.after(gate.close);

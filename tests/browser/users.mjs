@@ -13,6 +13,8 @@ const SECRET = 'a secret of at least thirty-two bytes';
 const API_TOKEN = 'not-for-users';
 const allow = (channels, ...may) => [{ channels, may }];
 const history = { size: 10000, ttl: '1h' };
+// Tests publish bursts and large messages as users.
+const unlimited = { maxMessageSize: -1, maxMessageRate: -1 };
 
 export const SETTINGS = {
   WRS_SHARDS: '2',
@@ -21,11 +23,11 @@ export const SETTINGS = {
   WRS_AUTH_RESOURCES: 'manage',
   WRS_JWT_SECRET: SECRET,
   WRS_NAMESPACES: JSON.stringify({
-    room: { pattern: 'pub-sub', history, presence: true, allow: allow('room:*', 'receive', 'send') },
+    room: { pattern: 'pub-sub', history, presence: true, ...unlimited, allow: allow('room:*', 'receive', 'send') },
     user: { pattern: 'pub-sub', history, allow: allow('user:{sub}', 'receive') },
     last: { pattern: 'pub-sub', history: { size: 1 }, allow: allow('last:*', 'receive', 'send') },
     jobs: { pattern: 'push-pull', allow: allow('jobs:*', 'receive', 'send') },
-    live: { pattern: 'pub-sub', allow: allow('live:*', 'receive', 'send') },
+    live: { pattern: 'pub-sub', ...unlimited, allow: allow('live:*', 'receive', 'send') },
     news: { pattern: 'pub-sub', history, allow: [{ channels: 'news:top', may: ['receive'], anonymous: true }] },
   }),
 };

@@ -97,7 +97,7 @@ class Deployment:
             "WRS_AUTH_TOKEN": API_TOKEN,
             "WRS_JWT_SECRET": SECRET,
             "WRS_TRUSTED_PROXIES": "127.0.0.1",
-            "WRS_NAMESPACES": json.dumps({"room": {"pattern": "pub-sub", "presence": True, "history": {"bytes": "4MiB"}}}),
+            "WRS_NAMESPACES": json.dumps({"room": {"pattern": "pub-sub", "presence": True, "history": {"bytes": "4MiB"}, "maxMessageSize": -1}}),
         }
         self.server = Process(stack, [binary, "--port-api", self.port, "--port-node", "0", "--shards", "2"], settings)
         self.server.logged("listening on")

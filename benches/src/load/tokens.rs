@@ -77,3 +77,13 @@ impl Es256 {
         Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 }
+
+/// The value of `WRS_NAMESPACES` with the default quotas lifted, which would bind a benchmark that publishes with a JWT.
+pub fn without_quotas(mut namespaces: Value) -> String {
+    for namespace in namespaces.as_object_mut().into_iter().flat_map(|all| all.values_mut()) {
+        if let Some(settings) = namespace.as_object_mut() {
+            settings.extend(["maxMessageSize", "maxMessageRate"].map(|quota| (quota.to_owned(), json!(-1))));
+        }
+    }
+    namespaces.to_string()
+}

@@ -109,9 +109,10 @@ impl Rig {
     /// Starts a node with the channel `room:1`, whose namespace has the setting `store`. `live:*` has no history, and
     /// `device:*` keeps latest values in memory.
     fn start(store: &str) -> Result<Self, Failure> {
-        let room = json!({"pattern": "pub-sub", "history": {"size": 100}, store: true});
-        let device = json!({"pattern": "pub-sub", "history": {"size": 1}, "wildcards": true});
-        let namespaces = json!({"room": room, "device": device, "live": {"pattern": "pub-sub"}}).to_string();
+        let room = json!({"pattern": "pub-sub", "history": {"size": 100}, store: true, "maxMessageRate": -1});
+        let live = json!({"pattern": "pub-sub", "maxMessageRate": -1});
+        let device = json!({"pattern": "pub-sub", "history": {"size": 1}, "wildcards": true, "maxMessageRate": -1});
+        let namespaces = json!({"room": room, "device": device, "live": live}).to_string();
         let place = if store == "shared" { ("WRS_ENGINE", "redis://engine") } else { ("WRS_DATA_DIR", "data") };
         let auth = [("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage")];
         let variables = auth.into_iter().chain([place, ("WRS_NAMESPACES", &namespaces), ("WRS_JWT_SECRET", API_TOKEN)]);

@@ -102,6 +102,15 @@ fn absent_name(detail: &'static str) -> Problem {
     Problem::not_found(detail).coded(ErrorCode::NoChannel)
 }
 
+fn refused_by_rules(is_for_publishing: bool, why: std::fmt::Arguments) -> Problem {
+    let (action, code) = if is_for_publishing {
+        ("publish to", ErrorCode::MayNotSend)
+    } else {
+        ("receive from", ErrorCode::MayNotReceive)
+    };
+    Problem::new(StatusCode::FORBIDDEN, format!("This user may not {action} the channel. {why}")).coded(code)
+}
+
 impl From<Denied> for Problem {
     fn from(denied: Denied) -> Self {
         match denied {
@@ -171,15 +180,17 @@ impl From<Denied> for Problem {
                  the namespace, must match every name that it can match.",
             )
             .coded(ErrorCode::MayNotReceive),
-            Denied::MissingClaim { claim, is_for_publishing } => {
-                let (action, code) =
-                    if is_for_publishing { ("publish to", ErrorCode::MayNotSend) } else { ("receive from", ErrorCode::MayNotReceive) };
-                let detail = format!(
-                    "This user may not {action} the channel. The token lacks the claim {claim:?}, which the namespace's rule in \
-                     \"allow\" needs."
-                );
-                Problem::new(StatusCode::FORBIDDEN, detail).coded(code)
-            }
+            Denied::MissingClaim { claim, is_for_publishing } => refused_by_rules(
+                is_for_publishing,
+                format_args!("The token lacks the claim {claim:?}, which the namespace's rule in \"allow\" needs."),
+            ),
+            Denied::NameTooDeep { pattern, is_for_publishing } => refused_by_rules(
+                is_for_publishing,
+                format_args!(
+                    "The rule's pattern \"{pattern}\" matches only one segment after the user. If no user id contains a \
+                     colon, add the pattern \"{pattern}:*\"."
+                ),
+            ),
             Denied::Unanswered => {
                 Problem::unavailable("The user's rights are being checked again. Retry.", RETRY_AFTER)
                     .coded(ErrorCode::AuthorizeUnavailable)

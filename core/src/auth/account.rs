@@ -28,6 +28,24 @@ impl Account {
     }
 }
 
+/// Which default quotas bind a publisher.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Standing<'a> {
+    /// None: it has the API token or a token of the channel, or the operator has configured it.
+    Trusted,
+    /// Only the size, because a proxy can make all anonymous clients one address.
+    Anonymous,
+    /// The size and the rate.
+    User(&'a Arc<str>),
+}
+
+impl<'a> Standing<'a> {
+    /// For a client whose right comes from its JWT, a rule or the backend.
+    pub(crate) fn by_rights(identity: Option<&'a Arc<Identity>>) -> Self {
+        identity.map_or(Standing::Anonymous, |identity| Standing::User(identity.user()))
+    }
+}
+
 /// A number that stands for a text in stored data, so it must never change.
 pub(crate) fn digest(text: &str) -> NonZeroU64 {
     let bytes = TokenHash::of(text).as_bytes().first_chunk().copied().unwrap_or_default();

@@ -29,6 +29,11 @@ impl ClaimPath {
         &self.0
     }
 
+    /// Whether both name the same claim, as `sub` and `/sub` do.
+    pub(crate) fn is_same(&self, other: &ClaimPath) -> bool {
+        self.names() == other.names()
+    }
+
     pub(crate) fn get<'c>(&self, claims: &'c Value) -> Option<&'c Value> {
         if self.0.starts_with('/') { claims.pointer(&self.0) } else { claims.get(&*self.0) }
     }
@@ -61,6 +66,8 @@ impl ClaimPath {
 enum Segment {
     Literal(Box<str>),
     Wildcard,
+    /// A last `*` that matches only one segment.
+    OneSegment,
     Claim(ClaimPath),
 }
 
@@ -83,7 +90,7 @@ impl Segment {
     fn matches(&self, actual: &str, claims: &Value) -> bool {
         match self {
             Segment::Literal(text) => **text == *actual,
-            Segment::Wildcard => true,
+            Segment::Wildcard | Segment::OneSegment => true,
             Segment::Claim(_) if actual == WILDCARD => false,
             Segment::Claim(path) => path.any(claims, |claim| match claim {
                 Value::String(text) => text == actual,
@@ -124,11 +131,22 @@ impl ChannelPattern {
         }
     }
 
+    /// Limits a last `*` that directly follows the user's placeholder to one segment. A user id may contain colons, so
+    /// `stream:acme:ada:1` may be meant for `acme:ada` and not for `acme`.
+    pub(crate) fn for_user(mut self, user: &ClaimPath) -> Self {
+        if let [.., Segment::Claim(claim), last @ Segment::Wildcard] = &mut *self.0
+            && claim.is_same(user)
+        {
+            *last = Segment::OneSegment;
+        }
+        self
+    }
+
     #[inline]
     pub(super) fn token(&self, depth: usize) -> Token<'_> {
         match self.0.get(depth) {
             None => Token::End,
-            Some(Segment::Wildcard) => Token::Wildcard,
+            Some(Segment::Wildcard | Segment::OneSegment) => Token::Wildcard,
             Some(Segment::Literal(text)) => Token::Literal(text),
             Some(Segment::Claim(_)) => Token::Placeholder,
         }
@@ -147,14 +165,15 @@ impl ChannelPattern {
     }
 
     pub(crate) fn has_wildcard(&self) -> bool {
-        self.0.contains(&Segment::Wildcard)
+        self.tokens().any(|token| token == Token::Wildcard)
     }
 
     pub(crate) fn has_placeholder(&self) -> bool {
         self.0.iter().any(|segment| matches!(segment, Segment::Claim(_)))
     }
 
-    /// Returns whether the pattern covers a valid channel name, or every name that a wildcard matches.
+    /// Returns whether the pattern covers a valid channel name, or every name that a wildcard matches. After
+    /// [`ChannelPattern::for_user`], that may exclude the names with more segments than the wildcard.
     pub(crate) fn matches(&self, name: &str, claims: &Value) -> bool {
         self.matches_by(name, |segment, actual| segment.matches(actual, claims))
     }
@@ -165,6 +184,13 @@ impl ChannelPattern {
             Segment::Claim(path) if path.is_missing(claims) => actual != WILDCARD,
             _ => segment.matches(actual, claims),
         })
+    }
+
+    /// Whether only the limit of [`ChannelPattern::for_user`] keeps the pattern from covering a name.
+    pub(crate) fn is_too_short_for(&self, name: &str, claims: &Value) -> bool {
+        self.0.last() == Some(&Segment::OneSegment)
+            && segments(name).count() > self.0.len()
+            && self.0.iter().zip(segments(name)).all(|(segment, actual)| segment.matches(actual, claims))
     }
 
     #[inline]
@@ -186,7 +212,7 @@ impl fmt::Display for ChannelPattern {
             f.write_str(if index == 0 { "" } else { ":" })?;
             match segment {
                 Segment::Literal(text) => f.write_str(text)?,
-                Segment::Wildcard => f.write_str("*")?,
+                Segment::Wildcard | Segment::OneSegment => f.write_str("*")?,
                 Segment::Claim(claim) => write!(f, "{{{}}}", claim.as_str())?,
             }
         }

@@ -7,7 +7,7 @@ use super::admission::{Credentials, TokenHash};
 use super::backend_response::BackendError;
 use super::identity::{Identity, TokenError};
 use super::tokens::{Permissions, ScopedToken, ScopedTokenId, ScopedTokens};
-use crate::auth::account::Account;
+use crate::auth::account::{Account, Standing};
 use crate::base::id::ChannelId;
 
 /// What a client wants to do on a channel.
@@ -57,6 +57,11 @@ pub(crate) enum Denied {
     /// A rule would grant the right, but it needs a claim that the token does not have.
     MissingClaim {
         claim: String,
+        is_for_publishing: bool,
+    },
+    /// A rule would grant the right, but the last `*` of this pattern matches only one segment.
+    NameTooDeep {
+        pattern: String,
         is_for_publishing: bool,
     },
 
@@ -137,6 +142,11 @@ impl Grant {
     /// `None` if no limits per user apply.
     pub(crate) fn account(&self, from: IpAddr) -> Option<Account> {
         (!self.has_api_token).then(|| Account::new(self.identity(), from))
+    }
+
+    #[inline]
+    pub(crate) fn standing(&self) -> Standing<'_> {
+        if self.is_by_rights { Standing::by_rights(self.identity()) } else { Standing::Trusted }
     }
 
     pub(crate) fn with_identity(self, identity: Option<Arc<Identity>>) -> Self {

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::admission::TokenHash;
 use super::pattern_set::PatternSet;
+use crate::base::text::shorten;
 
 /// Why a JWT is refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -51,6 +52,33 @@ pub(crate) enum Rights {
     Rules(Value),
 }
 
+/// A claim that may be a mistaken list of rights, in a token that has no correct one.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum StrayClaim {
+    /// An unknown key in `wrs`.
+    Inside(Box<str>),
+    /// A list of rights outside `wrs`.
+    Beside(Box<str>),
+}
+
+impl fmt::Display for StrayClaim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StrayClaim::Inside(key) => write!(
+                f,
+                "The token's claim \"wrs\" has the unknown key {:?} and no list of rights. Write \"receive\" or \"send\", \
+                 or move the key out of \"wrs\".",
+                shorten(key)
+            ),
+            StrayClaim::Beside(key) => write!(
+                f,
+                "The token's claim {key:?} is outside \"wrs\", where it restricts nothing. Write \
+                 \"wrs\":{{\"receive\":[...],\"send\":[...]}}, or rename the claim."
+            ),
+        }
+    }
+}
+
 /// When a token is valid.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Validity {
@@ -72,13 +100,18 @@ pub(crate) struct Identity {
     validity: Validity,
     info: Arc<str>,
     rights: Rights,
+    strays: Box<[StrayClaim]>,
     token: TokenId,
     token_length: usize,
 }
 
 impl Identity {
     pub(crate) fn new(user: Arc<str>, validity: Validity, info: Arc<str>, rights: Rights) -> Self {
-        Identity { user, validity, info, rights, token: TokenId::default(), token_length: 0 }
+        Identity { user, validity, info, rights, strays: Box::default(), token: TokenId::default(), token_length: 0 }
+    }
+
+    pub(crate) fn with_strays(self, strays: Box<[StrayClaim]>) -> Self {
+        Identity { strays, ..self }
     }
 
     /// Records the hash and the length of its JWT.
@@ -122,6 +155,11 @@ impl Identity {
 
     pub(crate) fn rights(&self) -> &Rights {
         &self.rights
+    }
+
+    /// They are kept because a reload changes which of them a rule reads.
+    pub(crate) fn strays(&self) -> &[StrayClaim] {
+        &self.strays
     }
 
     /// Checks expiry at the Unix time `millis`, and the user's revocation if there is one.

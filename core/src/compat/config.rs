@@ -385,5 +385,5 @@ pub fn prepare(
 /// # Errors
 /// There is no secret, `claims` is not an object, or the node would refuse the token.
 pub fn sign(options: &Options, user: &str, now: Duration, ttl: Duration, claims: &str) -> Result<String, String> {
-    crate::users::sign(&options.config.jwt, user, now, ttl, claims)
+    crate::users::sign(&options.config, user, now, ttl, claims)
 }

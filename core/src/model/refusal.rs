@@ -106,10 +106,10 @@ impl PublishError {
             PublishError::Storage(error) => error.reason(),
             PublishError::TooLargeForQueue(_) => StorageError::Refused(Refusal::TooLarge).reason(),
             PublishError::TooLargeForNamespace(_) => {
-                "the message was not published because it exceeds the namespace's \"maxMessageSize\""
+                "the message was not published because it exceeds the namespace's \"maxMessageSize\" (for users, 64KiB by default)"
             }
             PublishError::RateLimited => {
-                "the message was not published because it exceeds the namespace's \"maxMessageRate\"; retry later"
+                "the message was not published because it exceeds the namespace's \"maxMessageRate\" (for users, 50 by default); retry later"
             }
             PublishError::ChannelRemoved => "the channel was deleted or has expired",
             PublishError::TooLargeForBridge(_) => {

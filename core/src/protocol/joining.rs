@@ -76,7 +76,7 @@ impl<'m> Joiner<'m> {
 
     fn is_permitted(&self, io: &Io, next: Candidate) -> bool {
         check_meta(io.broker, next.meta, || self.has_api_token).is_ok()
-            && check_delay(io.broker, self.grant.channel(), next.delay_ms).is_ok()
+            && check_delay(io.broker, self.grant, next.delay_ms).is_ok()
             && check_task_name(io.broker, self.grant, next.meta.name).is_ok()
             && task_group(io, self.grant, (next.group, next.replaces), || self.has_api_token).is_ok()
     }

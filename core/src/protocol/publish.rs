@@ -10,8 +10,8 @@ use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::keys::{StoredKeys, applies_strict_keys};
 use super::request::{
-    HttpRequest, authorize, channel, check_task_name, is_queue, refuse_queue, task_group, verify_api_token, wall_clock,
-    warn_of_task_parameters,
+    HttpRequest, authorize, channel, check_delay, check_task_name, is_queue, refuse_queue, task_group,
+    verify_api_token, wall_clock, warn_of_task_parameters,
 };
 use crate::api::message_key::{KeyParameters, MessageKey};
 use crate::api::parameters::switch;
@@ -110,12 +110,9 @@ fn task_options(io: &mut Io, request: &HttpRequest, grant: &Grant) -> Result<Box
     let has_api_token =
         || io.cx.config.auth.as_ref().is_some_and(|auth| verify_api_token(&auth.token, request.head, &[]).is_ok());
     let group = task_group(io, grant, (group.as_ref(), replaces), has_api_token)?;
-    Ok(Box::new(TaskOptions {
-        delay_ms: DELAY.in_query(query, wall_clock(io))?.unwrap_or(0),
-        group,
-        replaces,
-        trace: request.head.headers.trace_context(),
-    }))
+    let delay_ms = DELAY.in_query(query, wall_clock(io))?.unwrap_or(0);
+    check_delay(io.broker, grant, delay_ms)?;
+    Ok(Box::new(TaskOptions { delay_ms, group, replaces, trace: request.head.headers.trace_context() }))
 }
 
 impl Publishers {

@@ -224,9 +224,17 @@ pub(super) fn refuse_queue(broker: &Broker, id: ChannelId) -> Result<(), Problem
     if is_queue(broker, id) { Err(Problem::work_queue()) } else { Ok(()) }
 }
 
-/// Checks the field `delay` of a message.
-pub(super) fn check_delay(broker: &Broker, id: ChannelId, delay_ms: u64) -> Result<(), Problem> {
-    if delay_ms == 0 || is_queue(broker, id) { Ok(()) } else { Err(Problem::needs_queue()) }
+/// Checks the option `delay` of a message. With it, a user could hold a queue's places for 30 days.
+pub(super) fn check_delay(broker: &Broker, grant: &Grant, delay_ms: u64) -> Result<(), Problem> {
+    match delay_ms {
+        0 => Ok(()),
+        _ if !is_queue(broker, grant.channel()) => Err(Problem::needs_queue()),
+        _ if grant.is_by_rights() => Err(Problem::forbidden(
+            "A task from a user or an anonymous client may have no \"delay\". Remove it, or let your backend add the task \
+             with the API token or a token of the queue.",
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Warns of the parameters of a task, in a publish to a channel that is not a work queue.
@@ -282,7 +290,13 @@ fn check_task_group(
         return if replaces { Err(Problem::needs_queue()) } else { Ok(None) };
     }
     api::queue::check_group(group)?;
-    // A delayed task in a schedule's group would block its runs.
+    // A task that keeps failing blocks its group, so a user gets only their own, and never that of a schedule.
+    if grant.is_by_rights() && grant.identity().is_none_or(|identity| identity.user() != group) {
+        return Err(Problem::forbidden(
+            "A task from a user may have no \"group\" but that user's id, and one from an anonymous client none. Change it, \
+             or let your backend add the task with the API token or a token of the queue.",
+        ));
+    }
     if broker.schedules().owns_group(broker.catalogue().name_of(id), group) {
         require_manager(grant, "The group of a schedule")?;
     }

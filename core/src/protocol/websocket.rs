@@ -10,6 +10,7 @@ use super::io::{AdapterTimer, Io};
 use super::request::{HttpRequest, SHUTTING_DOWN, channel};
 use super::{frames, streaming};
 use crate::api::problem::Problem;
+use crate::auth::account::Standing;
 use crate::auth::grant::Grant;
 use crate::auth::tokens::Permissions;
 use crate::base::id::ConnId;
@@ -121,12 +122,13 @@ fn add_headers(head: &mut BytesMut, lines: &str) {
 #[inline(never)]
 fn publish_as_user(io: &mut Io, conn: ConnId, user: Arc<str>, bytes: &mut [u8]) -> usize {
     let (mut incoming, meta) = (Incoming::new(bytes), MetaRef { user: Some(&user), name: None });
+    let standing = if io.broker.rests_on_jwt(conn) { Standing::User(&user) } else { Standing::Trusted };
     let interrupt = loop {
         let Io { cx, broker, transport, .. } = io;
         let Some(mut reader) = transport.reader(cx.config, conn) else { return incoming.length() };
         let result = reader.next(cx.now, &mut incoming, |message| {
             let new = NewMessage { kind: message.kind, payload: &message.payload, meta };
-            broker.publish_message(cx, message.sender, message.only, new)
+            broker.publish_message(cx, message.sender, (message.only, standing), new)
         });
         match result {
             Ok(_) => {}
@@ -169,7 +171,7 @@ impl Adapter for WebSockets {
                     broker.publish(cx, message.sender, message.only, message.kind, message.payload)
                 }) {
                     Ok(true) if reader.is_unlimited() && !incoming.is_empty() => {
-                        broker.publish_more(cx, || reader.next_plain(&mut incoming))
+                        broker.publish_more(cx, |bytes_max| reader.next_plain(&mut incoming, bytes_max))
                     }
                     Ok(_) => {}
                     Err(interrupt) => break interrupt,

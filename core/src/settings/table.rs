@@ -288,8 +288,11 @@ const LIMITS: &[Variable] = &[
         "WRS_MAX_MESSAGE_SIZE",
         "BYTES",
         "1MiB",
-        "Maximum size of a message. A larger one closes the WebSocket with 1009, or gets HTTP 413.",
-        |d, t| put(&mut d.config.message_bytes_max, v::size(t, 1, GIB)),
+        "Maximum size of a message. A larger one closes the WebSocket with 1009, or gets HTTP 413. Unless it is set, users get 64KiB.",
+        |d, t| {
+            d.config.is_message_size_set = true;
+            put(&mut d.config.message_bytes_max, v::size(t, 1, GIB))
+        },
     ),
     value(
         "WRS_MAX_BODY_SIZE",
@@ -769,6 +772,8 @@ mod tests {
             let untouched = format!("{draft:?}");
             let text = row.default.trim_end_matches(" (off)");
             (row.set)(&mut draft, text).unwrap();
+            // Even the default size replaces that of users if it is explicit.
+            draft.config.is_message_size_set &= row.name != "WRS_MAX_MESSAGE_SIZE";
             if row.name != "WRS_AUTH_RESOURCES" {
                 assert_eq!(format!("{draft:?}"), untouched, "{}", row.name);
             }

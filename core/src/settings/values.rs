@@ -65,6 +65,8 @@ pub(crate) struct Config {
     pub(crate) log_format: LogFormat,
     /// `WRS_MAX_MESSAGE_SIZE`. It applies after fragments are joined and decompressed.
     pub(crate) message_bytes_max: usize,
+    /// Whether `WRS_MAX_MESSAGE_SIZE` is set. It then replaces the default of `maxMessageSize`.
+    pub(crate) is_message_size_set: bool,
     /// `WRS_MAX_BODY_SIZE`.
     pub(crate) body_bytes_max: usize,
     /// `WRS_SEND_BUFFER`. It is at least twice `message_bytes_max`.
@@ -217,6 +219,7 @@ impl Default for Config {
             debug: false,
             log_format: LogFormat::Text,
             message_bytes_max: MIB,
+            is_message_size_set: false,
             body_bytes_max: 64 * KIB,
             send_buffer_bytes_max: 4 * MIB,
             unsent_bytes_max: 256 * MIB,

@@ -141,7 +141,6 @@ impl Dispatcher<'_> {
         if self.adapters.emulates_connections() {
             self.serve_emulated();
         }
-        self.io.broker.log_unknown_claims(&mut self.io.cx);
         if matches!(self.drain, Drain::Until { .. }) {
             self.stop_if_drained();
         }

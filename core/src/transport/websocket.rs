@@ -138,10 +138,11 @@ impl MessageReader<'_> {
         self.rate == 0
     }
 
-    /// The shortcut for bursts: the next message if it is one uncompressed frame.
+    /// The shortcut for bursts: the next message if it is one uncompressed frame of at most `bytes_max`.
     #[inline(always)]
-    pub(crate) fn next_plain<'b>(&self, incoming: &mut Incoming<'b>) -> Option<(Kind, &'b [u8])> {
-        self.client.reader.next_plain(&mut incoming.input, &self.limits)
+    pub(crate) fn next_plain<'b>(&self, incoming: &mut Incoming<'b>, bytes_max: usize) -> Option<(Kind, &'b [u8])> {
+        let limits = message::Limits { message_bytes_max: self.limits.message_bytes_max.min(bytes_max as u64) };
+        self.client.reader.next_plain(&mut incoming.input, &limits)
     }
 
     /// Delays the rest of the input.

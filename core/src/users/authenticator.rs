@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::claim_names::{UnknownClaimLog, unknown_claims};
 use super::claims::ClaimsReader;
 use super::key_cache::KeyCache;
 use super::principal::Principal;
@@ -59,7 +58,6 @@ pub(crate) struct Authenticator {
     last: Option<Verified>,
     cache: TokenCache,
     recent: RecentTokens,
-    unknown_claims: UnknownClaimLog,
 }
 
 impl Authenticator {
@@ -71,7 +69,6 @@ impl Authenticator {
             last: None,
             cache: TokenCache::new(config.shards),
             recent: RecentTokens::default(),
-            unknown_claims: UnknownClaimLog::default(),
         }
     }
 
@@ -92,14 +89,6 @@ impl Authenticator {
             out.log(Event::KeysRequested);
         }
         until
-    }
-
-    /// Logs the unknown claims of the tokens that were verified since the last call.
-    #[inline]
-    pub(crate) fn log_unknown_claims(&mut self, out: &mut Actions) {
-        if self.unknown_claims.is_due() {
-            self.unknown_claims.log_due(out);
-        }
     }
 
     /// Whether this iteration of the event loop has checked enough signatures. [`Authenticator::verify`] works regardless.
@@ -138,11 +127,7 @@ impl Authenticator {
             return Ok(Arc::clone(identity));
         }
         let claims = self.verifier.verify(token, current.now)?;
-        let unknown = unknown_claims(&claims);
         let identity = Arc::new(self.claims.read(claims, current.millis)?.with_token(hash, token.len()));
-        for claim in unknown {
-            self.unknown_claims.record(current.now, identity.user(), claim);
-        }
         if let Some(keys) = self.verifier.key_set(current.now).filter(|_| self.verifier.cost(token).is_some()) {
             self.cache.insert(keys, hash, Arc::clone(&identity));
         } else if is_signed_with_secret(token) {

@@ -2,16 +2,19 @@
 //!
 //! Names can be guessed, so rights are checked first: a client without them cannot tell whether a named channel exists.
 
+use serde_json::Value;
+
 use super::authenticator::Current;
 use super::namespaces::Namespaces;
 use super::principal::Principal;
-use super::rules::{NOTHING, union};
+use super::rules::{NOTHING, Rules, union};
 use crate::auth::backend_response::BackendResponse;
 use crate::auth::grant::{ChannelTokens, Denied, Grant, Intent};
 use crate::auth::identity::{Identity, Rights};
 use crate::auth::pattern_set::PatternSet;
 use crate::auth::tokens::Permissions;
 use crate::base::id::ChannelId;
+use crate::base::name::WILDCARD;
 use crate::model::name::{ChannelName, ChannelRef};
 
 /// The result of a successful authorization.
@@ -25,11 +28,13 @@ pub(crate) enum Access {
 /// What a user, or an anonymous client, may do on a named channel.
 pub(crate) fn permissions(namespaces: &Namespaces, identity: Option<&Identity>, name: &ChannelName) -> Permissions {
     let is_listed = |patterns: &PatternSet| patterns.covers(name.as_str());
-    let (listed, claims) = match identity.map(Identity::rights) {
-        Some(Rights::Listed { receive, send }) => {
+    let (listed, claims) = match identity.map(|identity| (identity, identity.rights())) {
+        Some((_, Rights::Listed { receive, send })) => {
             (Permissions { receive: is_listed(receive), send: is_listed(send) }, None)
         }
-        Some(Rights::Rules(claims)) => (NOTHING, Some(claims)),
+        Some((identity, Rights::Rules(claims))) => {
+            (NOTHING, namespaces.check_claims_for(identity, name).is_ok().then_some(claims))
+        }
         None => (NOTHING, None),
     };
     let namespace = namespaces.get(name.namespace());
@@ -141,10 +146,7 @@ pub(crate) fn authorize(
         Intent::Connect | Intent::Describe => (allowed == NOTHING).then_some(cannot_subscribe),
     };
     match (missing_right, id) {
-        (Some(denied), _) if identity.is_some() && backend_rights.is_some() => Err(denied),
-        (Some(denied), _) if identity.is_some() => {
-            Err(missing_claim(namespaces, principal, name, intent).unwrap_or(denied))
-        }
+        (Some(denied), _) if identity.is_some() => Err(explain(namespaces, principal, name, intent, denied)),
         (Some(_), _) if has_tokens => Err(refusal.unwrap_or(Denied::NoneForName)),
         (Some(_), _) if namespaces.is_empty() => Err(Denied::MissingWithoutNamespaces),
         (Some(_), _) => Err(Denied::MissingForName),
@@ -166,24 +168,57 @@ pub(crate) fn authorize_wildcard(
     if principal.has_api_token {
         return Ok(None);
     }
+    let explained = |denied| explain(namespaces, principal, pattern, Intent::Subscribe, denied);
     match decide(namespaces, identity, pattern, Intent::Subscribe, lookup)? {
         Decision { permissions: allowed, backend_rights } if allowed.receive => Ok(backend_rights),
-        Decision { backend_rights: Some(_), .. } => Err(Denied::BackendRefusesSubscribe),
+        Decision { backend_rights: Some(_), .. } => Err(explained(Denied::BackendRefusesSubscribe)),
         _ if identity.is_none() && principal.channel_tokens.is_empty() => Err(Denied::MissingForName),
-        _ => Err(missing_claim(namespaces, principal, pattern, Intent::Subscribe).unwrap_or(Denied::UncoveredWildcard)),
+        _ => Err(explained(Denied::UncoveredWildcard)),
     }
 }
 
-/// Explains a refusal by the rules, if it is due to a claim that the user's token lacks.
+/// Whether the rules let a user subscribe to a wildcard, but do not cover all its names with more segments.
+pub(crate) fn covers_partly(namespaces: &Namespaces, identity: &Identity, pattern: &ChannelName) -> bool {
+    rules_for(namespaces, identity, pattern).is_some_and(|(rules, claims)| {
+        let covers = |name: &str| rules.permissions(name, Some(claims)).receive;
+        pattern.as_str().ends_with(WILDCARD) && covers(pattern.as_str()) && !covers(&format!("{pattern}:{WILDCARD}"))
+    })
+}
+
+/// The rules and the claims that decide a user's rights on a name. `None` if the token lists its rights.
+fn rules_for<'a>(
+    namespaces: &'a Namespaces,
+    identity: &'a Identity,
+    name: &ChannelName,
+) -> Option<(&'a Rules, &'a Value)> {
+    let Rights::Rules(claims) = identity.rights() else { return None };
+    Some((&namespaces.get(name.namespace())?.rules, claims))
+}
+
+/// Replaces the refusal of a user with one that names a likely mistake in the token or the rules.
 #[cold]
-fn missing_claim(namespaces: &Namespaces, principal: &Principal, name: &ChannelName, intent: Intent) -> Option<Denied> {
-    let Rights::Rules(claims) = principal.identity()?.rights() else { return None };
-    let wanted = match intent {
-        Intent::Manage => return None,
-        _ => Permissions { receive: intent != Intent::Publish, send: intent != Intent::Subscribe },
-    };
-    let claim = namespaces.get(name.namespace())?.rules.missing_claim(name.as_str(), claims, wanted)?;
-    Some(Denied::MissingClaim { claim: claim.as_str().to_owned(), is_for_publishing: intent == Intent::Publish })
+fn explain(
+    namespaces: &Namespaces,
+    principal: &Principal,
+    name: &ChannelName,
+    intent: Intent,
+    denied: Denied,
+) -> Denied {
+    let Some(identity) = principal.identity().filter(|_| intent != Intent::Manage) else { return denied };
+    if let Err(error) = namespaces.check_claims_for(identity, name) {
+        return Denied::Token(error);
+    }
+    let Some((rules, claims)) = rules_for(namespaces, identity, name) else { return denied };
+    let is_for_publishing = intent == Intent::Publish;
+    let wanted = Permissions { receive: !is_for_publishing, send: intent != Intent::Subscribe };
+    if let Some(pattern) = rules.short_pattern(name.as_str(), claims, wanted) {
+        return Denied::NameTooDeep { pattern: pattern.to_string(), is_for_publishing };
+    }
+    // A backend may have had its own reason.
+    match rules.missing_claim(name.as_str(), claims, wanted).filter(|_| namespaces.endpoint(name).is_none()) {
+        Some(claim) => Denied::MissingClaim { claim: claim.as_str().to_owned(), is_for_publishing },
+        None => denied,
+    }
 }
 
 fn by_channel_token(current: Current, principal: &Principal, id: ChannelId, intent: Intent) -> Result<Grant, Denied> {
@@ -194,7 +229,7 @@ fn by_channel_token(current: Current, principal: &Principal, id: ChannelId, inte
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::auth::admission::TokenHash;

@@ -33,11 +33,14 @@ impl<'a> Authorizer<'a> {
     }
 
     pub(crate) fn authenticate(&mut self, credentials: &Credentials) -> Result<Principal, TokenError> {
-        self.authenticator.authenticate(credentials, self.current)
+        let principal = self.authenticator.authenticate(credentials, self.current)?;
+        principal.identity().map(|identity| self.namespaces.check_claims(identity)).transpose()?;
+        Ok(principal)
     }
 
     pub(crate) fn verify_token(&mut self, token: &str) -> Result<Arc<Identity>, TokenError> {
-        self.authenticator.verify(token, self.current)
+        let identity = self.authenticator.verify(token, self.current)?;
+        self.namespaces.check_claims(&identity).map(|()| identity)
     }
 
     /// Authorizes a request about a channel that need not exist.

@@ -1,26 +1,17 @@
 //! Finds the claims of a JWT that are meant for wrs, but that it does not read.
 //!
-//! A token without a list of rights gets all that the namespaces' rules allow, so an overlooked list widens its rights. A list under
-//! another letter case is refused. Other unknown names are only logged, because a rule or a backend may use them.
-
-use std::time::Duration;
+//! A token without a list of rights gets all that the namespaces' rules allow, so an overlooked list would widen its rights. A list
+//! under another letter case is always refused. A stray claim is refused unless a rule or a backend reads it.
 
 use serde_json::Value;
 
-use crate::auth::channel_pattern::ChannelPattern;
-use crate::base::text::shorten;
-use crate::base::time::Time;
-use crate::effect::Actions;
-use crate::telemetry::event::Event;
+use crate::auth::channel_pattern::{ChannelPattern, ClaimPath};
+use crate::auth::identity::StrayClaim;
 
 /// The claim that holds the rights and the info.
 pub(super) const OWN: &str = "wrs";
 pub(super) const RIGHTS: [&str; 2] = ["receive", "send"];
 pub(super) const INFO: &str = "info";
-
-/// The most names that a shard logs in one [`LOG_PERIOD`].
-const LOGGED_NAMES_MAX: usize = 16;
-const LOG_PERIOD: Duration = Duration::from_secs(3_600);
 
 fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
@@ -57,46 +48,23 @@ pub(super) fn miscased_rights(claims: &Value) -> Option<String> {
     })
 }
 
-/// The JSON pointers of the unknown keys in `wrs`, and of lists of rights that are beside `wrs` instead of in it.
-pub(super) fn unknown_claims(claims: &Value) -> Vec<String> {
+/// The unknown keys in `wrs` and the misplaced lists of a token that has no list of rights.
+pub(super) fn stray_claims(claims: &Value) -> Box<[StrayClaim]> {
     let is_misplaced = |key: &str| {
         let dotted = key.split_once('.').filter(|(claim, _)| equals_in_any_case(claim, OWN));
         right_in_any_case(dotted.map_or(key, |(_, right)| right)).is_some()
     };
-    let beside = fields(claims).filter(|(key, value)| looks_like_rights(value) && is_misplaced(key));
-    let inside = claims.get(OWN).into_iter().flat_map(fields);
-    let inside = inside.filter(|(key, _)| *key != INFO && !RIGHTS.contains(&key.as_str()));
-    let beside = beside.map(|(key, _)| format!("/{key}"));
-    beside.chain(inside.map(|(key, _)| format!("/{OWN}/{}", shorten(key)))).take(LOGGED_NAMES_MAX).collect()
+    let beside = fields(claims).filter(|(key, value)| is_misplaced(key) && looks_like_rights(value));
+    let inside = claims.get(OWN).into_iter().flat_map(fields).filter(|(key, _)| *key != INFO);
+    let beside = beside.map(|(key, _)| StrayClaim::Beside(key.as_str().into()));
+    beside.chain(inside.map(|(key, _)| StrayClaim::Inside(key.as_str().into()))).collect()
 }
 
-/// Logs each unknown claim once per period, so that a frequent one neither fills the log nor hides a rare one.
-#[derive(Debug, Default)]
-pub(super) struct UnknownClaimLog {
-    period_end: Time,
-    logged: Vec<String>,
-    due: Vec<Event>,
-}
-
-impl UnknownClaimLog {
-    pub(super) fn record(&mut self, now: Time, user: &str, claim: String) {
-        if now >= self.period_end {
-            self.period_end = now + LOG_PERIOD;
-            self.logged.clear();
-        }
-        if self.logged.len() < LOGGED_NAMES_MAX && !self.logged.contains(&claim) {
-            self.logged.push(claim.clone());
-            self.due.push(Event::ClaimUnknown { claim, user: user.to_owned() });
-        }
-    }
-
-    #[inline]
-    pub(super) fn is_due(&self) -> bool {
-        !self.due.is_empty()
-    }
-
-    #[cold]
-    pub(super) fn log_due(&mut self, out: &mut Actions) {
-        self.due.drain(..).for_each(|event| out.log(event));
-    }
+/// The claim that is not stray if a rule reads this path.
+pub(super) fn claim_read_by(path: &ClaimPath) -> Option<StrayClaim> {
+    let mut names = path.names().into_iter();
+    Some(match names.next()? {
+        claim if claim == OWN => StrayClaim::Inside(names.next()?.into()),
+        claim => StrayClaim::Beside(claim.into()),
+    })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use super::claim_names::{INFO, OWN, RIGHTS, miscased_rights};
+use super::claim_names::{INFO, OWN, RIGHTS, miscased_rights, stray_claims};
 use crate::auth::channel_pattern::{ChannelPattern, ClaimPath};
 use crate::auth::identity::TokenError::{self, Invalid};
 use crate::auth::identity::{Identity, Rights, Validity};
@@ -55,21 +55,28 @@ impl ClaimsReader {
         let validity = self.validity(&claims, millis)?;
         let own = match claims.get(OWN) {
             None | Some(Value::Null) => &Value::Null,
+            // Go's `omitempty` writes this for a user without channels.
+            Some(Value::Object(own)) if own.is_empty() => {
+                return Err(Invalid(
+                    "The token's claim \"wrs\" is empty. To grant nothing, write \"wrs\":{\"receive\":[]}. To apply the \
+                     namespaces' rules, leave \"wrs\" out.",
+                ));
+            }
             Some(own) if own.is_object() => own,
             Some(_) => return Err(Invalid("The token's claim \"wrs\" is not an object.")),
         };
         let info = self.info(own.get(INFO), &claims);
-        let rights = match RIGHTS.map(|right| own.get(right)) {
-            [None, None] => Rights::Rules(claims),
+        let (strays, rights) = match RIGHTS.map(|right| own.get(right)) {
+            [None, None] => (stray_claims(&claims), Rights::Rules(claims)),
             [receive, send] => {
                 let (receive, send) = (patterns(receive)?, patterns(send)?);
                 if receive.len() + send.len() > PATTERNS_MAX {
                     return Err(Invalid("The token's claims \"wrs.receive\" and \"wrs.send\" exceed 128 patterns."));
                 }
-                Rights::Listed { receive, send }
+                (Box::default(), Rights::Listed { receive, send })
             }
         };
-        Ok(Identity::new(user, validity, info, rights))
+        Ok(Identity::new(user, validity, info, rights).with_strays(strays))
     }
 
     fn user(&self, claims: &Value) -> Result<Arc<str>, TokenError> {
@@ -209,7 +216,8 @@ mod tests {
         };
         assert_eq!(listed(json!({"receive": ["a:*", "b:1"]})), Some((2, 0)));
         assert_eq!([json!({"send": []}), json!({"receive": null})].map(listed), [Some((0, 0)); 2]);
-        assert_eq!([json!(null), json!({}), json!({"info": 1})].map(listed), [None; 3]);
+        assert_eq!([json!(null), json!({"info": 1})].map(listed), [None; 2]);
+        assert_invalid(read(json!({"wrs": {}})), "\"wrs\" is empty");
     }
 
     #[test]

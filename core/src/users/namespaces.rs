@@ -1,10 +1,15 @@
 //! `WRS_NAMESPACES`: the channel settings and the rules for each first segment of a channel name.
 
+use std::collections::BTreeSet;
+
 use super::backend::Endpoint;
+use super::claim_names::claim_read_by;
 use super::digest;
 use super::json::Node;
 use super::rules::Rules;
+use crate::auth::channel_pattern::ClaimPath;
 use crate::auth::grant::Denied;
+use crate::auth::identity::{Identity, StrayClaim, TokenError};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::text::{self, shorten};
 use crate::model::channel::Channel;
@@ -39,6 +44,40 @@ impl Directions {
     }
 }
 
+/// A quota that has a default for some clients.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum Quota {
+    #[default]
+    Unset,
+    Lifted,
+    Limit(u64),
+}
+
+impl Quota {
+    fn parse(node: Option<Node>, expected: &str, read: fn(&str) -> Option<u64>) -> Result<Self, String> {
+        let read = |given: &str| match text::value(given) {
+            "-1" => Some(Quota::Lifted),
+            _ => read(given).filter(|limit| *limit > 0).map(Quota::Limit),
+        };
+        node.map_or(Ok(Quota::Unset), |node| node.read(&format!("{expected}, or -1 for no limit"), read))
+    }
+
+    /// The limit for a client that has this default.
+    #[inline]
+    pub(crate) fn or(self, default: Option<u64>) -> Option<u64> {
+        match self {
+            Quota::Unset => default,
+            Quota::Lifted => None,
+            Quota::Limit(limit) => Some(limit),
+        }
+    }
+
+    /// The limit that the namespace sets.
+    pub(crate) fn limit(self) -> Option<u64> {
+        self.or(None)
+    }
+}
+
 /// The quotas of a namespace. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct NamespaceLimits {
@@ -46,9 +85,9 @@ pub(crate) struct NamespaceLimits {
     pub(crate) channels_per_user: Option<u64>,
     /// The bytes of its durable channels, as `WRS_MAX_STORAGE` counts them.
     pub(crate) storage: Option<u64>,
-    pub(crate) message_size: Option<u64>,
+    pub(crate) message_size: Quota,
     /// One user's messages per second on a node.
-    pub(crate) message_rate: Option<u64>,
+    pub(crate) message_rate: Quota,
 }
 
 /// What applies to the wildcard subscriptions in a namespace.
@@ -153,15 +192,15 @@ impl Namespace {
         let pattern =
             settings.pattern.or(Some(if settings.queue.is_some() { Pattern::WorkQueue } else { Pattern::PubSub }));
         let defaults = PartialSettings { pattern, ..settings }.complete(None).map_err(|why| node.error(why))?;
-        let count =
-            |node: Node| node.read("a whole number of at least 1", |given| text::whole(given).filter(|n| *n > 0));
-        let size = |node: Node| node.read("a size such as \"64KiB\"", |given| text::size(given).filter(|n| *n > 0));
+        const COUNT: &str = "a whole number of at least 1";
+        const SIZE: &str = "a size such as \"64KiB\"";
+        let count = |node: Node| node.read(COUNT, |given| text::whole(given).filter(|n| *n > 0));
         Ok(Namespace {
             limits: NamespaceLimits {
-                channels_per_user: per_user.map(count).transpose()?,
-                storage: storage.map(size).transpose()?,
-                message_size: message_size.map(size).transpose()?,
-                message_rate: message_rate.map(count).transpose()?,
+                channels_per_user: Quota::parse(per_user, COUNT, text::whole)?.limit(),
+                storage: Quota::parse(storage, SIZE, text::size)?.limit(),
+                message_size: Quota::parse(message_size, SIZE, text::size)?,
+                message_rate: Quota::parse(message_rate, COUNT, text::whole)?,
             },
             wildcards: WildcardSettings::parse(wildcards, max_snapshot, defaults)?,
             bridge: bridge
@@ -172,7 +211,9 @@ impl Namespace {
             settings,
             on_use: PartialSettings::default().complete(Some(&settings)).ok(),
             max_channels: max_channels.map_or(Ok(MAX_CHANNELS_DEFAULT), count)?,
-            rules: allow.map_or(Ok(Rules::default()), |allow| Rules::parse(name, &allow))?,
+            rules: allow.map_or(Ok(Rules::default()), |allow| {
+                Rules::parse(name, &allow, &ClaimPath::new(&config.jwt.user_claim))
+            })?,
             authorize: authorize.as_ref().map(Endpoint::parse).transpose()?,
         })
     }
@@ -182,6 +223,8 @@ impl Namespace {
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Namespaces {
     by_name: BoxedMap<String, Namespace>,
+    /// The claims that any rule reads.
+    read_claims: BTreeSet<StrayClaim>,
     digest: u64,
 }
 
@@ -215,7 +258,9 @@ impl Namespaces {
             let namespace = Namespace::parse(&name, &node, config)?;
             namespaces.insert(name, namespace);
         }
-        Ok(Namespaces { by_name: namespaces, digest: digest::of_namespaces(&json) })
+        let paths = namespaces.values().flat_map(|namespace: &Namespace| namespace.rules.claims());
+        let read_claims = paths.filter_map(claim_read_by).collect();
+        Ok(Namespaces { by_name: namespaces, read_claims, digest: digest::of_namespaces(&json) })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -229,6 +274,31 @@ impl Namespaces {
 
     pub(crate) fn get(&self, namespace: &str) -> Option<&Namespace> {
         self.by_name.get(namespace)
+    }
+
+    /// Refuses a token with a stray claim that neither a rule nor any backend reads.
+    #[inline]
+    pub(super) fn check_claims(&self, identity: &Identity) -> Result<(), TokenError> {
+        if identity.strays().is_empty() || self.endpoints().next().is_some() {
+            return Ok(());
+        }
+        self.check_strays(identity)
+    }
+
+    /// Like [`Namespaces::check_claims`] in one namespace, because the backend of another does not decide there.
+    #[inline]
+    pub(super) fn check_claims_for(&self, identity: &Identity, name: &ChannelName) -> Result<(), TokenError> {
+        if identity.strays().is_empty() || self.endpoint(name).is_some() {
+            return Ok(());
+        }
+        self.check_strays(identity)
+    }
+
+    fn check_strays(&self, identity: &Identity) -> Result<(), TokenError> {
+        match identity.strays().iter().find(|stray| !self.read_claims.contains(stray)) {
+            Some(stray) => Err(TokenError::InvalidFor(identity.user().clone(), stray.to_string().into())),
+            None => Ok(()),
+        }
     }
 
     /// A channel to suggest at startup: one that is created on first use, and on which the rules let `user` publish and subscribe.
@@ -355,6 +425,7 @@ mod tests {
             (r#"{"room": {"pattern": "echo", "history": true}}"#, "room: "),
             (r#"{"room": {"maxChannels": 0}}"#, "room.maxChannels: expected a whole number of at least 1"),
             (r#"{"room": {"allow": [{"channels": "room:*", "may": ["read"]}]}}"#, "room.allow[0].may[0]: expected"),
+            (r#"{"room": {"maxMessageRate": 0}}"#, "room.maxMessageRate: expected a whole number of at least 1, or -1"),
             (r#"{"room": {"bridge": "in"}}"#, "room.bridge: requires"),
             (r#"{"room": {"pattern": "work-queue", "bridge": "in"}}"#, "room.bridge: requires"),
             (r#"{"room": {"pattern": "pub-sub", "bridge": true}}"#, "room.bridge: expected"),

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::auth::account::Account;
+use crate::auth::account::{Account, Standing};
 use crate::auth::admission::TokenHash;
 use crate::auth::identity::Identity;
 
@@ -34,6 +34,11 @@ impl Principal {
     /// `None` if no limits per user apply.
     pub(crate) fn account(&self, from: IpAddr) -> Option<Account> {
         (!self.has_api_token).then(|| Account::new(self.identity(), from))
+    }
+
+    /// For a name without a channel, on which no channel token can be valid.
+    pub(crate) fn standing(&self) -> Standing<'_> {
+        if self.has_api_token { Standing::Trusted } else { Standing::by_rights(self.identity()) }
     }
 
     /// For a request or connection with several channels: a token of one channel does not rule out anonymous access to another.

@@ -29,12 +29,13 @@ struct Rule {
 pub(super) struct Rules(Vec<Rule>);
 
 impl Rules {
-    pub(super) fn parse(namespace: &str, allow: &Node) -> Result<Self, String> {
+    /// `user` is the claim of `WRS_JWT_USER`.
+    pub(super) fn parse(namespace: &str, allow: &Node, user: &ClaimPath) -> Result<Self, String> {
         let rules = allow.elements();
         if rules.len() > RULES_MAX {
             return Err(allow.error(format_args!("a namespace may have at most {RULES_MAX} rules")));
         }
-        rules.iter().map(|rule| Rule::parse(namespace, rule)).collect::<Result<_, _>>().map(Rules)
+        rules.iter().map(|rule| Rule::parse(namespace, rule, user)).collect::<Result<_, _>>().map(Rules)
     }
 
     /// What the rules allow on a channel. Without `claims`, only anonymous rules apply.
@@ -47,8 +48,26 @@ impl Rules {
 
     /// A claim that the token lacks, and with which a rule could grant one of the `wanted` rights on a channel.
     pub(super) fn missing_claim(&self, name: &str, claims: &Value, wanted: Permissions) -> Option<&ClaimPath> {
-        let grants = |rule: &&Rule| rule.permissions.receive && wanted.receive || rule.permissions.send && wanted.send;
-        self.0.iter().filter(grants).find_map(|rule| rule.missing_claim(name, claims))
+        self.granting(wanted).find_map(|rule| rule.missing_claim(name, claims))
+    }
+
+    /// A pattern that would grant one of the `wanted` rights on a channel if its last `*` matched several segments.
+    pub(super) fn short_pattern(&self, name: &str, claims: &Value, wanted: Permissions) -> Option<&ChannelPattern> {
+        let mut patterns = self.granting(wanted).filter(|rule| rule.holds_for(claims)).flat_map(|rule| &rule.channels);
+        patterns.find(|pattern| pattern.is_too_short_for(name, claims))
+    }
+
+    fn granting(&self, wanted: Permissions) -> impl Iterator<Item = &Rule> {
+        self.0
+            .iter()
+            .filter(move |rule| rule.permissions.receive && wanted.receive || rule.permissions.send && wanted.send)
+    }
+
+    /// The claims in the placeholders and conditions.
+    pub(super) fn claims(&self) -> impl Iterator<Item = &ClaimPath> {
+        self.0.iter().flat_map(|rule| {
+            rule.channels.iter().flat_map(ChannelPattern::claims).chain(rule.conditions.iter().map(|(path, _)| path))
+        })
     }
 
     /// Whether an anonymous rule lists the name without a wildcard.
@@ -64,11 +83,12 @@ impl Rules {
 
 impl Rule {
     /// A field that is `null` is an error here, because ignoring it could widen the rule.
-    fn parse(namespace: &str, rule: &Node) -> Result<Self, String> {
+    fn parse(namespace: &str, rule: &Node, user: &ClaimPath) -> Result<Self, String> {
         let [channels, granted, conditions, anonymous] = rule.fields(["channels", "may", "if", "anonymous"])?;
         let missing = |field| rule.error(format_args!("the field \"{field}\" is missing or empty"));
         let channels = channels.map_or_else(Vec::new, |channels| channels.elements());
-        let channels: Vec<_> = channels.iter().map(|element| pattern(namespace, element)).collect::<Result<_, _>>()?;
+        let channels: Vec<_> =
+            channels.iter().map(|element| pattern(namespace, element, user)).collect::<Result<_, _>>()?;
         let words = granted.map_or_else(Vec::new, |granted| granted.elements());
         let granted =
             words.iter().try_fold(NOTHING, |granted, word| permission(word).map(|more| union(granted, more)))?;
@@ -89,8 +109,11 @@ impl Rule {
 
     fn applies(&self, name: &str, claims: Option<&Value>) -> bool {
         let Some(claims) = claims.or(self.is_anonymous.then_some(&Value::Null)) else { return false };
-        self.channels.iter().any(|pattern| pattern.matches(name, claims))
-            && self.conditions.iter().all(|(path, wanted)| path.any(claims, |claim| claim == wanted))
+        self.channels.iter().any(|pattern| pattern.matches(name, claims)) && self.holds_for(claims)
+    }
+
+    fn holds_for(&self, claims: &Value) -> bool {
+        self.conditions.iter().all(|(path, wanted)| path.any(claims, |claim| claim == wanted))
     }
 
     /// The first claim that the token lacks, if only such claims keep the rule from applying.
@@ -120,11 +143,21 @@ impl Serialize for Rule {
     }
 }
 
-fn pattern(namespace: &str, node: &Node) -> Result<ChannelPattern, String> {
+fn pattern(namespace: &str, node: &Node, user: &ClaimPath) -> Result<ChannelPattern, String> {
     let text = node.read("a pattern such as \"room:*\"", |text| Some(text.to_owned()))?;
     let invalid = |why: &str| node.error(format_args!("invalid pattern {:?}: {why}", shorten(&text)));
     let pattern = ChannelPattern::parse(text::trim(&text)).map_err(invalid)?;
-    if pattern.is_in(namespace) { Ok(pattern) } else { Err(invalid(&format!("it must start with \"{namespace}:\""))) }
+    if !pattern.is_in(namespace) {
+        return Err(invalid(&format!("it must start with \"{namespace}:\"")));
+    }
+    // A backend names channels after the user's id, which this placeholder would never match.
+    if pattern.claims().any(|claim| claim.as_str() == "sub" && !claim.is_same(user)) {
+        return Err(invalid(&format!(
+            "{{sub}} is not the user, because WRS_JWT_USER is {0:?}; write {{{0}}} for the user, or {{/sub}} for the claim \"sub\"",
+            user.as_str()
+        )));
+    }
+    Ok(pattern.for_user(user))
 }
 
 fn permission(word: &Node) -> Result<Permissions, String> {
@@ -165,7 +198,11 @@ mod tests {
     const SEND: Permissions = Permissions { receive: false, send: true };
 
     fn parse(allow: Value) -> Result<Rules, String> {
-        Rules::parse("room", &Node::root(&allow.to_string())?)
+        parse_for("sub", allow)
+    }
+
+    fn parse_for(user: &str, allow: Value) -> Result<Rules, String> {
+        Rules::parse("room", &Node::root(&allow.to_string())?, &ClaimPath::new(user))
     }
 
     fn matches(channels: &str, name: &str, claims: Value) -> bool {
@@ -195,6 +232,32 @@ mod tests {
             assert!(!matches("room:{org}:*", "room:7:a:b", json!({"org": org})), "{org}");
         }
         assert!(!matches("room:{org}", "room:null", json!({})));
+    }
+
+    #[test]
+    fn a_last_wildcard_directly_after_the_user_matches_one_segment() {
+        let claims = json!({"sub": "a", "oid": "a", "org": "a"});
+        for (user, channels, expected) in [
+            ("sub", "room:{sub}:*", [true, false, false]),
+            ("sub", "room:{/sub}:*", [true, false, false]),
+            ("/sub", "room:{sub}:*", [true, false, false]),
+            ("oid", "room:{oid}:*", [true, false, false]),
+            ("sub", "room:{org}:*", [true, true, true]),
+            ("sub", "room:{sub}:*:*", [false, true, true]),
+            ("sub", "room:{sub}:b:*", [false, true, true]),
+        ] {
+            let rules = parse_for(user, json!({"channels": channels, "may": "send"})).unwrap();
+            let names = ["room:a:b", "room:a:b:c", "room:a:b:c:d"];
+            assert_eq!(names.map(|name| rules.permissions(name, Some(&claims)) == SEND), expected, "{channels}");
+        }
+    }
+
+    #[test]
+    fn the_placeholder_sub_is_refused_if_another_claim_is_the_user() {
+        let rule = |channels| json!({"channels": channels, "may": "send", "if": {"sub": "a"}});
+        assert_error(parse_for("oid", rule("room:a:{sub}")), "write {oid} for the user, or {/sub} for the claim");
+        assert_error(parse_for("/u/id", rule("room:{sub}")), "write {/u/id} for the user");
+        assert!(parse_for("oid", rule("room:{oid}:{/sub}")).is_ok());
     }
 
     #[test]

@@ -67,7 +67,8 @@ impl Schedule {
             ))
         });
         let schedule = Schedule { name, queue, cron: expression, timetable, data, warning };
-        let own_max = namespaces.get(schedule.queue.namespace()).and_then(|namespace| namespace.limits.message_size);
+        let own_max =
+            namespaces.get(schedule.queue.namespace()).and_then(|namespace| namespace.limits.message_size.limit());
         let bytes_max = own_max.unwrap_or(u64::MAX).min(config.message_bytes_max as u64);
         if schedule.payload(u64::MAX).len() as u64 > bytes_max {
             return Err(node.error(format_args!("with this data, a task exceeds the limit of {bytes_max} bytes")));

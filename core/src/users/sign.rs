@@ -8,11 +8,12 @@ use serde_json::{Map, Value, json};
 use super::audience::Audiences;
 use super::claims::ClaimsReader;
 use super::crypto;
+use super::namespaces::Namespaces;
 use super::verifier::Verifier;
 use crate::auth::channel_pattern::ClaimPath;
 use crate::auth::identity::TokenError;
 use crate::base::time::Time;
-use crate::settings::JwtSettings;
+use crate::settings::Config;
 
 /// Sets a claim, and creates the objects that lead to it.
 fn set_claim(claims: &mut Value, path: &ClaimPath, text: &str) {
@@ -24,13 +25,8 @@ fn set_claim(claims: &mut Value, path: &ClaimPath, text: &str) {
 }
 
 /// Returns an HS256 token that a node with these settings accepts. `claims` is a JSON object with further claims.
-pub(crate) fn sign(
-    settings: &JwtSettings,
-    user: &str,
-    now: Duration,
-    ttl: Duration,
-    claims: &str,
-) -> Result<String, String> {
+pub(crate) fn sign(config: &Config, user: &str, now: Duration, ttl: Duration, claims: &str) -> Result<String, String> {
+    let settings = &config.jwt;
     let secret = settings.secret.as_ref().ok_or(
         "No JWT secret is set. Pass the server's configuration file with --config FILE, or set WRS_JWT_SECRET.",
     )?;
@@ -54,9 +50,17 @@ pub(crate) fn sign(
         .map_err(|error| format!("Cannot sign the token: {error}."))?;
     let millis = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
     let verified = Verifier::new(settings).verify(&token, Time::ZERO);
-    match verified.and_then(|claims| ClaimsReader::new(settings).read(claims, millis)) {
-        Err(TokenError::Invalid(check)) => Err(check.to_owned()),
-        Err(TokenError::InvalidFor(_, check)) => Err(check.into_owned()),
+    let identity = match verified.and_then(|claims| ClaimsReader::new(settings).read(claims, millis)) {
+        Err(TokenError::Invalid(check)) => return Err(check.to_owned()),
+        Err(TokenError::InvalidFor(_, check)) => return Err(check.into_owned()),
+        identity => identity.ok(),
+    };
+    // Only a node reads namespaces from a file of their own.
+    let identity = identity.filter(|_| config.namespaces.path.is_none());
+    match identity.map(|identity| Namespaces::of(config).check_claims(&identity)) {
+        Some(Err(TokenError::InvalidFor(_, check))) => {
+            Err(format!("{check} If a rule or a backend reads it, pass the server's configuration with --config FILE."))
+        }
         _ => Ok(token),
     }
 }

@@ -251,6 +251,16 @@ mod tests {
     }
 
     #[test]
+    fn a_rule_for_sub_stops_the_start_if_another_claim_is_the_user() {
+        let start = |channels: &str| {
+            let namespaces = format!(r#"{{"user": {{"allow": {{"channels": "{channels}", "may": "receive"}}}}}}"#);
+            start_guarded(&[JWT, ("WRS_JWT_USER", "oid"), ("WRS_NAMESPACES", &namespaces)], "")
+        };
+        assert_error(start("user:{sub}"), "write {oid} for the user, or {/sub} for the claim");
+        assert_eq!(["user:{oid}", "user:{/sub}"].map(start), [Ok(Vec::new()), Ok(Vec::new())]);
+    }
+
+    #[test]
     fn files_must_be_valid_at_start_up() {
         assert_error(start_guarded(&[("WRS_JWT_KEYS", "keys.json")], r#"{"keys": []}"#), "has no signing key");
         assert_error(

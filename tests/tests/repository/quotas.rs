@@ -1,4 +1,4 @@
-//! Checks that every sample of a namespace in which users may send has quotas. Without them, one request can disconnect a whole room.
+//! Checks that every sample of a namespace in which users may create any number of channels limits that. The quota has no default.
 
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::panic)]
@@ -29,31 +29,13 @@ fn namespaces(text: &str) -> impl Iterator<Item = &str> {
     tables.chain(text.lines().filter(is_inline))
 }
 
-/// Whether a page signs a token with `wrs jwt --send` for this inline namespace.
-fn is_granted_by_claim(text: &str, namespace: &str) -> bool {
-    let name = namespace.split(' ').next().unwrap_or_default();
-    let mut lists = text.split("--send '").skip(1).filter_map(|rest| rest.split('\'').next());
-    lists.any(|list| list.split(',').any(|pattern| pattern.starts_with(&format!("{name}:"))))
-}
-
-fn missing_quotas(text: &str, namespace: &str) -> Vec<&'static str> {
-    let mut rules_to_send = namespace.split("channels").skip(1).filter(|rule| rule.contains("\"send\"")).peekable();
-    // A backend can grant `send` too, but it also decides which channels a user may create.
-    let may_send = rules_to_send.peek().is_some()
-        || is_granted_by_claim(text, namespace)
-        || namespace.contains("\nauthorize")
-        || namespace.contains("\"authorize\":");
-    let may_create = rules_to_send.any(|rule| rule.contains('*'));
-    let quotas = [("maxMessageSize", may_send), ("maxMessageRate", may_send), ("maxChannelsPerUser", may_create)];
-    quotas
-        .into_iter()
-        .filter(|(quota, is_needed)| *is_needed && !namespace.contains(quota))
-        .map(|(quota, _)| quota)
-        .collect()
+fn lacks_quota(namespace: &str) -> bool {
+    let may_create = namespace.split("channels").skip(1).any(|rule| rule.contains("\"send\"") && rule.contains('*'));
+    may_create && !namespace.contains("maxChannelsPerUser")
 }
 
 #[test]
-fn every_sample_that_lets_users_send_has_quotas() {
+fn every_sample_that_lets_users_create_channels_has_a_quota() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let files = FOLDERS.iter().flat_map(|folder| files_below(root.join(folder))).chain(files_in(root));
     let (mut with_quotas, mut failures) = (0, Vec::new());
@@ -62,10 +44,9 @@ fn every_sample_that_lets_users_send_has_quotas() {
     {
         let text = format!("\n{}", std::fs::read_to_string(&file).unwrap());
         for namespace in namespaces(&text) {
-            with_quotas += usize::from(namespace.contains("maxMessageRate"));
-            let missing = missing_quotas(&text, namespace);
-            if !missing.is_empty() {
-                failures.push(format!("{}: {} lacks {missing:?}", file.display(), namespace.lines().next().unwrap()));
+            with_quotas += usize::from(namespace.contains("maxChannelsPerUser"));
+            if lacks_quota(namespace) {
+                failures.push(format!("{}: {}", file.display(), namespace.lines().next().unwrap()));
             }
         }
     }
@@ -74,18 +55,13 @@ fn every_sample_that_lets_users_send_has_quotas() {
 }
 
 #[test]
-fn each_way_to_let_users_send_is_noticed() {
-    for (sample, missing) in [
-        ("\n[namespaces.a]\nallow = [{ channels = \"a:*\", may = [\"receive\"] }]", 0),
-        ("\n[namespaces.a]\nallow = [{ channels = \"a:1\", may = \"send\" }]", 2),
-        ("\n[namespaces.a]\nauthorize = { url = \"http://a\" }\n```\nmaxMessageRate", 2),
-        ("jwt --send 'b:*,a:*'\na = { pattern = \"pub-sub\" }\nc = { pattern = \"pub-sub\" }", 2),
-        (r#"{"a":{"maxMessageRate":5,"allow":[{"channels":"a:*","may":["send"]}]}}"#, 2),
+fn a_missing_quota_is_noticed_in_toml_and_json() {
+    for (sample, is_missing) in [
+        ("\n[namespaces.a]\nallow = [{ channels = \"a:*\", may = [\"receive\"] }]", false),
+        ("\n[namespaces.a]\nallow = [{ channels = \"a:1\", may = \"send\" }]", false),
+        ("\n[namespaces.a]\nallow = [{ channels = \"a:*\", may = \"send\" }]\n```\nmaxChannelsPerUser", true),
+        (r#"{"a":{"allow":[{"channels":"a:*","may":["send"]}]}}"#, true),
     ] {
-        assert_eq!(
-            namespaces(sample).flat_map(|namespace| missing_quotas(sample, namespace)).count(),
-            missing,
-            "{sample}"
-        );
+        assert_eq!(namespaces(sample).any(lacks_quota), is_missing, "{sample}");
     }
 }

@@ -8,7 +8,7 @@ use wrs_benches::load::conn;
 use wrs_benches::load::server::Server;
 use wrs_benches::load::service::Room;
 use wrs_benches::load::shipped::{Backend, channel_names};
-use wrs_benches::load::tokens::{API_TOKEN, AUTH, jwt};
+use wrs_benches::load::tokens::{API_TOKEN, AUTH, jwt, without_quotas};
 
 use crate::driver::{self, Client, Connection};
 use crate::setup::{Scratch, Setup, TRIMMED_SIZE, retry};
@@ -28,7 +28,7 @@ pub const JOBS: &str = "jobs";
 /// The environment variables of one node.
 pub fn environment(setup: &Setup, scratch: &Scratch, node: usize, settings: &[(&str, &str)]) -> Vec<(String, String)> {
     let allow = |name| json!([{"channels": format!("{name}:*"), "may": ["receive", "send"]}]);
-    let namespaces = json!({
+    let namespaces = without_quotas(json!({
         PLAIN: {"pattern": "pub-sub", "allow": allow(PLAIN)},
         CHAT: {"pattern": "pub-sub", "history": true, "presence": true, "allow": allow(CHAT)},
         LOG: {"pattern": "pub-sub", "durable": true, "maxChannels": 20_000, "allow": allow(LOG)},
@@ -37,8 +37,7 @@ pub fn environment(setup: &Setup, scratch: &Scratch, node: usize, settings: &[(&
             "allow": allow(TRIMMED),
         },
         JOBS: {"pattern": "work-queue", "queue": {"size": 2_000_000, "bytes": "1GiB"}, "allow": allow(JOBS)},
-    });
-    let namespaces = namespaces.to_string();
+    }));
     let own = [("WRS_NAMESPACES", namespaces.as_str()), ("WRS_MAX_STARTUP_DELAY", "0")];
     let mut environment = wrs::environment(setup, scratch, node);
     environment

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use wrs_benches::load::cluster::Cluster;
 use wrs_benches::load::service::call;
 use wrs_benches::load::shipped::POST_LABEL;
-use wrs_benches::load::tokens::{API_TOKEN as TOKEN, AUTH, jwt};
+use wrs_benches::load::tokens::{API_TOKEN as TOKEN, AUTH, jwt, without_quotas};
 use wrs_benches::report::{summary, two_decimals};
 
 use crate::app::publishers;
@@ -66,7 +66,7 @@ fn measure(setup: &Setup, are_rooms_durable: bool, feed: Option<bool>) -> io::Re
     let scratch = setup.scratch()?;
     let allow = json!([{"channels": "room:*", "may": ["send"]}]);
     let room = json!({"pattern": "pub-sub", "history": true, "durable": are_rooms_durable, "allow": allow});
-    let namespaces = json!({"room": room}).to_string();
+    let namespaces = without_quotas(json!({"room": room}));
     let own = [&AUTH[..], &[("WRS_NAMESPACES", &namespaces)]].concat();
     let own: Vec<_> = own.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let cluster = Cluster::start(&setup.wrs, setup.server_core, 1, true, |node| {

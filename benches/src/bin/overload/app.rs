@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use wrs_benches::load::server::Server;
-pub use wrs_benches::load::tokens::{API_TOKEN, AUTH, jwt};
+pub use wrs_benches::load::tokens::{API_TOKEN, AUTH, jwt, without_quotas};
 
 use crate::client::Client;
 use crate::setup::Setup;

@@ -11,7 +11,7 @@ use wrs_benches::load::driver::Messages;
 use wrs_benches::load::shipped;
 use wrs_benches::payload;
 
-use crate::app::{API_TOKEN, AUTH, Scratch, jwt, wait_until};
+use crate::app::{API_TOKEN, AUTH, Scratch, jwt, wait_until, without_quotas};
 use crate::client::{Client, request};
 use crate::probe::measure_with_token;
 use crate::setup::{Outcome, Setup};
@@ -109,7 +109,7 @@ fn publish_small(address: SocketAddr, channel: &str, end: Instant) -> io::Result
 
 fn start(setup: &Setup, scratch: &Scratch, throttle: &Throttle) -> io::Result<Cluster> {
     let allow = json!([{"channels": "log:*", "may": ["send"]}]);
-    let namespaces = json!({"log": {"pattern": "pub-sub", "durable": true, "allow": allow}}).to_string();
+    let namespaces = without_quotas(json!({"log": {"pattern": "pub-sub", "durable": true, "allow": allow}}));
     let environment = |node: usize| {
         let Some(endpoint) = throttle.endpoints().get(node) else { return Vec::new() };
         let own = [

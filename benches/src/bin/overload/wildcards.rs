@@ -8,7 +8,7 @@ use wrs_benches::load::driver::unexpected;
 use wrs_benches::load::server::Server;
 use wrs_benches::payload;
 
-use crate::app::{API_TOKEN, AUTH, jwt, metric};
+use crate::app::{API_TOKEN, AUTH, jwt, metric, without_quotas};
 use crate::client::{Client, connect_narrow, upgrade};
 use crate::probe::measure_with_token;
 use crate::setup::{Outcome, Setup};
@@ -23,7 +23,7 @@ pub fn namespaces(has_history: bool) -> String {
     let allow = json!([{"channels": "device:*", "may": ["receive", "send"]}]);
     let device =
         json!({"pattern": "pub-sub", "history": history, "wildcards": true, "maxSnapshot": 1_000_000, "allow": allow});
-    json!({"device": device}).to_string()
+    without_quotas(json!({"device": device}))
 }
 
 fn start(setup: &Setup) -> io::Result<Server> {

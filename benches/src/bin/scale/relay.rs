@@ -15,7 +15,7 @@ use wrs_benches::load::driver::{self, Client, Connection, Limits};
 use wrs_benches::load::server::{Process, Server};
 use wrs_benches::load::service::{self, Room};
 use wrs_benches::load::shipped::{Backend, channel_names};
-use wrs_benches::load::tokens::{AUTH, jwt};
+use wrs_benches::load::tokens::{AUTH, jwt, without_quotas};
 use wrs_benches::load::{conn, frame, http, pusher};
 use wrs_benches::payload;
 use wrs_core::unstable::random::Random;
@@ -89,7 +89,7 @@ impl Relay {
     /// Starts a cluster on which everybody with a JWT may use the channels of [`USERS`].
     pub fn start_app(run: &Run, nodes: usize, shards: usize) -> io::Result<Relay> {
         let allow = json!([{ "channels": format!("{USERS}:*"), "may": ["receive", "send"] }]);
-        let namespaces = json!({ USERS: { "pattern": "pub-sub", "allow": allow } }).to_string();
+        let namespaces = without_quotas(json!({ USERS: { "pattern": "pub-sub", "allow": allow } }));
         let shards = shards.to_string();
         let own = [("WRS_SHARDS", shards.as_str()), ("WRS_NAMESPACES", &namespaces)];
         Relay::start_with(run, run.server(), nodes, true, &[&AUTH[..], &own].concat())

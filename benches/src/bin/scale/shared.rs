@@ -9,7 +9,7 @@ use wrs_benches::backend;
 use wrs_benches::load::driver::{self, Connection, Limits};
 use wrs_benches::load::frame;
 use wrs_benches::load::shipped::{POST_LABEL, channel_names};
-use wrs_benches::load::tokens::{API_TOKEN, AUTH};
+use wrs_benches::load::tokens::{API_TOKEN, AUTH, without_quotas};
 use wrs_benches::report::summary;
 
 use crate::clients::{self, Script};
@@ -56,7 +56,7 @@ pub fn start_relays(run: &Run, engine: Option<&Valkey>, count: usize) -> io::Res
         "maxChannels": 1_000_000,
         "allow": [{ "channels": "bench:*", "may": ["receive", "send"] }],
     }});
-    let (namespaces, url) = (namespaces.to_string(), engine.map(Valkey::url).unwrap_or_default());
+    let (namespaces, url) = (without_quotas(namespaces), engine.map(Valkey::url).unwrap_or_default());
     let settings = [&AUTH[..], &[("WRS_NAMESPACES", &namespaces), ("WRS_ENGINE", &url)]].concat();
     Relay::start_with(run, run.server(), count, engine.is_none(), &settings)
 }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::auth::account::Account;
+use crate::auth::account::{Account, Standing};
 use crate::auth::grant::Grant;
 use crate::base::id::{ChannelId, ConnId, FIRST_SHARD, ShardId};
 use crate::base::time::Time;
@@ -11,10 +11,19 @@ use crate::broker::bus::interface::BrokerEvent;
 use crate::broker::bus::quota_state::Quotas;
 use crate::broker::bus::{Bus, Common, Deferred, Timer};
 use crate::broker::router::Sender;
-use crate::model::catalogue::Catalogue;
+use crate::model::name::ChannelName;
 use crate::model::refusal::{PublishError, SizeLimit};
 use crate::peer_message::{NodeCommand, RateUse};
+use crate::settings::Config;
 use crate::telemetry::metrics::Limit;
+
+/// The default of `maxMessageSize` for users and anonymous clients.
+pub(in crate::broker) const SIZE_DEFAULT: usize = 64 << 10;
+/// The default of `maxMessageRate` for users.
+const RATE_DEFAULT: u64 = 50;
+
+/// A meter's namespace and account.
+type MeterKey = (Arc<str>, Account);
 
 /// What the quotas would accept from one publisher now, if each message were published on its own.
 #[derive(Debug)]
@@ -32,39 +41,79 @@ impl Headroom {
     }
 }
 
-pub(in crate::broker) fn headroom(
-    quotas: &Quotas,
-    catalogue: &Catalogue,
-    now: Time,
-    channel: ChannelId,
-    account: impl FnOnce() -> Option<Account>,
-) -> Headroom {
-    let limited = quotas.limits_messages().then(|| quotas.of(catalogue, channel));
-    let Some((namespace, limits)) = limited.flatten() else { return Headroom { size_max: None, messages: usize::MAX } };
-    let messages =
-        limits.message_rate.and_then(|rate| Some(quotas.available(now, &(namespace.clone(), account()?), rate)));
-    Headroom { size_max: limits.message_size, messages: messages.unwrap_or(usize::MAX) }
+/// The size limit of a publisher on a name, and its meter and rate. `account` is that of a publisher who is not a user.
+fn limits(
+    (quotas, config): (&Quotas, &Config),
+    name: &ChannelName,
+    standing: Standing,
+    account: impl FnOnce(&Quotas) -> Option<Account>,
+) -> (Option<u64>, Option<(MeterKey, u64)>) {
+    let (namespace, limits) = quotas.get(name).unzip();
+    let limits = limits.unwrap_or_default();
+    let has_default_size = !matches!(standing, Standing::Trusted) && !config.is_message_size_set;
+    let metered = match standing {
+        Standing::User(user) => limits.message_rate.or(Some(RATE_DEFAULT)).zip(Some(Account::User(user.clone()))),
+        Standing::Trusted | Standing::Anonymous => {
+            limits.message_rate.limit().and_then(|rate| Some((rate, account(quotas)?)))
+        }
+    };
+    // The channels in no namespace share one meter.
+    let metered = metered.map(|(rate, account)| ((namespace.cloned().unwrap_or_default(), account), rate));
+    (limits.message_size.or(has_default_size.then_some(SIZE_DEFAULT as u64)), metered)
 }
 
-/// Checks messages of these sizes, and counts them if they may be published.
+/// Whether any quota can apply to the messages of a publisher.
+#[inline]
+fn may_apply(quotas: &Quotas, standing: Standing) -> bool {
+    quotas.limits_messages() || !matches!(standing, Standing::Trusted)
+}
+
+pub(in crate::broker) fn headroom(
+    (quotas, config): (&Quotas, &Config),
+    now: Time,
+    name: Option<&ChannelName>,
+    grant: &Grant,
+    from: IpAddr,
+) -> Headroom {
+    let name = name.filter(|_| may_apply(quotas, grant.standing()));
+    let (size_max, metered) =
+        name.map(|name| limits((quotas, config), name, grant.standing(), |_| grant.account(from))).unwrap_or_default();
+    Headroom { size_max, messages: metered.map_or(usize::MAX, |(meter, rate)| quotas.available(now, &meter, rate)) }
+}
+
+/// Checks messages of these sizes, and counts them if they may be published. Channels without a name have no quotas.
 #[inline]
 pub(in crate::broker) fn check(
     bus: &mut Bus,
     channel: ChannelId,
-    account: impl FnOnce(&Bus) -> Option<Account>,
+    standing: Standing,
+    account: impl FnOnce(&Quotas) -> Option<Account>,
     sizes: impl Iterator<Item = usize>,
 ) -> Result<(), PublishError> {
-    let limited = bus.common.quotas.limits_messages().then(|| bus.common.quotas.of(bus.catalogue, channel));
-    let Some((namespace, limits)) = limited.flatten() else { return Ok(()) };
+    let catalogue = bus.catalogue;
+    match may_apply(&bus.common.quotas, standing).then(|| catalogue.name_of(channel)).flatten() {
+        Some(name) => check_name(bus, name, standing, account, sizes),
+        None => Ok(()),
+    }
+}
+
+/// Like [`check`], for a name that need not have a channel.
+pub(in crate::broker) fn check_name(
+    bus: &mut Bus,
+    name: &ChannelName,
+    standing: Standing,
+    account: impl FnOnce(&Quotas) -> Option<Account>,
+    sizes: impl Iterator<Item = usize>,
+) -> Result<(), PublishError> {
+    let (size_max, metered) = limits((&bus.common.quotas, bus.config), name, standing, account);
     let (count, largest) = sizes.fold((0u32, 0), |(count, largest), size| (count.saturating_add(1), size.max(largest)));
-    let namespace = namespace.clone();
-    check_size(bus, limits.message_size, largest)?;
-    let Some((rate, account)) = limits.message_rate.filter(|_| count > 0).and_then(|rate| Some((rate, account(bus)?)))
-    else {
-        return Ok(());
-    };
+    if let Some(limit) = size_max.filter(|limit| largest as u64 > *limit) {
+        bus.limit_reached(Limit::NamespaceMessageSize);
+        return Err(PublishError::TooLargeForNamespace(SizeLimit::new(limit)));
+    }
+    let Some((meter, rate)) = metered.filter(|_| count > 0) else { return Ok(()) };
     let shards = bus.shards();
-    let Some(report) = bus.common.quotas.take(bus.now, (namespace, account), (count, rate), shards) else {
+    let Some(report) = bus.common.quotas.take(bus.now, meter, (count, rate), shards) else {
         bus.limit_reached(Limit::NamespaceMessageRate);
         return Err(PublishError::RateLimited);
     };
@@ -75,25 +124,27 @@ pub(in crate::broker) fn check(
     Ok(())
 }
 
-pub(in crate::broker) fn check_size(bus: &mut Bus, limit: Option<u64>, size: usize) -> Result<(), PublishError> {
-    if let Some(limit) = limit.filter(|limit| size as u64 > *limit) {
-        bus.limit_reached(Limit::NamespaceMessageSize);
-        return Err(PublishError::TooLargeForNamespace(SizeLimit::new(limit)));
-    }
-    Ok(())
-}
-
-/// Like [`check`], for one message of a subscriber.
-#[cold]
-pub(in crate::broker) fn check_subscriber(bus: &mut Bus, sender: &Sender, size: usize) -> Result<(), PublishError> {
-    check(bus, sender.channel, |bus| bus.common.quotas.account(sender.client.serial), std::iter::once(size))
-}
-
-/// Records whom a new subscription counts as.
+/// Like [`check`], for one message of a connection's own client.
 #[inline]
-pub(in crate::broker) fn add_subscription(bus: &mut Bus, serial: u64, grant: &Grant, from: IpAddr) {
+pub(in crate::broker) fn check_subscriber(
+    bus: &mut Bus,
+    sender: &Sender,
+    standing: Standing,
+    size: usize,
+) -> Result<(), PublishError> {
+    check(bus, sender.channel, standing, |quotas| quotas.account(sender.client.serial), std::iter::once(size))
+}
+
+/// Records whom a new subscription counts as. `is_own`: it is a connection's own client, whose messages come without a grant.
+#[inline]
+pub(in crate::broker) fn add_subscription(bus: &mut Bus, serial: u64, grant: &Grant, from: IpAddr, is_own: bool) {
     let quotas = &mut bus.common.quotas;
-    let has_rate = quotas.of(bus.catalogue, grant.channel()).is_some_and(|(_, limits)| limits.message_rate.is_some());
+    if is_own && grant.permissions().send && matches!(grant.standing(), Standing::Anonymous) {
+        quotas.add_anonymous(serial);
+    }
+    let has_rate = is_own
+        && quotas.limits_messages()
+        && quotas.of(bus.catalogue, grant.channel()).is_some_and(|(_, limits)| limits.message_rate.limit().is_some());
     if (has_rate || bus.config.engine.is_some())
         && let Some(account) = grant.account(from)
     {

@@ -102,7 +102,8 @@ impl Broker {
             let subscription = (admitted.role == Role::Added).then_some(Tag { adapter, key: Key::of(admitted.client) });
             self.rights.holds_mut().insert(Holder { conn, subscription }, hold);
         }
-        quotas::add_subscription(bus, admitted.client.serial, &admitted.request.grant, admitted.request.from);
+        let is_own = admitted.role != Role::Added;
+        quotas::add_subscription(bus, admitted.client.serial, &admitted.request.grant, admitted.request.from, is_own);
         let identity = presence::identity_of(&admitted.request).cloned();
         let activated = subscriptions::activate(bus, &mut self.readers, adapter, admitted, sink);
         if let Some(identity) = &identity {

@@ -18,17 +18,13 @@ use crate::context::Cx;
 use crate::model::name::ChannelName;
 use crate::model::pattern::Routing;
 use crate::model::refusal::PublishError;
+use crate::users::Principal;
 
 impl Broker {
     /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and
     /// no history. Then call [`Broker::publish_absent`].
     pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
-        // A message rate is counted where a channel is published to, which includes the way to the bridge and to wildcards.
-        let has_rate =
-            || self.namespaces.get(name.namespace()).is_some_and(|namespace| namespace.limits.message_rate.is_some());
-        open::is_publish_dropped(self.catalogue(), &self.namespaces, name)
-            && self.supports_apps()
-            && !(has_rate() && self.is_forwarded(name))
+        open::is_publish_dropped(self.catalogue(), &self.namespaces, name) && self.supports_apps()
     }
 
     /// Whether messages for a name go to the bridge or to a wildcard.
@@ -44,14 +40,14 @@ impl Broker {
         &mut self,
         cx: &mut Cx,
         (adapter, conn, from): (AdapterId, ConnId, IpAddr),
-        name: &ChannelName,
+        (name, principal): (&ChannelName, &Principal),
         meta: MetaRef,
         messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) -> Result<Option<Publisher>, PublishError> {
-        let limit = self.namespaces.get(name.namespace()).and_then(|namespace| namespace.limits.message_size);
         let is_counted = self.is_exported(name);
         let bus = &mut self.shared.bus(cx);
-        quotas::check_size(bus, limit, messages.clone().map(|(_, payload)| payload.len()).max().unwrap_or(0))?;
+        let sizes = messages.clone().map(|(_, payload)| payload.len());
+        quotas::check_name(bus, name, principal.standing(), |_| principal.account(from), sizes)?;
         exports::publish_absent(bus, name, meta, messages.clone())?;
         let Some(recipients) = Recipients::of(bus, name) else { return Ok(None) };
         for (_, payload) in messages.clone().filter(|_| !is_counted) {

@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
+use crate::auth::account::Standing;
 use crate::auth::grant::Grant;
 use crate::auth::tokens::Only;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::base::versions::{APPEND_OPTIONS_SINCE, FORMAT_6_SINCE, RECORDS_SINCE};
 use crate::broker::access::quotas::{self, Headroom};
-use crate::broker::bus::interface::{Key, Tag};
+use crate::broker::bus::interface::Key;
 use crate::broker::clients::publishes;
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::{BatchOptions, NewMessage, Sender};
@@ -19,9 +20,10 @@ use crate::codec::payload::Payload;
 use crate::context::Cx;
 use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
+use crate::telemetry::metrics::Counter;
 
 impl Broker {
-    /// Publishes a message of an active client whose permissions are `only`. Call [`Broker::flush`] at the end of the read.
+    /// Publishes a message of an active client without a JWT, whose permissions are `only`. Call [`Broker::flush`] at the end of the read.
     ///
     /// Returns whether the message was accepted. Otherwise the client has been told.
     #[inline(always)]
@@ -35,7 +37,9 @@ impl Broker {
     ) -> bool {
         let result = match only {
             Some(Only::Receives) => Err(PublishError::MayNotSend),
-            _ if self.shared.common.quotas.limits_messages() => self.publish_within_quotas(cx, sender, kind, payload),
+            _ if self.shared.common.quotas.limits_messages() || payload.len() > quotas::SIZE_DEFAULT => {
+                self.publish_within_quotas(cx, sender, kind, payload)
+            }
             _ => {
                 self.report_overdue_use(cx, sender);
                 self.shared.router.publish_payload(cx.now, sender, kind, payload, cx.out)
@@ -62,38 +66,64 @@ impl Broker {
         kind: Kind,
         payload: Payload,
     ) -> Result<(), PublishError> {
-        quotas::check_subscriber(&mut self.shared.bus(cx), sender, payload.len())?;
+        let is_anonymous = self.shared.common.quotas.is_anonymous(sender.client.serial);
+        let standing = if is_anonymous { Standing::Anonymous } else { Standing::Trusted };
+        quotas::check_subscriber(&mut self.shared.bus(cx), sender, standing, payload.len())?;
         self.report_overdue_use(cx, sender);
         self.shared.router.publish_payload(cx.now, sender, kind, payload, cx.out)
     }
 
-    /// Like [`Broker::publish`], with metadata, which may be empty. The connection may alternate between several senders.
+    /// Like [`Broker::publish`], with metadata, which may be empty.
     pub(crate) fn publish_message(
         &mut self,
         cx: &mut Cx,
         sender: &Sender,
-        only: Option<Only>,
+        (only, standing): (Option<Only>, Standing),
         message: NewMessage,
     ) -> bool {
         let result = match only {
             Some(Only::Receives) => Err(PublishError::MayNotSend),
-            _ => quotas::check_subscriber(&mut self.shared.bus(cx), sender, message.payload.len()).and_then(|()| {
-                self.report_overdue_use(cx, sender);
-                self.shared.router.publish_message(cx.now, sender, message, cx.out)
-            }),
+            _ => quotas::check_subscriber(&mut self.shared.bus(cx), sender, standing, message.payload.len()).and_then(
+                |()| {
+                    self.report_overdue_use(cx, sender);
+                    self.shared.router.publish_message(cx.now, sender, message, cx.out)
+                },
+            ),
         };
         self.shared.bus(cx).report_in_order(sender.client, result);
         result.is_ok()
     }
 
-    /// Adds further messages to one that was just accepted. It may stop before `next` has run out.
+    /// Like [`Broker::publish_message`] on one of several subscriptions of a connection, except that it returns the refusal of a
+    /// quota.
+    pub(crate) fn publish_granted(
+        &mut self,
+        cx: &mut Cx,
+        sender: &Sender,
+        (grant, from): (&Grant, IpAddr),
+        message: NewMessage,
+    ) -> Result<(), PublishError> {
+        let (bus, size) = (&mut self.shared.bus(cx), std::iter::once(message.payload.len()));
+        quotas::check(bus, sender.channel, grant.standing(), |_| grant.account(from), size).inspect_err(|_| {
+            bus.metrics().increase(Counter::MessagesRefused, 1);
+            // The error must not overtake the echoes of earlier messages.
+            bus.flush();
+        })?;
+        self.report_overdue_use(cx, sender);
+        let result = self.shared.router.publish_message(cx.now, sender, message, cx.out);
+        self.shared.bus(cx).report_in_order(sender.client, result);
+        Ok(())
+    }
+
+    /// Adds further messages to one that was just accepted. It may stop before `next` has run out. `next` gets the size
+    /// of the largest message that it may return.
     #[inline]
-    pub(crate) fn publish_more<'m>(&mut self, cx: &mut Cx, next: impl FnMut() -> Option<(Kind, &'m [u8])>) {
+    pub(crate) fn publish_more<'m>(&mut self, cx: &mut Cx, mut next: impl FnMut(usize) -> Option<(Kind, &'m [u8])>) {
         // Quotas are checked for each message, in `publish`.
         if self.shared.common.quotas.limits_messages() {
             return;
         }
-        self.shared.router.extend_run(next, cx.out);
+        self.shared.router.extend_run(|| next(quotas::SIZE_DEFAULT), cx.out);
         if !self.shared.router.refused.is_empty() {
             self.shared.bus(cx).report_refusals();
         }
@@ -153,11 +183,10 @@ impl Broker {
             && !((is_pipelined || has_keys) && is_exported())
     }
 
-    /// What the quotas leave to a publisher. `sender` is present for [`Broker::publish_as`].
-    pub(crate) fn headroom(&self, now: Time, grant: &Grant, from: IpAddr, sender: Option<&Sender>) -> Headroom {
-        let state = &self.shared.common.quotas;
-        let account = || sender.map_or_else(|| grant.account(from), |sender| state.account(sender.client.serial));
-        quotas::headroom(state, &self.shared.catalogue, now, grant.channel(), account)
+    /// What the quotas leave to a publisher.
+    pub(crate) fn headroom(&self, cx: &Cx, grant: &Grant, from: IpAddr) -> Headroom {
+        let name = self.shared.catalogue.name_of(grant.channel());
+        quotas::headroom((&self.shared.common.quotas, cx.config), cx.now, name, grant, from)
     }
 
     /// Whether the tasks of a batch may differ in their delay, and in what they replace.
@@ -197,16 +226,16 @@ impl Broker {
         self.publishes.close_stream(&mut self.shared.bus(cx), publisher, options, messages);
     }
 
-    /// Publishes messages as a subscriber. `Notification::Published` follows for `tag`, unless the subscriber gets
+    /// Publishes messages as a subscriber. `Notification::Published` follows for the publisher, unless the subscriber gets
     /// `Notification::Refused` first. Call [`Broker::end_publish`] afterwards.
     pub(crate) fn publish_as<'m>(
         &mut self,
         cx: &mut Cx,
-        (tag, sender): (Tag, &Sender),
+        (publisher, sender): (&Publisher, &Sender),
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
-        let sent = self.publishes.publish_as(&mut self.shared.bus(cx), (tag, sender), options, messages);
+        let sent = self.publishes.publish_as(&mut self.shared.bus(cx), (publisher, sender), options, messages);
         self.send_receipts(cx, sent);
     }
 

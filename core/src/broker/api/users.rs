@@ -36,12 +36,6 @@ impl Broker {
         Authorizer::new(&mut self.authenticator, &self.namespaces, self.rights.cache(), self.shared.current())
     }
 
-    /// Call this after each input. Tokens are verified in many places that cannot log.
-    #[inline]
-    pub(crate) fn log_unknown_claims(&mut self, cx: &mut Cx) {
-        self.authenticator.log_unknown_claims(cx.out);
-    }
-
     /// After `TokenError::KeysPending`. `Notification::VerifyToken` follows within five seconds.
     pub(crate) fn await_keys(&mut self, cx: &mut Cx, tag: Tag) {
         let until = self.authenticator.wait_for_keys(cx.now, cx.out);
@@ -85,7 +79,12 @@ impl Broker {
 
     /// The channel of a client that has a single one. `None` if its access rests on another token than its JWT.
     pub(crate) fn channel_by_rights(&self, sender: &Sender) -> Option<&ChannelName> {
-        self.catalogue().name_of(sender.channel).filter(|_| self.users.needs(sender.conn).is_some())
+        self.catalogue().name_of(sender.channel).filter(|_| self.rests_on_jwt(sender.conn))
+    }
+
+    /// Whether the access of a connection's own client comes from its JWT, and not from another token.
+    pub(crate) fn rests_on_jwt(&self, conn: ConnId) -> bool {
+        self.users.needs(conn).is_some()
     }
 
     /// Reports `BrokerEvent::IdentityEnded` when the JWT expires or is revoked. It replaces the connection's earlier one, and

@@ -22,6 +22,17 @@ impl Broker {
         })
     }
 
+    /// Whether a rule allows the wildcard, but each name with more segments needs [`Broker::rules_cover`].
+    pub(crate) fn covers_partly(&self, principal: &Principal, pattern: &ChannelName) -> bool {
+        principal.identity().is_some_and(|identity| authorization::covers_partly(&self.namespaces, identity, pattern))
+    }
+
+    /// Whether a client may receive from a channel without the backend's consent.
+    pub(crate) fn rules_cover(&self, principal: &Principal, name: &ChannelName) -> bool {
+        let identity = principal.identity().map(|identity| &**identity);
+        principal.has_api_token() || authorization::permissions(&self.namespaces, identity, name).receive
+    }
+
     /// Call [`Broker::authorize_wildcard`] first. `snapshot` is the most names of a snapshot, if the subscriber wants any.
     /// `WildcardEvent::Open` follows.
     pub(crate) fn subscribe_wildcard(

@@ -10,6 +10,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId, ShardId};
 use crate::base::time::Time;
 use crate::model::catalogue::Catalogue;
+use crate::model::name::ChannelName;
 use crate::peer_message::RateUse;
 use crate::users::namespaces::{NamespaceLimits, Namespaces};
 
@@ -33,9 +34,10 @@ fn interval(rate: u64) -> Duration {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Quotas {
-    /// The namespaces that have any limit.
     namespaces: BoxedMap<Arc<str>, NamespaceLimits>,
     limits_messages: bool,
+    /// The clients of one channel that may send by an anonymous rule, by serial number.
+    anonymous: BTreeSet<u64>,
     /// By serial number: the subscriptions in namespaces with a message rate, and on a relay all subscriptions, publishers and lists.
     accounts: BoxedMap<u64, Account>,
     /// The entries of `accounts` whose clients have left while a batch of theirs may still wait for the store.
@@ -51,15 +53,15 @@ pub(in crate::broker) struct Quotas {
 }
 
 impl Quotas {
-    /// Returns whether a limit has changed.
+    /// Returns whether the namespaces or their limits have changed.
     pub(in crate::broker) fn set_namespaces(&mut self, namespaces: &Namespaces) -> bool {
-        let limited = namespaces.limits().filter(|(_, limits)| *limits != NamespaceLimits::default());
-        let new: BoxedMap<_, _> = limited.map(|(name, limits)| (name.into(), limits)).collect();
-        self.limits_messages = new.values().any(|limits| limits.message_size.or(limits.message_rate).is_some());
+        let new: BoxedMap<_, _> = namespaces.limits().map(|(name, limits)| (name.into(), limits)).collect();
+        self.limits_messages =
+            new.values().any(|limits| limits.message_size.limit().or(limits.message_rate.limit()).is_some());
         std::mem::replace(&mut self.namespaces, new) != self.namespaces
     }
 
-    /// Whether any namespace limits the size or the rate of messages.
+    /// Whether any namespace sets a size or a rate of messages. The defaults do not count.
     #[inline]
     pub(in crate::broker) fn limits_messages(&self) -> bool {
         self.limits_messages
@@ -69,7 +71,7 @@ impl Quotas {
         self.namespaces.values().any(|limits| limits.storage.is_some())
     }
 
-    /// A channel's namespace, if that has limits.
+    /// A channel's namespace, if that is configured.
     pub(in crate::broker) fn of(
         &self,
         catalogue: &Catalogue,
@@ -78,7 +80,19 @@ impl Quotas {
         if self.namespaces.is_empty() {
             return None;
         }
-        self.namespaces.get_key_value(catalogue.name_of(channel)?.namespace()).map(|(name, limits)| (name, *limits))
+        self.get(catalogue.name_of(channel)?)
+    }
+
+    pub(in crate::broker) fn get(&self, name: &ChannelName) -> Option<(&Arc<str>, NamespaceLimits)> {
+        self.namespaces.get_key_value(name.namespace()).map(|(name, limits)| (name, *limits))
+    }
+
+    pub(in crate::broker) fn add_anonymous(&mut self, serial: u64) {
+        self.anonymous.insert(serial);
+    }
+
+    pub(in crate::broker) fn is_anonymous(&self, serial: u64) -> bool {
+        self.anonymous.contains(&serial)
     }
 
     pub(in crate::broker) fn add_account(&mut self, serial: u64, account: Account) {
@@ -89,6 +103,9 @@ impl Quotas {
     /// If the client's batch `may_be_queued`, the entry stays until [`Quotas::remove_departed`].
     #[inline]
     pub(in crate::broker) fn remove_account(&mut self, serial: u64, may_be_queued: bool) {
+        if !self.anonymous.is_empty() {
+            self.anonymous.remove(&serial);
+        }
         if self.accounts.is_empty() {
             return;
         }

@@ -54,7 +54,7 @@ pub(crate) struct Publisher {
 
 impl Publisher {
     fn check_quotas(&self, bus: &mut Bus, sizes: impl Iterator<Item = usize>) -> Result<(), PublishError> {
-        quotas::check(bus, self.grant.channel(), |_| self.grant.account(self.from), sizes)
+        quotas::check(bus, self.grant.channel(), self.grant.standing(), |_| self.grant.account(self.from), sizes)
     }
 
     /// Returns false after it has reported a refusal.
@@ -294,22 +294,19 @@ impl Publishes {
         self.pending.insert(key, Pending { adapter, channel: sender.channel, stage: Stage::Storage, count });
     }
 
-    /// Publishes messages as a subscriber, with one receipt for `tag`.
+    /// Publishes messages as a subscriber, with one receipt for the publisher.
     pub(in crate::broker) fn publish_as<'m>(
         &mut self,
         bus: &mut Bus,
-        (tag, sender): (Tag, &Sender),
+        (publisher, sender): (&Publisher, &Sender),
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
         let first_hop = bus.router.table.at(sender.slot)?.way;
-        if !options.is_counted
-            && let Err(error) =
-                messages.clone().try_for_each(|message| quotas::check_subscriber(bus, sender, message.payload.len()))
-        {
-            refuse(bus, tag, error);
+        if !options.is_counted && !publisher.is_within_quotas(bus, messages.clone()) {
             return None;
         }
+        let tag = publisher.tag;
         if bus.router.exports.is_some() && exports::refuse_oversized(bus, tag, sender.channel, messages.clone()) {
             return None;
         }

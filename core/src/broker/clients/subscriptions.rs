@@ -681,12 +681,11 @@ pub(in crate::broker) fn activate(
         bus.metrics().joined();
     }
     bus.report(Event::ClientJoined { channel, client });
-    // The adapter of an added subscription reports its refusals, which plain pub-sub has only with a bridge or quotas.
+    // The adapter of an added subscription reports its refusals, which plain pub-sub has only with a bridge.
     let may_be_refused = || {
         bus.catalogue.get(channel).is_some_and(|entry| entry.channel.pattern != Pattern::PubSub)
             || bus.catalogue.is(channel, |channel| channel.has_storage_settings() || channel.feed.is_some())
             || bus.router.exports.is_some()
-            || bus.common.quotas.of(bus.catalogue, channel).is_some()
     };
     if matches!(sink, Sink::Adapter(_)) || !is_subscriber || role == Role::Added && may_be_refused() {
         let added_to = (role == Role::Added).then_some(channel);

@@ -263,15 +263,20 @@ impl Batch {
             (_, ChannelRef::Name(name)) if self.absent.get(&name).is_some() => return Ok(Started::Absent(name)),
             (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => {
                 let message = std::iter::once((entry.kind, &entry.payload[..]));
-                let pending =
-                    io.broker.publish_absent(&mut io.cx, (ID, *conn, *from), &name, meta.borrowed(), message)?;
+                let pending = io.broker.publish_absent(
+                    &mut io.cx,
+                    (ID, *conn, *from),
+                    (&name, principal),
+                    meta.borrowed(),
+                    message,
+                )?;
                 return Ok(pending.map_or(Started::Done(NOBODY), |publisher| Started::Sent(publisher, append)));
             }
             (Access::Create(name), _) => return Ok(Started::Absent(name)),
             (Access::Granted(grant), _) => grant,
         };
         let BatchEntry { ref payload, key, delay_ms, replaces, .. } = *entry;
-        check_delay(io.broker, grant.channel(), delay_ms)?;
+        check_delay(io.broker, &grant, delay_ms)?;
         check_task_name(io.broker, &grant, meta.name.as_deref())?;
         let group = task_group(io, &grant, (entry.group.as_ref(), replaces), || principal.has_api_token())?;
         match FirstHop::for_channel(channel(io.broker, grant.channel())?) {
@@ -452,7 +457,7 @@ fn fits_append<'m>(
     let is_retry = |entry: &BatchEntry| entry.key.is_some_and(|key| key.resent_ms.is_some());
     // An append without keys is split like one with keys, so the queue's answer for the latter applies.
     let may_join = !is_retry(first) && io.broker.prefers_batches(grant.channel(), true, true);
-    let headroom = io.broker.headroom(io.cx.now, grant, client.from, None);
+    let headroom = io.broker.headroom(&io.cx, grant, client.from);
     let mut joiner =
         Joiner::new(candidate(first), grant, client.principal.has_api_token(), headroom).filter(|_| may_join);
     move |pair| {

@@ -110,7 +110,12 @@ impl Client {
                 payload: &message.payload,
                 meta: MetaRef { user: None, name: message.name },
             };
-            io.broker.publish_message(&mut io.cx, &self.sender, self.grant.permissions().only(), message);
+            io.broker.publish_message(
+                &mut io.cx,
+                &self.sender,
+                (self.grant.permissions().only(), self.grant.standing()),
+                message,
+            );
         }
         Ok(true)
     }

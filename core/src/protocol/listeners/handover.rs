@@ -51,7 +51,7 @@ impl Listeners {
         io.conns().hold_input(conn);
         let messages = std::iter::once(NewMessage { kind, payload, meta });
         if client.protocol == Protocol::Axon(AxonSocket::Req) {
-            io.broker.publish_as(&mut io.cx, (tag, &client.sender), BatchOptions::default(), messages);
+            io.broker.publish_as(&mut io.cx, (&publisher, &client.sender), BatchOptions::default(), messages);
         } else {
             // Without a worker, this is refused like a POST. A client's own job would be returned to it, and lost.
             io.broker.publish_batch(&mut io.cx, &publisher, BatchOptions::default(), messages);

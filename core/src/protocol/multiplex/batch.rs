@@ -15,7 +15,7 @@ use crate::api::message_key::KeyName;
 use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
-use crate::broker::router::{Placement, Sender};
+use crate::broker::router::Placement;
 use crate::codec::meta::MetaRef;
 use crate::protocol::io::Io;
 use crate::protocol::joining::{Candidate, Joiner};
@@ -127,8 +127,8 @@ impl Session<'_, '_> {
         !needs_both && self.io.broker.prefers_batches(channel, operation.pipeline.is_some(), key.is_some())
     }
 
-    /// Takes the waiting publishes that can join `first`, which is being started. `sender` is the subscription that publishes it.
-    pub(super) fn join_waiting(&mut self, first: &ChannelOperation, grant: &Grant, sender: Option<&Sender>) -> Joined {
+    /// Takes the waiting publishes that can join `first`, which is being started.
+    pub(super) fn join_waiting(&mut self, first: &ChannelOperation, grant: &Grant) -> Joined {
         let waiting = self.client.queue.as_ref().map_or(0, |queue| queue.joinable(&first.channel));
         let Some(message) =
             plain_message(first).filter(|_| waiting > 0 && self.prefers_batches(first, grant.channel()))
@@ -136,7 +136,7 @@ impl Session<'_, '_> {
             return Joined::default();
         };
         let io = &*self.io;
-        let headroom = io.broker.headroom(io.cx.now, grant, self.client.info.from, sender);
+        let headroom = io.broker.headroom(&io.cx, grant, self.client.info.from);
         let joiner = Joiner::new(candidate(message), grant, self.client.principal.has_api_token(), headroom);
         let Some((mut joiner, queue)) = joiner.zip(self.client.queue.as_mut()) else { return Joined::default() };
         let fits = |next: &ChannelOperation| {

@@ -54,30 +54,36 @@ impl<'a> Delivery<'a> {
     }
 
     pub(super) fn send(&mut self, session: &mut Session, key: Key) {
-        let Some(echo) = session.wildcard(key).map(|wildcard| wildcard.echo) else { return };
+        let Some(wildcard) = session.wildcard(key) else { return };
+        let echo = wildcard.echo;
+        let has_uncovered =
+            wildcard.is_partly_covered && self.items.iter().any(|item| session.is_uncovered(key, &item.name));
         let conn = Some(session.client.conn());
         let view = View {
             format: session.client.format,
             is_restricted: has_custom_rules(session.io) && !session.client.principal.has_api_token(),
             excluded: conn.filter(|_| !echo && self.publishers.contains(&conn)),
         };
-        if view.excluded.is_some() {
-            return write(session, key, &self.encode(session.io, view));
+        if view.excluded.is_some() || has_uncovered {
+            let encoded = self.encode(session.io, view, |name| has_uncovered && session.is_uncovered(key, name));
+            return write(session, key, &encoded);
         }
         if self.encoded.iter().all(|(known, _)| *known != view) {
-            self.encoded.push((view, self.encode(session.io, view)));
+            self.encoded.push((view, self.encode(session.io, view, |_| false)));
         }
         if let Some((_, encoded)) = self.encoded.iter().find(|(known, _)| *known == view) {
             write(session, key, encoded);
         }
     }
 
-    fn encode(&self, io: &Io, view: View) -> Encoded {
+    fn encode(&self, io: &Io, view: View, is_uncovered: impl Fn(&ChannelName) -> bool) -> Encoded {
         let (behavior, mut out, mut encoded) = (view.format.behavior, BytesMut::new(), Encoded::default());
         out.reserve(self.items.iter().map(usual_bytes).sum());
         for (MatchedItem { name, content }, publisher) in self.items.iter().zip(&self.publishers) {
             let removed = if let MatchedContent::Removed(id) = content { *id } else { None };
-            if publisher.is_some() && *publisher == view.excluded || view.is_restricted && is_guarded(io, name, removed)
+            if publisher.is_some() && *publisher == view.excluded
+                || view.is_restricted && is_guarded(io, name, removed)
+                || is_uncovered(name)
             {
                 continue;
             }

@@ -45,7 +45,13 @@ impl Session<'_, '_> {
                 let meta = MetaRef { user, name: message.name.as_deref() };
                 let message = std::iter::once((message.kind, &message.payload[..]));
                 let client = (super::ID, self.client.conn(), self.client.info.from);
-                match self.io.broker.publish_absent(&mut self.io.cx, client, &name, meta, message)? {
+                match self.io.broker.publish_absent(
+                    &mut self.io.cx,
+                    client,
+                    (&name, &self.client.principal),
+                    meta,
+                    message,
+                )? {
                     None => self.send_receipt(&operation.reply, None, 0, None),
                     Some(publisher) => {
                         let key = publisher.tag.key;
@@ -69,14 +75,15 @@ impl Session<'_, '_> {
         let kind = message.kind;
         let payload = &message.payload[..];
         // A work queue has no subscriptions, so its tasks are always published as a batch.
-        check_delay(self.io.broker, grant.channel(), message.delay_ms)?;
+        check_delay(self.io.broker, &grant, message.delay_ms)?;
         check_task_name(self.io.broker, &grant, meta.name)?;
         let has_api_token = || self.client.principal.has_api_token();
         let group = task_group(self.io, &grant, (message.group.as_ref(), message.replaces), has_api_token)?;
         let subscription = self.client.subscriptions.get(grant.channel());
         let sender = subscription.map(|subscription| subscription.sender(&self.client.info.sender));
         if let (Some(sender), Reply::Frame(None), None, true) = (&sender, &operation.reply, key, is_pub_sub) {
-            self.io.broker.publish_message(&mut self.io.cx, sender, None, NewMessage { kind, payload, meta });
+            let message = NewMessage { kind, payload, meta };
+            self.io.broker.publish_granted(&mut self.io.cx, sender, (&grant, self.client.info.from), message)?;
             return Ok(Started::Done);
         }
         let needs_sender = !is_pub_sub || subscription.is_some_and(|subscription| !subscription.echo);
@@ -87,7 +94,7 @@ impl Session<'_, '_> {
             conn: self.client.conn(),
             from: self.client.info.from,
         };
-        let joined = self.join_waiting(operation, &grant, sender.as_ref());
+        let joined = self.join_waiting(operation, &grant);
         let later_placements = joined.later_placements(self.io, &grant);
         let keys = StoredKeys::of_batch(self.io, &grant, key, joined.later_keys(), self.client.wants_strict_keys);
         let options = BatchOptions {
@@ -100,7 +107,7 @@ impl Session<'_, '_> {
         let messages = std::iter::once(NewMessage { kind, payload, meta }).chain(later);
         let Io { broker, cx, .. } = &mut *self.io;
         match &sender {
-            Some(sender) => broker.publish_as(cx, (publisher.tag, sender), options, messages),
+            Some(sender) => broker.publish_as(cx, (&publisher, sender), options, messages),
             None => broker.publish_batch(cx, &publisher, options, messages),
         }
         let key = publisher.tag.key;

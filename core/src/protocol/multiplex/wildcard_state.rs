@@ -1,5 +1,6 @@
 //! What a multiplexed connection keeps for each of its wildcards.
 
+use crate::base::name::segments;
 use crate::broker::bus::interface::Key;
 use crate::model::name::ChannelName;
 
@@ -20,6 +21,8 @@ pub(super) struct Wildcard {
     pub(super) key: Key,
     /// The request that waits until it is open.
     pub(super) request: Option<Key>,
+    /// Whether its right leaves out names with more segments than the pattern, as the rule `device:{sub}:*` does.
+    pub(super) is_partly_covered: bool,
     pub(super) echo: bool,
     pub(super) has_snapshots: bool,
     /// Whether its snapshot waits for room on the connection.
@@ -32,6 +35,11 @@ pub(super) struct Wildcard {
 impl Wildcard {
     pub(super) fn is_open(&self) -> bool {
         self.request.is_none()
+    }
+
+    /// Whether the subscriber needs a right of its own for a matching name.
+    pub(super) fn needs_right_for(&self, name: &ChannelName) -> bool {
+        self.is_partly_covered && segments(name.as_str()).count() > segments(self.pattern.as_str()).count()
     }
 
     /// Whether it waits for the connection to drain.

@@ -8,7 +8,7 @@ use super::event::{Event, Start};
 use super::execute::Started;
 use super::operation::{ChannelOperation, Options, Reply};
 use super::output::Piece;
-use super::session::{Session, Stage};
+use super::session::{Client, Session, Stage};
 use super::wildcard_state::{Flow, Wildcard};
 use crate::api::json_message::malformed;
 use crate::api::problem::Problem;
@@ -102,6 +102,7 @@ impl Session<'_, '_> {
             pattern,
             key,
             request: Some(request),
+            is_partly_covered: false,
             echo: options.echo,
             has_snapshots,
             awaits_room: false,
@@ -109,6 +110,7 @@ impl Session<'_, '_> {
             closes_when_slow: !has_snapshots && settings.defaults.slow == Slow::Close,
             flow: Flow::Live,
         });
+        self.update_coverage(key);
         let (reply, channel) = (Self::take_reply(operation), operation.channel.clone());
         let stage = Stage::Subscribing { reply, channel, has_token: false, omits_namespace: false };
         self.begin_request(request, stage, true, self.io.cx.config.seat_timeout);
@@ -136,6 +138,29 @@ impl Session<'_, '_> {
         self.io
             .broker
             .set_hold(Holder { conn: self.client.conn(), subscription: Some(Tag { adapter: ID, key }) }, hold);
+    }
+
+    /// Call this after the wildcard's right was confirmed. A right from the backend covers every matching name.
+    fn update_coverage(&mut self, key: Key) {
+        let is_partly_covered = self.is_partly_covered(key);
+        if let Some(wildcard) = self.wildcard(key) {
+            wildcard.is_partly_covered = is_partly_covered;
+        }
+    }
+
+    fn is_partly_covered(&self, key: Key) -> bool {
+        let (broker, Client { wildcards, principal, .. }) = (&*self.io.broker, &*self.client);
+        let response = broker.hold(self.client.conn(), Some(key)).and_then(|hold| hold.response);
+        !response.is_some_and(|response| response.receive)
+            && wildcards
+                .iter()
+                .any(|wildcard| wildcard.key == key && broker.covers_partly(principal, &wildcard.pattern))
+    }
+
+    /// Whether a wildcard matches a name that its subscriber may not receive from.
+    pub(super) fn is_uncovered(&self, key: Key, name: &ChannelName) -> bool {
+        self.client.wildcards.iter().any(|wildcard| wildcard.key == key && wildcard.needs_right_for(name))
+            && !self.io.broker.rules_cover(&self.client.principal, name)
     }
 
     /// Removes a wildcard here and at the broker.
@@ -182,7 +207,10 @@ impl Session<'_, '_> {
             self.client.wildcards.iter().map(|wildcard| (wildcard.key, wildcard.pattern.clone())).collect::<Vec<_>>()
         {
             match self.io.broker.authorize_wildcard(&self.client.principal, &pattern) {
-                Ok(backend_rights) => self.hold_backend_rights(key, &pattern, backend_rights),
+                Ok(backend_rights) => {
+                    self.hold_backend_rights(key, &pattern, backend_rights);
+                    self.update_coverage(key);
+                }
                 Err(denied) => self.end_wildcard(key, denied, code, reason),
             }
         }
@@ -197,13 +225,18 @@ impl Session<'_, '_> {
             let holder = Holder { conn, subscription: Some(Tag { adapter: ID, key: *key }) };
             self.io.broker.review_right(holder, pattern, needs, needs);
         }
+        // A wildcard that has lost its rule continues until a recheck, and must not get more names meanwhile.
+        let keys = self.client.wildcards.iter().map(|wildcard| wildcard.key);
+        for key in keys.filter(|key| self.is_partly_covered(*key)).collect::<Vec<_>>() {
+            self.update_coverage(key);
+        }
     }
 
     /// Applies a recheck, if the key is that of a wildcard.
     pub(super) fn on_wildcard_rechecked(&mut self, key: Key, change: &RightsChange) {
         match change {
             _ if self.wildcard(key).is_none() => {}
-            RightsChange::Kept(_) => {}
+            RightsChange::Kept(_) => self.update_coverage(key),
             RightsChange::Lost { .. } => {
                 self.end_wildcard(key, Denied::BackendRefusesSubscribe, CloseCode::FORBIDDEN, RECEIVE_WITHDRAWN)
             }
@@ -263,7 +296,8 @@ impl Session<'_, '_> {
         let mut out = BytesMut::new();
         let mut pieces = Vec::new();
         for (name, batch) in values {
-            if !self.client.principal.has_api_token() && is_guarded(self.io, name, None) {
+            if !self.client.principal.has_api_token() && is_guarded(self.io, name, None) || self.is_uncovered(key, name)
+            {
                 continue;
             }
             self.io.broker.metrics_mut().messages_out(1, batch.frames.len());

@@ -170,8 +170,6 @@ events! {
     Info "jwt-keys-loaded" KeysLoaded { keys: u64 }
     /// `WRS_JWT_KEYS` could not be loaded. The previous set stays in use.
     Warn "jwt-keys-failed" KeysFailed { reason: String }
-    /// A JWT has a claim that seems to be meant for wrs, but has no effect. `claim` is its path, such as `/wrs/recieve`.
-    Warn "jwt-claim-unknown" ClaimUnknown { claim: String, user: String }
     /// A request to the `authorize` URL of a namespace has failed. Further failures are not logged until it has recovered.
     Warn "authorize-failed" AuthorizeFailed { host: String, reason: String }
     /// The authorization backend answers again.

@@ -44,11 +44,15 @@ pub struct World {
 impl World {
     pub fn new(kind: Kind, seed: u64) -> Self {
         let allow = |channels: &str| json!({"channels": channels, "may": ["receive", "send"]});
-        let namespaces = json!({
+        // Without quotas, only a user's share of the engine stops a flood.
+        let mut namespaces = json!({
             "room": {"pattern": "pub-sub", "shared": true, "allow": allow("room:*")},
             "hall": {"pattern": "pub-sub", "shared": true, "presence": true, "allow": allow("hall:*")},
             "device": {"pattern": "pub-sub", "shared": true, "wildcards": true, "allow": allow("device:*")},
         });
+        for namespace in namespaces.as_object_mut().unwrap().values_mut() {
+            (namespace["maxMessageSize"], namespace["maxMessageRate"]) = (json!(-1), json!(-1));
+        }
         let own = [
             format!("WRS_AUTH_TOKEN={API_TOKEN}"),
             format!("WRS_JWT_SECRET={SECRET}"),

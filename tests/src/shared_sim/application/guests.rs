@@ -95,7 +95,7 @@ impl Guest {
     fn receive(&mut self, stage: &mut Stage) -> Check {
         let Some(connection) = &mut self.connection else {
             if matches!(self.right, Right::Granted) && stage.every(500) {
-                let connection = self.connection.insert(stage.connect_user(&self.user, json!({})));
+                let connection = self.connection.insert(stage.connect_user(&self.user, json!(null)));
                 connection.send(stage.relays(), &json!({"op": "subscribe", "channel": PRIVATE}));
             }
             return Ok(());

@@ -166,7 +166,7 @@ impl Stage {
         Connection::connect(self.relays(), relay)
     }
 
-    /// If `rights` is empty, the backend is asked.
+    /// If `rights` is null, the backend is asked.
     pub fn connect_user(&mut self, user: &str, rights: Value) -> Connection {
         let token = jwt::sign(SECRET, &json!({"sub": user, "iat": START, "exp": START + 86_400, "wrs": rights}));
         let relay = self.pick_relay();

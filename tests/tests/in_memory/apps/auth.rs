@@ -12,7 +12,7 @@ use wrs_core::access::Reload;
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_tests::kit::node::Conn;
 
-use super::app::{API_TOKEN, App, SECRET, body, request_text, sign};
+use super::app::{API_TOKEN, App, SECRET, body, sign};
 
 const SECOND: Duration = Duration::from_secs(1);
 const KEYS: &str = "WRS_JWT_KEYS=keys.json";
@@ -221,39 +221,76 @@ fn miscased_rights_are_refused_in_a_request_and_on_an_open_connection() {
     assert_has(&json!(responses).to_string(), &["token-invalid", "wrs.Receive"]);
 }
 
-/// Uses a token with these claims, and returns the `jwt-claim-unknown` lines that result.
-fn unknown_claim_lines(app: &mut App, user: &str, claims: &Value) -> Vec<String> {
-    let (token, before) = (app.jwt(user, claims), app.node.lines.len());
-    let conn = app.node.open_on(0, [192, 0, 2, 1].into());
-    app.node.write(conn, request_text("GET", "/channels/news:top/messages", &token, "", "").as_bytes());
-    settle(app, conn);
-    assert_eq!(summary(app, conn), "ok");
-    app.node.lines[before..].iter().filter(|line| line.contains("jwt-claim-unknown")).cloned().collect()
+#[test]
+fn a_misspelled_or_misplaced_list_is_refused_in_a_request_and_in_a_refresh() {
+    let mut app = start(&[]);
+    for (claims, expected) in [
+        (json!({"wrs": {}}), "\"wrs\" is empty"),
+        (json!({"wrs": {"recieve": ["room:1"]}}), "unknown key \"recieve\""),
+        (json!({"wrs": {"info": 1, "Info": 1}}), "unknown key \"Info\""),
+        (json!({"wrs.send": []}), "\"wrs.send\" is outside \"wrs\""),
+        (json!({"wrs": {"info": 1}, "Receive": ["room:1"]}), "\"Receive\" is outside \"wrs\""),
+    ] {
+        let token = app.jwt("ada", &claims);
+        for target in ["/channels/news:top/messages", "/events?channels=user:ada"] {
+            assert_has(&attempt(&mut app, "GET", target, &token), &["401 token-invalid", expected]);
+        }
+        let mut socket = app.socket("/connect", &app.jwt("ada", &json!({})));
+        let responses = app.call(&mut socket, &json!({"op": "token", "id": 1, "token": token}));
+        assert_eq!(responses.last().unwrap()["code"], "token-invalid", "{claims}");
+    }
+    for claims in [
+        json!({"wrs": {"info": 1}, "WRS": {"a": 1}, "send": true, "roles": ["a"]}),
+        json!({"wrs": {"receive": ["user:ada"], "plan": "pro"}, "send": ["room:*"]}),
+    ] {
+        let token = app.jwt("ada", &claims);
+        assert_eq!(rights(&mut app, "user:ada", &token), "r", "{claims}");
+    }
 }
 
 #[test]
-fn each_unknown_claim_is_logged_once_an_hour_up_to_a_limit() {
-    let mut app = start(&[]);
-    let known = json!({"wrs": {"receive": [], "send": [], "info": 1}, "WRS": {"a": 1}, "send": true, "roles": ["a"]});
-    assert_eq!(unknown_claim_lines(&mut app, "ada", &known), [""; 0]);
-    let misspelled = json!({"wrs": {"recieve": ["room:1"]}});
-    for (claims, path) in [
-        (&misspelled, "/wrs/recieve"),
-        (&json!({"wrs": {"Info": 1}}), "/wrs/Info"),
-        (&json!({"wrs.send": []}), "/wrs.send"),
-        (&json!({"Receive": ["room:1"]}), "/Receive"),
-    ] {
-        let lines = unknown_claim_lines(&mut app, "ada", claims);
-        assert_has(&lines.concat(), &[&format!("warn jwt-claim-unknown claim={path:?} user=\"ada\"")]);
-        assert_eq!(unknown_claim_lines(&mut app, "bob", claims), [""; 0]);
-    }
+fn a_stray_claim_is_accepted_while_a_rule_names_it() {
+    let room = |allow: Value| json!({"room": {"pattern": "pub-sub", "history": true, "allow": allow}});
+    let naming = room(json!({"channels": "room:{/wrs/org/id}", "may": "receive", "if": {"send": "mail"}}));
+    let claims = json!({"wrs": {"org": {"id": 1}}, "send": ["mail"]});
+    let mut app = App::start(&naming, &[]);
+    let (token, misspelled) = (app.jwt("ada", &claims), app.jwt("ada", &json!({"wrs": {"org": 1, "sub": []}})));
+    assert_eq!(read(&mut app, &token), "ok");
+    assert_has(&read(&mut app, &misspelled), &["401 token-invalid", "unknown key \"sub\""]);
 
-    let many: Value = (0..30).map(|number| (format!("{number}\n{}", "x".repeat(100)), number)).collect();
-    let lines = unknown_claim_lines(&mut app, "ada", &json!({"wrs": many}));
-    assert_eq!(lines.len(), 16 - 4);
-    assert!(lines.iter().all(|line| !line.contains('\n') && !line.contains(&"x".repeat(100))), "{lines:?}");
-    app.node.advance(3_600 * SECOND);
-    assert_eq!(unknown_claim_lines(&mut app, "ada", &misspelled).len(), 1);
+    // Neither the cache of tokens nor an open connection keeps the exemption.
+    let mut socket = app.socket("/connect", &token);
+    let open = room(json!({"channels": "room:*", "may": "receive"}));
+    app.node.reload(&Reload::namespaces(Ok(open.to_string().as_bytes()), &Config::default()));
+    assert_has(&read(&mut app, &token), &["401 token-invalid"]);
+    let responses = app.call(&mut socket, &json!({"op": "subscribe", "id": 1, "channel": "room:2"}));
+    assert_eq!(responses.last().unwrap()["code"], "token-invalid");
+
+    for (namespaces, is_signed) in [(naming, true), (open, false)] {
+        let variables = [("WRS_JWT_SECRET", SECRET.to_owned()), ("WRS_NAMESPACES", namespaces.to_string())];
+        let variables = variables.map(|(name, value)| (name.into(), value.into()));
+        let (_, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
+        let sign = |claims: &Value| access::sign(&options, "ada", 3_600 * SECOND, SECOND, &claims.to_string());
+        assert_eq!(sign(&claims).is_ok(), is_signed);
+        assert_has(&sign(&json!({"wrs": {}})).unwrap_err(), &["is empty"]);
+    }
+}
+
+#[test]
+fn a_name_below_a_users_own_is_refused_with_the_pattern_to_add() {
+    let stream = |channels: Value| json!({"pattern": "pub-sub", "allow": {"channels": channels, "may": "receive"}});
+    let namespaces =
+        json!({"one": stream(json!("one:{sub}:*")), "all": stream(json!(["all:{sub}:*", "all:{sub}:*:*"]))});
+    let mut app = App::start(&namespaces, &[]);
+    let acme = app.jwt("acme", &json!({}));
+    let names = ["one:acme:1", "one:acme:ada:1", "all:acme:1", "all:acme:a:b:1"];
+    assert_eq!(names.map(|name| rights(&mut app, name, &acme)), ["r", "", "r", "r"]);
+    let refusal = attempt(&mut app, "GET", "/channels/one:acme:ada:1/events", &acme);
+    assert_has(&refusal, &["403 may-not-receive", "add the pattern \"one:{sub}:*:*\""]);
+    for (method, target) in [("GET", "/channels/one:bob:a:1/events"), ("POST", "/channels/one:acme:a:1/messages")] {
+        let refusal = attempt(&mut app, method, target, &acme);
+        assert!(refusal.starts_with("403") && !refusal.contains("add the pattern"), "{refusal}");
+    }
 }
 
 #[test]
@@ -325,7 +362,8 @@ fn a_refusal_names_the_failed_check() {
 #[test]
 fn the_old_secret_and_another_user_claim_work_and_an_unexpected_audience_does_not() {
     let old = format!("WRS_JWT_SECRET_OLD={SECRET}");
-    let mut app = start(&["WRS_JWT_SECRET=the new secret, which is also long enough", &old, "WRS_JWT_USER=/u/id"]);
+    let settings = ["WRS_JWT_SECRET=the new secret, which is also long enough", &old, "WRS_JWT_USER=/u/id"];
+    let mut app = App::start(&json!({"room": {"pattern": "pub-sub", "history": true}}), &settings);
     let token = app.jwt("ignored", &json!({"u": {"id": 7}, "wrs": all_rights()["wrs"]}));
     assert_eq!(attempt(&mut app, "POST", "/channels/room:1/messages", &token), "ok");
     assert_eq!(app.manage("GET", "/channels/room:1/messages", "")[0]["user"], "7");

@@ -23,7 +23,7 @@ pub struct Rig {
 
 pub fn namespaces() -> Value {
     json!({
-        "room": {"pattern": "pub-sub", "presence": true, "authorize": {"url": URL}},
+        "room": {"pattern": "pub-sub", "presence": true, "maxMessageRate": -1, "authorize": {"url": URL}},
         "slow": {"pattern": "pub-sub", "authorize": {"url": URL, "timeout": "5s"}},
         "fresh": {"pattern": "pub-sub", "history": true, "authorize": {"url": URL, "cache": 0}},
         "news": {"pattern": "pub-sub", "authorize": {"url": URL}, "allow": {"channels": "news:*", "may": "receive"}},
@@ -500,4 +500,15 @@ fn invalid_settings_are_refused_at_start_up() {
         let error = start(authorize, secrets).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn a_stray_claim_is_accepted_only_in_the_namespaces_that_ask_the_backend() {
+    let mut rig = Rig::start(&["room:1"], &[]);
+    let token = rig.app.jwt("ada", &json!({"wrs": {"subscribe": ["room:1"]}}));
+    assert_eq!(rig.publish(&token, "room:1"), (200, 1));
+    assert_eq!(rig.publish(&token, "open:1"), (401, 0));
+    let mut socket = rig.subscribed(&token, &["room:1"]);
+    let (events, _) = rig.call(&mut socket, &json!({"op": "subscribe", "id": 1, "channel": "open:1"}));
+    assert_eq!(events, ["error open:1 token-invalid"]);
 }

@@ -10,7 +10,7 @@ use super::stores::{Store, on_stores};
 pub fn namespaces() -> Value {
     let open = |name: &str| json!([{"channels": format!("{name}:*"), "may": ["receive", "send"]}]);
     json!({
-        "room": {"pattern": "pub-sub", "history": {"size": 2000, "bytes": "8MiB"}, "allow": open("room")},
+        "room": {"pattern": "pub-sub", "history": {"size": 2000, "bytes": "8MiB"}, "maxMessageRate": -1, "allow": open("room")},
         "live": {"pattern": "pub-sub", "allow": open("live")},
         "lobby": {"pattern": "pub-sub", "presence": true, "allow": open("lobby")},
         "jobs": {"pattern": "push-pull", "allow": open("jobs")},

@@ -196,7 +196,7 @@ fn a_task_gains_no_rights_by_joining_another() {
     for (field, value) in
         json!({"user": "bob", "name": "tick", "group": "schedule:tick", "replace": true}).as_object().unwrap()
     {
-        let mut tasks = vec![task(Some("a"), "x"); 5];
+        let mut tasks = vec![task(Some("ada"), "x"); 5];
         tasks[3][field] = value.clone();
         app.manage("POST", "/channels/jobs:a/messages", "first");
         let response = body(&app.request("POST", "/messages", &ada, "", &json!({"messages": tasks}).to_string()));

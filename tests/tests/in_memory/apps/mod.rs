@@ -73,6 +73,7 @@ mod traces;
 mod troubleshooting;
 mod unused;
 mod updates;
+mod user_tasks;
 mod warnings;
 mod webhook_options;
 mod wildcards;

@@ -253,7 +253,7 @@ fn first_use_creates_a_channel() {
     let mut socket = connect(&mut app, "room:1", &ada);
     assert_eq!(body(&app.request("POST", "/channels/room:1/messages", &ada, "", "hi"))["data"]["clients"], 1);
     assert_eq!(app.texts(&mut socket), ["hi"]);
-    let large = "x".repeat(100_000);
+    let large = "x".repeat(64 << 10);
     assert!(body(&app.request("POST", "/channels/room:2/messages", &ada, "", &large))["data"]["cursor"].is_string());
     assert_eq!(app.manage("GET", "/channels/room:2/messages", "")[0]["data"], large);
     assert_eq!(status(&mut app, "GET", "/channels/room:3/messages", &ada), 200);

@@ -215,7 +215,8 @@ fn users_and_scoped_tokens_control_nothing_and_see_no_stack() {
     let namespaces = json!({"jobs": {"pattern": "work-queue", "queue": {"ownTasks": true}, "allow": allow}});
     let app =
         App::start(&namespaces, &["WRS_DATA_DIR=data", r#"WRS_SCHEDULES={"n":{"queue":"jobs:a","cron":"@yearly"}}"#]);
-    let user = app.jwt("ada", &json!({}));
+    // The id is that user's group, and no schedule has it.
+    let user = app.jwt("schedule:other", &json!({}));
     let mut jobs = Jobs { app, path: "/channels/jobs:a".to_owned(), token: user.clone() };
     let (path, mut worker) = (jobs.add_with("group=schedule:other", "x"), jobs.socket(""));
     jobs.app.wait(SECOND);

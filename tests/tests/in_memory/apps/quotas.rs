@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use wrs_tests::kit::client::frame;
 
 use super::app::{API_TOKEN, App, body};
 
 const MESSAGES: &str = "/channels/room:a/messages";
 
-/// Returns the tokens of two users. The namespace `other` has no limits.
+/// Returns the tokens of two users. The namespace `other` sets no limits.
 fn start(limits: &Value, settings: &[&str]) -> (App, [String; 2]) {
     let namespace = |name: &str, limits: &Value| {
         let allow = json!([{"channels": format!("{name}:*"), "may": ["receive", "send"]}]);
@@ -108,7 +109,7 @@ fn a_full_namespace_leaves_the_storage_to_the_others() {
 
 #[test]
 fn a_stream_in_a_full_namespace_can_end_with_a_message_of_up_to_1_kib() {
-    let limits = json!({"maxStorage": "16KiB", "durable": true, "closable": true});
+    let limits = json!({"maxStorage": "16KiB", "maxMessageRate": -1, "durable": true, "closable": true});
     let (mut app, [ada, _]) = start(&limits, &["WRS_DATA_DIR=data"]);
     for text in ["x".repeat(4_000), "x".to_owned()] {
         assert!((0..100).any(|_| post(&mut app, MESSAGES, &ada, &text) == 503));
@@ -149,4 +150,95 @@ fn a_users_connections_and_streams_count_together_on_all_shards() {
     let replacement = app.socket("/connect", &ada);
     assert!(kept.iter().chain([&other, &replacement]).all(|socket| app.close_code(socket).is_none()));
     assert_eq!(times_reached(&mut app, "WRS_MAX_CLIENTS_PER_USER"), 4);
+}
+
+const SIZE: usize = 64 << 10;
+
+/// Everyone may use `room:a`, which exists. Returns the tokens of a user, of the channel and a scoped one.
+fn start_open(limits: &Value, settings: &[&str]) -> (App, [String; 3]) {
+    let mut room =
+        json!({"pattern": "pub-sub", "allow": {"channels": "room:*", "may": ["receive", "send"], "anonymous": true}});
+    room.as_object_mut().unwrap().extend(limits.as_object().unwrap().clone());
+    let mut app = App::start(&json!({"room": room}), settings);
+    let mut token = |method, target, text| app.request(method, target, API_TOKEN, "", text).text("token").unwrap();
+    let own = token("PUT", "/channels/room:a", "");
+    let scoped = token("POST", "/channels/room:a/tokens", r#"{"may":["receive","send"]}"#);
+    let ada = app.jwt("ada", &json!({}));
+    (app, [ada, own, scoped])
+}
+
+/// Whether a size and a rate bind a publisher, which must be the same on each path that a message can take.
+fn binds(app: &mut App, query: &str) -> (bool, bool) {
+    let texts = |count, size| vec!["x".repeat(size); count];
+    let cases = [[texts(1, 1), texts(1, SIZE)].concat(), [texts(1, 1), texts(1, SIZE + 1)].concat(), texts(120, 1)];
+    let refusals = cases.map(|texts| {
+        app.wait(Duration::from_secs(3));
+        let mut all = vec![texts.iter().any(|text| post(app, &format!("{MESSAGES}?{query}"), "", text) != 200)];
+        for (path, id) in
+            [("/channels/room:a/connect?", None), ("/connect?", Some(1)), ("/connect?channels=room:a&", None)]
+        {
+            app.wait(Duration::from_secs(3));
+            let mut socket = app.socket(&format!("{path}{query}"), "");
+            let operation = |text: &String| match id {
+                _ if path.starts_with("/channels") => text.clone(),
+                Some(id) => json!({"op": "publish", "id": id, "channel": "room:a", "data": text}).to_string(),
+                None => json!({"op": "publish", "channel": "room:a", "data": text}).to_string(),
+            };
+            // In one read, a channel's own WebSocket publishes all but the first message as a run.
+            let mut frames = Vec::new();
+            texts.iter().for_each(|text| frame(&mut frames, 0x81, operation(text).as_bytes(), [1, 2, 3, 4]));
+            app.node.write(socket.conn, &frames);
+            app.wait(Duration::from_millis(10));
+            all.push(app.texts(&mut socket).iter().any(|text| text.contains("maxMessage")));
+            assert_eq!(app.close_code(&socket), None);
+            app.node.disconnect(socket.conn);
+        }
+        assert!(all.iter().all(|is_refused| *is_refused == all[0]), "{query}: {all:?}");
+        all[0]
+    });
+    assert!(!refusals[0], "{query}");
+    (refusals[1], refusals[2])
+}
+
+#[test]
+fn the_defaults_bind_users_and_the_size_of_anonymous_clients_but_no_other_token() {
+    let (mut app, [ada, own, scoped]) = start_open(&json!({}), &[]);
+    assert_eq!(binds(&mut app, &format!("token={ada}")), (true, true));
+    assert_eq!(binds(&mut app, "a=1"), (true, false));
+    for query in [
+        format!("auth={API_TOKEN}"),
+        format!("auth={API_TOKEN}&token={ada}"),
+        format!("token={own}"),
+        format!("token={scoped}"),
+        format!("token={scoped}&token={ada}"),
+    ] {
+        assert_eq!(binds(&mut app, &query), (false, false), "{query}");
+    }
+}
+
+#[test]
+fn each_default_is_replaced_or_lifted_on_its_own() {
+    for (limits, settings, expected) in [
+        (json!({"maxMessageSize": -1, "maxStorage": -1, "maxChannelsPerUser": -1}), &[][..], (false, true)),
+        (json!({"maxMessageSize": "1MiB"}), &[], (false, true)),
+        (json!({}), &["WRS_MAX_MESSAGE_SIZE=1MiB"], (false, true)),
+        (json!({"maxMessageRate": -1}), &[], (true, false)),
+        (json!({"maxMessageRate": 1_000_000}), &[], (true, false)),
+    ] {
+        let (mut app, [ada, ..]) = start_open(&limits, settings);
+        assert_eq!(binds(&mut app, &format!("token={ada}")), expected, "{limits} {settings:?}");
+    }
+}
+
+#[test]
+fn the_defaults_apply_in_no_namespace_and_to_names_without_a_channel() {
+    let (mut app, _) = start_open(&json!({}), &[]);
+    app.manage("PUT", "/channels/loose:a", r#"{"pattern":"pub-sub"}"#);
+    let ada = app.jwt("ada", &json!({"wrs": {"send": ["loose:*", "room:*"]}}));
+    for target in ["/channels/loose:a/messages", "/channels/room:absent/messages"] {
+        let large = "x".repeat(SIZE + 1);
+        assert_eq!([&ada, API_TOKEN].map(|token| post(&mut app, target, token, &large)), [413, 200]);
+        assert!((50..=75).contains(&(0..200).filter(|_| post(&mut app, target, &ada, "m") == 200).count()), "{target}");
+    }
+    assert_eq!(app.request("GET", "/channels/room:absent", API_TOKEN, "", "").status, 404);
 }

@@ -261,8 +261,8 @@ fn a_publish_that_an_overloaded_relay_refuses_is_not_stored() {
 
 #[test]
 fn publishers_without_receipts_lose_nothing_in_the_backlog_of_one_channel() {
-    let namespaces =
-        json!({"room": {"pattern": "pub-sub", "shared": true, "allow": {"channels": "room:1", "may": "send"}}});
+    let allow = json!({"channels": "room:1", "may": "send"});
+    let namespaces = json!({"room": {"pattern": "pub-sub", "shared": true, "maxMessageSize": -1, "allow": allow}});
     let mut relays = Relays::start_with_shards(Kind::Single, &[1], &namespaces, &[]);
     relays.manage(0, "POST", MESSAGES, "first");
     let token = relays.jwt("ada", &json!({}));

@@ -304,7 +304,7 @@ fn every_producer_sets_groups_which_other_channels_ignore() {
     let shown = |result: &Value| format!("{} {} {}", result["status"], result["group"], result["code"]);
     let shown: Vec<_> = results.as_array().unwrap().iter().map(shown).collect();
     assert_eq!(shown, [r#"200 "42" null"#, "200 null null", r#"400 null "malformed""#, "200 null null"]);
-    let mut socket = app.socket("/connect", &app.jwt("ada", &json!({"wrs": {"send": ["jobs:*"]}})));
+    let mut socket = app.socket("/connect", &app.jwt("42", &json!({"wrs": {"send": ["jobs:*"]}})));
     app.frames(&mut socket);
     let receipt =
         app.call(&mut socket, &json!({"op": "publish", "id": 1, "channel": "jobs:1", "data": "y", "group": "42"}));

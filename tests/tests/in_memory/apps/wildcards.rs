@@ -545,3 +545,60 @@ fn a_large_snapshot_takes_bounded_steps_and_waits_for_its_reader() {
     assert!(unsent < 160 << 10 && held < 32 << 10, "{unsent} bytes are unsent, and {held} are held");
     assert_eq!(app.metric("wrs_history_bytes"), history_bytes);
 }
+
+fn own_devices(channels: &Value) -> Value {
+    let allow = json!([{"channels": channels, "may": "receive"}, {"channels": "device:{org}:*", "may": "receive"}]);
+    json!({"device": {"pattern": "pub-sub", "history": {"size": 1}, "wildcards": true, "allow": allow}})
+}
+
+/// Publishes to three depths below `device:ada`, and returns the messages that arrive.
+fn depths(app: &mut App, socket: &mut Socket) -> String {
+    for (name, text) in [("device:ada:1", "a"), ("device:ada:1:temp", "b"), ("device:ada:bob:1:2", "c")] {
+        post(app, name, text);
+    }
+    let mut texts: Vec<_> = lines(app, socket).iter().map(|line| line.rsplit(' ').next().unwrap().to_owned()).collect();
+    texts.sort();
+    texts.concat()
+}
+
+#[test]
+fn a_users_own_wildcard_delivers_only_what_the_current_token_and_rules_cover() {
+    let mut app = App::start(&own_devices(&json!("device:{sub}:*")), &["WRS_PING_INTERVAL=1h"]);
+    let (ada, of_org) = (app.jwt("ada", &json!({})), app.jwt("ada", &json!({"org": "ada"})));
+    let mut all = subscribed(&mut app, "device:ada:*");
+    assert_eq!(depths(&mut app, &mut all), "abc");
+    let (mut socket, values) = snapshot(&mut app, "device:ada:*", &ada);
+    assert_eq!(values, ["device:ada:1 a", "synced device:ada:* false"]);
+    assert_eq!(depths(&mut app, &mut socket), "a");
+    assert_eq!(lines(&mut app, &mut all).len(), 3);
+    let refusal = app.call(&mut socket, &json!({"op": "subscribe", "id": 1, "channel": "device:ada:*:temp"}));
+    assert!(json!(refusal).to_string().contains("device:{sub}:*:*"), "{refusal:?}");
+
+    for (token, expected) in [(&of_org, "abc"), (&ada, "a")] {
+        call(&mut app, &mut socket, &json!({"op": "token", "id": 2, "token": token}));
+        assert_eq!(depths(&mut app, &mut socket), expected);
+    }
+    for (channels, expected) in [
+        (json!(["device:{sub}:*", "device:{sub}:*:temp"]), "ab"),
+        (json!(["device:{sub}:*", "device:{sub}:*:*"]), "abc"),
+        (json!("device:{sub}:*"), "a"),
+        // The subscription outlives its rule.
+        (json!("device:none"), "a"),
+    ] {
+        app.node.reload(&Reload::namespaces(Ok(own_devices(&channels).to_string().as_bytes()), &Config::default()));
+        run(&mut app, 10);
+        assert_eq!(depths(&mut app, &mut socket), expected, "{channels}");
+    }
+}
+
+#[test]
+fn a_reload_narrows_a_wildcard_that_was_covered_whole() {
+    let mut app = App::start(&own_devices(&json!(["device:{sub}:*", "device:{sub}:*:*"])), &["WRS_PING_INTERVAL=1h"]);
+    let ada = app.jwt("ada", &json!({}));
+    let (mut socket, _) = snapshot(&mut app, "device:ada:*", &ada);
+    assert_eq!(depths(&mut app, &mut socket), "abc");
+    let narrow = own_devices(&json!("device:{sub}:*")).to_string();
+    app.node.reload(&Reload::namespaces(Ok(narrow.as_bytes()), &Config::default()));
+    run(&mut app, 10);
+    assert_eq!(depths(&mut app, &mut socket), "a");
+}

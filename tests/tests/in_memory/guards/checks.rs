@@ -21,7 +21,7 @@ pub fn check(guard: Guard, via: Via, sign: Sign) {
             admission(world, None, &intruders, sign);
         }
         Guard::Token => token(via, sign),
-        Guard::MiscasedRights => miscased_rights(via, sign),
+        Guard::MistakenRights => mistaken_rights(via, sign),
         Guard::MayReceive => permission(via, "receive", sign),
         Guard::MayPublish => permission(via, "send", sign),
         Guard::Feed => feed(via, sign),
@@ -55,6 +55,7 @@ pub fn check(guard: Guard, via: Via, sign: Sign) {
         }
         Guard::MessageRate => message_rate(via, sign),
         Guard::MessageSize => message_size(via, sign),
+        Guard::UserQuotas => user_quotas(via, sign),
         Guard::SendBuffer => send_buffer(via, sign),
         Guard::NodeUnsent => node_unsent(via, sign),
         Guard::ClientMemory => client_memory(via, sign),
@@ -105,12 +106,14 @@ fn assert_blocked(world: &mut World, client: Client) {
 }
 
 /// The backend allows the user everything, so only the token's own list could restrict it.
-fn miscased_rights(via: Via, sign: Sign) {
+fn mistaken_rights(via: Via, sign: Sign) {
     let mut world = World::with_backend(via, &[]);
     let (member, now) = (world.user("ada", BOTH), world.node.seconds());
-    let claims = json!({"sub": "ada", "iat": now, "exp": now + 3_600, "wrs": {"Receive": ["room:other"]}});
-    let restricted = Identity { token: jwt::sign(JWT_SECRET, &claims), ..member.clone() };
-    admission(world, Some(member), &[restricted], sign);
+    let restricted = [json!({"Receive": ["room:other"]}), json!({})].map(|own| {
+        let claims = json!({"sub": "ada", "iat": now, "exp": now + 3_600, "wrs": own});
+        Identity { token: jwt::sign(JWT_SECRET, &claims), ..member.clone() }
+    });
+    admission(world, Some(member), &restricted, sign);
 }
 
 /// No intruder gets a message through, and the permitted client, by default one that may do everything, does.
@@ -294,6 +297,25 @@ fn message_size(via: Via, sign: Sign) {
         world.wait(SECOND);
         assert_eq!(world.received(OWNER).contains(&text), fits, "a message of {} bytes", text.len());
         assert_sign(&world, client, if fits { Sign::Silent } else { sign });
+    }
+}
+
+fn user_quotas(via: Via, sign: Sign) {
+    let mut world = World::with_backend_and_rate(via, &[], None);
+    let (user, large) = (world.user("ada", BOTH), "b".repeat((64 << 10) + 1));
+    let (user, backend) = (admitted(&mut world, &user), world.identity());
+    let backend = admitted(&mut world, &backend);
+    for (client, text, is_bound) in [(user, "<user>", true), (backend, "<backend>", false)] {
+        world.publish(client, &large);
+        world.wait(2 * SECOND);
+        assert_eq!(world.received(OWNER).contains(&large), !is_bound);
+        assert_sign(&world, client, if is_bound { sign } else { Sign::Silent });
+        for _ in 0..60 {
+            world.publish(client, text);
+        }
+        world.wait(SECOND);
+        let count = world.received(OWNER).matches(text).count();
+        assert!(if is_bound { (50..60).contains(&count) } else { count == 60 }, "{count} of {text}");
     }
 }
 

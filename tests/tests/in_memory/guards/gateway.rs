@@ -154,7 +154,7 @@ pub fn cell(guard: Guard, gateway: Gateway) -> Option<Cell> {
         (OpenFiles | ArrivalDuringDrain, SockJsSocket | SockJsStreaming | SockJsPolling) => {
             Enforced(Error("HTTP/1.1 503"))
         }
-        (Token | MiscasedRights, SocketCluster) => Enforced(Error("token-invalid")),
+        (Token | MistakenRights, SocketCluster) => Enforced(Error("token-invalid")),
         (MayReceive | BackendRights, SocketCluster) => Enforced(Error("may-not-receive")),
         (ChannelClients, SocketCluster) => Enforced(Error("too-many-clients")),
         (ChannelDeletion | Revocation | Expiry | Recheck, SocketCluster) => Enforced(Error("#kickOut")),

@@ -46,8 +46,8 @@ enumerate! {
         ApiToken,
         /// The channel token, or the key of a Pusher app.
         Token,
-        /// A JWT has its rights under another letter case, such as `wrs.Receive`.
-        MiscasedRights,
+        /// A JWT has an empty `wrs`, or its rights under another letter case, such as `wrs.Receive`.
+        MistakenRights,
         MayReceive,
         MayPublish,
         /// The channel is a feed, which only the relay writes.
@@ -76,6 +76,8 @@ enumerate! {
         MessageRate,
         /// `WRS_MAX_MESSAGE_SIZE`.
         MessageSize,
+        /// The defaults of `maxMessageSize` and `maxMessageRate`.
+        UserQuotas,
         /// `WRS_SEND_BUFFER`.
         SendBuffer,
         /// `WRS_MAX_UNSENT`.
@@ -142,7 +144,7 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Lines => LISTENER,
             Worker | Lease => code(401),
         },
-        MiscasedRights => match transport {
+        MistakenRights => match transport {
             WebSocket | Connect | Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Post | Batch
             | Request | Worker | Lease => code(401),
             PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_JWT,
@@ -261,6 +263,12 @@ fn cell(guard: Guard, transport: Transport) -> Cell {
             Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll => RECEIVES_ONLY,
             Lines => Enforced(Silent),
             Worker | Lease => RECEIVES_ONLY,
+        },
+        UserQuotas => match transport {
+            WebSocket | Connect | Post | Batch | Request => Enforced(Error("maxMessageSize")),
+            Sse | ManySse | Stream | ManyStream | HistoryPoll | QueuePoll | Worker | Lease => RECEIVES_ONLY,
+            PusherSocket | PusherStreaming | PusherPolling | PusherBackend => NO_JWT,
+            Lines => LISTENER,
         },
         MessageSize => match transport {
             WebSocket | PusherSocket => code(1009),

@@ -187,7 +187,7 @@ fn check<R: Remote>(guard: Guard) -> Option<&'static str> {
             refuses_publish::<R>(&settings, ("auth=wrong", ""), 401, (&format!("auth={API_TOKEN}"), ""));
         }
         Token => refuses_publish::<R>(&[], ("token=wrong", ""), 401, (&member, "")),
-        MiscasedRights => refuses_publish::<R>(&[], (&user(&["Receive"], 600), ""), 401, (&member, "")),
+        MistakenRights => refuses_publish::<R>(&[], (&user(&["Receive"], 600), ""), 401, (&member, "")),
         MayPublish => refuses_publish::<R>(&[], (&user(&["receive"], 600), ""), 403, (&member, "")),
         CorsOrigins => {
             refuses_publish::<R>(&["WRS_CORS_ORIGINS=https://good.example"], (&member, evil), 403, (&member, good))
@@ -231,6 +231,14 @@ fn check<R: Remote>(guard: Guard) -> Option<&'static str> {
                 assert_eq!(linked.remote.published().len(), expected);
                 linked.wait(Duration::from_secs(1));
             }
+        }
+        UserQuotas => {
+            let mut linked = Linked::<R>::start(&[]);
+            assert_eq!(linked.post(&member, "", &"b".repeat((64 << 10) + 1)), 413);
+            // A batch is accepted whole, and uses up the following seconds.
+            assert_eq!(linked.post(&member, "Content-Type: application/x-ndjson\r\n", &"m\n".repeat(500)), 200);
+            assert_eq!(linked.post(&member, "", "refused"), 429);
+            assert!(linked.remote.published().iter().all(|text| text == "m"));
         }
         MessageSize => {
             let mut linked = Linked::<R>::start(&["WRS_MAX_MESSAGE_SIZE=1024"]);

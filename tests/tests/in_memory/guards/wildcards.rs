@@ -24,6 +24,7 @@ fn columns() -> impl Iterator<Item = Via> {
 fn start(via: Via, resources: Option<&str>) -> World {
     let allow = json!([
         {"channels": "room:{org}:*", "may": "receive"},
+        {"channels": "room:{sub}:*", "may": "receive"},
         {"channels": "room:*", "may": "send"},
         {"channels": "room:public:*", "may": "receive", "anonymous": true},
     ]);
@@ -57,9 +58,12 @@ fn subscribe(world: &mut World, identity: &Identity, pattern: &'static str) -> C
 
 /// Publishes to three channels and deletes them. Returns the ones about which the client has heard anything.
 fn seen(world: &mut World, client: Client) -> Vec<&'static str> {
-    const NAMES: [&str; 3] = ["room:acme:7", "room:acme:secret", "room:other:7"];
+    seen_of(world, client, &["room:acme:7", "room:acme:secret", "room:other:7"])
+}
+
+fn seen_of(world: &mut World, client: Client, names: &[&'static str]) -> Vec<&'static str> {
     let (before, writer) = (world.received(client).len(), user(world, &json!({"sub": "writer"})));
-    for name in NAMES {
+    for name in names {
         let target = format!("/channels/{name}/messages?token={}&auth={API_TOKEN}", writer.token);
         let target = if world.has_api_token { &target } else { target.split("&auth").next().unwrap() };
         world.send_beside(super::world::OWNER, &super::world::request("POST", target, "", &format!("from {name}")));
@@ -68,7 +72,7 @@ fn seen(world: &mut World, client: Client) -> Vec<&'static str> {
     }
     world.wait(STEP);
     let received = world.received(client).split_off(before);
-    let seen: Vec<_> = NAMES.into_iter().filter(|name| received.contains(name)).collect();
+    let seen: Vec<_> = names.iter().copied().filter(|name| received.contains(name)).collect();
     assert!(
         seen.iter().all(|name| received.contains(&format!("from {name}")) && received.contains("removed")),
         "{received}"
@@ -95,6 +99,19 @@ fn a_right_must_cover_the_whole_pattern() {
             assert_eq!(seen(world, client), expected, "{pattern} with {claims} on {via:?}");
             let is_refused = world.received(client).contains("may-not-receive");
             assert_eq!(is_refused, expected.is_empty(), "{via:?}: {}", world.received(client));
+            world.disconnect(client);
+        }
+    }
+}
+
+#[test]
+fn a_users_own_wildcard_reveals_nothing_of_a_user_whose_id_begins_with_theirs() {
+    const NAMES: [&str; 2] = ["room:acme:7", "room:acme:ada:8"];
+    for via in columns() {
+        let world = &mut start(via, None);
+        for (claims, expected) in [(json!({"sub": "acme"}), &NAMES[..1]), (json!({"org": "acme"}), &NAMES[..])] {
+            let client = subscribe(world, &user(world, &claims), "room:acme:*");
+            assert_eq!(seen_of(world, client, &NAMES), expected, "{claims} on {via:?}");
             world.disconnect(client);
         }
     }

@@ -102,12 +102,18 @@ impl World {
 
     /// A world whose channel has a name, and whose namespace asks a backend for rights.
     pub fn with_backend(via: Via, settings: &[&str]) -> World {
+        World::with_backend_and_rate(via, settings, Some(-1))
+    }
+
+    /// Like [`World::with_backend`], with this `maxMessageRate` or its default.
+    pub fn with_backend_and_rate(via: Via, settings: &[&str], rate: Option<i64>) -> World {
         let own = [
             format!("WRS_AUTH_TOKEN={API_TOKEN}"),
             format!("WRS_JWT_SECRET={JWT_SECRET}"),
             format!("WRS_AUTHORIZE_SECRET={AUTHORIZE_SECRET}"),
         ];
-        let namespaces = r#"WRS_NAMESPACES={"room": {"authorize": {"url": "http://backend/authorize"}}}"#;
+        let room = json!({"authorize": {"url": "http://backend/authorize"}, "maxMessageRate": rate});
+        let namespaces = &format!("WRS_NAMESPACES={}", json!({"room": room}));
         let own = own.each_ref().map(String::as_str);
         World::new(via, &[settings, &own, &["WRS_AUTH=true", "WRS_AUTH_RESOURCES=manage", namespaces]].concat())
     }

@@ -75,7 +75,13 @@ impl World {
     /// Starts clusters with these numbers of nodes, and further settings.
     pub fn start(sizes: &[usize], settings: &[(&str, &str)]) -> Self {
         let namespaces = namespaces().to_string();
-        let own = [("WRS_BRIDGE", "nats://a?users=true"), ("WRS_JWT_SECRET", SECRET), ("WRS_NAMESPACES", &namespaces)];
+        let own = [
+            ("WRS_BRIDGE", "nats://a?users=true"),
+            ("WRS_JWT_SECRET", SECRET),
+            ("WRS_NAMESPACES", &namespaces),
+            // A user sends messages that are as large as the bridge allows.
+            ("WRS_MAX_MESSAGE_SIZE", "1MiB"),
+        ];
         let variables = own.iter().chain(settings).map(|(name, value)| (name.into(), value.into()));
         let (parsed, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
         let config = Config { shards: SHARDS as u16, ..parsed.config };

@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use wrs_benches::load::tokens::{API_TOKEN, AUTH};
+use wrs_benches::load::tokens::{API_TOKEN, AUTH, without_quotas};
 use wrs_benches::load::{driver, service};
 
 use super::crowd::{Client, Crowd, event_of, subscribe};
@@ -108,7 +108,7 @@ impl Service {
         let engine = Valkey::start(run, program)?;
         let namespaces: Value =
             Namespace::ALL.iter().map(|namespace| (namespace.name(), namespace.settings())).collect();
-        let namespaces = namespaces.to_string();
+        let namespaces = without_quotas(namespaces);
         let url = engine.url();
         let own = [("WRS_NAMESPACES", &*namespaces), ("WRS_ENGINE", &url), ("WRS_MAX_SUBSCRIPTIONS", "4096")];
         let relays = Relay::start_with(run, run.server(), count, false, &[&AUTH[..], &own].concat())?;
