@@ -24,6 +24,11 @@ export function signToken(secret, user, options = {}) {
   const [twice] = given.find(([key]) => key !== 'info' && key in inClaims) ?? [];
   if (twice) throw new TypeError(`Pass ${twice} as an option or in the claim wrs, but not in both.`);
   const own = given.length ? { wrs: { ...inClaims, ...Object.fromEntries(given) } } : {};
+  if (!given.length && JSON.stringify(claims?.wrs) === '{}') {
+    throw new TypeError(
+      'The claim wrs is empty. To grant nothing, pass receive: []. To apply the rules, leave it out.',
+    );
+  }
   const parts = [
     { alg: 'HS256', typ: 'JWT' },
     { sub: user, iat: now, exp: now + Math.round(ttl), ...claims, ...own },

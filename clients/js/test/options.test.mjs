@@ -79,5 +79,7 @@ test('signToken drops no list of rights', () => {
     { receive: null },
   ]);
   assert.throws(() => own({ send: ['*'], claims: { wrs: { send: ['a:1'] } } }), /not in both/);
+  assert.throws(() => own({ claims: { wrs: { receive: undefined } } }), /wrs is empty/);
+  assert.deepEqual([{ receive: undefined }, { send: [], claims: { wrs: {} } }].map(own), [undefined, { send: [] }]);
   assert.throws(() => own({ Receive: ['a:1'] }), /Receive must be written in lower case/);
 });

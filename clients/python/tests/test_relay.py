@@ -146,6 +146,8 @@ def test_a_token_has_only_the_given_rights(port):
     assert jwt.decode(merged, SECRET, ["HS256"])["wrs"] == {"info": 1, "receive": ["a:1"]}
     with pytest.raises(ValueError, match="not in both"):
         sign_token(SECRET, "ada", send=["*"], claims={"wrs": {"send": ["a:1"]}})
+    with pytest.raises(ValueError, match="wrs is empty"):
+        sign_token(SECRET, "ada", claims={"wrs": {}})
     with Relay(url(port), token) as ada:
         assert ada.publish(room, "hello").cursor
         for refused, code in [

@@ -61,6 +61,8 @@ def sign_token(
             if name in rights and name in in_claims:
                 raise ValueError(f"Pass {name} as an argument or in the claim wrs, but not in both.")
         payload["wrs"] = {**in_claims, **rights}
+    if payload.get("wrs") == {}:
+        raise ValueError("The claim wrs is empty. To grant nothing, pass receive=[]. To apply the rules, leave it out.")
     signed = ".".join(
         _base64url(json.dumps(part, separators=(",", ":")).encode())
         for part in ({"alg": "HS256", "typ": "JWT"}, payload)
