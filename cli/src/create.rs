@@ -20,7 +20,7 @@ pub const GRAMMAR: Grammar = Grammar {
     flags: &[
         flag("--name", "NAME", "a name such as room:42, which works like the id"),
         flag("--client-limit", "N", "maximum connected clients; -1 is unlimited (default: -1)"),
-        flag("--timeout", "MS", "expire when idle, such as 10m; -1 is never (default: 1d)"),
+        flag("--timeout", "MS", "expire when idle; -1 is never (default: 1d or longer ttl)"),
         flag("--history", "", "store up to 100 messages, for 5 minutes, at most 1M"),
         flag("--history-size", "N", "maximum number of stored messages"),
         flag("--history-ttl", "MS", "maximum age of stored messages; -1 is unlimited"),

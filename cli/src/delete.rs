@@ -11,9 +11,9 @@ use crate::stdio::{Input, Output};
 
 /// The grammar of `delete`.
 pub const GRAMMAR: Grammar = Grammar {
-    usage: "delete CHANNEL [--everywhere]",
-    about: "Deletes a channel and disconnects its clients with close code 4404. The channel token is not required.",
-    flags: &[flag("--everywhere", "", "delete a shared channel on all relays, with its history")],
+    usage: "delete CHANNEL",
+    about: "Deletes a channel with its messages, and disconnects its clients with close code 4404. The channel token is not required.",
+    flags: &[flag("--everywhere", "", "no effect: a shared channel is always erased on all relays")],
     positionals: 1..=2,
     ..Grammar::PLAIN
 };
@@ -21,8 +21,8 @@ pub const GRAMMAR: Grammar = Grammar {
 /// Deletes a channel.
 pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let (node, id) = Channel::take_id(&mut arguments, &mut Input::new(), config).await?;
-    let query = if arguments.has("--everywhere") { "?everywhere=true" } else { "" };
     arguments.done()?;
-    let response = node.ask("DELETE", &format!("/channels/{id}{query}"), None).await?.success()?;
+    // During an upgrade, a relay of the previous release erases nothing without the parameter.
+    let response = node.ask("DELETE", &format!("/channels/{id}?everywhere=true"), None).await?.success()?;
     Output::new().last(field_text(&response, "message").as_bytes()).await
 }

@@ -83,7 +83,7 @@ describe('the guides', { skip: withoutChromium }, () => {
     editConfiguration(project.folder);
     terminal('wrs --config wrs.toml');
     await soon(() => fetch(`${url}/readyz`).then(({ status }) => status, String), 200);
-    await run(command('guide-chat', /--recreate/) + command('guide-notify', /--recreate/) + command('guide-job', /update/));
+    await run(command('guide-job', /update/));
 
     // The route handlers of Next.js run in this process.
     const variables = await run('source env.sh; echo "$RELAY_URL $WRS_AUTH_TOKEN $WRS_JWT_SECRET"');

@@ -50,7 +50,7 @@ def test_wrs_delete_erases_a_history_everywhere(stack: ExitStack, binary: str) -
     one, other = start_two(stack, binary, engine)
     client = other.subscribe("room:1")
     assert (other.post("room:1", "old"), client.frame()["data"]) == (OK, "old")
-    command = [binary, "delete", "room:1", "--everywhere", "--url", f"http://{one.address}", "--auth", API_TOKEN]
+    command = [binary, "delete", "room:1", "--url", f"http://{one.address}", "--auth", API_TOKEN]
     subprocess.run(command, env={}, check=True, timeout=PATIENCE)
     assert (client.frame()["code"], one.stored("room:1")) == (4404, [])
 

@@ -111,6 +111,17 @@ faults! {
         ConfirmsBehindFence, "a publish by id is confirmed while the expiry of its channel is proposed";
     }
 
+    /// Faults of a webhook that keeps its channel, with their descriptions.
+    OF_WEBHOOK_EXPIRY {
+        ExpiresUnderNewWebhook, "a channel expires while a webhook for it is being committed";
+    }
+
+    /// Faults of the conversion to durable channels, with their descriptions.
+    OF_CONVERSIONS {
+        ConfirmsBeforeConversion, "a channel confirms from memory until the pass has converted it";
+        ConvertsWithoutAgreement, "a node converts channels although another has other namespaces";
+    }
+
     /// Faults that need a node's failure and channels that are older than their timeout, with their descriptions.
     OF_SWARM {
         StartsHistoryBetweenEpochs, "the expiry of a feed's source starts its history before the epoch is open";

@@ -50,9 +50,15 @@ fn reach(route: &Route<'_>) -> Option<Reach> {
     })
 }
 
-/// Whether the deletion of a shared channel applies to its history and to all relays.
-pub(crate) fn deletes_everywhere(query: Query<'_>) -> Result<bool, Problem> {
-    Ok(super::parameters::switch(query, "everywhere")?.unwrap_or(false))
+/// A deletion always erases a channel on all relays, so it refuses a request for less.
+pub(crate) fn check_everywhere(query: Query<'_>) -> Result<(), Problem> {
+    if super::parameters::switch(query, "everywhere")? == Some(false) {
+        return Err(refusal(
+            "The parameter \"everywhere\" cannot be false, because a deletion erases the channel on all relays. Remove the \
+             parameter to erase it. A relay drops its own entry of an unused channel by itself.",
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses a destructive request that has a filter which its route would not apply.

@@ -145,6 +145,13 @@ impl ScopedTokens {
         self.tokens.remove(&(channel, id)).is_some()
     }
 
+    /// Gives a new channel the tokens of another one.
+    pub(crate) fn copy(&mut self, from: ChannelId, to: ChannelId) {
+        for token in self.clone().of(from) {
+            self.tokens.insert((to, token.id), *token);
+        }
+    }
+
     /// Removes the tokens of a deleted channel.
     #[inline]
     pub fn forget(&mut self, channel: ChannelId) {

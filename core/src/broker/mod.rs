@@ -54,6 +54,7 @@ use bus::retired::Retired;
 use bus::withdrawals::ReceivedReleases;
 use bus::{Bus, Common};
 use channels::acknowledgements::Acknowledgements;
+use channels::conversions::Conversions;
 use channels::define::DefineRequests;
 use channels::delete::DeleteRequests;
 use channels::expiry::Expiries;
@@ -170,6 +171,7 @@ pub(crate) struct Broker {
     status: Status,
     summaries: Summaries,
     namespace_check: NamespaceCheck,
+    conversions: Conversions,
     /// Peer messages for owners that may not decide yet.
     postponed: VecDeque<(PeerId, LinkMessage)>,
 }
@@ -230,6 +232,7 @@ impl Broker {
             schedules: Arc::default(),
             summaries: Summaries::new(0, 0, 0),
             namespace_check: NamespaceCheck::default(),
+            conversions: Conversions::default(),
             postponed: VecDeque::new(),
         }
     }
@@ -273,6 +276,7 @@ impl Broker {
             self.store.partition_mut().on_namespaces_changed(&mut self.shared.bus(cx));
         }
         self.summaries.set_namespaces(&mut self.shared.bus(cx), self.namespaces.digest(), self.schedules.digest());
+        self.review_conversions(cx);
     }
 
     pub(crate) fn catalogue(&self) -> &Catalogue {

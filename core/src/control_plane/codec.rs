@@ -13,8 +13,9 @@ use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
 use crate::base::versions::{
-    APPS_SINCE, CONTROLS_SINCE, FEATURE_UPDATES_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, GROUP_FILTERS_SINCE,
-    LEASE_KEY_SINCE, RECORDS_SINCE, SCOPED_TOKENS_SINCE, STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE, WEBHOOKS_SINCE,
+    APPS_SINCE, CONTROLS_SINCE, CONVERSIONS_SINCE, FEATURE_UPDATES_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE,
+    GROUP_FILTERS_SINCE, LEASE_KEY_SINCE, RECORDS_SINCE, SCOPED_TOKENS_SINCE, STORAGE_SINCE, TASKS_SINCE,
+    UPDATES_SINCE, WEBHOOKS_SINCE,
 };
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
@@ -48,6 +49,7 @@ const LIFT_REVOCATION: u8 = 21;
 const CREATE_WITH_STORAGE: u8 = 22;
 const UPDATE: u8 = 23;
 const CREATE_WHOLE: u8 = 24;
+const CONVERT: u8 = 25;
 const HOOK_WITH_OPTIONS: u8 = 0x60;
 
 /// The error for a change that some member cannot read. It can be proposed once all members support the newer version.
@@ -79,6 +81,7 @@ impl Logged {
             Command::Create { channel, .. } => channel.since(),
             Command::Update { channel, changes_features: true, .. } => channel.since().max(FEATURE_UPDATES_SINCE),
             Command::Update { channel, .. } => channel.since().max(UPDATES_SINCE),
+            Command::Convert { .. } => CONVERSIONS_SINCE,
             Command::Delete { .. } | Command::Reset | Command::Node(_) => 1,
             Command::Hook { change, .. } if change.sets_push_options() => TASKS_SINCE,
             Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
@@ -162,11 +165,16 @@ fn put_command(out: &mut BytesMut, command: &Command) {
                 put_storage_settings(out, channel);
             }
         }
+        Command::Convert { old, id, channel } => {
+            out.put_u8(CONVERT);
+            out.put_u128_le(old.bits());
+            put_whole(out, *id, channel);
+        }
         Command::Delete { id, why } => {
             out.put_u8(DELETE);
             out.put_u128_le(id.bits());
             out.put_u8(match why {
-                Removal::Deleted => 0,
+                Removal::Deleted | Removal::Converted => 0,
                 Removal::TimedOut => 1,
             });
         }
@@ -251,6 +259,11 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             let (id, channel) = read_whole(reader)?;
             let base = u32::from_le_bytes(reader.array()?);
             Command::Update { id, channel, base, changes_features: version == FEATURE_UPDATES_SINCE }
+        }
+        CONVERT => {
+            let old = read_id(reader)?;
+            let (id, channel) = read_whole(reader).filter(|(_, new)| new.is_durable() && new.feed.is_none())?;
+            Command::Convert { old, id, channel }
         }
         DELETE => {
             let id = read_id(reader)?;
@@ -489,6 +502,19 @@ pub(super) mod tests {
         let hook = |change| Command::Hook { channel: id, id: HookId(3), change };
         for command in [
             create(Pattern::PubSub, false, None),
+            Command::Convert {
+                old: ChannelId::from_bits(9, 4),
+                id,
+                channel: Channel {
+                    name: name.clone(),
+                    ..Properties {
+                        history: Some(Default::default()),
+                        storage: Some(Arc::new(Storage { key: 7, ..Storage::default() })),
+                        ..Properties::new(Pattern::PubSub)
+                    }
+                    .into()
+                },
+            },
             Command::Update {
                 changes_features: false,
                 id,

@@ -134,6 +134,10 @@ impl Builder {
             | Command::Hook { channel: id, .. }
             | Command::Admit { channel: id, .. }
             | Command::Revoke { channel: id, .. } => self.note_channel(*id),
+            Command::Convert { old, id, .. } => {
+                self.note_channel(*old);
+                self.note_channel(*id);
+            }
             Command::Reset => *self = Builder::new(),
             // These are written after the last slice.
             Command::RevokeUser { .. } | Command::LiftRevocation { .. } | Command::Storage(_) | Command::Node(_) => {}

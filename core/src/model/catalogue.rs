@@ -47,6 +47,13 @@ pub(crate) enum Command {
         /// Whether it changes `presence`, `presenceState` or `closable`, which older nodes refuse.
         changes_features: bool,
     },
+    /// Replaces the channel `old` with a durable one of the same name and revision, which takes over its webhooks and scoped tokens.
+    /// The outcome is [`Outcome::Taken`] if the new id is in use, or `old` has changed.
+    Convert {
+        old: ChannelId,
+        id: ChannelId,
+        channel: Channel,
+    },
     Delete {
         id: ChannelId,
         why: Removal,
@@ -142,6 +149,8 @@ pub enum Removal {
     Deleted,
     /// The channel's idle timeout expired.
     TimedOut,
+    /// A durable channel has replaced it.
+    Converted,
 }
 
 /// The result of a command.
@@ -165,7 +174,7 @@ pub enum Outcome {
     Hooked,
     /// All channels were deleted.
     Emptied,
-    /// Membership or a channel's tokens changed. The set of channels did not.
+    /// Membership, a channel or its tokens changed. The number of channels did not.
     Noted,
     /// No leader is known, or the cluster is not accepting changes. Nothing changed.
     NoLeader,
@@ -185,7 +194,8 @@ pub(super) fn outcome_of(reason: Unchanged) -> Outcome {
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) channel: Channel,
-    /// When this node applied the creation or the last update. It differs between nodes and affects no replicated state.
+    /// When this node applied the creation or the last update, or when webhooks last kept the channel. It differs between nodes and
+    /// affects no replicated state.
     pub(crate) since: Time,
     /// The number of the change that created the channel, or 0 if it needs no confirmation.
     created: u64,
@@ -227,6 +237,7 @@ impl Catalogue {
         let outcome = match command {
             Command::Create { id, channel, limits } => self.create(now, number, *id, channel, *limits),
             Command::Update { id, base, channel, .. } => return self.update(now, *id, *base, channel),
+            Command::Convert { old, id, channel } => return self.convert(now, number, *old, *id, channel),
             Command::Delete { id, why } => {
                 if *why == Removal::TimedOut {
                     self.last_expiry = self.last_expiry.max(number);
@@ -237,9 +248,7 @@ impl Catalogue {
             Command::Hook { channel, .. } | Command::Admit { channel, .. } if !self.channels.contains_key(channel) => {
                 Outcome::Absent
             }
-            Command::Hook { channel, id, change } => {
-                self.hooks.apply(*channel, *id, change).map_or_else(outcome_of, |()| Outcome::Hooked)
-            }
+            Command::Hook { channel, id, change } => self.change_hook(now, *channel, *id, change),
             Command::Admit { channel, scoped_token, at } => {
                 self.scoped_tokens.add(*channel, *scoped_token, *at).map_or(Outcome::Full, |()| Outcome::Noted)
             }
@@ -324,6 +333,42 @@ impl Catalogue {
             Some(_) => (Outcome::Taken, Removed::Nothing),
             None => (Outcome::Absent, Removed::Nothing),
         }
+    }
+
+    fn convert(&mut self, now: Time, number: u64, old: ChannelId, id: ChannelId, new: &Channel) -> (Outcome, Removed) {
+        let Some(current) = self.channel(old) else { return (Outcome::Absent, Removed::Nothing) };
+        let is_unchanged = current.is_convertible() && current.name == new.name && current.revision == new.revision;
+        if !is_unchanged || self.channels.contains_key(&id) {
+            return (Outcome::Taken, Removed::Nothing);
+        }
+        self.hooks.copy(old, id);
+        self.scoped_tokens.copy(old, id);
+        let (_, removed) = self.delete(old);
+        let outcome = self.create(now, number, id, new, CreationLimits::total(u64::MAX));
+        debug_assert_eq!(outcome, Outcome::Created, "the id and the name are free");
+        (Outcome::Noted, removed)
+    }
+
+    fn change_hook(&mut self, now: Time, channel: ChannelId, id: HookId, change: &HookChange) -> Outcome {
+        // This may be the last enabled webhook, and the channel's countdown starts when that ends.
+        if self.is_kept_by_webhooks(channel)
+            && let Some(entry) = self.channels.get(&channel).cloned()
+        {
+            self.channels.insert(channel, Entry { since: now, ..entry });
+        }
+        self.hooks.apply(channel, id, change).map_or_else(outcome_of, |()| Outcome::Hooked)
+    }
+
+    /// Whether a channel's webhooks stop its countdown. A relay needs the entry of a shared channel for disabled ones too.
+    pub(crate) fn is_kept_by_webhooks(&self, id: ChannelId) -> bool {
+        !self.hooks.is_empty()
+            && self.is(id, |channel| {
+                let mut hooks = self.hooks.of(id);
+                match channel.shared {
+                    true => hooks.next().is_some(),
+                    false => channel.can_be_kept_by_webhooks() && hooks.any(|(_, hook)| !hook.is_disabled),
+                }
+            })
     }
 
     fn delete(&mut self, id: ChannelId) -> (Outcome, Removed) {

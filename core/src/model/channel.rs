@@ -355,6 +355,12 @@ impl Channel {
         self.timeout_ms
     }
 
+    /// Whether an enabled webhook keeps the channel from expiring. Nothing may keep an abandoned stream, and no later publish can
+    /// create a channel without a name again.
+    pub(crate) fn can_be_kept_by_webhooks(&self) -> bool {
+        self.name.is_some() && self.pattern == Pattern::PubSub && !self.closable
+    }
+
     /// Whether a shard is the primary of its history. Otherwise every shard writes to the store itself.
     pub(crate) fn has_primary(&self) -> bool {
         !self.is_durable() && !self.shared

@@ -31,8 +31,11 @@ impl Comparison {
     }
 
     /// A feed never differs, because it is created with settings of its own. Nor does a shared channel, which follows its
-    /// namespace.
+    /// namespace. A channel that the namespace converts is compared as it will be afterwards.
     pub(crate) fn difference(&self, channel: &Channel) -> Difference {
+        if let Some(on_use) = self.on_use.as_ref().filter(|new| new.is_durable_history() && channel.is_convertible()) {
+            return self.difference(&channel.converted(on_use));
+        }
         if channel.feed.is_some() || (channel.shared && self.namespace.shared) {
             return Difference::default();
         }

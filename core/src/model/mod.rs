@@ -2,6 +2,7 @@
 
 pub mod catalogue;
 pub(crate) mod channel;
+mod conversion;
 #[expect(clippy::disallowed_methods, reason = "only shared channels have definitions")]
 pub(crate) mod definition;
 pub(crate) mod durable_names;

@@ -59,6 +59,9 @@ impl From<StorageError> for PublishError {
 }
 
 impl PublishError {
+    /// The channel is about to become durable, or just has. The message is not stored, and a retry reaches the new channel.
+    pub(crate) const CONVERTING: Self = PublishError::Storage(StorageError::Unavailable);
+
     /// Returns the machine-readable error code.
     pub(crate) fn code(self) -> ErrorCode {
         match self {

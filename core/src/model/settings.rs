@@ -22,7 +22,7 @@ use crate::codec::members;
 
 /// The largest timeout, client limit or history limit. A JSON number represents it exactly.
 pub(crate) const NUMBER_MAX: u64 = 1 << 53;
-/// The timeout of a channel outside a namespace, in milliseconds.
+/// The timeout of a channel outside a namespace, in milliseconds, unless its history lasts longer.
 pub(crate) const TIMEOUT_MS_DEFAULT: u64 = 86_400_000;
 /// The timeout of a channel in a namespace, unless its history lasts longer.
 const NAMESPACE_TIMEOUT_MS_DEFAULT: u64 = 600_000;
@@ -361,16 +361,22 @@ impl PartialSettings {
                 "The field \"closable\" needs a history. Set \"history\" or \"durable\", or {remedy}."
             ));
         }
-        let default_timeout = match namespace {
-            _ if is_durable => None,
-            Some(_) if history.is_some_and(|history| history.ttl_ms == TTL_NEVER) => None,
-            Some(_) => Some(NAMESPACE_TIMEOUT_MS_DEFAULT.max(history.map_or(0, |history| history.ttl_ms))),
-            None => Some(TIMEOUT_MS_DEFAULT),
-        };
+        let default_timeout = if is_durable { None } else { outlasting(base_timeout_ms(namespace), history) };
         channel.timeout_ms = timeout_ms.unwrap_or(default_timeout);
         channel.history = history;
         Ok(channel)
     }
+}
+
+/// The default timeout of a channel in memory whose history does not last longer.
+fn base_timeout_ms(namespace: Option<&PartialSettings>) -> u64 {
+    if namespace.is_some() { NAMESPACE_TIMEOUT_MS_DEFAULT } else { TIMEOUT_MS_DEFAULT }
+}
+
+/// Raises a timeout, so that a channel does not expire before its messages.
+fn outlasting(timeout_ms: u64, history: Option<Retention>) -> Option<u64> {
+    let ttl_ms = history.map_or(0, |history| history.ttl_ms);
+    (ttl_ms != TTL_NEVER).then_some(timeout_ms.max(ttl_ms))
 }
 
 /// Why a channel cannot get new settings.
@@ -446,6 +452,22 @@ impl PartialSettings {
         let (token, creator, feed) = (old.token, old.creator, old.feed.clone());
         let properties = Properties { token, storage, revision, creator, feed, ..Arc::unwrap_or_clone(new.properties) };
         Ok(Channel { name, ..properties.into() })
+    }
+
+    /// After [`PartialSettings::update`] has made `new` from `old`: raises a timeout that nobody has set to the `ttl` that is given.
+    ///
+    /// The catalogue does not record who has chosen a timeout. One counts as set if the request or the channel's `namespace` has it,
+    /// or if no default explains it.
+    pub(crate) fn raise_timeout(&self, new: &mut Channel, old: &Channel, namespace: Option<&PartialSettings>) {
+        let gives_ttl = self.history.flatten().is_some_and(|history| history.ttl_ms.is_some());
+        let is_set = self.timeout_ms.is_some() || namespace.is_some_and(|own| own.timeout_ms == Some(new.timeout_ms));
+        let Some(timeout_ms) = new.timeout_ms.filter(|_| gives_ttl && !is_set && !new.is_durable()) else { return };
+        let base = base_timeout_ms(namespace);
+        let on_use = namespace.and_then(|own| Self::default().complete(Some(own)).ok());
+        let defaults = [Some(base), outlasting(base, old.history), on_use.and_then(|channel| channel.timeout_ms)];
+        if defaults.contains(&new.timeout_ms) {
+            new.timeout_ms = outlasting(timeout_ms, new.history);
+        }
     }
 }
 

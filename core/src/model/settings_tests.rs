@@ -66,8 +66,10 @@ fn a_channel_from_first_use_follows_every_edit_of_its_namespace() {
         for (before, after) in [(PLAIN, setting.example), (setting.example, PLAIN)] {
             let (old, namespace) = (on_use(&parse(before)), parse(after));
             let difference = Comparison::new(&namespace, SEND_BUFFER_MAX).difference(&old);
-            assert!(difference.fields.contains(&setting.name), "from {before} to {after}");
+            let is_converted = setting.name == "durable" && before == PLAIN;
+            assert_eq!(difference.fields.contains(&setting.name), !is_converted, "from {before} to {after}");
             let new = match difference.needs_recreation {
+                _ if is_converted => old.converted(&on_use(&namespace)),
                 true => PartialSettings::default().replacement(&old, &namespace).unwrap(),
                 false => PartialSettings::default().update(&old, Some(&namespace)).unwrap(),
             };

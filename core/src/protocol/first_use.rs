@@ -2,6 +2,7 @@
 
 use super::io::Io;
 use super::keys::applies_strict_keys;
+use super::outcomes::CATALOGUE_FULL;
 use super::parked::ParkedRequests;
 use super::request::{HttpRequest, authenticate, authorize, require_api_token, shutting_down, warn_of_task_parameters};
 use crate::api::message_key::KeyParameters;
@@ -27,15 +28,17 @@ impl From<CreateError> for Problem {
         match error {
             CreateError::NoChannel => Denied::NoNamedChannel.into(),
             CreateError::NamespaceFull => {
-                unavailable("The namespace has too many channels (its setting \"maxChannels\").")
-                    .coded(ErrorCode::TooManyChannels)
+                let detail = "The namespace has too many channels (its setting \"maxChannels\"). Webhooks keep some from \
+                              expiring.";
+                unavailable(detail).coded(ErrorCode::TooManyChannels)
             }
             CreateError::UserFull => Problem::too_many(
-                "This user has created too many channels in the namespace (its setting \"maxChannelsPerUser\").",
+                "This user has created too many channels in the namespace (its setting \"maxChannelsPerUser\"). Webhooks \
+                 keep some from expiring.",
                 RETRY_AFTER,
             )
             .coded(ErrorCode::TooManyChannels),
-            CreateError::CatalogueFull => unavailable("Too many channels (WRS_MAX_CHANNELS). Delete unused ones.")
+            CreateError::CatalogueFull => unavailable(CATALOGUE_FULL)
                 .coded(ErrorCode::TooManyChannels),
             CreateError::TooOften => Problem::too_many(
                 "This address is creating channels too fast (WRS_MAX_CREATE_RATE). Retry later.",

@@ -64,6 +64,7 @@ use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
 use crate::model::catalogue::Removal;
 use crate::model::name::ChannelName;
+use crate::model::refusal::PublishError;
 use crate::settings::{Config, Gateways};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
@@ -399,14 +400,22 @@ impl Adapters {
             BrokerEvent::RevocationReported => io.spawn(Task::EndRevocation),
             BrokerEvent::ChannelRemoved { channel, name, why, conns } => {
                 io.services.removed_names.extend(name.map(|name| (channel, name)));
-                fail_requests(io, Some(channel), Problem::channel_removed);
+                let is_converted = why == Removal::Converted;
+                let converting = || Problem::from(PublishError::CONVERTING);
+                fail_requests(io, Some(channel), if is_converted { converting } else { Problem::channel_removed });
                 let (code, reason) = match why {
                     Removal::Deleted => (CloseCode::CHANNEL_DELETED, "channel deleted"),
                     Removal::TimedOut => (CloseCode::CHANNEL_TIMED_OUT, "channel timed out"),
+                    Removal::Converted => (CloseCode::RESTART, "channel became durable"),
                 };
                 for conn in conns {
-                    if let Some(id) = io.adapter_of(conn) {
-                        self.with(id, |adapter| adapter.on_channel_removed(io, conn, channel, code, reason));
+                    match io.adapter_of(conn) {
+                        // Clients subscribe again after a reconnect, but not after the end of a single subscription.
+                        Some(_) if is_converted => io.spawn(Task::Close(conn, code, reason)),
+                        Some(id) => {
+                            self.with(id, |adapter| adapter.on_channel_removed(io, conn, channel, code, reason));
+                        }
+                        None => {}
                     }
                 }
                 io.forget_removed_names();

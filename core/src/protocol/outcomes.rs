@@ -8,6 +8,9 @@ use crate::base::error_code::ErrorCode;
 use crate::base::id::ConnId;
 use crate::broker::bus::outcomes::{SourceLack, Unsupported, Warning};
 
+pub(super) const CATALOGUE_FULL: &str =
+    "Too many channels (WRS_MAX_CHANNELS). Delete unused ones. Webhooks keep some from expiring.";
+
 impl From<Unsupported> for Problem {
     fn from(unsupported: Unsupported) -> Self {
         let detail = match unsupported {
@@ -45,10 +48,6 @@ fn sentence(warning: Warning) -> String {
         Warning::WebhookExpires => {
             "This channel expires when it is unused, and its webhooks are deleted with it. Set its \"timeout\" to -1, or put \
              the webhook on a feed."
-        }
-        Warning::DeletedOnlyHere => {
-            "The channel is shared, so its history and its subscribers on other relays remain. Add ?everywhere=true to delete \
-             those too."
         }
         Warning::OldRelay => {
             "A relay of version 0.4.0 is connected to the engine, and gets no requests from other relays. Send this one to it too."

@@ -249,6 +249,12 @@ impl Namespaces {
         Some((namespace.on_use.clone()?, namespace.max_channels))
     }
 
+    /// The namespaces in which first use creates a durable history, each with that channel.
+    pub(crate) fn durable_histories(&self) -> impl Iterator<Item = (&str, &Channel)> {
+        let on_use = self.iter().filter_map(|(name, namespace)| Some((name, namespace.on_use.as_ref()?)));
+        on_use.filter(|(_, channel)| channel.is_durable_history())
+    }
+
     /// Why a name has no channel.
     pub(crate) fn explain_absence(&self, name: &ChannelName) -> Denied {
         match self.get(name.namespace()) {

@@ -96,6 +96,13 @@ impl Hooks {
         Ok(())
     }
 
+    /// Gives a new channel the webhooks of another one.
+    pub(crate) fn copy(&mut self, from: ChannelId, to: ChannelId) {
+        for (id, hook) in self.clone().of(from) {
+            self.hooks.insert((to, id), Arc::new(hook.clone()));
+        }
+    }
+
     /// Removes the webhooks of a channel that was removed.
     #[inline]
     pub(crate) fn forget(&mut self, channel: ChannelId) {

@@ -38,6 +38,7 @@ pub mod bursts;
 pub mod checks;
 pub mod clients;
 pub mod closing;
+pub mod conversions;
 pub mod data_directory;
 pub(crate) mod driven;
 pub mod durable;
@@ -68,6 +69,7 @@ pub mod single_node;
 pub mod state;
 mod storage_thread;
 pub mod version_race;
+pub mod webhook_expiry;
 mod webhooks;
 pub mod world;
 

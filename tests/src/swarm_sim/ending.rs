@@ -10,7 +10,7 @@ use crate::sim::{MILLI, SECOND};
 use crate::stage::ledger::Consumer;
 use crate::stage::servers::Failure;
 use crate::stage::subscription::{STREAM_END, Subscription, Transport};
-use crate::stage::{Check, Scheduler, ensure, text};
+use crate::stage::{Check, Scheduler, ensure};
 
 /// An unused channel is deleted at most this long after its timeout.
 const EXPIRY_TIME_MAX: u64 = 5 * SECOND;
@@ -127,7 +127,7 @@ async fn catch_up(app: &App, channel: &Channel, before: u64) -> Check<Check> {
         workers::lease_and_ack(app, channel, channel.any_server(app), 0).await?;
         consumers = vec![Consumer::Workers];
     } else if !channel.lifetime().was_deleted() {
-        // Permitted by docs/webhooks.md#webhooks: a webhook is deleted with its channel.
+        // Permitted by docs/webhooks.md#webhooks: a webhook is deleted with a channel that it does not keep.
         consumers.extend(channel.webhooks.confirmed(app));
     }
     let generation = channel.lifetime().generation();
@@ -164,6 +164,10 @@ pub(super) fn check_expiry(app: &App) -> Check {
 
 async fn await_expiry(app: &App, channel: &Channel) -> Check {
     let stage = &app.stage;
+    // Permitted by docs/expiry.md#when-named-channels-expire: a room with an enabled webhook does not expire.
+    if channel.spec.is_kept_by_webhooks() {
+        webhooks::delete_all(app, channel).await?;
+    }
     if !channel.spec.has(Feature::Shared) {
         stage.sleep(channel.spec.timeout).await;
     }
@@ -193,10 +197,7 @@ async fn outlast_shared_histories(app: &App) -> Check {
     for channel in
         app.channels.iter().filter(|channel| channel.spec.has(Feature::Shared) && channel.spec.has(Feature::Webhook))
     {
-        let path = format!("/channels/{}/hooks", channel.address());
-        for webhook in stage.call(&format!("GET {path}"), "").await?["data"].as_array().unwrap() {
-            stage.call(&format!("DELETE {path}/{}", text(&webhook["id"])), "").await?;
-        }
+        webhooks::delete_all(app, channel).await?;
     }
     stage.sleep(app.plan.longest_timeout() + EXPIRY_TIME_MAX).await;
     // Frozen relays cost the simulation nothing.

@@ -1,7 +1,7 @@
 //! When a channel had to exist, and when clients have found it missing or replaced.
 //!
-//! Invariant: a channel and its history last for the `timeout` after each confirmed use. The check runs after the fact, because a use can
-//! be confirmed later than another client sees the loss.
+//! Invariant: a channel and its history last for the `timeout` after each confirmed use, and while a webhook keeps them. The check
+//! runs after the fact, because a use can be confirmed later than another client sees the loss.
 
 use std::ops::Range;
 
@@ -45,6 +45,8 @@ pub(super) struct Lifetime {
     kept: Vec<Range<u64>>,
     /// The messages without a receipt: the server of each, and when it was sent.
     unconfirmed: Vec<(usize, u64)>,
+    /// From the confirmation of the first webhook that keeps it until the timeout after their deletion.
+    kept_by_webhooks: Option<Range<u64>>,
     ids: Identities,
     generations: Identities,
     /// The channel was absent at some time in each of these spans.
@@ -56,12 +58,23 @@ pub(super) struct Lifetime {
 impl Lifetime {
     pub(super) fn new(timeout: u64) -> Self {
         let (kept, unconfirmed, ids, generations, absences, losses) = Default::default();
-        Lifetime { timeout, kept, unconfirmed, ids, generations, absences, losses }
+        Lifetime { timeout, kept, unconfirmed, kept_by_webhooks: None, ids, generations, absences, losses }
     }
 
     /// The channel existed at `confirmed`, and its countdown started at `used` or later.
     pub(super) fn record_use(&mut self, confirmed: u64, used: u64) {
         self.kept.push(confirmed..used + self.timeout);
+    }
+
+    pub(super) fn record_webhook(&mut self, confirmed: u64) {
+        self.kept_by_webhooks.get_or_insert(confirmed..u64::MAX);
+    }
+
+    /// No webhook is deleted before this time.
+    pub(super) fn record_end_of_webhooks(&mut self, at: u64) {
+        if let Some(kept) = &mut self.kept_by_webhooks {
+            kept.end = at + self.timeout;
+        }
     }
 
     /// A message without a receipt was sent to this server.
@@ -135,6 +148,7 @@ impl Lifetime {
     fn required(&self, timeline: &Timeline) -> Vec<Range<u64>> {
         let mut kept: Vec<_> =
             self.kept.iter().map(|kept| self.extend(kept.clone(), REPORT_TIME_MAX, timeline)).collect();
+        kept.extend(self.kept_by_webhooks.clone());
         for (server, sent) in self.unconfirmed.iter().copied() {
             let reported = sent + REPORT_TIME_MAX;
             // Permitted by docs/expiry.md#when-channels-expire: a message without a receipt can arrive too late to stop an expiry.

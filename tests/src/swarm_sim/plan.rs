@@ -195,6 +195,14 @@ impl Spec {
         !self.has(Feature::Unnamed) && !self.has(Feature::Stream)
     }
 
+    /// The engine keeps a shared channel, which its relays' entries do not show.
+    pub(super) fn is_kept_by_webhooks(&self) -> bool {
+        self.has(Feature::Webhook)
+            && self.is_kept_by_consumers()
+            && !self.has(Feature::Queue)
+            && !self.has(Feature::Shared)
+    }
+
     pub(super) fn settings(&self, history_size: u64) -> Value {
         let mut settings = json!({"pattern": "pub-sub", "timeout": self.timeout / MILLI});
         if self.has_history() {

@@ -6,11 +6,11 @@ use wrs_core::host::{UrlRequest, UrlResponse};
 use super::channel::Channel;
 use super::plan::Feature;
 use super::timeline::Round;
-use super::{App, RECOVERY_MAX};
+use super::{App, PATIENCE, RECOVERY_MAX};
 use crate::shared_sim::connection::API_TOKEN;
 use crate::sim::MILLI;
 use crate::stage::ledger::{Consumer, Cursor};
-use crate::stage::{Check, ensure};
+use crate::stage::{Check, ensure, text};
 
 pub(super) async fn add(app: &App, channel: &Channel, server: usize) -> Check {
     let number = channel.webhooks.add();
@@ -20,7 +20,24 @@ pub(super) async fn add(app: &App, channel: &Channel, server: usize) -> Check {
     }
     let request = channel.request("POST", &format!("/hooks?auth={API_TOKEN}"), "", &body.to_string());
     let response = channel.exchange(app, server, request, RECOVERY_MAX).await?;
+    if response.status == 201 && channel.spec.is_kept_by_webhooks() {
+        channel.lifetime().record_webhook(response.span.end);
+    }
     channel.webhooks.record_response(number, response);
+    Ok(())
+}
+
+/// Lets a channel expire that its webhooks have kept.
+pub(super) async fn delete_all(app: &App, channel: &Channel) -> Check {
+    let path = format!("/channels/{}/hooks", channel.address());
+    channel.lifetime().record_end_of_webhooks(app.stage.now());
+    let listed = app.manage(channel.any_server(app), &format!("GET {path}"), "", PATIENCE).await;
+    ensure!(listed.status == 200, "GET {path} got {listed:?}");
+    for webhook in listed.body["data"].as_array().unwrap() {
+        let line = format!("DELETE {path}/{}", text(&webhook["id"]));
+        let deleted = app.manage(channel.any_server(app), &line, "", PATIENCE).await;
+        ensure!(deleted.status == 200, "{line} got {deleted:?}");
+    }
     Ok(())
 }
 

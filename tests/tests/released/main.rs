@@ -24,6 +24,7 @@ mod duplicates;
 mod format_10;
 mod format_11;
 mod format_12;
+mod format_13;
 mod format_9;
 mod multiplexed;
 mod release;
@@ -77,6 +78,7 @@ fn every_folder_opens(kind: Kind) {
             data_names::FOLDER,
             data_durable::FOLDER,
             data_tasks::FOLDER,
+            format_13::FOLDER,
         ];
         if folder.join("data").is_dir() && !checked_elsewhere.iter().any(|own| folder.ends_with(own)) {
             stores += folder_opens(kind, &folder, &SETTINGS, holds);

@@ -137,7 +137,8 @@ fn an_edited_namespace_is_reported_at_startup_and_applied_by_update() {
         let plain = project.read("wrs.toml") + "\n[namespaces.ledger]\npattern = 'pub-sub'\nhistory = true\n";
         project.write("wrs.toml", &plain);
         let server = project.start();
-        project.run(&server, &["pub", "ledger:a", "lost"]).unwrap();
+        project.run(&server, &["create", "pub-sub", "--name", "ledger:a"]).unwrap();
+        project.run(&server, &["pub", "ledger:used", "lost"]).unwrap();
         drop(server);
 
         project.write("wrs.toml", &format!("{plain}durable = true\n"));
@@ -150,6 +151,7 @@ fn an_edited_namespace_is_reported_at_startup_and_applied_by_update() {
         let run = |command: &str| project.run(&server, &command.split(' ').collect::<Vec<_>>());
         run("pub ledger:a one two").unwrap();
         run("pub ledger:new kept").unwrap();
+        run("pub ledger:used kept").unwrap();
         let refusal = run("update --namespace ledger").unwrap_err();
         assert!(
             refusal.contains("With --recreate, 1 would be replaced, and lose their stored messages and tasks (2)"),
@@ -157,7 +159,7 @@ fn an_edited_namespace_is_reported_at_startup_and_applied_by_update() {
         );
         let summary = run("update --namespace ledger --recreate").unwrap();
         assert!(
-            summary.contains("ledger: 1, recreated: 1, which lost their stored messages and tasks (2)"),
+            summary.contains("ledger: 2, recreated: 1, which lost their stored messages and tasks (2)"),
             "{summary}"
         );
         assert!(run("update ledger:a --recreate").unwrap_err().contains("requires --namespace"));
@@ -165,7 +167,7 @@ fn an_edited_namespace_is_reported_at_startup_and_applied_by_update() {
         drop(server);
 
         let server = project.start();
-        for channel in ["ledger:a", "ledger:new"] {
+        for channel in ["ledger:a", "ledger:new", "ledger:used"] {
             assert_eq!(project.run(&server, &["history", channel]).unwrap(), "kept");
         }
         assert!(!server.log().concat().contains("namespace-channels-differ"));

@@ -5,6 +5,7 @@ mod burst_simulation;
 mod capacity_simulation;
 mod closing_simulation;
 mod cluster_simulation;
+mod conversion_simulation;
 mod crowd_simulation;
 mod differential_simulation;
 mod durable_simulation;

@@ -3,7 +3,7 @@
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout)]
 
-use wrs_tests::cluster_sim::replay;
+use wrs_tests::cluster_sim::{replay, webhook_expiry};
 use wrs_tests::mutation::{OF_WAITING, switch_on};
 use wrs_tests::waiting_sim;
 
@@ -25,4 +25,11 @@ fn the_simulator_notices_each_mutant() {
         switch_on(None);
         println!("{mutant:?}: {}", failure.unwrap_or_else(|| panic!("{mutant:?} was not detected")));
     }
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_confirmed_webhook_keeps_a_room_that_was_about_to_expire() {
+    let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..60), webhook_expiry::run);
+    assert!(runs.iter().any(|(kept, late)| *kept > 0 && *late > 0) || runs.len() == 1, "no webhook raced: {runs:?}");
 }

@@ -34,9 +34,11 @@ impl Broker {
         bus.end_request(channel, key);
     }
 
-    /// Whether a channel may be about to be deleted as unused. A request to its name must then wait in [`Broker::open`].
+    /// Whether a channel may be about to be deleted as unused, or must be converted. A request to its name must then wait in
+    /// [`Broker::open`].
     #[inline]
     pub(crate) fn is_fenced(&self, channel: ChannelId) -> bool {
-        self.shared.common.fences.contains(channel)
+        let common = &self.shared.common;
+        common.fences.contains(channel) || common.durable_namespaces.is_due(self.catalogue(), channel)
     }
 }

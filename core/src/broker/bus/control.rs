@@ -39,10 +39,12 @@ pub(in crate::broker) enum Proposer {
     Storage,
     /// This shard has offered the partition a lease key.
     LeaseKey,
-    /// A client has used a name without an entry. The creation counts towards this address.
+    /// A client has used a name without an entry, or one whose conversion is due. A creation counts towards this address.
     FirstUse(ChannelName, Option<IpAddr>),
     /// On shard 0: an entry differs from its namespace.
     EntryUpdate,
+    /// On shard 0: the pass that makes channels durable.
+    Conversion,
     /// On shard 0: one proposal for all shards that create this name.
     Shared(ChannelName),
     /// On shard 0: a shard's creation of a token or of a channel without a name.

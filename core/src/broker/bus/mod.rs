@@ -2,6 +2,7 @@
 
 pub(crate) mod calls;
 pub(super) mod control;
+pub(super) mod durable_namespaces;
 pub(super) mod fences;
 pub(crate) mod interface;
 pub(super) mod lingering;
@@ -100,6 +101,7 @@ pub(super) enum Timer {
     BridgeWait,
     Recounts,
     NamespaceCheck,
+    Conversions,
     MessageRates,
     Feeds,
     Wildcards,
@@ -187,6 +189,7 @@ pub(super) struct Common {
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,
     pub(super) fences: fences::Fences,
+    pub(super) durable_namespaces: durable_namespaces::DurableNamespaces,
     /// The round trip to the farthest node, in units of 10 ms.
     pub(super) distance: usize,
     pub(super) pacing: pacing::Pacing,
@@ -455,6 +458,12 @@ impl<'a> Bus<'a> {
     /// Whether every member supports a protocol version.
     pub(super) fn all_support(&self, version: u8) -> bool {
         self.members().all_support(version)
+    }
+
+    /// Whether a channel must become durable before its next receipt.
+    #[inline]
+    pub(super) fn is_conversion_due(&self, channel: ChannelId) -> bool {
+        self.common.durable_namespaces.is_due(self.catalogue, channel)
     }
 
     pub(super) fn client(&self, key: Key) -> ClientId {

@@ -23,8 +23,6 @@ pub(crate) enum Warning {
     NotDurable,
     /// The webhook is deleted when its channel expires.
     WebhookExpires,
-    /// The history and the subscribers on other relays remain.
-    DeletedOnlyHere,
     /// A relay of 0.4.0 has not received the request.
     OldRelay,
 }

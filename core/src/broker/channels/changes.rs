@@ -102,6 +102,9 @@ pub(in crate::broker) fn report(bus: &mut Bus, command: &Command, outcome: Outco
             let counter = if timed_out { Counter::ChannelsTimedOut } else { Counter::ChannelsDeleted };
             (counter, 1, Event::ChannelDeleted { channel: *id, timed_out })
         }
+        (Command::Convert { old, id, .. }, Outcome::Noted) => {
+            (Counter::ChannelsConverted, 1, Event::ChannelConverted { channel: *old, replacement: *id })
+        }
         (Command::Update { id, .. }, Outcome::Noted) => return bus.report(Event::ChannelUpdated { channel: *id }),
         (Command::Reset, _) => {
             (Counter::ChannelsDeleted, before as u64, Event::AllChannelsDeleted { channels: before as u64 })

@@ -70,7 +70,14 @@ struct NewChannel {
 #[derive(Debug)]
 enum Pending {
     Channel(NewChannel, Stage),
-    Webhook { channel: ChannelId, is_new: bool },
+    /// A change of a webhook that waits for the end of its channel's fence.
+    FencedWebhook(ChannelId, HookId, HookChange),
+    /// `wait` is the key with which the proposal counts as a client that waits on the channel.
+    Webhook {
+        channel: ChannelId,
+        is_new: bool,
+        wait: Option<Key>,
+    },
 }
 
 /// The next stage, or the result.
@@ -134,7 +141,9 @@ impl NewChannel {
                 parts.open(bus, tag, name, Opener::explicit(self.from));
                 Ok(Progress::Waits(Stage::Opening))
             }
-            (Placement::Catalogue, Some(id), _) if !catalogue.is_confirmed(id) || bus.common.fences.contains(id) => {
+            (Placement::Catalogue, Some(id), _)
+                if !catalogue.is_confirmed(id) || bus.common.fences.contains(id) || bus.is_conversion_due(id) =>
+            {
                 parts.open(bus, tag, name, Opener::NODE.without_creation());
                 Ok(Progress::Waits(Stage::Confirming))
             }
@@ -264,14 +273,37 @@ impl DefineRequests {
             }
             Wanted::Replacement(channel) => NewChannel::new(parts.namespaces, channel, false, None),
             Wanted::Webhook(channel, id, change) => {
-                let is_new = matches!(change, HookChange::Create(_));
-                self.pending.insert(tag.key, (caller, Pending::Webhook { channel, is_new }));
-                let command = Command::Hook { channel, id, change };
-                return store::propose(bus, parts.control, Proposer::Adapter(tag), command, None);
+                return self.change_webhook(bus, parts, (caller, tag), (channel, id), change);
             }
         };
         let progress = new.attempt(bus, parts, tag, None);
         self.record(bus, tag.key, caller, new, progress);
+    }
+
+    /// An expiry must not delete a webhook that would have kept its channel. The change therefore waits for a fence that is set
+    /// already, and counts as a use for any later one until all nodes have applied it.
+    fn change_webhook(
+        &mut self,
+        bus: &mut Bus,
+        parts: &mut Parts,
+        (caller, tag): (Tag, Tag),
+        (channel, id): (ChannelId, HookId),
+        change: HookChange,
+    ) {
+        let catalogue = bus.catalogue;
+        let enables = matches!(change, HookChange::Create(_) | HookChange::Replace { .. });
+        let keeps = enables && catalogue.is(channel, Channel::can_be_kept_by_webhooks);
+        if let Some(name) = catalogue.name_of(channel).filter(|_| keeps && bus.common.fences.contains(channel)) {
+            self.pending.insert(tag.key, (caller, Pending::FencedWebhook(channel, id, change)));
+            return parts.open(bus, tag, name, Opener::NODE.without_creation());
+        }
+        let wait = keeps.then(|| Key::of(bus.next_client()));
+        if let Some(key) = wait {
+            bus.begin_request(channel, key);
+        }
+        let is_new = matches!(change, HookChange::Create(_));
+        self.pending.insert(tag.key, (caller, Pending::Webhook { channel, is_new, wait }));
+        store::propose(bus, parts.control, Proposer::Adapter(tag), Command::Hook { channel, id, change }, None);
     }
 
     /// The step with this tag has its result.
@@ -281,7 +313,16 @@ impl DefineRequests {
                 let progress = new.on_step(bus, parts, tag, stage, result);
                 self.record(bus, tag.key, caller, new, progress);
             }
-            Some((caller, Pending::Webhook { channel, is_new })) => {
+            Some((caller, Pending::FencedWebhook(channel, id, change))) => match result {
+                Notification::Opened(Err(error)) if bus.catalogue.get(channel).is_some() => {
+                    report(bus, caller, Err(DefineError::NotCreated(error)), Vec::new())
+                }
+                _ => self.change_webhook(bus, parts, (caller, tag), (channel, id), change),
+            },
+            Some((caller, Pending::Webhook { channel, is_new, wait })) => {
+                if let Some(key) = wait {
+                    bus.end_request(channel, key);
+                }
                 finish_webhook(bus, caller, channel, is_new, result)
             }
             None => {}

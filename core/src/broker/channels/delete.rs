@@ -23,8 +23,6 @@ use crate::peer_message::relay::RelayResponse;
 #[derive(Debug)]
 pub(crate) struct Deletion {
     pub(crate) channel: ChannelRef,
-    /// Whether it also applies to other relays.
-    pub(crate) is_everywhere: bool,
     pub(crate) has_api_token: bool,
 }
 
@@ -102,10 +100,9 @@ impl Pending {
 impl DeleteRequests {
     /// `Notification::Deleted` follows.
     pub(in crate::broker) fn delete(&mut self, bus: &mut Bus, parts: &mut Parts, caller: Tag, deletion: Deletion) {
-        let Deletion { channel, is_everywhere, has_api_token } = deletion;
-        let mut warnings = Vec::new();
-        let steps = store::deletion_steps(bus, parts.namespaces, channel, is_everywhere, &mut warnings);
-        let pending = Pending { caller, steps, has_existed: false, warnings };
+        let Deletion { channel, has_api_token } = deletion;
+        let steps = store::deletion_steps(bus, parts.namespaces, channel);
+        let pending = Pending { caller, steps, has_existed: false, warnings: Vec::new() };
         if !has_api_token && pending.steps.iter().any(|step| matches!(step, DeleteStep::Relays(..))) {
             return pending.finish(bus, Err(DeleteError::NeedsApiToken));
         }

@@ -9,7 +9,6 @@ use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::directory::usage;
-use crate::broker::store;
 
 /// If the cluster has failed to delete an idle channel, it is checked again after this pause.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -105,8 +104,7 @@ pub(in crate::broker) fn start(bus: &mut Bus, channel: ChannelId) {
 /// When a channel times out. `active` is its last use on other shards.
 pub(in crate::broker) fn deadline(bus: &Bus, channel: ChannelId, active: Time) -> Option<Time> {
     let timeout = bus.catalogue.channel(channel).and_then(usage::timeout)?;
-    let is_kept = store::is_kept_by_webhooks(bus.catalogue, channel);
-    let active = if is_kept { bus.now } else { active.max(usage::local_tally(bus, channel).active) };
+    let active = active.max(usage::local_tally(bus, channel).active);
     Some(active + timeout).filter(|deadline| *deadline < Time::MAX)
 }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod acknowledgements;
 pub(super) mod changes;
+pub(super) mod conversions;
 pub(crate) mod define;
 pub(crate) mod delete;
 pub(super) mod expiry;

@@ -1,4 +1,5 @@
 //! Opens a name whose entry in the catalogue is absent, unconfirmed or fenced: finds out whether its channel exists, and creates it on first use.
+//! An entry whose conversion is due counts as absent, and is converted instead of being created.
 //!
 //! A shard opens each name once, however many clients wait for it. Every client is notified exactly once, and in bounded steps.
 //! That takes at most [`WAIT_MAX`], unless the client is *patient*. Thousands of subscriptions can arrive at once, and each would only
@@ -12,6 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::conversions;
 use crate::auth::account::Account;
 use crate::auth::grant::Denied;
 use crate::base::allowance::{Allowance, next_iteration};
@@ -273,7 +275,7 @@ impl Openings {
         let has_attempts = self.pending.get(name).is_some_and(|pending| pending.attempts < ATTEMPTS_MAX);
         match outcome {
             Outcome::TooOften => self.refuse(bus, name, CreateError::TooOften, |opener| opener.address == address),
-            Outcome::Created | Outcome::Taken if has_attempts => self.queue(name),
+            Outcome::Created | Outcome::Taken | Outcome::Noted | Outcome::Absent if has_attempts => self.queue(name),
             Outcome::Created | Outcome::Taken => self.finish(name, Err(CreateError::NoFreeId)),
             Outcome::Full => self.finish(name, Err(CreateError::full(bus.catalogue, bus.config))),
             Outcome::TooNew => self.finish(name, Err(CreateError::TooNew)),
@@ -363,6 +365,9 @@ impl Openings {
                 let pending = self.pending.len() as u64;
                 self.ask_store(bus, name.clone(), |bus, opener| creates_freely(bus, namespaces, &name, opener, pending))
             }
+            _ if let Some(command) = bus.catalogue.find(name.as_str()).and_then(|id| conversions::command(bus, id)) => {
+                self.convert(bus, control, name, command)
+            }
             InStore::Unknown | InStore::Absent => self.propose(bus, control, namespaces, name, true),
             InStore::Settled { .. } => self.propose(bus, control, namespaces, name, false),
         }
@@ -424,7 +429,28 @@ impl Openings {
         control.propose(bus, Proposer::FirstUse(name, address), command, address);
     }
 
-    /// Continues with the entry of a name, or waits for its confirmation or the end of its fence. Returns false if there is none.
+    /// A conversion needs no right to create, and counts towards no quota.
+    fn convert(
+        &mut self,
+        bus: &mut Bus,
+        control: &mut ControlRequests,
+        name: ChannelName,
+        command: Result<Command, CreateError>,
+    ) {
+        match (command, self.pending.get_mut(&name)) {
+            (Ok(command), Some(pending)) => {
+                pending.stage = Stage::Proposed;
+                pending.attempts += 1;
+                self.proposals += 1;
+                control.propose(bus, Proposer::FirstUse(name, None), command, None);
+            }
+            (Ok(_), None) => {}
+            (Err(error), _) => self.finish(&name, Err(error)),
+        }
+    }
+
+    /// Continues with the entry of a name, or waits for its confirmation or the end of its fence. Returns false if there is none, or
+    /// if it must be converted first.
     fn follow_catalogue(&mut self, bus: &Bus, name: &ChannelName) -> bool {
         let Some(id) = bus.catalogue.find(name.as_str()) else { return false };
         match (bus.catalogue.unconfirmed(id), self.pending.get_mut(name)) {
@@ -433,6 +459,7 @@ impl Openings {
                 pending.stage = Stage::Unconfirmed(number, id);
                 self.unconfirmed.insert((number, name.clone()));
             }
+            _ if bus.is_conversion_due(id) => return false,
             _ => self.on_entry(name, id),
         }
         true

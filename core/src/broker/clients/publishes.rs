@@ -69,6 +69,16 @@ fn refuse(bus: &mut Bus, tag: Tag, error: PublishError) {
     bus.notify(tag, Notification::Refused(error));
 }
 
+/// A receipt from memory would break the promise of a durable namespace. Returns true after it has reported the refusal.
+#[inline]
+fn refuse_until_converted(bus: &mut Bus, tag: Tag, channel: ChannelId) -> bool {
+    let is_due = bus.is_conversion_due(channel);
+    if is_due {
+        refuse(bus, tag, PublishError::CONVERTING);
+    }
+    is_due
+}
+
 /// What a receipt waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
@@ -243,8 +253,9 @@ impl Publishes {
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
         let (sender, first_hop) = open(bus, publisher)?;
-        if bus.router.exports.is_some()
-            && exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
+        if refuse_until_converted(bus, publisher.tag, sender.channel)
+            || bus.router.exports.is_some()
+                && exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
             || !options.is_counted && !publisher.is_within_quotas(bus, messages.clone())
         {
             return None;
@@ -273,7 +284,8 @@ impl Publishes {
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
         let Some((sender, first_hop)) = open(bus, publisher) else { return };
-        if exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
+        if refuse_until_converted(bus, publisher.tag, sender.channel)
+            || exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
             || !publisher.is_within_quotas(bus, messages.clone())
         {
             return;
@@ -303,6 +315,9 @@ impl Publishes {
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
         let first_hop = bus.router.table.at(sender.slot)?.way;
+        if refuse_until_converted(bus, tag, sender.channel) {
+            return None;
+        }
         if !options.is_counted
             && let Err(error) =
                 messages.clone().try_for_each(|message| quotas::check_subscriber(bus, sender, message.payload.len()))
@@ -346,10 +361,10 @@ impl Publishes {
     }
 
     /// The channel was deleted behind its fence.
-    pub(in crate::broker) fn refuse_held(&mut self, bus: &mut Bus, channel: ChannelId) {
+    pub(in crate::broker) fn refuse_held(&mut self, bus: &mut Bus, channel: ChannelId, error: PublishError) {
         for key in self.take_held(channel) {
             if let Some(Pending { adapter, .. }) = self.remove(key) {
-                refuse(bus, Tag { adapter, key }, PublishError::ChannelRemoved);
+                refuse(bus, Tag { adapter, key }, error);
             }
         }
     }
@@ -506,11 +521,11 @@ impl Publishes {
     }
 
     /// The channel of a request was removed, so its store will not confirm anything.
-    pub(in crate::broker) fn on_channel_removed(&mut self, bus: &mut Bus, key: Key) {
+    pub(in crate::broker) fn on_channel_removed(&mut self, bus: &mut Bus, key: Key, error: PublishError) {
         if self.pending.get(&key).is_some_and(|pending| pending.stage == Stage::Storage)
             && let Some(Pending { adapter, .. }) = self.pending.remove(&key)
         {
-            refuse(bus, Tag { adapter, key }, PublishError::ChannelRemoved);
+            refuse(bus, Tag { adapter, key }, error);
         }
     }
 

@@ -38,6 +38,19 @@ impl Summaries {
         self.others.get(&node)
     }
 
+    /// Whether all live nodes have this node's namespaces. `None` if none is known to differ, but some have not reported theirs.
+    pub(in crate::broker) fn have_same_namespaces(&self, bus: &Bus) -> Option<bool> {
+        let mut result = Some(true);
+        for node in bus.members().lives().filter(|node| *node != bus.node_session()) {
+            match self.of(node) {
+                Some(summary) if summary.namespaces != self.own.namespaces => return Some(false),
+                Some(_) => {}
+                None => result = None,
+            }
+        }
+        result
+    }
+
     pub(in crate::broker) fn on_epoch_opened(&mut self, bus: &mut Bus) {
         let members = bus.members();
         self.others.retain(|node, _| members.node_of(*node).is_some());

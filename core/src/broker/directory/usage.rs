@@ -176,6 +176,10 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
     if is_kept_by_publishers(bus, channel) {
         return Some(bus.now);
     }
+    // As a use, the rule also stops the expiry that an older node has started, because that asks every shard for its last one.
+    if bus.catalogue.is_kept_by_webhooks(channel) {
+        return Some(bus.now);
+    }
     bus.router.table.last_use(channel).map(|known| with_unreported_uses(bus, channel, known))
 }
 

@@ -125,7 +125,10 @@ impl Broker {
                 channels.retain(|channel| bus.common.fences.lift(*channel, from.0));
                 self.on_unfenced(cx, channels);
             }
-            Unicast::Summary(summary) => self.summaries.on_summary(bus, from.0, summary),
+            Unicast::Summary(summary) => {
+                self.summaries.on_summary(bus, from.0, summary);
+                self.review_conversions(cx);
+            }
             Unicast::Usage(list) => {
                 if let PeerId::Node(node) = peer {
                     counts::on_node_report(bus, node, list);

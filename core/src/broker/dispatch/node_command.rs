@@ -92,6 +92,7 @@ impl Broker {
                     self.openings.advance(bus, &mut self.control, &self.namespaces);
                 }
                 (Some(Proposer::EntryUpdate), _) => self.entry_updates.on_settled(bus, outcome),
+                (Some(Proposer::Conversion), _) => self.conversions.on_settled(bus, outcome),
                 (Some(Proposer::Relay(id)), _) => {
                     let response = match outcome {
                         Outcome::Deleted => RelayResponse::Done,

@@ -59,6 +59,7 @@ impl Broker {
 
             Timer::Feeds => self.with_feeds(cx, Feeds::on_timer),
             Timer::Wildcards => self.wildcards.on_timer(bus, &mut self.store),
+            Timer::Conversions => self.conversions.on_timer(bus, &mut self.control),
             Timer::NamespaceCheck => self.namespace_check.on_timer(bus, &self.namespaces),
             Timer::Recounts => self.recounts.on_timer(bus),
             Timer::MessageRates => quotas::on_timer(bus),

@@ -67,6 +67,11 @@ impl Broker {
         match (command, outcome) {
             (Command::Create { id, channel, .. }, Outcome::Created) => self.on_channel_created(cx, *id, channel),
             (Command::Update { id, .. }, Outcome::Noted) => self.on_channel_updated(cx, *id),
+            (Command::Convert { old, id, channel }, Outcome::Noted) => {
+                if let Some(removed) = removed {
+                    self.on_channel_converted(cx, (*old, removed), (*id, channel))
+                }
+            }
             (Command::Delete { id, why }, Outcome::Deleted) => {
                 if let Some(removed) = removed {
                     self.on_channel_removed(cx, *id, removed.clone(), *why)
@@ -97,11 +102,11 @@ impl Broker {
         }
     }
 
-    fn on_channel_created(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
+    pub(super) fn on_channel_created(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
         self.complete_removal(cx, id);
         #[rustfmt::skip]
         let Broker {
-            shared, store, entry_updates, control, namespaces, unused, wildcards, imports,
+            shared, store, entry_updates, control, namespaces, unused, wildcards, imports, conversions,
             // Handled above, or by `on_applied`.
             removals: _, feeds: _, definitions: _,
             // Their requests continue when the change is settled or confirmed.
@@ -119,6 +124,7 @@ impl Broker {
         let bus = &mut shared.bus(cx);
         store.on_channel_created(bus, channel);
         entry_updates.on_channel_created(bus, control, namespaces, id);
+        conversions.on_channel_created(bus, id);
         unused.on_channel_created(bus, id, channel);
         if let Some(name) = channel.name_for_wildcards() {
             wildcards.on_channel_created(bus, store, name.namespace());
@@ -152,7 +158,7 @@ impl Broker {
             // They read a channel's settings from the catalogue when they next need them.
             subscriptions: _, publishes: _, readers: _, webhooks: _, feeds: _, wildcards: _, imports: _, statistics: _,
             openings: _, defines: _, deletes: _, expiries: _, entry_updates: _, namespace_check: _, adoption: _,
-            epochs: _,
+            epochs: _, conversions: _,
             // An update makes no channel a candidate for the sweep.
             unused: _,
             // They do not depend on a channel's settings.

@@ -19,6 +19,7 @@ impl Broker {
             self.begin_epoch(cx, &before);
         }
         self.store.on_members_changed(&mut self.shared.bus(cx));
+        self.review_conversions(cx);
     }
 
     /// Takes the members from a snapshot. If that is of another cluster, which this node has `switched` to, nobody has ended.
@@ -30,6 +31,7 @@ impl Broker {
             self.begin_epoch(cx, &before);
         }
         self.store.on_members_changed(&mut self.shared.bus(cx));
+        self.review_conversions(cx);
     }
 
     /// The set of live nodes is no longer `before`, and this shard decides nothing more in the old epoch.
@@ -43,6 +45,8 @@ impl Broker {
             background_pause: _,
             // They catch up when the next epoch is open.
             subscriptions: _, imports: _, summaries: _, recounts: _,
+            // Handled by the callers.
+            conversions: _,
             // Each of their requests ends with a result or a timeout.
             control: _, relays: _, defines: _, deletes: _, expiries: _, unused: _,
             // They wait for no other node.
@@ -122,7 +126,7 @@ impl Broker {
             shared, epochs, summaries, store, subscriptions, readers,
             // Handled below, by `resume_histories` and `report_serving`.
             webhooks: _, feeds: _, wildcards: _, imports: _, adoption: _, status: _, entry_updates: _,
-            namespace_check: _,
+            namespace_check: _, conversions: _,
             // They continue below, with the postponed messages and the background jobs.
             postponed: _, presence: _, departures: _, retired: _, step_timer: _, background_pause: _,
             // Their timers try again until an epoch is open.
@@ -146,6 +150,7 @@ impl Broker {
         self.resume_background(cx);
         self.resume_histories(cx);
         self.warn_about_feed_sources(cx);
+        self.review_conversions(cx);
         self.report_serving(cx);
     }
 
@@ -175,7 +180,7 @@ impl Broker {
             retired: _, background_pause: _, status: _, summaries: _, postponed: _,
             // They follow the catalogue or the settings.
             acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
-            authenticator: _, namespaces: _, schedules: _,
+            authenticator: _, namespaces: _, schedules: _, conversions: _,
         } = self;
         let bus = &mut shared.bus(cx);
         store.resume(bus);
@@ -196,6 +201,7 @@ impl Broker {
         if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.membership.shard()) {
             self.entry_updates.start(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
             self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
+            self.review_conversions(cx);
             self.send_command(cx, FIRST_SHARD, NodeCommand::Serves);
         }
     }

@@ -1,5 +1,6 @@
 //! Follows the node's lease in its cluster, ties its lease in the engine to that, and resets the shard after an eviction.
 
+use crate::auth::admission::Verdict;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 use crate::broker::Broker;
@@ -51,7 +52,7 @@ impl Broker {
             summaries: _, postponed: _, step_timer: _, background_pause: _,
             // They follow the catalogue or the settings.
             acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
-            authenticator: _, namespaces: _, schedules: _,
+            authenticator: _, namespaces: _, schedules: _, conversions: _,
         } = self;
         statistics.on_lease_lost(&mut shared.bus(cx));
         self.suspend_engine_lease(cx);
@@ -112,7 +113,7 @@ impl Broker {
             // Their timers drop a channel that has no clients here.
             publisher_reports: _, recounts: _,
             // The next epoch updates them.
-            summaries: _, step_timer: _, background_pause: _,
+            summaries: _, step_timer: _, background_pause: _, conversions: _,
             // They follow the catalogue or the settings, which outlive a node session.
             acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
             authenticator: _, schedules: _,
@@ -166,7 +167,7 @@ impl Broker {
         let unfenced = bus.common.fences.reset();
         publishes.reset();
         self.on_unfenced(cx, unfenced);
-        self.drop_history_queries(cx, None);
+        self.drop_history_queries(cx, None, Verdict::Absent);
         self.report_evictions(cx);
         self.schedule_steps(cx);
     }

@@ -22,6 +22,7 @@
 
 mod bridge;
 mod catalogue;
+mod conversions;
 mod epochs;
 mod expiry;
 mod feeds;

@@ -8,6 +8,7 @@ use crate::broker::bus::interface::{BrokerEvent, Key, NO_CONNECTION};
 use crate::broker::channels::expiry;
 use crate::context::Cx;
 use crate::model::catalogue::{DeletedChannels, Removal, RemovedChannel};
+use crate::model::refusal::PublishError;
 
 impl Broker {
     /// If removing the channels takes more than one step, no change is acknowledged until it is done.
@@ -59,12 +60,17 @@ impl Broker {
             rights: _, token_users: _, users: _,
             // Their next step finds that the channel is gone.
             defines: _, deletes: _, expiries: _, fencing: _, fence_requests: _, recounts: _, postponed: _,
-            entry_updates: _, namespace_check: _, release: _, adoption: _, departures: _,
+            entry_updates: _, conversions: _, namespace_check: _, release: _, adoption: _, departures: _,
             // They know no channel of the catalogue, or only queue work that needs no update.
             authenticator: _, schedules: _, rechecks: _, key_waiters: _, relays: _, ephemeral: _, acknowledgements: _,
             unshared: _, releases: _, retired: _, status: _, summaries: _, step_timer: _, background_pause: _,
         } = self;
         let bus = &mut shared.bus(cx);
+        // After a conversion the name still has a channel, so its clients must retry instead of giving up.
+        let (verdict, refusal) = match why {
+            Removal::Converted => (Verdict::Undecided, PublishError::CONVERTING),
+            Removal::Deleted | Removal::TimedOut => (Verdict::Absent, PublishError::ChannelRemoved),
+        };
         if removed.had_latest_value
             && let Some(name) = &removed.name
         {
@@ -74,14 +80,14 @@ impl Broker {
         unused.on_channel_removed(channel);
         epochs.introductions().on_channel_removed(channel);
         if bus.common.fences.on_channel_removed(channel) {
-            publishes.refuse_held(bus, channel);
+            publishes.refuse_held(bus, channel, refusal);
             if let Some(name) = &removed.name {
                 openings.on_unfenced(name);
                 openings.advance(bus, control, namespaces);
             }
         }
         publisher_reports.on_channel_removed(bus, channel);
-        let expired = if why == Removal::TimedOut { removed.name.as_ref() } else { None };
+        let expired = removed.name.as_ref().filter(|_| why != Removal::Deleted);
         // The feeds still need the log, which the store removes next.
         feeds.on_channel_removed(bus, store, channel, expired);
         store.on_channel_removed(bus, channel, &removed, why);
@@ -91,12 +97,12 @@ impl Broker {
         let entry = bus.router.table.remove(channel);
         bus.router.encoder.remove_label(channel);
 
-        self.drop_history_queries(cx, Some(channel));
+        self.drop_history_queries(cx, Some(channel), verdict);
         let Some(entry) = entry else { return };
         let bus = &mut self.shared.bus(cx);
         // These wait for acknowledgements that no longer count.
         for serial in entry.waiting() {
-            self.subscriptions.settle(bus, &mut self.readers, Key(*serial), Verdict::Absent.into());
+            self.subscriptions.settle(bus, &mut self.readers, Key(*serial), verdict.into());
         }
         let publishers = entry.guests.iter().flat_map(|keys| keys.iter());
         let publishers = publishers.filter_map(|serial| bus.common.recipients.get(&Key(*serial))?.sink.conn());
@@ -105,14 +111,14 @@ impl Broker {
         let conns = publishers.chain(subscribers).collect();
         bus.emit(BrokerEvent::ChannelRemoved { channel, name: removed.name, why, conns });
         for key in entry.requests() {
-            self.publishes.on_channel_removed(bus, Key(key));
+            self.publishes.on_channel_removed(bus, Key(key), refusal);
         }
     }
 
     /// No primary will respond to the queries about one channel, or about any.
-    pub(super) fn drop_history_queries(&mut self, cx: &mut Cx, channel: Option<ChannelId>) {
+    pub(super) fn drop_history_queries(&mut self, cx: &mut Cx, channel: Option<ChannelId>, verdict: Verdict) {
         for (channel, reader) in self.readers.drop_queries(channel) {
-            self.on_query_dropped(cx, channel, reader, Verdict::Absent.into());
+            self.on_query_dropped(cx, channel, reader, verdict.into());
         }
     }
 }

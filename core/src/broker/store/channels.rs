@@ -178,8 +178,9 @@ pub(in crate::broker) fn webhook_limit(catalogue: &Catalogue, channel: ChannelId
 
 /// What the creator of a webhook must know about its channel's lifetime.
 pub(in crate::broker) fn webhook_warning(catalogue: &Catalogue, channel: ChannelId) -> Option<Warning> {
+    let expires = |channel: &Channel| channel.timeout_ms.is_some() && !channel.can_be_kept_by_webhooks();
     match Kind::of(catalogue, channel) {
-        Kind::Memory | Kind::Disk => catalogue.channel(channel)?.timeout_ms.map(|_| Warning::WebhookExpires),
+        Kind::Memory | Kind::Disk => catalogue.is(channel, expires).then_some(Warning::WebhookExpires),
         Kind::Redis => None,
     }
 }
@@ -201,13 +202,11 @@ pub(in crate::broker) fn propose(
     }
 }
 
-/// The steps that delete a channel. `is_everywhere`: the request also applies to other relays.
+/// The steps that delete a channel.
 pub(in crate::broker) fn deletion_steps(
     bus: &Bus,
     namespaces: &Namespaces,
     channel: ChannelRef,
-    is_everywhere: bool,
-    warnings: &mut Vec<Warning>,
 ) -> VecDeque<DeleteStep> {
     let catalogue = bus.catalogue;
     let (id, name) = match &channel {
@@ -222,10 +221,6 @@ pub(in crate::broker) fn deletion_steps(
     let Some(name) = name.filter(is_shared).filter(|_| bus.config.engine.is_some()).cloned() else {
         return [DeleteStep::Entry(channel)].into();
     };
-    if !is_everywhere {
-        warnings.push(Warning::DeletedOnlyHere);
-        return [DeleteStep::Entry(channel)].into();
-    }
     let mut steps = VecDeque::new();
     // The relays would create a channel with webhooks again.
     if id.is_some_and(|id| catalogue.hooks().of(id).next().is_some()) {

@@ -109,14 +109,6 @@ pub(in crate::broker) fn is_permanent(channel: &Channel) -> bool {
     channel.is_durable()
 }
 
-/// Whether webhooks keep a channel from expiring, because one node cannot tell whether it is unused.
-pub(in crate::broker) fn is_kept_by_webhooks(catalogue: &Catalogue, channel: ChannelId) -> bool {
-    match Kind::of(catalogue, channel) {
-        Kind::Memory | Kind::Disk => false,
-        Kind::Redis => catalogue.hooks().of(channel).next().is_some(),
-    }
-}
-
 /// Whether every node supports [`HistoryStore::close_if_empty`] for a channel.
 pub(in crate::broker) fn can_close(bus: &Bus, channel: ChannelId) -> bool {
     match Kind::of(bus.catalogue, channel) {

@@ -25,6 +25,7 @@ use crate::model::name::ChannelName;
 use crate::model::settings::{PartialSettings, UpdateError};
 use crate::peer_message::Tally;
 use crate::protocol::io::Io;
+use crate::protocol::outcomes::CATALOGUE_FULL;
 use crate::protocol::outcomes::add_warnings;
 use crate::protocol::request::{
     HttpRequest, authorize, change_unconfirmed, channel, check_disk, require_api_token, shutting_down,
@@ -103,10 +104,7 @@ fn creation_problem(io: &Io, channel: &Channel, error: DefineError) -> Problem {
         DefineError::NotCreated(error) => error.into(),
         DefineError::Limit(DefineLimit::FeedsInEngine) => too_many_feeds("engine"),
         DefineError::Limit(DefineLimit::FeedsInCluster) => too_many_feeds("cluster"),
-        DefineError::Limit(_) => {
-            Problem::unavailable("Too many channels (WRS_MAX_CHANNELS). Delete unused ones.", RETRY_AFTER)
-                .because(Reason::TooManyChannels)
-        }
+        DefineError::Limit(_) => Problem::unavailable(CATALOGUE_FULL, RETRY_AFTER).because(Reason::TooManyChannels),
         DefineError::Engine(error) => error.into(),
         DefineError::Cluster(Outcome::TooNew) => too_new(io.broker, channel.since(), channel.feature_name()),
         DefineError::Cluster(_) => change_unconfirmed(),

@@ -1,4 +1,4 @@
-//! `DELETE /channels/{id}`, with or without `everywhere`.
+//! `DELETE /channels/{id}`.
 
 use ::http::StatusCode;
 
@@ -22,10 +22,10 @@ impl Management {
         request: &HttpRequest,
         channel: ChannelRef,
     ) -> Result<(), Problem> {
-        let is_everywhere = api::filters::deletes_everywhere(request.query())?;
+        api::filters::check_everywhere(request.query())?;
         check_disk(io.broker)?;
         let token_error = require_api_token(io.cx.config, request).err();
-        let deletion = Deletion { channel, is_everywhere, has_api_token: token_error.is_none() };
+        let deletion = Deletion { channel, has_api_token: token_error.is_none() };
         io.broker.delete(&mut io.cx, self.wait(request.stream, Pending::Delete { token_error }), deletion);
         Ok(())
     }

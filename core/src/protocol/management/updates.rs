@@ -82,14 +82,15 @@ impl Management {
 
     fn propose_update(&mut self, io: &mut Io, stream: StreamId, mut update: Box<Update>) -> Result<(), Problem> {
         let (id, given, old) = (update.id, update.patch.given, channel(io.broker, update.id)?);
-        let namespace = match old.name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace())) {
+        let own = old.name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace()));
+        let namespace = match own {
             _ if !update.patch.inherits => None,
             Some(namespace) => Some(&namespace.settings),
             None => {
                 return Err(Problem::bad_request("The field \"inherit\" needs a channel in a configured namespace."));
             }
         };
-        let new = match (given.update(old, namespace), namespace) {
+        let mut new = match (given.update(old, namespace), namespace) {
             // A new feed would lose its position in each source.
             (Err(UpdateError::Fixed(_)), Some(namespace)) if update.patch.recreates && old.feed.is_none() => {
                 let new = given.replacement(old, namespace).map_err(Problem::bad_request)?;
@@ -97,6 +98,7 @@ impl Management {
             }
             (new, _) => new?,
         };
+        given.raise_timeout(&mut new, old, own.map(|namespace| &namespace.settings));
         if new.differences(old, usize::MAX).is_empty() {
             self.store_update(io, stream, id);
             return Ok(());

@@ -74,6 +74,8 @@ events! {
     Debug "channel-created" ChannelCreated { channel: ChannelId, pattern: Pattern }
     /// A channel's settings were changed.
     Debug "channel-updated" ChannelUpdated { channel: ChannelId }
+    /// A durable channel has replaced one in memory, because its namespace has become durable.
+    Debug "channel-converted" ChannelConverted { channel: ChannelId, replacement: ChannelId }
     /// A channel was deleted, by a request or by its timeout.
     Debug "channel-deleted" ChannelDeleted { channel: ChannelId, timed_out: bool }
     /// All channels were deleted.

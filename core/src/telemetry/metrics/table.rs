@@ -47,6 +47,7 @@ table! {
         ChannelsCreated => series("wrs_channels_created_total", "Channels created."),
         ChannelsDeleted => labelled("wrs_channels_deleted_total", "reason=\"deleted\"", "Channels deleted."),
         ChannelsTimedOut => labelled("wrs_channels_deleted_total", "reason=\"timed_out\"", ""),
+        ChannelsConverted => series("wrs_channels_converted_total", "Channels that have become durable with their namespace."),
         TasksCancelled => labelled("wrs_tasks_deleted_total", "reason=\"cancelled\"", "Tasks and dead letters that requests to this node have deleted."),
         TasksDiscarded => labelled("wrs_tasks_deleted_total", "reason=\"discarded\"", ""),
         TaskRecordsEvicted => series("wrs_task_records_evicted_total", "Records of finished tasks that were deleted early to make room."),

@@ -174,7 +174,9 @@ impl fmt::Display for Action {
                 write!(out, "the backend gives {user} {rights:?} on {channel}")
             }
             Action::Edit { namespace, field, value } => write!(out, "reload with {namespace}.{field} = {value}"),
-            Action::DropEntry { relay, channel } => write!(out, "relay {relay} drops {channel} if it is unused there"),
+            Action::DropEntry { relay, channel } => {
+                write!(out, "relay {relay} drops its entries if it has {channel}, and all are unused")
+            }
             Action::CutOff { relay, is_cut_off } => write!(out, "relay {relay} is cut off: {is_cut_off}"),
             Action::Wait { seconds } => write!(out, "{seconds} s pass"),
         }

@@ -55,7 +55,7 @@ fn examples() -> Vec<Example> {
     ];
     let abandoned = [operator(1, "GET /channels/stream:ada:1/stream", ""), Action::Wait { seconds: 35 }];
     let webhook = operator(0, "POST /channels/room:1/hooks", r#"{"url":"https://endpoint/","verify":false}"#);
-    let local_deletion = [publish(), operator(0, "DELETE /channels/room:1", ""), get()];
+    let reset = [publish(), operator(0, "DELETE /reset", ""), get()];
     let no_history = [edit("room", "history", json!(null)), publish()];
     let reload = [publish(), edit("room", "history", json!({"size": 2})), get()];
     // The message expires between two scans.
@@ -77,7 +77,7 @@ fn examples() -> Vec<Example> {
     vec![
         example("quotas", &flood, r#""status":429"#, "-151"),
         example(COUNTS, &[subscribe(), publish()], r#""clients":1"#, r#""clients":0"#),
-        example("deletion", &local_deletion, r#""status":404"#, r#""messages":1"#),
+        example("deletion", &reset, r#""status":404"#, r#""messages":1"#),
         example("deletion", &missed_deletion, "4404", r#""event":"gap""#),
         example("history", &no_history, r#""cursor":null"#, r#""cursor":""#),
         example("history", &reload, r#""size":5"#, r#""size":2"#),

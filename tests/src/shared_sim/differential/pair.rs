@@ -209,11 +209,15 @@ impl Pair {
         serde_json::from_value(response["body"]["data"].take()).map_err(|_| format!("no list of channels: {response}"))
     }
 
+    /// Apart from its expiry, only a reset drops an entry without erasing its channel, so all of the relay's entries must be unused.
     fn drop_entry(&mut self, relay: usize, channel: &str) -> Result<(), String> {
-        let entries = self.list(Side::Relays, relay, &format!("?search={channel}"))?;
-        let is_unused = entries.iter().any(|entry| entry["name"] == channel && entry["clients"] == 0);
-        if is_unused && !self.relays.is_polled(relay, channel) {
-            self.call(Side::Relays, relay, format!("DELETE /channels/{channel}"))?;
+        let entries = self.list(Side::Relays, relay, "")?;
+        let is_unused = |entry: &Value| {
+            let is_polled = entry["name"].as_str().is_some_and(|name| self.relays.is_polled(relay, name));
+            entry["pattern"] == "pub-sub" && entry["feed"].is_null() && entry["clients"] == 0 && !is_polled
+        };
+        if entries.iter().any(|entry| entry["name"] == channel) && entries.iter().all(is_unused) {
+            self.call(Side::Relays, relay, "DELETE /reset".to_owned())?;
             self.count("dropped entry".to_owned());
         }
         Ok(())

@@ -430,7 +430,7 @@ fn a_history_of_one_message_loses_none_of_a_batch() {
 
 #[test]
 fn a_webhook_on_a_channel_that_can_expire_gets_a_warning_and_its_removal_is_logged() {
-    let mut app = start(json!({"history": true, "timeout": "1s"}), &[]);
+    let mut app = start(json!({"history": true, "timeout": "1s", "closable": true}), &[]);
     app.manage("PUT", "/channels/room:a", "");
     let hook = json!({"url": "https://receiver.example/", "verify": false}).to_string();
     let created = body(&app.request("POST", "/channels/room:a/hooks", API_TOKEN, "", &hook));

@@ -65,7 +65,6 @@ fn every_difference_is_reported_and_can_be_applied() {
         (room(json!({})), room(all_features.clone()), "presenceState", false),
         (room(all_features), room(json!({})), "closable", false),
         (queue(json!({})), queue(json!({"attempts": 1})), "queue", false),
-        (room(json!({})), room(json!({"durable": true})), "durable", true),
         (room(json!({"durable": true})), room(json!({})), "durable", true),
         (room(json!({})), json!({"pattern": "pub-sub"}), "history", true),
         (room(json!({"closable": true})), queue(json!({})), "pattern", true),
@@ -137,7 +136,7 @@ fn nothing_is_deleted_if_the_new_channel_would_be_refused() {
     let mut app = start(room(json!({})), &[]);
     let feed = r#"{"feed":{"channels":["user:*"]}}"#;
     app.manage("PUT", "/channels/room:feed", feed);
-    edit(&mut app, room(json!({"durable": true})));
+    edit(&mut app, json!({"pattern": "work-queue"}));
     assert_eq!(differing(&mut app)["channels"], 1, "a feed has its own settings");
     assert_eq!(refusal(&mut app, "room:a", RECREATE), (409, json!("needs-data-dir")));
     assert_eq!(refusal(&mut app, "room:feed", RECREATE), (409, json!("settings-differ")));

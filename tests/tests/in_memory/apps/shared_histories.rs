@@ -84,7 +84,7 @@ fn a_moved_slot_resets_a_history_and_keeps_its_messages() {
 }
 
 #[test]
-fn a_publish_in_flight_fails_as_soon_as_its_channel_is_deleted() {
+fn a_publish_in_flight_fails_as_soon_as_its_entry_is_deleted() {
     let (mut relays, _subscriber) = start(Kind::Single);
     let mut publisher = relays.socket(0, "/connect", API_TOKEN);
     relays.manage(0, "POST", MESSAGES, "a");
@@ -94,7 +94,7 @@ fn a_publish_in_flight_fails_as_soon_as_its_channel_is_deleted() {
         relays.call(&mut publisher, &json!({"op": "publish", "id": 1, "channel": "room:1", "data": "b"})).is_empty()
     );
     let post = relays.send(0, "POST", MESSAGES, API_TOKEN, "", "c");
-    relays.manage(0, "DELETE", "/channels/room:1", "");
+    relays.manage(0, "DELETE", "/reset", "");
     assert_eq!(relays.response(&post).map(|response| response.status), Some(404));
     let frames = relays.frames(&mut publisher);
     assert!(matches!(&frames[..], [error] if error["id"] == 1 && error["status"] == 404), "{frames:?}");

@@ -458,23 +458,24 @@ fn the_routes_of_a_connection_work_on_any_relay() {
 }
 
 #[test]
-fn a_deletion_everywhere_erases_the_history_and_closes_all_subscribers() {
+fn a_deletion_erases_the_history_and_closes_all_subscribers() {
     on_each_engine(|kind| {
         let mut rig = Rig::start(kind, 3);
         let mut sockets = [0, 1].map(|relay| rig.subscribe(relay, "ada", "open:1").0);
         rig.publish(0, "open:1");
-        let (status, body, _) = rig.request(0, "DELETE", "/channels/open:1", API_TOKEN);
-        assert!(status == 200 && body["warnings"][0].as_str().unwrap().contains("everywhere=true"), "{body}");
-        assert_eq!(rig.events(&mut sockets[0]), ["open:1", "unsubscribed open:1 4404"]);
-        assert_eq!(rig.events(&mut sockets[1]), ["open:1"]);
 
         // Relay 2 has never used the channel.
         let everywhere = "/channels/open:1?everywhere=true";
         let ada = rig.relays.jwt("ada", &json!({}));
-        assert_eq!(rig.request(2, "DELETE", everywhere, &ada).0, 401);
-        assert_eq!(rig.request(2, "DELETE", "/channels/open:1?everywhere=maybe", API_TOKEN).0, 400);
-        assert_eq!(rig.request(2, "DELETE", everywhere, API_TOKEN).0, 200);
-        assert_eq!(rig.events(&mut sockets[1]), ["unsubscribed open:1 4404"]);
+        assert_eq!(rig.request(2, "DELETE", "/channels/open:1", &ada).0, 401);
+        for value in ["maybe", "false"] {
+            assert_eq!(rig.request(0, "DELETE", &format!("/channels/open:1?everywhere={value}"), API_TOKEN).0, 400);
+        }
+        let (status, body, _) = rig.request(2, "DELETE", "/channels/open:1", API_TOKEN);
+        assert_eq!((status, body.get("warnings")), (200, None));
+        for socket in &mut sockets {
+            assert_eq!(rig.events(socket), ["open:1", "unsubscribed open:1 4404"]);
+        }
         let (status, body, _) = rig.request(2, "DELETE", everywhere, API_TOKEN);
         assert_eq!((status, &body["code"]), (404, &json!("no-channel")));
         assert_eq!(rig.relays.manage(1, "GET", "/channels/open:1/messages?since=all&wait=0", ""), json!([]));

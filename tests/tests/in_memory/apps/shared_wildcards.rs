@@ -112,9 +112,9 @@ fn a_snapshot_is_followed_by_the_messages_and_removals_of_all_relays() {
 
         // Only the history counts, and not a relay's entry.
         post(&mut relays, 1, "device:acme:7", "22");
-        relays.manage(1, "DELETE", "/channels/device:acme:7", "");
+        relays.manage(1, "DELETE", "/reset", "");
         assert_eq!(lines(&mut relays, &mut socket), ["device:acme:7 22"]);
-        relays.manage(0, "DELETE", "/channels/device:acme:7?everywhere=true", "");
+        relays.manage(0, "DELETE", "/channels/device:acme:7", "");
         post(&mut relays, 0, "device:acme:9", "later");
         assert_eq!(lines(&mut relays, &mut socket), ["removed device:acme:7", "device:acme:9 later"]);
         assert_eq!(count(&mut relays, NAMES), 6);

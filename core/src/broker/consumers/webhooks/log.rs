@@ -62,6 +62,7 @@ pub(in crate::broker) fn record_removal(bus: &mut Bus, channel: ChannelId, why: 
     let reason = match why {
         Removal::Deleted => "its channel was deleted",
         Removal::TimedOut => "its channel has expired",
+        Removal::Converted => return,
     };
     for (id, _) in bus.catalogue.hooks().of(channel) {
         bus.out.log(Event::WebhookDeleted { channel: label(bus, channel), hook: id.to_string(), reason });

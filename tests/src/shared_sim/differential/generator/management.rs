@@ -35,7 +35,7 @@ impl Generator {
 
     pub(super) fn delete(&mut self) -> Option<Step> {
         let channel = self.channel();
-        let deletion = self.manage(format!("DELETE /channels/{channel}?everywhere=true"), Value::Null);
+        let deletion = self.manage(format!("DELETE /channels/{channel}"), Value::Null);
         if matches!(&deletion, Action::Request(request) if request.caller == Caller::Operator) {
             self.with_webhooks.remove(channel);
         }

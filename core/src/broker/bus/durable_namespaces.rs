@@ -1,0 +1,45 @@
+//! The namespaces with `durable = true`, whose channels in memory must be converted.
+//!
+//! Such a channel is *due* if first use has created it. This shard accepts no publish with a receipt on it, and requests to its name
+//! wait, as they do behind a fence. `channels/conversions` and `channels/open` propose the conversions.
+
+use crate::base::boxed_map::BoxedMap;
+use crate::base::id::ChannelId;
+use crate::model::catalogue::Catalogue;
+use crate::model::channel::Channel;
+
+#[derive(Debug, Default)]
+pub(in crate::broker) struct DurableNamespaces {
+    /// What first use creates in each. Empty while a member is too old, or a live node is known to have other namespaces.
+    on_use: BoxedMap<String, Channel>,
+    /// False while a live node has not reported its namespaces. Nothing is converted then, and nothing is confirmed from memory.
+    is_agreed: bool,
+}
+
+impl DurableNamespaces {
+    pub(in crate::broker) fn new(on_use: BoxedMap<String, Channel>, is_agreed: bool) -> Self {
+        DurableNamespaces { on_use, is_agreed }
+    }
+
+    pub(in crate::broker) fn is_agreed(&self) -> bool {
+        self.is_agreed
+    }
+
+    pub(in crate::broker) fn names(&self) -> impl Iterator<Item = &String> {
+        self.on_use.keys()
+    }
+
+    #[inline]
+    pub(in crate::broker) fn is_due(&self, catalogue: &Catalogue, id: ChannelId) -> bool {
+        !self.on_use.is_empty() && catalogue.is(id, |channel| self.on_use_for(channel).is_some())
+    }
+
+    /// The channel that replaces one that is due.
+    pub(in crate::broker) fn replacement(&self, old: &Channel) -> Option<Channel> {
+        self.on_use_for(old).map(|on_use| old.converted(on_use))
+    }
+
+    fn on_use_for(&self, channel: &Channel) -> Option<&Channel> {
+        self.on_use.get(channel.name.as_ref().filter(|_| channel.is_convertible())?.namespace())
+    }
+}

@@ -1,0 +1,40 @@
+//! Which channels become durable with their namespace, and what settings they then have.
+
+use super::channel::{Channel, Properties, Retention};
+use super::pattern::Pattern;
+
+impl Channel {
+    /// Whether first use has created it as a `pub-sub` channel whose messages are at most in memory.
+    pub(crate) fn is_convertible(&self) -> bool {
+        !self.is_durable() && !self.shared && self.pattern == Pattern::PubSub && self.is_created_on_use()
+    }
+
+    /// Whether a namespace converts its channels if first use creates this one in it.
+    pub(crate) fn is_durable_history(&self) -> bool {
+        self.is_durable() && self.pattern == Pattern::PubSub
+    }
+
+    /// The durable channel that replaces this one in a namespace that creates `on_use`. It has no storage key yet.
+    pub(crate) fn converted(&self, on_use: &Channel) -> Channel {
+        let properties = match self.revision {
+            0 => Properties { creator: self.creator, ..Properties::clone(on_use) },
+            // The catalogue does not record which settings a request has changed, so all stay. But the limits that were chosen for
+            // memory must not delete what the namespace now keeps.
+            _ => Properties {
+                storage: on_use.storage.clone(),
+                history: on_use.history.map(|wanted| self.history.map_or(wanted, |own| higher_limits(own, wanted))),
+                timeout_ms: self.timeout_ms.zip(on_use.timeout_ms).map(|(own, wanted)| own.max(wanted)),
+                ..Properties::clone(self)
+            },
+        };
+        Channel { name: self.name.clone(), ..properties.into() }
+    }
+}
+
+fn higher_limits(one: Retention, other: Retention) -> Retention {
+    Retention {
+        size: one.size.max(other.size),
+        ttl_ms: one.ttl_ms.max(other.ttl_ms),
+        bytes: one.bytes.max(other.bytes),
+    }
+}
