@@ -15,8 +15,8 @@ use crate::stdio::Output;
 pub const GRAMMAR: Grammar = Grammar {
     usage: "restore FILE|DIR --data-dir DIR [--disable-hooks]",
     about: "Creates a data directory from a backup, or from a copy of a stopped node's data directory. With - as FILE, \
-            it reads standard input. A node that starts on the result is a new cluster of one node, with new \
-            cursors and leases.",
+            it reads standard input. A node that starts on the result is a new cluster of one node, whose \
+            histories have new cursors and whose leases have ended.",
     flags: &[
         flag("--data-dir", "DIR", "a new or empty directory (default: WRS_DATA_DIR)"),
         flag("--disable-hooks", "", "disable all webhooks, as for a trial"),

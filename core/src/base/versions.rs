@@ -68,3 +68,6 @@ pub(crate) const PAGE_CAPS_SINCE: u8 = 12;
 pub(crate) const FENCES_SINCE: u8 = 12;
 /// A `LinkMessage::Live` for no shard. The releases before 0.10 ignore it.
 pub(crate) const WAKE_UPS_SINCE: u8 = 12;
+
+/// A webhook continues in the log from before a restore (`Request::ReadEarlierLog`).
+pub(crate) const EARLIER_LOGS_SINCE: u8 = 13;

@@ -24,7 +24,7 @@ const MESSAGE_BYTES: usize = 64;
 pub(super) struct Proposals {
     queue: VecDeque<Command>,
     bytes: usize,
-    /// How many commands have been added since the last call of [`Proposals::new_writes`].
+    /// How many commands have been added since the last call of [`Proposals::new_commands`].
     new_commands: usize,
     /// How many of the queued commands change a history's settings.
     settings: usize,
@@ -148,10 +148,9 @@ impl Proposals {
         self.held == Some(0) && self.needed_entries == 0 && self.in_flight.is_empty()
     }
 
-    /// Returns the writes that have been added since the last call. Changes must not affect their size.
-    pub(super) fn new_writes(&mut self) -> impl Iterator<Item = &mut Write> {
-        let commands = self.queue.iter_mut().rev().take(std::mem::take(&mut self.new_commands));
-        commands.filter_map(|command| if let Command::Write { write, .. } = command { Some(write) } else { None })
+    /// Returns the commands that have been added since the last call. Changes must not affect their size.
+    pub(super) fn new_commands(&mut self) -> impl Iterator<Item = &mut Command> {
+        self.queue.iter_mut().rev().take(std::mem::take(&mut self.new_commands))
     }
 
     pub(super) fn is_over_limit(&self) -> bool {

@@ -18,6 +18,7 @@ pub(super) struct Read {
 
 pub(super) enum Query {
     Page(Wanted),
+    EarlierPage(Wanted),
     DeadLetters {
         after: Option<Cursor>,
         limit: u32,

@@ -115,6 +115,7 @@ impl Leader {
                 }
             }
             Request::Read { ticket, channel, wanted } => read(ticket, channel, Query::Page(wanted)),
+            Request::ReadEarlierLog { ticket, channel, wanted } => read(ticket, channel, Query::EarlierPage(wanted)),
             Request::Unfollow { ticket, channel } => read(ticket, channel, Query::Unfollow),
             Request::ListDead { ticket, channel, after, limit } => {
                 read(ticket, channel, Query::DeadLetters { after, limit })
@@ -240,9 +241,6 @@ impl Leader {
                 self.propose(from, write);
             }
         }
-        for write in self.proposals.new_writes().take_while(|_| machine.generation() > 1) {
-            machine.renew_cursors(map, write)?;
-        }
 
         for channel in self.takes.take_woken(time) {
             let backlog = machine.backlog(map, channel, time)?;
@@ -255,6 +253,9 @@ impl Leader {
             }
         }
 
+        for command in self.proposals.new_commands().take_while(|_| machine.generation() > 1) {
+            machine.renew_cursors(map, command)?;
+        }
         self.clock_offset.poll(time, &mut self.proposals);
         if self.proposals.has_settings() {
             self.raises.review(time, machine, map, &mut self.proposals)?;
@@ -275,8 +276,11 @@ impl Leader {
     ) -> Result<(), StoreError> {
         let Read { ticket, channel, query } = read;
         let response = match query {
-            Query::Page(wanted) => {
-                let page = machine.page(map, channel, &wanted, time)?;
+            Query::Page(wanted) | Query::EarlierPage(wanted) => {
+                let page = match query {
+                    Query::EarlierPage(_) => machine.earlier_page(map, channel, &wanted, time)?,
+                    _ => machine.page(map, channel, &wanted, time)?,
+                };
                 if page.follows {
                     self.followers.follow(shard, channel, ticket);
                 }

@@ -1,17 +1,18 @@
 //! The cursors from before a restore or a recovery that still name the same task or message.
 //!
 //! A new generation changes every log id, because the offsets that were lost are given out again. The offsets that have survived
-//! keep their meaning, and a row records up to where. Applications can then cancel a task by the id that they have stored, and a feed
-//! copies a waiting message with the cursor that it was published with.
+//! keep their meaning, and a row records up to where. A task, a feed's record and a webhook's request therefore keep the cursor that
+//! their message was published with, which applications use as an idempotency key.
 //!
-//! The rows are written before the new group starts, and no log entry depends on them. The leader replaces earlier cursors before it
-//! proposes a write, so replicas of versions without these rows apply the same changes.
+//! The rows are written before the new group starts, and no stored state depends on them. The leader replaces earlier cursors before
+//! it proposes a command, and only results show them, so replicas of versions without these rows apply the same changes.
 
 use super::clock::{Moment, log_id};
+use super::entry::Command;
 use super::keys::{self, Key, Table};
 use super::map::{Direction, Map, Result};
 use super::rows;
-use crate::protocol::{ChannelKey, Cursor, Operation};
+use crate::protocol::{ChannelKey, Cursor, Lease, Operation, Write};
 
 /// Records that the offsets of the current generation up to `last` stay valid.
 pub(super) fn record(map: &mut dyn Map, channel: ChannelKey, now: Moment, last: u64) -> Result<()> {
@@ -36,23 +37,45 @@ pub(super) fn renew(map: &dyn Map, channel: ChannelKey, now: Moment, cursor: Cur
     Ok(if cursor == current || find(map, channel, covers)?.is_some() { current } else { cursor })
 }
 
-/// Renews the cursors of an operation. Leases stay as they are, because a new generation ends them.
-pub(super) fn renew_all(map: &dyn Map, channel: ChannelKey, now: Moment, operation: &mut Operation) -> Result<()> {
+/// The inverse of [`renew`]: returns the cursor that a message was published with.
+pub(super) fn original(map: &dyn Map, channel: ChannelKey, now: Moment, cursor: Cursor) -> Result<Cursor> {
+    if now.generation <= 1 || cursor != now.cursor(channel, cursor.offset) {
+        return Ok(cursor);
+    }
+    let last = find(map, channel, |last| cursor.offset <= last.offset)?;
+    Ok(Cursor { log: last.map_or(cursor.log, |last| last.log), ..cursor })
+}
+
+/// Returns whether a lease that this generation does not know may have been issued by an earlier one.
+pub(super) fn may_have_issued(map: &dyn Map, channel: ChannelKey, now: Moment, lease: Lease) -> Result<bool> {
+    Ok(now.may_have_replaced(channel, original(map, channel, now, lease.task)?))
+}
+
+/// Renews the cursors of a command. That revives no lease of an earlier generation, because its serial depends on the log id.
+pub(super) fn renew_all(map: &dyn Map, now: Moment, command: &mut Command) -> Result<()> {
+    let renew = |channel, cursor: &mut Cursor| renew(map, channel, now, *cursor).map(|current| *cursor = current);
+    let (channel, operation) = match command {
+        Command::Write { write: Write { channel, operation, .. }, .. } => (*channel, operation),
+        Command::AckAndLease { channel, acks, .. } | Command::LeaseWith { channel, acks: Some(acks), .. } => {
+            return acks.iter_mut().try_for_each(|lease| renew(*channel, &mut lease.task));
+        }
+        _ => return Ok(()),
+    };
     match operation {
         Operation::Cancel(task)
         | Operation::Run(task)
         | Operation::Retry(Some(task))
-        | Operation::Discard(Some(task)) => {
-            *task = renew(map, channel, now, *task)?;
-        }
-        Operation::Copied(sources) => {
-            for (source, cursor) in sources {
-                *cursor = renew(map, *source, now, *cursor)?;
-            }
-        }
-        _ => {}
+        | Operation::Discard(Some(task)) => renew(channel, task),
+        Operation::Release(leases) => leases.iter_mut().try_for_each(|lease| renew(channel, &mut lease.task)),
+        Operation::Reported(tasks) => tasks.iter_mut().try_for_each(|(task, _)| renew(channel, task)),
+        Operation::Copied(sources) => sources.iter_mut().try_for_each(|(source, cursor)| renew(*source, cursor)),
+        _ => operation.lease_mut().map_or(Ok(()), |lease| renew(channel, &mut lease.task)),
     }
-    Ok(())
+}
+
+/// Returns the last valid cursor of an earlier log.
+pub(super) fn end(map: &dyn Map, channel: ChannelKey, log: u64) -> Result<Option<Cursor>> {
+    find(map, channel, |last| last.log == log)
 }
 
 /// If the message after `offset` was published in an earlier log, returns the last valid cursor of that log.

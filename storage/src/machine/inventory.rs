@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::keys::{self, Key, Space, Table};
+use super::keys::{Key, Space};
 use super::map::{Direction, Map, Result};
 use crate::protocol::ChannelKey;
 
@@ -27,15 +27,4 @@ pub(super) fn next_channel(map: &dyn Map, space: Space, first: ChannelKey) -> Re
         false
     })?;
     Ok(next.map(ChannelKey))
-}
-
-/// Returns the sources whose messages wait for a feed.
-pub(super) fn awaited_sources(map: &dyn Map, feed: ChannelKey) -> Result<Vec<ChannelKey>> {
-    let (positions, mut sources) = (Key::table(feed, Table::FeedPositions).all(), Vec::new());
-    map.scan(&positions.start, &positions.end, Direction::Forward, &mut |key, _| {
-        let [source] = keys::suffix(key);
-        sources.push(ChannelKey(source));
-        true
-    })?;
-    Ok(sources)
 }

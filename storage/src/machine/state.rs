@@ -19,8 +19,8 @@ use super::update::{Update, step_rows};
 use super::wall_clock::WallClock;
 use super::{earlier_logs, feeds, groups, inventory, offsets, queue};
 use crate::protocol::{
-    Blob, ChannelKey, Cursor, Description, Operation, Page, Refusal, ShardAddr, Size, Start, TaskRecordTotals, Waiting,
-    Wanted, Write, Written,
+    Blob, ChannelKey, Cursor, Description, Operation, Page, Refusal, Resume, ShardAddr, Size, Start, TaskRecordTotals,
+    Waiting, Wanted, Write, Written,
 };
 
 mod queues;
@@ -219,8 +219,7 @@ impl Machine {
         if self.format < FORMAT_6 && operation.needs_version_12() {
             self.format = FORMAT_6;
         }
-        let is_from_earlier_log =
-            operation.lease().is_some_and(|lease| self.now.may_have_replaced(channel, lease.task));
+        let lease = operation.lease();
         let task = if let Operation::Cancel(task) | Operation::Run(task) = operation { Some(task) } else { None };
         let result = match admission {
             Admission::Ignored => return Ok(()),
@@ -251,12 +250,17 @@ impl Machine {
             }
         };
         // The session keeps the original result, which is the one that replicas of older versions store.
-        let is_lost = result == Err(Refusal::Foreign) && is_from_earlier_log;
-        let result = match task {
-            _ if is_lost => Err(Refusal::LeaseLost),
-            Some(task) if result == Err(Refusal::NoTask) && self.is_ambiguous(map, channel, task)? => {
-                Err(Refusal::Foreign)
+        let result = match (result, lease, task) {
+            (Err(Refusal::Foreign), Some(lease), _)
+                if earlier_logs::may_have_issued(map, channel, self.now, lease)? =>
+            {
+                Err(Refusal::LeaseLost)
             }
+            // The retry of a publish from before a restore gets the cursor of its task.
+            (Ok(Written::Appended(end)), ..) if self.now.generation > 1 && self.is_queue(map, channel)? => {
+                Ok(Written::Appended(earlier_logs::original(map, channel, self.now, end)?))
+            }
+            (Err(Refusal::NoTask), _, Some(task)) if self.is_ambiguous(map, channel, task)? => Err(Refusal::Foreign),
             _ => result,
         };
         effects.push(Effect::Written { to: from, number, result });
@@ -296,25 +300,22 @@ impl Machine {
         Ok(stored)
     }
 
-    /// Keeps the cursors of the stored tasks, and of the messages that wait for a feed, valid in later generations. Call it only
-    /// on the files that a new group starts from, and only while they have nothing but committed entries.
+    /// Records which cursors stay valid in later generations. Call it only on the files that a new group starts from, and only while
+    /// they have nothing but committed entries.
     pub(crate) fn preserve_cursors(&mut self, map: &mut dyn Map) -> Result<()> {
         for channel in self.stored_channels(map)? {
-            for candidate in inventory::awaited_sources(map, channel)?.into_iter().chain([channel]) {
-                let last = match self.headers.get(map, candidate)?.content {
-                    Content::Queue(queue) if queue.size > 0 || queue.tracking.oldest_record.is_some() => queue.last,
-                    Content::History(history) if candidate != channel => history.last,
-                    _ => continue,
-                };
-                earlier_logs::record(map, candidate, self.now, last)?;
+            // Any history may have a webhook, whose position is in the catalogue until its first delivery.
+            let header = self.headers.get(map, channel)?;
+            if header.has_data() {
+                earlier_logs::record(map, channel, self.now, header.last())?;
             }
         }
         Ok(())
     }
 
-    /// Replaces the cursors from before a restore or a recovery in a write that is about to be proposed.
-    pub(crate) fn renew_cursors(&self, map: &dyn Map, write: &mut Write) -> Result<()> {
-        earlier_logs::renew_all(map, write.channel, self.now, &mut write.operation)
+    /// Replaces the cursors from before a restore or a recovery in a command that is about to be proposed.
+    pub(crate) fn renew_cursors(&self, map: &dyn Map, command: &mut Command) -> Result<()> {
+        earlier_logs::renew_all(map, self.now, command)
     }
 
     /// Changes a channel, and brings its timer and the totals up to date.
@@ -441,6 +442,27 @@ impl Machine {
             _ => History::default(),
         };
         Reader { map, channel, history, now: self.now.at(time.max(self.now.time)) }.page(wanted)
+    }
+
+    /// Serves [`Request::ReadEarlierLog`](crate::protocol::Request::ReadEarlierLog).
+    pub(crate) fn earlier_page(&self, map: &dyn Map, channel: ChannelKey, wanted: &Wanted, time: u64) -> Result<Page> {
+        let Start::After(at) = wanted.start else { return self.page(map, channel, wanted, time) };
+        let Some(last) = earlier_logs::end(map, channel, at.log)? else { return self.page(map, channel, wanted, time) };
+        let start = Start::After(self.now.cursor(channel, at.offset.min(last.offset)));
+        let before = Some(self.now.cursor(channel, last.offset + 1));
+        let mut page = self.page(map, channel, &Wanted { start, before, ..*wanted }, time)?;
+        if page.before.offset < last.offset {
+            page.before.log = last.log;
+            // The gap follows, so a batch need not wait to fill.
+            page.more = true;
+        } else if page.is_closed && at.offset == last.offset && last.offset == page.end.offset {
+            // Nothing can follow the end of a stream, so nothing was lost.
+            page.before = at;
+        } else {
+            page.resume = Resume::Gap(None);
+            page.before.log = earlier_logs::origin(map, channel, page.before.offset)?.unwrap_or(page.end).log;
+        }
+        Ok(page)
     }
 
     /// Returns how many messages wait for a feed.

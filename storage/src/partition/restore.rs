@@ -1,6 +1,6 @@
 //! Creates the files of a new group from a backup or from a copy of a replica's files, while no node runs.
 //!
-//! The group has a later generation than its source, so its first leader changes all cursors and ends all leases before it serves.
+//! The group has a later generation than its source, so its first leader changes all log ids and ends all leases before it serves.
 
 use super::background::catch_panic;
 use super::checkpoint::Checkpoint;

@@ -164,6 +164,13 @@ pub enum Request {
     },
     /// The partition switches to storage format 6, unless it has it. It needs protocol version 12 on every node.
     UseFormat6,
+    /// Like `Read`, for a webhook whose cursor may be from before a restore or a recovery. The page has the surviving messages of that
+    /// log under their old cursors, or else the gap that leads to the next log. It needs protocol version 13 on every node.
+    ReadEarlierLog {
+        ticket: u64,
+        channel: ChannelKey,
+        wanted: Wanted,
+    },
 }
 
 impl Request {
@@ -502,6 +509,20 @@ impl Operation {
             | Operation::NackWithFailure { lease, .. }
             | Operation::NackWithin { lease, .. }
             | Operation::GiveBack { lease, .. } => Some(*lease),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn lease_mut(&mut self) -> Option<&mut Lease> {
+        match self {
+            Operation::Ack(lease)
+            | Operation::AckWithResult(lease, _)
+            | Operation::Nack { lease, .. }
+            | Operation::Extend { lease, .. }
+            | Operation::NackWithError { lease, .. }
+            | Operation::NackWithFailure { lease, .. }
+            | Operation::NackWithin { lease, .. }
+            | Operation::GiveBack { lease, .. } => Some(lease),
             _ => None,
         }
     }

@@ -89,6 +89,8 @@ pub(in crate::broker) struct Extent {
     /// The offset of the oldest one.
     pub(in crate::broker) first: u64,
     pub(in crate::broker) end: Cursor,
+    /// Whether a new log continues the offsets of the one before it, as after a restore.
+    pub(in crate::broker) keeps_offsets: bool,
     /// The progress of the consumers that may run elsewhere.
     pub(in crate::broker) consumers: BoxedMap<HookId, Progress>,
 }
@@ -96,7 +98,7 @@ pub(in crate::broker) struct Extent {
 impl Extent {
     /// The extent of a history whose consumers run on this shard.
     pub(in crate::broker) fn new((first, end): (u64, Cursor)) -> Self {
-        Extent { first, end, consumers: BoxedMap::new() }
+        Extent { first, end, keeps_offsets: false, consumers: BoxedMap::new() }
     }
 }
 

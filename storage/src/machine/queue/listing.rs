@@ -26,7 +26,7 @@ pub(in crate::machine) struct TaskReader<'a> {
 /// Some tasks of a queue.
 #[derive(Clone, Copy)]
 pub(crate) struct Selection {
-    pub(super) list: TaskList,
+    pub(in crate::machine) list: TaskList,
     pub(super) group: Option<GroupId>,
 }
 

@@ -1,13 +1,15 @@
 //! The machine's commands and queries for work queues.
 
 use super::Machine;
+use crate::machine::clock::Moment;
 use crate::machine::earlier_logs;
 use crate::machine::entry::Effect;
 use crate::machine::header::{Content, Queue, QueueControls};
 use crate::machine::map::{Map, Result};
 use crate::machine::queue::{self, Selection, TaskReader};
 use crate::protocol::{
-    ChannelKey, Cursor, DeadLetter, Lease, ListPosition, QueueActivity, QueueStats, Refusal, Task, TaskInfo, TaskResult,
+    ChannelKey, Cursor, DeadLetter, Lease, ListPosition, QueueActivity, QueueStats, Refusal, Task, TaskInfo, TaskList,
+    TaskResult,
 };
 
 /// What a lease on a queue could get.
@@ -34,10 +36,29 @@ impl Machine {
         worker: Option<&str>,
         effects: &mut Vec<Effect>,
     ) -> Result<Vec<Task>> {
-        self.update(map, channel, effects, |header, update, _| match &mut header.content {
+        let mut tasks = self.update(map, channel, effects, |header, update, _| match &mut header.content {
             Content::Queue(queue) => queue.lease(update, limit, lease_ms, worker),
             _ => Ok(Vec::new()),
-        })
+        })?;
+        self.show_originals(map, channel, tasks.iter_mut().map(|task| &mut task.lease.task))?;
+        Ok(tasks)
+    }
+
+    /// Gives the tasks of a result the cursors that they were added with.
+    fn show_originals<'a>(
+        &self,
+        map: &dyn Map,
+        channel: ChannelKey,
+        cursors: impl Iterator<Item = &'a mut Cursor>,
+    ) -> Result<()> {
+        for cursor in cursors {
+            *cursor = earlier_logs::original(map, channel, self.now, *cursor)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_queue(&self, map: &dyn Map, channel: ChannelKey) -> Result<bool> {
+        Ok(matches!(self.headers.get(map, channel)?.content, Content::Queue(_)))
     }
 
     /// Returns the results that these acks would have as writes. `task_results` is empty, or in the order of the acks.
@@ -54,7 +75,14 @@ impl Machine {
             let ack = |(index, lease): (usize, &Lease)| match &mut header.content {
                 Content::Deleted { .. } => Ok(Err(Refusal::Deleted)),
                 _ if update.now.may_have_replaced(channel, lease.task) => Ok(Err(Refusal::LeaseLost)),
-                Content::Queue(queue) => Ok(queue.ack(update, *lease, task_result(index))?.map(drop)),
+                Content::Queue(queue) => Ok(match queue.ack(update, *lease, task_result(index))? {
+                    Err(Refusal::Foreign)
+                        if earlier_logs::may_have_issued(update.map, channel, update.now, *lease)? =>
+                    {
+                        Err(Refusal::LeaseLost)
+                    }
+                    outcome => outcome.map(drop),
+                }),
                 Content::Empty | Content::History(_) => Ok(Err(Refusal::Foreign)),
             };
             acks.iter().enumerate().map(ack).collect()
@@ -101,7 +129,7 @@ impl Machine {
         Ok(QueueActivity { is_paused: throttle.is_paused(), waiting_workers, totals, stalled_ms, failing_ms })
     }
 
-    /// Returns dead letters, and whether there are more. After a cursor of another log, the list starts over.
+    /// Returns dead letters, and whether there are more. After an unknown cursor, the list starts over.
     pub(crate) fn dead_letters(
         &self,
         map: &dyn Map,
@@ -110,8 +138,12 @@ impl Machine {
         limit: u32,
     ) -> Result<(Vec<DeadLetter>, bool)> {
         let Content::Queue(queue) = self.headers.get(map, channel)?.content else { return Ok((Vec::new(), false)) };
+        let after = after.map(|after| earlier_logs::renew(map, channel, self.now, after)).transpose()?;
         let after = after.filter(|after| *after == self.now.cursor(channel, after.offset));
-        queue::list_dead(map, channel, &queue, self.now, after.map_or(0, |after| after.offset), limit)
+        let (mut letters, more) =
+            queue::list_dead(map, channel, &queue, self.now, after.map_or(0, |after| after.offset), limit)?;
+        self.show_originals(map, channel, letters.iter_mut().map(|letter| &mut letter.cursor))?;
+        Ok((letters, more))
     }
 
     /// Returns `None` unless the channel is a queue. `time` may be after the last entry.
@@ -129,13 +161,26 @@ impl Machine {
         limit: u32,
         time: u64,
     ) -> Result<(Vec<TaskInfo>, Option<ListPosition>)> {
-        self.tasks(map, channel, time)?
-            .map_or(Ok(Default::default()), |tasks| tasks.list(selection.into(), after, limit))
+        let Some(reader) = self.tasks(map, channel, time)? else { return Ok(Default::default()) };
+        let selection = selection.into();
+        // Clients see a position among the dead letters as the cursor of the last one.
+        let convert = |position, convert: fn(&dyn Map, ChannelKey, Moment, Cursor) -> Result<Cursor>| match position {
+            Some(ListPosition([log, offset, _])) if selection.list == TaskList::Dead => {
+                let cursor = convert(map, channel, self.now, Cursor { log, offset });
+                cursor.map(|cursor| Some(ListPosition([cursor.log, offset, 0])))
+            }
+            _ => Ok(position),
+        };
+        let (mut tasks, next) = reader.list(selection, convert(after, earlier_logs::renew)?, limit)?;
+        self.show_originals(map, channel, tasks.iter_mut().map(|task| &mut task.cursor))?;
+        Ok((tasks, convert(next, earlier_logs::original)?))
     }
 
     pub(crate) fn task(&self, map: &dyn Map, channel: ChannelKey, task: Cursor, time: u64) -> Result<Option<TaskInfo>> {
         let task = earlier_logs::renew(map, channel, self.now, task)?;
-        self.tasks(map, channel, time)?.map_or(Ok(None), |tasks| tasks.get(task))
+        let mut found = self.tasks(map, channel, time)?.map_or(Ok(None), |tasks| tasks.get(task))?;
+        self.show_originals(map, channel, found.iter_mut().map(|task| &mut task.cursor))?;
+        Ok(found)
     }
 
     /// Like [`Machine::task`], and also finds the record of a finished task.
@@ -148,7 +193,9 @@ impl Machine {
     ) -> Result<Option<TaskInfo>> {
         let task = earlier_logs::renew(map, channel, self.now, task)?;
         let Some(tasks) = self.tasks(map, channel, time)? else { return Ok(None) };
-        tasks.get(task)?.map_or_else(|| tasks.get_record(task), |task| Ok(Some(task)))
+        let mut found = tasks.get(task)?.map_or_else(|| tasks.get_record(task), |task| Ok(Some(task)))?;
+        self.show_originals(map, channel, found.iter_mut().map(|task| &mut task.cursor))?;
+        Ok(found)
     }
 
     /// Returns a queue's newest cursor and its state.

@@ -514,7 +514,7 @@ impl Webhooks {
 
     /// The state of the webhooks of a history.
     fn states(&self, bus: &Bus, channel: ChannelId, extent: Extent) -> Vec<HookState> {
-        let Extent { first, end, mut consumers } = extent;
+        let Extent { first, end, keeps_offsets, mut consumers } = extent;
         let stored = (end.offset + 1).saturating_sub(first);
         let state = |(id, hook): (HookId, &Hook)| {
             let own = self.deliveries.get(&(channel, id));
@@ -524,7 +524,7 @@ impl Webhooks {
                     translated: None,
                     status: own.map(status_of).unwrap_or_default(),
                 });
-            let offset = if at.edition == end.edition { Some(at.offset) } else { translated };
+            let offset = if keeps_offsets || at.edition == end.edition { Some(at.offset) } else { translated };
             let lag = offset.map_or(stored, |offset| end.offset.saturating_sub(offset).min(stored));
             let next_ms = next_try.map(|at| u64::try_from(at.since(bus.now).as_millis()).unwrap_or(u64::MAX));
             let reason = last.error.unwrap_or_default();

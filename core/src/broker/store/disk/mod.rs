@@ -43,7 +43,7 @@ mod window;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use wrs_storage::protocol::{ChannelKey, Input, Leadership, Output, Response};
+use wrs_storage::protocol::{ChannelKey, Input, Leadership, Output, Response, Wanted as StoredWanted};
 
 use crate::base::allowance::next_iteration;
 use crate::base::boxed_map::BoxedMap;
@@ -101,7 +101,8 @@ enum Query {
     Page(Read, ChannelKey, bool),
     Sizes(Ticket, Vec<ChannelId>),
     Offsets(ChannelId),
-    NextPage(ChannelId, ChannelKey, HookId),
+    /// With the read, unless that is for an earlier log already.
+    NextPage(ChannelId, ChannelKey, HookId, Option<StoredWanted>),
     Extent(ChannelId, ShardAddr, Ticket),
     Backlog(FeedKey),
     /// Whether messages of a channel that was unused at this time wait for a feed.

@@ -39,7 +39,8 @@ impl Disk {
         wanted: Wanted,
     ) {
         let (channel, wanted) = (key_of(bus, id), convert::wanted(Wanted { follow: true, ..wanted }));
-        self.query(bus, ticket, Request::Read { ticket, channel, wanted }, Query::NextPage(id, channel, consumer));
+        let purpose = Query::NextPage(id, channel, consumer, Some(wanted));
+        self.query(bus, ticket, Request::Read { ticket, channel, wanted }, purpose);
     }
 
     /// `None` removes the offset.

@@ -1,13 +1,14 @@
 //! Turns the leader's responses into events, and into notifications for the clients of work queues.
 
 use wrs_storage::protocol::{
-    ChannelKey, Leadership, Operation, Page as StoredPage, QueueStats, Refusal, Request, Response, Task, TaskList,
-    Written,
+    ChannelKey, Leadership, Operation, Page as StoredPage, QueueStats, Refusal, Request, Response, Resume, Task,
+    TaskList, Written,
 };
 
 use super::wildcards::FollowsAll;
 use super::{Disk, Query, Write, key_of};
 use crate::base::id::ChannelId;
+use crate::base::versions::EARLIER_LOGS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::history::event::{ConsumerEvent, Extent, StoreEvent, WatchEvent};
@@ -244,12 +245,18 @@ impl Disk {
             (Query::Offsets(channel), Response::Offsets { offsets, .. }) => {
                 return self.on_offsets(bus, channel, Ticket(ticket), offsets);
             }
-            (Query::NextPage(channel, key, consumer), Response::Page { page, .. }) => {
+            (Query::NextPage(channel, key, consumer, Some(wanted)), Response::Page { page, .. })
+                if page.resume == Resume::Gap(None) && bus.all_support(EARLIER_LOGS_SINCE) =>
+            {
+                let request = Request::ReadEarlierLog { ticket, channel: key, wanted };
+                return self.query(bus, ticket, request, Query::NextPage(channel, key, consumer, None));
+            }
+            (Query::NextPage(channel, key, consumer, _), Response::Page { page, .. }) => {
                 let page = self.accept_page(bus, channel, key, ticket, page);
                 StoreEvent::Consumer(channel, ConsumerEvent::Page(consumer, page))
             }
             (Query::Extent(channel, to, ticket), Response::Page { page, .. }) => {
-                let extent = Extent::new((page.first, convert::cursor(page.end)));
+                let extent = Extent { keeps_offsets: true, ..Extent::new((page.first, convert::cursor(page.end))) };
                 StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, ticket, Some(extent)))
             }
             (Query::Client(tag, key), Response::Tasks { tasks, .. }) => {

@@ -322,7 +322,8 @@ impl Redis {
                 for progress in consumers.values_mut() {
                     progress.translated = page.generations.translate(convert::stored_cursor(progress.at));
                 }
-                let extent = Extent { first: page.contents.first, end: convert::cursor(page.contents.end), consumers };
+                let extent =
+                    Extent { consumers, ..Extent::new((page.contents.first, convert::cursor(page.contents.end))) };
                 return Some(StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, query, Some(extent))));
             }
             Purpose::Consumer(id) => (id, self.ancestry.continue_webhook(channel, pending.sent, page)),
