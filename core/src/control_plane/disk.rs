@@ -16,7 +16,7 @@ use wrs_raft::{Boot, ClusterId, Incarnation, Input, Record, RecordId, SnapshotMe
 
 use super::convert::raft_id;
 use super::snapshot::SEAL_BYTES;
-use super::{Cluster, Directive, StartError, draw, snapshot};
+use super::{Cluster, Directive, StartError, draw, id_length, snapshot};
 use crate::base::id::NodeId;
 use crate::base::random::Random;
 use crate::base::time::Time;
@@ -295,6 +295,7 @@ impl Cluster {
         self.output.extend(stores.into_iter().map(Directive::Store));
         self.disk = Some(disk);
         let Some((boot, decoded, raw)) = log else { return Ok(false) };
+        id_length::check(&boot, decoded.as_ref(), self.config.id_length)?;
         let index = boot.snapshot.index;
         let alone = boot.snapshot.conf.voters == [raft_id(identity.node)];
         if let Some(decoded) = decoded {

@@ -363,7 +363,7 @@ impl Sim {
         let peer = self.nodes.get_mut(&n).unwrap();
         for _ in 0..count {
             self.last_ticket += 1;
-            let (ticket, id) = (self.last_ticket, ChannelId::from_bits(self.random.bits128(), 16));
+            let (ticket, id) = (self.last_ticket, ChannelId::from_bits(self.random.bits128(), self.config.id_length));
             self.proposed.insert(ticket, id);
             let command = Command::Create { id, channel: crate::compat::catalogue::Channel::of(channel).unwrap() };
             peer.cluster.propose(now, ShardId(0), Ticket(ticket), command);

@@ -39,6 +39,7 @@ mod ended_sessions;
 mod group;
 mod handover;
 mod health;
+mod id_length;
 mod indexes;
 mod joining;
 mod leader;

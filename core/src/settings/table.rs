@@ -116,7 +116,7 @@ const SERVICE: &[Variable] = &[
         "WRS_ID_LENGTH",
         "DIGITS",
         "4",
-        "Length of each half of a channel id in hex digits, 1 to 16. Must be the same on all nodes.",
+        "Length of each half of a channel id in hex digits, 1 to 16. Must be the same on all nodes, and match stored channels.",
         |d, t| put(&mut d.config.id_length, v::length(t, 1, 16)),
     ),
     value(
