@@ -130,8 +130,8 @@ pub async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Valu
 struct Poster<'a> {
     node: &'a Node,
     channel: &'a Channel,
-    /// The publisher id in its idempotency keys. It is `None` if the channel ignores keys, and then a request with an unknown
-    /// outcome is not retried.
+    /// The publisher id in its idempotency keys. It is `None` without a history, where another node would not know them.
+    /// A request with an unknown outcome is then not retried.
     name: Option<String>,
     /// The user's own idempotency key, which replaces those.
     key: Option<String>,

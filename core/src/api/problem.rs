@@ -305,6 +305,7 @@ impl From<PublishError> for Problem {
                 return problem.with("Retry-After", RETRY_AFTER.to_string());
             }
             PublishError::ChannelRemoved => return Problem::channel_removed(),
+            PublishError::MemoryExhausted => return Exhausted.into(),
             PublishError::OriginGone => StatusCode::GONE,
             PublishError::MayNotSend => StatusCode::FORBIDDEN,
             PublishError::Closed | PublishError::Feed => StatusCode::CONFLICT,

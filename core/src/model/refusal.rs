@@ -47,6 +47,8 @@ pub(crate) enum PublishError {
     RateLimited,
     /// The channel was deleted before its store confirmed the message.
     ChannelRemoved,
+    /// The message would have to wait for the check of a key, and the memory for clients is full.
+    MemoryExhausted,
 }
 
 impl From<StorageError> for PublishError {
@@ -73,6 +75,7 @@ impl PublishError {
             PublishError::TooLargeForQueue(_) => ErrorCode::TaskTooLarge,
             PublishError::RateLimited => ErrorCode::RateLimit,
             PublishError::ChannelRemoved => ErrorCode::NoChannel,
+            PublishError::MemoryExhausted => ErrorCode::Unavailable,
         }
     }
 
@@ -112,6 +115,7 @@ impl PublishError {
                 "the message was not published because it exceeds the namespace's \"maxMessageRate\"; retry later"
             }
             PublishError::ChannelRemoved => "the channel was deleted or has expired",
+            PublishError::MemoryExhausted => "the message was not published because the node is out of memory; retry",
             PublishError::TooLargeForBridge(_) => {
                 "the message was not published because it is too large for the bridge"
             }

@@ -26,6 +26,7 @@ pub(crate) mod field;
 pub(crate) mod fuzzing;
 mod history;
 mod history_codec;
+pub(crate) mod keys;
 #[cfg(test)]
 mod limit_tests;
 mod link_message;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::catalogue::Update;
+use super::keys::KeyCommand;
 use super::rights::RightsMessage;
 use super::wildcards::WildcardCommand;
 use super::{Ledger, Step, Ticket};
@@ -105,6 +106,8 @@ pub(crate) enum NodeCommand {
     /// Between shard 0 and each shard: rights from the backend.
     Rights(Box<RightsMessage>),
     Wildcards(WildcardCommand),
+    /// About the idempotency keys of a channel without a history.
+    Keys(KeyCommand),
     /// From shard 0, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
     /// If so, the shard sends `RemoteInterestAcknowledged`.
     RemoteInterest(ChannelId, bool),

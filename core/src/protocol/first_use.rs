@@ -1,7 +1,7 @@
 //! Requests to a channel name whose entry is absent, unconfirmed or fenced. Their rights are checked first, and then they open the channel.
 
 use super::io::Io;
-use super::keys::applies_strict_keys;
+use super::keys::{StoredKeys, applies_strict_keys};
 use super::parked::ParkedRequests;
 use super::request::{HttpRequest, authenticate, authorize, require_api_token, shutting_down, warn_of_task_parameters};
 use crate::api::message_key::KeyParameters;
@@ -19,7 +19,7 @@ use crate::broker::clients::publishes::Publisher;
 use crate::codec::http::RequestHead;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::pattern::Pattern;
-use crate::users::Access;
+use crate::users::{Access, Principal};
 
 impl From<CreateError> for Problem {
     fn from(error: CreateError) -> Self {
@@ -109,11 +109,10 @@ pub(super) fn serve(
         _ if require_api_token(io.cx.config, request).is_ok() => (None, false),
         _ => (Some(Intent::Manage), false),
     };
-    let mut identity = None;
+    let mut principal = Principal::default();
     let mut opener = Opener::NODE;
     if let Some(intent) = intent {
-        let principal = authenticate(io, request.head)?;
-        identity = principal.identity().cloned();
+        principal = authenticate(io, request.head)?;
         opener = Opener::client(io.broker.namespaces(), &principal, &name, request.from);
         let access = io.broker.authorize_as(&principal, &ChannelRef::Name(name.clone()), intent)?;
         debug_assert!(matches!(access, Access::Create(_)), "{name} is not absent, unconfirmed or fenced");
@@ -129,11 +128,11 @@ pub(super) fn serve(
         ChannelCall::Connect => request.upgrade(io.cx.config).and_then(|_| request.check_new_client(&io.cx))?,
         ChannelCall::Events | ChannelCall::Stream => request.check_new_client(&io.cx)?,
         ChannelCall::Publish | ChannelCall::Close => {
-            let meta = request.message_meta(io, identity.as_ref())?;
+            let meta = request.message_meta(io, principal.identity())?;
             let closes = call == ChannelCall::Close;
             let posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
             let parameters = KeyParameters::read(request.query())?;
-            posted.message_key(parameters.resent_ms)?;
+            let key = posted.message_key(parameters.resent_ms)?;
             let is_absent = io.broker.catalogue().find(name.as_str()).is_none();
             let settings = io.broker.namespaces().get(name.namespace()).map(|namespace| &namespace.settings);
             if closes
@@ -145,8 +144,10 @@ pub(super) fn serve(
             if io.broker.is_publish_dropped(&name) && !is_forwarding_delayed(io, request, &name, &posted) {
                 warn_of_task_parameters(io, request, false);
                 let client = (adapter, request.conn(), request.from);
-                let pending =
-                    io.broker.publish_absent(&mut io.cx, client, &name, meta.borrowed(), posted.messages())?;
+                let key = key.map(|key| key.after_upload(io.transport.upload_seconds(request.conn())));
+                let keys = StoredKeys::of_absent(io, (&principal, &name), key, parameters.is_strict);
+                let batch = (keys.options(), meta.borrowed());
+                let pending = io.broker.publish_absent(&mut io.cx, client, &name, batch, posted.messages())?;
                 let Some(publisher) = pending else {
                     return Ok(Some(Response::receipt_with_keys(
                         None,

@@ -1,4 +1,4 @@
-//! Turns the idempotency keys of a publish into what its store needs. All adapters that publish share this.
+//! Turns the idempotency keys of a publish into what the broker needs. All adapters that publish share this.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,11 @@ use wrs_storage::protocol::{NumberedKeys, StrictKeys};
 use super::io::Io;
 use crate::api::message_key::{KeyName, MessageKey, NumberedKey, scope_key};
 use crate::auth::grant::Grant;
+use crate::auth::tokens::Permissions;
+use crate::base::id::ChannelId;
 use crate::broker::router::BatchOptions;
+use crate::model::name::ChannelName;
+use crate::users::Principal;
 
 /// Whether the response confirms `keys=strict`: the client has requested it, and all nodes and relays use records.
 #[inline]
@@ -39,15 +43,26 @@ impl StoredKeys {
         later: impl Iterator<Item = KeyName>,
         is_strict: bool,
     ) -> Self {
-        match first {
-            Some(first) if io.broker.catalogue().is(grant.channel(), |channel| channel.history.is_some()) => {
-                Self::for_history(io, grant, first, later, is_strict)
-            }
-            _ => StoredKeys::default(),
-        }
+        first.map_or_else(StoredKeys::default, |first| Self::of_keys(io, grant, first, later, is_strict))
     }
 
-    fn for_history(
+    /// For an absent channel. Its key matters only if the message reaches the bridge or a wildcard.
+    pub(super) fn of_absent(
+        io: &Io,
+        (principal, name): (&Principal, &ChannelName),
+        key: Option<MessageKey>,
+        is_strict: bool,
+    ) -> Self {
+        let Some(key) = key.filter(|_| io.broker.is_forwarded(name)) else { return StoredKeys::default() };
+        // The key has the owner that it would have if the channel existed.
+        let grant = match principal.has_api_token() {
+            true => Grant::by_api_token(ChannelId::NONE),
+            false => Grant::by_rights(ChannelId::NONE, Permissions::ALL),
+        };
+        Self::of(io, &grant.with_identity(principal.identity().cloned()), Some(key), is_strict)
+    }
+
+    fn of_keys(
         io: &Io,
         grant: &Grant,
         first: MessageKey,

@@ -10,13 +10,12 @@ use crate::broker::access::quotas;
 use crate::broker::bus::interface::{AdapterId, Key, Tag};
 use crate::broker::channels::open;
 use crate::broker::clients::bridge::exports;
-use crate::broker::clients::publishes::Publisher;
-use crate::broker::directory::forwarding::Recipients;
+use crate::broker::clients::publishes::{Publisher, Target};
+use crate::broker::router::{BatchOptions, NewMessage};
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::context::Cx;
 use crate::model::name::ChannelName;
-use crate::model::pattern::Routing;
 use crate::model::refusal::PublishError;
 
 impl Broker {
@@ -45,20 +44,21 @@ impl Broker {
         cx: &mut Cx,
         (adapter, conn, from): (AdapterId, ConnId, IpAddr),
         name: &ChannelName,
-        meta: MetaRef,
+        (options, meta): (BatchOptions, MetaRef<'m>),
         messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
     ) -> Result<Option<Publisher>, PublishError> {
         let limit = self.namespaces.get(name.namespace()).and_then(|namespace| namespace.limits.message_size);
-        let is_counted = self.is_exported(name);
+        let messages = messages.map(move |(kind, payload)| NewMessage { kind, payload, meta });
         let bus = &mut self.shared.bus(cx);
-        quotas::check_size(bus, limit, messages.clone().map(|(_, payload)| payload.len()).max().unwrap_or(0))?;
-        exports::publish_absent(bus, name, meta, messages.clone())?;
-        let Some(recipients) = Recipients::of(bus, name) else { return Ok(None) };
-        for (_, payload) in messages.clone().filter(|_| !is_counted) {
-            bus.metrics().message_in(Routing::PubSub, payload.len());
-        }
+        quotas::check_size(bus, limit, messages.clone().map(|message| message.payload.len()).max().unwrap_or(0))?;
+        exports::check_absent(bus, name, messages.clone())?;
         let tag = Tag { adapter, key: Key::of(bus.next_client()) };
-        let has_receipt = self.publishes.publish_absent(bus, (tag, conn), (name, recipients), meta, messages);
+        let has_receipt = if options.has_keys() || self.publishes.has_waiting(conn) {
+            self.publishes.publish_once(bus, tag, Target::Absent(name.clone(), conn), options, messages);
+            true
+        } else {
+            self.publishes.publish_absent(bus, (tag, conn), name, messages)
+        };
         Ok(has_receipt.then(|| Publisher {
             tag,
             grant: Grant::configured(ChannelId::NONE, Permissions::ALL),

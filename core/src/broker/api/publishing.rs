@@ -130,6 +130,12 @@ impl Broker {
         self.send_receipts(cx, sent);
     }
 
+    /// Whether [`Broker::publish_message`] could overtake messages of this connection whose keys are being checked.
+    #[inline]
+    pub(crate) fn has_waiting_publishes(&self, conn: ConnId) -> bool {
+        self.publishes.has_waiting(conn)
+    }
+
     /// Whether [`Broker::prefers_batches`] can hold for any channel, for messages that are not pipelined.
     #[inline]
     pub(crate) fn may_prefer_batches(&self) -> bool {

@@ -105,6 +105,7 @@ pub(super) enum Timer {
     Wildcards,
     Lingering,
     Releases,
+    RecentKeys,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -180,6 +181,8 @@ pub(super) struct Common {
     /// Whether channels may exist that are not in the catalogue.
     allows_ephemeral: bool,
     pub(super) recipients: BTreeMap<Key, Recipient>,
+    /// The refused messages of the clients whose idempotency key depends on them.
+    pub(super) refusal_counts: BTreeMap<Key, usize>,
     /// On shard 0: the nodes that know all channels on which this node has subscribers.
     pub(super) known_nodes: BTreeSet<NodeSession>,
     /// At a directory: the channels that other nodes must be told about, and whether their count has changed.
@@ -697,6 +700,7 @@ impl<'a> Bus<'a> {
     pub(super) fn refuse(&mut self, publisher: ClientId, refusal: PublishError) {
         self.metrics().increase(Counter::MessagesRefused, 1);
         let key = Key::of(publisher);
+        self.common.refusal_counts.entry(key).and_modify(|count| *count += 1);
         let (conn, encoding) = match (self.common.recipients.get(&key).copied(), self.router.table.receiver(key.0)) {
             (
                 Some(Recipient { adapter, sink: Sink::Adapter(_), .. } | Recipient { adapter, added_to: Some(_), .. }),

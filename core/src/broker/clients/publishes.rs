@@ -3,6 +3,9 @@
 //! Such a publisher does not count as a client. It has a client id, so that replies and refusals can reach it. The subscriber
 //! count of a receipt comes from the channel's directory on this node, which is asked while the batch is on its way.
 
+mod claims;
+mod keyed;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -25,6 +28,7 @@ use crate::broker::directory::forwarding::Recipients;
 use crate::broker::directory::{forwarding, usage};
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::stream_end::{REFUSED_OFFSET, outcome_unknown};
+use crate::broker::router::export::export;
 use crate::broker::router::membership::ShardAddr;
 use crate::broker::router::table::FirstHop;
 use crate::broker::router::{BatchOptions, NewMessage, Sender};
@@ -35,11 +39,14 @@ use crate::codec::frame;
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::model::pattern::envelope::Envelope;
-use crate::model::pattern::{To, envelope};
+use crate::model::pattern::{Routing, To, envelope};
 use crate::model::refusal::{PublishError, SizeLimit};
 use crate::model::storage::StorageError;
 use crate::peer_message::{LinkMessage, Ticket};
 use crate::telemetry::metrics::Counter;
+use claims::Claims;
+use keyed::Keyed;
+pub(in crate::broker) use keyed::Target;
 
 /// A publisher without a subscription.
 #[derive(Clone, Debug)]
@@ -144,6 +151,8 @@ pub(in crate::broker) struct Publishes {
     held: BTreeSet<(ChannelId, Key)>,
     /// The message rate of each connection, if `WRS_MAX_MESSAGE_RATE` is set.
     rates: BoxedMap<ConnId, MessageRate>,
+    keyed: Keyed,
+    claims: Claims,
 }
 
 fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, FirstHop)> {
@@ -249,19 +258,24 @@ impl Publishes {
         {
             return None;
         }
-        if options.is_receipt_first
-            && first_hop == FirstHop::Plain(To::Everyone)
-            && bus.membership().is_directory(sender.channel)
-            && !bus.common.fences.contains(sender.channel)
-            && Recipients::of_channel(bus, sender.channel).is_none()
-        {
-            // The backend can prepare its next request while this shard writes to the subscribers.
-            usage::on_use(bus, sender.channel, bus.now);
-            let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, &options, messages, bus.out)?;
-            bus.defer(Deferred::Publish(sender, frames, count));
-            return Some(Sent { tag: publisher.tag, channel: sender.channel, cursor: None, clients: None });
+        self.send_once(bus, publisher.tag, sender, first_hop, options, messages)
+    }
+
+    /// A history checks the keys itself.
+    #[inline]
+    fn send_once<'m>(
+        &mut self,
+        bus: &mut Bus,
+        tag: Tag,
+        sender: Sender,
+        first_hop: FirstHop,
+        options: BatchOptions,
+        messages: impl Iterator<Item = NewMessage<'m>> + Clone,
+    ) -> Option<Sent> {
+        match first_hop != FirstHop::Kept && (options.has_keys() || self.has_waiting(sender.conn)) {
+            true => self.publish_once(bus, tag, Target::Channel(sender), options, messages),
+            false => self.send(bus, tag, sender, first_hop, options, messages),
         }
-        self.send(bus, publisher.tag, sender, first_hop, options, messages)
     }
 
     /// Appends the last messages of a closable channel and its end in one batch.
@@ -313,7 +327,7 @@ impl Publishes {
         if bus.router.exports.is_some() && exports::refuse_oversized(bus, tag, sender.channel, messages.clone()) {
             return None;
         }
-        self.send(bus, tag, *sender, first_hop, options, messages)
+        self.send_once(bus, tag, *sender, first_hop, options, messages)
     }
 
     /// Records the use of a channel, and asks its directory for the count.
@@ -379,6 +393,18 @@ impl Publishes {
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
+        if options.is_receipt_first
+            && first_hop == FirstHop::Plain(To::Everyone)
+            && bus.membership().is_directory(sender.channel)
+            && !bus.common.fences.contains(sender.channel)
+            && Recipients::of_channel(bus, sender.channel).is_none()
+        {
+            // The backend can prepare its next request while this shard writes to the subscribers.
+            usage::on_use(bus, sender.channel, bus.now);
+            let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, &options, messages, bus.out)?;
+            bus.defer(Deferred::Publish(sender, frames, count));
+            return Some(Sent { tag, channel: sender.channel, cursor: None, clients: None });
+        }
         let channel = sender.channel;
         // A subscriber has one key for its subscription, and another for each receipt.
         let is_subscriber = Key::of(sender.client) != tag.key;
@@ -407,19 +433,28 @@ impl Publishes {
         None
     }
 
-    /// Passes messages for an absent channel to the wildcards that match its name. Returns whether a receipt follows.
+    /// Passes messages for an absent channel to the bridge and to the wildcards that match its name. Returns whether a receipt follows.
     pub(in crate::broker) fn publish_absent<'m>(
         &mut self,
         bus: &mut Bus,
         (tag, conn): (Tag, ConnId),
-        matched: (&ChannelName, Recipients),
-        meta: MetaRef,
-        messages: impl Iterator<Item = (Kind, &'m [u8])>,
+        name: &ChannelName,
+        messages: impl Iterator<Item = NewMessage<'m>>,
     ) -> bool {
+        let is_exported = bus.router.exports.as_ref().is_some_and(|exports| exports.is_exported(name));
+        let recipients = Recipients::of(bus, name);
+        if !is_exported && recipients.is_none() {
+            return false;
+        }
         let mut frames = BytesMut::new();
-        for (kind, payload) in messages {
+        for NewMessage { kind, payload, meta } in messages {
+            bus.metrics().message_in(Routing::PubSub, payload.len());
             meta.encode(&mut frames, kind.opcode(), payload);
         }
+        if is_exported {
+            export(name, None, &frames, bus.out);
+        }
+        let Some(matched) = recipients.map(|recipients| (name, recipients)) else { return false };
         let Some(to) = forwarding::publish(bus, matched, conn, frames.freeze()) else { return false };
         bus.send(LinkMessage::Trip { to, home: bus.addr(), ticket: Ticket(tag.key.0) });
         let (channel, stage, count) = (ChannelId::NONE, Stage::RoundTrips(1), Count::Known(0));
@@ -429,6 +464,9 @@ impl Publishes {
 
     /// The adapter no longer waits for a receipt or for replies.
     pub(in crate::broker) fn end(&mut self, bus: &mut Bus, key: Key, channel: ChannelId) {
+        if !self.end_keyed(bus, key, channel) {
+            return;
+        }
         self.remove(key);
         if !self.held.is_empty() {
             self.held.remove(&(channel, key));

@@ -129,6 +129,10 @@ impl Broker {
                 }
             }
             NodeCommand::Wildcards(node_command) => self.wildcards.on_command(bus, from, node_command),
+            NodeCommand::Keys(command) => {
+                let sent = self.publishes.on_key_command(bus, from, command);
+                self.send_receipts(cx, sent);
+            }
             NodeCommand::Uncount(address) => self.subscriptions.uncount(address),
             NodeCommand::Releases(commands) => {
                 self.releases.push(from, commands);

@@ -78,6 +78,7 @@ impl Broker {
                 self.releases.on_timer();
                 self.apply_releases(cx);
             }
+            Timer::RecentKeys => self.publishes.expire_keys(bus),
             Timer::Occupancy => self.ephemeral.on_occupancy_timer(),
         }
     }

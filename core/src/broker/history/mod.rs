@@ -31,6 +31,7 @@ pub(crate) mod page_share;
 pub(super) mod page_size;
 mod primary;
 mod reading;
+pub(super) mod recent_keys;
 mod record_table;
 mod replication;
 pub(crate) mod request;

@@ -57,6 +57,11 @@ pub(crate) struct BatchOptions<'a> {
 }
 
 impl BatchOptions<'_> {
+    #[inline]
+    pub(in crate::broker) fn has_keys(&self) -> bool {
+        self.idempotency_key.is_some() || self.strict_keys.is_some() || !self.message_keys.is_empty()
+    }
+
     /// Returns the buffer for a batch. It starts with the frame of the keys, if the batch needs one.
     #[inline]
     pub(crate) fn start_frames(&self) -> BytesMut {

@@ -263,8 +263,9 @@ impl Batch {
             (_, ChannelRef::Name(name)) if self.absent.get(&name).is_some() => return Ok(Started::Absent(name)),
             (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => {
                 let message = std::iter::once((entry.kind, &entry.payload[..]));
-                let pending =
-                    io.broker.publish_absent(&mut io.cx, (ID, *conn, *from), &name, meta.borrowed(), message)?;
+                let keys = StoredKeys::of_absent(io, (principal, &name), entry.key, self.request.wants_strict_keys);
+                let batch = (keys.options(), meta.borrowed());
+                let pending = io.broker.publish_absent(&mut io.cx, (ID, *conn, *from), &name, batch, message)?;
                 return Ok(pending.map_or(Started::Done(NOBODY), |publisher| Started::Sent(publisher, append)));
             }
             (Access::Create(name), _) => return Ok(Started::Absent(name)),

@@ -45,7 +45,9 @@ impl Session<'_, '_> {
                 let meta = MetaRef { user, name: message.name.as_deref() };
                 let message = std::iter::once((message.kind, &message.payload[..]));
                 let client = (super::ID, self.client.conn(), self.client.info.from);
-                match self.io.broker.publish_absent(&mut self.io.cx, client, &name, meta, message)? {
+                let owner = (&self.client.principal, &name);
+                let keys = StoredKeys::of_absent(self.io, owner, key, self.client.wants_strict_keys);
+                match self.io.broker.publish_absent(&mut self.io.cx, client, &name, (keys.options(), meta), message)? {
                     None => self.send_receipt(&operation.reply, None, 0, None),
                     Some(publisher) => {
                         let key = publisher.tag.key;
@@ -75,7 +77,9 @@ impl Session<'_, '_> {
         let group = task_group(self.io, &grant, (message.group.as_ref(), message.replaces), has_api_token)?;
         let subscription = self.client.subscriptions.get(grant.channel());
         let sender = subscription.map(|subscription| subscription.sender(&self.client.info.sender));
-        if let (Some(sender), Reply::Frame(None), None, true) = (&sender, &operation.reply, key, is_pub_sub) {
+        if let (Some(sender), Reply::Frame(None), None, true) = (&sender, &operation.reply, key, is_pub_sub)
+            && !self.io.broker.has_waiting_publishes(sender.conn)
+        {
             self.io.broker.publish_message(&mut self.io.cx, sender, None, NewMessage { kind, payload, meta });
             return Ok(Started::Done);
         }

@@ -1,7 +1,5 @@
 //! Exports that need the catalogue: of requests with a receipt, of stored messages, and of messages for absent channels.
 
-use bytes::BytesMut;
-
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
@@ -11,9 +9,6 @@ use crate::broker::history::stream_end::take_end_of_batch;
 use crate::broker::router::NewMessage;
 use crate::broker::router::export::{BRIDGE, export};
 use crate::codec::batch_keys::BatchKeys;
-use crate::codec::message::Kind;
-use crate::codec::meta::MetaRef;
-use crate::model::pattern::Routing;
 use crate::model::refusal::PublishError;
 use crate::telemetry::metrics::Counter;
 
@@ -49,24 +44,17 @@ pub(in crate::broker) fn on_stored(bus: &mut Bus, channel: ChannelId, batch: &Ba
     }
 }
 
-/// Exports messages for a name that has no channel in this cluster.
-pub(in crate::broker) fn publish_absent<'m>(
+/// Refuses the messages for a name that has no channel in this cluster, if one is too large for the bridge.
+pub(in crate::broker) fn check_absent<'m>(
     bus: &mut Bus,
     name: &ChannelName,
-    meta: MetaRef,
-    messages: impl Iterator<Item = (Kind, &'m [u8])> + Clone,
+    mut messages: impl Iterator<Item = NewMessage<'m>>,
 ) -> Result<(), PublishError> {
     let Some(exports) = bus.router.exports.as_ref().filter(|exports| exports.is_exported(name)) else { return Ok(()) };
-    if !messages.clone().all(|(_, payload)| exports.fits(payload)) {
-        let error = exports.too_large();
-        bus.metrics().increase(Counter::MessagesRefused, 1);
-        return Err(error);
+    if messages.all(|message| exports.fits(message.payload)) {
+        return Ok(());
     }
-    let mut frames = BytesMut::new();
-    for (kind, payload) in messages {
-        bus.metrics().message_in(Routing::PubSub, payload.len());
-        meta.encode(&mut frames, kind.opcode(), payload);
-    }
-    export(name, None, &frames, bus.out);
-    Ok(())
+    let error = exports.too_large();
+    bus.metrics().increase(Counter::MessagesRefused, 1);
+    Err(error)
 }
