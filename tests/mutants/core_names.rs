@@ -153,6 +153,12 @@ faults! {
         KeepsPausedAfterDeletion, "deleting a channel does not resume the connections that were paused for it";
     }
 
+    /// Faults of idempotency keys on channels without a history, with their descriptions.
+    OF_RETRIES {
+        DecidesKeysOnOwnShard, "each shard remembers only the keys of its own connections";
+        RemembersRefusedKeys, "the key of a refused message counts as used";
+    }
+
     /// Faults of durable histories and work queues outside the partition, with their descriptions.
     OF_DURABLE {
         SkipsRepeatingWrites, "a shard does not repeat its writes to a new leader";

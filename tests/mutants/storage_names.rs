@@ -153,6 +153,8 @@ pub enum Mutant {
     RestoreKeepsCursors,
     /// A restore or a recovery does not record which earlier cursors stay valid.
     ForgetsEarlierLogs,
+    /// After a restore, results show a task with a cursor of the new log.
+    ShowsNewTaskCursors,
     /// A backup continues until the disk is nearly full.
     BackupNeverYields,
     /// A table is not synced.

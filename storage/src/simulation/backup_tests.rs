@@ -68,7 +68,12 @@ fn assert_holds(disk: &SimulatedDisk, confirmed: &BTreeSet<u64>) {
 }
 
 /// Replaces the cluster with one node on the restored files. The checker fails if a cursor names another message than before.
-fn continue_from(world: &mut World, (disk, founding): (SimulatedDisk, Founding)) {
+fn continue_from(world: &mut World, restored: (SimulatedDisk, Founding)) {
+    replace_cluster(world, restored);
+    resume(world);
+}
+
+fn replace_cluster(world: &mut World, (disk, founding): (SimulatedDisk, Founding)) {
     for id in world.ids() {
         world.remove_node(id);
     }
@@ -76,6 +81,9 @@ fn continue_from(world: &mut World, (disk, founding): (SimulatedDisk, Founding))
     world.clients.checker.expect_loss();
     world.founding = Some(founding);
     world.add_node_with(RESTORED, disk);
+}
+
+fn resume(world: &mut World) {
     world.wait_for_write(5_000);
     world.run_for(2_000);
     world.verify();
@@ -123,7 +131,9 @@ pub(super) fn each_restore_has_new_cursors_and_can_grow() {
     for round in 0..3 {
         world.run_for(2_000);
         let restored = restore_rows(&mut world, &parts);
-        continue_from(&mut world, restored);
+        replace_cluster(&mut world, restored);
+        world.clients.checker.expect_same_tasks();
+        resume(&mut world);
         if round == 1 {
             parts = back_up(&mut world, RESTORED, |_| ()).unwrap();
         }

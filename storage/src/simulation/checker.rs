@@ -57,7 +57,6 @@ pub(super) struct ReadContext {
 struct Granted {
     requested_at: u64,
     received_at: u64,
-    is_nacked: bool,
 }
 
 #[derive(Default)]
@@ -68,9 +67,13 @@ pub(super) struct Checker {
     cursors: BTreeMap<(u64, u64), Cursor>,
     /// The generation of each log id.
     logs: BTreeMap<(ChannelKey, u64), u64>,
-    leases: BTreeMap<Lease, Granted>,
-    /// When the first ack of a task was confirmed.
-    acked_at: BTreeMap<Cursor, u64>,
+    /// The tasks whose cursors a restore must keep.
+    restored_tasks: BTreeMap<u64, Cursor>,
+    /// By generation, because a task keeps its cursor but not its leases.
+    leases: BTreeMap<(u64, Lease), Granted>,
+    nacked: BTreeSet<Lease>,
+    /// When the first ack of a task was confirmed in a generation.
+    acked_at: BTreeMap<(u64, Cursor), u64>,
     /// The messages that must not be lost.
     seen: BTreeSet<(ChannelKey, u64)>,
     /// The generation and the highest id at the time when each of those tasks was first seen.
@@ -98,6 +101,12 @@ impl Checker {
     pub(super) fn expect_loss(&mut self) {
         // Permitted by docs/recovery.md#back-up: a backup has only what was confirmed before it began.
         *self = Checker { next_id: self.next_id, messages: std::mem::take(&mut self.messages), ..Checker::default() };
+    }
+
+    /// Each task that was seen so far must keep its cursor. That holds for all tasks of a backup, which has only committed ones.
+    pub(super) fn expect_same_tasks(&mut self) {
+        let tasks = self.messages.iter().filter(|((channel, _), _)| *channel == QUEUE);
+        self.restored_tasks = tasks.map(|((_, cursor), id)| (*id, *cursor)).collect();
     }
 
     /// Every message of the archive that a client has seen.
@@ -146,7 +155,11 @@ impl Checker {
     }
 
     pub(super) fn on_message(&mut self, generation: u64, channel: ChannelKey, cursor: Cursor, id: u64) {
-        self.on_log(generation, channel, cursor.log);
+        // Permitted by docs/recovery.md#restore: tasks keep their cursors.
+        if channel != QUEUE || generation == 1 {
+            self.on_log(generation, channel, cursor.log);
+        }
+        assert!(self.restored_tasks.get(&id).is_none_or(|old| *old == cursor), "task {id} has a new cursor");
         assert_eq!(*self.messages.entry((channel, cursor)).or_insert(id), id, "{cursor:?} names two messages");
         assert_eq!(*self.cursors.entry((id, cursor.log)).or_insert(cursor), cursor, "message {id} is stored twice");
         if self.seen.insert((channel, id)) && channel == QUEUE {
@@ -213,18 +226,22 @@ impl Checker {
         let (lease, id) = (task.lease, ids(&task.frame.0)[0]);
         self.on_message(generation, QUEUE, lease.task, id);
         assert!(task.attempt <= ATTEMPTS, "{lease:?} is attempt {}", task.attempt);
-        assert!(self.acked_at.get(&lease.task).is_none_or(|at| *at >= requested_at), "{lease:?} follows an ack");
-        let granted = Granted { requested_at, received_at: now, is_nacked: false };
-        for (other, known) in self.leases.range(Lease { serial: 0, ..lease }..=Lease { serial: u64::MAX, ..lease }) {
+        assert!(
+            self.acked_at.get(&(generation, lease.task)).is_none_or(|at| *at >= requested_at),
+            "{lease:?} follows an ack"
+        );
+        let granted = Granted { requested_at, received_at: now };
+        let [lowest, highest] = [0, u64::MAX].map(|serial| (generation, Lease { serial, ..lease }));
+        for ((_, other), known) in self.leases.range(lowest..=highest) {
             assert_ne!(other.serial, lease.serial, "{lease:?} is granted twice");
             // Permitted by docs/queues.md#guarantees: a task is leased again after a nack or an expired lease.
             let (first, second) = if other.serial < lease.serial { (known, &granted) } else { (&granted, known) };
             assert!(
-                first.is_nacked || second.received_at >= first.requested_at + LEASE_MS,
+                self.nacked.contains(other.min(&lease)) || second.received_at >= first.requested_at + LEASE_MS,
                 "{lease:?} overlaps {other:?}"
             );
         }
-        self.leases.insert(lease, granted);
+        self.leases.insert((generation, lease), granted);
         id
     }
 
@@ -232,12 +249,12 @@ impl Checker {
         self.finished.insert(id);
     }
 
-    pub(super) fn on_ack_confirmed(&mut self, now: u64, lease: Lease) {
-        self.acked_at.entry(lease.task).or_insert(now);
+    pub(super) fn on_ack_confirmed(&mut self, generation: u64, now: u64, lease: Lease) {
+        self.acked_at.entry((generation, lease.task)).or_insert(now);
     }
 
     pub(super) fn on_nack_sent(&mut self, lease: Lease) {
-        self.leases.get_mut(&lease).unwrap().is_nacked = true;
+        self.nacked.insert(lease);
     }
 
     pub(super) fn on_dead_letter(&mut self, attempts: u32, frame: &[u8]) {

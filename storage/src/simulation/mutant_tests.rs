@@ -147,6 +147,7 @@ caught! {
     backing_up_without_the_leader: BacksUpWithoutLeader by backup_tests::a_replica_that_is_cut_off_waits_until_it_has_caught_up;
     keeping_cursors_after_a_restore: RestoreKeepsCursors by backup_tests::each_restore_has_new_cursors_and_can_grow;
     forgetting_earlier_logs: ForgetsEarlierLogs by backup_tests::a_task_is_cancelled_by_its_cursor_from_before_a_restore;
+    showing_new_task_cursors: ShowsNewTaskCursors by backup_tests::each_restore_has_new_cursors_and_can_grow;
     a_backup_that_never_yields: BackupNeverYields by backup_tests::a_slow_backup_gives_way_to_publishers_and_its_space_is_reused;
     not_syncing_a_table: SkipsTableSync by store_tests::a_merge_loses_power_at_each_write;
     listing_unsynced_tables: ListsUnsyncedTables by store_tests::a_merge_loses_power_at_each_write;

@@ -477,7 +477,7 @@ impl Shard {
             (_, Some(publish), Err(Refusal::Deleted)) if publish.channel >= SHORT && publish.channel != RESIZED => {
                 checker.refused += 1
             }
-            (Operation::Ack(lease), _, Ok(_)) => checker.on_ack_confirmed(now, lease),
+            (Operation::Ack(lease), _, Ok(_)) => checker.on_ack_confirmed(generation, now, lease),
             // Permitted by docs/errors.md#work-queues: `lease-lost` for a nack after its lease has ended.
             (Operation::Nack { .. }, _, Ok(_) | Err(Refusal::LeaseLost))
             | (Operation::Delete | Operation::Configure { .. }, _, Ok(_)) => {}

@@ -61,6 +61,7 @@ fn mutants() -> Vec<Mutant> {
             wrs_tests::recovery_sim::run(seed).and_then(|_| wrs_tests::recovery_sim::run_situation(seed)).err()
         }),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
+        (mutation::OF_RETRIES, |seed| wrs_tests::cluster_sim::retries::run(seed).err()),
         (mutation::OF_WAITING, |seed| wrs_tests::waiting_sim::run(seed).err()),
         (mutation::OF_SWARM, |seed| wrs_tests::swarm_sim::run(seed).err()),
         (mutation::OF_REJOINING, |seed| wrs_tests::swarm_sim::run(seed).err()),

@@ -62,6 +62,7 @@ pub mod races;
 pub mod rechecks;
 pub mod replay;
 pub mod retention;
+pub mod retries;
 pub mod scenarios;
 pub(crate) mod servers;
 pub mod single_node;

@@ -11,7 +11,7 @@ use crate::stage::{Check, Response, ensure};
 /// Publishes a new message, and returns its number and the last response. Half of the messages have a key, and are retried once.
 pub(super) async fn publish(app: &App, channel: &Channel, server: usize, patience: u64) -> Check<(usize, Response)> {
     let (message, text) = channel.ledger().add_message(app.stage.now());
-    // Permitted by docs/publish.md#retry-safely: a channel without a history ignores keys, and others forget them after five minutes.
+    // Permitted by docs/publish.md#retry-safely: without a history, another node does not know a key, and all forget it after five minutes.
     let has_key = !channel.spec.has(Feature::Live) && !app.plan.is_long && app.stage.below(2) == 0;
     let header = if has_key { format!("Idempotency-Key: {text}\r\n") } else { String::new() };
     let request = channel.request("POST", "/messages", &header, &text);

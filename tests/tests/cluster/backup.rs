@@ -3,9 +3,10 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use wrs_tests::real::{
@@ -262,6 +263,97 @@ fn a_restore_keeps_the_cursors_of_tasks_and_feeds() {
         assert_eq!(restored.post(&queue.below(&lost, ""), "").json()["code"], "unknown-task");
         assert_eq!(restored.post(&queue.below(&format!("{task}/cancel"), ""), "").json()["data"]["count"], 1);
         assert_eq!(restored.get(&queue.resource()).json()["data"]["ready"], 1);
+    });
+}
+
+#[test]
+fn webhooks_continue_with_their_ids_after_every_restore() {
+    scenario(|runtime| {
+        let scratch = Scratch::new();
+        let path = |name: &str| scratch.path().join(name);
+        let (calls, received) = std::sync::mpsc::channel();
+        let is_down = Arc::new(AtomicBool::new(false));
+        let fails = Arc::clone(&is_down);
+        let receiver = Receiver::start(move |call| {
+            let is_refused = fails.load(Ordering::SeqCst);
+            _ = calls.send((call.id.clone(), call.body["data"].clone()));
+            Some(if is_refused { "500 Internal Server Error" } else { "204 No Content" })
+        });
+        let next = || received.recv_timeout(PATIENCE).unwrap();
+        let server = start_on(runtime, &path("first"));
+        let (history, queue) = (server.create(DURABLE), server.create(r#"{"pattern":"work-queue"}"#));
+        publish(&server, &history, "before the webhook");
+        server.post(&history.below("hooks", ""), &json!({"url": receiver.url}).to_string());
+        publish(&server, &history, "delivered");
+        next();
+        is_down.store(true, Ordering::SeqCst);
+        let waiting = ["a", "b"].map(|text| publish(&server, &history, text));
+        let (mut tasks, failed) = (vec![publish(&server, &queue, "task")], next());
+        back_up(runtime, &server, &path("backup")).unwrap();
+        let mut cursors = vec![publish(&server, &history, "lost"), publish(&server, &queue, "lost")];
+        drop(server);
+        is_down.store(false, Ordering::SeqCst);
+
+        // The same backup twice, and then a backup of the restored node.
+        for (round, source) in ["backup", "backup", "second backup"].into_iter().enumerate() {
+            // The calls of the previous node have all arrived.
+            while received.recv_timeout(Duration::from_millis(300)).is_ok() {}
+            restore(runtime, &path(source), &path(&round.to_string()), &[]).unwrap();
+            let server = start_on(runtime, &path(&round.to_string()));
+            let new = publish(&server, &history, "new");
+            if round < 2 {
+                assert_eq!((next(), &next().1["cursor"]), (failed.clone(), &json!(waiting[1])));
+            }
+            // The position may not have been stored before the second backup.
+            let mut later =
+                std::iter::repeat_with(next).skip_while(|(_, data)| data["cursor"] == cursors[cursors.len() - 2]);
+            assert!(later.next().unwrap().0.starts_with("gap_"));
+            assert_eq!(later.next().unwrap().1["cursor"], new);
+
+            let task = publish(&server, &queue, "task");
+            tasks.truncate(round.max(1));
+            tasks.push(task.clone());
+            if round == 1 {
+                back_up(runtime, &server, &path("second backup")).unwrap();
+            }
+            let leased = lease(&server, &queue);
+            assert_eq!(leased.iter().map(|task| task["cursor"].as_str().unwrap()).collect::<Vec<_>>(), tasks);
+            for task in leased {
+                let ack = format!("leases/{}/ack", task["lease"].as_str().unwrap());
+                assert_eq!(server.post(&queue.below(&ack, ""), "").status, 200);
+            }
+            assert!(!cursors.contains(&new) && !cursors.contains(&task), "{new} or {task} is in {cursors:?}");
+            cursors.extend([new, task]);
+        }
+    });
+}
+
+#[test]
+fn a_node_refuses_to_change_the_ids_of_stored_and_restored_channels() {
+    scenario(|runtime| {
+        for (stored, other) in [("4", "8"), ("8", "4")] {
+            let scratch = Scratch::new();
+            let [data, file, restored] = ["data", "backup", "restored"].map(|name| scratch.path().join(name));
+            let start = |directory: &Path| {
+                let own = [format!("WRS_DATA_DIR={}", directory.display()), format!("WRS_ID_LENGTH={stored}")];
+                runtime.start(&[&SETTINGS[..], &[&own[0], &own[1]]].concat())
+            };
+            let server = start(&data);
+            let channel = server.channel("pub-sub");
+            back_up(runtime, &server, &file).unwrap();
+            drop(server);
+            restore(runtime, &file, &restored, &[]).unwrap();
+            for directory in [&data, &restored] {
+                let flags =
+                    ["--data-dir", text(directory), "--id-length", other, "--api-port", "0", "--node-port", "0"];
+                let (code, _, error) = exit_of(*runtime, &flags);
+                assert!(
+                    code != Some(0) && error.contains(&format!("write `id-length = {stored}`")),
+                    "{code:?}: {error}"
+                );
+                assert_eq!(start(directory).publish(&channel, "same id").status, 200);
+            }
+        }
     });
 }
 

@@ -288,26 +288,20 @@ fn tasks_by_state(server: &Server, channel: &Channel) -> Value {
     STATES.into_iter().map(|state| (state, list(state))).collect()
 }
 
-/// Returns the recording with the channel's new log id in its cursors. Also checks that an old cursor of a history gets a gap.
+/// Returns the recording with a history's new log id in its cursors. Also checks that an old cursor gets a gap.
 fn with_new_cursors(server: &Server, channel: &Channel, wanted: &Value) -> Value {
-    let first_task = |lists: &Value| STATES.iter().find_map(|state| lists[state][0].get("cursor").cloned());
-    let (old, new) = if let Some(push) = wanted.get("push") {
-        (text(&push["held"]), calls_to(&push["hook"], 1)[0].id.replacen("task_", "", 1))
-    } else if wanted.get("queue").is_some() {
-        let Some(old) = first_task(&wanted["lists"]) else { return wanted.clone() };
-        (text(&old), text(&first_task(&tasks_by_state(server, channel)).unwrap()))
-    } else {
-        let old =
-            text(wanted.get("cursor").unwrap_or(&items(&wanted["records"]).last().unwrap_or(&Value::Null)["cursor"]));
-        let page = server.get(&channel.below("messages", &format!("&since={old}"))).json();
-        assert_eq!(page["resume"], "gap", "{page}");
-        (old, text(&page["cursor"]))
-    };
+    if wanted.get("queue").is_some() {
+        return wanted.clone();
+    }
+    let old = text(wanted.get("cursor").unwrap_or(&items(&wanted["records"]).last().unwrap_or(&Value::Null)["cursor"]));
+    let page = server.get(&channel.below("messages", &format!("&since={old}"))).json();
+    assert_eq!(page["resume"], "gap", "{page}");
+    let new = text(&page["cursor"]);
     let [old, new] = [old, new].map(|cursor| format!("\"{}-", cursor.rsplit_once('-').unwrap().0));
     assert_ne!(old, new);
     let mut renewed: Value = serde_json::from_str(&wanted.to_string().replace(&old, &new)).unwrap();
-    // Keep the original lease ids, which the server must now refuse, and the cursors that it must translate.
-    for field in ["leases", "earlier"] {
+    // Keep the cursors that the server must translate.
+    for field in ["hooks", "earlier"] {
         if let Some(original) = wanted.get(field) {
             renewed[field] = original.clone();
         }
@@ -368,7 +362,17 @@ impl Stored<'_> {
         check_messages(self.server, self.channel, wanted);
         for webhook in items(&wanted["hooks"]) {
             if self.is_restored {
-                let due = [&[json!({"lost": null})], items(&wanted["messages"]), &[json!({"data": "more"})]].concat();
+                // It gets the messages after its position under their old cursors, and then a gap.
+                let old = text(&webhook["cursor"]);
+                let with_old_cursor = |message: &Value| {
+                    let cursor = format!("{}-{}", old.rsplit_once('-').unwrap().0, offset(&message["cursor"]));
+                    json!({"cursor": cursor, "data": message["data"]})
+                };
+                let waiting =
+                    items(&wanted["messages"]).iter().filter(|it| offset(&it["cursor"]) > offset(&webhook["cursor"]));
+                let due = Vec::from_iter(
+                    waiting.map(with_old_cursor).chain([json!({"lost": null}), json!({"data": "more"})]),
+                );
                 let delivered: Value =
                     calls_to(webhook, due.len()).iter().map(|call| call.body["data"].clone()).collect();
                 assert_contains(&delivered, &json!(due));

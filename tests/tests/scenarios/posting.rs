@@ -287,13 +287,13 @@ fn a_repeated_key_gets_the_first_receipt() {
         for wrong in [&"k".repeat(129)[..], "\u{e9}"] {
             post(wrong, "never").problem(400);
         }
-        // A channel without a history does not remember keys.
+        // Each request has a new connection, which may be on another shard.
         let plain = server.channel("pub-sub");
         let mut client = server.join(&plain);
-        for _ in 0..2 {
-            receipt(&server.send("POST", &plain.below("messages", ""), &[("Idempotency-Key", "a")], "again"));
-            assert_eq!(client.text(), "again");
+        for key in ["a", "a", "a", "a", "b"] {
+            receipt(&server.send("POST", &plain.below("messages", ""), &[("Idempotency-Key", key)], key));
         }
+        assert_eq!([client.text(), client.text()], ["a", "b"]);
     });
 }
 

@@ -19,6 +19,7 @@ mod recheck_simulation;
 mod reconnect_simulation;
 mod recovery_simulation;
 mod retention_simulation;
+mod retry_simulation;
 mod shared_simulation;
 mod stopping_simulation;
 mod swarm_simulation;

@@ -40,6 +40,7 @@ mod queues;
 mod quotas;
 #[cfg(target_os = "linux")]
 mod real_redis;
+mod recent_keys;
 mod rechecks;
 mod relays;
 mod revocations;
