@@ -69,7 +69,7 @@ def test_the_production_page_leads_to_a_cluster_that_is_backed_up_and_upgraded(b
         assert requests.get(f"{url}/channels", verify=ca, timeout=PATIENCE).status_code == 401
         cluster = requests.get(f"{url}/cluster", headers=bearer, verify=ca, timeout=PATIENCE).json()["data"]
         assert len(cluster["storage"]["replicas"]) == 3
-    restored = start(WRS_DATA_DIR=str(tmp_path / "restored"), WRS_AUTH="true", WRS_AUTH_TOKEN=token)
+    restored = start(WRS_DATA_DIR=str(tmp_path / "restored"), WRS_ID_LENGTH="8", WRS_AUTH="true", WRS_AUTH_TOKEN=token)
     eventually(lambda: requests.get(f"{restored.http}/readyz", timeout=PATIENCE).ok, lambda: "the restored node is not ready")
     for server in (url, restored.http):
         leased = requests.post(f"{server}/channels/jobs:test/leases?wait=30s", headers=bearer, verify=ca, timeout=PATIENCE)

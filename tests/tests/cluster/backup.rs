@@ -50,6 +50,11 @@ fn start_on(runtime: &Runtime, directory: &Path) -> Server {
     runtime.start(&[&SETTINGS[..], &[&format!("WRS_DATA_DIR={}", directory.display())]].concat())
 }
 
+fn ready(server: Server) -> Server {
+    until("the node is ready", || (server.get("/readyz").status == 200).then_some(()));
+    server
+}
+
 fn names(directory: &Path) -> Vec<String> {
     let mut names: Vec<_> =
         fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -280,7 +285,7 @@ fn webhooks_continue_with_their_ids_after_every_restore() {
             Some(if is_refused { "500 Internal Server Error" } else { "204 No Content" })
         });
         let next = || received.recv_timeout(PATIENCE).unwrap();
-        let server = start_on(runtime, &path("first"));
+        let server = ready(start_on(runtime, &path("first")));
         let (history, queue) = (server.create(DURABLE), server.create(r#"{"pattern":"work-queue"}"#));
         publish(&server, &history, "before the webhook");
         server.post(&history.below("hooks", ""), &json!({"url": receiver.url}).to_string());
@@ -299,7 +304,7 @@ fn webhooks_continue_with_their_ids_after_every_restore() {
             // The calls of the previous node have all arrived.
             while received.recv_timeout(Duration::from_millis(300)).is_ok() {}
             restore(runtime, &path(source), &path(&round.to_string()), &[]).unwrap();
-            let server = start_on(runtime, &path(&round.to_string()));
+            let server = ready(start_on(runtime, &path(&round.to_string())));
             let new = publish(&server, &history, "new");
             if round < 2 {
                 assert_eq!((next(), &next().1["cursor"]), (failed.clone(), &json!(waiting[1])));
@@ -336,7 +341,7 @@ fn a_node_refuses_to_change_the_ids_of_stored_and_restored_channels() {
             let [data, file, restored] = ["data", "backup", "restored"].map(|name| scratch.path().join(name));
             let start = |directory: &Path| {
                 let own = [format!("WRS_DATA_DIR={}", directory.display()), format!("WRS_ID_LENGTH={stored}")];
-                runtime.start(&[&SETTINGS[..], &[&own[0], &own[1]]].concat())
+                ready(runtime.start(&[&SETTINGS[..], &[&own[0], &own[1]]].concat()))
             };
             let server = start(&data);
             let channel = server.channel("pub-sub");

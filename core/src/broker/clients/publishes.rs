@@ -261,7 +261,7 @@ impl Publishes {
         self.send_once(bus, publisher.tag, sender, first_hop, options, messages)
     }
 
-    /// A history checks the keys itself.
+    /// A history checks the keys itself. An echo reaches only its sender, whose retry needs it again.
     #[inline]
     fn send_once<'m>(
         &mut self,
@@ -272,7 +272,8 @@ impl Publishes {
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
-        match first_hop != FirstHop::Kept && (options.has_keys() || self.has_waiting(sender.conn)) {
+        let needs_check = !matches!(first_hop, FirstHop::Kept | FirstHop::Plain(To::Sender));
+        match needs_check && (options.has_keys() || self.has_waiting(sender.conn)) {
             true => self.publish_once(bus, tag, Target::Channel(sender), options, messages),
             false => self.send(bus, tag, sender, first_hop, options, messages),
         }

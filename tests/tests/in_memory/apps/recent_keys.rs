@@ -97,7 +97,7 @@ fn a_retry_is_recognized_in_every_way_of_publishing() {
                 let retry =
                     json!({"op": "publish", "id": 1, "channel": "live:a", "data": key, "key": key, "resent": 5});
                 let receipt = rig.app.call(&mut socket, &retry).pop().unwrap();
-                assert_eq!((&receipt["event"], &receipt["id"]), (&json!("receipt"), &json!(1)), "{receipt}");
+                assert_eq!((&receipt["event"], &receipt["id"]), (&json!("ok"), &json!(1)), "{receipt}");
             }
             assert_eq!(rig.received(), [key]);
         }
@@ -195,10 +195,7 @@ fn a_pipeline_that_is_batched_differently_repeats_nothing() {
             rig.write(socket.conn, &Vec::from_iter(numbers.iter().map(publish)));
             rig.app.node.advance(MOMENT);
             let receipts = rig.app.frames(&mut socket);
-            assert!(
-                receipts.len() == numbers.len() && receipts.iter().all(|it| it["event"] == "receipt"),
-                "{receipts:?}"
-            );
+            assert!(receipts.len() == numbers.len() && receipts.iter().all(|it| it["event"] == "ok"), "{receipts:?}");
         }
         assert_eq!(rig.received(), ["0", "1", "3", "2", "4"]);
     }
@@ -215,7 +212,7 @@ fn a_refused_job_can_be_retried_with_its_key() {
 
     rig.reader = Rig::subscribe(&mut rig.app, "jobs:a");
     assert_eq!([0, 1].map(|shard| rig.post_on(shard, target, "key", "job")), [200; 2]);
-    assert_eq!(rig.app.call(&mut pusher, &job).pop().unwrap()["event"], "receipt");
+    assert_eq!(rig.app.call(&mut pusher, &job).pop().unwrap()["event"], "ok");
     assert_eq!(rig.received(), ["job"]);
 }
 
@@ -225,7 +222,7 @@ fn a_request_and_its_reply_are_passed_on_once() {
     let mut requester = Rig::subscribe(&mut rig.app, "rpc:a");
     let request = json!({"op": "publish", "id": 1, "channel": "rpc:a", "data": r#"{"type":"request"}"#, "key": "q"});
     for _ in 0..2 {
-        assert_eq!(rig.app.call(&mut requester, &request).pop().unwrap()["event"], "receipt");
+        assert_eq!(rig.app.call(&mut requester, &request).pop().unwrap()["event"], "ok");
     }
     let [request] = &rig.received()[..] else { panic!("not one request") };
     let reply =
