@@ -305,7 +305,7 @@ fn webhooks_continue_with_their_ids_after_every_restore() {
             while received.recv_timeout(Duration::from_millis(300)).is_ok() {}
             restore(runtime, &path(source), &path(&round.to_string()), &[]).unwrap();
             let server = ready(start_on(runtime, &path(&round.to_string())));
-            let new = publish(&server, &history, "new");
+            let new = publish(&server, &history, &format!("new {round}"));
             if round < 2 {
                 assert_eq!((next(), &next().1["cursor"]), (failed.clone(), &json!(waiting[1])));
             }
@@ -315,7 +315,7 @@ fn webhooks_continue_with_their_ids_after_every_restore() {
             assert!(later.next().unwrap().0.starts_with("gap_"));
             assert_eq!(later.next().unwrap().1["cursor"], new);
 
-            let task = publish(&server, &queue, "task");
+            let task = publish(&server, &queue, &format!("task {round}"));
             tasks.truncate(round.max(1));
             tasks.push(task.clone());
             if round == 1 {
