@@ -71,3 +71,5 @@ pub(crate) const WAKE_UPS_SINCE: u8 = 12;
 
 /// The conversion of a channel to a durable one (`Command::Convert`).
 pub(crate) const CONVERSIONS_SINCE: u8 = 13;
+/// A webhook continues in the log from before a restore (`Request::ReadEarlierLog`).
+pub(crate) const EARLIER_LOGS_SINCE: u8 = 13;

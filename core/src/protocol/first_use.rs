@@ -1,7 +1,7 @@
 //! Requests to a channel name whose entry is absent, unconfirmed or fenced. Their rights are checked first, and then they open the channel.
 
 use super::io::Io;
-use super::keys::applies_strict_keys;
+use super::keys::{StoredKeys, applies_strict_keys};
 use super::outcomes::CATALOGUE_FULL;
 use super::parked::ParkedRequests;
 use super::request::{HttpRequest, authenticate, authorize, require_api_token, shutting_down, warn_of_task_parameters};
@@ -135,7 +135,7 @@ pub(super) fn serve(
             let closes = call == ChannelCall::Close;
             let posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
             let parameters = KeyParameters::read(request.query())?;
-            posted.message_key(parameters.resent_ms)?;
+            let key = posted.message_key(parameters.resent_ms)?;
             let is_absent = io.broker.catalogue().find(name.as_str()).is_none();
             let settings = io.broker.namespaces().get(name.namespace()).map(|namespace| &namespace.settings);
             if closes
@@ -147,13 +147,11 @@ pub(super) fn serve(
             if io.broker.is_publish_dropped(&name) && !is_forwarding_delayed(io, request, &name, &posted) {
                 warn_of_task_parameters(io, request, false);
                 let client = (adapter, request.conn(), request.from);
-                let pending = io.broker.publish_absent(
-                    &mut io.cx,
-                    client,
-                    (&name, &principal),
-                    meta.borrowed(),
-                    posted.messages(),
-                )?;
+                let key = key.map(|key| key.after_upload(io.transport.upload_seconds(request.conn())));
+                let keys = StoredKeys::of_absent(io, (&principal, &name), key, parameters.is_strict);
+                let batch = (keys.options(), meta.borrowed());
+                let pending =
+                    io.broker.publish_absent(&mut io.cx, client, (&name, &principal), batch, posted.messages())?;
                 let Some(publisher) = pending else {
                     return Ok(Some(Response::receipt_with_keys(
                         None,

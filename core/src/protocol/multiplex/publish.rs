@@ -45,13 +45,10 @@ impl Session<'_, '_> {
                 let meta = MetaRef { user, name: message.name.as_deref() };
                 let message = std::iter::once((message.kind, &message.payload[..]));
                 let client = (super::ID, self.client.conn(), self.client.info.from);
-                match self.io.broker.publish_absent(
-                    &mut self.io.cx,
-                    client,
-                    (&name, &self.client.principal),
-                    meta,
-                    message,
-                )? {
+                let principal = &self.client.principal;
+                let keys = StoredKeys::of_absent(self.io, (principal, &name), key, self.client.wants_strict_keys);
+                let batch = (keys.options(), meta);
+                match self.io.broker.publish_absent(&mut self.io.cx, client, (&name, principal), batch, message)? {
                     None => self.send_receipt(&operation.reply, None, 0, None),
                     Some(publisher) => {
                         let key = publisher.tag.key;
@@ -81,7 +78,9 @@ impl Session<'_, '_> {
         let group = task_group(self.io, &grant, (message.group.as_ref(), message.replaces), has_api_token)?;
         let subscription = self.client.subscriptions.get(grant.channel());
         let sender = subscription.map(|subscription| subscription.sender(&self.client.info.sender));
-        if let (Some(sender), Reply::Frame(None), None, true) = (&sender, &operation.reply, key, is_pub_sub) {
+        if let (Some(sender), Reply::Frame(None), None, true) = (&sender, &operation.reply, key, is_pub_sub)
+            && !self.io.broker.has_waiting_publishes(sender.conn)
+        {
             let message = NewMessage { kind, payload, meta };
             self.io.broker.publish_granted(&mut self.io.cx, sender, (&grant, self.client.info.from), message)?;
             return Ok(Started::Done);
