@@ -1,6 +1,6 @@
 //! Makes room for new connections when the node is out of file descriptors, as nginx does with its reusable connections.
 //!
-//! A refused overflow connection makes every shard close a batch, so that its retry gets in. A shard chooses connections that have
+//! A refused overflow connection makes every shard close its share of a batch, so that its retry gets in. A shard chooses connections that have
 //! been idle for a second, and then waiting polls of a history, each oldest first.
 //!
 //! An evicted poll returns. If its refusal evicted other polls, pollers above the limit would displace each other forever. A refused
@@ -27,7 +27,7 @@ use crate::telemetry::metrics::Counter;
 use crate::transport::http1::StreamId;
 use crate::transport::overload::Activity;
 
-/// The most connections that a shard closes at once.
+/// The connections that a node closes at once. Each shard closes its share.
 const BATCH: usize = 32;
 /// The least time between two batches. The refusals in between share the next one.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -108,7 +108,7 @@ impl Pass {
         let may_evict_poll =
             |conn| self.room_for == RoomFor::Other || dominant.is_some() && address_of(io, conn) == dominant;
         batch.retain(|(rank, conn)| matches!(rank, Rank::IdleSince(_)) || may_evict_poll(*conn));
-        batch.truncate(BATCH);
+        batch.truncate(BATCH.div_ceil(io.cx.config.shards.max(1).into()));
         batch
     }
 }

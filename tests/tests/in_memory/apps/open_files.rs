@@ -11,8 +11,8 @@ use super::app::{API_TOKEN, App, body, request_text, settings_with};
 use super::stores::{Store, on_stores};
 
 const SHARDS: usize = 4;
-/// What each shard closes at once.
-const BATCH: usize = 32;
+/// One shard's share of a batch.
+const BATCH: usize = 32 / SHARDS;
 const SECOND: Duration = Duration::from_secs(1);
 /// Long enough for a batch to be chosen and closed.
 const MOMENT: Duration = Duration::from_millis(250);
@@ -128,7 +128,7 @@ fn every_shard_closes_a_batch_of_idle_connections_and_then_of_polls_oldest_first
     let mut node = Crowded::start(&[]);
     // The table of each shard is longer than one step of a pass.
     let polls = node.crowd(7 * BATCH, |node| node.poll(EVE));
-    let mut idle = node.crowd(BATCH + 8, Crowded::idle);
+    let mut idle = node.crowd(BATCH + 4, Crowded::idle);
     // Age counts from the last request.
     idle.rotate_left(2 * SHARDS);
     node.app.node.run_for(SECOND);
@@ -141,25 +141,25 @@ fn every_shard_closes_a_batch_of_idle_connections_and_then_of_polls_oldest_first
     node.refuse(BOB, "/connect");
     assert_eq!((node.closed(&idle), node.closed(&polls)), (BATCH * SHARDS, 0));
     node.refuse(BOB, "/connect");
-    assert_eq!((node.closed(&idle), node.closed(&polls)), (idle.len(), (BATCH - 8) * SHARDS));
+    assert_eq!((node.closed(&idle), node.closed(&polls)), (idle.len(), (BATCH - 4) * SHARDS));
     let response = node.app.node.response(polls[0]).unwrap();
     assert_eq!((response.status, response.field("Retry-After")), (503, Some("1")));
     assert_eq!(response.field("Connection"), Some("close"));
-    assert_eq!(node.evictions(), [idle.len(), (BATCH - 8) * SHARDS]);
+    assert_eq!(node.evictions(), [idle.len(), (BATCH - 4) * SHARDS]);
 
     node.app.manage("POST", "/channels/room:1/messages", "second");
     node.app.node.run_for(MOMENT);
-    assert!(polls[(BATCH - 8) * SHARDS..].iter().all(|conn| node.status(*conn) == Some(200)));
+    assert!(polls[(BATCH - 4) * SHARDS..].iter().all(|conn| node.status(*conn) == Some(200)));
 }
 
 #[test]
 fn polls_are_evicted_on_every_store() {
     fn scenario() {
         let mut node = Crowded::of(App::start(&json!({"room": namespaces()["room"]}), &[]));
-        let polls = node.crowd(BATCH, |node| node.poll(EVE));
+        let polls = node.crowd(32, |node| node.poll(EVE));
         node.app.node.run_for(MOMENT);
         node.refuse(BOB, "/connect");
-        assert_eq!(node.closed(&polls), 2 * BATCH);
+        assert_eq!(node.closed(&polls), 32);
     }
     on_stores(&[Store::Memory, Store::Disk, Store::Redis], &[scenario]);
 }
@@ -350,7 +350,7 @@ fn a_refused_poll_evicts_only_the_polls_of_another_address_that_holds_most() {
         node.get(conn, POLL, "X-Forwarded-For: 192.0.2.66\r\n")
     };
     let honest = node.crowd(4, |node| node.poll(BOB));
-    let polls = node.crowd(2 * BATCH, through_proxy);
+    let polls = node.crowd(32 + BATCH, through_proxy);
     let idle = node.crowd(4, Crowded::idle);
     node.app.node.run_for(SECOND);
     // The first of these is closed before its request has arrived.
@@ -371,7 +371,7 @@ fn a_refused_poll_evicts_only_the_polls_of_another_address_that_holds_most() {
 
 /// More pollers than descriptors, each of which retries a second after a 503. Returns the evictions after one other refusal.
 fn evictions_among_pollers(address: fn(usize) -> [u8; 4]) -> [usize; 2] {
-    const FILES: usize = 2 * BATCH * SHARDS;
+    const FILES: usize = 64 * SHARDS;
     let mut node = Crowded::start(&[]);
     let mut pollers: Vec<Option<Conn>> = vec![None; FILES + 20];
     for second in 0..8 {
