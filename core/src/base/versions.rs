@@ -68,3 +68,6 @@ pub(crate) const PAGE_CAPS_SINCE: u8 = 12;
 pub(crate) const FENCES_SINCE: u8 = 12;
 /// A `LinkMessage::Live` for no shard. The releases before 0.10 ignore it.
 pub(crate) const WAKE_UPS_SINCE: u8 = 12;
+
+/// A `Turns::Taken` that assigns only the first messages of its batch.
+pub(crate) const PARTIAL_ASSIGNMENTS_SINCE: u8 = 13;
