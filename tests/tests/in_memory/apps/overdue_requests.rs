@@ -65,22 +65,46 @@ fn each_retry_joins_the_open_request_for_its_own_timeout() {
 }
 
 #[test]
-fn requests_that_hang_keep_their_places_for_15_seconds() {
+fn requests_that_hang_keep_their_places_from_retries_for_15_seconds() {
     let mut rig = Rig::start(&[], &[]);
     let token = rig.jwt("ada");
     rig.post(&token, "room:1");
-    rig.post_as_users("early", 63);
+    rig.post_as_users("user", 63);
     rig.app.wait(14 * SECOND);
     let retry = rig.post(&token, "room:1");
-    let queued = rig.post_as_users("late", 64);
+    let queued = rig.post_as_users("user", 48);
     rig.app.wait(SECOND - STEP);
     let last_hanging = rig.app.node.calls[63].id;
     assert_eq!((rig.app.node.calls.len(), rig.is_waiting(retry)), (64, true));
     rig.app.wait(STEP);
-    assert_eq!((rig.app.node.calls.len(), rig.response(retry).status), (64, 503));
+    assert_eq!((rig.app.node.calls.len(), rig.response(retry).status), (48, 503));
     assert!(rig.app.node.calls.iter().all(|call| call.id > last_hanging));
     rig.respond();
     assert!(queued.iter().all(|conn| rig.response(*conn).status == 403));
+}
+
+#[test]
+fn another_user_replaces_a_request_that_hangs() {
+    let mut rig = Rig::start(&["room:1"], &[]);
+    rig.post_as_users("tenant", 100);
+    rig.app.wait(5 * SECOND);
+    rig.post_as_users("tenant", 100);
+    let other = rig.post(&rig.jwt("ada"), "room:1");
+    let call = rig.app.node.calls.pop_back().unwrap();
+    let response = rig.backend.respond(&call.request);
+    rig.app.node.respond(&call, Ok(response));
+    assert_eq!(rig.response(other).status, 200);
+}
+
+#[test]
+fn a_quick_error_cancels_no_overdue_request() {
+    let mut rig = Rig::start(&[], &[]);
+    rig.post_as_users("slow", 10);
+    rig.app.wait(3 * SECOND);
+    rig.post(&rig.jwt("ada"), "room:1");
+    let call = rig.app.node.calls.pop_back().unwrap();
+    rig.app.node.respond(&call, Ok(UrlResponse { status: 503, ..UrlResponse::default() }));
+    assert_eq!(rig.app.node.calls.len(), 10);
 }
 
 #[test]
@@ -100,24 +124,19 @@ fn a_request_that_a_much_later_one_has_overtaken_is_cancelled_once_it_is_overdue
 }
 
 #[test]
-fn only_responses_change_the_limit() {
-    let mut rig = Rig::start(&[], &[]);
+fn only_valid_responses_lower_the_limit_of_retries() {
+    let valid = Ok(UrlResponse { status: 200, retry_after: None, body: br#"{"may":{}}"#.to_vec() });
     let error = Ok(UrlResponse { status: 504, ..UrlResponse::default() });
-    let broken = Err("the connection failed".to_owned());
-    for (delay, outcome, places) in
-        [(2, &broken, 64), (2, &error, 64), (0, &broken, 16), (0, &error, 16), (0, &error, 24)]
-    {
-        rig.post_as_users("user", places);
-        let extra = rig.post(&rig.jwt("ada"), "room:1");
-        assert_eq!(rig.app.node.calls.len(), places);
-        rig.app.wait(delay * SECOND);
-        // The extra request starts meanwhile. It breaks, so it changes nothing.
-        for index in 0..=places {
-            let call = rig.app.node.calls.pop_front().unwrap();
-            rig.app.node.respond(&call, if index < places { outcome } else { &broken }.clone());
+    for (outcome, places) in [(Err("the connection failed".to_owned()), 48), (error, 48), (valid, 16)] {
+        let mut rig = Rig::start(&[], &[]);
+        rig.post_as_users("user", 64);
+        rig.app.wait(2 * SECOND);
+        while let Some(call) = rig.app.node.calls.pop_front() {
+            rig.app.node.respond(&call, outcome.clone());
         }
-        assert_eq!(rig.response(extra).status, 503);
         rig.app.wait(SECOND);
+        rig.post_as_users("user", 64);
+        assert_eq!(rig.app.node.calls.len(), places);
     }
 }
 

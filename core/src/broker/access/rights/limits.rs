@@ -1,4 +1,4 @@
-//! The rate of each user's requests to backends, and of the log events about each backend.
+//! What is remembered of each user's requests to backends, and the rate of the log events about each backend.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +18,9 @@ const PROMPT_REQUESTS: u32 = 4;
 /// Idle users are removed once there are at least this many users.
 const PRUNE_MIN: usize = 1_024;
 
+/// How long a timeout is remembered. It exceeds the longest backoff of `wrs.js`.
+const TIMEOUT_MEMORY: Duration = Duration::from_secs(60);
+
 /// When a user's request may start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Pace {
@@ -26,21 +29,49 @@ pub(super) enum Pace {
     Refused,
 }
 
+/// A time for each user, which is forgotten once it has passed.
 #[derive(Debug, Default)]
-pub(super) struct UserRates {
-    /// When each user has its whole burst again.
-    full_at: BoxedMap<Arc<str>, Time>,
+struct UserTimes {
+    times: BoxedMap<Arc<str>, Time>,
     prune_at: usize,
 }
+
+impl UserTimes {
+    fn entry(&mut self, now: Time, user: &Arc<str>) -> &mut Time {
+        if self.times.len() >= self.prune_at.max(PRUNE_MIN) {
+            self.times.retain(|_, time| *time > now);
+            self.prune_at = self.times.len() * 2;
+        }
+        self.times.entry(user.clone()).or_insert(now)
+    }
+}
+
+/// The users whose last request to one backend has timed out, or could not start.
+#[derive(Debug, Default)]
+pub(super) struct TimedOutUsers(UserTimes);
+
+impl TimedOutUsers {
+    pub(super) fn insert(&mut self, now: Time, user: &Arc<str>) {
+        *self.0.entry(now, user) = now + TIMEOUT_MEMORY;
+    }
+
+    pub(super) fn remove(&mut self, user: &Arc<str>) {
+        self.0.times.remove(user);
+    }
+
+    pub(super) fn contains(&self, now: Time, user: &Arc<str>) -> bool {
+        self.0.times.get(user).is_some_and(|until| now < *until)
+    }
+}
+
+/// When each user has its whole burst again.
+#[derive(Debug, Default)]
+pub(super) struct UserRates(UserTimes);
 
 impl UserRates {
     /// Counts a request, unless it is refused.
     pub(super) fn take(&mut self, now: Time, user: &Arc<str>) -> Pace {
-        if self.full_at.len() >= self.prune_at.max(PRUNE_MIN) {
-            self.full_at.retain(|_, full_at| *full_at > now);
-            self.prune_at = self.full_at.len() * 2;
-        }
-        let full_at = self.full_at.entry(user.clone()).or_insert(now);
+        let full_at = self.0.entry(now, user);
         let used = full_at.since(now) + INTERVAL;
         if used > INTERVAL * BURST {
             return Pace::Refused;

@@ -5,7 +5,9 @@
 //!
 //! - Each late response lowers the limit for clients by one, and each timely one raises it by a half. The backend's queue thus shrinks
 //!   until responses are timely, which a client needs if it has a new token for each attempt. A hang changes nothing.
-//! - Neither that limit nor overdue requests delay a recheck. Its request takes the place of the oldest overdue one if none is free.
+//! - Overdue requests and the *retries* of users whose last request has timed out are *doubtful*. They cannot keep first attempts from a
+//!   quarter of the limit, nor rechecks from their places. Those take the place of the oldest overdue request if none is free. So a
+//!   tenant for whom the backend hangs locks nobody out.
 //! - A user keeps only a few overdue requests.
 //! - A request that a much later one has overtaken is not in a queue, but slow by itself. It is cancelled once it is overdue. Otherwise a few
 //!   slow users would hold the places, or the backend's database connections, that all others need.
@@ -25,6 +27,13 @@ const LIMIT_MIN: usize = 16;
 const RECHECKS_MAX: usize = PLACES_MAX / 2;
 const OVERDUE_PER_USER_MAX: usize = 4;
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    First,
+    Retry,
+    Recheck,
+}
+
 /// A request that has got a place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Start {
@@ -37,11 +46,14 @@ pub(super) struct Start {
 #[derive(Debug, Default)]
 pub(super) struct Places {
     queued: BTreeSet<u64>,
+    queued_retries: BTreeSet<u64>,
     queued_rechecks: BTreeSet<u64>,
     sent: BTreeSet<u64>,
     sent_rechecks: BTreeSet<u64>,
     /// The user of each request in `sent` that is overdue.
     overdue: BoxedMap<u64, Arc<str>>,
+    /// The requests in `sent` that are retries or overdue.
+    doubtful: BTreeSet<u64>,
     /// How far the limit for clients is below [`PLACES_MAX`], in half places.
     reduction: usize,
     /// When the newest request that has got a response was sent.
@@ -49,22 +61,38 @@ pub(super) struct Places {
 }
 
 impl Places {
-    pub(super) fn enqueue(&mut self, number: u64, is_recheck: bool) {
-        if is_recheck { &mut self.queued_rechecks } else { &mut self.queued }.insert(number);
+    pub(super) fn enqueue(&mut self, number: u64, kind: Kind) {
+        self.queue_of(kind).insert(number);
+    }
+
+    fn queue_of(&mut self, kind: Kind) -> &mut BTreeSet<u64> {
+        match kind {
+            Kind::First => &mut self.queued,
+            Kind::Retry => &mut self.queued_retries,
+            Kind::Recheck => &mut self.queued_rechecks,
+        }
     }
 
     /// Takes the oldest request that may start, and counts it as sent.
     pub(super) fn start_next(&mut self) -> Option<Start> {
         let is_full = self.sent.len() + self.sent_rechecks.len() >= PLACES_MAX;
         let replaces = if is_full { Some(*self.overdue.keys().next()?) } else { None };
-        let client = self.queued.first().filter(|_| !is_full && self.sent.len() < self.limit());
-        let recheck = self.queued_rechecks.first().filter(|_| self.sent_rechecks.len() < RECHECKS_MAX);
-        let number = *client.into_iter().chain(recheck).min()?;
+        let has_room = !is_full && self.sent.len() < self.limit();
+        let may_start = [
+            (Kind::First, has_room || self.sent.len() - self.doubtful.len() < self.limit() / 4),
+            // While requests hang, this leaves first attempts a free place, so they need not wait for one to become overdue.
+            (Kind::Retry, has_room && self.doubtful.len() < PLACES_MAX - PLACES_MAX / 4),
+            (Kind::Recheck, self.sent_rechecks.len() < RECHECKS_MAX),
+        ];
+        let kinds = may_start.into_iter().filter_map(|(kind, may_start)| may_start.then_some(kind));
+        let oldest = kinds.filter_map(|kind| Some((*self.queue_of(kind).first()?, kind)));
+        let (number, kind) = oldest.min_by_key(|(number, _)| *number)?;
         if let Some(overdue) = replaces {
             self.remove(overdue);
         }
-        if self.queued.remove(&number) { &mut self.sent } else { &mut self.sent_rechecks }.insert(number);
-        self.queued_rechecks.remove(&number);
+        self.queue_of(kind).remove(&number);
+        if kind == Kind::Recheck { &mut self.sent_rechecks } else { &mut self.sent }.insert(number);
+        self.doubtful.extend((kind == Kind::Retry).then_some(number));
         Some(Start { number, replaces })
     }
 
@@ -80,6 +108,7 @@ impl Places {
         let is_kept = self.sent.contains(&number) && of_user < OVERDUE_PER_USER_MAX;
         if is_kept {
             self.overdue.insert(number, user.clone());
+            self.doubtful.insert(number);
         }
         is_kept
     }
@@ -89,7 +118,7 @@ impl Places {
         self.newest_answered >= Some(sent_at + timeout / 2)
     }
 
-    /// The backend has responded to a request, with any status.
+    /// A request has got a valid response. An error may come from a gateway, and says nothing about the backend's queue.
     pub(super) fn on_response(&mut self, sent_at: Time, is_late: bool) {
         self.newest_answered = self.newest_answered.max(Some(sent_at));
         self.reduction = match is_late {
@@ -99,7 +128,8 @@ impl Places {
     }
 
     pub(super) fn remove(&mut self, number: u64) {
-        for set in [&mut self.queued, &mut self.queued_rechecks, &mut self.sent, &mut self.sent_rechecks] {
+        let Places { queued, queued_retries, queued_rechecks, sent, sent_rechecks, doubtful, .. } = self;
+        for set in [queued, queued_retries, queued_rechecks, sent, sent_rechecks, doubtful] {
             set.remove(&number);
         }
         self.overdue.remove(&number);
@@ -122,9 +152,9 @@ mod tests {
     use super::*;
 
     /// Queues these requests, and returns all that start.
-    fn start(places: &mut Places, numbers: Range<u64>, is_recheck: bool) -> Vec<Start> {
+    fn start(places: &mut Places, numbers: Range<u64>, kind: Kind) -> Vec<Start> {
         for number in numbers {
-            places.enqueue(number, is_recheck);
+            places.enqueue(number, kind);
         }
         std::iter::from_fn(|| places.start_next()).collect()
     }
@@ -149,7 +179,7 @@ mod tests {
             (9, false, 64),
         ] {
             respond(&mut places, count, is_late);
-            assert_eq!(start(&mut places, 0..100, false).len(), limit);
+            assert_eq!(start(&mut places, 0..100, Kind::First).len(), limit);
             (0..100).for_each(|number| places.remove(number));
         }
     }
@@ -157,18 +187,27 @@ mod tests {
     #[test]
     fn an_overdue_request_keeps_its_place_and_a_hang_leaves_the_limit() {
         let mut places = Places::default();
-        assert_eq!(start(&mut places, 0..64, false).len(), 64);
+        assert_eq!(start(&mut places, 0..64, Kind::First).len(), 64);
         assert!((0..64).all(|number| places.keep_overdue(number, &number.to_string().into())));
-        assert_eq!(start(&mut places, 64..200, false), []);
+        assert_eq!(start(&mut places, 64..200, Kind::Retry), []);
         (0..64).for_each(|number| places.remove(number));
-        assert_eq!(start(&mut places, 0..0, false).len(), 64);
+        assert_eq!(start(&mut places, 0..0, Kind::Retry).len(), 48);
+    }
+
+    #[test]
+    fn first_attempts_take_back_only_a_quarter_of_the_places() {
+        let mut places = Places::default();
+        start(&mut places, 0..64, Kind::First);
+        assert!((0..64).all(|number| places.keep_overdue(number, &number.to_string().into())));
+        let started = start(&mut places, 64..100, Kind::First);
+        assert!(started.into_iter().eq((0..16).map(|old| Start { number: 64 + old, replaces: Some(old) })));
     }
 
     #[test]
     fn a_user_keeps_four_overdue_requests_and_a_recheck_none() {
         let (mut places, ada) = (Places::default(), "ada".into());
-        start(&mut places, 0..7, false);
-        start(&mut places, 7..8, true);
+        start(&mut places, 0..7, Kind::First);
+        start(&mut places, 7..8, Kind::Recheck);
         assert!(!places.keep_overdue(7, &ada));
         assert_eq!([0, 1, 2, 3, 4].map(|number| places.keep_overdue(number, &ada)), [true, true, true, true, false]);
         assert!(places.keep_overdue(5, &"bob".into()));
@@ -179,22 +218,22 @@ mod tests {
     #[test]
     fn a_recheck_replaces_the_oldest_overdue_request_only_if_no_place_is_free() {
         let mut places = Places::default();
-        start(&mut places, 0..63, false);
+        start(&mut places, 0..63, Kind::First);
         assert!([9, 5].iter().all(|number| places.keep_overdue(*number, &"ada".into())));
-        assert_eq!(start(&mut places, 63..64, true), [Start { number: 63, replaces: None }]);
-        assert_eq!(start(&mut places, 64..70, false), []);
+        assert_eq!(start(&mut places, 63..64, Kind::Recheck), [Start { number: 63, replaces: None }]);
+        assert_eq!(start(&mut places, 64..70, Kind::First), []);
         let replacing = [(70, 5), (71, 9)].map(|(number, overdue)| Start { number, replaces: Some(overdue) });
-        assert_eq!(start(&mut places, 70..73, true), replacing);
+        assert_eq!(start(&mut places, 70..73, Kind::Recheck), replacing);
         assert_eq!(places.sent().count(), 64);
     }
 
     #[test]
     fn at_the_lowest_limit_rechecks_and_clients_leave_each_other_their_places() {
-        for order in [[(true, 32), (false, 16)], [(false, 16), (true, 32)]] {
+        for order in [[(Kind::Recheck, 32), (Kind::Retry, 16)], [(Kind::Retry, 16), (Kind::Recheck, 32)]] {
             let mut places = Places::default();
             respond(&mut places, 100, true);
-            for ((is_recheck, count), numbers) in order.into_iter().zip([0..100, 100..200]) {
-                assert_eq!(start(&mut places, numbers, is_recheck).len(), count);
+            for ((kind, count), numbers) in order.into_iter().zip([0..100, 100..200]) {
+                assert_eq!(start(&mut places, numbers, kind).len(), count);
             }
         }
     }

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::limits::{FailureLog, Pace, UserRates};
-use super::places::{Places, Start};
+use super::limits::{FailureLog, Pace, TimedOutUsers, UserRates};
+use super::places::{Kind, Places, Start};
 use super::questions::WAIT_MAX;
 use super::{cache_response, send, unavailable};
 use crate::auth::backend_response::{BackendError, BackendResponse, Scope};
@@ -121,6 +121,7 @@ impl Request {
 #[derive(Debug, Default)]
 struct Backend {
     places: Places,
+    timed_out: TimedOutUsers,
     log: FailureLog,
 }
 
@@ -234,17 +235,22 @@ impl Requests {
         self.by_token.insert((identity.token(), self.last));
         self.all.insert(self.last, request);
         if pace == Pace::AtOnce {
-            self.enqueue(self.last);
+            self.enqueue(bus.now, self.last);
         }
         self.last
     }
 
-    fn enqueue(&mut self, number: u64) {
+    fn enqueue(&mut self, now: Time, number: u64) {
         let Some(request) = self.all.get_mut(&number) else { return };
         request.stage = Stage::Queued;
         self.timers.set(&mut request.timer, number, request.deadline);
         let backend = self.backends.entry(request.url.as_str().to_owned()).or_default();
-        backend.places.enqueue(number, request.deadline.is_none());
+        let kind = match request.deadline {
+            None => Kind::Recheck,
+            Some(_) if backend.timed_out.contains(now, request.identity.user()) => Kind::Retry,
+            Some(_) => Kind::First,
+        };
+        backend.places.enqueue(number, kind);
     }
 
     /// Sends the requests that the limits allow.
@@ -286,12 +292,15 @@ impl Requests {
     ) {
         let Some(mut request) = self.remove(number) else { return };
         let is_late = request.stage == Stage::Overdue;
+        let rights = response.and_then(|response| backend::read_response(&response, request.channels.keys()));
         if let (Ok(_), Some(sent_at), Some(backend)) =
-            (&response, request.sent_at, self.backends.get_mut(request.url.as_str()))
+            (&rights, request.sent_at, self.backends.get_mut(request.url.as_str()))
         {
             backend.places.on_response(sent_at, is_late);
+            if !is_late {
+                backend.timed_out.remove(request.identity.user());
+            }
         }
-        let rights = response.and_then(|response| backend::read_response(&response, request.channels.keys()));
         // An overdue request was counted at its timeout.
         if !is_late {
             self.record_outcome(bus, &request.url, rights.as_ref().err().map(String::as_str));
@@ -341,8 +350,13 @@ impl Requests {
         for _ in 0..bus.step_size() {
             let Some(number) = self.timers.pop_due(bus.now) else { return };
             let Some(request) = self.all.get_mut(&number) else { continue };
+            if matches!(request.stage, Stage::Queued | Stage::Sent)
+                && let Some(backend) = self.backends.get_mut(request.url.as_str())
+            {
+                backend.timed_out.insert(bus.now, request.identity.user());
+            }
             match request.stage {
-                Stage::Gathering => self.enqueue(number),
+                Stage::Gathering => self.enqueue(bus.now, number),
                 Stage::Queued => {
                     request.fail(bus, &not_started());
                     self.remove(number);
