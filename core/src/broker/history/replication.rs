@@ -34,9 +34,22 @@ pub(crate) struct ShardReplication {
     single: BTreeSet<ChannelId>,
     /// The epoch, until it has been reported.
     unreported: Option<u64>,
+    /// How many handovers may start although the window is full.
+    credit: usize,
 }
 
 impl ShardReplication {
+    /// Lets one more handover start beyond the window. Returns whether one waits.
+    #[inline]
+    pub(crate) fn add_credit(&mut self) -> bool {
+        self.credit += 1;
+        !self.unstarted.is_empty()
+    }
+
+    pub(crate) fn take_credit(&mut self) -> bool {
+        self.credit.checked_sub(1).map(|left| self.credit = left).is_some()
+    }
+
     pub(crate) fn new(now: Time, epoch: u64, logs: ReportedLogs) -> Self {
         ShardReplication { opened: now, unstarted: logs, unreported: Some(epoch), ..Self::default() }
     }

@@ -1,6 +1,9 @@
 //! Starts the histories of a new epoch in bounded steps, and reports when they are replicated and how much memory they use.
 //!
 //! A history that a client asks for is started out of order.
+//!
+//! The window is small, so that the handover delays few messages. But publishes have no such limit, and the handover waits behind them in
+//! every inbox. So each batch that a shard appends lets it start one more history, and the handover keeps up with any rate of publishing.
 
 use super::Memory;
 use crate::base::allowance::next_iteration;
@@ -12,7 +15,18 @@ use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::{ReportedLogs, ShardReplication};
 use crate::peer_message::HistoryNotice;
 
+/// The most histories that one shard moves beyond its window.
+const BEYOND_WINDOW_MAX: usize = 512;
+
 impl Memory {
+    /// This shard appends a batch, as its primary or replica.
+    #[inline]
+    pub(super) fn keep_up_with_append(&mut self, bus: &mut Bus) {
+        if self.shard.add_credit() {
+            self.schedule(bus, next_iteration(bus.now));
+        }
+    }
+
     /// The epoch is open: the histories that have a log somewhere are started.
     pub(in crate::broker::store) fn on_epoch_opened(&mut self, bus: &mut Bus, logs: ReportedLogs) {
         self.shard = ShardReplication::new(bus.now, bus.epoch(), logs);
@@ -43,9 +57,11 @@ impl Memory {
 
     fn start_next(&mut self, bus: &mut Bus) {
         let window = bus.handover_window();
+        let moving_max = window + bus.scaled(BEYOND_WINDOW_MAX);
         for _ in 0..bus.background_step_size() {
             let Some(channel) = self.shard.next() else { return };
-            if self.shard.moving() >= window {
+            let moving = self.shard.moving();
+            if moving >= moving_max || moving >= window && !self.shard.take_credit() {
                 return;
             }
             self.start(bus, channel);
