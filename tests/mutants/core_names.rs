@@ -87,7 +87,7 @@ faults! {
     /// Faults that need more histories and interests than one step or window holds, with their descriptions.
     OF_HANDOVERS {
         ForgetsDeferredGroups, "a live group that is not woken never asks the new primary";
-        ForgetsQueuedAnnouncements, "an announcement that waits for its turn is never sent";
+        ForgetsEntrance, "a subscription that waits at the entrance never gets its turn";
         SendsNoWakeUps, "a message waits until it is the turn of its channel's live groups";
         ServesBeforeRoutes, "a new node admits clients before it knows the interests of the other nodes";
         KeepsWithdrawnInterest, "a new node applies a reported interest that has been withdrawn meanwhile";
@@ -99,6 +99,7 @@ faults! {
         ClosesCrowdAtOnce, "a stopping node closes all its clients at once";
         KeepsPusherChannels, "with an empty catalogue, a stopping node owns Pusher's channels until it leaves";
         PacesBeyondTimeout, "the batches of a stopping node do not grow when time is short";
+        StopsListeningEarly, "a stopping node closes its port before its first batch";
         PacesSingleNode, "a single node delays its restart, although its clients have no other server";
     }
 
@@ -390,6 +391,7 @@ faults! {
     /// Faults that let a crowd overload the backend that is asked for rights, with their descriptions.
     OF_RECONNECTS {
         AbandonsAtTimeout, "a request for rights is cancelled at its timeout, which frees its place";
+        ForgetsTimeouts, "a retry counts as a first attempt, and may take any place";
         IgnoresLateness, "late responses do not lower the limit of requests for rights";
     }
 

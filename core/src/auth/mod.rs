@@ -2,6 +2,7 @@
 
 pub(crate) mod account;
 pub(crate) mod account_counts;
+pub(crate) mod account_queue;
 pub mod admission;
 pub(crate) mod backend_response;
 pub(crate) mod channel_pattern;

@@ -112,8 +112,9 @@ impl<T: Boxable> Handshakes<T> {
         {
             return self.restart_timer(io, key);
         }
+        let cause = io.broker.cause_of_timeout(key);
         io.broker.cancel(key);
-        self.reject(io, key, Rejection::Unavailable);
+        self.reject(io, key, cause);
     }
 
     pub(super) fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
@@ -171,6 +172,10 @@ impl From<Rejection> for Problem {
                 "This address has reached its client limit (WRS_MAX_CLIENTS_PER_ADDRESS). Close another connection first.",
                 RETRY_AFTER,
             ).because(Reason::ClientLimit),
+            Rejection::EntranceFull => Problem::unavailable(
+                "Too many new subscriptions are waiting on this node (wrs_subscriptions_waiting). Retry later.",
+                RETRY_AFTER,
+            ),
             Rejection::RelayOverloaded => {
                 Problem::unavailable("Too many requests for shared channels are waiting on this relay. Retry later.", RETRY_AFTER)
             }

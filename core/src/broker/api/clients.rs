@@ -7,7 +7,9 @@ use crate::auth::grant::Grant;
 use crate::base::id::ChannelId;
 use crate::broker::access::quotas;
 use crate::broker::access::rights::{Hold, Holder};
-use crate::broker::bus::interface::{AdapterId, Admitted, Key, Replay, Role, Sink, Subscribe, Subscribing, Tag};
+use crate::broker::bus::interface::{
+    AdapterId, Admitted, Key, Rejection, Replay, Role, Sink, Subscribe, Subscribing, Tag,
+};
 use crate::broker::clients::subscriptions;
 use crate::broker::clients::subscriptions::Subscriptions;
 use crate::broker::router::Sender;
@@ -26,7 +28,10 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         match self.presence.reject_if_full(bus, adapter, &request, Role::Client) {
             Some(key) => Some(Subscribing::Pending(key)),
-            None => self.subscriptions.subscribe(bus, adapter, request, Role::Client),
+            None => {
+                let has_waited = self.openings.has_just_opened(bus.now, request.grant.channel());
+                self.subscriptions.subscribe(bus, adapter, request, Role::Client, has_waited)
+            }
         }
     }
 
@@ -37,7 +42,8 @@ impl Broker {
         if let Some(key) = self.presence.reject_if_full(bus, adapter, &request, Role::Added) {
             return Some(key);
         }
-        match self.subscriptions.subscribe(bus, adapter, request, Role::Added)? {
+        let has_waited = self.openings.has_just_opened(bus.now, request.grant.channel());
+        match self.subscriptions.subscribe(bus, adapter, request, Role::Added, has_waited)? {
             Subscribing::Pending(key) => Some(key),
             Subscribing::Admitted(_) => None,
         }
@@ -63,6 +69,11 @@ impl Broker {
     /// What a pending subscription has asked for.
     pub(crate) fn pending_request(&self, key: Key) -> Option<&Subscribe> {
         self.subscriptions.request(key)
+    }
+
+    /// Why a pending subscription has not been admitted in time. Call this before [`Broker::cancel`].
+    pub(crate) fn cause_of_timeout(&self, key: Key) -> Rejection {
+        self.subscriptions.cause_of_timeout(key)
     }
 
     /// Gives up a pending subscription, or a query of presence or occupancy. No notification follows.

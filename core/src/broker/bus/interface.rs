@@ -191,6 +191,8 @@ pub(crate) enum Rejection {
     JwtRevoked,
     /// The cluster cannot decide now.
     Unavailable,
+    /// It has timed out at the entrance.
+    EntranceFull,
     /// The read of its first page has waited behind too many other requests.
     RelayOverloaded,
 }

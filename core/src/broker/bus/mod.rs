@@ -2,6 +2,7 @@
 
 pub(crate) mod calls;
 pub(super) mod control;
+pub(super) mod entrance;
 pub(super) mod fences;
 pub(crate) mod interface;
 pub(super) mod lingering;
@@ -189,7 +190,8 @@ pub(super) struct Common {
     pub(super) fences: fences::Fences,
     /// The round trip to the farthest node, in units of 10 ms.
     pub(super) distance: usize,
-    pub(super) pacing: pacing::Pacing,
+    pub(super) entrance: entrance::Entrance,
+    pub(super) departure_window: pacing::BatchWindow,
     pub(super) withdrawals: withdrawals::Withdrawals,
     /// The cost of the handled messages about row sets for which the link has no credit yet.
     pub(super) uncredited_rows: usize,

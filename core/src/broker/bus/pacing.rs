@@ -10,63 +10,48 @@ use crate::peer_message::{NodeCommand, Paced};
 
 /// The departures in a batch.
 pub(in crate::broker) const DEPARTURES: usize = 64;
-/// The steps of new subscriptions in a batch. Each can cause dozens of messages between nodes.
-const ARRIVALS: usize = 16;
 /// With a second batch, a shard need not wait for the acknowledgement of the first.
 const BATCHES_MAX: usize = 2;
 
+/// The unacknowledged work of one kind. Each kind has its own window, so neither waits for the other.
 #[derive(Debug, Default)]
-struct Pace {
+pub(in crate::broker) struct BatchWindow {
     /// The items in the current batch.
     count: usize,
     /// The batches that shard 0 has not acknowledged.
     batches: usize,
 }
 
-/// Each kind has its own pace, so neither waits for the other.
-#[derive(Debug, Default)]
-pub(in crate::broker) struct Pacing {
-    arrivals: Pace,
-    departures: Pace,
-}
-
-impl Pacing {
+impl BatchWindow {
     #[inline]
-    fn of(&mut self, kind: Paced) -> &mut Pace {
-        match kind {
-            Paced::Arrivals => &mut self.arrivals,
-            Paced::Departures => &mut self.departures,
-        }
+    pub(in crate::broker) fn is_full(&self) -> bool {
+        self.batches >= BATCHES_MAX
     }
 
+    /// Returns whether the items complete a batch, whose acknowledgement the caller must request.
     #[inline]
-    pub(in crate::broker) fn is_ahead(&mut self, kind: Paced) -> bool {
-        self.of(kind).batches >= BATCHES_MAX
+    pub(super) fn add(&mut self, items: usize, batch_size: usize) -> bool {
+        self.count += items;
+        let is_complete = self.count >= batch_size;
+        if is_complete {
+            *self = BatchWindow { count: 0, batches: self.batches + 1 };
+        }
+        is_complete
     }
 
     /// Handles [`NodeCommand::BatchHandled`].
-    pub(in crate::broker) fn on_handled(&mut self, kind: Paced) {
-        let pace = self.of(kind);
-        pace.batches = pace.batches.saturating_sub(1);
+    pub(in crate::broker) fn on_handled(&mut self) {
+        self.batches = self.batches.saturating_sub(1);
     }
 }
 
 impl Bus<'_> {
-    /// Records an item whose messages have been sent.
+    /// Records a departure whose messages have been sent.
     #[inline]
-    pub(in crate::broker) fn count_paced(&mut self, kind: Paced) {
-        if self.is_first_shard() {
-            return;
-        }
-        let batch = self.scaled(match kind {
-            Paced::Arrivals => ARRIVALS,
-            Paced::Departures => DEPARTURES,
-        });
-        let pace = self.common.pacing.of(kind);
-        pace.count += 1;
-        if pace.count >= batch {
-            *pace = Pace { count: 0, batches: pace.batches + 1 };
-            self.send_to_shard(FIRST_SHARD, NodeCommand::BatchSent(kind));
+    pub(in crate::broker) fn count_departure(&mut self) {
+        let batch_size = self.scaled(DEPARTURES);
+        if !self.is_first_shard() && self.common.departure_window.add(1, batch_size) {
+            self.send_to_shard(FIRST_SHARD, NodeCommand::BatchSent(Paced::Departures));
         }
     }
 }

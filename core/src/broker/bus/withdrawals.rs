@@ -14,7 +14,7 @@ use crate::base::allowance::next_iteration;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, ShardId};
 use crate::base::time::Time;
-use crate::peer_message::{NodeCommand, Paced};
+use crate::peer_message::NodeCommand;
 
 /// The batches of releases that shard 0 applies in one iteration.
 pub(in crate::broker) const RELEASE_BATCHES_PER_ITERATION: usize = 32;
@@ -90,7 +90,7 @@ impl Bus<'_> {
     /// Takes the next withdrawal, unless the shard is ahead.
     pub(in crate::broker) fn next_withdrawal(&mut self) -> Option<Withdrawal> {
         let waiting = &mut self.common.withdrawals.waiting;
-        let channel = *waiting.keys().next().filter(|_| !self.common.pacing.is_ahead(Paced::Departures))?;
+        let channel = *waiting.keys().next().filter(|_| !self.common.departure_window.is_full())?;
         if let Some(member) = waiting.get_mut(&channel).and_then(Vec::pop) {
             return Some(Withdrawal::Member(channel, member));
         }
@@ -102,7 +102,7 @@ impl Bus<'_> {
     /// Call this while it is still subscribed.
     #[inline]
     pub(in crate::broker) fn postpone_withdrawal(&mut self, channel: ChannelId, member: Option<ClientId>) -> bool {
-        self.common.pacing.is_ahead(Paced::Departures) && self.queue_withdrawal(channel, member)
+        self.common.departure_window.is_full() && self.queue_withdrawal(channel, member)
     }
 
     #[cold]
@@ -116,9 +116,9 @@ impl Bus<'_> {
 
     /// Sends shard 0 a command that releases a client from a limit.
     pub(in crate::broker) fn release_from_limit(&mut self, command: NodeCommand) {
-        if !self.common.pacing.is_ahead(Paced::Departures) {
+        if !self.common.departure_window.is_full() {
             self.send_to_shard(FIRST_SHARD, command);
-            return self.count_paced(Paced::Departures);
+            return self.count_departure();
         }
         self.common.withdrawals.releases.push(command);
         if self.common.withdrawals.releases.len() >= self.scaled(DEPARTURES) {

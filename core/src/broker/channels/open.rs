@@ -148,6 +148,8 @@ pub(in crate::broker) struct Openings {
     progress: Time,
     /// The results that are not reported yet.
     results: VecDeque<(Tag, Result<Opened, CreateError>)>,
+    /// The channels that were reported at the time of `progress`.
+    just_opened: BTreeSet<ChannelId>,
     allowance: Allowance,
     timer: Option<Time>,
 }
@@ -202,6 +204,7 @@ impl Openings {
             timeouts: BTreeSet::new(),
             progress: Time::ZERO,
             results: VecDeque::new(),
+            just_opened: BTreeSet::new(),
             allowance: Allowance::default(),
             timer: None,
         }
@@ -240,7 +243,7 @@ impl Openings {
     pub(in crate::broker) fn on_opened(&mut self, bus: &Bus, number: u64, result: Result<Existence, StorageError>) {
         // Under a quota, the second requests wait behind all first ones, so it can be long until a name becomes usable.
         if result.is_ok() {
-            self.progress = bus.now;
+            self.record_progress(bus.now);
         }
         let Some(name) = self.asked.remove(&number) else { return };
         let Some(pending) = self.pending.get_mut(&name) else { return };
@@ -333,7 +336,10 @@ impl Openings {
             self.allowance.spend(bus.now, 0);
             if let Some((tag, result)) = self.results.pop_front() {
                 match result {
-                    Ok(_) => self.progress = bus.now,
+                    Ok(Opened { id, .. }) => {
+                        self.record_progress(bus.now);
+                        self.just_opened.insert(id);
+                    }
                     Err(CreateError::Store(StorageError::RelayOverloaded)) => bus.limit_reached(Limit::EngineQueue),
                     Err(_) => {}
                 }
@@ -348,6 +354,18 @@ impl Openings {
         let deadline = self.timeouts.first().map(|(timeout, _)| *timeout);
         let at = if self.has_work() { Some(Time::ZERO) } else { deadline };
         bus.set_timer(&mut self.timer, Timer::Openings, at.map(|at| at.max(next_iteration(bus.now))));
+    }
+
+    fn record_progress(&mut self, now: Time) {
+        if std::mem::replace(&mut self.progress, now) != now {
+            self.just_opened.clear();
+        }
+    }
+
+    /// Whether this iteration has told a client that its channel is open. The client then subscribes at once.
+    #[inline]
+    pub(in crate::broker) fn has_just_opened(&self, now: Time, channel: ChannelId) -> bool {
+        self.progress == now && self.just_opened.contains(&channel)
     }
 
     fn has_work(&self) -> bool {

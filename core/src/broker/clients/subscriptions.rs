@@ -1,13 +1,14 @@
 //! Admission of clients, from the request to the active subscription and its end.
 //!
-//! A pending subscription waits for up to four things in turn: this shard's interest is acknowledged, shard 0 counts the
+//! After the [entrance](crate::broker::bus::entrance), a pending subscription waits for up to four things in turn:
+//! this shard's interest is acknowledged, shard 0 counts the
 //! client against the node's limits, the channel's owner admits it if the channel has a limit or a queue, and the primary sends the
 //! first page if there is a history. On a bridged channel it may also wait for the bridge, after the first step. A client may add subscriptions to further channels, which skip the second step.
 
-use std::collections::VecDeque;
 use std::net::IpAddr;
 
 use super::bridge::Waits;
+use crate::auth::account::Account;
 use crate::auth::admission::{Headcount, SerialCipher, Verdict};
 use crate::auth::backend_response::Scope;
 use crate::auth::grant::Grant;
@@ -17,6 +18,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Since};
 use crate::base::id::{ChannelId, ClientId, FIRST_SHARD, ShardId};
 use crate::broker::access::quotas;
+use crate::broker::bus::entrance::Arrival;
 use crate::broker::bus::interface::{
     AdapterId, Admitted, Key, Notification, Rejection, Replay, Role, Sink, Subscribe, Subscribing, Tag,
 };
@@ -30,7 +32,7 @@ use crate::broker::router::table::{ChannelEntry, Entry, FirstHop, Receiver, Slot
 use crate::model::pattern::Pattern;
 use crate::model::storage::StorageError;
 use crate::peer_message::presence::PresenceBroadcast;
-use crate::peer_message::{AssignedBatch, AssignedMessage, LinkMessage, NodeCommand, Paced, Page, Wanted};
+use crate::peer_message::{AssignedBatch, AssignedMessage, LinkMessage, NodeCommand, Page, Wanted};
 use crate::settings::Config;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Limit;
@@ -51,12 +53,22 @@ struct Pending {
     asked: Option<u64>,
     /// Whether it only waits for its first page.
     is_granted: bool,
+    is_at_entrance: bool,
     role: Role,
 }
 
 impl Pending {
     fn new(adapter: AdapterId, client: ClientId, request: Subscribe, slot: Option<SlotIndex>, role: Role) -> Self {
-        Pending { adapter: Some(adapter), client, request, slot, asked: None, is_granted: false, role }
+        Pending {
+            adapter: Some(adapter),
+            client,
+            request,
+            slot,
+            asked: None,
+            is_granted: false,
+            is_at_entrance: false,
+            role,
+        }
     }
 
     fn first_page(&self) -> Wanted {
@@ -106,8 +118,6 @@ pub(in crate::broker) struct Subscriptions {
     /// Makes client ids unguessable. Its key is drawn at the first use.
     cipher: Option<SerialCipher>,
     bridge_waits: Waits,
-    /// The pending subscriptions that ask for admission once this shard is no longer ahead of shard 0.
-    paced: VecDeque<Key>,
 }
 
 fn is_decided_by_owner(bus: &Bus, channel: ChannelId, pull: bool) -> bool {
@@ -131,7 +141,6 @@ impl Subscriptions {
             count,
             cipher: None,
             bridge_waits: Waits::default(),
-            paced: VecDeque::new(),
         }
     }
 
@@ -145,20 +154,30 @@ impl Subscriptions {
         client
     }
 
-    /// Returns `None` if the channel does not exist.
+    /// Returns `None` if the channel does not exist. `has_waited`: it has waited for the channel to open, and skips the entrance.
     pub(in crate::broker) fn subscribe(
         &mut self,
         bus: &mut Bus,
         adapter: AdapterId,
         request: Subscribe,
         role: Role,
+        has_waited: bool,
     ) -> Option<Subscribing> {
         let channel = request.grant.channel();
         let slot = bus.slot(channel)?;
         let request = Subscribe { pull: request.pull && request.grant.permissions().receive, ..request };
         let client = self.next_client(bus, slot);
         let client = if request.once { client.once() } else { client };
-        let entry = bus.router.table.enter(slot, client.serial, interest::acknowledgements_needed(bus, channel));
+        let key = Key::of(client);
+        bus.router.table.reserve(slot);
+        if !has_waited && !bus.common.entrance.is_open() {
+            let account = Account::new(request.grant.identity(), request.from);
+            bus.common.entrance.push(Some(account), Arrival::Subscription(key));
+            let pending = Pending::new(adapter, client, request, Some(slot), role);
+            self.pending.insert(key, Pending { is_at_entrance: true, ..pending });
+            return Some(Subscribing::Pending(key));
+        }
+        let entry = bus.router.table.announce(slot, key.0, interest::acknowledgements_needed(bus, channel));
         let is_immediate = entry == Entry::Ready
         && role == Role::Client
         // Messages that this shard has sent to itself must not be overtaken.
@@ -178,14 +197,49 @@ impl Subscriptions {
                 role,
             }));
         }
-        let key = Key::of(client);
         self.pending.insert(key, Pending::new(adapter, client, request, Some(slot), role));
+        let steps = self.start(bus, channel, key, entry);
+        if !has_waited {
+            bus.count_arrival(steps);
+        }
+        Some(Subscribing::Pending(key))
+    }
+
+    /// A subscription has its turn at the entrance.
+    pub(in crate::broker) fn on_turn(&mut self, bus: &mut Bus, readers: &mut Readers, key: Key) {
+        let Some(pending) = self.pending.get_mut(&key) else { return };
+        let channel = pending.request.grant.channel();
+        pending.is_at_entrance = false;
+        // A client that has given up may have asked again, and must not take two turns.
+        match pending.slot.filter(|slot| pending.adapter.is_some() && bus.router.table.find(channel) == Some(*slot)) {
+            Some(slot) => {
+                let entry = bus.router.table.announce(slot, key.0, interest::acknowledgements_needed(bus, channel));
+                let steps = self.start(bus, channel, key, entry);
+                bus.count_arrival(steps);
+            }
+            None => {
+                self.settle(bus, readers, key, Verdict::Absent.into());
+                bus.remove_if_idle(channel);
+            }
+        }
+    }
+
+    /// Takes the first step after the entrance. Returns the number of steps that involve shard 0.
+    fn start(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, entry: Entry) -> usize {
         match entry {
             Entry::Ready => self.request_admission(bus, key),
             Entry::Announce => interest::announce(bus, channel),
             Entry::Wait => {}
         }
-        Some(Subscribing::Pending(key))
+        1 + usize::from(entry == Entry::Announce)
+    }
+
+    /// Why a pending subscription has not been admitted in time.
+    pub(in crate::broker) fn cause_of_timeout(&self, key: Key) -> Rejection {
+        match self.pending.get(&key).is_some_and(|pending| pending.is_at_entrance) {
+            true => Rejection::EntranceFull,
+            false => Rejection::Unavailable,
+        }
     }
 
     /// Admits a client that subscribes later. `label` must be the id of a named channel, or [`ChannelId::NONE`].
@@ -260,31 +314,7 @@ impl Subscriptions {
         }
     }
 
-    /// An admitted subscription reads its first page and joins the presence, which other nodes take part in.
     fn ask_for_admission(&mut self, bus: &mut Bus, key: Key) {
-        let is_subscription = || self.pending.get(&key).is_some_and(|pending| pending.slot.is_some());
-        if bus.common.pacing.is_ahead(Paced::Arrivals) && is_subscription() {
-            return self.paced.push_back(key);
-        }
-        self.send_admission_request(bus, key);
-    }
-
-    /// Shard 0 has caught up. The subscriptions that have come furthest go first.
-    pub(in crate::broker) fn continue_admitting(&mut self, bus: &mut Bus, readers: &mut Readers) {
-        while !bus.common.pacing.is_ahead(Paced::Arrivals) {
-            let Some(key) = self.paced.pop_front() else {
-                self.paced = VecDeque::new();
-                return interest::continue_announcing(bus);
-            };
-            // A client that has given up may have asked again, and must not take two turns.
-            match self.pending.get(&key).is_some_and(|pending| pending.adapter.is_none()) {
-                true => self.settle(bus, readers, key, Verdict::Undecided.into()),
-                false => self.send_admission_request(bus, key),
-            }
-        }
-    }
-
-    fn send_admission_request(&mut self, bus: &mut Bus, key: Key) {
         if let Some(pending) = self.pending.get_mut(&key) {
             let (epoch, &Subscribe { ref grant, from, pull, .. }) = (bus.epoch(), &pending.request);
             pending.asked = Some(epoch);
@@ -304,9 +334,6 @@ impl Subscriptions {
                 Role::Added => {
                     bus.send(LinkMessage::Seated { client, verdict: Verdict::Seated, epoch: ANY_EPOCH, stamp: None })
                 }
-            }
-            if pending.slot.is_some() {
-                bus.count_paced(Paced::Arrivals);
             }
         }
     }
@@ -441,6 +468,7 @@ impl Subscriptions {
                 | Rejection::JwtExpired
                 | Rejection::JwtRevoked
                 | Rejection::Unavailable
+                | Rejection::EntranceFull
                 | Rejection::RelayOverloaded
                 | Rejection::PresenceFull
                 | Rejection::MemoryExhausted => {}
@@ -582,7 +610,7 @@ impl Subscriptions {
                     if client.life == bus.node_session() {
                         bus.broadcast(None, channel, client, PresenceBroadcast::Left);
                     }
-                    bus.count_paced(Paced::Departures);
+                    bus.count_departure();
                 }
                 Withdrawal::Subscribers(channel) => match bus.router.table.find(channel) {
                     Some(slot) => {
@@ -590,7 +618,7 @@ impl Subscriptions {
                         // Any number of subscribers may have left. A withdrawal implies the new number.
                         report_departure(bus, readers, channel, slot, if is_last { 0 } else { usize::MAX }, is_last);
                     }
-                    None => bus.count_paced(Paced::Departures),
+                    None => bus.count_departure(),
                 },
             }
         }
@@ -638,7 +666,7 @@ fn report_departure(
         readers.unfollow_if_idle(bus, channel);
     }
     bus.remove_if_idle(channel);
-    bus.count_paced(Paced::Departures);
+    bus.count_departure();
 }
 
 fn admit(bus: &mut Bus, pending: Pending, position: Option<u64>, page: Option<Box<Page>>, translated: Option<Cursor>) {

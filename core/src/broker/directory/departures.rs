@@ -1,16 +1,21 @@
 //! On shard 0: drops the interests of nodes that have left, in bounded steps.
 //!
-//! Until the pass reaches a channel, the channel still lists those nodes. The links drop the messages for them.
+//! Until the pass reaches a channel, the channel still lists those nodes. The links drop the messages for them. Subscriptions wait for
+//! their acknowledgements, however, so the channels that lack one come first.
 
 use super::interest;
 use crate::base::id::NodeSession;
 use crate::broker::bus::Bus;
 use crate::broker::router::table::SlotIndex;
 
+/// The channels in one step whose subscriptions continue. Those have passed the entrance, so nothing else paces them.
+const AWAITING_PER_STEP: usize = 64;
+
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Departures {
     /// Empty while there is no pass.
     ended: Vec<NodeSession>,
+    next_awaiting: SlotIndex,
     next: SlotIndex,
 }
 
@@ -23,7 +28,7 @@ impl Departures {
         if !ended.is_empty() {
             bus.common.known_nodes.retain(|node| !ended.contains(node));
             self.ended.extend(ended);
-            self.next = 0;
+            (self.next_awaiting, self.next) = (0, 0);
             self.step(bus);
         }
     }
@@ -32,18 +37,37 @@ impl Departures {
         if self.is_done() {
             return;
         }
-        for slot in bus.next_slots(&mut self.next) {
-            if let Some(channel) = bus.router.table.at(slot).filter(|entry| entry.nodes.is_some()).map(|entry| entry.id)
-            {
-                for node in &self.ended {
-                    interest::remove_node(bus, *node, channel);
-                }
+        if self.visit_awaiting(bus) {
+            for slot in bus.next_slots(&mut self.next) {
+                self.visit(bus, slot);
+            }
+            if self.next >= bus.router.table.slot_count() {
+                self.ended.clear();
             }
         }
         // Channels that the pass had not reached yet may have sent messages to those nodes.
         bus.remove_windows_of_ended_nodes();
-        if self.next >= bus.router.table.slot_count() {
-            self.ended.clear();
+    }
+
+    /// Visits the next channels that lack an acknowledgement. Returns true if none is left.
+    fn visit_awaiting(&mut self, bus: &mut Bus) -> bool {
+        for _ in 0..bus.scaled(AWAITING_PER_STEP) {
+            let Some(slot) = bus.router.table.next_awaiting_nodes(self.next_awaiting) else {
+                // Later announcements wait for no ended node.
+                self.next_awaiting = SlotIndex::MAX;
+                return true;
+            };
+            self.next_awaiting = slot + 1;
+            self.visit(bus, slot);
+        }
+        false
+    }
+
+    fn visit(&self, bus: &mut Bus, slot: SlotIndex) {
+        if let Some(channel) = bus.router.table.at(slot).filter(|entry| entry.nodes.is_some()).map(|entry| entry.id) {
+            for node in &self.ended {
+                interest::remove_node(bus, *node, channel);
+            }
         }
     }
 }

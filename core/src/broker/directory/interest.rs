@@ -13,7 +13,7 @@ use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::router::table::{ChannelEntry, InterestState, SlotIndex};
 use crate::peer_message::directory::{Change, DirectoryMessage};
-use crate::peer_message::{LinkMessage, NodeCommand, Paced, PeerId};
+use crate::peer_message::{LinkMessage, NodeCommand, PeerId};
 
 fn is_routed_everywhere(bus: &Bus, channel: ChannelId) -> bool {
     bus.router.table.get(channel).is_some_and(ChannelEntry::is_routed_everywhere)
@@ -60,29 +60,12 @@ fn send_to_shards(bus: &mut Bus, channel: ChannelId, has_subscribers: bool, mess
     }
 }
 
-/// Announces that this shard is about to have subscribers on a channel, unless that must wait until shard 0 has caught up.
+/// Announces that this shard is about to have subscribers on a channel.
 pub(in crate::broker) fn announce(bus: &mut Bus, channel: ChannelId) {
-    match bus.common.pacing.is_ahead(Paced::Arrivals) {
-        true => bus.router.table.queue_announcement(channel),
-        false => send_announcement(bus, channel),
-    }
-}
-
-/// Sends the announcements that have waited, until this shard is ahead of shard 0 again.
-pub(in crate::broker) fn continue_announcing(bus: &mut Bus) {
-    while !bus.common.pacing.is_ahead(Paced::Arrivals)
-        && let Some(channel) = bus.router.table.next_announcement()
-    {
-        send_announcement(bus, channel);
-    }
-}
-
-fn send_announcement(bus: &mut Bus, channel: ChannelId) {
     send_to_shards(bus, channel, true, || LinkMessage::Interest { channel });
     if notifies_nodes(bus) {
         announce_to_nodes(bus, FIRST_SHARD, channel);
     }
-    bus.count_paced(Paced::Arrivals);
 }
 
 /// Announces that this shard has no subscribers on a channel any more.
@@ -156,6 +139,7 @@ fn announce_to_nodes(bus: &mut Bus, shard: ShardId, channel: ChannelId) {
         }
         state @ InterestState::No => {
             *state = InterestState::Under(bus.common.known_nodes.clone(), vec![shard]);
+            bus.router.table.set_awaiting_nodes(channel, true);
             send_to_nodes(bus, || LinkMessage::Interest { channel });
             false
         }
@@ -195,6 +179,7 @@ pub(in crate::broker) fn on_node_acknowledged(bus: &mut Bus, node: NodeSession, 
     if missing.is_empty() {
         let waiting = std::mem::take(waiting);
         entry.nodes().told = InterestState::Yes;
+        bus.router.table.set_awaiting_nodes(channel, false);
         for shard in waiting {
             bus.send_to_shard(shard, LinkMessage::InterestNoted { channel });
         }

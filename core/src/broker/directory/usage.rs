@@ -140,10 +140,12 @@ fn has_departure(bus: &Bus, entry: &ChannelEntry) -> bool {
 
 /// Whether a client of this shard waits on a channel, or one of a node that has just left.
 pub(in crate::broker) fn has_waiters(bus: &Bus, channel: ChannelId) -> bool {
-    bus.router
-        .table
-        .get(channel)
-        .is_some_and(|entry| entry.is_announced() || entry.has_pending_requests() || has_departure(bus, entry))
+    bus.router.table.get(channel).is_some_and(|entry| {
+        entry.is_announced()
+            || entry.has_pending_subscriptions()
+            || entry.has_pending_requests()
+            || has_departure(bus, entry)
+    })
 }
 
 /// Whether publish-only clients of this shard stop the countdown of a named channel.

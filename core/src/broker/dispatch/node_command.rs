@@ -4,6 +4,7 @@ use crate::base::id::ShardId;
 use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::control::{Proposal, Proposer};
+use crate::broker::bus::entrance::Arrival;
 use crate::broker::bus::interface::{BrokerEvent, ControlRequest, Key, Notification};
 use crate::broker::bus::reservations::Resource;
 use crate::broker::channels::expiry;
@@ -135,12 +136,18 @@ impl Broker {
                 self.apply_releases(cx);
             }
             NodeCommand::BatchSent(kind) => bus.send_to_shard(from, NodeCommand::BatchHandled(kind)),
-            NodeCommand::BatchHandled(kind) => {
-                bus.common.pacing.on_handled(kind);
-                match kind {
-                    Paced::Arrivals => self.subscriptions.continue_admitting(bus, &mut self.readers),
-                    Paced::Departures => Subscriptions::continue_withdrawing(bus, &mut self.readers),
+            NodeCommand::BatchHandled(Paced::Arrivals) => {
+                bus.common.entrance.on_batch_handled();
+                while let Some(arrival) = bus.common.entrance.pop() {
+                    match arrival {
+                        Arrival::Subscription(key) => self.subscriptions.on_turn(bus, &mut self.readers, key),
+                        Arrival::Ephemeral(channel, key) => self.ephemeral.enter(bus, channel, key),
+                    }
                 }
+            }
+            NodeCommand::BatchHandled(Paced::Departures) => {
+                bus.common.departure_window.on_handled();
+                Subscriptions::continue_withdrawing(bus, &mut self.readers);
             }
             NodeCommand::RemoteInterest(channel, is_interested) => {
                 interest::on_remote_interest(bus, channel, is_interested)

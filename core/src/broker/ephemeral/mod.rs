@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::bus::entrance::Arrival;
 use super::bus::interface::{
     AdapterId, Batch, BrokerEvent, EphemeralEvent, Key, NO_CONNECTION, Notification, ShardAddr, Sink, Tag,
 };
@@ -308,15 +309,29 @@ impl EphemeralChannels {
             // It takes the place of its own cancelled subscription.
             return Ok(());
         }
-        match bus.router.table.enter(slot, key.0, interest::acknowledgements_needed(bus, channel)) {
+        bus.router.table.reserve(slot);
+        // Only an announcement is work for shard 0.
+        match bus.common.entrance.is_open() || bus.router.table.in_slot(slot).is_some_and(|entry| entry.is_announced())
+        {
+            true => self.enter(bus, channel, key),
+            false => bus.common.entrance.push(None, Arrival::Ephemeral(channel, key)),
+        }
+        Ok(())
+    }
+
+    /// Continues a subscription that has passed the entrance. It may have been admitted together with another one already.
+    pub(super) fn enter(&mut self, bus: &mut Bus, channel: ChannelId, key: Key) {
+        let ephemeral = self.channels.get(&channel).filter(|ephemeral| ephemeral.waiting.contains_key(&key));
+        let Some(slot) = ephemeral.map(|ephemeral| ephemeral.slot) else { return };
+        match bus.router.table.announce(slot, key.0, interest::acknowledgements_needed(bus, channel)) {
             Entry::Ready => _ = self.on_interest_known(bus, channel, key),
             Entry::Announce => {
                 self.scheduler.spend(bus.now, broadcast_work(bus));
                 interest::announce(bus, channel);
+                bus.count_arrival(1);
             }
             Entry::Wait => {}
         }
-        Ok(())
     }
 
     /// This shard's interest is acknowledged. Returns whether `key` waits for an ephemeral channel.

@@ -111,6 +111,7 @@ impl Broker {
     pub(crate) fn update_gauges(&mut self) {
         self.store.update_gauges(&mut self.shared.router);
         self.shared.router.metrics.set_gauge(Gauge::Wildcards, self.wildcards.len() as u64);
+        self.shared.router.metrics.set_gauge(Gauge::SubscriptionsWaiting, self.shared.common.entrance.len() as u64);
         self.feeds.update_metrics(&self.store, &mut self.shared.router.metrics);
     }
 }

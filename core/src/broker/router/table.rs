@@ -4,7 +4,7 @@
 //! shard that routes the channel's messages knows of it. A client therefore receives every message published on any shard after
 //! its subscription is confirmed. The table sends no messages. Its return values tell the caller what to send.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
 use crate::base::dense::DenseMap;
@@ -38,8 +38,6 @@ pub struct Receiver {
 enum Announced {
     /// No interest is announced.
     No,
-    /// The announcement waits for its turn, and will then need this many acknowledgements. Shard 0 has no such state.
-    Queued(usize),
     /// This many acknowledgements are outstanding.
     Pending(usize),
     /// The interest is acknowledged.
@@ -245,7 +243,12 @@ impl ChannelEntry {
         self.nodes.get_or_insert_default()
     }
 
-    /// Returns whether this shard has active or pending subscriptions.
+    /// Returns whether a subscription is pending, if only at the entrance.
+    pub(crate) fn has_pending_subscriptions(&self) -> bool {
+        self.pending > 0
+    }
+
+    /// Returns whether this shard has subscriptions that are active, or have passed the entrance.
     pub(crate) fn is_announced(&self) -> bool {
         self.announced != Announced::No
     }
@@ -302,8 +305,8 @@ pub struct SubscriptionTable {
     last_uses: KeyedMap<ChannelId, Time>,
     /// The slots that may have a subscriber whom the channel's owner has admitted. Sealing an epoch visits only these.
     with_admitted: BTreeSet<SlotIndex>,
-    /// The slots whose announcement waits for its turn, unless their channel was removed.
-    queued: VecDeque<SlotIndex>,
+    /// On shard 0: the slots whose interest other nodes may have yet to acknowledge.
+    awaiting_nodes: BTreeSet<SlotIndex>,
 }
 
 impl Default for SubscriptionTable {
@@ -327,7 +330,7 @@ impl SubscriptionTable {
             by_client: DenseMap::default(),
             last_uses: KeyedMap::new(hash_key),
             with_admitted: BTreeSet::new(),
-            queued: VecDeque::new(),
+            awaiting_nodes: BTreeSet::new(),
         }
     }
 
@@ -347,8 +350,9 @@ impl SubscriptionTable {
 
     /// Empties the table. Returns an iterator that frees one entry at a time.
     pub(crate) fn take_entries(&mut self) -> impl Iterator<Item = ()> + use<> {
-        let SubscriptionTable { slots, free, index, recent: _, by_client, last_uses, with_admitted, queued } = self;
-        *queued = VecDeque::new();
+        let SubscriptionTable { slots, free, index, recent: _, by_client, last_uses, with_admitted, awaiting_nodes } =
+            self;
+        awaiting_nodes.clear();
         with_admitted.clear();
         *free = Vec::new();
         *by_client = DenseMap::default();
@@ -489,8 +493,20 @@ impl SubscriptionTable {
 
     /// Starts a pending subscription. `others` is the number of acknowledgements that an announcement needs.
     pub fn enter(&mut self, slot: SlotIndex, serial: u64, others: usize) -> Entry {
+        self.reserve(slot);
+        self.announce(slot, serial, others)
+    }
+
+    /// The first half of [`SubscriptionTable::enter`], which only keeps the entry and its interest from being removed.
+    pub(crate) fn reserve(&mut self, slot: SlotIndex) {
+        if let Some(entry) = self.at(slot) {
+            entry.pending += 1;
+        }
+    }
+
+    /// The second half, for a subscription that has had its turn.
+    pub(crate) fn announce(&mut self, slot: SlotIndex, serial: u64, others: usize) -> Entry {
         let Some(entry) = self.at(slot) else { return Entry::Ready };
-        entry.pending += 1;
         match entry.announced {
             Announced::Yes => Entry::Ready,
             Announced::No if others == 0 => {
@@ -502,36 +518,21 @@ impl SubscriptionTable {
                 entry.awaiting_acks.push(serial);
                 Entry::Announce
             }
-            Announced::Queued(_) | Announced::Pending(_) => {
+            Announced::Pending(_) => {
                 entry.awaiting_acks.push(serial);
                 Entry::Wait
             }
         }
     }
 
-    /// Postpones the announcement that [`SubscriptionTable::enter`] has asked for.
-    pub(crate) fn queue_announcement(&mut self, id: ChannelId) {
-        if let Some(slot) = self.find(id)
-            && let Some(entry) = self.at(slot)
-            && let Announced::Pending(acknowledgements) = entry.announced
-        {
-            entry.announced = Announced::Queued(acknowledgements);
-            self.queued.push_back(slot);
-        }
+    pub(crate) fn set_awaiting_nodes(&mut self, id: ChannelId, is_awaiting: bool) {
+        let Some(slot) = self.find(id) else { return };
+        _ = if is_awaiting { self.awaiting_nodes.insert(slot) } else { self.awaiting_nodes.remove(&slot) };
     }
 
-    /// Returns the channel whose announcement has waited longest. The caller must send it.
-    pub(crate) fn next_announcement(&mut self) -> Option<ChannelId> {
-        while let Some(slot) = self.queued.pop_front() {
-            if let Some(entry) = self.at(slot)
-                && let Announced::Queued(acknowledgements) = entry.announced
-            {
-                entry.announced = Announced::Pending(acknowledgements);
-                return Some(entry.id);
-            }
-        }
-        self.queued = VecDeque::new();
-        None
+    /// The first slot from `start` on whose interest other nodes may have yet to acknowledge.
+    pub(crate) fn next_awaiting_nodes(&self, start: SlotIndex) -> Option<SlotIndex> {
+        self.awaiting_nodes.range(start..).next().copied()
     }
 
     /// Records an acknowledgement of this shard's interest. The last one returns the clients that can now proceed.
@@ -543,7 +544,7 @@ impl SubscriptionTable {
                 entry.announced = Announced::Yes;
                 return std::mem::take(&mut entry.awaiting_acks);
             }
-            Announced::No | Announced::Queued(_) | Announced::Yes => {}
+            Announced::No | Announced::Yes => {}
         }
         Vec::new()
     }

@@ -244,6 +244,52 @@ fn the_interests_of_a_failed_node_are_dropped_in_steps_and_nothing_waits_for_it(
 }
 
 #[test]
+fn a_subscription_that_awaits_a_failed_node_continues_before_the_pass_reaches_it() {
+    let mut rig = Rig::with_small_steps(2);
+    let grants = rig.create_many(Pattern::PubSub, None);
+    for grant in &grants {
+        rig.receive(OTHER, LinkMessage::Interest { channel: grant.channel() });
+    }
+    rig.broker.shared.common.known_nodes.insert(NodeSession(2));
+    let grant = grants.last().unwrap().clone();
+    let request = Subscribe { grant, from: FROM, echo: true, pull: false, since: Since::Now, once: false };
+    rig.call(|broker, cx| broker.subscribe(cx, ADAPTER, request));
+    assert!(rig.notifications().is_empty());
+    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    let notifications = rig.notifications();
+    assert!(matches!(notifications[..], [Notification::Admitted(_)]), "{notifications:?}");
+}
+
+#[test]
+fn each_append_lets_one_more_history_move_while_the_window_is_full() {
+    let mut rig = Rig::with_small_steps(1);
+    let grants = rig.create_many(Pattern::PubSub, HISTORY);
+    for grant in &grants {
+        drop(rig.publish(grant.clone(), "hi"));
+    }
+    rig.add_node(2);
+    rig.complete_reports(Ledger::default());
+    // The other node confirms no copy, as if its inbox were full.
+    let moving = |rig: &mut Rig| {
+        for _ in 0..10 {
+            rig.next_iteration();
+            rig.notifications();
+        }
+        let channel_of = |(_, message): &(NodeSession, LinkMessage)| match message {
+            LinkMessage::Piece { channel, .. } => Some(*channel),
+            _ => None,
+        };
+        rig.broker.shared.router.outbox.iter().filter_map(channel_of).collect::<Vec<_>>()
+    };
+    let first = moving(&mut rig);
+    assert_eq!(first.len(), rig.call(|broker, cx| broker.shared.bus(cx).handover_window()));
+    for _ in 0..5 {
+        drop(rig.publish(Grant::configured(first[0], Permissions::ALL), "hi"));
+    }
+    assert_eq!(moving(&mut rig).len(), first.len() + 5);
+}
+
+#[test]
 fn live_groups_resume_in_steps_and_miss_nothing() {
     let mut rig = Rig::with_small_steps(1);
     let grants = rig.create_many(Pattern::PubSub, HISTORY);

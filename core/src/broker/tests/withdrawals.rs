@@ -7,6 +7,8 @@ use super::*;
 use crate::auth::identity::{Rights, Validity};
 use crate::broker::bus::pacing::DEPARTURES as BATCH;
 use crate::broker::bus::withdrawals::RELEASE_BATCHES_PER_ITERATION;
+use crate::broker::channels::open::Opener;
+use crate::model::name::ChannelName;
 use crate::peer_message::presence::PresenceBroadcast;
 use crate::peer_message::{Broadcast, Message, NodeCommand};
 
@@ -95,11 +97,18 @@ impl Node {
     }
 
     fn begin_subscribing(&mut self, channel: ChannelId) {
+        self.begin_subscribing_as("ada", channel);
+    }
+
+    fn begin_subscribing_as(&mut self, user: &str, channel: ChannelId) -> Key {
         let validity = Validity { issued: 0, expires: u64::MAX, ends_at: u64::MAX };
-        let identity = Identity::new("ada".into(), validity, "null".into(), Rights::Rules(serde_json::Value::Null));
+        let identity = Identity::new(user.into(), validity, "null".into(), Rights::Rules(serde_json::Value::Null));
         let grant = Grant::configured(channel, Permissions::ALL).with_identity(Some(Arc::new(identity)));
         let request = Subscribe { grant, from: FROM, echo: true, pull: false, since: Since::Now, once: false };
-        self.shards[HERE].call(|broker, cx| broker.subscribe(cx, ADAPTER, request)).unwrap();
+        match self.shards[HERE].call(|broker, cx| broker.subscribe(cx, ADAPTER, request)).unwrap() {
+            Subscribing::Pending(key) => key,
+            Subscribing::Admitted(admitted) => Key::of(admitted.client()),
+        }
     }
 
     /// Runs the shards only until the subscription is active.
@@ -288,6 +297,57 @@ fn a_waiting_withdrawal_spares_a_new_channel_with_the_same_id() {
     node.settle();
     assert_eq!(node.publish(id), [conn(CLIENTS as u32)]);
     assert!(!node.withdrawn().contains(&id));
+}
+
+#[test]
+fn a_user_who_never_stops_subscribing_does_not_delay_another() {
+    let mut node = Node::new();
+    let (busy, own) = (node.create(), node.create());
+    node.subscribe(busy);
+    for round in 0..12 {
+        (0..100).for_each(|_| node.begin_subscribing(busy));
+        if round == 4 {
+            node.begin_subscribing_as("bob", own);
+        }
+        [HERE, 0, 2].into_iter().for_each(|shard| node.run(shard));
+        node.confirm(own);
+    }
+    assert!(node.shards[HERE].broker.shared.common.entrance.len() > 500, "the entrance is not busy");
+    assert!(node.senders.iter().any(|sender| sender.channel == own));
+}
+
+#[test]
+fn a_subscription_that_times_out_at_the_entrance_names_it_and_leaves_nothing_behind() {
+    let mut node = Node::new();
+    let (busy, own) = (node.create(), node.create());
+    let entered = node.begin_subscribing_as("ada", busy);
+    (0..100).for_each(|_| node.begin_subscribing(busy));
+    let waiting = node.begin_subscribing_as("bob", own);
+    let broker = &mut node.shards[HERE].broker;
+    let causes = [entered, waiting].map(|key| broker.cause_of_timeout(key));
+    assert_eq!(causes, [Rejection::Unavailable, Rejection::EntranceFull]);
+    broker.cancel(waiting);
+    node.settle();
+    let broker = &node.shards[HERE].broker;
+    assert_eq!(broker.shared.common.entrance.len(), 0);
+    assert!(broker.entry(own).is_none_or(ChannelEntry::is_idle) && node.shards[0].broker.entry(own).is_none());
+}
+
+#[test]
+fn a_subscription_that_has_waited_for_its_channel_passes_a_full_entrance() {
+    let mut node = Node::new();
+    let (busy, own, name) = (node.create(), ChannelId::from_bits(1 << 20, 8), ChannelName::parse("user:bob").unwrap());
+    (0..100).for_each(|_| node.begin_subscribing(busy));
+    let rig = &mut node.shards[HERE];
+    rig.apply(Command::create(own, Channel { name: Some(name.clone()), ..Properties::new(Pattern::PubSub).into() }));
+    rig.call(|broker, cx| broker.open(cx, Tag { adapter: ADAPTER, key: Key(0) }, &name, Opener::NODE));
+    rig.call(|broker, cx| broker.on_message(cx, ShardId(0), NodeCommand::Confirmed(u64::MAX).into()));
+    let mut cause_after = |millis| {
+        node.shards[HERE].now = node.shards[HERE].now + Duration::from_millis(millis);
+        let key = node.begin_subscribing_as("bob", own);
+        node.shards[HERE].broker.cause_of_timeout(key)
+    };
+    assert_eq!([cause_after(0), cause_after(1)], [Rejection::Unavailable, Rejection::EntranceFull]);
 }
 
 #[test]

@@ -71,6 +71,8 @@ impl Listeners {
         };
         if !settings.allows(from) {
             self.reject(io, conn, listener, Reason::Address);
+        } else if io.cx.has_drain_deadline() {
+            self.reject(io, conn, listener, Reason::Broker(Rejection::Unavailable));
         } else if is_last {
             io.conns().count_file_shortage(RoomFor::Other);
             self.reject(io, conn, listener, Reason::OpenFiles);
@@ -193,7 +195,8 @@ impl Listeners {
         let is_handshaking = self.handshaking.contains_key(&pending.conn);
         self.wait(io, key, pending);
         if !is_extended {
-            let reason = if is_handshaking { Reason::TlsTimeout } else { Reason::Broker(Rejection::Unavailable) };
+            let reason =
+                if is_handshaking { Reason::TlsTimeout } else { Reason::Broker(io.broker.cause_of_timeout(key)) };
             self.reject_pending(io, key, reason);
         }
     }

@@ -63,6 +63,9 @@ impl Reason {
             Reason::Broker(Rejection::MemoryExhausted) => {
                 ("WRS_CLIENT_MEMORY is reached", StatusCode::SERVICE_UNAVAILABLE)
             }
+            Reason::Broker(Rejection::EntranceFull) => {
+                ("too many new subscriptions are waiting", StatusCode::SERVICE_UNAVAILABLE)
+            }
             Reason::Broker(Rejection::RelayOverloaded) => ("the relay is overloaded", StatusCode::SERVICE_UNAVAILABLE),
             Reason::Broker(Rejection::AddressFull) => {
                 ("WRS_MAX_CLIENTS_PER_ADDRESS is reached", StatusCode::TOO_MANY_REQUESTS)

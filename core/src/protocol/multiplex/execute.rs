@@ -277,6 +277,7 @@ impl Session<'_, '_> {
             return self.set_timeout(key, self.io.cx.config.seat_timeout);
         }
         self.cancel_wildcard(key);
+        let cause = self.io.broker.cause_of_timeout(key);
         let Some(stage) = self.take_request(key) else { return };
         let lane = stage.channel().cloned();
         match stage {
@@ -284,7 +285,7 @@ impl Session<'_, '_> {
                 self.refuse(&operation, Rejection::Unavailable.into());
             }
             Stage::Subscribing { reply, channel, .. } => {
-                self.fail_on(&reply, &channel, Rejection::Unavailable.into());
+                self.fail_on(&reply, &channel, cause.into());
             }
             Stage::Publishing { reply, channel, .. } => {
                 let detail = "The publish was not confirmed in time. The message may or may not have been published.";

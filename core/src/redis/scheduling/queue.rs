@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::turns::{FULL_WEIGHT, Turns};
+use super::turns::{self, FULL_WEIGHT};
 use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;
+use crate::auth::account_queue::AccountQueue;
 use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::ShardId;
 use crate::base::time::Time;
@@ -99,7 +100,7 @@ impl Route {
 #[derive(Debug)]
 pub(in crate::redis) struct Queue<T: Boxable> {
     /// By primary. `None` holds the requests whose slot has none.
-    ready: BoxedMap<Option<Address>, Turns<(Route, T)>>,
+    ready: BoxedMap<Option<Address>, AccountQueue<(Route, T)>>,
     delayed: BoxedMap<Time, Vec<(Route, T)>>,
 }
 
@@ -143,7 +144,7 @@ impl<T: Boxable> Queue<T> {
         weights: &AccountCounts,
     ) -> Option<(Route, T)> {
         loop {
-            let (route, item) = self.ready.get_mut(&Some(address.clone()))?.pop(weights)?;
+            let (route, item) = turns::pop(self.ready.get_mut(&Some(address.clone()))?, weights)?;
             if route.target(cx) == Some(address) {
                 return Some((route, item));
             }
@@ -153,8 +154,8 @@ impl<T: Boxable> Queue<T> {
 
     /// The weight for a read that [`Queue::pop_in_turn`] has just returned.
     pub(in crate::redis) fn weight_for(&self, route: &Route, address: &Address, weights: &AccountCounts) -> usize {
-        let turns = self.ready.get(&Some(address.clone())).zip(route.account());
-        turns.map_or(FULL_WEIGHT, |(turns, account)| turns.even_weight(account, weights)).max(route.weight_min)
+        let queue = self.ready.get(&Some(address.clone())).zip(route.account());
+        queue.map_or(FULL_WEIGHT, |(queue, account)| turns::even_weight(queue, account, weights)).max(route.weight_min)
     }
 
     pub(in crate::redis) fn release_due(&mut self, cx: &Context) {
@@ -167,7 +168,7 @@ impl<T: Boxable> Queue<T> {
 
     /// The slots or the primaries have changed.
     pub(in crate::redis) fn reroute(&mut self, cx: &Context) {
-        for (route, item) in std::mem::take(&mut self.ready).into_values().flat_map(Turns::into_items) {
+        for (route, item) in std::mem::take(&mut self.ready).into_values().flat_map(AccountQueue::into_items) {
             self.push(cx, Route { importer: None, ..route }, item);
         }
     }

@@ -102,6 +102,7 @@ table! {
         Channels => series("wrs_channels", "Number of channels."),
         FullestNamespace => series("wrs_fullest_namespace_percent", "The channels of the fullest namespace, as a percentage of its maxChannels."),
         Wildcards => series("wrs_wildcard_subscriptions", "Wildcard subscriptions of this node's clients."),
+        SubscriptionsWaiting => series("wrs_subscriptions_waiting", "New subscriptions that wait for their turn."),
         Draining => series("wrs_draining", "1 while the node is draining."),
         Links => series("wrs_links", "Other nodes that this node is connected to."),
         Apart => series("wrs_clusters_apart", "1 while another cluster is visible but cannot be merged, because both have channels."),
