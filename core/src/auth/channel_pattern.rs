@@ -67,7 +67,7 @@ enum Segment {
     Literal(Box<str>),
     Wildcard,
     /// A last `*` that matches only one segment.
-    OneSegment,
+    NarrowWildcard,
     Claim(ClaimPath),
 }
 
@@ -90,7 +90,7 @@ impl Segment {
     fn matches(&self, actual: &str, claims: &Value) -> bool {
         match self {
             Segment::Literal(text) => **text == *actual,
-            Segment::Wildcard | Segment::OneSegment => true,
+            Segment::Wildcard | Segment::NarrowWildcard => true,
             Segment::Claim(_) if actual == WILDCARD => false,
             Segment::Claim(path) => path.any(claims, |claim| match claim {
                 Value::String(text) => text == actual,
@@ -137,7 +137,7 @@ impl ChannelPattern {
         if let [.., Segment::Claim(claim), last @ Segment::Wildcard] = &mut *self.0
             && claim.is_same(user)
         {
-            *last = Segment::OneSegment;
+            *last = Segment::NarrowWildcard;
         }
         self
     }
@@ -146,7 +146,7 @@ impl ChannelPattern {
     pub(super) fn token(&self, depth: usize) -> Token<'_> {
         match self.0.get(depth) {
             None => Token::End,
-            Some(Segment::Wildcard | Segment::OneSegment) => Token::Wildcard,
+            Some(Segment::Wildcard | Segment::NarrowWildcard) => Token::Wildcard,
             Some(Segment::Literal(text)) => Token::Literal(text),
             Some(Segment::Claim(_)) => Token::Placeholder,
         }
@@ -188,7 +188,7 @@ impl ChannelPattern {
 
     /// Whether only the limit of [`ChannelPattern::for_user`] keeps the pattern from covering a name.
     pub(crate) fn is_too_short_for(&self, name: &str, claims: &Value) -> bool {
-        self.0.last() == Some(&Segment::OneSegment)
+        self.0.last() == Some(&Segment::NarrowWildcard)
             && segments(name).count() > self.0.len()
             && self.0.iter().zip(segments(name)).all(|(segment, actual)| segment.matches(actual, claims))
     }
@@ -212,7 +212,7 @@ impl fmt::Display for ChannelPattern {
             f.write_str(if index == 0 { "" } else { ":" })?;
             match segment {
                 Segment::Literal(text) => f.write_str(text)?,
-                Segment::Wildcard | Segment::OneSegment => f.write_str("*")?,
+                Segment::Wildcard | Segment::NarrowWildcard => f.write_str("*")?,
                 Segment::Claim(claim) => write!(f, "{{{}}}", claim.as_str())?,
             }
         }

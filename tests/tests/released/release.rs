@@ -368,8 +368,9 @@ impl Stored<'_> {
                     let cursor = format!("{}-{}", old.rsplit_once('-').unwrap().0, offset(&message["cursor"]));
                     json!({"cursor": cursor, "data": message["data"]})
                 };
-                let waiting =
-                    items(&wanted["messages"]).iter().filter(|it| offset(&it["cursor"]) > offset(&webhook["cursor"]));
+                let waiting = items(&wanted["messages"])
+                    .iter()
+                    .filter(|message| offset(&message["cursor"]) > offset(&webhook["cursor"]));
                 let due = Vec::from_iter(
                     waiting.map(with_old_cursor).chain([json!({"lost": null}), json!({"data": "more"})]),
                 );

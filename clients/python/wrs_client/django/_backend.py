@@ -149,7 +149,6 @@ class Backend(BaseTaskBackend):
             invocation = read_invocation(stored, parts["queue"], self.schedules)
         except UntrustedMessage as error:
             raise missing from error
-        # After a restore the task has a new cursor, and wrs also finds it by the one in the id.
         if not constant_time_compare(result_id, result_id_of(invocation, parts["cursor"])):
             raise missing
         result = load_result(self.alias, invocation, parts["cursor"])
