@@ -29,6 +29,7 @@ use crate::broker::directory::{counts, interest, usage};
 use crate::broker::router::Sender;
 use crate::broker::router::owner::needs_approval;
 use crate::broker::router::table::{ChannelEntry, Entry, FirstHop, Receiver, SlotIndex};
+use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
 use crate::model::storage::StorageError;
 use crate::peer_message::presence::PresenceBroadcast;
@@ -48,6 +49,7 @@ struct Pending {
     adapter: Option<AdapterId>,
     client: ClientId,
     request: Subscribe,
+    name: Option<ChannelName>,
     slot: Option<SlotIndex>,
     /// The epoch in which admission was last requested. From then on shard 0 counts the client.
     asked: Option<u64>,
@@ -58,11 +60,20 @@ struct Pending {
 }
 
 impl Pending {
-    fn new(adapter: AdapterId, client: ClientId, request: Subscribe, slot: Option<SlotIndex>, role: Role) -> Self {
+    fn new(
+        bus: &Bus,
+        adapter: AdapterId,
+        client: ClientId,
+        request: Subscribe,
+        slot: Option<SlotIndex>,
+        role: Role,
+    ) -> Self {
+        let name = bus.catalogue.name_of(request.grant.channel()).cloned();
         Pending {
             adapter: Some(adapter),
             client,
             request,
+            name,
             slot,
             asked: None,
             is_granted: false,
@@ -74,6 +85,12 @@ impl Pending {
     fn first_page(&self) -> Wanted {
         let wanted = following(self.request.since);
         if self.role == Role::Added { Wanted { limit: ADDED_FIRST_PAGE, ..wanted } } else { wanted }
+    }
+
+    /// Whether its name has another channel, or is about to, as after a conversion. Its client must then retry, and not give up.
+    fn is_replaced(&self, bus: &Bus) -> bool {
+        let current = self.name.as_ref().and_then(|name| bus.catalogue.find(name.as_str()));
+        current.is_some_and(|id| id != self.request.grant.channel() || bus.is_conversion_due(id))
     }
 
     fn is_subscriber(&self) -> bool {
@@ -173,7 +190,7 @@ impl Subscriptions {
         if !has_waited && !bus.common.entrance.is_open() {
             let account = Account::new(request.grant.identity(), request.from);
             bus.common.entrance.push(Some(account), Arrival::Subscription(key));
-            let pending = Pending::new(adapter, client, request, Some(slot), role);
+            let pending = Pending::new(bus, adapter, client, request, Some(slot), role);
             self.pending.insert(key, Pending { is_at_entrance: true, ..pending });
             return Some(Subscribing::Pending(key));
         }
@@ -197,7 +214,7 @@ impl Subscriptions {
                 role,
             }));
         }
-        self.pending.insert(key, Pending::new(adapter, client, request, Some(slot), role));
+        self.pending.insert(key, Pending::new(bus, adapter, client, request, Some(slot), role));
         let steps = self.start(bus, channel, key, entry);
         if !has_waited {
             bus.count_arrival(steps);
@@ -253,7 +270,7 @@ impl Subscriptions {
         let (client, grant) = (bus.next_client(), Grant::configured(label, Permissions::ALL));
         let request = Subscribe { grant, from, echo: false, pull: false, since: Since::Now, once: false };
         let key = Key::of(client);
-        self.pending.insert(key, Pending::new(adapter, client, request, None, Role::Client));
+        self.pending.insert(key, Pending::new(bus, adapter, client, request, None, Role::Client));
         self.request_admission(bus, key);
         key
     }
@@ -435,6 +452,7 @@ impl Subscriptions {
         // The channel may have been removed here while its owner still had it.
         let exists = pending.slot.is_none_or(|slot| bus.router.table.find(channel) == Some(slot));
         let rejection = match decision.verdict {
+            verdict if (!exists || verdict == Verdict::Absent) && pending.is_replaced(bus) => Rejection::Unavailable,
             _ if !exists => Rejection::NoChannel,
             Verdict::Absent => Rejection::NoChannel,
             Verdict::NodeFull => Rejection::NodeFull,

@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::cursor::LogId;
 use crate::model::channel::Properties;
+use crate::model::name::ChannelName;
 use crate::peer_message::{Ledger, NodeCommand, Step, SubscriptionRequest, Ticket};
 
 /// The items in one step with the `list_chunk` of these tests.
@@ -258,6 +259,24 @@ fn a_subscription_that_awaits_a_failed_node_continues_before_the_pass_reaches_it
     rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
     let notifications = rig.notifications();
     assert!(matches!(notifications[..], [Notification::Admitted(_)]), "{notifications:?}");
+}
+
+#[test]
+fn a_pending_subscription_must_retry_if_its_channel_is_converted() {
+    let mut rig = Rig::with_small_steps(2);
+    rig.broker.shared.common.known_nodes.insert(NodeSession(2));
+    let (old, id) = (ChannelId::from_bits(1, 4), ChannelId::from_bits(2, 4));
+    let named = |storage| Channel {
+        name: ChannelName::parse("room:1").ok(),
+        ..Properties { history: HISTORY, storage, ..Properties::new(Pattern::PubSub) }.into()
+    };
+    rig.change(Command::create(old, named(None)));
+    let grant = Grant::configured(old, Permissions::ALL);
+    let request = Subscribe { grant, from: FROM, echo: true, pull: false, since: Since::Now, once: false };
+    rig.call(|broker, cx| broker.subscribe(cx, ADAPTER, request));
+    rig.change(Command::Convert { old, id, channel: named(Some(Default::default())) });
+    let notifications = rig.notifications();
+    assert!(matches!(notifications[..], [Notification::Rejected(Rejection::Unavailable)]), "{notifications:?}");
 }
 
 #[test]
