@@ -16,7 +16,7 @@ pub(crate) enum Phase {
     Serving,
     /// The shard still serves, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Stopping,
-    /// The shard refuses new clients, closes its clients in batches, and still serves the others.
+    /// The shard closes its clients in batches, and still serves the others.
     Pacing,
     /// The shard accepts nothing new.
     Draining,

@@ -8,7 +8,7 @@ pub(super) enum Drain {
     No,
     /// The shard serves until then, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Announced(Time),
-    /// The shard refuses new clients, and closes its clients in batches. It still serves the others and their requests, and stops by `until`.
+    /// The shard has stopped listening, and closes its clients in batches. It still serves the others, and stops by `until`.
     Pacing {
         until: Time,
         pacing: Pacing,

@@ -51,6 +51,7 @@ impl Dispatcher<'_> {
         let config = self.io.cx.config;
         match &mut *self.drain {
             Drain::Announced(_) => {
+                self.io.cx.out.emit(Effect::StopListening);
                 let pacing = Pacing::new(now, config, self.io.transport.client_count());
                 self.close_batch(now + config.drain_timeout, pacing, 0);
             }
@@ -99,7 +100,6 @@ impl Dispatcher<'_> {
             *self.drain = Drain::Pacing { until, pacing, position };
             return;
         }
-        io.cx.out.emit(Effect::StopListening);
         let last_call = until - io.cx.config.discard_timeout.min(io.cx.config.drain_timeout / 4);
         *self.drain = Drain::Until { until, next: Some((last_call, Step::LastCall)) };
         io.cx.env.phase = context::Phase::Draining;

@@ -122,12 +122,6 @@ fn the_clients_of_later_batches_are_served_until_they_are_closed() {
     let closed = crowd.iter().filter(|socket| relays.close_code(socket) == Some(1001)).count();
     assert!((490..500).contains(&closed), "each of the two shards closes a batch, but {closed} clients are closed");
 
-    for target in ["/channels/room:1/stream", "/stream?channels=room:1"] {
-        let refused = relays.send(0, "GET", target, API_TOKEN, "", "").conn;
-        assert!(relays.node(0).text(refused).starts_with("HTTP/1.1 503") && relays.node(0).has_ended(refused));
-    }
-    assert_eq!(relays.request(0, "POST", "/channels/jobs:polled/leases", API_TOKEN, "", "").status, 200);
-
     let last = crowd.last_mut().unwrap();
     relays.call(last, &json!({"op": "subscribe", "channel": "room:2"}));
     relays.wait(Duration::from_millis(100));
