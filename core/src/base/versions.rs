@@ -73,5 +73,3 @@ pub(crate) const WAKE_UPS_SINCE: u8 = 12;
 pub(crate) const CONVERSIONS_SINCE: u8 = 13;
 /// A webhook continues in the log from before a restore (`Request::ReadEarlierLog`).
 pub(crate) const EARLIER_LOGS_SINCE: u8 = 13;
-/// A `Turns::Taken` that assigns only the first messages of its batch.
-pub(crate) const PARTIAL_ASSIGNMENTS_SINCE: u8 = 13;

@@ -8,7 +8,6 @@ use super::shares::BatchHeader;
 use super::{Addressing, Router, Sender};
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::time::Time;
-use crate::base::versions::PARTIAL_ASSIGNMENTS_SINCE;
 use crate::broker::router::assignments::{Awaited, Run};
 use crate::codec::frame;
 use crate::effect::{Actions, Effect};
@@ -98,16 +97,10 @@ impl Router {
         count: usize,
         taken: Taken,
     ) -> Turns {
-        let Some(owner) = self.owners.get_mut(&channel) else { return Turns::Gone };
-        let taken = assign_from_queue(&mut owner.queue, kind, from, count, taken);
-        let assigned = taken.turns().len();
-        if assigned == count || assigned > 0 && self.membership.members().all_support(PARTIAL_ASSIGNMENTS_SINCE) {
-            return Turns::Taken(taken);
+        match self.owners.get_mut(&channel) {
+            Some(owner) => assign_from_queue(&mut owner.queue, kind, from, count, taken),
+            None => Turns::Gone,
         }
-        for (client, _) in taken.iter().filter(|(client, _)| client.is_once()) {
-            owner.queue.to_tail(client);
-        }
-        unassigned(kind)
     }
 
     /// Handles the owner's response to an assignment request. A failed owner's response can arrive while the queue is
@@ -131,15 +124,7 @@ impl Router {
         let Run { channel, from, frames, .. } = batch;
         let (channel, from, slot) = (*channel, *from, self.table.find(*channel));
         match turns {
-            Turns::Taken(taken) => {
-                let end = self.distribute(BatchHeader { channel, from, slot }, taken, frames, epoch, out);
-                if let &Awaited::Turns(kind) = &batch.awaited
-                    && end < frames.len()
-                {
-                    let rest = Run { frames: frames.slice(end..), ..batch.clone() };
-                    self.deliver_assigned(&rest, &unassigned(kind), epoch, out);
-                }
-            }
+            Turns::Taken(taken) => self.distribute(BatchHeader { channel, from, slot }, taken, frames, epoch, out),
             Turns::Back => {
                 let address = Addressing { slot, from, to: from, tell: false };
                 self.deliver_local(address, None, frames.clone(), frame::count(frames), out);
@@ -175,13 +160,8 @@ impl Router {
     }
 }
 
-/// What becomes of messages for which there is no recipient.
-fn unassigned(kind: AssignmentRule) -> Turns {
-    if kind == AssignmentRule::Pull { Turns::Back } else { Turns::Nobody }
-}
-
-/// Assigns the next `count` messages of `from`, reusing the memory of `taken`. Polls take one each, so the recipients can run out.
-fn assign_from_queue(queue: &mut Queue, kind: AssignmentRule, from: ClientId, count: usize, mut taken: Taken) -> Taken {
+/// Assigns the next `count` messages of `from`, reusing the memory of `taken`.
+fn assign_from_queue(queue: &mut Queue, kind: AssignmentRule, from: ClientId, count: usize, mut taken: Taken) -> Turns {
     taken.clear(count);
     let (clients, mut first) = (queue.len(), None);
     while taken.turns().len() < count {
@@ -189,7 +169,13 @@ fn assign_from_queue(queue: &mut Queue, kind: AssignmentRule, from: ClientId, co
             AssignmentRule::Pull => queue.choose(from),
             AssignmentRule::Request => queue.choose_other(from),
         };
-        let Some(turn) = turn else { break };
+        let Some(turn) = turn else {
+            // A batch is assigned entirely or not at all, so requeue the one-shot subscribers already chosen.
+            for (client, _) in taken.iter().filter(|(client, _)| client.is_once()) {
+                queue.to_tail(client);
+            }
+            return if kind == AssignmentRule::Pull { Turns::Back } else { Turns::Nobody };
+        };
         let before = taken.turns().len();
         taken.push(turn);
         if before == 0 {
@@ -201,7 +187,7 @@ fn assign_from_queue(queue: &mut Queue, kind: AssignmentRule, from: ClientId, co
             queue.skip_rounds(times);
         }
     }
-    taken
+    Turns::Taken(taken)
 }
 
 #[cfg(test)]
@@ -339,7 +325,7 @@ mod tests {
                     expected.push(slow.choose(client(sender)).unwrap());
                 }
                 let turns = assign_from_queue(&mut queue, AssignmentRule::Pull, client(sender), count, Taken::default());
-                prop_assert_eq!(turns, expected);
+                prop_assert_eq!(turns, Turns::Taken(expected));
             }
         }
 
@@ -348,7 +334,8 @@ mod tests {
             mut queue in queue(),
             sizes in vec(prop_oneof![6 => 1..9_usize, 1 => 500..520_usize, 1 => 4_080..4_100_usize], 1..40),
         ) {
-            let taken = assign_from_queue(&mut queue, AssignmentRule::Pull, client(3), sizes.len(), Taken::default());
+            let turns = assign_from_queue(&mut queue, AssignmentRule::Pull, client(3), sizes.len(), Taken::default());
+            let Turns::Taken(taken) = turns else { panic!("{turns:?}") };
             let clients: Vec<ClientId> = taken.iter().map(|(client, _)| client).collect();
             let (mut batch, mut expected, mut got) = (BytesMut::new(), Vec::new(), Vec::new());
             for ((size, to), n) in sizes.into_iter().zip(&clients).zip(0..) {
