@@ -97,6 +97,18 @@ fn another_user_replaces_a_request_that_hangs() {
 }
 
 #[test]
+fn late_errors_lower_the_limit() {
+    let mut rig = Rig::start(&[], &[]);
+    rig.post_as_users("slow", 64);
+    rig.app.wait(3 * SECOND);
+    for call in std::mem::take(&mut rig.app.node.calls) {
+        rig.app.node.respond(&call, Ok(UrlResponse { status: 504, ..UrlResponse::default() }));
+    }
+    rig.post_as_users("other", 64);
+    assert_eq!(rig.app.node.calls.len(), 16);
+}
+
+#[test]
 fn a_quick_error_cancels_no_overdue_request() {
     let mut rig = Rig::start(&[], &[]);
     rig.post_as_users("slow", 10);

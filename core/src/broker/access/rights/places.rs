@@ -118,13 +118,15 @@ impl Places {
         self.newest_answered >= Some(sent_at + timeout / 2)
     }
 
-    /// A request has got a valid response. An error may come from a gateway, and says nothing about the backend's queue.
-    pub(super) fn on_response(&mut self, sent_at: Time, is_late: bool) {
+    /// An overdue request has got a response. An error counts too, because a backend with a deadline reports its backlog that way.
+    pub(super) fn lower_limit(&mut self) {
+        self.reduction = (self.reduction + 2).min(2 * (PLACES_MAX - LIMIT_MIN));
+    }
+
+    /// A quick error may come from a gateway, so only a valid response shows that the backend keeps up.
+    pub(super) fn on_valid_response(&mut self, sent_at: Time, is_late: bool) {
         self.newest_answered = self.newest_answered.max(Some(sent_at));
-        self.reduction = match is_late {
-            true => (self.reduction + 2).min(2 * (PLACES_MAX - LIMIT_MIN)),
-            false => self.reduction.saturating_sub(1),
-        };
+        self.reduction = self.reduction.saturating_sub(usize::from(!is_late));
     }
 
     pub(super) fn remove(&mut self, number: u64) {
@@ -161,7 +163,7 @@ mod tests {
 
     fn respond(places: &mut Places, count: usize, is_late: bool) {
         for _ in 0..count {
-            places.on_response(Time::ZERO, is_late);
+            if is_late { places.lower_limit() } else { places.on_valid_response(Time::ZERO, false) }
         }
     }
 

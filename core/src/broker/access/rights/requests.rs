@@ -293,12 +293,15 @@ impl Requests {
         let Some(mut request) = self.remove(number) else { return };
         let is_late = request.stage == Stage::Overdue;
         let rights = response.and_then(|response| backend::read_response(&response, request.channels.keys()));
-        if let (Ok(_), Some(sent_at), Some(backend)) =
-            (&rights, request.sent_at, self.backends.get_mut(request.url.as_str()))
-        {
-            backend.places.on_response(sent_at, is_late);
-            if !is_late {
-                backend.timed_out.remove(request.identity.user());
+        if let (Some(sent_at), Some(backend)) = (request.sent_at, self.backends.get_mut(request.url.as_str())) {
+            if is_late {
+                backend.places.lower_limit();
+            }
+            if rights.is_ok() {
+                backend.places.on_valid_response(sent_at, is_late);
+                if !is_late {
+                    backend.timed_out.remove(request.identity.user());
+                }
             }
         }
         // An overdue request was counted at its timeout.
