@@ -59,7 +59,7 @@ impl Client {
     ) -> Result<UrlResponse, String> {
         let progress = Cell::new(Instant::now());
         let respond = async {
-            if let Some(stream) = self.pool.take(request, filter).await {
+            if let Some(stream) = self.pool.take(request, filter, may_resend).await {
                 let response = self.exchange(request, filter, stream, &progress).await?;
                 if response.is_ok() || !may_resend {
                     return response;

@@ -16,6 +16,9 @@ use super::filter::Filter;
 /// How long an idle connection is kept, and how many are. Many servers close an idle connection after five seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const IDLE_MAX: usize = 256;
+/// The longest idle time for a request that cannot be resent. Some servers close a connection after two seconds, and a request
+/// that crosses the close is lost.
+const FRESH_IDLE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Pool {
     idle: RefCell<BTreeMap<Key, Vec<IdleConnection>>>,
@@ -40,7 +43,7 @@ impl Key {
 }
 
 struct IdleConnection {
-    expires: Instant,
+    since: Instant,
     stream: Stream,
 }
 
@@ -50,9 +53,9 @@ impl Pool {
     }
 
     /// Takes the most recently used connection to the request's server that is still open.
-    pub(super) async fn take(&self, request: &UrlRequest, filter: Filter) -> Option<Stream> {
+    pub(super) async fn take(&self, request: &UrlRequest, filter: Filter, may_resend: bool) -> Option<Stream> {
         loop {
-            let mut stream = self.pop(request, filter)?;
+            let mut stream = self.pop(request, filter, if may_resend { IDLE_TIMEOUT } else { FRESH_IDLE_MAX })?;
             // An idle connection has nothing to read, unless the server has closed it or is about to.
             if poll_once(stream.read(&mut [0])).await.is_none() {
                 return Some(stream);
@@ -60,17 +63,17 @@ impl Pool {
         }
     }
 
-    fn pop(&self, request: &UrlRequest, filter: Filter) -> Option<Stream> {
+    fn pop(&self, request: &UrlRequest, filter: Filter, idle_max: Duration) -> Option<Stream> {
         let mut idle = self.idle.borrow_mut();
-        let IdleConnection { expires, stream } = idle.get_mut(&Key::new(request, filter))?.pop()?;
-        (expires > Instant::now()).then_some(stream)
+        let IdleConnection { since, stream } = idle.get_mut(&Key::new(request, filter))?.pop()?;
+        (since.elapsed() < idle_max).then_some(stream)
     }
 
     /// Keeps the connection of a finished request, or closes it if the pool is full.
     pub(super) fn put(&self, request: &UrlRequest, filter: Filter, stream: Stream) {
         let mut idle = self.idle.borrow_mut();
         if idle.values().map(Vec::len).sum::<usize>() < IDLE_MAX {
-            let connection = IdleConnection { expires: Instant::now() + IDLE_TIMEOUT, stream };
+            let connection = IdleConnection { since: Instant::now(), stream };
             idle.entry(Key::new(request, filter)).or_default().push(connection);
             self.signal_idle();
         }
@@ -80,10 +83,9 @@ impl Pool {
     pub(super) async fn evict_expired(&self) {
         while self.has_idle.1.recv().await.is_ok() {
             Timer::after(IDLE_TIMEOUT).await;
-            let now = Instant::now();
             let mut idle = self.idle.borrow_mut();
             for connections in idle.values_mut() {
-                connections.retain(|connection| connection.expires > now);
+                connections.retain(|connection| connection.since.elapsed() < IDLE_TIMEOUT);
             }
             idle.retain(|_, connections| !connections.is_empty());
             if !idle.is_empty() {

@@ -194,11 +194,21 @@ fn a_request_that_kills_its_handler_is_resent_once_and_a_task_never() {
 
 #[test]
 fn a_task_is_not_written_to_a_connection_that_the_receiver_has_closed() {
+    a_task_needs_a_new_connection(Vec::clear);
+}
+
+#[test]
+fn a_task_is_not_written_to_a_connection_that_the_receiver_may_close_soon() {
+    a_task_needs_a_new_connection(|_| thread::sleep(Duration::from_millis(1_500)));
+}
+
+fn a_task_needs_a_new_connection(after: impl FnOnce(&mut Vec<TcpStream>)) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     let (webhooks, notifier, completions) = on_loopback();
     let send = |call| webhooks.send(ShardId(0), call, challenge(port), notifier.clone());
-    drop(fill_pool(&listener, 3, send, &completions));
+    let mut pooled = fill_pool(&listener, 3, send, &completions);
+    after(&mut pooled);
     let serve = thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         assert!(stream.read(&mut [0; 4_096]).unwrap() > 0);
