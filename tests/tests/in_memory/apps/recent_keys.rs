@@ -110,6 +110,18 @@ fn on_a_node_and_on_a_relay() {
 }
 
 #[test]
+fn a_key_drops_only_the_same_message_and_claims_no_recipient_for_it() {
+    let mut rig = Rig::start("live:a");
+    let clients = [(0, "10%"), (1, "50%"), (0, "50%"), (1, "50%")].map(|(shard, text)| {
+        let conn = rig.send_on(shard, (ONE, API_TOKEN), "task-1", text);
+        assert_eq!(rig.status(conn), 200);
+        body(&rig.app.node.response(conn).unwrap())["data"]["clients"].as_u64().unwrap()
+    });
+    assert_eq!(clients, [1, 1, 0, 0]);
+    assert_eq!(rig.received(), ["10%", "50%"]);
+}
+
+#[test]
 fn a_key_outlasts_the_creation_of_its_channel_but_not_its_deletion() {
     let mut rig = Rig::start("live:*");
     let ada = rig.app.jwt("ada", &json!({}));

@@ -79,6 +79,11 @@ fn scope_of(name: &ChannelName) -> ChannelId {
     ChannelId::named(Sha256::digest(name.as_str()).first_chunk().copied().unwrap_or_default())
 }
 
+/// Makes a key specific to its message. A retry has the same payload, and nothing would keep another message that was dropped.
+fn with_payload((key, message): (&u128, NewMessage)) -> u128 {
+    key ^ u128::from_le_bytes(Sha256::digest(message.payload).first_chunk().copied().unwrap_or_default())
+}
+
 fn decode(frames: &[u8]) -> Vec<NewMessage<'_>> {
     let text = |bytes| std::str::from_utf8(bytes).ok().filter(|text| !text.is_empty());
     let messages = frame::annotated(frames).map(|([user, name, _], opcode, payload)| {
@@ -130,8 +135,8 @@ impl Publishes {
         let claim = options.has_keys().then(|| Claim {
             scope,
             channel,
-            digest: options.idempotency_key,
-            message_digests: options.message_keys.to_vec(),
+            digest: options.idempotency_key.iter().zip(messages.clone()).map(with_payload).next(),
+            message_digests: options.message_keys.iter().zip(messages.clone()).map(with_payload).collect(),
             strict: options.strict_keys.cloned(),
             is_final,
         });
@@ -212,6 +217,10 @@ impl Publishes {
                 if verdict != Verdict::New || !self.publish_absent(bus, (tag, conn), &name, messages) {
                     bus.notify(tag, Notification::Published { cursor: None, clients: 0 });
                 }
+            }
+            // Without `resent`, the caller may be repeating its message until somebody gets it, and nobody gets this one.
+            (Verdict::Stored(_), _) if claim.as_ref().is_some_and(|claim| claim.strict.is_none()) => {
+                bus.notify(tag, Notification::Published { cursor: None, clients: 0 });
             }
             (Verdict::Stored(_), Target::Channel(Sender { channel, .. })) if bus.catalogue.get(channel).is_some() => {
                 let (stage, count) = (Stage::Count(None), self.request_count(bus, channel, tag.key));
