@@ -4,9 +4,11 @@ use super::channel::{Channel, Properties, Retention};
 use super::pattern::Pattern;
 
 impl Channel {
-    /// Whether first use has created it as a `pub-sub` channel whose messages are at most in memory.
+    /// Whether first use has created it as a `pub-sub` channel whose messages are at most in memory. A closable one is left
+    /// to end there, because its replacement would be an empty stream that is open again.
     pub(crate) fn is_convertible(&self) -> bool {
-        !self.is_durable() && !self.shared && self.pattern == Pattern::PubSub && self.is_created_on_use()
+        let is_in_memory = !self.is_durable() && !self.shared;
+        is_in_memory && !self.closable && self.pattern == Pattern::PubSub && self.is_created_on_use()
     }
 
     /// Whether a namespace converts its channels if first use creates this one in it.

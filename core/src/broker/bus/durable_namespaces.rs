@@ -5,20 +5,29 @@
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
+use crate::base::time::Time;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::Channel;
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct DurableNamespaces {
-    /// What first use creates in each. Empty while a member is too old, or a live node is known to have other namespaces.
-    on_use: BoxedMap<String, Channel>,
+    /// What first use creates in each, and since when its channels are due. Empty while a member is too old, or a live node is known
+    /// to have other namespaces.
+    on_use: BoxedMap<String, (Channel, Time)>,
     /// False while a live node has not reported its namespaces. Nothing is converted then, and nothing is confirmed from memory.
     is_agreed: bool,
 }
 
 impl DurableNamespaces {
-    pub(in crate::broker) fn new(on_use: BoxedMap<String, Channel>, is_agreed: bool) -> Self {
-        DurableNamespaces { on_use, is_agreed }
+    pub(in crate::broker) fn replace<'n>(
+        &mut self,
+        on_use: impl Iterator<Item = (&'n str, &'n Channel)>,
+        is_agreed: bool,
+        now: Time,
+    ) {
+        let due_since = |name: &str| self.on_use.get(name).map_or(now, |(_, since)| *since);
+        let on_use = on_use.map(|(name, channel)| (name.to_owned(), (channel.clone(), due_since(name)))).collect();
+        *self = DurableNamespaces { on_use, is_agreed };
     }
 
     pub(in crate::broker) fn is_agreed(&self) -> bool {
@@ -34,12 +43,12 @@ impl DurableNamespaces {
         !self.on_use.is_empty() && catalogue.is(id, |channel| self.on_use_for(channel).is_some())
     }
 
-    /// The channel that replaces one that is due.
-    pub(in crate::broker) fn replacement(&self, old: &Channel) -> Option<Channel> {
-        self.on_use_for(old).map(|on_use| old.converted(on_use))
+    /// The channel that replaces one that is due, and since when it is.
+    pub(in crate::broker) fn replacement(&self, old: &Channel) -> Option<(Channel, Time)> {
+        self.on_use_for(old).map(|(on_use, since)| (old.converted(on_use), *since))
     }
 
-    fn on_use_for(&self, channel: &Channel) -> Option<&Channel> {
+    fn on_use_for(&self, channel: &Channel) -> Option<&(Channel, Time)> {
         self.on_use.get(channel.name.as_ref().filter(|_| channel.is_convertible())?.namespace())
     }
 }

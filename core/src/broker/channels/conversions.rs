@@ -17,8 +17,10 @@ use crate::model::name::ChannelName;
 
 /// The most channels that one iteration examines, and the most conversions of a pass that await their outcome.
 const STEP_CHANNELS: usize = 256;
-/// The pause before the pass starts again after a conversion has failed.
+/// The pause before the pass starts again after a conversion has failed, or had to wait.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The time that a webhook gets for the last confirmed messages in memory, after the delay of its batches.
+const DELIVERY_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Conversions {
@@ -26,24 +28,38 @@ pub(in crate::broker) struct Conversions {
     remaining: Vec<String>,
     /// The last channel of that one that was examined.
     after: Option<ChannelName>,
+    /// Whether the pass has left out a channel that had to wait.
+    is_incomplete: bool,
     paused_until: Time,
     proposals: usize,
     timer: Option<Time>,
 }
 
-/// The change that converts a channel, or why it cannot be proposed now. `None` if the channel is not due.
-pub(super) fn command(bus: &mut Bus, old: ChannelId) -> Option<Result<Command, CreateError>> {
-    let mut channel = bus.common.durable_namespaces.replacement(bus.catalogue.channel(old)?)?;
+/// What to do about a channel that is due.
+pub(super) enum Step {
+    Propose(Command),
+    /// Its webhooks may still be sending the messages in memory. A later pass converts it.
+    Wait,
+    Refuse(CreateError),
+}
+
+/// `None` if the channel is not due.
+pub(super) fn next_step(bus: &mut Bus, old: ChannelId) -> Option<Step> {
+    let (mut channel, due_since) = bus.common.durable_namespaces.replacement(bus.catalogue.channel(old)?)?;
     if !store::is_available(bus, &channel) {
-        return Some(Err(CreateError::NeedsDataDir));
+        return Some(Step::Refuse(CreateError::NeedsDataDir));
     }
     if !bus.common.durable_namespaces.is_agreed() {
-        return Some(Err(CreateError::Unavailable));
+        return Some(Step::Refuse(CreateError::Unavailable));
+    }
+    let delay_ms = bus.catalogue.hooks().of(old).map(|(_, hook)| hook.batch.map_or(0, |batch| batch.delay_ms)).max();
+    if delay_ms.is_some_and(|millis| bus.now < due_since + Duration::from_millis(millis) + DELIVERY_TIME) {
+        return Some(Step::Wait);
     }
     // With the same id, peer messages about the history in memory that are still in flight would reach the durable one.
     let id = ChannelId::from_bits(bus.env.random.bits128(), bus.config.id_length);
     channel.draw_storage_key(&mut bus.env.random);
-    Some(Ok(Command::Convert { old, id, channel }))
+    Some(Step::Propose(Command::Convert { old, id, channel }))
 }
 
 impl Conversions {
@@ -55,7 +71,7 @@ impl Conversions {
             && bus.members().lives().next() == Some(bus.node_session());
         let names = bus.common.durable_namespaces.names().filter(|name| runs && bus.catalogue.namespace_len(name) > 0);
         self.remaining = names.cloned().collect();
-        self.after = None;
+        (self.after, self.is_incomplete) = (None, false);
         self.set_timer(bus);
     }
 
@@ -85,11 +101,19 @@ impl Conversions {
             self.remaining.pop();
         }
         for (_, id) in channels {
-            // Only a change of the members can remove an obstacle, and that starts a new pass.
-            if let Some(Ok(command)) = command(bus, id) {
-                self.proposals += 1;
-                control.propose(bus, Proposer::Conversion, command, None);
+            match next_step(bus, id) {
+                Some(Step::Propose(command)) => {
+                    self.proposals += 1;
+                    control.propose(bus, Proposer::Conversion, command, None);
+                }
+                Some(Step::Wait) => self.is_incomplete = true,
+                // Only a change of the members can remove an obstacle, and that starts a new pass.
+                Some(Step::Refuse(_)) | None => {}
             }
+        }
+        if self.remaining.is_empty() && self.is_incomplete {
+            self.paused_until = bus.now + RETRY_DELAY;
+            self.restart(bus);
         }
         self.set_timer(bus);
     }

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::conversions;
+use super::conversions::{self, Step};
 use crate::auth::account::Account;
 use crate::auth::grant::Denied;
 use crate::base::allowance::{Allowance, next_iteration};
@@ -99,7 +99,7 @@ enum Stage {
     Proposed,
     /// The change with this number has created the channel with this id.
     Unconfirmed(u64, ChannelId),
-    /// The channel may be about to expire.
+    /// The channel may be about to expire, or awaits its conversion.
     Fenced,
 }
 
@@ -383,8 +383,8 @@ impl Openings {
                 let pending = self.pending.len() as u64;
                 self.ask_store(bus, name.clone(), |bus, opener| creates_freely(bus, namespaces, &name, opener, pending))
             }
-            _ if let Some(command) = bus.catalogue.find(name.as_str()).and_then(|id| conversions::command(bus, id)) => {
-                self.convert(bus, control, name, command)
+            _ if let Some(step) = bus.catalogue.find(name.as_str()).and_then(|id| conversions::next_step(bus, id)) => {
+                self.convert(bus, control, name, step)
             }
             InStore::Unknown | InStore::Absent => self.propose(bus, control, namespaces, name, true),
             InStore::Settled { .. } => self.propose(bus, control, namespaces, name, false),
@@ -448,22 +448,17 @@ impl Openings {
     }
 
     /// A conversion needs no right to create, and counts towards no quota.
-    fn convert(
-        &mut self,
-        bus: &mut Bus,
-        control: &mut ControlRequests,
-        name: ChannelName,
-        command: Result<Command, CreateError>,
-    ) {
-        match (command, self.pending.get_mut(&name)) {
-            (Ok(command), Some(pending)) => {
+    fn convert(&mut self, bus: &mut Bus, control: &mut ControlRequests, name: ChannelName, step: Step) {
+        let Some(pending) = self.pending.get_mut(&name) else { return };
+        match step {
+            Step::Propose(command) => {
                 pending.stage = Stage::Proposed;
                 pending.attempts += 1;
                 self.proposals += 1;
                 control.propose(bus, Proposer::FirstUse(name, None), command, None);
             }
-            (Ok(_), None) => {}
-            (Err(error), _) => self.finish(&name, Err(error)),
+            Step::Wait => pending.stage = Stage::Fenced,
+            Step::Refuse(error) => self.finish(&name, Err(error)),
         }
     }
 

@@ -3,7 +3,6 @@
 use crate::base::id::ChannelId;
 use crate::base::versions::CONVERSIONS_SINCE;
 use crate::broker::Broker;
-use crate::broker::bus::durable_namespaces::DurableNamespaces;
 use crate::context::Cx;
 use crate::model::catalogue::{Removal, RemovedChannel};
 use crate::model::channel::Channel;
@@ -15,8 +14,7 @@ impl Broker {
         let has_same_namespaces = self.summaries.have_same_namespaces(bus);
         let applies = bus.all_support(CONVERSIONS_SINCE) && has_same_namespaces != Some(false);
         let durable = self.namespaces.durable_histories().filter(|_| applies);
-        let on_use = durable.map(|(name, channel)| (name.to_owned(), channel.clone())).collect();
-        bus.common.durable_namespaces = DurableNamespaces::new(on_use, has_same_namespaces == Some(true));
+        bus.common.durable_namespaces.replace(durable, has_same_namespaces == Some(true), bus.now);
         self.conversions.restart(bus);
     }
 

@@ -79,7 +79,7 @@ impl Broker {
         expiry::disown(bus, channel);
         unused.on_channel_removed(channel);
         epochs.introductions().on_channel_removed(channel);
-        if bus.common.fences.on_channel_removed(channel) {
+        if bus.common.fences.on_channel_removed(channel) || why == Removal::Converted {
             publishes.refuse_held(bus, channel, refusal);
             if let Some(name) = &removed.name {
                 openings.on_unfenced(name);

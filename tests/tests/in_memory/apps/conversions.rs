@@ -19,12 +19,12 @@ fn start(room: Value, settings: &[&str]) -> App {
 }
 
 fn in_memory() -> Value {
-    json!({"pattern": "pub-sub", "history": true, "closable": true})
+    json!({"pattern": "pub-sub", "history": true})
 }
 
 /// No time passes, so the pass has not converted anything yet.
 fn make_durable(app: &mut App) {
-    let namespaces = json!({"room": {"pattern": "pub-sub", "durable": true, "closable": true}}).to_string();
+    let namespaces = json!({"room": {"pattern": "pub-sub", "durable": true}}).to_string();
     app.node.reload(&Reload::namespaces(Ok(namespaces.as_bytes()), &Config::default()));
 }
 
@@ -37,7 +37,7 @@ fn stored(app: &mut App) -> Vec<Value> {
 #[test]
 fn a_request_converts_its_channel_before_its_receipt() {
     let batch = r#"{"messages":[{"channels":["room:a"],"data":"new"}]}"#;
-    for (target, text) in [(MESSAGES, "new"), ("/channels/room:a/close", "new"), ("/messages", batch)] {
+    for (target, text) in [(MESSAGES, "new"), ("/messages", batch)] {
         let mut app = start(in_memory(), &["WRS_DATA_DIR=data"]);
         make_durable(&mut app);
         app.manage("POST", target, text);
@@ -78,6 +78,35 @@ fn a_scoped_token_and_a_feed_continue_on_the_new_channel() {
     let records = app.manage("GET", "/channels/feed:all/messages?since=all", "");
     let copied = Vec::from_iter(records.as_array().unwrap().iter().map(|record| &record["data"]));
     assert_eq!(copied, ["not copied yet", "new"]);
+}
+
+#[test]
+fn a_webhook_gets_its_incomplete_batch_before_the_conversion() {
+    let mut app = start(in_memory(), &["WRS_DATA_DIR=data", "WRS_HOOKS=true"]);
+    let webhook = json!({"url": "https://receiver.example/", "verify": false, "batch": {"size": 10, "delay": "3s"}});
+    app.manage("POST", "/channels/room:a/hooks", &webhook.to_string());
+    app.wait(STEP);
+    app.manage("POST", MESSAGES, "confirmed");
+    make_durable(&mut app);
+    let publish = app.send("POST", MESSAGES, API_TOKEN, "", "new");
+    app.wait(Duration::from_secs(4));
+    let call = app.node.calls.pop_back().expect("the batch is sent");
+    assert!(String::from_utf8_lossy(&call.request.bytes.concat()).contains("confirmed"));
+    assert!(app.node.response(publish).is_none());
+    app.wait(Duration::from_secs(3));
+    assert_eq!(app.node.response(publish).map(|response| response.status), Some(200));
+    assert_eq!(stored(&mut app), ["new"]);
+}
+
+#[test]
+fn a_closed_stream_stays_closed() {
+    let mut app = start(json!({"pattern": "pub-sub", "history": true, "closable": true}), &["WRS_DATA_DIR=data"]);
+    app.manage("POST", "/channels/room:a/close", "");
+    make_durable(&mut app);
+    app.wait(5 * STEP);
+    assert_eq!(app.request("POST", MESSAGES, API_TOKEN, "", "new").status, 409);
+    assert_eq!(app.manage("GET", &format!("{MESSAGES}?since=all"), "")[0]["data"], "old");
+    assert!(app.node.log.contains(&"namespace-channels-differ"));
 }
 
 #[test]
