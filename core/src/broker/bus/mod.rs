@@ -725,9 +725,13 @@ impl<'a> Bus<'a> {
         };
         self.emit(BrokerEvent::MessageRefused(conn, refusal));
         let (mut text, mut frames) = (BytesMut::with_capacity(REFUSAL_BYTES), BytesMut::with_capacity(REFUSAL_BYTES));
+        // A page's `join()` would take the error for a message of its channel.
+        let is_note = encoding == Encoding::Numbered
+            && matches!(refusal, PublishError::RateLimited | PublishError::TooLargeForNamespace(_));
+        text.extend_from_slice(if is_note { b"!warning " } else { b"" });
         envelope::error_message(&mut text, refusal.code().as_str(), &refusal.message());
         frame::encode(&mut frames, OpCode::Text, &text);
-        self.write(conn, None, encoding, frames.freeze());
+        self.write(conn, None, if is_note { Encoding::Frames } else { encoding }, frames.freeze());
     }
 
     /// Delivers messages to a [`Recipient`], if it is still connected.

@@ -62,6 +62,21 @@ fn a_large_message_is_refused_on_every_transport_and_closes_nothing() {
 }
 
 #[test]
+fn with_cursors_a_refusal_for_a_quota_is_a_warning_and_not_a_message() {
+    let (mut app, [ada, _]) = start(&json!({"maxMessageSize": 10, "maxMessageRate": 1}), &[]);
+    let mut socket =
+        app.socket_with("/channels/room:a/connect?echo=false", &ada, "Sec-WebSocket-Protocol: wrs.cursor\r\n");
+    app.texts(&mut socket);
+    for text in ["x".repeat(11).as_str(), "m", "m", "m", "m"] {
+        app.node.write_text(socket.conn, text);
+    }
+    let texts = app.texts(&mut socket);
+    let code =
+        |text: &String| serde_json::from_str::<Value>(text.strip_prefix("!warning ").unwrap()).unwrap()["code"].take();
+    assert_eq!([code(&texts[0]), code(texts.last().unwrap())], ["too-large", "rate-limit"]);
+}
+
+#[test]
 fn a_message_rate_applies_to_a_user_across_connections_and_not_to_the_backend() {
     let (mut app, [ada, bob]) = start(&json!({"maxMessageRate": 10, "history": true}), &[]);
     let accepted = |app: &mut App, token: &str| (0..40).filter(|_| post(app, MESSAGES, token, "m") == 200).count();
