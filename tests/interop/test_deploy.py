@@ -67,7 +67,7 @@ def haproxy(stack, tmp_path):
 @needs("haproxy")
 def test_no_client_of_haproxy_passes_for_another(haproxy, start):
     """An address may have one client. Both here are on the same one, whatever they say of themselves."""
-    node = start(WRS_TRUSTED_PROXIES="127.0.0.0/8", WRS_MAX_CLIENTS_PER_ADDRESS="1")
+    node = start(WRS_AUTH="false", WRS_TRUSTED_PROXIES="127.0.0.0/8", WRS_MAX_CLIENTS_PER_ADDRESS="1")
     port = haproxy(node)
     created = subprocess.run(
         ["curl", "--silent", "-d", '{"pattern":"echo"}', f"http://127.0.0.1:{port}/channels"], capture_output=True, check=True

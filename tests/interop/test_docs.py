@@ -280,7 +280,7 @@ def test_behind_a_proxy(start, run, site, proxy, below):
     """REST, a WebSocket, and the address of the client, through a real proxy with TLS and the page's configuration."""
     if not shutil.which(proxy.__name__):
         pytest.skip(f"no {proxy.__name__} here")
-    server = start(WRS_TRUSTED_PROXIES="127.0.0.1", WRS_PUBLIC_SSL="true", WRS_MAX_CREATE_RATE="1")
+    server = start(WRS_AUTH="false", WRS_TRUSTED_PROXIES="127.0.0.1", WRS_PUBLIC_SSL="true", WRS_MAX_CREATE_RATE="1")
     home = {"HOME": str(site.folder), "XDG_DATA_HOME": str(site.folder), "XDG_CONFIG_HOME": str(site.folder)}
     run(*proxy(site, server, below), env=os.environ | home)
     name = "example.com" if below and proxy is caddy else "relay.example"

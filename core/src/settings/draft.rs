@@ -206,10 +206,12 @@ impl Draft {
 /// Refuses to start a node that would be open by accident. Client commands open no port, so they skip this check.
 pub(super) fn check_exposure(config: &Config) -> Result<(), Conflict> {
     if config.is_open() && !config.is_auth_declined {
+        let cause = match config.bind.to_canonical().is_loopback() {
+            true => "WRS_TRUSTED_PROXIES names a proxy".to_owned(),
+            false => format!("WRS_BIND={} accepts other machines", config.bind),
+        };
         return Err(conflict(format!(
-            "WRS_BIND={} accepts other machines, and anyone could list and delete channels: set WRS_AUTH_TOKEN, or \
-             WRS_AUTH=false to allow that",
-            config.bind
+            "{cause}, and anyone could list and delete channels: set WRS_AUTH_TOKEN, or WRS_AUTH=false to allow that"
         )));
     }
     if !config.has_cluster_port() && !config.seeds.is_empty() {

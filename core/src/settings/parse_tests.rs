@@ -454,8 +454,8 @@ fn a_certificate_turns_tls_on_unless_that_is_false() {
 
 #[test]
 fn a_node_beyond_loopback_needs_a_token_or_an_explicit_false() {
-    for address in ["0.0.0.0", "::", "192.0.2.1", "::ffff:192.0.2.1", "fe80::1"] {
-        let bind = ("WRS_BIND", address);
+    let binds = ["0.0.0.0", "::", "192.0.2.1", "::ffff:192.0.2.1", "fe80::1"].map(|address| ("WRS_BIND", address));
+    for bind in binds.into_iter().chain([("WRS_TRUSTED_PROXIES", "127.0.0.1")]) {
         for command in [&[][..], &["serve"], &["check"]] {
             let text = refusal(command, &[bind, ("WRS_AUTH_TOKEN", ""), ("WRS_AUTH", "")]);
             assert!(text.ends_with("set WRS_AUTH_TOKEN, or WRS_AUTH=false to allow that"), "{text}");

@@ -303,9 +303,9 @@ impl Config {
         (self.election_timeout_max + Duration::from_millis(500)) * 2
     }
 
-    /// Whether anyone who can reach this machine may use the API.
+    /// Whether anyone who can reach this machine, or its proxy, may use the API.
     pub(crate) fn is_open(&self) -> bool {
-        self.auth.is_none() && !self.bind.to_canonical().is_loopback()
+        self.auth.is_none() && !(self.bind.to_canonical().is_loopback() && self.trusted_proxies.is_empty())
     }
 
     /// Whether other nodes may link with this one. Without a secret, any local process could join, and so bypass the API token.

@@ -113,7 +113,8 @@ fn clients_per_address_are_limited() {
 #[test]
 fn an_address_behind_a_trusted_proxy_has_its_own_limit() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_MAX_CLIENTS_PER_ADDRESS=1", "WRS_TRUSTED_PROXIES=127.0.0.0/8"]);
+        let server =
+            runtime.start(&["WRS_MAX_CLIENTS_PER_ADDRESS=1", "WRS_TRUSTED_PROXIES=127.0.0.0/8", "WRS_AUTH=false"]);
         let channel = server.channel("echo");
         let _one = server.connect(&channel.path(""), &[("X-Forwarded-For", "192.0.2.7")]);
         let _two = server.connect(&channel.path(""), &[("X-Forwarded-For", "192.0.2.8")]);
