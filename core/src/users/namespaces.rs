@@ -228,6 +228,11 @@ pub(crate) struct Namespaces {
     digest: u64,
 }
 
+fn claims_read_by_settings(config: &Config) -> impl Iterator<Item = StrayClaim> {
+    let paths = config.jwt.info_claims.iter().chain([&config.jwt.user_claim]);
+    paths.filter_map(|path| claim_read_by(&ClaimPath::new(path)))
+}
+
 impl Namespaces {
     pub(crate) fn limits(&self) -> impl Iterator<Item = (&str, NamespaceLimits)> {
         self.by_name.iter().map(|(name, namespace)| (name.as_str(), namespace.limits))
@@ -240,7 +245,7 @@ impl Namespaces {
         namespaces
             .filter(|all| all.check_bridge(config.bridge.as_ref().map(BridgeSettings::system)).is_ok())
             .filter(|all| all.check_engine(config.engine.is_some()).is_ok())
-            .unwrap_or_default()
+            .unwrap_or_else(|| Namespaces { read_claims: claims_read_by_settings(config).collect(), ..Self::default() })
     }
 
     pub(super) fn parse(bytes: &[u8], config: &Config) -> Result<Self, String> {
@@ -259,7 +264,7 @@ impl Namespaces {
             namespaces.insert(name, namespace);
         }
         let paths = namespaces.values().flat_map(|namespace: &Namespace| namespace.rules.claims());
-        let read_claims = paths.filter_map(claim_read_by).collect();
+        let read_claims = paths.filter_map(claim_read_by).chain(claims_read_by_settings(config)).collect();
         Ok(Namespaces { by_name: namespaces, read_claims, digest: digest::of_namespaces(&json) })
     }
 

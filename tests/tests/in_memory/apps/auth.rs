@@ -249,6 +249,15 @@ fn a_misspelled_or_misplaced_list_is_refused_in_a_request_and_in_a_refresh() {
 }
 
 #[test]
+fn a_claim_that_a_setting_names_is_not_stray() {
+    let room =
+        json!({"room": {"pattern": "pub-sub", "history": true, "allow": {"channels": "room:*", "may": "receive"}}});
+    let mut app = App::start(&room, &["WRS_JWT_INFO=/wrs/name"]);
+    let token = app.jwt("ada", &json!({"wrs": {"name": "Ada"}}));
+    assert_eq!(read(&mut app, &token), "ok");
+}
+
+#[test]
 fn a_stray_claim_is_accepted_while_a_rule_names_it() {
     let room = |allow: Value| json!({"room": {"pattern": "pub-sub", "history": true, "allow": allow}});
     let naming = room(json!({"channels": "room:{/wrs/org/id}", "may": "receive", "if": {"send": "mail"}}));
