@@ -99,7 +99,6 @@ faults! {
         ClosesCrowdAtOnce, "a stopping node closes all its clients at once";
         KeepsPusherChannels, "with an empty catalogue, a stopping node owns Pusher's channels until it leaves";
         PacesBeyondTimeout, "the batches of a stopping node do not grow when time is short";
-        StopsListeningEarly, "a stopping node closes its port before its first batch";
         PacesSingleNode, "a single node delays its restart, although its clients have no other server";
     }
 

@@ -31,14 +31,15 @@ pub(super) fn check(boot: &Boot, snapshot: Option<&Decoded>, configured: usize) 
         match logged.command {
             Command::Create { id, .. } => _ = ids.insert(id),
             Command::Delete { id, .. } => _ = ids.remove(&id),
+            Command::Convert { old, id, .. } if ids.remove(&old) => _ = ids.insert(id),
             Command::Reset => ids.clear(),
             _ => {}
         }
     }
     other_length(&ids, configured).map_or(Ok(()), |stored| {
         Err(StartError::Stored(format!(
-            "its channels have ids of length {stored}, which the configured length {configured} would change; write \
-             `id-length = {stored}` in the configuration file, or set WRS_ID_LENGTH={stored}"
+            "its channels have ids of length {stored}, which the configured length {configured} would change; set \
+             WRS_ID_LENGTH={stored}"
         )))
     })
 }

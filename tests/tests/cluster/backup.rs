@@ -352,10 +352,7 @@ fn a_node_refuses_to_change_the_ids_of_stored_and_restored_channels() {
                 let flags =
                     ["--data-dir", text(directory), "--id-length", other, "--api-port", "0", "--node-port", "0"];
                 let (code, _, error) = exit_of(*runtime, &flags);
-                assert!(
-                    code != Some(0) && error.contains(&format!("write `id-length = {stored}`")),
-                    "{code:?}: {error}"
-                );
+                assert!(code != Some(0) && error.contains(&format!("ids of length {stored}")), "{code:?}: {error}");
                 assert_eq!(start(directory).publish(&channel, "same id").status, 200);
             }
         }
