@@ -166,6 +166,17 @@ def test_an_encoded_slash_reaches_no_other_channel(deployment: Deployment, recip
     assert deployment[1][recipe].request(f"/channels/{name}/messages")[0] in (400, 404)
 
 
+@pytest.mark.parametrize("recipe", RECIPES)
+@pytest.mark.parametrize("token", ["..", "%2E%2e", ".%2E", "../", "..?a=b", "7/../..", "..#", "7%2F..%2F.."])
+def test_a_dot_segment_reaches_no_other_route(deployment: Deployment, recipe: str, token: str) -> None:
+    server, proxies = deployment
+    server.call("PUT", "room:kept")
+    prefix = "/relay" if recipe.endswith("-path") or recipe == "deploy-nginx" else ""
+    target = f"{prefix}/channels/room:kept/tokens/{token}"
+    assert proxies[recipe].request("/", "--http1.1", "-XDELETE", "--request-target", target)[0] in (400, 404)
+    server.call("GET", "room:kept")
+
+
 def test_no_log_has_a_token(deployment: Deployment) -> None:
     server, proxies = deployment
     headers = ["-H", "Sec-WebSocket-Protocol: wrs.token.SECRET", "-H", "Referer: https://relay.example/?auth=SECRET"]
