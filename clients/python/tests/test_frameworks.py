@@ -210,11 +210,10 @@ print(seen)
 
 
 FLASK_SQLALCHEMY = """
-import flask, flask_sqlalchemy, logging
-app, stop, failed = flask.Flask("shop"), threading.Event(), []
+import flask, flask_sqlalchemy
+app, stop = flask.Flask("shop"), threading.Event()
 app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite:///" + os.environ["DATABASE"]
 db = flask_sqlalchemy.SQLAlchemy(app)
-logging.getLogger("wrs_client").addFilter(lambda record: not record.exc_info or failed.append(str(record.exc_info[1]).split(" were")[0]))
 
 class Counter:
     id = db.Column(db.Integer, primary_key=True)
@@ -236,73 +235,113 @@ db.session.commit()
 
 
 @both_kinds
-def test_a_task_fails_if_it_leaves_a_change_in_the_callers_flask_session(run, kind):
+@pytest.mark.parametrize(
+    "then",
+    [
+        "pass",
+        "db.object_session(campaign).flush()",
+        "db.session.merge(account).sent += 1",
+        "db.session.get(Campaign, 1).id = 2",
+        "db.session.merge(campaign); db.session.commit(); campaign.sent += 1",
+    ],
+)
+def test_a_change_that_stays_in_the_callers_flask_session_ends_the_task_and_the_worker(run, kind, then):
     assert run(
         kind,
-        ["read", "committed", "changed", "read", "same", "raised", "read", "flushed", "own"],
+        "ab",
+        FLASK_SQLALCHEMY
+        + f"""
+def handle(task):
+    campaign.sent += 1
+    {then}
+    db.session.commit()
+
+try:
+    work(handle)
+except RuntimeError as error:
+    print(campaign.sent > 0, str(error).split(",")[0])
+""",
+    ) == ("True Changes to Campaign.sent are not saved", [("ready", 0), ("dead", 1)])
+
+
+@both_kinds
+def test_a_task_that_saves_the_callers_row_or_leaves_it_unchanged_runs_once(run, kind):
+    assert run(
+        kind,
+        ["read", "same", "committed", "merged", "read", "merged", "own"],
         FLASK_SQLALCHEMY
         + """
 def handle(task):
     if task.data == "own":
         db.session.get(Campaign, 1).sent += 1
         stop.set()
-    elif task.data == "flushed":
-        account.sent += 1
-        db.object_session(account).flush()
     elif task.data == "read":
         campaign.sent
     else:
         campaign.sent += task.data != "same"
-    if task.data == "raised":
-        raise ValueError("raised")
+    if task.data == "merged":
+        db.session.merge(campaign)
     (db.object_session(campaign) if task.data == "committed" else db.session).commit()
 
 work(handle)
-db.session.commit()
-print(failed, campaign.sent, account.sent)
+with app.app_context():
+    print(db.session.get(Campaign, 1).sent)
 """,
-    ) == ("['Changes to Campaign', 'raised', 'Changes to Account'] 2 0", [("dead", 1)] * 3)
+    ) == ("4", [])
 
 
-def test_a_task_fails_if_the_end_of_another_has_rolled_back_its_change(run):
+def test_a_task_is_not_blamed_for_the_change_of_another(run):
     assert run(
         "threads",
         "abc",
         FLASK_SQLALCHEMY
         + """
-has_changed, has_rolled_back = threading.Event(), threading.Event()
+has_changed, other_has_ended = threading.Event(), threading.Event()
 
 def handle(task):
     if task.data == "a":
         campaign.sent += 1
         has_changed.set()
-        has_rolled_back.wait()
+        other_has_ended.wait()
+        db.session.merge(campaign)
+        db.session.commit()
     elif task.data == "b":
         has_changed.wait()
     else:
-        has_rolled_back.set()
+        other_has_ended.set()
         stop.set()
 
 work(handle, concurrency=2)
-print(len(failed))
+with app.app_context():
+    print(db.session.get(Campaign, 1).sent)
 """,
-    ) == ("2", [("dead", 1)] * 2)
+    ) == ("1", [])
 
 
-@both_kinds
-def test_a_worker_does_not_start_with_uncommitted_changes_of_its_caller(run, kind):
+def test_the_caller_keeps_its_own_changes_from_before_and_during_a_task(run):
     assert run(
-        kind,
+        "asyncio",
         "a",
         FLASK_SQLALCHEMY
         + """
-campaign.sent = 7
-try:
-    work(lambda task: stop.set())
-except RuntimeError as error:
-    print(campaign.sent, error)
+async def main():
+    has_begun, has_changed = asyncio.Event(), asyncio.Event()
+    async def handle(task):
+        has_begun.set()
+        await has_changed.wait()
+        stop.set()
+    campaign.sent = 7
+    working = asyncio.create_task(AsyncRelay(URL, API).work(os.environ["QUEUE"], handle, stop=stop))
+    await asyncio.wait([working, asyncio.create_task(has_begun.wait())], return_when="FIRST_COMPLETED")
+    account.sent = 8
+    db.session.add(Account())
+    has_changed.set()
+    await working
+    db.session.commit()
+    print(campaign.sent, account.sent, Account.query.count())
+asyncio.run(main())
 """,
-    ) == ("7 db.session has uncommitted changes to Campaign. Commit them before you call work().", [("ready", 0)])
+    ) == ("7 8 2", [])
 
 
 @pytest.mark.parametrize(("before", "count"), [("pass", 3), ("db.session.add(Campaign())", 1)])

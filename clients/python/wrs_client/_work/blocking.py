@@ -7,7 +7,6 @@ import threading
 from .._connections import Connections
 from .._http import Http
 from .._signals import Stop, signals
-from . import frameworks
 from .handlers import Handlers
 from .options import Handler, Options, check_handler
 from .threads import ThreadHandlers
@@ -21,7 +20,6 @@ def work(http: Http, connections: Connections, handler: Handler, options: Option
     if inspect.iscoroutinefunction(handler):
         raise TypeError("An async handler needs AsyncRelay.")
     check_handler(handler)
-    frameworks.check_caller()
     ended = threading.Event()
 
     def wait() -> None:

@@ -31,7 +31,6 @@ from .worker import Worker
 
 async def work(http: Http, connections: Connections, handler: Handler, options: Options, stop: Stop | None) -> None:
     check_handler(handler)
-    frameworks.check_caller()
     with signals.unless(stop) as stopping, contextlib.closing(_Loop()) as loop:
         worker = Worker(http, connections, TaskHandlers(handler, options, loop), options, stopping)
         worker.start(lambda: loop.call(loop.on_worker_end))

@@ -2,13 +2,12 @@
 
 import contextlib
 import sys
-import threading
 from collections.abc import Iterator
 from types import ModuleType, TracebackType
-from typing import Any
 
 from .._events import Task
 from .._http import log
+from . import caller_session
 
 
 @contextlib.contextmanager
@@ -39,12 +38,6 @@ def task_state() -> contextlib.AbstractContextManager[object]:
     return _flask_task(flask) if (flask := _active_flask()) else contextlib.nullcontext()
 
 
-def check_caller() -> None:
-    """Refuses changes that the first task would be blamed for, and would roll back."""
-    if (flask := _active_flask()) and (session := _CallerSession.find(flask)) and (models := session.changed_models()):
-        raise RuntimeError(f"db.session has uncommitted changes to {models}. Commit them before you call work().")
-
-
 def _active_flask() -> ModuleType | None:
     flask = sys.modules.get("flask")
     return flask if flask and hasattr(flask, "g") and flask.current_app else None
@@ -52,8 +45,7 @@ def _active_flask() -> ModuleType | None:
 
 @contextlib.contextmanager
 def _flask_task(flask: ModuleType) -> Iterator[None]:
-    session = _CallerSession.find(flask)
-    with _FlaskContext(flask), session.guard() if session else contextlib.nullcontext():
+    with caller_session.guard(flask.current_app.extensions.get("sqlalchemy")), _FlaskContext(flask):
         yield
 
 
@@ -82,65 +74,6 @@ class _FlaskContext:
             if own[name] is self._inherited[name]:
                 del own[name]
         self._context.pop(error)
-
-
-class _CallerSession:
-    """The `db.session` of the code that has called `work`. A task can change its rows, but commits only a session of its own."""
-
-    def __init__(self, session: Any) -> None:
-        self._session = session
-        self._lock = threading.Lock()
-        self._rollbacks = 0
-        self._discarded_models = ""
-
-    @staticmethod
-    def find(flask: ModuleType) -> "_CallerSession | None":
-        # Flask-SQLAlchemy-Lite registers under the same name, but its `session` is a property that would create one in the caller's `g`.
-        scoped_session = getattr(flask.current_app.extensions.get("sqlalchemy"), "__dict__", {}).get("session")
-        # A test can replace `db.session` with a plain session, which has no registry.
-        sessions = getattr(scoped_session, "registry", None)
-        if not sessions or not sessions.has():
-            return None
-        shared: _CallerSession = sessions().info.setdefault("wrs_client", _CallerSession(sessions()))
-        return shared
-
-    def changed_models(self) -> str:
-        """The names of the models with uncommitted changes."""
-        session = self._session
-        try:
-            models = {
-                type(row) for row in (*session.new, *filter(session.is_modified, session.dirty), *session.deleted)
-            }
-            # A lazy load flushes the session. SQLAlchemy has no public list of the flushed changes.
-            for name in ("_new", "_dirty", "_deleted"):
-                models |= {state.class_ for state in getattr(session.get_transaction(), name, ())}
-        except RuntimeError:
-            # Another task is changing the session right now.
-            return "a model"
-        return ", ".join(sorted(model.__name__ for model in models))
-
-    @contextlib.contextmanager
-    def guard(self) -> Iterator[None]:
-        """Fails a task that may have left changes behind. They are rolled back, or they would fail all later tasks too.
-
-        Nothing tells which task has made a change, so a rollback fails all tasks that are running.
-        """
-        with self._lock:
-            rollbacks = self._rollbacks
-        try:
-            yield
-        finally:
-            with self._lock:
-                if models := self.changed_models():
-                    self._rollbacks += 1
-                    self._discarded_models = models
-                    self._session.rollback()
-                has_lost_changes = self._rollbacks != rollbacks
-        if has_lost_changes:
-            raise RuntimeError(
-                f"Changes to {self._discarded_models} were rolled back, because the row belongs to the db.session of the code that "
-                "called work(). Each task has its own db.session, so load the row inside the handler with db.session.get()."
-            )
 
 
 def _uses_django() -> bool:

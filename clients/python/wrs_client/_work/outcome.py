@@ -9,6 +9,7 @@ from .._events import Task
 from .._http import duration, log
 from .._tracing import Span
 from . import frameworks
+from .caller_session import UnsavedChanges
 from .failure import error_text, stack_text, task_label
 from .results import encode_result
 
@@ -25,6 +26,7 @@ class Outcome(NamedTuple):
     result: bytes | None = None
     """The result of an ack as JSON. It is encoded at once, because the application can still change the value."""
     is_result_omitted: bool = False
+    stops_worker: bool = False
 
 
 ACK = Outcome("ack")
@@ -61,6 +63,9 @@ def record_exception(
         span.fail(error)
     if isinstance(error, HandlerNotRun):
         return Outcome("unusable", str(error))
+    if isinstance(error, UnsavedChanges):
+        # Another attempt would repeat what the handler has saved, and the next task would lose its change too.
+        return Outcome("nack", str(error), dead=True, stops_worker=True)
     try:
         return _record_failure(task, cancellation, error, was_interrupted)
     except Exception:  # noqa: BLE001

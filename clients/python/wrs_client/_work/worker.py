@@ -289,6 +289,8 @@ class Worker:
             self._waiting_suspect = None
         if outcome.kind == "unusable":
             self.fail(HandlerNotRun(outcome.error))
+        if outcome.stops_worker:
+            self.fail(RuntimeError(outcome.error))
         if outcome.kind == "ack":
             self._fetcher.add_ack(attempt, outcome)
         elif report := attempt.report_for(outcome):
