@@ -38,10 +38,6 @@ class Row:
     def is_redirect(self) -> bool:
         return 300 <= self.status < 400
 
-    @property
-    def is_empty_success(self) -> bool:
-        return self.status == 200 and not self.body
-
     def encode(self, token: str) -> bytes:
         body = self.body.replace("TOKEN", token)
         lines = [f"HTTP/1.1 {self.status} Status", f"Content-Length: {len(body)}", "Connection: close"]
@@ -73,8 +69,6 @@ ROWS = {
 PACKAGES = ["python", "asyncio", "node"]
 CLIENTS = [*PACKAGES, "command"]
 SINGLE_CALLS = ["publish", "history", "task", "result", "delete", "cancel", "request"]
-# These calls need nothing from the response, so an empty mock satisfies them.
-AFTER_EMPTY_SUCCESS = {"delete": "returned true", "cancel": "returned true", "request": "returned {}"}
 # The command reads the path of a file, and ends when that exists.
 HANDLER = 'file=$(cat); echo "task: $file"; until [ -e "$file" ]; do sleep 0.3; done'
 
@@ -150,19 +144,13 @@ def single_calls(request: pytest.FixtureRequest, wrs: Server) -> Iterator[dict[s
 @pytest.mark.parametrize("row", ROWS)
 def test_a_single_call_of_a_package_fails_at_once(single_calls: dict[str, Case], wrs: Server, row: str) -> None:
     case = single_calls[row]
-    accepted = AFTER_EMPTY_SUCCESS if case.row.is_empty_success else {}
     for call in SINGLE_CALLS:
         [line] = case.lines(f" {call}: ")
         outcome = line.partition(f" {call}: ")[2].strip()
-        if call in accepted:
-            assert outcome == accepted[call]
-        else:
-            assert outcome.startswith(f"raised {case.row.status} ")
-            case.assert_explains(outcome.partition(f"{case.row.status} ")[2])
+        assert outcome.startswith(f"raised {case.row.status} ")
+        case.assert_explains(outcome.partition(f"{case.row.status} ")[2])
     warnings = [line for line in case.lines() if not line.startswith(case.gate.url)]
-    for warning in warnings:
-        case.assert_explains(warning)
-    assert (len(warnings), len(case.gate.refused)) == (len(accepted), len(SINGLE_CALLS))
+    assert (warnings, len(case.gate.refused)) == ([], len(SINGLE_CALLS))
     assert wrs.api_token not in "".join(case.programs[0].lines)
 
 
@@ -194,12 +182,9 @@ def run_outage(wrs: Server, case: Case, file: pathlib.Path) -> None:
         return assert_loops_end(case, file)
 
     case.wait_for_refusals("/leases[ ?]", "/extend", subscribe, *(["finished=true"] if is_package else []), count=2)
-    # A package takes an empty 200 for the confirmation of an ack, as it does for a single call.
-    if not (is_package and case.row.is_empty_success):
-        file.touch()
-        case.wait_for_refusals("/ack", *([r"-stream/\w+\?keys"] if is_package else []), count=2)
-    case.gate.end_outage()
     file.touch()
+    case.wait_for_refusals("/ack", *([r"-stream/\w+\?keys"] if is_package else []), count=2)
+    case.gate.end_outage()
 
     wrs.relay.publish(f"room:{case.name}", "second-message")
     wrs.relay.publish(f"jobs:{case.name}", str(file))

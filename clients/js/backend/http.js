@@ -3,14 +3,22 @@ import { checkSegment } from '../src/segments.js';
 import { now, sleep } from './clock.js';
 import { Endpoint } from './endpoint.js';
 import { PublisherPool } from './keys.js';
-import { ForeignResponse, RelayError, parseJson, refusal, unexpectedBody } from './responses.js';
+import {
+  BadName,
+  ForeignResponse,
+  RelayError,
+  hasExpectedBody,
+  parseJson,
+  refusal,
+  unexpectedBody,
+} from './responses.js';
 import { UploadRate, mayCauseTimeout } from './upload-rate.js';
 
 export { RelayError };
 
 /** @import { Exchange } from './internal.js' */
 /** @import { Fetch } from './types.js' */
-/** @typedef {'json' | 'data'} Needs What the body of a success must have. `data` is the field of that name. */
+/** @import { Needs } from './responses.js' */
 
 // The server gives up on its storage and on other nodes after 10 seconds.
 const RESPONSE_SECONDS = 15;
@@ -24,8 +32,9 @@ const OWN_OPTION_WARNING =
   /^The (parameter "(keys|resent)"|field "(acks|stack|messages\[\]\.trace(parent|state))") is unknown/;
 
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
+export const checkName = (/** @type {unknown} */ text) => checkSegment(text, BadName);
 export const channelPath = (/** @type {string[]} */ ...segments) =>
-  `/channels/${segments.map((segment) => encodeURIComponent(checkSegment(segment)).replaceAll('%3A', ':')).join('/')}`;
+  `/channels/${segments.map((segment) => encodeURIComponent(checkName(segment)).replaceAll('%3A', ':')).join('/')}`;
 
 /** @param {number | undefined} seconds */
 export function duration(seconds) {
@@ -139,7 +148,7 @@ export class Http {
    * `inLoop` makes a proxy's responses during an outage temporary.
    * @param {string} method @param {string} path @param {unknown} [body] @param {{ key?: string, stop?: AbortSignal, timeout?: number, expected?: RegExp, needs?: Needs, inLoop?: boolean }} [options]
    */
-  async send(method, path, body, { key, stop, timeout = RESPONSE_SECONDS, expected, needs, inLoop } = {}) {
+  async send(method, path, body, { key, stop, timeout = RESPONSE_SECONDS, expected, needs = 'success', inLoop } = {}) {
     const index = this.#current;
     const { url } = this.#endpoints[index];
     const json = body instanceof JsonText ? body.text : JSON.stringify(body);
@@ -174,13 +183,9 @@ export class Http {
     }
     const { status } = exchange;
     if (status >= 300) throw this.#failed(index, refusal(exchange, text, method, url + path), inLoop);
-    const result = text || needs ? parseJson(text) : {};
-    if ((needs === 'data' ? result?.data : result) === undefined) {
+    const result = needs === 'json' && (status === 204 || method === 'HEAD') ? {} : parseJson(text);
+    if (!hasExpectedBody(result, needs)) {
       throw this.#failed(index, unexpectedBody(status, method, url + path), inLoop);
-    }
-    // This is no error, because it is also the default reply of a mock.
-    if (!text && status !== 204 && method !== 'HEAD') {
-      warn(`${unexpectedBody(status, method, url + path).message} The call may have had no effect.`);
     }
     this.#uploadRate.onResponse(size, (now() - startedAt) / 1000);
     for (const warning of result?.warnings ?? []) {

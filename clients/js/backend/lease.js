@@ -70,7 +70,7 @@ export class Lease {
         'POST',
         channelPath(queue, 'leases', this.#id, 'extend'),
         { for: duration(this.#seconds) },
-        { stop, timeout, needs: 'json', inLoop: true },
+        { stop, timeout, inLoop: true },
       );
       if (!stop.aborted) this.#expireAt(now() + this.#seconds * 1000);
       this.#hasWarned = false;

@@ -1,11 +1,11 @@
 // The client. types.d.ts documents its methods.
-import { checkPath, checkSegment } from '../src/segments.js';
+import { checkPath } from '../src/segments.js';
 import { Batcher, encodeMessage } from './batcher.js';
 import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
-import { Http, RelayError, channelPath, duration } from './http.js';
+import { Http, RelayError, channelPath, checkName, duration } from './http.js';
 import { checkOptions } from './options.js';
 import { payload } from './payload.js';
-import { ForeignResponse } from './responses.js';
+import { BadName, ForeignResponse } from './responses.js';
 import { untilSignal } from './signals.js';
 import { closeStream } from './stream-channel.js';
 import { writeStream } from './stream.js';
@@ -83,7 +83,7 @@ export class Relay {
         ...trace,
       });
     // The server refuses the names of a list one by one, so that a bad name does not keep the message from the others.
-    if (!Array.isArray(channel)) checkSegment(channel);
+    if (!Array.isArray(channel)) checkName(channel);
     const content = payload(data);
     const message = 'then' in content ? content.then(toMessage) : toMessage(content);
     if (!Array.isArray(channel)) {
@@ -102,7 +102,7 @@ export class Relay {
 
   /** @template T @param {string} channel @param {(out: StreamWriter) => T | Promise<T>} block @param {StreamOptions} options */
   async stream(channel, block, options = {}) {
-    await this.#publisher.flush(checkSegment(channel));
+    await this.#publisher.flush(checkName(channel));
     return writeStream(this.#http, channel, block, checkOptions('stream', options));
   }
 
@@ -121,7 +121,7 @@ export class Relay {
   /** @param {string} channel @param {FollowOptions} options */
   follow(channel, options = {}) {
     const { since = 'now', stop } = checkOptions('follow', options);
-    return follow(this.#http, checkSegment(channel), { since, stop });
+    return follow(this.#http, checkName(channel), { since, stop });
   }
 
   /** @param {string} name @param {string[]} channels */
@@ -139,7 +139,7 @@ export class Relay {
   /** @param {string} name @param {FollowOptions} options */
   followFeed(name, options = {}) {
     const { since = 'all', stop } = checkOptions('followFeed', options);
-    return new Feed(this.#http, checkSegment(name), { since, stop });
+    return new Feed(this.#http, checkName(name), { since, stop });
   }
 
   /** @param {string} feed */
@@ -222,12 +222,17 @@ export class Relay {
   /** @param {string} method @param {string} path @param {unknown} [body] */
   async request(method, path, body) {
     if (!path.startsWith('/')) throw new TypeError('The path must start with a slash.');
-    if (path !== '/') checkPath(path.split('?')[0]);
+    const [route] = path.split('?');
+    if (path !== '/') {
+      if (route.endsWith('/'))
+        throw new BadName('Remove the slash at the end of the path, or add the name or id after it.');
+      checkPath(route, BadName);
+    }
     const verb = method.toUpperCase();
     if (!/^[A-Z]+$/.test(verb)) throw new TypeError('Expected a method such as GET or POST.');
     if (body !== undefined && ['GET', 'HEAD'].includes(verb)) {
       throw new TypeError(`A ${verb} request cannot have a body.`);
     }
-    return this.#http.request(verb, path, body, { repeatable: ['GET', 'PUT'].includes(verb) });
+    return this.#http.request(verb, path, body, { repeatable: ['GET', 'PUT'].includes(verb), needs: 'json' });
   }
 }

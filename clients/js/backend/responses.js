@@ -1,6 +1,7 @@
 // The errors of requests. It tells the responses of wrs from those of a proxy in front of it.
 
 /** @import { Exchange } from './internal.js' */
+/** @typedef {'json' | 'success' | 'data'} Needs What the body of a success must have. `success` is the `message` of wrs, and `data` is the field of that name. */
 
 const QUOTED_CHARS_MAX = 200;
 
@@ -18,6 +19,14 @@ export class RelayError extends Error {
     // A request gets 408 if the event loop was blocked between its connect and its write.
     this.isTemporary = [0, 408, 429, 502, 503, 504].includes(status);
     this.isUncertain = [502, 504].includes(status) || code === 'no-response' || code === 'outcome-unknown';
+  }
+}
+
+/** Looks like the server's refusal, so that one `catch` covers all invalid names. */
+export class BadName extends RelayError {
+  /** @param {string} message */
+  constructor(message) {
+    super(message, 400, 'bad-name');
   }
 }
 
@@ -65,6 +74,12 @@ export function refusal(exchange, body, method, url) {
   // Only wrs itself can promise that nothing has changed. A proxy also sends 500 or 503 after it has forwarded the request.
   if (status >= 500) error.isUncertain = true;
   return error;
+}
+
+/** Whether a parsed body is what wrs would send. @param {any} body @param {Needs} needs */
+export function hasExpectedBody(body, needs) {
+  if (needs === 'success') return /^Success/.test(body?.message);
+  return (needs === 'data' ? body?.data : body) !== undefined;
 }
 
 /** The error for a success without the body that wrs would send. @param {number} status @param {string} method @param {string} url */

@@ -21,6 +21,7 @@ import { PATIENCE_MS, runScript } from './helpers.mjs';
 
 const run = promisify(execFile);
 const OK = 'HTTP/1.1 200 OK\r\n';
+const JSON_BODY = { needs: 'json' };
 const BODY = '{"a":"é€"}';
 const SIZED = `${OK}Content-Length: 13\r\n\r\n${BODY}`;
 const CHUNKED = `${OK}Transfer-Encoding: chunked\r\n\r\n`;
@@ -76,7 +77,7 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
 
     check('each framing is read, and a broken response is uncertain', async (t) => {
       const send = async (response, method = 'POST') =>
-        (await scripted(t, (socket) => socket.end(response))).client.send(method, '/');
+        (await scripted(t, (socket) => socket.end(response))).client.send(method, '/', undefined, JSON_BODY);
       for (const response of VALID) assert.deepEqual(await send(response), JSON.parse(BODY));
       assert.deepEqual(await send(`${OK}Content-Length: 13\r\n\r\n`, 'HEAD'), {});
       for (const response of INVALID) {
@@ -105,7 +106,7 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
       ]) {
         assert.deepEqual(await relay.request('get', path), [sent, `127.0.0.1:${port}`, 'Bearer token']);
       }
-      await assert.rejects(relay.request('GET', '/a\r\nX: 1'), TypeError);
+      await assert.rejects(relay.request('GET', '/a\r\nX: 1'), { code: 'bad-name' });
       await assert.rejects(relay.request('GET /', '/'), TypeError);
       await assert.rejects(relay.request('GET', '/', {}), TypeError);
       assert.throws(() => new Relay(url, 'a\r\nX: 1'), TypeError);
@@ -127,7 +128,10 @@ for (const [name, choose] of Object.entries(CLIENTS)) {
         t,
         http.createServer(({ url }, response) => url === '/slow' && setTimeout(() => response.end(BODY), 200)),
       );
-      assert.deepEqual(await client.send('POST', '/slow', 'x'.repeat(1_000_000), { timeout: 0.05 }), JSON.parse(BODY));
+      assert.deepEqual(
+        await client.send('POST', '/slow', 'x'.repeat(1_000_000), { ...JSON_BODY, timeout: 0.05 }),
+        JSON.parse(BODY),
+      );
       await assert.rejects(client.send('POST', '/silent', 'x'.repeat(200), { timeout: 0.05 }), /timed out/);
     });
 
@@ -180,7 +184,7 @@ test('a request that is abandoned before it has a connection is never sent', asy
   const abandoned = client.send('POST', '/abandoned', {}, { stop: stop.signal });
   stop.abort();
   await assert.rejects(abandoned, { code: 'unreachable', isUncertain: false });
-  for (const path of ['/one', '/two']) await client.send('POST', path);
+  for (const path of ['/one', '/two']) await client.send('POST', path, undefined, JSON_BODY);
   assert.deepEqual(paths, ['/one', '/two']);
 });
 
@@ -206,7 +210,7 @@ test('an upload that has timed out gets more time only if its node responds to a
     const respond = ({ url }, response) =>
       url === '/healthz' ? response.writeHead(status).end() : setTimeout(() => response.end(BODY), 1800);
     const { client } = await listen(t, http.createServer(respond));
-    const send = () => client.send('POST', '/', 'x'.repeat(20_000), { timeout: 0.6 });
+    const send = () => client.send('POST', '/', 'x'.repeat(20_000), { ...JSON_BODY, timeout: 0.6 });
     await assert.rejects(send(), /timed out/);
     await (status === 200 ? send() : assert.rejects(send(), /timed out/));
   }
@@ -217,7 +221,7 @@ test('a response that arrives while the event loop is blocked is no timeout', as
     socket.write(SIZED);
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1100);
   });
-  assert.deepEqual(await client.send('POST', '/', {}, { timeout: 1 }), JSON.parse(BODY));
+  assert.deepEqual(await client.send('POST', '/', {}, { ...JSON_BODY, timeout: 1 }), JSON.parse(BODY));
 });
 
 test('TLS checks the certificate and its name, avoids HTTP/2, and an idle client lets the process exit', async (t) => {

@@ -18,6 +18,20 @@ test('a channel is gone without a complete error', async () => {
   }
 });
 
+test('the success of a proxy confirms nothing', async () => {
+  const responses = [
+    () => new Response(),
+    () => new Response(null, { status: 204 }),
+    () => Response.json({ message: 'OK' }),
+  ];
+  for (const relay of responses.map(mocked)) {
+    const foreign = { message: /is not from wrs/, isUncertain: true };
+    await assert.rejects(relay.cancel('a:b', 'c-1'), foreign);
+    for (const method of ['deleteChannel', 'pause', 'resume', 'closeStream'])
+      await assert.rejects(relay[method]('a:b'), foreign);
+  }
+});
+
 test('the 404 of wrs ends a loop also without a code', async () => {
   await assert.rejects(mocked(olderServer).follow('room:a').next(), /No such channel/);
   const stop = new AbortController().signal;

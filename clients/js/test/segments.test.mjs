@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import { setImmediate } from 'node:timers';
 import { setImmediate as turn } from 'node:timers/promises';
 import * as browser from 'wrs-client';
-import { Relay } from 'wrs-client/backend';
+import { Relay, RelayError } from 'wrs-client/backend';
 import { createClient } from 'wrs-client/store';
 import { readStream } from 'wrs-client/stream';
 
@@ -115,6 +115,8 @@ async function callBackend(call, text) {
     return refusal();
   };
   const error = await (async () => call(new Relay(ORIGIN, 'token', { fetch }), text))().catch((caught) => caught);
+  if (REFUSAL.test(error?.message))
+    assert.deepEqual([error instanceof RelayError, error.status, error.code], [true, 400, 'bad-name']);
   return { requests, error };
 }
 
@@ -149,6 +151,10 @@ test('request sends a path that no proxy can change, or nothing', async () => {
     if (REFUSAL.test(error.message)) assert.deepEqual([requests, NAMES.includes(text)], [[], false]);
     else assert.ok(/[?#]/.test(text) || requests[0].segments.length === 5, JSON.stringify(text));
   }
+  assert.match(
+    (await callBackend((relay) => relay.request('GET', '/channels/?limit=1'))).error.message,
+    /Remove the slash/,
+  );
   assert.match((await callBackend((relay) => relay.request('GET', '/channels/.. '))).error.message, REFUSAL);
   for (const text of ['', '..', 'a/../b', 'a/%2E%2e/b', 'a/.\t./b', 'a\\b', 'a%2Fb', 'a#', 'a/..;/b']) {
     const { requests, error } = await callBackend(call, text);
@@ -177,10 +183,12 @@ const viewed = (create) => async (text, closers) => {
   if (error) throw new Error(error.message ?? error);
 };
 
-const joined = (encode) => (text, closers) => {
-  const channel = browser.join(`${ORIGIN}/channels/${encode(text)}`);
-  closers.push(() => channel.close());
-};
+const joined =
+  (encode, route = 'channels') =>
+  (text, closers) => {
+    const channel = browser.join(`${ORIGIN}/${route}/${encode(text)}`);
+    closers.push(() => channel.close());
+  };
 
 // The hooks of `react` and the transport of `ai` get their channels through these views.
 const PAGE = {
@@ -243,10 +251,12 @@ test('a cursor cannot shift the positions of other subscriptions', async (t) => 
 test('join checks a name that was not encoded, and accepts any prefix', async (t) => {
   const run = mockNetwork(t);
   for (const text of ['', '..', 'a/../b', 'a/../../channels/b', 'a\\..\\b', 'a/tasks', 'a#']) {
-    const { requests, error } = await run(joined(String), text);
-    assert.deepEqual([requests, REFUSAL.test(error?.message)], [[], true], text);
+    for (const route of ['channels', 'channel']) {
+      const { requests, error } = await run(joined(String, route), text);
+      assert.deepEqual([requests, REFUSAL.test(error?.message)], [[], true], `${route}/${text}`);
+    }
   }
-  for (const text of ['a:b/', 'a:b/connect?token=a/../b', 'relay/channels/a:b']) {
+  for (const text of ['a:b/', 'a:b/connect?token=a/../b', 'relay/channels/a:b', 'relay/channel/a:b']) {
     assert.equal((await run(joined(String), text)).error, undefined, text);
   }
 });

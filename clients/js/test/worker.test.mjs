@@ -184,7 +184,12 @@ function scripted(respond, urls = 'http://wrs.invalid') {
     const result = await respond(entry);
     const headers = { 'Content-Type': 'application/problem+json' };
     if (typeof result === 'number') return Response.json({ message: 'No.' }, { status: result, headers });
-    return Response.json({ data: [], acks: entry.acks?.map(() => ({ type: 'ok' })), ...result });
+    return Response.json({
+      message: 'Success: done.',
+      data: [],
+      acks: entry.acks?.map(() => ({ type: 'ok' })),
+      ...result,
+    });
   };
   return { relay: new Relay(urls, 'token', { fetch }), log };
 }

@@ -249,6 +249,6 @@ def test_the_connections_of_a_burst_are_closed_when_they_stay_idle(peer, monkeyp
             respond(connection, sized(b"1"))
         assert [call.result(PATIENCE) for call in calls] == [1, 1]
         monkeypatch.setattr("wrs_client._connections.IDLE_SECONDS_MAX", -1)
-        monkeypatch.setattr("httpx.Client.send", lambda *_: httpx.Response(200))
+        monkeypatch.setattr("httpx.Client.send", lambda *_: httpx.Response(200, json={}))
         relay.request("GET", "/")
         assert [connection.recv(1) for connection in connections] == [b"", b""]

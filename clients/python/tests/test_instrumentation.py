@@ -37,7 +37,7 @@ def test_a_worker_runs_on_mocks_of_only_the_routes_of_0_5(wrs, kind):
     with respx.mock:
         task = {"lease": "l-1", "attempt": 1, "cursor": "mock-1", "type": "text", "data": "hello"}
         respx.post(f"{wrs.url}/channels/{jobs}/leases").respond(json={"data": [task]})
-        ack = respx.post(f"{wrs.url}/channels/{jobs}/leases/l-1/ack").respond(json={})
+        ack = respx.post(f"{wrs.url}/channels/{jobs}/leases/l-1/ack").respond(json={"message": "Success: done."})
         work(kind, wrs, jobs, lambda task: ran.append(task.data) or stop.set(), stop=stop)
         assert (ran, ack.call_count) == (["hello"], 1)
 

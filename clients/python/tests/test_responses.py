@@ -24,6 +24,18 @@ def test_a_channel_is_gone_without_a_complete_error(response):
         assert Relay(URL).delete_channel("room:a") is False
 
 
+@pytest.mark.parametrize(("status", "body"), [(200, b""), (204, b""), (200, b'{"message":"OK"}'), (200, b"[]")])
+@pytest.mark.parametrize(
+    "call", ["cancel a:b c-1", "delete_channel a:b", "pause a:b", "resume a:b", "close_stream a:b"]
+)
+def test_the_success_of_a_proxy_confirms_nothing(call, status, body):
+    method, *arguments = call.split()
+    with respx.mock, pytest.raises(RelayError, match="is not from wrs") as raised:
+        respx.route().respond(status, content=body)
+        getattr(Relay(URL), method)(*arguments)
+    assert raised.value.is_uncertain
+
+
 def test_the_404_of_wrs_ends_a_loop_also_without_a_code():
     with respx.mock:
         respx.route().mock(problem(404, message="No such channel."))

@@ -116,9 +116,10 @@ def test_an_argument_is_refused_or_keeps_its_route_and_its_channel(call, sent, m
     expected = sent.copy()
     for text in TEXTS:
         sent.clear()
-        with pytest.raises((RelayError, ValueError)) as raised:
+        with pytest.raises(RelayError) as raised:
             call(method, name, text)
-        if raised.type is ValueError:
+        if isinstance(raised.value, ValueError):
+            assert (raised.value.status, raised.value.code) == (400, "bad-name")
             assert REFUSAL.search(str(raised.value)) and is_segment and text not in NAMES and not sent, text
         else:
             assert not (is_segment and text in NOT_SEGMENTS), text
@@ -141,9 +142,9 @@ def test_request_sends_a_path_that_no_proxy_can_change_or_nothing(sent):
     relay = Relay(URL, "token")
     for text in TEXTS:
         sent.clear()
-        with pytest.raises((RelayError, ValueError)) as raised:
+        with pytest.raises(RelayError) as raised:
             relay.request("DELETE", f"/channels/{quote(text, safe='')}/tokens/7")
-        if raised.type is ValueError:
+        if isinstance(raised.value, ValueError):
             assert not sent and text not in NAMES
         else:
             assert re.search("[?#]", text) or len(sent[0]) == 6, text
@@ -151,6 +152,8 @@ def test_request_sends_a_path_that_no_proxy_can_change_or_nothing(sent):
     for text in ["", "..", "a/../b", "a/%2E%2e/b", "a/.\t./b", "a\\b", "a%2Fb", "a#", "a/..;/b"]:
         with pytest.raises(ValueError, match=REFUSAL):
             relay.request("DELETE", f"/channels/{text}/tokens/7")
+    with pytest.raises(RelayError, match="Remove the slash"):
+        relay.request("GET", "/channels/?limit=1")
     with pytest.raises(ValueError, match="Expected a method"):
         relay.request("GET /reset", "/channels")
     assert not sent

@@ -27,7 +27,7 @@ class Queues:
         body = json.loads(request.content)
         if rest:
             self.steps.append((rest[1], rest[0], "delay" in body))
-            return httpx.Response(200, json={})
+            return httpx.Response(200, json={"message": "Success: done."})
         self.polls.append(body)
         page = self.pages.pop(queue, []) if body["limit"] else []
         if not page and "wait" in body:

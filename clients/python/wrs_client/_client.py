@@ -202,4 +202,4 @@ class Client:
             check_path(path.partition("?")[0])
         if not (method.isascii() and method.isalpha()):
             raise ValueError("Expected a method such as GET or POST.")
-        return await self._http.request(method, path, body, repeatable=method.upper() in ("GET", "PUT"))
+        return await self._http.request(method, path, body, repeatable=method.upper() in ("GET", "PUT"), needs="json")

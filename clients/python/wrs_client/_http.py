@@ -40,8 +40,8 @@ OWN_WARNINGS = (
 
 log = logging.getLogger("wrs_client")
 T = TypeVar("T")
-Needs = Literal["nothing", "json", "data"]
-"""What the body of a success must have. `data` is the field of that name."""
+Needs = Literal["json", "success", "data"]
+"""What the body of a success must have. `success` is the `message` of wrs, and `data` is the field of that name."""
 _encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 # The total time that the current thread or asyncio task has waited for request slots.
 _slot_seconds = contextvars.ContextVar("wrs_client.slot_seconds", default=0.0)
@@ -135,7 +135,7 @@ class Http:
         key: str | None = None,
         timeout: float = RESPONSE_SECONDS,
         query: Callable[[], str] = lambda: "",
-        needs: Needs = "nothing",
+        needs: Needs = "success",
         in_loop: bool = False,
     ) -> Any:
         """Makes one attempt, and returns the body of the response. `query` is called after any wait behind other requests.
@@ -204,7 +204,7 @@ class Http:
         body: Any = None,
         *,
         repeatable: bool = True,
-        needs: Needs = "nothing",
+        needs: Needs = "success",
         in_loop: bool = False,
     ) -> Any:
         return await self.retry(
@@ -333,15 +333,15 @@ def _body(response: httpx.Response, method: str, url: str, needs: Needs) -> Any:
     status = response.status_code
     if not response.is_success:
         raise refusal(response, method, url)
-    if not response.content and needs == "nothing":
-        # This is no error, because it is also the default reply of a mock.
-        if status != 204 and method.upper() != "HEAD":
-            log.warning("%s The call may have had no effect.", unexpected_body(status, method, url))
+    if needs == "json" and (status == 204 or method.upper() == "HEAD"):
         return {}
     try:
         result = json.loads(response.content.decode())
     except ValueError:
         raise unexpected_body(status, method, url) from None
-    if needs == "data" and not (isinstance(result, dict) and "data" in result):
+    fields = result if isinstance(result, dict) else {}
+    if (needs == "data" and "data" not in fields) or (
+        needs == "success" and not str(fields.get("message")).startswith("Success")
+    ):
         raise unexpected_body(status, method, url)
     return result

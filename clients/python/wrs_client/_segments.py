@@ -6,12 +6,21 @@ Percent-encoding is not enough, because URL parsers resolve dots, and some proxi
 import json
 import re
 
+from ._errors import RelayError
+
 # What separates the parts of a URL or of a list of channels, and control characters. No name, id or cursor has them.
 NOT_ONE_SEGMENT = re.compile(r"^\.{0,2}\Z|[/\\%?#,;\x00-\x1f\x7f-\x9f]")
 # An empty or dot segment, or an encoded slash or control character. Some proxies decode twice, or ignore what follows a semicolon.
 AMBIGUOUS_PATH = re.compile(
     r"/(\.|%(25)*2e){0,2}([/;]|%3b|\Z)|%(25)*(2f|5c|[01])|[\\#\x00-\x1f\x7f-\x9f]", re.IGNORECASE
 )
+
+
+class BadName(RelayError, ValueError):
+    """Looks like the server's refusal, so that one `except` covers all invalid names."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, 400, "bad-name")
 
 
 def check_segment(text: str) -> str:
@@ -22,10 +31,12 @@ def check_segment(text: str) -> str:
         fault = json.dumps(found[0])
     else:
         return text
-    raise ValueError(f"A name, id or cursor must be one path segment. Found {fault}.")
+    raise BadName(f"A name, id or cursor must be one path segment. Found {fault}.")
 
 
 def check_path(path: str) -> None:
     """Raises if a URL parser or a proxy could take an encoded path for another. It has no query."""
+    if path.endswith("/"):
+        raise BadName("Remove the slash at the end of the path, or add the name or id after it.")
     if fault := AMBIGUOUS_PATH.search(path):
-        raise ValueError(f"Each name, id or cursor in a path must be one segment. Found {json.dumps(fault[0])}.")
+        raise BadName(f"Each name, id or cursor in a path must be one segment. Found {json.dumps(fault[0])}.")

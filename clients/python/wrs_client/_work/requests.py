@@ -85,7 +85,7 @@ class Requests:
     def extend(self, lease: str, seconds: float, timeout: float) -> float:
         """Returns the earliest time at which the lease can now expire."""
         sent_at = time.monotonic()
-        run(self._send("POST", self._path(lease, "extend"), {"for": duration(seconds)}, timeout=timeout, needs="json"))
+        run(self._send("POST", self._path(lease, "extend"), {"for": duration(seconds)}, timeout=timeout))
         return sent_at + seconds
 
     def settle(self, lease: str, cursor: str | None, outcome: Outcome, retry_since: float) -> None:
