@@ -12,7 +12,7 @@ import respx
 from asgiref.sync import async_to_sync, sync_to_async
 from backend_cases import with_options
 from django.core.exceptions import ImproperlyConfigured
-from django.db import IntegrityError, connections, transaction
+from django.db import IntegrityError, OperationalError, connections, transaction
 from django.test import TestCase
 from django.utils import timezone
 from site_tasks import Refused, count_down, echo
@@ -130,11 +130,48 @@ def test_a_rollback_without_an_exception_cancels_too(states):
     assert states() == []
 
 
-def test_a_commit_that_fails_cancels(states, monkeypatch):
-    monkeypatch.setattr(connections["default"], "_commit", unittest.mock.Mock(side_effect=IntegrityError))
-    with pytest.raises(IntegrityError), transaction.atomic():
+def driver_error(**fields):
+    error = OperationalError()
+    error.__cause__ = type("DriverError", (Exception,), fields)()
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "left"),
+    [
+        (IntegrityError(), []),
+        (driver_error(sqlstate="40001"), []),
+        (driver_error(pgcode="40P01"), []),
+        (OperationalError(1213, "Deadlock found"), []),
+        (OperationalError("database is locked"), []),
+        (OperationalError("server closed the connection unexpectedly"), ["delayed"]),
+        (driver_error(sqlstate="57P01"), ["delayed"]),
+        (driver_error(sqlstate="40003"), ["delayed"]),
+    ],
+)
+def test_a_commit_that_fails_cancels_only_after_a_certain_rollback(states, monkeypatch, caplog, error, left):
+    with monkeypatch.context() as patch, pytest.raises(type(error)), transaction.atomic():
+        patch.setattr(connections["default"], "_commit", unittest.mock.Mock(side_effect=error))
+        cursor = echo.enqueue().id.split(":")[1]
+    with rolled_back():
+        pass
+    [message] = caplog.messages
+    assert (states(), "outcome of a commit is unknown" in message, cursor in message) == (left, bool(left), True)
+
+
+def test_a_commit_that_django_refuses_leaves_the_task_in_its_transaction(states):
+    with pytest.raises(transaction.TransactionManagementError), transaction.atomic():
         echo.enqueue()
+        transaction.commit()
     assert states() == []
+
+
+def test_the_success_of_a_proxy_is_no_cancellation(caplog):
+    with contextlib.ExitStack() as stack, rolled_back():
+        echo.enqueue()
+        stack.enter_context(respx.mock)
+        respx.post().respond(200)
+    assert "Cannot cancel these tasks" in caplog.text
 
 
 def test_a_lost_connection_cancels(states, monkeypatch):

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
+from django.db import IntegrityError, connections
 
 from .._blocking import Relay
 from .._errors import RelayError
@@ -94,7 +94,13 @@ class _Observer:
         self._cancel_after(self._savepoints.get(sid, 0), is_cleanup=sid in (self._test_savepoints or ()))
 
     def _commit(self, commit: Callable[[], None]) -> None:
-        commit()
+        try:
+            commit()
+        except BaseException as error:
+            # Inside `atomic`, Django refuses the call and sends nothing.
+            if not (self._connection.in_atomic_block or _is_certain_rollback(error)):
+                self._leave_to_run()
+            raise
         for result_id, task in list(self.tasks.items()):
             if self not in task.uncommitted:
                 continue
@@ -104,6 +110,16 @@ class _Observer:
         # Without autocommit, no hooks follow.
         if not self._connection.commit_on_exit:
             self._start_committed()
+
+    def _leave_to_run(self) -> None:
+        """Keeps the tasks from the rollback that follows. Their delay stays, because the commit may still be in progress."""
+        tasks = {result_id: task for result_id, task in self.tasks.items() if self in task.uncommitted}
+        for result_id, task in tasks.items():
+            task.uncommitted.remove(self)
+            del self.tasks[result_id]
+        if tasks:
+            text = "The outcome of a commit is unknown, so these tasks will run unless you cancel them: %s."
+            log.error(text, ", ".join(f"{task.channel} {task.cursor}" for task in tasks.values()))
 
     def _run_hooks(self, run_hooks: Callable[[], None]) -> None:
         # A hook can have a transaction of its own.
@@ -147,6 +163,18 @@ class _Observer:
         # The server of a finished test may be gone.
         if tasks and not is_cleanup:
             _cancel(tasks)
+
+
+def _is_certain_rollback(error: BaseException) -> bool:
+    """Whether the database has refused a commit. After any other error, only its response may be lost."""
+    sqlstate = getattr(error.__cause__, "sqlstate", None) or getattr(error.__cause__, "pgcode", None) or ""
+    return (
+        isinstance(error, IntegrityError)
+        # Class 40 is a rollback, apart from "statement completion unknown". P0 is the exception of a deferred trigger.
+        or (sqlstate.startswith(("40", "P0")) and sqlstate != "40003")
+        # MySQL's deadlock, and a busy SQLite.
+        or error.args[:1] in ((1213,), ("database is locked",))
+    )
 
 
 def open_transactions() -> list[Any]:
