@@ -224,8 +224,9 @@ export class Relay {
     if (!path.startsWith('/')) throw new TypeError('The path must start with a slash.');
     const [route] = path.split('?');
     if (path !== '/') {
-      if (route.endsWith('/'))
+      if (route.endsWith('/')) {
         throw new BadName('Remove the slash at the end of the path, or add the name or id after it.');
+      }
       checkPath(route, BadName);
     }
     const verb = method.toUpperCase();

@@ -27,8 +27,9 @@ test('the success of a proxy confirms nothing', async () => {
   for (const relay of responses.map(mocked)) {
     const foreign = { message: /is not from wrs/, isUncertain: true };
     await assert.rejects(relay.cancel('a:b', 'c-1'), foreign);
-    for (const method of ['deleteChannel', 'pause', 'resume', 'closeStream'])
+    for (const method of ['deleteChannel', 'pause', 'resume', 'closeStream']) {
       await assert.rejects(relay[method]('a:b'), foreign);
+    }
   }
 });
 

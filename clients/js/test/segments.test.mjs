@@ -115,8 +115,9 @@ async function callBackend(call, text) {
     return refusal();
   };
   const error = await (async () => call(new Relay(ORIGIN, 'token', { fetch }), text))().catch((caught) => caught);
-  if (REFUSAL.test(error?.message))
+  if (REFUSAL.test(error?.message)) {
     assert.deepEqual([error instanceof RelayError, error.status, error.code], [true, 400, 'bad-name']);
+  }
   return { requests, error };
 }
 
