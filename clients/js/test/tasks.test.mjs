@@ -117,7 +117,7 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
 
   test('invalid arguments are refused', async () => {
     for (const cursor of ['', '..', null, { cursor: 'a-1' }]) {
-      await assert.rejects(server.relay.task('jobs:any', cursor), TypeError);
+      await assert.rejects(server.relay.task('jobs:any', cursor), { code: 'bad-name' });
     }
     for (const options of [5, { timeout: -1 }, { timeout: NaN }, { timeout: '5s' }]) {
       await assert.rejects(server.relay.result('jobs:any', 'a-1', options), /timeout/);
