@@ -18,7 +18,7 @@ import requests
 from postgres import Postgres
 from processes import PATIENCE, ROOT, Process, eventually, installed, reserve_port
 from test_docs import examples
-from wrs_client import Relay, RelayError, sign_token
+from wrs_client import Relay, RelayError
 
 PYTHON = os.environ.get("WRS_TEST_PYTHON", sys.executable)
 PACKAGE = ROOT / "clients/python"
@@ -231,11 +231,15 @@ def test_a_hung_task_is_killed_and_retried(site, stack):
 
 def test_only_wrs_and_managers_start_the_task_of_a_schedule(site, stack):
     site.start(stack, WORKER)
-    token = sign_token((site.folder / "secrets/jwt").read_text().strip(), "eve", send=["jobs:*"])
-    sender = stack.enter_context(Relay(site.url, token))
+
+    def sender(queue):
+        site.relay.request("PUT", f"/channels/{queue}", {})
+        token = site.relay.request("POST", f"/channels/{queue}/tokens", {"may": ["send"]})["token"]
+        return stack.enter_context(Relay(site.url, token))
+
     with pytest.raises(RelayError) as refused:
-        sender.publish("jobs:default", {"due": 0}, name="cleanup", group="schedule:cleanup")
-    elsewhere = sender.publish(IMPORTS, {"due": 0}, name="cleanup", group="schedule:cleanup").cursor
+        sender("jobs:default").publish("jobs:default", {"due": 0}, name="cleanup", group="schedule:cleanup")
+    elsewhere = sender(IMPORTS).publish(IMPORTS, {"due": 0}, name="cleanup", group="schedule:cleanup").cursor
     site.wait_for_error(elsewhere, "wrs has no schedule cleanup for this queue")
     assert (refused.value.status, site.relay.task(IMPORTS, elsewhere).state) == (403, "dead")
 

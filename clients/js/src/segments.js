@@ -28,5 +28,5 @@ export function checkChannelUrl(url) {
   if (!path) return;
   checkPath(path);
   // A proxy's own prefix can have a segment `channels` too.
-  checkSegment(decodeURIComponent(path.replace(/^(.*\/channels?)?\//, '')));
+  checkSegment(decodeURIComponent(path.replace(/^(.*\/channels?)?[/]/, '')));
 }

@@ -97,18 +97,6 @@ fn another_user_replaces_a_request_that_hangs() {
 }
 
 #[test]
-fn late_errors_lower_the_limit() {
-    let mut rig = Rig::start(&[], &[]);
-    rig.post_as_users("slow", 64);
-    rig.app.wait(3 * SECOND);
-    for call in std::mem::take(&mut rig.app.node.calls) {
-        rig.app.node.respond(&call, Ok(UrlResponse { status: 504, ..UrlResponse::default() }));
-    }
-    rig.post_as_users("other", 64);
-    assert_eq!(rig.app.node.calls.len(), 16);
-}
-
-#[test]
 fn a_quick_error_cancels_no_overdue_request() {
     let mut rig = Rig::start(&[], &[]);
     rig.post_as_users("slow", 10);
@@ -136,10 +124,10 @@ fn a_request_that_a_much_later_one_has_overtaken_is_cancelled_once_it_is_overdue
 }
 
 #[test]
-fn only_valid_responses_lower_the_limit_of_retries() {
+fn late_responses_and_errors_lower_the_limit() {
     let valid = Ok(UrlResponse { status: 200, retry_after: None, body: br#"{"may":{}}"#.to_vec() });
     let error = Ok(UrlResponse { status: 504, ..UrlResponse::default() });
-    for (outcome, places) in [(Err("the connection failed".to_owned()), 48), (error, 48), (valid, 16)] {
+    for outcome in [Err("the connection failed".to_owned()), error, valid] {
         let mut rig = Rig::start(&[], &[]);
         rig.post_as_users("user", 64);
         rig.app.wait(2 * SECOND);
@@ -148,7 +136,7 @@ fn only_valid_responses_lower_the_limit_of_retries() {
         }
         rig.app.wait(SECOND);
         rig.post_as_users("user", 64);
-        assert_eq!(rig.app.node.calls.len(), places);
+        assert_eq!(rig.app.node.calls.len(), 16);
     }
 }
 
