@@ -10,7 +10,6 @@
 use std::net::IpAddr;
 
 use http::Method;
-use http::header::ACCEPT_ENCODING;
 
 use super::problem::Problem;
 use super::reason::Reason;
@@ -30,8 +29,7 @@ pub(crate) fn refuse_foreign_page(config: &Config, head: &RequestHead) -> Result
     let has_origin = head.headers.has(FieldName::Origin);
     // Browsers add `Origin` to every other method, and `Accept-Encoding` to every request. A page cannot remove either.
     let is_read = matches!(head.method, Method::GET | Method::HEAD);
-    let may_be_browser =
-        has_origin || (is_read && head.headers.to_map().is_none_or(|map| map.contains_key(ACCEPT_ENCODING)));
+    let may_be_browser = has_origin || (is_read && !head.headers.lacks("accept-encoding"));
     if !may_be_browser {
         return Ok(());
     }

@@ -269,6 +269,15 @@ impl FieldBlock {
         self.bytes.extend_from_slice(host.as_bytes());
     }
 
+    /// Whether a header is absent, known or not. It allocates nothing.
+    pub(crate) fn lacks(&self, name: &str) -> bool {
+        let mut room = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        matches!(
+            httparse::parse_headers(&self.bytes, &mut room),
+            Ok(httparse::Status::Complete((_, fields))) if !fields.iter().any(|field| field.name.eq_ignore_ascii_case(name))
+        )
+    }
+
     /// Returns all headers, including unknown ones, or `None` if a name is too long for a `HeaderMap`.
     pub(crate) fn to_map(&self) -> Option<HeaderMap> {
         let mut room = [httparse::EMPTY_HEADER; HEADERS_MAX];
