@@ -42,7 +42,7 @@ fn check_warns_if_the_server_cannot_start_on_this_system() {
 #[ignore = "needs io_uring: scripts/test-long"]
 fn a_soft_limit_on_locked_memory_is_raised() {
     // The address cannot be bound. Reaching that error shows that the check of locked memory has passed.
-    let output = in_shell("ulimit -S -l 64 && WRS_BIND=192.0.2.1 WRS_API_PORT=8080 exec \"$0\"");
+    let output = in_shell("ulimit -S -l 64 && WRS_BIND=192.0.2.1 WRS_AUTH=false exec \"$0\"");
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(!stderr.contains("KiB"), "{stderr}");
     assert_eq!(output.status.code(), Some(1), "{stderr}");

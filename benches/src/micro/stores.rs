@@ -289,15 +289,16 @@ fn live_package_post() -> Result<Turn, Failure> {
         rig.wait();
     }
     let conn = rig.node.open(0);
-    // A channel without a history ignores keys, so the same one can be repeated.
-    let request = package_request(&rig.jwt, "live:1");
-    let written = rig.node.ask(conn, &request);
+    let mut send = renumbering(vec![conn], package_request(&rig.jwt, "live:1"));
+    rig.node.record();
+    send(&mut rig.node);
+    let written = String::from_utf8_lossy(&rig.node.take_recording()).into_owned();
     if !written.contains(&format!(r#""status":200,"cursor":null,"clients":{SUBSCRIBERS}"#)) {
         return Err(written);
     }
     Ok(Box::new(move || {
         let before = rig.node.sends();
-        rig.node.turn(conn, &request);
+        send(&mut rig.node);
         u64::from(rig.node.sends() - before == SUBSCRIBERS + 1)
     }))
 }

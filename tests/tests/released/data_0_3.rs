@@ -109,9 +109,13 @@ fn is_restored() {
 
 /// The recorded settings of a store, with webhooks and the test harness's own API token.
 pub fn settings_of(store: &Value) -> Vec<String> {
-    let env = store["env"].as_object().unwrap().iter().filter(|(name, _)| *name != "WRS_AUTH_TOKEN");
-    let env = env.map(|(name, value)| format!("{name}={}", text(value)));
-    env.chain([format!("WRS_AUTH_TOKEN={API_TOKEN}")]).chain(earlier::SETTINGS.map(str::to_owned)).collect()
+    let mut env = store["env"].clone();
+    let mut namespaces = env["WRS_NAMESPACES"].as_str().map_or(json!({}), |text| serde_json::from_str(text).unwrap());
+    // An upgrade step of 0.11. The checks retry all of a user's messages in `log:runs` at once.
+    namespaces["log"]["maxMessageRate"] = json!(1_000_000);
+    (env["WRS_NAMESPACES"], env["WRS_AUTH_TOKEN"]) = (json!(namespaces.to_string()), json!(API_TOKEN));
+    let env = env.as_object().unwrap().iter().map(|(name, value)| format!("{name}={}", text(value)));
+    env.chain(earlier::SETTINGS.map(str::to_owned)).collect()
 }
 
 pub fn now() -> u64 {

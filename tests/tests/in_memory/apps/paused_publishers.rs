@@ -36,6 +36,15 @@ fn removing_a_channel_resumes_its_publishers() {
             Removal::Expiry => {}
         }
         app.wait(Duration::from_millis(1_500));
+        // Only the engine can delete a shared channel. It stores the message first.
+        if matches!(removal, Removal::Delete) && engine.is_some() {
+            assert!(app.node.is_paused(socket.conn));
+            app.node.engine = engine;
+            app.wait(Duration::from_millis(500));
+            assert!(!app.node.is_paused(socket.conn));
+            assert_eq!(app.frames(&mut socket)[0]["event"], "ok");
+            continue;
+        }
         // A publish that waits for its receipt is a use.
         let is_kept = matches!(removal, Removal::Expiry);
         assert_eq!(app.node.is_paused(socket.conn), is_kept, "{removal:?}");
