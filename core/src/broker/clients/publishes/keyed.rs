@@ -81,7 +81,8 @@ fn scope_of(name: &ChannelName) -> ChannelId {
 
 /// Makes a key specific to its message. A retry has the same payload, and nothing would keep another message that was dropped.
 fn with_payload((key, message): (&u128, NewMessage)) -> u128 {
-    key ^ u128::from_le_bytes(Sha256::digest(message.payload).first_chunk().copied().unwrap_or_default())
+    let digest = Sha256::new().chain_update(key.to_le_bytes()).chain_update(message.payload).finalize();
+    u128::from_le_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
 
 fn decode(frames: &[u8]) -> Vec<NewMessage<'_>> {
