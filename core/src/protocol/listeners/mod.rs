@@ -71,8 +71,6 @@ impl Listeners {
         };
         if !settings.allows(from) {
             self.reject(io, conn, listener, Reason::Address);
-        } else if io.cx.has_drain_deadline() {
-            self.reject(io, conn, listener, Reason::Broker(Rejection::Unavailable));
         } else if is_last {
             io.conns().count_file_shortage(RoomFor::Other);
             self.reject(io, conn, listener, Reason::OpenFiles);
