@@ -1,7 +1,7 @@
 //! A namespace becomes durable node by node, while its rooms are in use and a node fails.
 //!
 //! Nothing is converted before the last node has the new file. From then on, each confirmed message survives the loss of all
-//! processes and reaches its room's webhook. Subscribers are told to retry, and resume with a gap. Tokens still work, idle rooms are
+//! processes and reaches its room's webhook. Subscribers reconnect, and resume with a gap. Tokens still work, idle rooms are
 //! converted too, and a channel that was created explicitly stays as it is.
 
 use std::cell::RefCell;

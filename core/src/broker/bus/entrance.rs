@@ -25,7 +25,7 @@ pub(in crate::broker) enum Arrival {
     Ephemeral(ChannelId, Key),
 }
 
-/// The queue is empty whenever the window has room. The adapters limit their pending subscriptions, and so its length.
+/// The queue is empty whenever the window has room. A cancelled subscription stays in it, and counts, until its turn.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Entrance {
     window: BatchWindow,
