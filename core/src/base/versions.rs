@@ -73,3 +73,5 @@ pub(crate) const WAKE_UPS_SINCE: u8 = 12;
 pub(crate) const CONVERSIONS_SINCE: u8 = 13;
 /// A webhook continues in the log from before a restore (`Request::ReadEarlierLog`).
 pub(crate) const EARLIER_LOGS_SINCE: u8 = 13;
+/// The assignment of only the first messages of a burst (`AssignmentRule::Pull` and `Request`).
+pub(crate) const PARTIAL_ASSIGNMENTS_SINCE: u8 = 13;

@@ -88,7 +88,7 @@ macro_rules! byte_enums {
 
 byte_enums! {
     Step { Decide = 0, Send = 1, }
-    AssignmentRule { Pull = 0, Request = 1, }
+    AssignmentRule { WholePull = 0, WholeRequest = 1, Pull = 2, Request = 3, }
     Verdict { Seated = 0, NodeFull = 1, ChannelFull = 2, AddressFull = 3, Absent = 4, Undecided = 5, }
 }
 

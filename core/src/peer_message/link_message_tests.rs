@@ -48,7 +48,12 @@ fn verdict() -> impl Strategy<Value = Verdict> {
 }
 
 fn rule() -> impl Strategy<Value = AssignmentRule> {
-    prop::sample::select(vec![AssignmentRule::Pull, AssignmentRule::Request])
+    prop::sample::select(vec![
+        AssignmentRule::Pull,
+        AssignmentRule::Request,
+        AssignmentRule::WholePull,
+        AssignmentRule::WholeRequest,
+    ])
 }
 
 fn turns() -> impl Strategy<Value = Turns> {
@@ -264,7 +269,7 @@ fn every_message_has_the_bytes_of_the_first_release() {
             LinkMessage::Ask {
                 channel,
                 from: client,
-                wish: AssignmentRule::Request,
+                wish: AssignmentRule::WholeRequest,
                 count: Count(2),
                 number: 5,
                 epoch,

@@ -132,7 +132,7 @@ fn link_message() -> Vec<(&'static str, LinkMessage)> {
             LinkMessage::Ask {
                 channel,
                 from: client,
-                wish: AssignmentRule::Request,
+                wish: AssignmentRule::WholeRequest,
                 count: Count(2),
                 number: 12,
                 epoch,

@@ -102,12 +102,26 @@ pub enum AssignmentRule {
     Pull,
     /// A fan-in-out request: to the head of the queue, and never to the publisher.
     Request,
+    /// Like `Pull`, but all messages or none. It is the only rule for push-pull that a node of 0.10 knows.
+    WholePull,
+    /// Like `Request`, but all messages or none, because they have one receipt.
+    WholeRequest,
 }
 
-/// The owner's decision about a batch. A batch is assigned entirely or not at all.
+impl AssignmentRule {
+    /// The same rule for all messages of a batch or none.
+    pub(crate) fn whole(self) -> Self {
+        match self {
+            AssignmentRule::Pull | AssignmentRule::WholePull => AssignmentRule::WholePull,
+            AssignmentRule::Request | AssignmentRule::WholeRequest => AssignmentRule::WholeRequest,
+        }
+    }
+}
+
+/// The owner's decision about a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Turns {
-    /// The recipient of each message.
+    /// The recipient of each message. Polls take one each, so the last messages can have none.
     Taken(Taken),
     /// The queue is empty, so the publisher gets the messages back.
     Back,

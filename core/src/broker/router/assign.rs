@@ -8,6 +8,7 @@ use super::shares::BatchHeader;
 use super::{Addressing, Router, Sender};
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::time::Time;
+use crate::base::versions::PARTIAL_ASSIGNMENTS_SINCE;
 use crate::broker::router::assignments::{Awaited, Run};
 use crate::codec::frame;
 use crate::effect::{Actions, Effect};
@@ -55,6 +56,7 @@ impl Router {
         debug_assert!(pending.is_some(), "batch {number} is not awaiting assignment");
         let Some((batch, kind, count)) = pending else { return };
         let (channel, from, epoch) = (batch.channel, batch.from, self.membership.members().epoch());
+        let kind = if self.membership.members().all_support(PARTIAL_ASSIGNMENTS_SINCE) { kind } else { kind.whole() };
         if let Some(owner) = self.membership.owner(channel) {
             self.forward(
                 owner,
@@ -97,10 +99,17 @@ impl Router {
         count: usize,
         taken: Taken,
     ) -> Turns {
-        match self.owners.get_mut(&channel) {
-            Some(owner) => assign_from_queue(&mut owner.queue, kind, from, count, taken),
-            None => Turns::Gone,
+        let Some(owner) = self.owners.get_mut(&channel) else { return Turns::Gone };
+        let taken = assign_from_queue(&mut owner.queue, kind, from, count, taken);
+        let assigned = taken.turns().len();
+        if assigned == count || assigned > 0 && kind != kind.whole() {
+            return Turns::Taken(taken);
         }
+        // The polls that were chosen get nothing, and wait again.
+        for (client, _) in taken.iter().filter(|(client, _)| client.is_once()) {
+            owner.queue.to_tail(client);
+        }
+        unassigned(kind)
     }
 
     /// Handles the owner's response to an assignment request. A failed owner's response can arrive while the queue is
@@ -124,7 +133,15 @@ impl Router {
         let Run { channel, from, frames, .. } = batch;
         let (channel, from, slot) = (*channel, *from, self.table.find(*channel));
         match turns {
-            Turns::Taken(taken) => self.distribute(BatchHeader { channel, from, slot }, taken, frames, epoch, out),
+            Turns::Taken(taken) => {
+                let end = self.distribute(BatchHeader { channel, from, slot }, taken, frames, epoch, out);
+                if let &Awaited::Turns(kind) = &batch.awaited
+                    && end < frames.len()
+                {
+                    let rest = Run { frames: frames.slice(end..), ..batch.clone() };
+                    self.deliver_assigned(&rest, &unassigned(kind), epoch, out);
+                }
+            }
             Turns::Back => {
                 let address = Addressing { slot, from, to: from, tell: false };
                 self.deliver_local(address, None, frames.clone(), frame::count(frames), out);
@@ -160,22 +177,21 @@ impl Router {
     }
 }
 
-/// Assigns the next `count` messages of `from`, reusing the memory of `taken`.
-fn assign_from_queue(queue: &mut Queue, kind: AssignmentRule, from: ClientId, count: usize, mut taken: Taken) -> Turns {
+/// What becomes of messages for which there is no recipient.
+fn unassigned(kind: AssignmentRule) -> Turns {
+    if kind.whole() == AssignmentRule::WholePull { Turns::Back } else { Turns::Nobody }
+}
+
+/// Assigns the next `count` messages of `from`, reusing the memory of `taken`. Polls take one each, so the recipients can run out.
+fn assign_from_queue(queue: &mut Queue, kind: AssignmentRule, from: ClientId, count: usize, mut taken: Taken) -> Taken {
     taken.clear(count);
     let (clients, mut first) = (queue.len(), None);
     while taken.turns().len() < count {
         let turn = match kind {
-            AssignmentRule::Pull => queue.choose(from),
-            AssignmentRule::Request => queue.choose_other(from),
+            AssignmentRule::Pull | AssignmentRule::WholePull => queue.choose(from),
+            AssignmentRule::Request | AssignmentRule::WholeRequest => queue.choose_other(from),
         };
-        let Some(turn) = turn else {
-            // A batch is assigned entirely or not at all, so requeue the one-shot subscribers already chosen.
-            for (client, _) in taken.iter().filter(|(client, _)| client.is_once()) {
-                queue.to_tail(client);
-            }
-            return if kind == AssignmentRule::Pull { Turns::Back } else { Turns::Nobody };
-        };
+        let Some(turn) = turn else { break };
         let before = taken.turns().len();
         taken.push(turn);
         if before == 0 {
@@ -187,7 +203,7 @@ fn assign_from_queue(queue: &mut Queue, kind: AssignmentRule, from: ClientId, co
             queue.skip_rounds(times);
         }
     }
-    Turns::Taken(taken)
+    taken
 }
 
 #[cfg(test)]
@@ -325,7 +341,7 @@ mod tests {
                     expected.push(slow.choose(client(sender)).unwrap());
                 }
                 let turns = assign_from_queue(&mut queue, AssignmentRule::Pull, client(sender), count, Taken::default());
-                prop_assert_eq!(turns, Turns::Taken(expected));
+                prop_assert_eq!(turns, expected);
             }
         }
 
@@ -334,8 +350,7 @@ mod tests {
             mut queue in queue(),
             sizes in vec(prop_oneof![6 => 1..9_usize, 1 => 500..520_usize, 1 => 4_080..4_100_usize], 1..40),
         ) {
-            let turns = assign_from_queue(&mut queue, AssignmentRule::Pull, client(3), sizes.len(), Taken::default());
-            let Turns::Taken(taken) = turns else { panic!("{turns:?}") };
+            let taken = assign_from_queue(&mut queue, AssignmentRule::Pull, client(3), sizes.len(), Taken::default());
             let clients: Vec<ClientId> = taken.iter().map(|(client, _)| client).collect();
             let (mut batch, mut expected, mut got) = (BytesMut::new(), Vec::new(), Vec::new());
             for ((size, to), n) in sizes.into_iter().zip(&clients).zip(0..) {

@@ -62,7 +62,7 @@ impl Router {
         match first_hop {
             FirstHop::Kept => self.store(sender, options, frames, out),
             FirstHop::Plain(To::Next | To::NextOther) => {
-                self.assign(now, sender, AssignmentRule::Request, frames, count, out)
+                self.assign(now, sender, AssignmentRule::WholeRequest, frames, count, out)
             }
             FirstHop::Plain(to @ (To::Everyone | To::Others)) => {
                 self.publish(sender, &frames, count, to == To::Everyone, out)

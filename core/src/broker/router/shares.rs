@@ -99,7 +99,7 @@ fn can_coalesce(one: &AssignedMessage, next: &AssignedMessage) -> bool {
 }
 
 impl Router {
-    /// Sends each message of a batch to the recipient it was assigned to in `epoch`.
+    /// Sends each message of a batch to the recipient it was assigned to in `epoch`. Returns where the messages without one begin.
     pub(super) fn distribute(
         &mut self,
         BatchHeader { channel, from, slot }: BatchHeader,
@@ -107,7 +107,7 @@ impl Router {
         frames: &Bytes,
         epoch: u64,
         out: &mut Actions,
-    ) {
+    ) -> usize {
         if let Some(stamp) = taken.passed {
             self.table.stamp(from.serial, stamp);
         }
@@ -121,9 +121,11 @@ impl Router {
             });
             self.share(to, parts, turns.len().div_ceil(taken.shards().len()));
         }
+        let end = ranges.get(turns.len()).map_or(frames.len(), |unassigned| unassigned.start);
         ranges.clear();
         self.shares.ranges = ranges;
         self.send_shares(BatchHeader { channel, from, slot }, Some(epoch), frames, None, out);
+        end
     }
 
     /// Sends each reply of a batch to its requester. Pauses `source` if a window is full.

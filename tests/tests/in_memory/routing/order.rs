@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use wrs_core::config::Config;
+use wrs_tests::kit::client::frame;
 use wrs_tests::kit::cluster::Cluster;
 
 use super::clients::{Channel, multiplexed, pusher_client, pusher_subscribe, pusher_trigger};
@@ -89,5 +90,41 @@ fn directories_that_relay_to_each_other_pause_and_resume_their_publishers() {
         for conn in subscribers {
             assert_eq!(cluster.messages(conn).len(), sent);
         }
+    }
+}
+
+#[test]
+fn each_waiting_poll_takes_one_job_of_a_burst_and_the_others_return() {
+    // One of the producers is on the channel's owner.
+    for at in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let cluster = &mut Cluster::start(2, 2);
+        let channel = Channel::with_directory(cluster, &json!({"pattern": "push-pull"}), 1);
+        let target = |resource: &str| format!("/channels/{}/{resource}&token={}", channel.id, channel.token);
+        let producer = cluster.websocket(at, &target("connect?pull=false"));
+        let polls = [(0, 1), (1, 0)].map(|at| cluster.send(at, &format!("GET {}", target("messages?wait=9s")), ""));
+        let mut burst = Vec::new();
+        (1..=5).for_each(|job: u8| frame(&mut burst, 0x81, job.to_string().as_bytes(), [0; 4]));
+        cluster.write(producer, &burst);
+        let pages = polls.map(|poll| serde_json::from_slice::<Value>(&cluster.response(poll).unwrap().body).unwrap());
+        assert_eq!(pages.map(|page| page["data"][0]["data"].clone()), ["1", "2"]);
+        assert_eq!(cluster.messages(producer), [3, 4, 5]);
+    }
+}
+
+#[test]
+fn the_jobs_of_one_request_are_assigned_together_or_not_at_all() {
+    for at in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let cluster = &mut Cluster::start(2, 2);
+        let channel = Channel::with_directory(cluster, &json!({"pattern": "push-pull"}), 1);
+        let target = format!("/channels/{}/messages?token={}", channel.id, channel.token);
+        let polls = [(0, 1), (1, 0)].map(|at| cluster.send(at, &format!("GET {target}&wait=9s"), ""));
+        for (jobs, status) in [("1\n2\n3\n", 503), ("4\n5\n", 200)] {
+            let (conn, length) = (cluster.open(at), jobs.len());
+            let head = format!("Host: a\r\nContent-Type: application/x-ndjson\r\nContent-Length: {length}");
+            cluster.write(conn, format!("POST {target} HTTP/1.1\r\n{head}\r\n\r\n{jobs}").as_bytes());
+            assert_eq!(cluster.response(conn).unwrap().status, status);
+        }
+        let pages = polls.map(|poll| serde_json::from_slice::<Value>(&cluster.response(poll).unwrap().body).unwrap());
+        assert_eq!(pages.map(|page| page["data"][0]["data"].clone()), ["4", "5"]);
     }
 }
