@@ -417,7 +417,12 @@ impl<'a> Bus<'a> {
     /// shard 0, so the node's total decides how long a client's message waits there. Those on their way to a distant node wait
     /// in no inbox, so each unit of distance adds as many again.
     pub(super) fn handover_window(&self) -> usize {
-        self.step_size().div_ceil(4 * usize::from(self.shards())) * (1 + self.common.distance)
+        self.local_handover_window() * (1 + self.common.distance)
+    }
+
+    /// The same if all nodes are close.
+    pub(super) fn local_handover_window(&self) -> usize {
+        self.step_size().div_ceil(4 * usize::from(self.shards()))
     }
 
     /// Advances a pass over the subscription table by one step, and returns the slots of that step.

@@ -18,6 +18,9 @@ use crate::model::members::Members;
 /// Older nodes do not report. Their transfers count as finished when this node has seen none for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
+/// However long its messages wait, a shard starts one window of handovers in this time. That is 20,000 a second for the node.
+const WINDOW_TIME_MAX: Duration = Duration::from_millis(25);
+
 /// The end of each log that the shards have reported.
 pub(crate) type ReportedLogs = BTreeMap<(ChannelId, Place), Cursor>;
 
@@ -34,22 +37,11 @@ pub(crate) struct ShardReplication {
     single: BTreeSet<ChannelId>,
     /// The epoch, until it has been reported.
     unreported: Option<u64>,
-    /// How many handovers may start although the window is full.
-    credit: usize,
+    /// The handovers that have started in their turn.
+    started: usize,
 }
 
 impl ShardReplication {
-    /// Lets one more handover start beyond the window. Returns whether one waits.
-    #[inline]
-    pub(crate) fn add_credit(&mut self) -> bool {
-        self.credit += 1;
-        !self.unstarted.is_empty()
-    }
-
-    pub(crate) fn take_credit(&mut self) -> bool {
-        self.credit.checked_sub(1).map(|left| self.credit = left).is_some()
-    }
-
     pub(crate) fn new(now: Time, epoch: u64, logs: ReportedLogs) -> Self {
         ShardReplication { opened: now, unstarted: logs, unreported: Some(epoch), ..Self::default() }
     }
@@ -63,8 +55,14 @@ impl ShardReplication {
         self.unstarted.keys().next().map(|(channel, _)| *channel)
     }
 
+    /// When the next handover starts at the latest, at the minimum rate.
+    pub(crate) fn next_due(&self, window: usize) -> Time {
+        self.opened + WINDOW_TIME_MAX * (self.started / window) as u32
+    }
+
     /// Advances past the history that [`ShardReplication::next`] returns.
     pub(crate) fn advance(&mut self) {
+        self.started += 1;
         let channel = self.next();
         while channel.is_some() && self.next() == channel {
             self.unstarted.pop_first();

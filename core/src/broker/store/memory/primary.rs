@@ -60,7 +60,6 @@ impl Memory {
 
     /// Handles `LinkMessage::Put`.
     pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, put: Box<Put>) {
-        self.keep_up_with_append(bus);
         // The first message of a history needs a second attempt.
         while bus.members().lives().nth(1).is_none() && !has_consumers(bus, channel) {
             if self.commit_directly(bus, channel, &put).is_some() {
@@ -137,7 +136,6 @@ impl Memory {
         batch: &ReplicatedBatch,
     ) {
         let ReplicatedBatch { home: reply_to, before, first, time, born, put } = batch;
-        self.keep_up_with_append(bus);
         // Without a log the channel is deleted here, and will be at the primary.
         let Some(end) = self.log(channel).map(HistoryLog::end) else { return };
         debug_assert!(end == *before, "a log has a hole: {end}, then {before}");

@@ -2,8 +2,8 @@
 //!
 //! A history that a client asks for is started out of order.
 //!
-//! The window is small, so that the handover delays few messages. But publishes have no such limit, and the handover waits behind them in
-//! every inbox. So each batch that a shard appends lets it start one more history, and the handover keeps up with any rate of publishing.
+//! The window is small, so that the handover delays few messages. But other work has no such limit, and the handover waits behind it in
+//! every inbox. So the handover also has a minimum rate, for which it exceeds its window.
 
 use super::Memory;
 use crate::base::allowance::next_iteration;
@@ -19,14 +19,6 @@ use crate::peer_message::HistoryNotice;
 const BEYOND_WINDOW_MAX: usize = 512;
 
 impl Memory {
-    /// This shard appends a batch, as its primary or replica.
-    #[inline]
-    pub(super) fn keep_up_with_append(&mut self, bus: &mut Bus) {
-        if self.shard.add_credit() {
-            self.schedule(bus, next_iteration(bus.now));
-        }
-    }
-
     /// The epoch is open: the histories that have a log somewhere are started.
     pub(in crate::broker::store) fn on_epoch_opened(&mut self, bus: &mut Bus, logs: ReportedLogs) {
         self.shard = ShardReplication::new(bus.now, bus.epoch(), logs);
@@ -57,12 +49,14 @@ impl Memory {
 
     fn start_next(&mut self, bus: &mut Bus) {
         let window = bus.handover_window();
-        let moving_max = window + bus.scaled(BEYOND_WINDOW_MAX);
         for _ in 0..bus.background_step_size() {
             let Some(channel) = self.shard.next() else { return };
-            let moving = self.shard.moving();
-            if moving >= moving_max || moving >= window && !self.shard.take_credit() {
+            let (moving, due) = (self.shard.moving(), self.shard.next_due(bus.local_handover_window()));
+            if moving >= window + bus.scaled(BEYOND_WINDOW_MAX) {
                 return;
+            }
+            if moving >= window && bus.now < due {
+                return self.schedule(bus, due);
             }
             self.start(bus, channel);
             self.shard.advance();
