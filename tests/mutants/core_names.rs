@@ -94,11 +94,20 @@ faults! {
         StopsDeparturesAtOpening, "the pass that drops the interests of an ended node stops when the epoch opens";
     }
 
+    /// The rules of 0.10 under which a load that never ends starved others, with their descriptions.
+    OF_ENDLESS_LOAD {
+        PrefersAdmissions, "a subscription that needs an announcement waits until no other does";
+        KeepsHandoverWindow, "the handover has a fixed window, and advances behind the publishes";
+        OverdueHoldAllPlaces, "overdue requests for rights, and their retries, can take every place";
+    }
+
     /// Faults of the pace at which a stopping server closes its clients, with their descriptions.
     OF_STOPPING {
         ClosesCrowdAtOnce, "a stopping node closes all its clients at once";
         KeepsPusherChannels, "with an empty catalogue, a stopping node owns Pusher's channels until it leaves";
         PacesBeyondTimeout, "the batches of a stopping node do not grow when time is short";
+        StopsListeningEarly, "a stopping node closes its port before its first batch";
+        ClosesLastBatchAlone, "a shard with few clients accepts nothing while its siblings still serve theirs";
         PacesSingleNode, "a single node delays its restart, although its clients have no other server";
     }
 

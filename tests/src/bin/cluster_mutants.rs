@@ -72,6 +72,7 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
         (mutation::OF_RECONNECTS, |seed| wrs_tests::reconnect_sim::run(seed).err()),
         (mutation::OF_STOPPING, |seed| wrs_tests::stopping_sim::run(seed).err()),
+        (mutation::OF_ENDLESS_LOAD, |seed| wrs_tests::cluster_sim::endless_load::run(seed).err()),
         (mutation::OF_EVICTIONS, |seed| evictions::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),
         (mutation::OF_CATALOGUE_PRESENCE, |seed| presence::run(seed).err()),

@@ -61,6 +61,11 @@ impl World {
         };
         state.digest.add(((slot * 64 + shard) * 16 + kind) as u64);
         state.digest.add(size as u64);
+        if state.plan.aim.input_cost_ns > 0 {
+            let cost = state.plan.aim.input_cost_ns * if kind == 2 { 1 + size as u64 / 64 } else { 1 };
+            let busy_until = &mut state.nodes[slot].workers[shard].stalled_until;
+            *busy_until = state.agenda.now().max(*busy_until) + cost;
+        }
         let timeouts = &mut state.nodes[slot].workers[shard].timeouts;
         if !matches!(input, Input::Timeout) {
             timeouts.count = 0;

@@ -42,6 +42,7 @@ pub mod conversions;
 pub mod data_directory;
 pub(crate) mod driven;
 pub mod durable;
+pub mod endless_load;
 mod endpoint;
 pub mod engine_leases;
 pub mod event_reader;

@@ -82,6 +82,8 @@ pub struct Aim {
     pub rush: bool,
     /// The maximum random delay in waking a shard's thread, in microseconds.
     pub lag_us: u64,
+    /// How long a shard needs for an input, and again for each 64 bytes that it reads. Without that, no load can saturate it.
+    pub input_cost_ns: u64,
     /// Whether one shard's thread may stall for longer than a lease while the node's other shards keep running.
     pub hang: bool,
     /// Whether more nodes may be unavailable at once than the cluster tolerates (`WRS_SIM_HARSH`).

@@ -9,6 +9,7 @@ mod conversion_simulation;
 mod crowd_simulation;
 mod differential_simulation;
 mod durable_simulation;
+mod endless_load_simulation;
 mod feed_simulation;
 mod history_simulation;
 mod limits_simulation;
