@@ -4,7 +4,7 @@
 //! and so receives each message once. A wildcard has no cursor, so its subscription starts over instead.
 
 use std::borrow::Cow;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -17,6 +17,7 @@ use crate::http::{Call, LINES, Opened};
 use crate::incoming::{DeliveredMessage, Incoming};
 use crate::limits::{RECONNECT_BACKOFF_INITIAL, RECONNECT_BACKOFF_MAX, REQUEST_TIMEOUT, SILENCE_MAX};
 use crate::node::{Node, within};
+use crate::response::Response;
 use crate::socket::{End, Received};
 use crate::stderr::remark;
 
@@ -96,20 +97,14 @@ fn report_wildcard_event(line: &Line<'_>) {
 
 /// A failure to open the stream.
 enum Refusal {
-    /// A retry may succeed.
+    /// The node has refused for now.
+    Busy(Response),
+    /// There is no response, and a retry may succeed.
     Later(Failure),
     /// A proxy has responded in place of the node, so a retry may succeed too.
     Foreign(Failure),
     /// A retry would fail too.
     Final(Failure),
-}
-
-impl Refusal {
-    fn into_failure(self) -> Failure {
-        match self {
-            Refusal::Later(failure) | Refusal::Foreign(failure) | Refusal::Final(failure) => failure,
-        }
-    }
 }
 
 /// A subscription to a channel over a streaming HTTP response.
@@ -127,8 +122,17 @@ impl<'a> Follower<'a> {
     /// # Errors
     /// Fails if the node is unreachable or refuses the request.
     pub async fn begin(node: &'a Node, channel: &'a Channel, since: Option<String>) -> Result<Follower<'a>, Failure> {
-        let response = open(node, channel, since.as_deref()).await.map_err(Refusal::into_failure)?;
-        Ok(Follower { node, channel, since, response })
+        let start = Instant::now();
+        loop {
+            match open(node, channel, since.as_deref()).await {
+                Ok(response) => return Ok(Follower { node, channel, since, response }),
+                Err(Refusal::Busy(response)) if response.wait_for_retry(start).await => {}
+                Err(Refusal::Busy(response)) => return Err(response.refusal()),
+                Err(Refusal::Later(failure) | Refusal::Foreign(failure) | Refusal::Final(failure)) => {
+                    return Err(failure);
+                }
+            }
+        }
     }
 
     /// The position from which a later command can resume, if there is one.
@@ -226,7 +230,7 @@ impl<'a> Follower<'a> {
                     remark(&format!("{why} (retrying)"));
                     is_reported = true;
                 }
-                Err(Refusal::Later(_) | Refusal::Foreign(_)) => {}
+                Err(Refusal::Busy(_) | Refusal::Later(_) | Refusal::Foreign(_)) => {}
                 Err(Refusal::Final(failure)) => {
                     return Err(End::Refused(match failure {
                         Failure::Refused(why) => why,
@@ -279,7 +283,7 @@ async fn open(node: &Node, channel: &Channel, since: Option<&str>) -> Result<Ope
     let response = within(REQUEST_TIMEOUT, "reading the error response", whole).await.map_err(Refusal::Later)?;
     match RETRYABLE_STATUSES.contains(&response.status) {
         _ if response.is_proxy_outage() => Err(Refusal::Foreign(response.foreign())),
-        true => Err(Refusal::Later(response.refusal())),
+        true => Err(Refusal::Busy(response)),
         false => Err(Refusal::Final(response.refusal())),
     }
 }

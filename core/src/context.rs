@@ -16,7 +16,7 @@ pub(crate) enum Phase {
     Serving,
     /// The shard still serves, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Stopping,
-    /// The shard closes its clients in batches, and still serves the others.
+    /// The shard refuses new clients, closes its clients in batches, and still serves the others.
     Pacing,
     /// The shard accepts nothing new.
     Draining,
@@ -29,6 +29,8 @@ pub(crate) struct Env {
     /// The node's budget for memory that is held for clients.
     pub(crate) memory: ClientMemory,
     pub(crate) phase: Phase,
+    /// The shards of a stopping node that have only their last batch of clients left.
+    pub(crate) shards_at_last_batch: u16,
     /// Whether the node's unsent output is a large part of `WRS_MAX_UNSENT`. The transport sets it.
     pub(crate) has_large_backlog: bool,
     limit_log: LimitLog,
@@ -38,7 +40,16 @@ pub(crate) struct Env {
 impl Env {
     pub(crate) fn new(random: Random, hash_key: HashKey, memory: ClientMemory) -> Self {
         let (limit_log, undecodable_log) = Default::default();
-        Env { random, hash_key, memory, phase: Phase::Serving, has_large_backlog: false, limit_log, undecodable_log }
+        Env {
+            random,
+            hash_key,
+            memory,
+            phase: Phase::Serving,
+            shards_at_last_batch: 0,
+            has_large_backlog: false,
+            limit_log,
+            undecodable_log,
+        }
     }
 }
 

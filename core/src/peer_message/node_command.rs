@@ -131,6 +131,8 @@ pub(crate) enum NodeCommand {
     Members(u64, Box<Members>),
     /// To shard 0: this shard is serving clients in the current node session.
     Serves,
+    /// To the siblings: this shard is stopping, and has only its last batch of clients left.
+    AtLastBatch,
     /// To shard 0: this shard has no connections left and accepts no new ones.
     Drained,
     /// From shard 0: the node has failed and cannot continue.

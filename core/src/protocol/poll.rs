@@ -95,6 +95,7 @@ impl Polls {
             // The response has no body, so a message taken from the queue would be lost.
             Some(read) if !read.wait.is_zero() && request.is_head() => return Ok(Some(no_messages())),
             Some(read) if !read.wait.is_zero() => {
+                request.check_waiting_request(&io.cx)?;
                 let subscription = Subscribe { once: true, ..request.subscription(io, grant, false)? };
                 let subscribing = io.broker.subscribe(&mut io.cx, ID, subscription).ok_or_else(Problem::no_channel)?;
                 let handshake = Handshake { stream: request.stream, event_source: None, options: read.wait };

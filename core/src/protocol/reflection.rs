@@ -43,7 +43,7 @@ pub(super) struct Reflection {
 
 impl Reflection {
     pub(super) fn start(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
-        request.check_new_client(&io.cx)?;
+        request.check_waiting_request(&io.cx)?;
         let charge = io.cx.env.memory.try_charge(CALL_BYTES).map_err(|_| io.memory_exhausted())?;
         let (conn, key) = (request.conn(), io.broker.next_key(&mut io.cx));
         let sender = Sink::Direct { conn, encoding: ENCODING }.detached(io.broker.client(key), ChannelId::NONE);

@@ -155,6 +155,12 @@ impl<'r> HttpRequest<'r> {
     /// The checks for every request that starts a client.
     pub(super) fn check_new_client(&self, cx: &Cx) -> Result<(), Problem> {
         self.check_origin(cx.config)?;
+        if cx.has_drain_deadline() { Err(shutting_down()) } else { Ok(()) }
+    }
+
+    /// The same for a request that only waits, such as a poll. A stopping shard serves it until its last batch.
+    pub(super) fn check_waiting_request(&self, cx: &Cx) -> Result<(), Problem> {
+        self.check_origin(cx.config)?;
         if cx.is_draining() { Err(shutting_down()) } else { Ok(()) }
     }
 
@@ -163,11 +169,10 @@ impl<'r> HttpRequest<'r> {
         api::since_at(self.query(), &self.head.headers, wall_clock(io))
     }
 
-    /// Checks a request for a subscription and reads its options. An invalid `since` is ignored on a channel without a history,
+    /// Reads the options of a request for a subscription. An invalid `since` is ignored on a channel without a history,
     /// unless `is_strict` is set.
     pub(super) fn subscription(&self, io: &Io, grant: Grant, is_strict: bool) -> Result<Subscribe, Problem> {
         let [echo, pull] = api::switches(self.query(), ["echo", "pull"])?;
-        self.check_new_client(&io.cx)?;
         let has_history = channel(io.broker, grant.channel())?.history.is_some();
         let since = if has_history || is_strict { self.since(io)? } else { None };
         let (echo, pull, since) = (echo.unwrap_or(true), pull.unwrap_or(true), since.unwrap_or(Since::Now));

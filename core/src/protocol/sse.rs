@@ -66,6 +66,7 @@ impl Streams {
         if request.is_head() {
             return Ok(Some(Response::body(content_type, Bytes::new())));
         }
+        request.check_new_client(&io.cx)?;
         let subscription = request.subscription(io, grant, true)?;
         let subscribing = io.broker.subscribe(&mut io.cx, ID, subscription).ok_or_else(Problem::no_channel)?;
         let options = Options { encoding, heartbeat_events: beats };

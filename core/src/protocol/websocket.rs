@@ -57,6 +57,7 @@ impl WebSockets {
         let protocol = handshake::choose_subprotocol(&upgrade.subprotocols).map(str::to_owned);
         // Messages with cursors are not compressed, because subscribers could not share the result.
         let deflate = upgrade.deflate.filter(|_| protocol.as_deref() != Some(CURSOR_PROTOCOL));
+        request.check_new_client(&io.cx)?;
         let subscription = request.subscription(io, grant, false)?;
         let subscribing = io.broker.subscribe(&mut io.cx, ID, subscription).ok_or_else(Problem::no_channel)?;
         let options = Negotiated { accept: upgrade.accept, protocol, deflate };

@@ -300,7 +300,9 @@ impl Control {
                 return self.links.send_urgently(now, node, &link_message);
             }
             ControlRequest::StorageFailed(why) => fail(io, why),
-            ControlRequest::Fail => debug_assert!(false, "every shard handles this itself"),
+            ControlRequest::Fail | ControlRequest::SiblingAtLastBatch => {
+                debug_assert!(false, "every shard handles this itself")
+            }
         }
         self.wake_cluster();
     }

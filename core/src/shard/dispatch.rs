@@ -201,6 +201,7 @@ impl Dispatcher<'_> {
     fn on_control_request(&mut self, request: ControlRequest) {
         match (request, &mut self.control) {
             (ControlRequest::Fail, _) => self.fail(),
+            (ControlRequest::SiblingAtLastBatch, _) => self.on_shard_at_last_batch(),
             (request, Some(control)) => control.on_request(&mut self.io, request),
             (ControlRequest::Measure { from, ticket }, None) => operator::send_metrics(&mut self.io, from, ticket),
             // Shard 0 has no control plane if the node could not start.

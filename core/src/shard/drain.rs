@@ -8,12 +8,17 @@ pub(super) enum Drain {
     No,
     /// The shard serves until then, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Announced(Time),
-    /// The shard has stopped listening, and closes its clients in batches. It still serves the others, and stops by `until`.
+    /// The shard refuses new clients, and closes its clients in batches. It still serves the others and their requests, and stops by `until`.
     Pacing {
         until: Time,
         pacing: Pacing,
         /// Where the next batch begins in the table of connections.
         position: usize,
+    },
+    /// Only the shard's last batch is left. It waits for its siblings, because they share the port, but not beyond `latest`.
+    Waiting {
+        until: Time,
+        latest: Time,
     },
     /// The shard accepts nothing new, and stops by `until`. `next` is its next step, unless it has drained before.
     Until {
@@ -39,7 +44,7 @@ pub(super) enum Step {
 impl Drain {
     pub(super) fn deadline(self) -> Option<Time> {
         match self {
-            Drain::Announced(until) => Some(until),
+            Drain::Announced(at) | Drain::Waiting { latest: at, .. } => Some(at),
             Drain::Pacing { pacing, .. } => Some(pacing.deadline()),
             Drain::Until { next, .. } => next.map(|(at, _)| at),
             Drain::No | Drain::Done => None,

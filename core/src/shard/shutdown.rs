@@ -51,11 +51,11 @@ impl Dispatcher<'_> {
         let config = self.io.cx.config;
         match &mut *self.drain {
             Drain::Announced(_) => {
-                self.io.cx.out.emit(Effect::StopListening);
                 let pacing = Pacing::new(now, config, self.io.transport.client_count());
                 self.close_batch(now + config.drain_timeout, pacing, 0);
             }
             &mut Drain::Pacing { until, pacing, position } => self.close_batch(until, pacing, position),
+            &mut Drain::Waiting { until, .. } => self.close_last_batch(until),
             Drain::Until { until, next: next @ Some((_, Step::LastCall)) } if now < *until => {
                 // These responses need only to be written, so the departure gets most of the remaining time.
                 *next = Some((now + until.since(now) / 4, Step::Abort));
@@ -91,15 +91,36 @@ impl Dispatcher<'_> {
         broker.is_serving(now) && (has_other_node || has_other_relay)
     }
 
-    /// Closes the next batch of clients. With the last one, the shard accepts nothing new and closes all connections.
+    /// Closes the next batch of clients. All shards close their last one together.
     fn close_batch(&mut self, until: Time, mut pacing: Pacing, position: usize) {
-        let batch_size = pacing.next_batch().filter(|_| self.can_pace());
+        let can_pace = self.can_pace();
+        let batch_size = pacing.next_batch().filter(|_| can_pace);
         let io = &mut self.io;
+        io.cx.env.phase = context::Phase::Pacing;
         if let Some(position) = batch_size.and_then(|size| protocol::drain_clients(io, position, size)) {
-            io.cx.env.phase = context::Phase::Pacing;
             *self.drain = Drain::Pacing { until, pacing, position };
             return;
         }
+        io.broker.send_command_to_siblings(&mut io.cx, || NodeCommand::AtLastBatch);
+        *self.drain = Drain::Waiting { until, latest: until - io.cx.config.drain_timeout / 2 };
+        if can_pace { self.on_shard_at_last_batch() } else { self.close_last_batch(until) }
+    }
+
+    /// This shard or a sibling has only its last batch left.
+    pub(super) fn on_shard_at_last_batch(&mut self) {
+        let cx = &mut self.io.cx;
+        cx.env.shards_at_last_batch += 1;
+        if let Drain::Waiting { until, .. } = *self.drain
+            && cx.env.shards_at_last_batch >= cx.config.shards
+        {
+            self.close_last_batch(until);
+        }
+    }
+
+    /// The shard accepts nothing new, and closes all connections.
+    fn close_last_batch(&mut self, until: Time) {
+        let io = &mut self.io;
+        io.cx.out.emit(Effect::StopListening);
         let last_call = until - io.cx.config.discard_timeout.min(io.cx.config.drain_timeout / 4);
         *self.drain = Drain::Until { until, next: Some((last_call, Step::LastCall)) };
         io.cx.env.phase = context::Phase::Draining;

@@ -72,7 +72,9 @@ impl Connections<'_> {
 
     pub(super) fn respond_on(&mut self, session: &mut Session, framing: ResponseFraming, response: &Response) {
         self.metrics.answered(response.status.as_u16());
-        let framing = if self.cx.is_draining() { framing.closing() } else { framing };
+        // On a new connection, the retry of a refused client can reach another node.
+        let is_refused = self.cx.has_drain_deadline() && response.status == http::StatusCode::SERVICE_UNAVAILABLE;
+        let framing = if self.cx.is_draining() || is_refused { framing.closing() } else { framing };
         session.owes_from(self.cx.now);
         match self.state.response_options.remove(session.conn) {
             None => self.send_response(session, framing, response),

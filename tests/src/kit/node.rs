@@ -148,6 +148,8 @@ pub struct Node {
     pub sent: Option<Vec<Bytes>>,
     /// The number of shards that have stopped.
     pub stopped: usize,
+    /// False once a shard has closed its port.
+    pub is_listening: bool,
 }
 
 /// A node's link, together with its engine.
@@ -203,6 +205,7 @@ impl Node {
             engine: None,
             sent: None,
             stopped: 0,
+            is_listening: true,
             log: Vec::new(),
         };
         node.advance(Duration::ZERO);
@@ -532,6 +535,7 @@ impl Node {
                 Action::Forward { peer, message } => self.shards.forward(shard, peer, message),
                 Action::CallUrl { call, request } => self.calls.push_back(Call { shard, id: call, request: *request }),
                 Action::HangUp { call } => self.calls.retain(|other| (other.shard, other.id) != (shard, call)),
+                Action::StopListening => self.is_listening = false,
                 Action::Stop => self.stopped += 1,
                 Action::Report(event) => {
                     self.log.push(event.name());

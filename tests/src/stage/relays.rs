@@ -18,7 +18,7 @@ const STEP_MAX: u64 = 50;
 struct Server {
     /// The index of its latest process in the fleet.
     process: usize,
-    is_listening: bool,
+    is_alive: bool,
     frozen_until: Option<u64>,
 }
 
@@ -111,7 +111,7 @@ impl Relays {
         let settings: Vec<_> = self.settings.iter().map(String::as_str).collect();
         let process = self.fleet.add(&settings, self.random.between(1, 2) as u16, Random::new(self.random.bits()));
         *self.fleet.relays[process].faults() = self.healthy_network();
-        Server { process, is_listening: true, frozen_until: None }
+        Server { process, is_alive: true, frozen_until: None }
     }
 
     fn relay(&mut self, server: usize) -> &mut Relay {
@@ -172,7 +172,10 @@ impl Servers for Relays {
     }
 
     fn connect(&mut self, server: usize) -> Option<usize> {
-        let Server { process, is_listening: true, .. } = self.servers[server] else { return None };
+        let Server { process, is_alive: true, .. } = self.servers[server] else { return None };
+        if !self.fleet.relays[process].node.is_listening {
+            return None;
+        }
         self.connections_opened += 1;
         let connection = Connection { process, conn: None, unsent: Vec::new(), received: Vec::new(), has_ended: false };
         self.connections.insert(self.connections_opened, connection);
@@ -234,15 +237,12 @@ impl Servers for Relays {
             Failure::Failover => {
                 (0..engine.primaries()).for_each(|primary| engine.fail_over(primary, self.random.coin()))
             }
-            _ if !relay.is_running() || !server.is_listening => {}
+            _ if !relay.is_running() || !server.is_alive || !relay.node.is_listening => {}
             Failure::Kill => {
-                server.is_listening = false;
+                server.is_alive = false;
                 relay.kill(engine);
             }
-            Failure::Stop => {
-                server.is_listening = false;
-                relay.stop();
-            }
+            Failure::Stop => relay.stop(),
             Failure::Freeze => {
                 server.frozen_until = Some(until);
                 relay.stall();

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A node of a cluster and a relay close one batch of clients at a time. Without another server, they close all at once.
 //! - The last client is closed within half of `drain-timeout`, and the server exits within all of it.
+//! - Until then, it accepts publishes on new connections.
 //! - Every subscriber gets every message once and in order, although it moves to another server.
 
 pub mod pusher;
@@ -91,7 +92,9 @@ impl Crowd {
         while !self.is_alone && self.stage.now() < until {
             let channel = self.stage.below(CHANNELS as u64) as usize;
             let line = format!("POST /channels/{}/messages", channel_name(channel));
-            let response = self.stage.manage(REMAINING, &line, "text").response(RESPONSE_TIME_MAX).await;
+            // With this many clients left, the last batch is not the next one.
+            let server = if self.closed.borrow().len() < CLIENTS / 4 { STOPPING } else { REMAINING };
+            let response = self.stage.manage(server, &line, "text").response(RESPONSE_TIME_MAX).await;
             ensure!(response.status == 200, "{line} got {response:?}");
             self.published.borrow_mut()[channel] += 1;
             self.stage.sleep(50 * MILLI).await;

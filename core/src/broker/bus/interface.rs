@@ -503,6 +503,7 @@ pub(crate) enum ControlRequest {
     Replicated(u64),
     /// Every shard has processed this many evictions of the node.
     EvictionsHandled(u64),
+    SiblingAtLastBatch,
     SiblingDrained,
     /// A sibling has acknowledged a lease.
     SiblingResponded(ShardId),

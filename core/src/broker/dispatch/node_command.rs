@@ -170,6 +170,7 @@ impl Broker {
             NodeCommand::Life(node_session) => bus.router.membership.start_session(node_session),
             NodeCommand::Disk(trouble) => self.status.set_disk_trouble(trouble),
             NodeCommand::Serves => _ = self.status.set_serving(from),
+            NodeCommand::AtLastBatch => bus.request_control(ControlRequest::SiblingAtLastBatch),
             NodeCommand::Drained => bus.request_control(ControlRequest::SiblingDrained),
             NodeCommand::Fail => bus.request_control(ControlRequest::Fail),
             NodeCommand::Operate(ticket, operation) => {

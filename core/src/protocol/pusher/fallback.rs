@@ -45,7 +45,7 @@ impl Pusher {
         if !exists {
             return self.connect(io, request, fallback.app, Connect::Fallback(fallback));
         }
-        request.check_new_client(&io.cx)?;
+        request.check_waiting_request(&io.cx)?;
         self.attach(io, request.stream, fallback);
         Ok(())
     }

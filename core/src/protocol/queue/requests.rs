@@ -227,7 +227,7 @@ impl Requests {
             check_ack_rule(io, request, &principal, &channel)?;
         }
         match action {
-            QueueAction::Lease => request.check_new_client(&io.cx)?,
+            QueueAction::Lease => request.check_waiting_request(&io.cx)?,
             QueueAction::Pause | QueueAction::Resume | QueueAction::Run(_) => {
                 require_controls(io.broker, "this route")?
             }

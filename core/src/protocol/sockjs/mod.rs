@@ -65,13 +65,15 @@ impl SockJs {
             return Ok(response
                 .map(|response| if route.resource == Resource::JsonpSend { sockjs::text("ok") } else { response }));
         }
-        request.check_new_client(&io.cx)?;
+        request.check_waiting_request(&io.cx)?;
         let Some(receiver) = route.receiver(request.query())? else {
+            request.check_new_client(&io.cx)?;
             return self.open_websocket(io, request, route).map(|()| None);
         };
         let inbox = route.inbox(request.head);
         let Some(exists) = requests::find_session(self, io, parked, request, inbox)? else { return Ok(None) };
         if !exists {
+            request.check_new_client(&io.cx)?;
             let key = self.add_link(io, request, route, None)?;
             let sender = Sink::Adapter(None).detached(io.broker.client(key), ChannelId::NONE);
             session::open(self, io, inbox, &Arc::from(""), ClientInfo { adapter: ID, sender, from: request.from });

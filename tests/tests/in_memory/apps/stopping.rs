@@ -122,6 +122,12 @@ fn the_clients_of_later_batches_are_served_until_they_are_closed() {
     let closed = crowd.iter().filter(|socket| relays.close_code(socket) == Some(1001)).count();
     assert!((490..500).contains(&closed), "each of the two shards closes a batch, but {closed} clients are closed");
 
+    for target in ["/channels/room:1/stream", "/stream?channels=room:1"] {
+        let refused = relays.send(0, "GET", target, API_TOKEN, "", "").conn;
+        assert!(relays.node(0).text(refused).starts_with("HTTP/1.1 503") && relays.node(0).has_ended(refused));
+    }
+    assert_eq!(relays.request(0, "POST", "/channels/jobs:polled/leases", API_TOKEN, "", "").status, 200);
+
     let last = crowd.last_mut().unwrap();
     relays.call(last, &json!({"op": "subscribe", "channel": "room:2"}));
     relays.wait(Duration::from_millis(100));
@@ -138,4 +144,32 @@ fn the_clients_of_later_batches_are_served_until_they_are_closed() {
     relays.wait(Duration::from_secs(3));
     let log = &relays.node(0).log;
     assert!(log.contains(&"drained") && !log.contains(&"drain-timed-out"), "{log:?}");
+}
+
+#[test]
+fn a_shard_with_few_clients_accepts_requests_until_its_sibling_has_closed_its_crowd() {
+    for crowded in 0..2 {
+        let mut relays =
+            Relays::start(Kind::Single, 2, &json!({"room": {"pattern": "pub-sub"}}), &["WRS_MAX_CLIENTS=2000"]);
+        // Connections alternate between the shards.
+        let mut crowd = Vec::new();
+        for index in 0..1_500 {
+            match index % 2 == crowded {
+                true => crowd.push(relays.socket(0, "/connect", API_TOKEN)),
+                false => _ = relays.request(0, "GET", "/healthz", "", "", ""),
+            }
+        }
+        relays.wait(Duration::from_secs(3));
+
+        relays.start_stopping(0);
+        for left in [500, 250] {
+            assert_eq!(crowd.iter().filter(|socket| relays.close_code(socket).is_none()).count(), left);
+            assert!(relays.node(0).is_listening);
+            for _ in 0..2 {
+                relays.manage(0, "POST", "/channels/room:1/messages", "late");
+            }
+            relays.wait(Duration::from_millis(260));
+        }
+        assert!(!relays.node(0).is_listening && crowd.iter().all(|socket| relays.close_code(socket) == Some(1001)));
+    }
 }
