@@ -271,14 +271,17 @@ export interface OpenTelemetryApi {
 /** Makes a span for each `publish` and each attempt at a task, in all clients of this process. */
 export function instrument(api: OpenTelemetryApi): void;
 
+/** Seconds, or the text of a `Retry-After` header. It is clamped to 0 to 30 days. Anything else fails the attempt, with the queue's backoff. */
+export type RetryDelay = number | string | null;
+
 /** Throw it in a handler to fail the attempt. `delay` replaces the backoff, and `dead` makes the task a dead letter. */
 export class Nack extends Error {
-  constructor(error?: string, options?: { delay?: number; dead?: boolean });
+  constructor(error?: string, options?: { delay?: RetryDelay; dead?: boolean });
 }
 
 /** Throw it in a handler to give the task back without using an attempt. */
 export class Release extends Error {
-  constructor(options?: { delay?: number });
+  constructor(options?: { delay?: RetryDelay });
 }
 
 /** The request is not from wrs, is too old, or is of another type than expected. */

@@ -1,7 +1,7 @@
 // Runs the handler of each leased task, and turns its outcome into an ack, a nack or a release.
 import { AsyncResource } from 'node:async_hooks';
 import { hostname } from 'node:os';
-import { types } from 'node:util';
+import { inspect, types } from 'node:util';
 import { ACK, ackWith } from './acks.js';
 import { Cancellation, timeLimitText } from './cancellation.js';
 import { TimerGroup } from './clock.js';
@@ -13,6 +13,7 @@ import { Lease } from './lease.js';
 import { checkOptions } from './options.js';
 import { Pacer } from './pacer.js';
 import { isSuspect, quarantine } from './quarantine.js';
+import { retryDelay } from './retry-delay.js';
 import { prepareForcedExit } from './signals.js';
 import { Slots } from './slots.js';
 import { tracer } from './tracing.js';
@@ -20,7 +21,7 @@ import { tracer } from './tracing.js';
 /** @import { Http } from './http.js' */
 /** @import { Leased, Outcome } from './slots.js' */
 /** @import { Span } from './tracing.js' */
-/** @import { Task } from './types.js' */
+/** @import { RetryDelay, Task } from './types.js' */
 /** @typedef {{ concurrency: number, lease?: number, timeLimit?: number, stopTimeout?: number, results: boolean, stop: AbortSignal }} Options */
 
 const NAME_BYTES_MAX = 64;
@@ -37,7 +38,7 @@ export class Nack extends Error {
   name = 'Nack';
   [ACTION] = 'nack';
 
-  /** @param {string} error @param {{ delay?: number, dead?: boolean }} options */
+  /** @param {string} error @param {{ delay?: RetryDelay, dead?: boolean }} options */
   constructor(error = '', options = {}) {
     super(error);
     const { delay, dead = false } = checkOptions('new Nack', options);
@@ -50,7 +51,7 @@ export class Release extends Error {
   name = 'Release';
   [ACTION] = 'release';
 
-  /** @param {{ delay?: number }} options */
+  /** @param {{ delay?: RetryDelay }} options */
   constructor(options = {}) {
     super();
     this.delay = checkOptions('new Release', options).delay;
@@ -59,31 +60,22 @@ export class Release extends Error {
 
 /** @param {any} error @returns {error is Nack} */
 export const isNack = (error) => error?.[ACTION] === 'nack';
-/** @param {any} error @returns {error is Release} */
-export const isRelease = (error) => error?.[ACTION] === 'release';
+/** One with an unusable delay is a failure, or its task would run without pause or end. @param {any} error @returns {boolean} */
+export const isRelease = (error) => error?.[ACTION] === 'release' && !Number.isNaN(retryDelay(error.delay));
 
-/** A wrong delay must not keep the result from being reported. @param {Task} task @param {number} [delay] */
-function delayOf(task, delay) {
-  try {
-    return duration(delay);
-  } catch (error) {
-    warn(`The delay of task ${task.cursor} is invalid, and is ignored: ${/** @type {Error} */ (error).message}`);
-    return undefined;
-  }
-}
-
-/** @param {Task} task @param {unknown} error What the handler has thrown. @returns {Outcome} */
+/** @param {Task} task @param {any} error What the handler has thrown. @returns {Outcome} */
 function outcomeOf(task, error) {
-  if (isRelease(error)) return { action: 'release', options: { delay: delayOf(task, error.delay) } };
-  const stack = stackText(error);
-  if (isNack(error)) {
-    return {
-      action: 'nack',
-      options: { delay: delayOf(task, error.delay), dead: error.dead, error: errorText(error.message), stack },
-    };
+  if (error?.[ACTION]) {
+    const seconds = retryDelay(error.delay);
+    const fault = Number.isNaN(seconds) ? `The delay ${inspect(error.delay)} is neither seconds nor an HTTP date.` : '';
+    if (fault) warn(`Task ${task.cursor} failed in attempt ${task.attempt}. ${fault}`);
+    const delay = fault ? undefined : duration(seconds);
+    if (isRelease(error)) return { action: 'release', options: { delay } };
+    const stack = stackText(error);
+    return { action: 'nack', options: { delay, dead: error.dead, error: errorText(error.message || fault), stack } };
   }
   warn(`Task ${task.cursor}${task.name ? ` (${task.name})` : ''} failed in attempt ${task.attempt}.`, error);
-  return { action: 'nack', options: { error: errorText(describe(error)), stack } };
+  return { action: 'nack', options: { error: errorText(describe(error)), stack: stackText(error) } };
 }
 
 /** Deno refuses to tell it without `--allow-sys`. */

@@ -1,10 +1,13 @@
 """The exceptions of the package, and those with which a handler ends an attempt."""
 
+from datetime import timedelta
 from typing import Literal
 
 from ._events import TaskInfo
 
 NoResultReason = Literal["dead", "cancelled", "replaced", "missing", "omitted"]
+RetryDelay = float | timedelta | str | None
+"""Seconds, a `timedelta`, or the text of a `Retry-After` header. It is clamped to 0 to 30 days. Anything else fails the attempt."""
 StreamClosedReason = Literal["stopped", "done", "failed", "unknown", "expired"]
 
 
@@ -63,7 +66,7 @@ class NoResult(Exception):
 class Nack(Exception):
     """Raise it in a handler to fail the attempt. `delay` replaces the backoff, and `dead` makes the task a dead letter."""
 
-    def __init__(self, error: str = "", *, delay: float | None = None, dead: bool = False) -> None:
+    def __init__(self, error: str = "", *, delay: RetryDelay = None, dead: bool = False) -> None:
         super().__init__(error)
         self.delay = delay
         self.dead = dead
@@ -72,6 +75,6 @@ class Nack(Exception):
 class Release(Exception):
     """Raise it in a handler to give the task back without using an attempt."""
 
-    def __init__(self, *, delay: float | None = None) -> None:
+    def __init__(self, *, delay: RetryDelay = None) -> None:
         super().__init__()
         self.delay = delay

@@ -4,9 +4,10 @@ from typing import Literal
 
 from ._cancellation import Cancellation
 from ._connections import Connections
-from ._errors import Nack, RelayError, Release
+from ._errors import Nack, RelayError
 from ._events import Task
 from ._http import Http, channel_path, log
+from ._retry_delay import is_release
 
 Fate = Literal["retried", "failed", "cancelled"]
 
@@ -59,7 +60,7 @@ async def _ask(http: Http, task: Task, exception: BaseException | None, last_att
             return fate
     elif isinstance(exception, Nack) and exception.dead:
         return "failed"
-    elif isinstance(exception, Release):
+    elif is_release(exception):
         return "retried"
     if last_attempt is not None:
         return "failed" if last_attempt else "retried"

@@ -1,12 +1,15 @@
 """Records how a handler has ended. This runs in the handler's own thread, task or process, so a later cancellation cannot change it."""
 
 import inspect
+import math
+import reprlib
 from typing import Literal, NamedTuple
 
 from .._cancellation import Cancellation
 from .._errors import Nack, Release
 from .._events import Task
 from .._http import duration, log
+from .._retry_delay import is_release, retry_delay
 from .._tracing import Span
 from . import frameworks
 from .caller_session import UnsavedChanges
@@ -59,7 +62,7 @@ def record_return(
 def record_exception(
     task: Task, cancellation: Cancellation, span: Span, error: BaseException, *, was_interrupted: bool = False
 ) -> Outcome:
-    if not isinstance(error, Release):
+    if not is_release(error):
         span.fail(error)
     if isinstance(error, HandlerNotRun):
         return Outcome("unusable", str(error))
@@ -82,16 +85,12 @@ def _record_failure(task: Task, cancellation: Cancellation, error: BaseException
         log.error("Task %s failed in attempt %d.", task_label(task), task.attempt, exc_info=error)
     if is_cancelled:
         return Outcome("interrupted", stack=stack_text(error))
-    if isinstance(error, Release):
-        return Outcome("release", delay=_delay(task, error.delay))
+    if not isinstance(error, Nack | Release):
+        return Outcome("nack", error_text(error), stack_text(error))
+    seconds, fault = retry_delay(error.delay), ""
+    if seconds is not None and math.isnan(seconds):
+        seconds, fault = None, f"The delay {reprlib.repr(error.delay)} is neither seconds nor an HTTP date."
+        log.error("Task %s failed in attempt %d. %s", task_label(task), task.attempt, fault)
     if isinstance(error, Nack):
-        return Outcome("nack", error_text(error), stack_text(error), _delay(task, error.delay), bool(error.dead))
-    return Outcome("nack", error_text(error), stack_text(error))
-
-
-def _delay(task: Task, seconds: float | None) -> str | None:
-    try:
-        return duration(seconds)
-    except (TypeError, ValueError, OverflowError) as error:
-        log.error("The delay %r of task %s is invalid, and is ignored: %s", seconds, task.cursor, error)
-        return None
+        return Outcome("nack", error_text(error), stack_text(error), duration(seconds), bool(error.dead))
+    return Outcome("nack", fault, stack_text(error)) if fault else Outcome("release", delay=duration(seconds))

@@ -100,9 +100,6 @@ class Requests:
                 # Any error counts, because a proxy can refuse a body with any status, or by closing the connection.
                 log.warning("The result of task %s is omitted, because its ack has failed: %s", cursor, error)
                 self.settle(lease, cursor, ACK_WITHOUT_RESULT, retry_since)
-            elif outcome.delay is not None and error.status == 400:
-                log.error("The delay %r of task %s is invalid, and is ignored: %s", outcome.delay, cursor, error)
-                self.settle(lease, cursor, outcome._replace(delay=None), retry_since)
             elif outcome.stack and error.status == 413:
                 log.warning("The stack of task %s is too large for the server, and is left out.", cursor)
                 self.settle(lease, cursor, outcome._replace(stack=None), retry_since)

@@ -15,11 +15,12 @@ from django.utils import timezone
 
 from .._blocking import Stream
 from .._cancellation import Cancellation
-from .._errors import Nack, RelayError, Release
+from .._errors import Nack, RelayError
 from .._events import Task as WrsTask
 from .._fate import fate_of_task
 from .._http import log
 from .._io_blocking import run
+from .._retry_delay import is_release
 from .._work.failure import error_text
 from . import _api
 from ._api import TaskError, TaskResultStatus, normalize_json, signals
@@ -124,7 +125,7 @@ def _set_unsuccessful(backend: Backend, result: Result, attempt: WrsTask, error:
     """As in `get_result`, the status is FAILED only if no attempt follows."""
     if error is None:
         result.errors.append(plain_error("The attempt was cancelled."))
-    elif not isinstance(error, Release):
+    elif not is_release(error):
         path = f"{type(error).__module__}.{type(error).__qualname__}"
         result.errors.append(TaskError(exception_class_path=path, traceback="".join(traceback.format_exception(error))))
     update(result, status=TaskResultStatus.READY)

@@ -14,9 +14,9 @@ from django.test import override_settings
 from django.test.utils import TestContextDecorator
 
 from .._cancellation import Cancellation
-from .._errors import Release
 from .._events import Task, parse_task
 from .._http import channel_path
+from .._retry_delay import is_release
 from .._work.requests import Requests
 from .._work.threads import call_handler
 from ..testing import Server
@@ -155,5 +155,5 @@ def _run_next(backend: Backend, channel: str) -> None:
     if outcome.kind != "ack" and not outcome.dead:
         outcome = outcome._replace(delay=RETRY_DELAY)
     Requests(backend.relay._http, channel, WORKER).settle(leased[0]["lease"], task.cursor, outcome, time.monotonic())
-    if raised and not isinstance(raised[0], Release):
+    if raised and not is_release(raised[0]):
         raise raised[0]
