@@ -139,8 +139,8 @@ export interface PublishOptions {
   name?: string;
   /** An idempotency key. With it, a message whose outcome is unknown is retried. Pass one only on a history or a work queue. */
   key?: string;
-  /** Only on a work queue: how long the task waits before it is ready, in milliseconds or as text such as `'10s'`. At most 30 days. */
-  delay?: number | string;
+  /** Only on a work queue: how long the task waits before it is ready, with a unit, such as `'10s'`. At most 30 days. */
+  delay?: string;
   /** On a work queue: tasks of one group run one at a time, in order. Other channels ignore it. */
   group?: string;
   /**

@@ -84,6 +84,10 @@ describe('work queues and durable channels', { concurrency: true }, () => {
       await connection.publish('jobs:mail', 'later', { token, delay: '1h' });
       const { group } = await connection.publish('jobs:mail', 'grouped', { token, delay: '1h', group: 'g' });
       if (group !== 'g') throw new Error('The receipt has no group.');
+      for (const [data, delay] of [['ambiguous', 600], [{ to: new Set(['ada']) }, '1h']]) {
+        const error = await connection.publish('jobs:mail', data, { token, delay }).catch((error) => error);
+        if (!(error instanceof TypeError)) throw new Error('A mistake was published.');
+      }
       // A page of dead letters ends after the first of these.
       for (const letter of 'xy') await connection.publish('jobs:mail', letter.repeat(300000), { token });
       connection.close();

@@ -1,7 +1,7 @@
 // Acks with their results, and their batches. A value that cannot be stored never prevents its ack.
+import { toJson } from '../src/json.js';
 import { describe } from './failure.js';
 import { JsonText, warn } from './http.js';
-import { toJson } from './payload.js';
 
 /** @import { Leased, Outcome } from './slots.js' */
 /** @typedef {{ task: Leased, ack: Outcome }} Finished */

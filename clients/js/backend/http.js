@@ -1,4 +1,5 @@
 // Requests to the nodes of a cluster, and the rules for retrying them.
+import { toJson } from '../src/json.js';
 import { checkSegment } from '../src/segments.js';
 import { now, sleep } from './clock.js';
 import { Endpoint } from './endpoint.js';
@@ -36,9 +37,9 @@ export const checkName = (/** @type {unknown} */ text) => checkSegment(text, Bad
 export const channelPath = (/** @type {string[]} */ ...segments) =>
   `/channels/${segments.map((segment) => encodeURIComponent(checkName(segment)).replaceAll('%3A', ':')).join('/')}`;
 
-/** @param {number | undefined} seconds */
+/** @param {number | null} [seconds] */
 export function duration(seconds) {
-  if (seconds === undefined) return undefined;
+  if (seconds === undefined || seconds === null) return undefined;
   if (!Number.isFinite(Number(seconds))) {
     throw new TypeError(`Expected a number of seconds, but got ${JSON.stringify(String(seconds))}.`);
   }
@@ -151,7 +152,7 @@ export class Http {
   async send(method, path, body, { key, stop, timeout = RESPONSE_SECONDS, expected, needs = 'success', inLoop } = {}) {
     const index = this.#current;
     const { url } = this.#endpoints[index];
-    const json = body instanceof JsonText ? body.text : JSON.stringify(body);
+    const json = body instanceof JsonText ? body.text : body === undefined ? body : toJson(body);
     const headers = key ? { ...this.#headers, 'idempotency-key': key } : this.#headers;
     const exchange = this.#endpoints[index].open({ method, path, headers, body: json });
     const close = closerOf(exchange, stop);

@@ -1,21 +1,11 @@
 // Converts what a caller publishes into the fields of a message.
 import { types } from 'node:util';
+import { kindOf, toJson } from '../src/json.js';
 
-const kindOf = (/** @type {unknown} */ value) => Object.prototype.toString.call(value).slice('[object '.length, -1);
 const binary = (/** @type {Uint8Array} */ bytes) => ({
   type: 'binary',
   data: Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('base64'),
 });
-
-/** Like `JSON.stringify`, but refuses what would lose its content, such as a `Map` or a promise. @param {unknown} value */
-export function toJson(value) {
-  const json = JSON.stringify(value);
-  const isStream = Symbol.asyncIterator in Object(value);
-  if (json === undefined || isStream || (json === '{}' && kindOf(value) !== 'Object')) {
-    throw new TypeError(`Cannot send ${isStream ? 'a stream' : `a value of the type ${kindOf(value)}`} as JSON.`);
-  }
-  return json;
-}
 
 /**
  * Returns a promise only for a `Blob`. It avoids `instanceof`, which fails across the contexts of Jest.

@@ -1,5 +1,6 @@
 // Signs tokens for users, and verifies the requests that wrs sends to a backend.
 import { createHmac, timingSafeEqual } from 'node:crypto';
+import { toJson } from '../src/json.js';
 import { createEvent, parseEvent, parseTask } from './events.js';
 import { checkOptions } from './options.js';
 
@@ -33,7 +34,7 @@ export function signToken(secret, user, options = {}) {
     { alg: 'HS256', typ: 'JWT' },
     { sub: user, iat: now, exp: now + Math.round(ttl), ...claims, ...own },
   ];
-  const signed = parts.map((part) => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
+  const signed = parts.map((part) => Buffer.from(toJson(part)).toString('base64url')).join('.');
   return `${signed}.${createHmac('sha256', secret).update(signed).digest('base64url')}`;
 }
 

@@ -1,8 +1,8 @@
 // The requests of one stream writer. It numbers the writer's messages, and finds out why a stream accepts no more.
 import { splitCursor } from '../src/cursor.js';
+import { toJson } from '../src/json.js';
 import { publishOnce, relayError } from './delivery.js';
 import { RelayError, channelPath } from './http.js';
-import { toJson } from './payload.js';
 import { randomId } from './random-id.js';
 
 /** @import { Http } from './http.js' */

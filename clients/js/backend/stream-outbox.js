@@ -1,5 +1,5 @@
 // Holds the text, events and progress that a block has written, and divides them into messages.
-import { toJson } from './payload.js';
+import { toJson } from '../src/json.js';
 
 const CHARACTERS_PER_MESSAGE = 8000;
 const UNSENT_BYTES_MAX = 8 * 1024 * 1024;

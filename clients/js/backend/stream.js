@@ -1,10 +1,10 @@
 // Runs the block of a stream, and decides how the stream ends and what the caller sees.
 //
 // A worker acknowledges a task when this returns. So it returns only if the block has returned, or a user has stopped the stream.
+import { toJson } from '../src/json.js';
 import { hasTimedOut, leasingClient } from './cancellation.js';
 import { relayError } from './delivery.js';
 import { RelayError, channelPath, warn } from './http.js';
-import { toJson } from './payload.js';
 import { StreamChannel, StreamClosed } from './stream-channel.js';
 import { HEARTBEAT_SECONDS, SENDER, StreamSender } from './stream-sender.js';
 import { isNack, isRelease } from './worker.js';

@@ -1,4 +1,5 @@
 // The data of messages, and the server's JSON format for it.
+import { toJson } from './json.js';
 
 /** @import { Fields } from './internal.js' */
 
@@ -12,7 +13,7 @@ export const blobOf = (data) =>
     : null;
 
 /** What `publish` sends for a value: text, bytes, or else its JSON text. @param {unknown} data */
-export const toPayload = (data) => blobOf(data) ?? (typeof data === 'string' ? data : JSON.stringify(data));
+export const toPayload = (data) => blobOf(data) ?? (typeof data === 'string' ? data : toJson(data));
 
 /** @param {Uint8Array} bytes */
 export const toBase64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));

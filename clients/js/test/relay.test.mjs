@@ -209,6 +209,15 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     ]) {
       await assert.rejects(relay.publish(room, data), TypeError);
     }
+    const tagged = Object.assign(new Map([[1, 2]]), { tag: 1 });
+    for (const lost of [new Set([1]), tagged, Promise.resolve(1), new Error('x'), new ArrayBuffer(1), [1].values()]) {
+      const refusal = { name: 'TypeError', message: /in "lost"/ };
+      await assert.rejects(relay.publish(room, [{ lost }]), refusal);
+      await assert.rejects(relay.request('PUT', `/channels/${room}`, { lost }), refusal);
+      assert.throws(() => signToken('secret', 'ada', { info: { lost } }), refusal);
+    }
+    const kept = { date: new Date(0), url: new URL('http://a/'), empty: [{}, Object.create(null)], absent: undefined };
+    await relay.publish(unique('room'), kept, { delay: null });
     for (const data of [new Blob([new Uint8Array([0, 255])]), new File(['a'], 'a.txt'), {}, new (class Empty {})()]) {
       await relay.publish(room, data);
     }

@@ -2,6 +2,7 @@
 // only the newest follows it.
 import { isFailure, isRefusal } from '../errors.js';
 import { OPEN, fire } from '../events.js';
+import { toJson } from '../json.js';
 
 /** @import { Fields } from '../internal.js' */
 
@@ -25,7 +26,7 @@ export class OwnState {
 
   /** @param {unknown} state */
   set(state) {
-    const text = JSON.stringify(state ?? null);
+    const text = toJson(state ?? null);
     if (new TextEncoder().encode(text).length > STATE_SIZE_MAX) {
       throw new RangeError(`A state has at most ${STATE_SIZE_MAX} bytes of JSON.`);
     }

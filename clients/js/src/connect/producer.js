@@ -37,6 +37,10 @@ export class Producer {
   /** @param {string} channel @param {unknown} data @param {import('../../wrs.d.ts').PublishOptions} [options] */
   async publish(channel, data, { name, key, token, delay, group, replace } = {}) {
     checkSegment(channel);
+    // A number would be ambiguous: the backend's `Relay` takes seconds, and timers take milliseconds.
+    if (typeof delay === 'number' && delay !== 0) {
+      throw new TypeError(`delay needs a unit, as in '${delay}s' or '${delay}ms'.`);
+    }
     const payload = toPayload(data);
     const size = sizeOf(payload);
     const deadline = Date.now() + RETRY_MS_MAX;
