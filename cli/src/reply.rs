@@ -127,10 +127,10 @@ impl Responder {
     ) -> Result<Option<Box<RawValue>>, Failure> {
         let (output, input) = pipe;
         let reply_line = async {
-            // Serialize the data again, so that it takes exactly one line.
-            let data: serde_json::Value =
-                request.data.and_then(|data| serde_json::from_str(data.get()).ok()).unwrap_or_default();
-            output.foreign_line(&data.to_string()).await?;
+            // JSON has line breaks only between its tokens. Parsing it would round its numbers.
+            let data: String =
+                request.data.map_or("null", |data| data.get()).split(['\r', '\n']).map(str::trim).collect();
+            output.foreign_line(&data).await?;
             output.flush().await?;
             input.line().await
         };

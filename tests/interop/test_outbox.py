@@ -120,3 +120,11 @@ def test_a_refused_row_blocks_only_its_channel(stack: ExitStack, outbox: Outbox)
     outbox.query("DELETE FROM outbox WHERE jsonb_typeof(data) = 'string'")
     outbox.wait_until_empty()
     assert outbox.tasks("small:1") == [1, 3]
+
+
+def test_long_numbers_are_not_rounded(stack: ExitStack, outbox: Outbox) -> None:
+    data = '{"amount": 12345678901234.5678, "rate": 1.000000000000000001}'
+    outbox.query(INSERT, "jobs:exact", data)
+    outbox.start_forwarder(stack)
+    outbox.wait_until_empty()
+    assert [task["data"] for task in outbox.node.call("GET", "/channels/jobs:exact/tasks?state=ready")] == [data]

@@ -37,9 +37,10 @@ pub(crate) fn read_user_info(user_data: &str) -> Option<String> {
 /// Parses a user id, which is a JSON string or number.
 pub(super) fn read_id(id: &RawValue) -> Option<String> {
     let text = id.get();
-    let id = match text.starts_with('"') {
-        true => serde_json::from_str(text).ok()?,
-        false => serde_json::from_str::<serde_json::Number>(text).ok()?.to_string(),
+    let id = match text.as_bytes().first()? {
+        // Parsing a number would round it, and merge different users.
+        b'-' | b'0'..=b'9' => text.to_owned(),
+        _ => serde_json::from_str(text).ok()?,
     };
     (1..=USER_BYTES_MAX).contains(&id.len()).then_some(id)
 }
@@ -54,6 +55,7 @@ mod tests {
         let info = Some(r#"{"name":"Mr. Channels"}"#.to_owned());
         assert_eq!(read(r#"{"user_id":10,"user_info":{"name":"Mr. Channels"}}"#), Some(("10".to_owned(), info)));
         assert_eq!(read(r#"{"user_id":"a\"b"}"#), Some(("a\"b".to_owned(), None)));
+        assert_eq!(read(r#"{"user_id": 18446744073709551617 }"#), Some(("18446744073709551617".to_owned(), None)));
         let long = format!(r#"{{"user_id":"{}"}}"#, "a".repeat(USER_BYTES_MAX + 1));
         for bad in ["", "{}", r#"{"user_id":""}"#, r#"{"user_id":null}"#, r#"{"user_id":{}}"#, &long] {
             assert_eq!(read(bad), None, "{bad}");
