@@ -78,7 +78,8 @@ export async function writeStream(http, name, block, { task, interval, lastAttem
     await sender.drain();
     // A handler that returns because it was cancelled has not finished the stream.
     if (task?.cancelled.aborted) await endUnfinished();
-    else await sender.finish(snapshot(result));
+    // What an interrupted block returns is never sent, so it must not hide the interruption.
+    else await sender.finish(sender.signal.aborted ? null : snapshot(result));
     return result;
   } catch (error) {
     await sender.drain();

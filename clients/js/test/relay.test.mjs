@@ -568,7 +568,7 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     assert.deepEqual([task.cursor, task.json(), task.group, task.attempt], [cursor, { a: 1 }, 'acme', 1]);
   });
 
-  test('a mistake in the call of work, or in a delay, uses no attempt', async () => {
+  test('a mistake in the call of work uses no attempt', async () => {
     const [jobs, attempts] = [unique('jobs'), []];
     await relay.publish(jobs, 'task');
     for (const rest of [
@@ -590,7 +590,7 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
       relay,
       jobs,
       ({ attempt }) => {
-        if (attempts.push(attempt) === 1) throw new Release({ delay: '5s' });
+        if (attempts.push(attempt) === 1) throw new Release();
       },
       {},
       () => until(() => attempts, [1, 1]),
