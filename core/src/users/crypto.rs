@@ -17,6 +17,11 @@ pub(super) fn install() {
     }
 }
 
+/// Parses the `alg` of a token or a key. `Ed25519` is the newer name of `EdDSA` with that curve (RFC 9864).
+pub(super) fn algorithm(name: &str) -> Option<Algorithm> {
+    if name == "Ed25519" { Some(Algorithm::EdDSA) } else { name.parse().ok() }
+}
+
 struct RingVerifier(Algorithm, DecodingKey);
 
 fn verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerifier>> {

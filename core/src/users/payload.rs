@@ -1,7 +1,7 @@
 //! Parses the payload of a JWT, and notices if a repeated key overwrites a list of rights.
 //!
 //! The last value of a repeated key applies, as RFC 7519 allows. Some libraries write a key twice, such as Ruby's for a hash with
-//! both a symbol and a string. A restriction in the first value would then be lost.
+//! both a symbol and a string. A restriction in the first value would then be lost. The claims in [`UNIQUE`] must not repeat at all.
 
 use std::fmt;
 
@@ -12,6 +12,8 @@ use serde_json::{Map, Value};
 
 use super::claim_names::{OWN, RIGHTS};
 use crate::auth::identity::TokenError;
+
+const UNIQUE: [&str; 5] = ["sub", "exp", "nbf", "iss", "aud"];
 
 /// The claims of a token, before any check.
 #[derive(Default)]
@@ -76,6 +78,9 @@ impl<'de> Visitor<'de> for Object {
             };
             match payload.fields.entry(key) {
                 Entry::Vacant(entry) => _ = entry.insert(value),
+                Entry::Occupied(entry) if self == Object::Claims && UNIQUE.contains(&entry.key().as_str()) => {
+                    return Err(A::Error::custom("a registered claim is repeated"));
+                }
                 Entry::Occupied(mut entry) => {
                     payload.has_lost_rights |= self.loses_rights(entry.key(), entry.get(), &value);
                     entry.insert(value);
@@ -119,7 +124,7 @@ mod tests {
     #[test]
     fn otherwise_the_last_value_applies() {
         for json in [
-            r#"{"sub": "a", "sub": "b", "send": [1], "send": [2], "a": {"wrs": {"send": [], "send": [1]}}}"#,
+            r#"{"name": "a", "name": "b", "send": [1], "send": [2], "a": {"wrs": {"send": [], "send": [1]}}}"#,
             r#"{"wrs": {"info": 1, "info": 2}, "wrs": {"send": [], "send": []}}"#,
             r#"{"wrs": {"send": ["a:1"]}, "wrs": {"send": ["a:1"], "info": 1}}"#,
             r#"{"wrs": null, "wrs": ["a:1"]}"#,

@@ -84,7 +84,7 @@ impl PublicKey {
         let algorithms = match field("alg") {
             None => key.algorithms,
             Some(name) => {
-                let named: Algorithm = if name == "Ed25519" { Algorithm::EdDSA } else { name.parse().ok()? };
+                let named = super::crypto::algorithm(name)?;
                 std::slice::from_ref(key.algorithms.iter().find(|algorithm| **algorithm == named)?)
             }
         };

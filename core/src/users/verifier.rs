@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -26,8 +25,8 @@ pub(super) const MALFORMED: TokenError = Invalid("The token is malformed: it is 
 const BAD_SIGNATURE: TokenError = Invalid("The token's signature is invalid.");
 const NO_KEYS: TokenError = Invalid("The token's algorithm (\"alg\") needs a public key, but WRS_JWT_KEYS is not set.");
 const UNKNOWN_ALGORITHM: TokenError = Invalid(
-    "The token's algorithm (\"alg\") must be HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 \
-     or EdDSA.",
+    "The token's algorithm (\"alg\") must be HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, \
+     EdDSA or Ed25519.",
 );
 
 /// What selects the key. Fields that point to other keys, such as `jku`, are never read.
@@ -45,7 +44,7 @@ impl Header {
         }
         let header = token.split_once('.').and_then(|(header, _)| URL_SAFE_NO_PAD.decode(header).ok());
         let header: Header = header.and_then(|json| serde_json::from_slice(&json).ok()).ok_or(MALFORMED)?;
-        Ok((header.alg.parse().map_err(|_| UNKNOWN_ALGORITHM)?, header.kid))
+        Ok((crypto::algorithm(&header.alg).ok_or(UNKNOWN_ALGORITHM)?, header.kid))
     }
 }
 
@@ -134,17 +133,13 @@ fn decode<'k>(
     keys: impl IntoIterator<Item = &'k DecodingKey>,
 ) -> Result<Value, TokenError> {
     crypto::install();
-    let mut validation = Validation::new(algorithm);
-    // The crate would read the system clock for the times, and knows only one claim for the audience.
-    validation.validate_exp = false;
-    validation.validate_nbf = false;
-    validation.validate_aud = false;
-    validation.required_spec_claims.clear();
+    // `jsonwebtoken::decode` would parse the header again, and does not know the name `Ed25519`.
+    let (signed, signature) = token.rsplit_once('.').ok_or(MALFORMED)?;
+    let (_, payload) = signed.split_once('.').filter(|(_, payload)| !payload.contains('.')).ok_or(MALFORMED)?;
     for key in keys {
-        match jsonwebtoken::decode::<Payload>(token, key, &validation) {
-            Ok(decoded) => return decoded.claims.into_claims(),
-            Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {}
-            Err(_) => return Err(MALFORMED),
+        if jsonwebtoken::crypto::verify(signature, signed.as_bytes(), key, algorithm).map_err(|_| MALFORMED)? {
+            let json = URL_SAFE_NO_PAD.decode(payload).map_err(|_| MALFORMED)?;
+            return serde_json::from_slice::<Payload>(&json).map_err(|_| MALFORMED)?.into_claims();
         }
     }
     Err(BAD_SIGNATURE)

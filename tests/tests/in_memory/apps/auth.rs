@@ -520,7 +520,9 @@ impl Key {
     }
 
     fn sign(&self, claims: &Value, has_id: bool) -> String {
-        let header = json!({"alg": "EdDSA", "kid": has_id.then(|| self.id.to_string()), "jwk": self.jwk()});
+        // Both names of the algorithm must work.
+        let algorithm = if self.id == 2 { "Ed25519" } else { "EdDSA" };
+        let header = json!({"alg": algorithm, "kid": has_id.then(|| self.id.to_string()), "jwk": self.jwk()});
         let signed = [&header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
         format!("{signed}.{}", URL_SAFE_NO_PAD.encode(self.pair.sign(signed.as_bytes())))
     }
