@@ -13,7 +13,7 @@ export interface Server {
   readonly log: string;
   /** Signs a user's token. */
   token(user: string, options?: TokenOptions): string;
-  /** Deletes all channels, and lifts all revocations. */
+  /** Deletes all channels, lifts all revocations, and forgets cached rights. */
   reset(): Promise<void>;
   /** Kills the server as a crash would, and starts it again with the same address and data. */
   restart(): Promise<void>;

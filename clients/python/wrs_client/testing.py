@@ -86,7 +86,7 @@ class Server:
         self._launch(["--dir", self._directory])
 
     def reset(self) -> None:
-        """Deletes all channels, and lifts all revocations."""
+        """Deletes all channels, lifts all revocations, and forgets cached rights."""
         self.relay.request("DELETE", "/reset")
 
     def token(

@@ -60,6 +60,7 @@ impl Broker {
             Removed::Channel(channel) => (Some(channel), 0),
             Removed::All(channels) => {
                 self.start_removals(cx, (**channels).clone());
+                self.rights.clear(&mut self.shared.bus(cx), &self.namespaces);
                 (None, channels.len())
             }
         };

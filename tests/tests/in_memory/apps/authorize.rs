@@ -303,6 +303,18 @@ fn every_failure_is_a_503_that_is_neither_retried_nor_cached() {
 }
 
 #[test]
+fn a_reset_forgets_the_cached_rights() {
+    let mut rig = Rig::start(&["room:1"], &[]);
+    let ada = rig.jwt("ada");
+    assert_eq!([(); 2].map(|()| rig.publish(&ada, "room:1")), [(200, 1), (200, 0)]);
+    rig.backend = Memberships::default();
+    let reset = rig.app.send("DELETE", "/reset", API_TOKEN, "", "");
+    rig.respond();
+    assert_eq!(rig.response(reset).status, 200);
+    assert_eq!([(); 2].map(|()| rig.publish(&ada, "room:1").0), [403, 403]);
+}
+
+#[test]
 fn any_2xx_status_and_a_byte_order_mark_are_accepted() {
     let mut rig = Rig::start(&["room:1"], &[]);
     for (status, bom) in [(201, ""), (202, ""), (200, "\u{FEFF}")] {

@@ -214,7 +214,7 @@ impl BackendRights {
         self.schedule(bus);
     }
 
-    /// Forgets all answers, because the namespaces have changed or the node may have missed rechecks.
+    /// Forgets all answers, after a reset, a change of the namespaces, or if the node may have missed rechecks.
     pub(in crate::broker) fn clear(&mut self, bus: &mut Bus, namespaces: &Namespaces) {
         self.forget(bus, &Scope::default());
         // Answers may be on their way to the siblings.
