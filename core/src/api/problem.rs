@@ -270,7 +270,7 @@ impl Problem {
     }
 
     /// For the released `Problem`, which a host can give any code.
-    pub(crate) fn into_response_with_code(self, code: Option<&str>) -> Response {
+    pub(crate) fn into_response_with_code(mut self, code: Option<&str>) -> Response {
         let mut body = BytesMut::with_capacity(160 + 2 * self.detail.len());
         body.extend_from_slice(b"{\"type\":\"about:blank\",\"title\":");
         put_json_text(&mut body, self.status.canonical_reason().unwrap_or("Error"));
@@ -285,6 +285,8 @@ impl Problem {
             put_json_text(&mut body, code);
         }
         body.extend_from_slice(b"}");
+        // A cache may store a 404 or a 410 unless it is told not to.
+        self.fields.push(super::response::NO_STORE);
         let content_type = Some("application/problem+json");
         Response { status: self.status, content_type, fields: self.fields, body: body.freeze() }
     }
@@ -343,7 +345,7 @@ mod tests {
     fn a_problem_has_the_fields_of_rfc_9457() {
         let response = Problem::bad_request("a \"quoted\"\n<b>\u{1}").with("Retry-After", "1").answer();
         assert_eq!((response.status.as_u16(), response.content_type), (400, Some("application/problem+json")));
-        assert_eq!(response.fields, [("Retry-After", Cow::from("1"))]);
+        assert_eq!(response.fields, [("Retry-After", Cow::from("1")), ("Cache-Control", Cow::from("no-store"))]);
         let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
         let detail = "a \"quoted\"\n<b>\u{1}";
         let wanted = serde_json::json!({

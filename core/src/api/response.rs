@@ -15,7 +15,7 @@ use crate::web::Asset;
 /// The content type of JSON responses.
 const JSON: &str = "application/json; charset=utf-8";
 /// Responses show changing state, and some contain a token, so they must not be cached.
-const NO_STORE: Field = ("Cache-Control", Cow::Borrowed("no-store"));
+pub(super) const NO_STORE: Field = ("Cache-Control", Cow::Borrowed("no-store"));
 /// A generous estimate of a channel object's size, in bytes.
 pub(super) const CHANNEL_BYTES: usize = 224;
 /// A generous estimate of a response head's size, in bytes.
@@ -98,7 +98,7 @@ impl Response {
     }
 
     /// 200 with a body that must not be cached.
-    pub(super) fn uncached(content_type: &'static str, body: Bytes) -> Response {
+    pub(crate) fn uncached(content_type: &'static str, body: Bytes) -> Response {
         Response { fields: vec![NO_STORE], ..Response::body(content_type, body) }
     }
 

@@ -199,7 +199,7 @@ impl Adapter for Management {
             (Notification::Metrics(metrics), _) => {
                 let mut text = String::new();
                 metrics.write(&mut text);
-                io.respond(stream, Ok(Response::body(CONTENT_TYPE, text.into())));
+                io.respond(stream, Ok(Response::uncached(CONTENT_TYPE, text.into())));
             }
             (other, pending) => debug_assert!(false, "{other:?} is not a response to {pending:?}"),
         }

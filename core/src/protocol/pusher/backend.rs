@@ -95,7 +95,7 @@ pub(super) struct Listing {
 
 /// Pusher's libraries expect 200 and JSON.
 fn ok(body: &Value) -> Response {
-    Response::body("application/json", Bytes::from(body.to_string()))
+    Response::uncached("application/json", Bytes::from(body.to_string()))
 }
 
 fn empty_object() -> Response {
@@ -191,7 +191,7 @@ impl Query {
                     }
                     body.push('}');
                 }
-                return Ok(Response::body("application/json", Bytes::from(body + "}}")));
+                return Ok(Response::uncached("application/json", Bytes::from(body + "}}")));
             }
             Shape::One(name, info) => {
                 let mut attributes = self.attributes(name, info);
