@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rustls::RootCertStore;
 use smol::Timer;
 use smol::future::or;
-use smol::io::{AsyncReadExt, AsyncWriteExt};
+use smol::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use wrs_client::Stream;
 use wrs_core::config::Proxy;
 use wrs_core::host::{UrlRequest, UrlResponse};
@@ -85,21 +85,11 @@ impl Client {
         mut stream: Stream,
         progress: &Cell<Instant>,
     ) -> Result<Result<UrlResponse, String>, String> {
-        let send = async {
-            for piece in request.bytes.iter().flat_map(|bytes| bytes.chunks(CALL_PROGRESS_BYTES)) {
-                stream.write_all(piece).await?;
-                if piece.len() == CALL_PROGRESS_BYTES {
-                    progress.set(Instant::now());
-                }
-            }
-            stream.flush().await
-        };
         let mut response = Response::new(self.body_max)?;
-        if let Err(error) = send.await {
-            // A receiver may refuse a large body with 413, and close the connection before it has read all of it.
+        if let Err(why) = send(&mut stream, request, &mut response, progress).await {
+            // The write can fail before the response has been read.
             let _ = or(receive(&mut stream, &mut response, Response::has_head), drain_timeout()).await;
-            let refusal = Some(response.into_head()).filter(|head| head.status == 413);
-            return Ok(refusal.ok_or_else(|| describe_io_error(&error)));
+            return Ok(if response.is_refusal() { Ok(response.into_head()) } else { Err(why) });
         }
         if let Err(why) = receive(&mut stream, &mut response, Response::has_head).await {
             // An error in the body does not matter if only the status is needed.
@@ -120,13 +110,41 @@ impl Client {
     }
 }
 
+/// Writes a request. A receiver may refuse it without reading the body, so an early error response ends the upload (RFC 9112 section 9.5).
+async fn send(
+    stream: &mut Stream,
+    request: &UrlRequest,
+    response: &mut Response,
+    progress: &Cell<Instant>,
+) -> Result<(), String> {
+    let (mut reader, mut writer) = smol::io::split(stream);
+    let write = async {
+        for piece in request.bytes.iter().flat_map(|bytes| bytes.chunks(CALL_PROGRESS_BYTES)) {
+            writer.write_all(piece).await?;
+            if piece.len() == CALL_PROGRESS_BYTES {
+                progress.set(Instant::now());
+            }
+        }
+        writer.flush().await
+    };
+    let refused = async {
+        receive(&mut reader, response, Response::has_head).await?;
+        if response.is_refusal() { Err("the request was refused".to_owned()) } else { smol::future::pending().await }
+    };
+    or(async { write.await.map_err(|error| describe_io_error(&error)) }, refused).await
+}
+
 async fn drain_timeout() -> Result<(), String> {
     Timer::after(DRAIN_TIMEOUT).await;
     Ok(())
 }
 
 /// Reads from the connection until the response meets a condition.
-async fn receive(stream: &mut Stream, response: &mut Response, until: fn(&Response) -> bool) -> Result<(), String> {
+async fn receive(
+    stream: &mut (impl AsyncRead + Unpin),
+    response: &mut Response,
+    until: fn(&Response) -> bool,
+) -> Result<(), String> {
     let mut buffer = vec![0; READ_BYTES];
     while !until(response) {
         match stream.read(&mut buffer).await {

@@ -124,6 +124,11 @@ impl Response {
         self.decoded.status != 0
     }
 
+    /// Whether the final response has arrived, and is not a success.
+    pub(super) fn is_refusal(&self) -> bool {
+        self.decoded.status >= 300
+    }
+
     /// Whether the body ends only when the connection closes.
     pub(super) fn is_close_delimited(&self) -> bool {
         matches!(&self.state, State::Body(call) if call.body_mode() == BodyMode::CloseDelimited)

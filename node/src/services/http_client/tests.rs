@@ -296,13 +296,21 @@ fn a_configured_url_may_be_private_but_its_connection_is_not_shared() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_413_is_read_although_the_receiver_closes_during_the_body() {
-    let (port, received) = receiver(vec!["HTTP/1.1 413 Content Too Large\r\nContent-Length: 0\r\n\r\n"]);
-    let url = Url::parse(&format!("http://127.0.0.1:{port}/")).unwrap();
-    let (webhooks, notifier, completions) = on_loopback();
-    webhooks.send(ShardId(0), CallId(1), UrlRequest::post(&url, &[], bytes::BytesMut::zeroed(16 << 20)), notifier);
-    assert_eq!(next(&completions).1.unwrap().status, 413);
-    join(received);
+fn an_early_error_response_is_kept_whether_or_not_the_receiver_closes() {
+    for (status, closes) in [(413, true), (429, true), (503, false), (200, true)] {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        let url = Url::parse(&format!("http://{}/", listener.local_addr().unwrap())).unwrap();
+        let (webhooks, notifier, completions) = on_loopback();
+        webhooks.send(ShardId(0), CallId(1), UrlRequest::post(&url, &[], bytes::BytesMut::zeroed(16 << 20)), notifier);
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.read_exact(&mut [0; 4]).unwrap();
+        let response = format!("HTTP/1.1 {status} Early\r\nRetry-After: 60\r\nContent-Length: 0\r\n\r\n");
+        stream.write_all(response.as_bytes()).unwrap();
+        let _open = (!closes).then_some(stream);
+        let response = next(&completions).1.ok().map(|response| (response.status, response.retry_after));
+        // A success does not count for a body that has not arrived.
+        assert_eq!(response, (status != 200).then(|| (status, Some("60".to_owned()))));
+    }
 }
 
 #[test]
