@@ -56,6 +56,7 @@ mod file;
 mod follow;
 mod framing;
 mod grammar;
+mod happy_eyeballs;
 mod help;
 mod history;
 mod hook;
@@ -113,6 +114,8 @@ use crate::stdio::Output;
 #[doc(hidden)]
 pub use crate::advice::usage_message;
 pub use crate::framing::{Body, take_head};
+#[doc(hidden)]
+pub use crate::happy_eyeballs::first_connected;
 pub use crate::program::{command_line, name_program, program};
 #[doc(hidden)]
 pub use crate::restore::{RestoreRequest, run_restore};

@@ -17,6 +17,7 @@ use crate::base_url::BaseUrl;
 use crate::channel_argument::ChannelArgument;
 use crate::failure::Failure;
 use crate::file;
+use crate::happy_eyeballs::first_connected;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::stderr::remark;
 use crate::stream::Stream;
@@ -112,14 +113,9 @@ impl Node {
     }
 
     async fn open(&self) -> io::Result<Stream> {
-        let mut result = Err(io::Error::other("the host name resolves to no address"));
-        for address in smol::net::resolve((self.base_url.host.as_str(), self.base_url.port)).await? {
-            result = Async::<TcpStream>::connect(address).await;
-            if result.is_ok() {
-                break;
-            }
-        }
-        let tcp = result?;
+        let addresses = smol::net::resolve((self.base_url.host.as_str(), self.base_url.port)).await?;
+        let attempts = addresses.into_iter().map(Async::<TcpStream>::connect);
+        let tcp = first_connected(attempts, io::Error::other("the host name resolves to no address")).await?;
         tcp.get_ref().set_nodelay(true)?;
         let Some(tls) = &self.tls else { return Ok(Stream::Plain(tcp)) };
         let name = ServerName::try_from(self.base_url.host.clone()).map_err(io::Error::other)?;

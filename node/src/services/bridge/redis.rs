@@ -109,7 +109,10 @@ async fn open(server: &BridgeServer, traffic: &Traffic) -> Result<Box<dyn Stream
 }
 
 async fn open_tcp(server: &BridgeServer) -> Result<TcpStream, String> {
-    let tcp = TcpStream::connect((server.host(), server.port())).await.map_err(|error| error.to_string())?;
+    let addresses = tokio::net::lookup_host((server.host(), server.port())).await.map_err(|error| error.to_string())?;
+    let no_address = std::io::Error::other("the host name has no address");
+    let connected = wrs_client::first_connected(addresses.map(TcpStream::connect), no_address).await;
+    let tcp = connected.map_err(|error| error.to_string())?;
     tcp.set_nodelay(true).map_err(|error| error.to_string())?;
     Ok(tcp)
 }

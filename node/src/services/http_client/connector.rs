@@ -11,7 +11,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
 use smol::future::or;
 use smol::{Async, Timer};
-use wrs_client::Stream;
+use wrs_client::{Stream, first_connected};
 use wrs_core::config::Proxy;
 use wrs_core::host::UrlRequest;
 use wrs_core::unstable::webhook::Callable;
@@ -26,6 +26,7 @@ use crate::services::tls;
 /// How many addresses of a host are tried, and the timeout for each.
 const ADDRESSES_MAX: usize = 4;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const NO_ADDRESS: &str = "the host name has no address";
 
 pub(super) struct Connector {
     callable: Callable,
@@ -45,47 +46,33 @@ impl Connector {
         self.proxy.get_or_init(|| proxy);
     }
 
-    /// Tries the host's addresses in turn. If all fail, the error is that of the last one.
+    /// If all of the host's addresses fail, the error is that of the last one to fail.
     pub(super) async fn connect(&self, request: &UrlRequest, filter: Filter) -> Result<Stream, String> {
-        let addresses = self.dns.resolve(&request.host).await?;
-        let mut why = "the host name has no address".to_owned();
-        for address in alternate_families(addresses).into_iter().take(ADDRESSES_MAX) {
+        let addresses = alternate_families(self.dns.resolve(&request.host).await?);
+        let attempts = addresses.into_iter().take(ADDRESSES_MAX).map(|address| async move {
             let to = SocketAddr::new(address, request.port);
-            if let Err(refusal) = filter.check(&self.callable, to) {
-                why = refusal;
-                continue;
-            }
-            let opened = match self.proxy.get().filter(|proxy| proxy.applies_to(address)) {
+            filter.check(&self.callable, to)?;
+            match self.proxy.get().filter(|proxy| proxy.applies_to(address)) {
                 Some(proxy) => self.open_tunnel(proxy, to).await,
                 None => open_tcp(to).await.map_err(|error| format!("cannot connect: {error}")),
-            };
-            match opened {
-                Ok(tcp) => return self.secure(request, tcp).await,
-                Err(error) => why = error,
             }
-        }
-        Err(why)
+        });
+        self.secure(request, first_connected(attempts, NO_ADDRESS.to_owned()).await?).await
     }
 
     /// The operator has chosen the proxy, so the address filter does not apply to it.
     async fn open_tunnel(&self, proxy: &Proxy, to: SocketAddr) -> Result<Async<TcpStream>, String> {
         let unreachable = |why| format!("cannot connect to the proxy: {why}");
-        let addresses = self.dns.resolve(proxy.host()).await.map_err(unreachable)?;
-        let mut why = "the host name has no address".to_owned();
-        for address in alternate_families(addresses).into_iter().take(ADDRESSES_MAX) {
-            match open_tcp(SocketAddr::new(address, proxy.port())).await {
-                Ok(mut tcp) => {
-                    let timed_out = async {
-                        Timer::after(CONNECT_TIMEOUT).await;
-                        Err(format!("the proxy opened no tunnel within {} s", CONNECT_TIMEOUT.as_secs()))
-                    };
-                    or(tunnel::open(&mut tcp, proxy, to), timed_out).await?;
-                    return Ok(tcp);
-                }
-                Err(error) => why = error.to_string(),
-            }
-        }
-        Err(unreachable(why))
+        let addresses = alternate_families(self.dns.resolve(proxy.host()).await.map_err(unreachable)?);
+        let attempts = addresses.into_iter().take(ADDRESSES_MAX).map(|ip| open_tcp(SocketAddr::new(ip, proxy.port())));
+        let connected = first_connected(attempts, io::Error::other(NO_ADDRESS)).await;
+        let mut tcp = connected.map_err(|error| unreachable(error.to_string()))?;
+        let timed_out = async {
+            Timer::after(CONNECT_TIMEOUT).await;
+            Err(format!("the proxy opened no tunnel within {} s", CONNECT_TIMEOUT.as_secs()))
+        };
+        or(tunnel::open(&mut tcp, proxy, to), timed_out).await?;
+        Ok(tcp)
     }
 
     async fn secure(&self, request: &UrlRequest, tcp: Async<TcpStream>) -> Result<Stream, String> {
