@@ -96,7 +96,6 @@ mod test_server;
 mod token;
 mod trust;
 mod update;
-mod utf16;
 mod work;
 
 use std::process::ExitCode;

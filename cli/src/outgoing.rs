@@ -12,9 +12,8 @@ use crate::arguments::Arguments;
 use crate::failure::Failure;
 use crate::limits::MESSAGES_WAITING_MAX;
 use crate::socket::End;
-use crate::stdio::Input;
+use crate::stdio::{Input, refuse_unmarked};
 use crate::stream::Stream;
-use crate::utf16;
 
 /// How input is turned into messages.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -23,6 +22,13 @@ pub struct Shape {
     pub binary: bool,
     /// Send all of standard input as one message, instead of one message per line.
     pub whole: bool,
+    /// Skip the blank lines of text on standard input.
+    pub skips_blank_lines: bool,
+}
+
+/// Whether a message is text that has only whitespace.
+pub(crate) fn is_blank(message: &Message) -> bool {
+    matches!(message, Message::Text(text) if text.trim_ascii().is_empty())
 }
 
 /// A source of messages to publish.
@@ -117,7 +123,10 @@ impl Source {
             if self.reads {
                 self.reads = !self.shape.whole;
                 match self.read().await? {
-                    Some(bytes) => return self.message(bytes).map(Some),
+                    Some(bytes) => match self.message(bytes)? {
+                        line if is_blank(&line) && self.shape.skips_blank_lines => continue,
+                        message => return Ok(Some(message)),
+                    },
                     None => self.reads = false,
                 }
             }
@@ -135,7 +144,7 @@ impl Source {
             (true, true) => self.input.rest().await.map(Some),
             (true, false) => {
                 let text = self.input.rest().await?;
-                utf16::refuse_unmarked(&text).map(|()| Some(text))
+                refuse_unmarked(&text).map(|()| Some(text))
             }
             (false, true) => self.input.whole_line().await,
             (false, false) => self.input.line().await,

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::http::{BYTES, Call, LINES};
 use crate::limits::{BATCH_BYTES_MAX, MESSAGES_WAITING_MAX, POST_RETRY_INTERVAL, POST_RETRY_TIMEOUT, REQUEST_TIMEOUT};
 use crate::node::{Node, within};
-use crate::outgoing::Backlog;
+use crate::outgoing::{Backlog, is_blank};
 use crate::response::Response;
 use crate::stderr::remark;
 use crate::stdio::Output;
@@ -71,6 +71,8 @@ impl TaskOptions {
 
 /// Publishes all messages in order. Those that queue up during a request are batched into the next one. With `receipts`, each
 /// message gets its own request, and its receipt is printed. With a `key`, there must be only one message.
+///
+/// Blank messages are skipped on a queue. `is_queue` is `None` if the channel could not be inspected, as before its first use.
 pub async fn send(
     node: &Node,
     channel: &Channel,
@@ -78,6 +80,7 @@ pub async fn send(
     receipts: bool,
     task: TaskOptions,
     key: Option<String>,
+    mut is_queue: Option<bool>,
 ) -> Result<(), Failure> {
     let mut poster = Poster { key, ..Poster::new(node, channel, task).await };
     let mut output = Output::new();
@@ -89,7 +92,15 @@ pub async fn send(
         ));
     }
     while let Some(message) = next.take() {
-        let mut gathered = vec![message?];
+        let message = message?;
+        if is_blank(&message) && is_queue.is_none() {
+            is_queue = node.is_work_queue(channel).await;
+        }
+        if is_blank(&message) && is_queue != Some(false) {
+            next = messages.next().await;
+            continue;
+        }
+        let mut gathered = vec![message];
         let mut bytes = 0;
         let has_room = |gathered: &[Message], bytes| bytes <= BATCH_BYTES_MAX && gathered.len() < MESSAGES_WAITING_MAX;
         while !receipts && has_room(&gathered, bytes) && next.is_none() && gathered.last().is_some_and(fits_line) {
@@ -218,7 +229,7 @@ fn sent(response: Response, (content_type, body): (&str, &[u8])) -> Result<Respo
 
 /// Whether a message can be sent unchanged as one line of a batch.
 fn fits_line(message: &Message) -> bool {
-    matches!(message, Message::Text(text) if !text.is_empty() && !text.contains(['\n', '\r']))
+    matches!(message, Message::Text(text) if !is_blank(message) && !text.contains(['\n', '\r']))
 }
 
 fn message_body(message: &Message) -> (&'static str, &[u8]) {

@@ -100,8 +100,11 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     if !audience::wait_for_receiver(&node, &channel, own).await {
         remark(&format!("no other client is connected to channel {}; messages are not stored for later", channel.id));
     }
-    let source = Source::new(arguments, input, Shape { binary, whole });
-    let over_http = async |backlog: &mut _| post::send(&node, &channel, backlog, receipts, task, key).await;
+    let reads_lines = !whole && !binary && (reads || arguments.rest().iter().any(|word| word == "-"));
+    let is_queue = if reads_lines { node.is_work_queue(&channel).await } else { Some(false) };
+    let skips_blank_lines = is_queue.unwrap_or(!task.is_empty());
+    let source = Source::new(arguments, input, Shape { binary, whole, skips_blank_lines });
+    let over_http = async |backlog: &mut _| post::send(&node, &channel, backlog, receipts, task, key, is_queue).await;
     let Some((socket, _)) = joined else { return source.read_ahead(over_http).await };
     let shown = node.shown(&channel).await;
     let pattern = shown.as_ref().and_then(pattern_in);

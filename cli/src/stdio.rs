@@ -5,17 +5,16 @@
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Stdin, Stdout};
 
+use encoding_rs::{Decoder, Encoding, UTF_8};
 use smol::Unblock;
 use smol::io::{AsyncReadExt, AsyncWriteExt};
+use wrs_core::unstable::text;
 
 use crate::failure::Failure;
 use crate::invisible::reveal;
 use crate::limits::{MESSAGE_BYTES_MAX, OUTPUT_BYTES_MAX};
 use crate::stderr::printable;
-use crate::utf16::{self, Utf16};
 
-/// Some Windows programs write this at the start of UTF-8 text.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// The size of the read buffer for standard input.
 const READ_BYTES: usize = 64 << 10;
 
@@ -74,7 +73,6 @@ fn cannot_write(error: io::Error) -> Failure {
 }
 
 /// Standard input.
-#[derive(Debug)]
 pub struct Input {
     pipe: Unblock<Stdin>,
     /// Buffered input.
@@ -84,7 +82,7 @@ pub struct Input {
     /// Whether nothing has been consumed yet, so that a byte order mark is possible.
     fresh: bool,
     /// Set once the input has turned out to be text in UTF-16. `read` is then in UTF-8.
-    utf16: Option<Utf16>,
+    utf16: Option<Decoder>,
     ended: bool,
 }
 
@@ -102,7 +100,7 @@ impl Input {
     pub async fn line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         let is_first = self.fresh;
         if is_first {
-            self.detect_encoding().await?;
+            self.read_mark().await?;
         }
         let Some(mut line) = self.whole_line().await? else { return Ok(None) };
         if line.ends_with(b"\n") {
@@ -110,19 +108,25 @@ impl Input {
             line.truncate(line.len() - end);
         }
         if is_first {
-            if line.starts_with(BYTE_ORDER_MARK) {
-                drop(line.drain(..BYTE_ORDER_MARK.len()));
-            }
-            utf16::refuse_unmarked(&line)?;
+            refuse_unmarked(&line)?;
         }
         Ok(Some(line))
     }
 
-    /// Reads the start of the input, and switches to UTF-16 if it has that mark.
-    async fn detect_encoding(&mut self) -> Result<(), Failure> {
-        while matches!(self.read[..], [] | [0xFE | 0xFF]) && self.more().await? {}
-        if let Some(decoder) = Utf16::detect(&self.read) {
-            self.read = self.utf16.insert(decoder).decode(&self.read)?.into_bytes();
+    /// Consumes a byte order mark at the start of the input.
+    async fn read_mark(&mut self) -> Result<(), Failure> {
+        while matches!(self.read[..], [] | [0xEF | 0xFE | 0xFF] | [0xEF, 0xBB]) && self.more().await? {}
+        let Some((encoding, length)) = Encoding::for_bom(&self.read) else { return Ok(()) };
+        self.utf16 = (encoding != UTF_8).then(|| encoding.new_decoder_without_bom_handling());
+        let start = std::mem::take(&mut self.read).split_off(length);
+        self.append(&start)
+    }
+
+    fn append(&mut self, piece: &[u8]) -> Result<(), Failure> {
+        let invalid = |_| Failure::refused("standard input has a UTF-16 byte order mark, but is not valid UTF-16");
+        match &mut self.utf16 {
+            Some(decoder) => self.read.extend(text::decode_piece(decoder, piece, self.ended).map_err(invalid)?.bytes()),
+            None => self.read.extend_from_slice(piece),
         }
         Ok(())
     }
@@ -171,13 +175,21 @@ impl Input {
             let mut piece = vec![0; READ_BYTES];
             let count = self.pipe.read(&mut piece).await.map_err(cannot_read)?;
             piece.truncate(count);
-            match &mut self.utf16 {
-                Some(decoder) => self.read.extend_from_slice(decoder.decode(&piece)?.as_bytes()),
-                None => self.read.extend_from_slice(&piece),
-            }
             self.ended = count == 0;
+            self.append(&piece)?;
         }
         Ok(!self.ended)
+    }
+}
+
+/// Refuses text in which every second byte is zero. That is valid UTF-8, but was meant as UTF-16 or UTF-32.
+pub fn refuse_unmarked(text: &[u8]) -> Result<(), Failure> {
+    let is_zero_from = |start| text.iter().skip(start).step_by(2).all(|byte| *byte == 0);
+    match text.len() >= 4 && (is_zero_from(0) || is_zero_from(1)) {
+        true => Err(Failure::refused(
+            "standard input looks like UTF-16 without a byte order mark; convert it to UTF-8, or use pub --binary",
+        )),
+        false => Ok(()),
     }
 }
 

@@ -8,7 +8,7 @@ import { eventually, startBrowser, visit, withoutChromium } from './browser.mjs'
 import { startNode } from './node_of_wrs.mjs';
 
 const TEXTS = [
-  'plain', '', ' spaces ', '\n', '\r', 'a\r\nb\rc\n\n', '\n\nid: x\nevent: wrs.close\ndata: forged\n\n', '\nid: x', 'nul \0 nul', '\ufeffmark',
+  'plain', '', ' spaces ', '\n', '\r', 'a\r\nb\rc\n\n', '\n\nid: x\nevent: wrs.close\ndata: forged\n\n', '\nid: x', 'nul \0 nul', 'mark\ufeff',
   '\u{1f980} \u2028 \u2029 \u0085', 'x'.repeat(1 << 20),
 ];
 // A browser waits for 2 to 10 seconds before it connects again.

@@ -31,7 +31,7 @@ TEXTS = [
     "\nid: x",
     ": comment",
     "nul \0 nul",
-    "\ufeffmark",
+    "mark\ufeff",
     "\U0001f980 \u2028 \u2029 \x85 \x0b \x0c \x1c",
     '{"event":"close"}',
     "x" * (1 << 20),

@@ -13,7 +13,6 @@ use super::parameters::{span, whole};
 use super::problem::Problem;
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
-use crate::base::text::unmarked;
 use crate::codec::events::{escape_line_separators, put_cursor};
 use crate::codec::http::{FieldName, Fields, Query, put_decimal};
 use crate::codec::message::Kind;
@@ -30,6 +29,7 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 pub(super) const REPLIES_MAX: u64 = 1_000;
 /// The size of a receipt with the largest numbers.
 const RECEIPT_BYTES_MAX: usize = 144;
+const NO_MESSAGES: &str = "The body contains no messages. Send at least one non-empty line.";
 
 /// How a body contains its messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -41,6 +41,8 @@ enum Layout {
     Binary,
     /// Each line is a text message.
     Lines,
+    /// Each line is a task, unless it has only whitespace. Elsewhere such a line can be a piece of a stream.
+    Tasks,
 }
 
 /// The messages in a request's body.
@@ -70,21 +72,29 @@ impl Posted {
             _ => Layout::Text,
         };
         if layout != Layout::Binary && std::str::from_utf8(&body).is_err() {
-            let right = "send binary messages with Content-Type: application/octet-stream";
+            let right =
+                "name its charset in Content-Type, or send binary messages with Content-Type: application/octet-stream";
             return Err(Problem::bad_request(format!("The message is not valid UTF-8; {right}.")));
         }
         let key = header_digest(headers)?;
         let numbered = key.and_then(|_| NumberedKey::parse(headers.first(FieldName::IdempotencyKey)?));
         let posted = Posted { body, layout, closes, key, numbered };
         match posted.messages().take(POSTED_MAX + 1).count() {
-            0 if !closes => {
-                Err(Problem::bad_request("The body contains no messages. Send at least one non-empty line."))
-            }
+            0 if !closes => Err(Problem::bad_request(NO_MESSAGES)),
             count if count > POSTED_MAX => Err(Problem::bad_request(format!(
                 "The body has more than {POSTED_MAX} messages. Split it into several requests."
             ))),
             _ => Ok(posted),
         }
+    }
+
+    /// Reads the messages as the tasks of a work queue from now on.
+    pub(crate) fn use_as_tasks(&mut self) -> Result<(), Problem> {
+        if self.layout != Layout::Lines {
+            return Ok(());
+        }
+        self.layout = Layout::Tasks;
+        self.messages().next().map(drop).ok_or_else(|| Problem::bad_request(NO_MESSAGES))
     }
 
     pub(crate) fn closes(&self) -> bool {
@@ -97,14 +107,15 @@ impl Posted {
 
     /// The request's messages, in order.
     pub fn messages(&self) -> impl Iterator<Item = (Kind, &[u8])> + Clone {
-        let unmarked = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
         let (whole, lines) = match self.layout {
-            Layout::Lines => (None, Some(unmarked.split(|byte| *byte == b'\n'))),
+            Layout::Lines | Layout::Tasks => (None, Some(self.body.split(|byte| *byte == b'\n'))),
             Layout::Text => (Some((Kind::Text, &self.body[..])), None),
             Layout::Binary => (Some((Kind::Binary, &self.body[..])), None),
         };
         let lines = lines.into_iter().flatten().map(|line| line.strip_suffix(b"\r").unwrap_or(line));
-        whole.into_iter().chain(lines.filter(|line| !line.is_empty()).map(|line| (Kind::Text, line)))
+        let are_tasks = self.layout == Layout::Tasks;
+        let lines = lines.filter(move |line| !if are_tasks { line.trim_ascii() } else { line }.is_empty());
+        whole.into_iter().chain(lines.map(|line| (Kind::Text, line)))
     }
 
     /// The original body and its content type, for an echo channel.
@@ -112,7 +123,7 @@ impl Posted {
         let content_type = match self.layout {
             Layout::Text => "text/plain; charset=utf-8",
             Layout::Binary => "application/octet-stream",
-            Layout::Lines => "application/x-ndjson",
+            Layout::Lines | Layout::Tasks => "application/x-ndjson",
         };
         (content_type, self.body.clone())
     }
@@ -159,7 +170,7 @@ impl AskWorker {
             std::str::from_utf8(body).map_err(|_| Problem::bad_request("The request body is not valid UTF-8."))?;
         let replies = whole(query, "replies")?.unwrap_or(1).clamp(1, REPLIES_MAX);
         let wait = span(query, "wait")?.unwrap_or(WAIT_DEFAULT).min(WAIT_MAX);
-        Ok(AskWorker { question: question(unmarked(text)), replies, wait })
+        Ok(AskWorker { question: question(text), replies, wait })
     }
 }
 
@@ -318,9 +329,6 @@ mod tests {
             ("Application/Octet-Stream", b"\xFF\n", Ok(vec![(Kind::Binary, b"\xFF\n".to_vec())])),
             ("application/x-ndjson", b"a\n\r\n\n b \r\nc", Ok(vec![text("a"), text(" b "), text("c")])),
             ("application/x-ndjson", b"\n\n", Err(400)),
-            ("application/x-ndjson", b"\xEF\xBB\xBF{}\r\n{}", Ok(vec![text("{}"), text("{}")])),
-            ("application/x-ndjson", b"\xEF\xBB\xBF\n", Err(400)),
-            ("text/plain", b"\xEF\xBB\xBFa", Ok(vec![text("\u{feff}a")])),
             ("text/plain", b"\xFF", Err(400)),
             ("application/x-ndjson", b"a\n\xFF", Err(400)),
         ] {
@@ -365,12 +373,6 @@ mod tests {
             assert_eq!(made, wanted, "{text}");
             assert!(matches!(envelope::parse(&made), Ok(Envelope::Request(_))), "{text}");
         }
-    }
-
-    #[test]
-    fn a_byte_order_mark_is_not_part_of_a_request() {
-        let ask = AskWorker::read(Query::new(""), "\u{feff}{\"a\":1}".as_bytes()).unwrap();
-        assert_eq!(ask.question, r#"{"type":"request","a":1}"#);
     }
 
     #[test]

@@ -9,6 +9,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
+
 /// Windows editors and shells write this at the start of a text.
 const BYTE_ORDER_MARK: char = '\u{FEFF}';
 /// The maximum number of characters of a value that an error message quotes.
@@ -19,11 +21,13 @@ pub const SHOWN_CHARS_MAX: usize = 60;
 pub struct NotText {
     /// The position of the first invalid byte, starting at 1.
     pub position: usize,
+    /// The name of the encoding in which it is invalid.
+    pub encoding: &'static str,
 }
 
 impl fmt::Display for NotText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not UTF-8 text (byte {})", self.position)
+        write!(f, "not {} text (byte {})", self.encoding, self.position)
     }
 }
 
@@ -35,27 +39,32 @@ impl std::error::Error for NotText {}
 /// # Errors
 /// The bytes are invalid in that encoding.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
-    match bytes {
-        [0xFF, 0xFE, units @ ..] => decode_utf16(units, u16::from_le_bytes),
-        [0xFE, 0xFF, units @ ..] => decode_utf16(units, u16::from_be_bytes),
-        _ => match std::str::from_utf8(bytes) {
-            Ok(text) => Ok(Cow::Borrowed(unmarked(text))),
-            Err(error) => Err(NotText { position: error.valid_up_to() + 1 }),
-        },
+    decode_as(UTF_8, bytes)
+}
+
+/// Like [`decode`] for bytes that are labelled with an encoding. Valid UTF-8 overrides a single-byte label, which many HTTP clients
+/// add by default.
+pub(crate) fn decode_as<'b>(label: &'static Encoding, bytes: &'b [u8]) -> Result<Cow<'b, str>, NotText> {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if label == UTF_8 || label.is_single_byte() => Ok(Cow::Borrowed(unmarked(text))),
+        // The mark of UTF-32 starts with that of UTF-16.
+        _ if bytes.starts_with(b"\xFF\xFE\0\0") => Err(NotText { position: 1, encoding: label.name() }),
+        _ => decode_piece(&mut label.new_decoder(), bytes, true).map(Cow::Owned),
     }
 }
 
-/// Decodes the `units` that follow a two-byte mark.
-fn decode_utf16(units: &[u8], read: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, NotText> {
-    let (pairs, rest) = units.as_chunks::<2>();
-    let mut text = String::with_capacity(units.len());
-    let mut position = 3;
-    for char in char::decode_utf16(pairs.iter().map(|pair| read(*pair))) {
-        let char = char.map_err(|_| NotText { position })?;
-        position += 2 * char.len_utf16();
-        text.push(char);
-    }
-    if rest.is_empty() { Ok(Cow::Owned(text)) } else { Err(NotText { position }) }
+/// Decodes the next piece of a stream, which may end inside a character unless it is the last.
+///
+/// # Errors
+/// The bytes are invalid in the decoder's encoding. The position is relative to the piece.
+pub fn decode_piece(decoder: &mut Decoder, bytes: &[u8], is_last: bool) -> Result<String, NotText> {
+    let mut text = String::with_capacity(decoder.max_utf8_buffer_length_without_replacement(bytes.len()).unwrap_or(0));
+    let valid = match decoder.decode_to_string_without_replacement(bytes, &mut text, is_last) {
+        (DecoderResult::InputEmpty, _) => return Ok(text),
+        (DecoderResult::Malformed(invalid, after), read) => read.saturating_sub(usize::from(invalid + after)),
+        (DecoderResult::OutputFull, read) => read,
+    };
+    Err(NotText { position: valid + 1, encoding: decoder.encoding().name() })
 }
 
 /// Strips a leading byte order mark.
@@ -223,12 +232,15 @@ mod tests {
 
     #[test]
     fn invalid_bytes_are_reported_with_their_position() {
-        for (bytes, position) in
-            [(&b"Gr\xFCn"[..], 3), (b"\xEF\xBB\xBF\xFF", 4), (b"\xFF\xFEa\0\0\xD8b\0", 5), (b"\xFF\xFEa\0b", 5)]
-        {
-            assert_eq!(decode(bytes), Err(NotText { position }), "{bytes:?}");
+        for (bytes, message) in [
+            (&b"Gr\xFCn"[..], "not UTF-8 text (byte 3)"),
+            (b"\xEF\xBB\xBF\xFF", "not UTF-8 text (byte 4)"),
+            (b"\xFF\xFEa\0\0\xD8b\0", "not UTF-16LE text (byte 5)"),
+            (b"\xFE\xFF\0ab", "not UTF-16BE text (byte 5)"),
+            (b"\xFF\xFE\0\0a\0\0\0", "not UTF-8 text (byte 1)"),
+        ] {
+            assert_eq!(decode(bytes).unwrap_err().to_string(), message, "{bytes:?}");
         }
-        assert_eq!(NotText { position: 3 }.to_string(), "not UTF-8 text (byte 3)");
     }
 
     #[test]

@@ -132,7 +132,7 @@ impl Publishers {
         if closes && !io.broker.catalogue().is(id, |channel| channel.closable) {
             return Err(Problem::not_closable());
         }
-        let posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
+        let mut posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
         let parameters = KeyParameters::read(request.query())?;
         let key = posted.message_key(parameters.resent_ms)?;
         let key = key.map(|key| key.after_upload(io.transport.upload_seconds(request.conn())));
@@ -147,6 +147,7 @@ impl Publishers {
             FirstHop::Plain(_) | FirstHop::Kept => {}
         }
         let task = if is_queue(io.broker, id) {
+            posted.use_as_tasks()?;
             Some(task_options(io, request, &grant)?)
         } else {
             warn_of_task_parameters(io, request, false);

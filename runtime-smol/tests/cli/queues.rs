@@ -243,6 +243,20 @@ fn a_time_limit_is_reported_with_standard_error_and_keeps_the_lease_while_the_co
 }
 
 #[test]
+fn blank_lines_add_no_tasks() {
+    let jobs = Jobs::start("blank", "lease=1m");
+    for flags in [&[][..], &["--http"], &["--group", "a"], &["--key", "k"], &["-"]] {
+        jobs.node
+            .run_with("\u{feff}\r\none\n \t\n\n".as_bytes(), &[&["pub", &jobs.id, &jobs.token], flags].concat())
+            .done();
+    }
+    let post = |body| jobs.post_with_headers("/messages", "Content-Type: application/x-ndjson\r\n", body);
+    assert!(post(" \r\none\n\n")["data"].is_object() && post(" \n")["status"] == 400);
+    assert_eq!(jobs.work(&["--count", "6"], "cat; echo").finish().done(), "one\n".repeat(6));
+    assert_eq!(jobs.counts(), [0; 4].map(Some));
+}
+
+#[test]
 fn input_in_utf_16_is_converted_or_refused() {
     let jobs = Jobs::start("utf16", "lease=1m");
     let publish = |text: &str, encode: fn(u16) -> [u8; 2]| {

@@ -412,3 +412,37 @@ fn a_gzip_body_is_decoded_within_the_size_limit() {
         assert_eq!(stored, ["one", "two", "four"]);
     });
 }
+
+#[test]
+fn a_text_body_is_converted_to_utf_8_on_every_route() {
+    scenario(|runtime| {
+        let server = runtime.start(&[]);
+        let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
+        let post = |route: &str, content_type: &str, body: &[u8]| {
+            let (path, length) = (channel.below(route, ""), body.len());
+            let head = format!(
+                "POST {path} HTTP/1.1\r\nHost: a\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\n\r\n"
+            );
+            server.raw([head.as_bytes(), body].concat())
+        };
+        receipt(&post("messages", "application/json; charset=utf-8", b"\xEF\xBB\xBF{}"));
+        receipt(&post("messages", "text/plain; charset=ISO-8859-1", b"Gr\xFCn"));
+        receipt(&post("messages", "application/x-ndjson", b"\xFF\xFEa\0\r\0\n\0b\0"));
+        assert!(post("messages", "text/plain", b"Gr\xFCn").problem(400).contains("charset"));
+        assert!(post("tokens", "application/json; charset=utf-16le", b"{\0}").problem(400).contains("UTF-16LE"));
+        let stored = server.get(&channel.below("messages", "")).json();
+        let stored: Vec<&Value> = stored["data"].as_array().unwrap().iter().map(|message| &message["data"]).collect();
+        assert_eq!(stored, ["{}", "Grün", "a", "b"]);
+    });
+}
+
+#[test]
+fn errors_and_metrics_are_not_cached() {
+    scenario(|runtime| {
+        let server = runtime.start(&[]);
+        for (path, status) in [("/channels/room:absent/messages", 401), ("/absent", 404), ("/metrics", 200)] {
+            let response = server.get(path);
+            assert_eq!((response.status, response.header("Cache-Control")), (status, Some("no-store")), "{path}");
+        }
+    });
+}

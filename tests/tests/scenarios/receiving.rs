@@ -18,7 +18,7 @@ const TEXTS: [&str; 14] = [
     ": a comment",
     "retry: 1",
     "\0",
-    "\u{feff}mark",
+    "mark\u{feff}",
     "\u{1f980} \u{2028}\u{2029}\u{85}",
     "!gap {\"lost\":1}",
     "{\"event\":\"close\"}\n",

@@ -29,7 +29,10 @@ export class Batch {
     const [body, type] =
       this.messages.length > 1
         ? [this.messages.join('\n'), 'application/x-ndjson']
-        : [first, typeof first === 'string' ? 'text/plain' : 'application/octet-stream'];
+        : typeof first === 'string'
+          ? // The server removes one byte order mark.
+            [first.replace(/^\ufeff/, '$&$&'), 'text/plain']
+          : [first, 'application/octet-stream'];
     const size = sizeOf(body);
     // A retry does without `keepalive`, because the page's other requests may have used up the quota.
     const keepalive = !this.#isRetry && keepaliveSize + size < KEEPALIVE_SIZE_MAX;
