@@ -123,7 +123,7 @@ def test_a_refused_row_blocks_only_its_channel(stack: ExitStack, outbox: Outbox)
 
 
 def test_long_numbers_are_not_rounded(stack: ExitStack, outbox: Outbox) -> None:
-    data = '{"amount": 12345678901234.5678, "rate": 1.000000000000000001}'
+    data = '{"rate": 1.000000000000000001, "amount": 12345678901234.5678}'
     outbox.query(INSERT, "jobs:exact", data)
     outbox.start_forwarder(stack)
     outbox.wait_until_empty()
