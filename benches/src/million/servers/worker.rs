@@ -25,6 +25,7 @@ const ACCEPTS_PER_ITERATION: usize = 64;
 const WRITES_PER_ITERATION: usize = 6_144;
 /// The time that an iteration spends on the first input of new connections. Before its TLS handshake, the backend's looks like any other.
 const NEWCOMER_TIME: Nanos = 2 * MILLISECOND;
+const NEWCOMER_TIME_MAX: Nanos = 16 * MILLISECOND;
 
 /// What a client's socket can report.
 pub enum Arrival {
@@ -299,7 +300,7 @@ impl Iteration<'_> {
     }
 
     fn serve_newcomers(&mut self) {
-        let end = self.usage.cpu + NEWCOMER_TIME;
+        let end = self.usage.cpu + (self.usage.cpu / 4).clamp(NEWCOMER_TIME, NEWCOMER_TIME_MAX);
         while self.usage.cpu < end
             && let Some((conn, bytes)) = self.process.newcomers.pop_front()
         {

@@ -2,6 +2,8 @@
 //!
 //! A connection is new until its login has arrived, so that includes its TLS handshake. Beyond the limit its input is only
 //! read, and waits here for a later iteration. Anything else that happens on the connection ends that wait, which keeps the order.
+//!
+//! Other work has no such limit, so a busy shard has long iterations. The limit grows with them, or new connections would starve.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,6 +17,7 @@ use crate::net::watch::Watcher;
 use crate::process::clock;
 
 const TIME_PER_ITERATION: Duration = Duration::from_millis(2);
+const TIME_PER_ITERATION_MAX: Duration = Duration::from_millis(16);
 /// Input that would exceed this much memory does not wait.
 const BYTES_MAX: usize = 16 << 20;
 /// The memory of an entry apart from its input.
@@ -29,6 +32,13 @@ pub(super) struct Newcomers {
     /// In this iteration.
     spent: Duration,
     deferred: usize,
+    /// When the previous iteration turned to other work, if it left input waiting.
+    left_at: Option<Time>,
+}
+
+/// The time for new connections, after the shard has spent this long on other work.
+fn time_after(other_work: Duration) -> Duration {
+    (other_work / 4).clamp(TIME_PER_ITERATION, TIME_PER_ITERATION_MAX)
 }
 
 impl Newcomers {
@@ -88,7 +98,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         self.newcomers.spent = Duration::ZERO;
         self.newcomers.deferred = 0;
         let mut served = 0;
-        while self.newcomers.spent < TIME_PER_ITERATION
+        let time = self.newcomers.left_at.map_or(TIME_PER_ITERATION, |left_at| time_after(clock::now().since(left_at)));
+        while self.newcomers.spent < time
             && let Some(id) = self.newcomers.order.pop_front()
         {
             if let Some(mut input) = self.newcomers.take(id) {
@@ -99,6 +110,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
                 self.newcomers.order = VecDeque::new();
             }
         }
+        self.newcomers.left_at = (!self.newcomers.is_empty()).then(clock::now);
         served
     }
 }
@@ -106,6 +118,12 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn new_connections_keep_a_fifth_of_long_iterations() {
+        let times = [0, 8, 40, 64, 5_000].map(|millis| time_after(Duration::from_millis(millis)).as_millis());
+        assert_eq!(times, [2, 2, 10, 16, 16]);
+    }
 
     #[test]
     fn input_waits_once_the_time_is_spent_and_until_the_memory_is_full() {
