@@ -17,6 +17,8 @@ use crate::peer_message::HistoryNotice;
 
 /// The most histories that one shard moves beyond its window.
 const BEYOND_WINDOW_MAX: usize = 512;
+/// The most bytes of them for the node. Where a link limits the handover, more would only delay other messages.
+const BEYOND_WINDOW_BYTES_MAX: usize = 1 << 20;
 
 impl Memory {
     /// The epoch is open: the histories that have a log somewhere are started.
@@ -49,10 +51,12 @@ impl Memory {
 
     fn start_next(&mut self, bus: &mut Bus) {
         let window = bus.handover_window();
+        let average_bytes = self.histories.bytes().checked_div(self.histories.copies.len());
+        let beyond = average_bytes.map_or(0, |bytes| BEYOND_WINDOW_BYTES_MAX / usize::from(bus.shards()) / bytes.max(1));
         for _ in 0..bus.background_step_size() {
             let Some(channel) = self.shard.next() else { return };
             let (moving, due) = (self.shard.moving(), self.shard.next_due(bus.local_handover_window()));
-            if moving >= window + bus.scaled(BEYOND_WINDOW_MAX) {
+            if moving >= window + beyond.min(bus.scaled(BEYOND_WINDOW_MAX)) {
                 return;
             }
             if moving >= window && bus.now < due {
