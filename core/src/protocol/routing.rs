@@ -96,9 +96,22 @@ fn admit_request<'r>(
 /// Records that a request which may open a WebSocket has come through a proxy. That needs no trust, because it only makes the check
 /// for a vanished client stricter.
 fn detect_proxy(io: &mut Io, conn: ConnId, head: &RequestHead) {
-    if head.method == Method::GET && head.headers.all(FieldName::XForwardedFor).next().is_some() {
+    if is_proxied_get(head) {
         io.transport.record_proxy(conn);
     }
+}
+
+fn is_proxied_get(head: &RequestHead) -> bool {
+    head.method == Method::GET && head.headers.all(FieldName::XForwardedFor).next().is_some()
+}
+
+/// Whether a stopping node refuses a request by closing its connection. A proxy then tries another node, as it does at a closed port.
+/// It cannot do that after a 503, which healthy nodes send too.
+fn is_left_to_proxy(io: &Io, head: &RequestHead, conn: ConnId, problem: &Problem) -> bool {
+    io.cx.has_drain_deadline()
+        && problem.status == StatusCode::SERVICE_UNAVAILABLE
+        && is_proxied_get(head)
+        && !io.transport.is_http2_stream(conn)
 }
 
 /// The error for a body that could not be read. A publisher must be authorized before it learns why.
@@ -330,6 +343,10 @@ impl Adapters {
                 let timing = StreamTiming::read(head.target.query()).unwrap_or_default();
                 io.transport.response_options().set_timing(conn, timing);
                 streaming::retry_later(io, stream, streaming::EventSource::of(head));
+            }
+            Err(problem) if is_left_to_proxy(io, head, conn, &problem) => {
+                io.count_refusal(conn, problem.status);
+                io.conns().abort(conn);
             }
             Err(problem) => io.respond_unrecorded(stream, Err(problem)),
         }

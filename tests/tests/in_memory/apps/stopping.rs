@@ -126,6 +126,15 @@ fn the_clients_of_later_batches_are_served_until_they_are_closed() {
         let refused = relays.send(0, "GET", target, API_TOKEN, "", "").conn;
         assert!(relays.node(0).text(refused).starts_with("HTTP/1.1 503") && relays.node(0).has_ended(refused));
     }
+    // A proxy retries after a close without a response, but would send an `EventSource` its own error.
+    for (target, accept, start) in
+        [("/stream?channels=room:1", "*/*", None), (EVENTS, "text/event-stream", Some("HTTP/1.1 200"))]
+    {
+        let headers = format!("X-Forwarded-For: 192.0.2.7\r\nAccept: {accept}\r\n");
+        let refused = relays.send(0, "GET", target, API_TOKEN, &headers, "").conn;
+        assert_eq!(relays.node(0).text(refused).get(..12), start);
+        assert!(relays.node(0).has_ended(refused));
+    }
     assert_eq!(relays.request(0, "POST", "/channels/jobs:polled/leases", API_TOKEN, "", "").status, 200);
 
     let last = crowd.last_mut().unwrap();
