@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
+use wrs_core::unstable::duration::{self, DurationError};
 use wrs_core::unstable::settings::settings;
 use wrs_core::unstable::text::{self, is_same_name};
 
@@ -224,51 +225,43 @@ impl Arguments {
         }
     }
 
-    /// Parses a flag's value as a duration. A number without a unit and the `allowed` range are in milliseconds.
+    /// Parses a flag's value as a duration with a unit. The `allowed` range is in milliseconds.
     ///
     /// # Errors
     /// [`Failure::Usage`] if the value is malformed or out of range.
-    pub fn millis(&self, flag: &str, allowed: RangeInclusive<u64>) -> Result<Option<Duration>, Failure> {
-        self.duration(flag, Duration::from_millis(1), "ms", allowed)
+    pub fn duration(&self, flag: &str, allowed: RangeInclusive<u64>) -> Result<Option<Duration>, Failure> {
+        self.parse_duration(flag, duration::millis, allowed)
     }
 
-    /// Like [`Arguments::millis`], as the value of a JSON field. The node warns about an odd number of milliseconds without a
-    /// unit, so such a value keeps a unit if the user gave one.
-    pub(crate) fn millis_field(
+    /// Like [`Arguments::duration`], as the value of a JSON field.
+    pub(crate) fn duration_field(
         &self,
         flag: &str,
         allowed: RangeInclusive<u64>,
     ) -> Result<Option<serde_json::Value>, Failure> {
-        let has_unit = self.text(flag).is_some_and(|given| text::whole(given).is_none());
-        let field = |millis: u64| match has_unit && !millis.is_multiple_of(1_000) {
-            true => format!("{millis}ms").into(),
-            false => millis.into(),
-        };
-        Ok(self.millis(flag, allowed)?.map(|duration| field(duration.as_millis() as u64)))
+        Ok(self.duration(flag, allowed)?.map(|duration| format!("{}ms", duration.as_millis()).into()))
     }
 
-    /// Like [`Arguments::millis`], but in seconds.
+    /// Like [`Arguments::duration`], for a short wait. A number without a unit is in milliseconds.
     ///
     /// # Errors
     /// [`Failure::Usage`] if the value is malformed or out of range.
-    pub fn seconds(&self, flag: &str, allowed: RangeInclusive<u64>) -> Result<Option<Duration>, Failure> {
-        self.duration(flag, Duration::from_secs(1), "s", allowed)
+    pub fn millis(&self, flag: &str, allowed: RangeInclusive<u64>) -> Result<Option<Duration>, Failure> {
+        self.parse_duration(flag, duration::wait_millis, allowed)
     }
 
-    fn duration(
+    pub(crate) fn parse_duration(
         &self,
         flag: &str,
-        plain: Duration,
-        unit: &str,
+        parse: fn(&str) -> Result<u64, DurationError>,
         allowed: RangeInclusive<u64>,
     ) -> Result<Option<Duration>, Failure> {
         let Some(text) = self.text(flag) else { return Ok(None) };
         let [from, to] = [allowed.start(), allowed.end()];
-        let limit = |count: &u64| Duration::from_millis(count.saturating_mul(plain.as_millis() as u64));
-        match text::duration(text, plain) {
-            Some(duration) if (limit(from)..=limit(to)).contains(&duration) => Ok(Some(duration)),
-            _ => Err(self.wrong(flag, &format!("a duration from {from} to {to} {unit}, such as 500ms, 10s or 5m"))),
-        }
+        let range = format!("a duration from {from} to {to} ms, such as 500ms, 10s or 5m");
+        let millis =
+            duration::within(parse(text), &allowed).map_err(|error| self.wrong(flag, &error.expected(&range)))?;
+        Ok(Some(Duration::from_millis(millis)))
     }
 
     /// Parses a flag's value as a size in bytes, with an optional unit such as `K`.
@@ -358,13 +351,13 @@ mod tests {
         assert_eq!(arguments.data("--auth"), Some("\u{feff}abc\n"));
         let count = |value: &str| read(&format!("x --count={value}")).unwrap();
         assert_eq!(count("2m").millis("--count", 0..=120_000), Ok(Some(Duration::from_secs(120))));
-        assert_eq!(count("7").seconds("--count", 1..=9), Ok(Some(Duration::from_secs(7))));
+        assert_eq!(count("7s").duration("--count", 1..=9_000), Ok(Some(Duration::from_secs(7))));
         assert_eq!(count("64K").size("--count", 1..=65_536), Ok(Some(65_536)));
         for wrong in ["10s", "soon"] {
             let why = Failure::usage(format!(
-                "invalid value {wrong:?} for --count: expected a duration from 1 to 9 s, such as 500ms, 10s or 5m"
+                "invalid value {wrong:?} for --count: expected a duration from 1000 to 9000 ms, such as 500ms, 10s or 5m"
             ));
-            assert_eq!(count(wrong).seconds("--count", 1..=9), Err(why));
+            assert_eq!(count(wrong).duration("--count", 1_000..=9_000), Err(why));
         }
         assert!(count("64K").size("--count", 1..=65_535).is_err());
     }

@@ -14,16 +14,16 @@ use crate::stdio::Output;
 
 /// The grammar of `create`.
 pub const GRAMMAR: Grammar = Grammar {
-    usage: "create PATTERN [--name NAME] [--history] [--timeout MS] [--json]",
+    usage: "create PATTERN [--name NAME] [--history] [--timeout TIME] [--json]",
     about: "Creates a channel and prints ID TOKEN (or NAME TOKEN) for the other commands. PATTERN is \
             {{patterns: or}}.",
     flags: &[
         flag("--name", "NAME", "a name such as room:42, which works like the id"),
         flag("--client-limit", "N", "maximum connected clients; -1 is unlimited (default: -1)"),
-        flag("--timeout", "MS", "expire when idle; -1 is never (default: 1d or longer ttl)"),
+        flag("--timeout", "TIME", "expire when idle; -1 is never (default: 1d or longer ttl)"),
         flag("--history", "", "store up to 100 messages, for 5 minutes, at most 1M"),
         flag("--history-size", "N", "maximum number of stored messages"),
-        flag("--history-ttl", "MS", "maximum age of stored messages; -1 is unlimited"),
+        flag("--history-ttl", "TIME", "maximum age of stored messages; -1 is unlimited"),
         flag("--history-bytes", "N", "maximum total size of stored messages, such as 64K"),
         flag("--durable", "", "store the history on disk (default: 1M messages, 7 days)"),
         flag("--closable", "", "allow the history to be ended with the command close"),
@@ -48,7 +48,7 @@ const LARGEST: i64 = 1 << 53;
 fn history(arguments: &Arguments) -> Result<Option<Value>, Failure> {
     let millis = match arguments.text("--history-ttl") {
         Some("-1") => Some(Value::from(-1)),
-        _ => arguments.millis_field("--history-ttl", 1..=LARGEST as u64)?,
+        _ => arguments.duration_field("--history-ttl", 1..=LARGEST as u64)?,
     };
     let limits = [
         ("size", arguments.number("--history-size", 1..=LARGEST as u64)?.map(Value::from)),
@@ -124,9 +124,9 @@ pub fn changeable_settings(arguments: &Arguments) -> Result<Map<String, Value>, 
     }
     let timeout = match arguments.text("--timeout") {
         Some("-1") => Some(Value::from(-1)),
-        _ => arguments
-            .millis_field("--timeout", 0..=LARGEST as u64)
-            .map_err(|_| arguments.wrong("--timeout", "a duration such as 500ms, 10s or 5m, or -1 for no expiry"))?,
+        // Only the node knows whether this channel's timeout needs a unit.
+        Some(given) if let Some(number) = text::whole(given) => Some(Value::from(number)),
+        _ => arguments.duration_field("--timeout", 0..=LARGEST as u64)?,
     };
     wanted.extend(timeout.map(|timeout| ("timeout".to_owned(), timeout)));
     wanted.extend(history(arguments)?.map(|history| ("history".to_owned(), history)));

@@ -22,9 +22,9 @@ pub const GRAMMAR: Grammar = Grammar {
     flags: &[
         SINCE,
         flag("--batch", "N", "send up to N messages per request, as a list"),
-        flag("--batch-delay", "MS", "maximum time to wait for a batch to fill"),
+        flag("--batch-delay", "TIME", "maximum time to wait for a batch to fill"),
         flag("--concurrency", "N", "work queues: requests in flight (default: 4)"),
-        flag("--timeout", "MS", "work queues: time for a response (default: 20s)"),
+        flag("--timeout", "TIME", "work queues: time for a response (default: 20s)"),
         flag("--raw", "", "send each message as the request body, unwrapped"),
         flag("--header", "H", "add the header 'NAME: VALUE', or @FILE; repeatable"),
         flag("--basic-auth", "U:P", "user and password for the URL, or @FILE"),
@@ -45,7 +45,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let action = arguments.next().unwrap_or_default().to_ascii_lowercase();
     let since = since(&arguments)?;
     let size = arguments.number("--batch", 1..=BATCH_MAX)?;
-    let delay = arguments.millis_field("--batch-delay", 0..=DELAY_MS_MAX)?;
+    let delay = arguments.duration_field("--batch-delay", 0..=DELAY_MS_MAX)?;
     let options = options(&arguments)?;
     if action != "add" && !options.is_empty() {
         return Err(Failure::usage(
@@ -116,7 +116,7 @@ fn options(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
     options
         .extend(arguments.number("--concurrency", 1..=256_u32)?.map(|count| ("concurrency".to_owned(), count.into())));
     options
-        .extend(arguments.millis_field("--timeout", 1_000..=900_000)?.map(|timeout| ("timeout".to_owned(), timeout)));
+        .extend(arguments.duration_field("--timeout", 1_000..=900_000)?.map(|timeout| ("timeout".to_owned(), timeout)));
     options.extend(arguments.has("--raw").then(|| ("format".to_owned(), "raw".into())));
     options.extend(arguments.has("--no-verify").then(|| ("verify".to_owned(), false.into())));
     Ok(options)

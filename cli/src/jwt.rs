@@ -24,7 +24,7 @@ pub const GRAMMAR: Grammar = Grammar {
     flags: &[
         flag("--receive", "PATTERNS", "channels to receive from, separated by commas"),
         flag("--send", "PATTERNS", "channels to publish to, separated by commas"),
-        flag("--ttl", "TIME", "lifetime in seconds, or such as 15m (default: 1h)"),
+        flag("--ttl", "TIME", "lifetime, such as 15m (default: 1h)"),
         flag("--info", "JSON", "what presence shows about the user"),
         flag("--claims", "JSON", "an object with further claims, for namespace rules"),
         CONFIG,
@@ -37,9 +37,7 @@ pub const GRAMMAR: Grammar = Grammar {
 /// Prints a signed token.
 pub async fn run(mut arguments: Arguments, options: &Options) -> Result<(), Failure> {
     let user = arguments.next().unwrap_or_default();
-    let ttl = arguments.text("--ttl").map_or(Some(TTL_DEFAULT), |ttl| text::duration(ttl, Duration::from_secs(1)));
-    let ttl =
-        ttl.filter(|ttl| ttl.as_secs() > 0).ok_or_else(|| arguments.wrong("--ttl", "a time such as 90s or 12h"))?;
+    let ttl = arguments.duration("--ttl", 1_000..=1 << 53)?.unwrap_or(TTL_DEFAULT);
     let mut claims: Map<String, Value> = serde_json::from_str(arguments.text("--claims").unwrap_or("{}"))
         .map_err(|_| arguments.wrong("--claims", "a JSON object such as {\"org_id\":\"acme\"}"))?;
     let mut own = Map::new();

@@ -74,7 +74,7 @@ fn page(program: &str, commands: &[Command]) -> String {
     page.text(
         "Each setting is a flag, an environment variable, and a key of the configuration file. The key is the long flag \
          without its dashes. A flag overrides a variable, which overrides the file. An empty value is treated as unset. \
-         Without a unit, MS is in milliseconds and SECONDS is in seconds.",
+         TIME needs a unit, as in 10s. MS is in milliseconds unless it has one.",
     );
     let mut last = "";
     for setting in settings() {

@@ -47,8 +47,7 @@ impl TaskOptions {
         self.delay.iter().map(|delay| format!("delay={delay}")).chain(group).chain(replace).collect()
     }
 
-    /// An older node ignores these options, and so does a channel that its first use has not made a queue. The receipt then does not
-    /// repeat the group, and warns of the delay.
+    /// An older node can ignore these options. The receipt then does not repeat the group, and warns of the delay.
     fn check(&self, receipt: &Response) -> Result<(), Failure> {
         if self.is_empty() {
             return Ok(());

@@ -8,7 +8,6 @@ use serde_json::Value;
 use smol::Timer;
 use wrs_core::config::Config;
 use wrs_core::unstable::pattern::{Pattern, To};
-use wrs_core::unstable::text;
 
 use crate::arguments::Arguments;
 use crate::audience;
@@ -62,17 +61,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         return Err(Failure::usage("--whole reads standard input and cannot be combined with MESSAGE"));
     }
     let receipts = arguments.has("--json");
-    // Only a number without a unit can be a timestamp, which the node refuses.
-    let number = arguments.text("--delay").and_then(text::whole);
-    let unit = if number.is_some() { "" } else { "ms" };
-    let delay = arguments.millis("--delay", 0..=DELAY_MS_MAX)?.map(|delay| format!("{}{unit}", delay.as_millis()));
-    // The packages read such a number as seconds.
-    if let Some(number @ 1..) = number {
-        remark(&format!(
-            "warning: --delay has no unit and was read as {number} milliseconds. Write {number}s for seconds, or {number}ms \
-             to confirm."
-        ));
-    }
+    let delay = arguments.duration("--delay", 0..=DELAY_MS_MAX)?.map(|delay| format!("{}ms", delay.as_millis()));
     let task = post::TaskOptions {
         delay,
         group: arguments.text("--group").map(str::to_owned),
@@ -82,7 +71,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         return Err(Failure::usage("--replace requires --group, as in --group document-7 --replace"));
     }
     let key = idempotency_key(&arguments)?;
-    // Other channels ignore these flags.
+    // An older node ignores these flags on other channels.
     if !task.is_empty() && node.is_work_queue(&channel).await == Some(false) {
         let flag = if task.delay.is_some() { "--delay" } else { "--group" };
         return Err(Failure::refused(format!("{flag} requires a work queue, and {} is not one", channel.id)));

@@ -41,14 +41,6 @@ pub fn since(arguments: &Arguments) -> Result<Option<String>, Failure> {
     let Some(given) = arguments.text("--since") else { return Ok(None) };
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     Since::parse_at(given, now).map_err(|allowed| Failure::usage(format!("--since must be {allowed}")))?;
-    // A WebSocket handshake has no warnings, so the client gives this one itself.
-    if let Some(number @ 1..1_000) = text::whole(given) {
-        crate::stderr::remark(&format!(
-            "warning: --since has no unit and was read as {number} milliseconds. Write {number}s for seconds, or -{number} for \
-             the last {number} messages."
-        ));
-        return Ok(Some(format!("{number}ms")));
-    }
     // The server reads the plus sign of a time zone offset correctly without encoding.
     Ok(Some(text::value(given).split_whitespace().collect()))
 }

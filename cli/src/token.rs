@@ -14,13 +14,13 @@ use crate::stdio::{Input, Output};
 
 /// The grammar of `token`.
 pub const GRAMMAR: Grammar = Grammar {
-    usage: "token CHANNEL [--may receive|send [--ttl MS] | --revoke ID]",
+    usage: "token CHANNEL [--may receive|send [--ttl TIME] | --revoke ID]",
     about: "With --may, creates a scoped token, such as a receive-only one, and prints ID TOKEN like create does. \
             Without flags, lists the ids of the channel's scoped tokens. --revoke revokes a token and disconnects \
             its clients with close code 4401.",
     flags: &[
         flag("--may", "RIGHT", "permissions: receive, send, or receive,send"),
-        flag("--ttl", "MS", "expire the token after this time (default: never)"),
+        flag("--ttl", "TIME", "expire the token after this time (default: never)"),
         flag("--revoke", "ID", "revoke the token with this id"),
         flag("--json", "", "print the full JSON response"),
     ],
@@ -33,7 +33,11 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
     let tokens = format!("/channels/{}/tokens", channel.id);
-    let (permissions, ttl) = (arguments.text("--may"), arguments.text("--ttl"));
+    let permissions = arguments.text("--may");
+    let ttl = match arguments.text("--ttl") {
+        Some("-1") => Some(Value::from(-1)),
+        _ => arguments.duration_field("--ttl", 1..=1 << 53)?,
+    };
     // An unset variable in a script must not turn a revocation into a listing.
     let revoked = arguments.has("--revoke").then(|| arguments.text("--revoke").unwrap_or_default());
     let (method, path, body) = match (permissions, revoked) {

@@ -19,15 +19,15 @@ use crate::stdio::{Input, Output};
 
 /// The grammar of `update`.
 pub const GRAMMAR: Grammar = Grammar {
-    usage: "update (CHANNEL [TOKEN] | --namespace NAME) [--timeout MS] [...]",
+    usage: "update (CHANNEL [TOKEN] | --namespace NAME) [--timeout TIME] [...]",
     about: "Changes a channel's settings, and keeps its data and clients.",
     flags: &[
         flag("--namespace", "NAME", "give all its channels the namespace's current settings"),
         flag("--recreate", "", "replace those that cannot change, and delete their data"),
         flag("--client-limit", "N", "maximum connected clients; -1 is unlimited"),
-        flag("--timeout", "MS", "expire when idle, such as 10m; -1 is never"),
+        flag("--timeout", "TIME", "expire when idle, such as 10m; -1 is never"),
         flag("--history-size", "N", "maximum number of stored messages"),
-        flag("--history-ttl", "MS", "maximum age of stored messages; -1 is unlimited"),
+        flag("--history-ttl", "TIME", "maximum age of stored messages; -1 is unlimited"),
         flag("--history-bytes", "N", "maximum total size of stored messages, such as 64K"),
         flag("--queue", "SETTINGS", "for work-queue, such as lease=1m,attempts=3,backoff=5s"),
         flag("--slow", "POLICY", "close or skip readers past --send-buffer N"),

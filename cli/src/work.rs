@@ -30,9 +30,9 @@ pub const GRAMMAR: Grammar = Grammar {
     flags: &[
         flag("--concurrency", "N", "run up to N commands at once (default: 1)").or("-c"),
         flag("--count", "N", "exit after N tasks"),
-        flag("--lease", "MS", "length of each lease, such as 2m (default: the queue's)"),
-        flag("--time-limit", "T", "terminate a command after T seconds, and nack its task"),
-        flag("--stop-timeout", "T", "T seconds into a stop, terminate commands and release tasks"),
+        flag("--lease", "TIME", "length of each lease, such as 2m (default: the queue's)"),
+        flag("--time-limit", "TIME", "terminate a command after TIME, and nack its task"),
+        flag("--stop-timeout", "TIME", "TIME into a stop, terminate commands and release tasks"),
         flag("--send-stderr", "", "store the end of standard error with a failure"),
     ],
     positionals: 1..=usize::MAX,
@@ -50,7 +50,7 @@ const STDERR_TAIL_BYTES: usize = 960;
 /// How long standard error is read after a command has ended, in case another process keeps it open.
 const STDERR_TIMEOUT: Duration = Duration::from_millis(200);
 /// The maximum of `--time-limit` and `--stop-timeout`: 30 days.
-const LIMIT_SECONDS_MAX: u64 = 30 * 24 * 3_600;
+const LIMIT_MS_MAX: u64 = 30 * 86_400_000;
 /// How long no task is leased after a suspect has started. The bound keeps a long task from idling the other slots.
 const SUSPECT_PAUSE: Duration = Duration::from_secs(10);
 
@@ -87,9 +87,9 @@ struct Worker<'a> {
 pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let concurrency = arguments.number("--concurrency", 1..=CONCURRENCY_MAX)?.unwrap_or(1);
     let count = arguments.number("--count", 1..=u64::MAX)?.unwrap_or(u64::MAX);
-    let period = arguments.millis("--lease", 1_000..=12 * 3_600_000)?;
-    let time_limit = arguments.seconds("--time-limit", 1..=LIMIT_SECONDS_MAX)?;
-    let stop_timeout = arguments.seconds("--stop-timeout", 0..=LIMIT_SECONDS_MAX)?;
+    let period = arguments.duration("--lease", 1_000..=12 * 3_600_000)?;
+    let time_limit = arguments.duration("--time-limit", 1_000..=LIMIT_MS_MAX)?;
+    let stop_timeout = arguments.duration("--stop-timeout", 0..=LIMIT_MS_MAX)?;
     let mut command = arguments.take_literal().into_iter();
     let program = command.next().ok_or_else(|| Failure::usage("COMMAND is missing: put it after --"))?;
     let [stop, abort, kill] = Interrupt::install_each();

@@ -20,6 +20,7 @@ export! {
     pattern = model::pattern;
     pusher = protocol::pusher::codec;
     random = base::random;
+    duration = base::duration;
     text = base::text;
     web = web;
     webhook = webhook;

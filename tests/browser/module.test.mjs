@@ -14,7 +14,7 @@ import { startNode } from './node_of_wrs.mjs';
 const CUTS_MS = Number(process.env.WRS_CUTS_SECONDS ?? 6) * 1000;
 const MODULE_BYTES_MAX = 13100;
 const WAYS = ['socket', 'events', 'polls'];
-const HISTORY = { history: { size: 200000, ttl: 3600000, bytes: 50000000 } };
+const HISTORY = { history: { size: 200000, ttl: '1h', bytes: 50000000 } };
 
 const except = (way) => Object.fromEntries(WAYS.filter((other) => other !== way).map((other) => [other, 'refuse']));
 const addressOf = (origin, { id, token }) => `${origin}/channels/${id}?token=${token}`;

@@ -18,7 +18,7 @@ AUTH = {"WRS_AUTH": "true", "WRS_AUTH_TOKEN": API_TOKEN, "WRS_AUTH_RESOURCES": "
 SHORT = {"pattern": "pub-sub", "closable": True, "history": {"size": 12, "bytes": 400}}
 NAMESPACES = {
     "room": {"pattern": "pub-sub", "shared": True, "history": {"size": 1000}},
-    "brief": {"pattern": "pub-sub", "shared": True, "timeout": 250},
+    "brief": {"pattern": "pub-sub", "shared": True, "timeout": "250ms"},
     "short": SHORT | {"shared": True},
     "durable": SHORT | {"durable": True},
     "local": {"pattern": "pub-sub", "history": True},

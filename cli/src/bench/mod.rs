@@ -18,6 +18,7 @@ use futures_util::SinkExt;
 use smol::channel::{Sender, bounded};
 use smol::{Executor, Task, Timer};
 use wrs_core::unstable::pattern::{Pattern, To, words};
+use wrs_core::unstable::{duration, text};
 
 use crate::arguments::Arguments;
 use crate::channel::Channel;
@@ -89,6 +90,9 @@ impl Plan {
         };
         let comes_back = reach(pattern) == To::Sender;
         let (publishers, subscribers) = if comes_back { (10, 0) } else { (1, 10) };
+        // The flag's name is its unit.
+        let seconds =
+            |text: &str| text::whole(text).map_or_else(|| duration::millis(text), |n| Ok(n.saturating_mul(1_000)));
         let plan = Plan {
             pattern,
             publishers: arguments.number("--publishers", 1..=PUBLISHERS_MAX)?.unwrap_or(publishers),
@@ -96,7 +100,9 @@ impl Plan {
             size: arguments.size("--size", STAMP_BYTES..=MESSAGE_BYTES_MAX)?.unwrap_or(64),
             window: arguments.number("--window", 1..=1_000_000)?.unwrap_or(32),
             rate: arguments.number("--rate", 0.0..=1e9)?.unwrap_or(0.0),
-            seconds: arguments.seconds("--seconds", 1..=86_400)?.map_or(5, |time| time.as_secs()),
+            seconds: arguments
+                .parse_duration("--seconds", seconds, 1_000..=86_400_000)?
+                .map_or(5, |time| time.as_secs()),
             json: arguments.has("--json"),
         };
         if comes_back && plan.subscribers > 0 {

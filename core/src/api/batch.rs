@@ -1,7 +1,6 @@
 //! The body and the response of `POST /messages`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use http::StatusCode;
@@ -10,13 +9,12 @@ use smallvec::SmallVec;
 
 use super::json_message::{JsonMessage, MessageFields, malformed, str_field, string_field};
 use super::message_key::{KeyName, KeyParameters, MessageKey, digest, header_digest};
-use super::meta::{check_user, requested_meta};
+use super::meta::{check_user, requested_meta, user_field};
 use super::problem::Problem;
 use super::queue::DELAY;
 use super::response::{put_json_text, put_message};
 use super::warnings::{Hint, Schema, Warnings};
 use crate::base::cursor::Cursor;
-use crate::base::duration_scale::Scale;
 use crate::base::error_code::ErrorCode;
 use crate::base::text;
 use crate::codec::events::put_cursor;
@@ -57,10 +55,10 @@ const ENTRY_FIELDS: [&str; 13] = [
 type EntryFields<'b> = [Option<&'b RawValue>; ENTRY_FIELDS.len()];
 const ENTRY: Schema = Schema {
     hints: &[("event", Hint::Use("name")), ("id idempotencyKey", Hint::Use("key")), ("sender from", Hint::Use("user"))],
+    is_from_response: |name, _| name == "channel",
     ..Schema::of(&ENTRY_FIELDS)
 };
 const QUERY: Schema = Schema {
-    durations: &[("delay", Scale::Medium)],
     hints: &[(
         "channel channels data type name key user group replace",
         Hint::Sentence("Set it as a field of each message."),
@@ -69,7 +67,7 @@ const QUERY: Schema = Schema {
 };
 const HEADERS: Schema = Schema {
     hints: &[("delay group replace key", Hint::Sentence("Set it as a field of each message."))],
-    ..Schema::of(&[])
+    ..Schema::of(&["Name", "User"])
 };
 
 /// A message of a batch.
@@ -83,7 +81,7 @@ pub(crate) struct BatchEntry {
     pub(crate) key: Option<MessageKey>,
     /// How long a task waits before it is ready.
     pub(crate) delay_ms: u64,
-    /// The task's group, which is validated only if the channel is a work queue.
+    /// The task's group, which is validated together with its channel.
     pub(crate) group: Option<Arc<str>>,
     pub(crate) replaces: bool,
     /// Only a work queue stores it. The request's own headers do not apply, because a client may batch unrelated callers.
@@ -130,19 +128,18 @@ pub(crate) struct Receipt {
 }
 
 /// Reads a request. Its `WRS-User`, `WRS-Name` and `Idempotency-Key` headers and its parameters `delay` and `resent` apply to
-/// the entries that lack those fields. `now` is the time since the Unix epoch.
+/// the entries that lack those fields.
 pub(crate) fn read_batch(
     head: &RequestHead,
     body: &[u8],
     config: &Config,
-    now: Duration,
     warnings: &mut Warnings,
 ) -> Result<BatchRequest, Problem> {
     let (meta, key) = (requested_meta(&head.headers)?, header_digest(&head.headers)?);
-    let delay_ms = DELAY.in_query(head.target.query(), now)?.unwrap_or(0);
+    let delay_ms = DELAY.in_query(head.target.query())?.unwrap_or(0);
     let KeyParameters { is_strict, resent_ms } = KeyParameters::read(head.target.query())?;
-    warnings.check_query(head.target.query(), &QUERY);
-    warnings.check_headers(&head.headers, &HEADERS);
+    warnings.check_query(head.target.query(), &QUERY)?;
+    HEADERS.check_headers(&head.headers)?;
     let body = text::decode(body).map_err(|why| malformed(BodyFault::NotText(why).to_string()))?;
     let body = text::trim(&body);
     let mut request = BatchRequest { entries: SmallVec::new(), pairs: SmallVec::new(), wants_strict_keys: is_strict };
@@ -152,8 +149,7 @@ pub(crate) fn read_batch(
         // A key is ASCII, so the first byte keeps this input apart from every key of a single message.
         let key = key.map(|key| KeyName::Own(digest(&[&[0xFD], &key.to_le_bytes(), &(index as u64).to_le_bytes()])));
         let defaults = Defaults { delay_ms, key, resent_ms };
-        let (channels, mut entry) =
-            read_entry(fields, defaults, config, now).map_err(|problem| locate(index, problem))?;
+        let (channels, mut entry) = read_entry(fields, defaults, config).map_err(|problem| locate(index, problem))?;
         entry.meta.user = entry.meta.user.or_else(|| meta.user.clone());
         entry.meta.name = entry.meta.name.or_else(|| meta.name.clone());
         bytes = bytes.saturating_add(entry.payload.len().saturating_mul(channels.len()));
@@ -189,7 +185,7 @@ fn listed_entries<'b>(body: &'b str, warnings: &mut Warnings) -> Result<SmallVec
     let ([messages], has_unknown) =
         members::raw_and_unknown(body, ["messages"]).map_err(|fault| malformed(fault.to_string()))?;
     if has_unknown {
-        warnings.check_object("", body, &Schema::of(&["messages", "auth"]));
+        warnings.check_object("", body, &Schema::of(&["messages", "auth"]))?;
     }
     list("messages", messages)
 }
@@ -200,7 +196,7 @@ fn entry_fields<'b>(entry: &'b RawValue, warnings: &mut Warnings) -> Result<Entr
         _ => malformed("The message is not a JSON object."),
     })?;
     if has_unknown {
-        warnings.check_object("messages[]", entry.get(), &ENTRY);
+        warnings.check_object("messages[]", entry.get(), &ENTRY)?;
     }
     Ok(fields)
 }
@@ -248,7 +244,6 @@ fn read_entry(
     fields: &EntryFields,
     defaults: Defaults,
     config: &Config,
-    now: Duration,
 ) -> Result<(ChannelNames, BatchEntry), Problem> {
     let [channels, data, optional @ .., traceparent, tracestate] = *fields;
     let [kind, name, key, resent, token, user, delay, group, replace] =
@@ -261,14 +256,10 @@ fn read_entry(
     };
     let channels = list("channels", channels)?.into_iter().map(channel).collect::<Result<_, _>>()?;
     let JsonMessage { kind, payload, name, key, resent_ms, delay_ms, group, replaces } =
-        JsonMessage::parse(MessageFields { data, kind, name, key, resent, delay, group, replace }, config, now)?;
+        JsonMessage::parse(MessageFields { data, kind, name, key, resent, delay, group, replace }, config)?;
     let delay_ms = if delay.is_some() { delay_ms } else { defaults.delay_ms };
     let key = MessageKey::new(key.or(defaults.key), resent_ms.or(defaults.resent_ms))?;
-    // As in a JWT, a user id may be an integer.
-    let user = match user.map(RawValue::get) {
-        Some(number) if number.parse::<i128>().is_ok() => Some(number.to_owned()),
-        _ => string_field("user", user)?,
-    };
+    let user = user.map(user_field).transpose()?.flatten();
     user.as_deref().map_or(Ok(()), check_user)?;
     let meta = MessageMeta { user: user.map(Into::into), name };
     let trace = traceparent.and_then(|parent| {

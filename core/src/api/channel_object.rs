@@ -18,7 +18,7 @@ use crate::model::rate;
 
 impl From<BadName> for Problem {
     fn from(error: BadName) -> Self {
-        Problem::bad_request(error.to_string()).coded(ErrorCode::BadName)
+        Problem::bad_request(error.to_string()).coded(ErrorCode::BadName).public()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Parses the settings of a new channel from a JSON body, a form or a query.
 //!
-//! Unknown fields are ignored, and a field that is `null` or empty counts as missing. An error names the field, its value
+//! Unknown fields are left to `request_warnings`, and a field that is `null` or empty counts as missing. An error names the field, its value
 //! and the allowed values.
 
 use super::feed::needs_name;
@@ -9,7 +9,7 @@ use crate::base::text::{self, shorten};
 use crate::codec::http::{FieldName, Fields, Query};
 use crate::codec::members;
 use crate::model::channel::Channel;
-use crate::model::settings::{self, PartialSettings, Scope};
+use crate::model::settings::{self, Context, PartialSettings, Scope};
 
 /// The known fields of a body. `auth` is read with the credentials, and is listed here only to reject a duplicate.
 pub(super) const POST_FIELDS: [&str; Scope::Unnamed.count() + 2] = Scope::Unnamed.fields(&["feed", "auth"]);
@@ -35,8 +35,8 @@ pub(crate) fn unnamed_settings(
     texts: &[Option<String>],
     send_buffer_max: usize,
 ) -> Result<Channel, Problem> {
-    let given = PartialSettings::parse(names, texts, send_buffer_max);
-    given.and_then(|given| given.complete(None)).map_err(Problem::bad_request)
+    let parsed = PartialSettings::parse_new(names, texts, Context::new(send_buffer_max, None), None);
+    parsed.map(|(_, channel)| channel).map_err(Problem::bad_request)
 }
 
 /// Reads the body of `POST /channels`.
@@ -51,14 +51,20 @@ pub(crate) fn query_settings(query: Query<'_>, send_buffer_max: usize) -> Result
     if feed.is_some() { Err(needs_name()) } else { unnamed_settings(&QUERY_FIELDS, &texts, send_buffer_max) }
 }
 
-/// Reads the body of `PUT /channels/{name}`, and the text of its field `feed`.
+/// Reads the body of `PUT /channels/{name}`. Returns the given settings, their channel in `namespace`, and the text of the field `feed`.
 pub(crate) fn put_settings(
     headers: &impl Fields,
     body: &[u8],
-    send_buffer_max: usize,
-) -> Result<(PartialSettings, Option<String>), Problem> {
+    context: Context<'_>,
+    namespace: Option<&PartialSettings>,
+) -> Result<(PartialSettings, Channel, Option<String>), Problem> {
     let [texts @ .., feed, _auth] = members::read(body, is_form(headers)?, PUT_FIELDS)?;
-    Ok((PartialSettings::parse(&PUT_FIELDS, &texts, send_buffer_max).map_err(Problem::bad_request)?, feed))
+    if feed.is_some() {
+        // A feed stores its events, so its timeout needs a unit.
+        PartialSettings::parse(&PUT_FIELDS, &texts, context).map_err(Problem::bad_request)?;
+    }
+    let parsed = PartialSettings::parse_new(&PUT_FIELDS, &texts, context, namespace);
+    parsed.map(|(given, channel)| (given, channel, feed)).map_err(Problem::bad_request)
 }
 
 /// The body of `PATCH /channels/{id}`.
@@ -72,7 +78,7 @@ pub(crate) struct Patch {
     pub(crate) recreates: bool,
 }
 
-pub(crate) fn patch_settings(headers: &impl Fields, body: &[u8], send_buffer_max: usize) -> Result<Patch, Problem> {
+pub(crate) fn patch_settings(headers: &impl Fields, body: &[u8], context: Context<'_>) -> Result<Patch, Problem> {
     let [texts @ .., feed, inherit, recreate, _auth] = members::read(body, is_form(headers)?, PATCH_FIELDS)?;
     let switch = |field: &str, given: Option<String>| {
         let is_on = given.map_or(Some(false), |given| text::switch(text::value(&given)));
@@ -82,7 +88,7 @@ pub(crate) fn patch_settings(headers: &impl Fields, body: &[u8], send_buffer_max
     if recreates && !inherits {
         return Err(Problem::bad_request("The field \"recreate\" needs \"inherit\":true."));
     }
-    let given = PartialSettings::parse(&PATCH_FIELDS, &texts, send_buffer_max).map_err(Problem::bad_request)?;
+    let given = PartialSettings::parse(&PATCH_FIELDS, &texts, context).map_err(Problem::bad_request)?;
     Ok(Patch { given, feed, inherits, recreates })
 }
 
@@ -201,7 +207,7 @@ mod tests {
             (r#"{"pattern":"echo","timeout":1,"timeout":1}"#, "timeout"),
             (r#"{"pattern":"echo","timeout":null,"timeout":1}"#, "timeout"),
             (r#"{"pattern":"echo","auth":"a","auth":"b"}"#, "auth"),
-            (r#"{"pattern":"echo","timeout":1.5}"#, "\"timeout\" is \"1.5\"; it must be milliseconds or a duration"),
+            (r#"{"pattern":"echo","timeout":1.5}"#, "\"timeout\" is \"1.5\"; it must be a duration with a unit"),
             (r#"{"pattern":"echo","timeout":1e3}"#, "timeout"),
             (r#"{"pattern":"echo","timeout":"soon"}"#, "timeout"),
             (r#"{"pattern":"echo","timeout":-2}"#, "timeout"),

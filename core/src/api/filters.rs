@@ -1,6 +1,6 @@
 //! Keeps a destructive request from doing more than its author meant.
 //!
-//! Other routes ignore an option that they do not know, with a warning. A deletion cannot be undone, so it is refused before it acts.
+//! Other routes ignore an option that resembles none of theirs. A deletion cannot be undone, so it refuses more.
 
 use super::HookCall;
 use super::operator::OperatorCall;

@@ -5,8 +5,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::problem::Problem;
+use crate::base::duration;
 use crate::base::text::{self, is_same_name, shorten};
-use crate::model::settings::millis;
 use crate::webhook::{BasicAuth, BodyFormat, Headers, Hook, PushOptions, RequestOptions};
 
 /// The webhook options in a request. `None` leaves an option unchanged.
@@ -81,23 +81,23 @@ impl WantedOptions {
         })
     }
 
-    pub(crate) fn has_push_fields(&self) -> bool {
-        self.concurrency.is_some() || self.timeout.is_some()
-    }
-
-    fn push(&self, old: PushOptions) -> Result<PushOptions, Problem> {
+    fn push(&self, current: Option<PushOptions>) -> Result<PushOptions, Problem> {
+        let old = current.unwrap_or(PushOptions::DEFAULT);
         let concurrency = self
             .concurrency
             .as_deref()
             .map_or(Some(old.concurrency), |given| text::whole(text::value(given))?.try_into().ok());
-        let timeout_ms = self.timeout.as_deref().map_or(Some(old.timeout_ms), |given| millis(text::value(given)));
+        let timeout_ms = self
+            .timeout
+            .as_deref()
+            .map_or(Ok(old.timeout_ms), |given| duration::setting_millis(given, current.map(|push| push.timeout_ms)));
         Ok(PushOptions {
             concurrency: concurrency
                 .filter(|concurrency| PushOptions::CONCURRENCY.contains(concurrency))
                 .ok_or_else(|| invalid("concurrency", "must be a whole number from 1 to 256"))?,
-            timeout_ms: timeout_ms
-                .filter(|timeout_ms| PushOptions::TIMEOUT_MS.contains(timeout_ms))
-                .ok_or_else(|| invalid("timeout", "must be a duration from \"1s\" to \"15m\""))?,
+            timeout_ms: duration::within(timeout_ms, &PushOptions::TIMEOUT_MS).map_err(|error| {
+                invalid("timeout", &format!("must be {}", error.expected("a duration from \"1s\" to \"15m\"")))
+            })?,
         })
     }
 
@@ -105,6 +105,10 @@ impl WantedOptions {
     ///
     /// Stored credentials are never carried over to a new URL, because its owner could read them.
     pub(crate) fn apply(self, hook: &Hook, has_moved: bool, is_queue: bool) -> Result<RequestOptions, Problem> {
+        let given = [("concurrency", &self.concurrency), ("timeout", &self.timeout)];
+        if let Some((field, _)) = given.into_iter().find(|(_, value)| value.is_some() && !is_queue) {
+            return Err(invalid(field, "applies only to work queues"));
+        }
         let old = &hook.options;
         let required = "is required when the URL changes. Pass it again, or pass false to remove it";
         if has_moved && self.headers.is_none() && old.headers != Headers::default() {
@@ -114,7 +118,7 @@ impl WantedOptions {
             return Err(invalid("basicAuth", required));
         }
         let options = RequestOptions {
-            push: is_queue.then(|| self.push(old.push.unwrap_or(PushOptions::DEFAULT))).transpose()?,
+            push: is_queue.then(|| self.push(old.push)).transpose()?,
             headers: self.headers.unwrap_or_else(|| old.headers.clone()),
             basic_auth: self.basic_auth.unwrap_or_else(|| old.basic_auth.clone()),
             format: self.format.unwrap_or(old.format),

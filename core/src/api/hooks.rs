@@ -12,11 +12,11 @@ use super::hook_options::WantedOptions;
 use super::problem::Problem;
 use super::response::{put_json_text, put_message};
 use crate::base::cursor::{Cursor, Since};
+use crate::base::duration;
 use crate::base::error_code::ErrorCode;
 use crate::base::text::{self, shorten};
 use crate::codec::http::Fields;
 use crate::codec::members;
-use crate::model::settings::millis;
 use crate::webhook::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, Url, UrlError};
 
 /// The fields of `POST` and `PUT`.
@@ -57,8 +57,13 @@ pub struct WantedHook {
 
 impl WantedHook {
     /// Reads the body of `POST` and `PUT`.
-    /// `now` is the time since the Unix epoch, so that `since` can be a time.
-    pub(crate) fn read_at(headers: &impl Fields, body: &[u8], now: Duration) -> Result<(Self, WantedOptions), Problem> {
+    /// `now` is the time since the Unix epoch, so that `since` can be a time. `current` is the webhook that a `PUT` changes.
+    pub(crate) fn read_at(
+        headers: &impl Fields,
+        body: &[u8],
+        now: Duration,
+        current: Option<&Hook>,
+    ) -> Result<(Self, WantedOptions), Problem> {
         check_content_type(headers)?;
         // `auth` is read with the credentials.
         let [url, since, batch, rotate, _, options @ ..] = members::read(body, false, FIELDS)?;
@@ -66,13 +71,13 @@ impl WantedHook {
             Problem::bad_request(format!("The field \"{name}\" is {:?}; it must be {right}.", shorten(text)))
         };
         let url = url.map(|text| read_url(&text));
-        let since = since.map(|text| Since::parse_at(&text, now).map_err(|allowed| wrong("since", &text, allowed)));
+        let since = since.map(|text| Since::parse_at(&text, now).map_err(|allowed| wrong("since", &text, &allowed)));
         let rotates =
             rotate.map(|text| text::switch(text::value(&text)).ok_or_else(|| wrong("rotate", &text, "true or false")));
         let wanted = WantedHook {
             url: url.transpose()?,
             since: since.transpose()?,
-            batch: batch.map(|text| read_batch(&text)).transpose()?,
+            batch: batch.map(|text| read_batch(&text, current.and_then(|hook| hook.batch))).transpose()?,
             rotates: rotates.transpose()?.unwrap_or(false),
         };
         Ok((wanted, WantedOptions::read(options)?))
@@ -87,7 +92,7 @@ fn read_url(text: &str) -> Result<Url, Problem> {
     })
 }
 
-fn read_batch(text: &str) -> Result<Option<Batch>, Problem> {
+fn read_batch(text: &str, current: Option<Batch>) -> Result<Option<Batch>, Problem> {
     let text = text::value(text);
     let wrong = || {
         let right = format!(
@@ -105,9 +110,14 @@ fn read_batch(text: &str) -> Result<Option<Batch>, Problem> {
     }
     let [size, delay] = members::read(text.as_bytes(), false, BATCH_FIELDS)?;
     let size = size.map_or(Some(100), |text| text::whole(text::value(&text)));
-    let delay_ms = delay.map_or(Some(0), |text| millis(text::value(&text)));
     let size = size.filter(|size| (1..=BATCH_SIZE_MAX).contains(size)).ok_or_else(wrong)?;
-    Ok(Some(Batch { size, delay_ms: delay_ms.filter(|delay| *delay <= BATCH_DELAY_MS_MAX).ok_or_else(wrong)? }))
+    let delay = delay.as_deref().unwrap_or("0");
+    let delay_ms = duration::setting_millis(delay, current.map(|batch| batch.delay_ms));
+    let delay_ms = duration::within(delay_ms, &(0..=BATCH_DELAY_MS_MAX)).map_err(|error| {
+        let allowed = error.expected("a duration from 0 to \"1m\"");
+        Problem::bad_request(format!("The field \"delay\" of \"batch\" is {:?}; it must be {allowed}.", shorten(delay)))
+    })?;
+    Ok(Some(Batch { size, delay_ms }))
 }
 
 /// A webhook's delivery state, as the channel's primary reports it.

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -70,14 +69,13 @@ pub(crate) struct JsonMessage {
     pub(crate) resent_ms: Option<u32>,
     /// How long a task waits before it is ready.
     pub(crate) delay_ms: u64,
-    /// The task's group, which is validated only if the channel is a work queue.
+    /// The task's group, which is validated together with its channel.
     pub(crate) group: Option<Arc<str>>,
     pub(crate) replaces: bool,
 }
 
 impl JsonMessage {
-    /// `now` is the time since the Unix epoch.
-    pub(crate) fn parse(fields: MessageFields, config: &Config, now: Duration) -> Result<Self, Problem> {
+    pub(crate) fn parse(fields: MessageFields, config: &Config) -> Result<Self, Problem> {
         let data = fields.data.ok_or_else(|| malformed("The field \"data\" is required."))?;
         let text = || string_field("data", Some(data)).map(Option::unwrap_or_default);
         let string = data.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
@@ -95,7 +93,7 @@ impl JsonMessage {
         let (name, key) = (str_field("name", fields.name)?, str_field("key", fields.key)?);
         let message = JsonMessage::new(kind, payload, name, key, config)?;
         Ok(JsonMessage {
-            delay_ms: DELAY.in_field(fields.delay.map(RawValue::get), now)?.unwrap_or(0),
+            delay_ms: DELAY.in_field(fields.delay.map(RawValue::get))?.unwrap_or(0),
             resent_ms: fields.resent.map(resent_field).transpose()?,
             group: fields.group.map(group_field),
             replaces: fields.replace.map_or(Ok(false), replace_field)?,

@@ -1,12 +1,17 @@
-//! The sender and the event name that a request asks for.
+//! The user and the event name that a request gives.
+
+use serde_json::value::RawValue;
 
 use super::problem::Problem;
 use crate::base::error_code::ErrorCode;
-use crate::codec::http::FieldBlock;
+use crate::base::text;
+use crate::codec::http::{FieldBlock, Query};
+use crate::codec::members;
 use crate::codec::meta::{MessageMeta, NAME_BYTES_MAX, USER_BYTES_MAX, is_valid_name, is_valid_user};
 
-fn malformed(detail: String) -> Problem {
-    Problem::bad_request(detail).coded(ErrorCode::Malformed)
+/// No error of this module quotes its input.
+fn malformed(detail: impl Into<String>) -> Problem {
+    Problem::bad_request(detail.into()).coded(ErrorCode::Malformed).public()
 }
 
 /// Checks an event name.
@@ -26,6 +31,36 @@ pub(super) fn check_user(user: &str) -> Result<(), Problem> {
         return Ok(());
     }
     Err(malformed(format!("The user must have 1 to {USER_BYTES_MAX} bytes and no control characters.")))
+}
+
+/// Reads the JSON field `user`. As in a JWT, it is a string or an integer. The text of any other value would match no user.
+pub(super) fn user_field(value: &RawValue) -> Result<Option<String>, Problem> {
+    match value.get() {
+        number if number.parse::<i128>().is_ok() => Ok(Some(number.to_owned())),
+        json => serde_json::from_str(json)
+            .map_err(|_| malformed("The field \"user\" must be one user, as a string of valid Unicode or an integer.")),
+    }
+}
+
+/// Checks the `user` of a query or a form. Ids such as email addresses contain `+`, which some clients forget to encode.
+pub(super) fn check_user_parameter(query: Query<'_>) -> Result<(), Problem> {
+    let mut given = query.raw().split('&').filter(|pair| Query::new(pair).first("user").is_some());
+    match (given.next(), given.next()) {
+        (Some(_), Some(_)) => Err(malformed("The \"user\" appears more than once. Send one request for each user.")),
+        (Some(pair), _) if pair.contains('+') => {
+            Err(malformed("A + in \"user\" is ambiguous. Write %2B for a plus sign, or %20 for a space."))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks the `user` of a JSON object or a form, whose notation [`members::read`] does not report.
+pub(super) fn check_user_in_body(body: &[u8]) -> Result<(), Problem> {
+    let body = text::decode(body).unwrap_or_default();
+    match members::raw(text::trim(&body), ["user"]) {
+        Ok([user]) => user.map(user_field).transpose().map(drop),
+        Err(_) => check_user_parameter(Query::new(text::trim(&body))),
+    }
 }
 
 /// Reads `WRS-User` and `WRS-Name`. The caller must check that the request may set the user.

@@ -37,7 +37,7 @@ pub(crate) mod queue;
 mod read;
 pub(crate) mod reason;
 pub(crate) mod rechecks;
-mod request_warnings;
+pub(crate) mod request_warnings;
 mod response;
 pub(crate) mod revocations;
 pub(crate) mod route;
@@ -74,4 +74,4 @@ pub use response::{Field, Rendering, Response, begin_list, put_list_begin, put_l
 pub use routes::NODE_ID_DIGITS_MAX;
 pub use scoped_tokens::CreateScopedToken;
 pub(crate) use stream_timing::StreamTiming;
-pub(crate) use warnings::{WARNING_HEADER, Warnings};
+pub(crate) use warnings::{WARNING_HEADER, Warnings, mistake};

@@ -77,6 +77,7 @@ pub(crate) fn row_limit(query: Query<'_>) -> Result<usize, Problem> {
 impl ListParameters {
     pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
         let address = optional(query, "address", "an IP address", |text| text.parse::<IpAddr>().ok())?;
+        super::meta::check_user_parameter(query)?;
         let filter = RowFilter {
             user: filter_text(query, "user")?,
             channel: filter_text(query, "channel")?.map(|channel| channel.replace(' ', "+")),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::problem::Problem;
+use crate::base::duration;
 use crate::base::text::{self, is_same_name, shorten};
 use crate::codec::http::Query;
 
@@ -33,11 +34,10 @@ pub(crate) fn whole(query: Query<'_>, name: &str) -> Result<Option<u64>, Problem
 
 /// Reads milliseconds, or a duration such as `20s`. Returns `None` if the parameter is missing or empty.
 pub(crate) fn span(query: Query<'_>, name: &str) -> Result<Option<Duration>, Problem> {
-    let span = |text: &str| match text {
-        "" => Some(None),
-        text => text::duration(text, Duration::from_millis(1)).map(Some),
-    };
-    Ok(read(query, name, "milliseconds or a duration such as \"20s\"", span)?.flatten())
+    let given = query.first(name).unwrap_or_default();
+    let Some(given) = Some(text::value(&given)).filter(|given| !given.is_empty()) else { return Ok(None) };
+    let span = duration::wait_millis(given).map(|millis| Some(Duration::from_millis(millis)));
+    span.map_err(|error| invalid(name, given, &error.expected("milliseconds or a duration such as \"20s\"")))
 }
 
 /// Reads one of two words and returns its index, or `None` if the parameter is missing or empty.

@@ -83,6 +83,12 @@ impl Problem {
         Problem { code: Some(code), ..self }
     }
 
+    /// Declares that the detail quotes no input which could be a secret, so that operators may see it.
+    #[must_use]
+    pub(crate) fn public(self) -> Self {
+        Problem { is_detail_fixed: true, ..self }
+    }
+
     /// Turns this problem into a plain 404, and keeps its explanation.
     pub(crate) fn without_route(self) -> Self {
         Problem { status: StatusCode::NOT_FOUND, code: None, ..self }
@@ -214,8 +220,7 @@ impl Problem {
     fn not_published(status: StatusCode, error: PublishError) -> Self {
         let reason = error.message();
         let (first, rest) = reason.split_at(reason.chars().next().map_or(0, char::len_utf8));
-        let problem = Problem::new(status, format!("{}{rest}.", first.to_uppercase())).coded(error.code());
-        Problem { is_detail_fixed: true, ..problem }
+        Problem::new(status, format!("{}{rest}.", first.to_uppercase())).coded(error.code()).public()
     }
 
     pub(crate) fn shared_channel() -> Self {

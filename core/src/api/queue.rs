@@ -15,6 +15,7 @@ use super::problem::Problem;
 use super::task_results;
 use super::warnings::Warnings;
 use crate::base::cursor::{Cursor, LogId};
+use crate::base::duration::{self, DurationError};
 use crate::base::error_code::ErrorCode;
 use crate::base::name::{NAME_BYTES_MAX, is_group};
 use crate::base::text;
@@ -45,48 +46,53 @@ const LISTS_ALLOWED: &str = "ready, delayed, leased, blocked, dead or finished";
 /// A duration that clients give as a query parameter or as a JSON field.
 pub(crate) struct DurationField {
     name: &'static str,
+    parse: fn(&str) -> Result<u64, DurationError>,
     millis: RangeInclusive<u64>,
     allowed: &'static str,
 }
 
 /// How long a task waits before it is ready.
-pub(crate) const DELAY: DurationField =
-    DurationField { name: "delay", millis: 0..=30 * 86_400_000, allowed: "a duration from 0 to \"30d\"" };
+pub(crate) const DELAY: DurationField = DurationField {
+    name: "delay",
+    parse: duration::millis,
+    millis: 0..=30 * 86_400_000,
+    allowed: "a duration from 0 to \"30d\"",
+};
 /// How long a lease lasts.
-pub(crate) const LEASE_FOR: DurationField =
-    DurationField { name: "for", millis: LEASE_MS, allowed: "a duration from \"1s\" to \"12h\"" };
-const WAIT: DurationField = DurationField { name: "wait", millis: 0..=60_000, allowed: "a duration from 0 to \"60s\"" };
+pub(crate) const LEASE_FOR: DurationField = DurationField {
+    name: "for",
+    parse: duration::millis,
+    millis: LEASE_MS,
+    allowed: "a duration from \"1s\" to \"12h\"",
+};
+const WAIT: DurationField = DurationField {
+    name: "wait",
+    parse: duration::wait_millis,
+    millis: 0..=60_000,
+    allowed: "a duration from 0 to \"60s\"",
+};
 
 impl DurationField {
-    /// Returns the duration in milliseconds, or a description of the valid values. `now` is the time since the Unix epoch.
-    pub(crate) fn parse(&self, text: &str, now: Duration) -> Result<u64, &'static str> {
-        const DAY_MS: u64 = 86_400_000;
-        let millis =
-            text::duration(text, Duration::from_millis(1)).and_then(|delay| u64::try_from(delay.as_millis()).ok());
-        // A Unix time in seconds is also about three weeks in milliseconds. The range is narrow, so that few real delays fall in it.
-        let due = now.saturating_sub(Duration::from_millis(DAY_MS))..=now + Duration::from_millis(*self.millis.end());
-        let is_whole_days = millis.is_some_and(|millis| millis.is_multiple_of(DAY_MS));
-        if due.start().as_secs() > 0 && !is_whole_days && text::is_timestamp(text, due) {
-            return Err("a duration such as \"90s\" or \"1500ms\", not a Unix timestamp");
-        }
-        millis.filter(|millis| self.millis.contains(millis)).ok_or(self.allowed)
+    /// Returns the duration in milliseconds.
+    pub(crate) fn parse(&self, text: &str) -> Result<u64, DurationError> {
+        duration::within((self.parse)(text), &self.millis)
     }
 
     /// Reads the query parameter. An empty one counts as missing.
-    pub(crate) fn in_query(&self, query: Query<'_>, now: Duration) -> Result<Option<u64>, Problem> {
+    pub(crate) fn in_query(&self, query: Query<'_>) -> Result<Option<u64>, Problem> {
         let given = query.first(self.name).unwrap_or_default();
-        let given = Some(text::value(&given)).filter(|given| !given.is_empty());
-        given.map(|given| self.parse(given, now).map_err(|allowed| invalid(self.name, given, allowed))).transpose()
+        let Some(given) = Some(text::value(&given)).filter(|given| !given.is_empty()) else { return Ok(None) };
+        self.parse(given).map(Some).map_err(|error| invalid(self.name, given, &error.expected(self.allowed)))
     }
 
-    /// Reads the value of the field, which is a string or a number of milliseconds.
-    pub(crate) fn in_field(&self, value: Option<&str>, now: Duration) -> Result<Option<u64>, Problem> {
-        let millis = value.map(|value| self.parse(text::value(value), now));
-        millis.transpose().map_err(|allowed| invalid_field(self.name, allowed))
+    /// Reads the value of the field.
+    pub(crate) fn in_field(&self, value: Option<&str>) -> Result<Option<u64>, Problem> {
+        let millis = value.map(|value| self.parse(value)).transpose();
+        millis.map_err(|error| invalid_field(self.name, &error.expected(self.allowed)))
     }
 
-    fn in_request(&self, query: Query<'_>, field: Option<String>, now: Duration) -> Result<Option<u64>, Problem> {
-        either(self.name, self.in_query(query, now)?, self.in_field(field.as_deref(), now)?)
+    fn in_request(&self, query: Query<'_>, field: Option<String>) -> Result<Option<u64>, Problem> {
+        either(self.name, self.in_query(query)?, self.in_field(field.as_deref())?)
     }
 }
 
@@ -95,7 +101,7 @@ fn malformed(detail: String) -> Problem {
 }
 
 fn invalid_field(name: &str, allowed: &str) -> Problem {
-    malformed(format!("The field \"{name}\" must be {allowed}."))
+    malformed(format!("The field \"{name}\" must be {allowed}.")).public()
 }
 
 /// Reads options from a JSON object or a form. Some HTTP clients cannot send an empty POST, so any other body has no options.
@@ -196,6 +202,7 @@ pub(crate) fn replace_needs_group() -> Problem {
     malformed(
         "The option \"replace\" needs a \"group\", such as \"document-7\", whose last task it replaces.".to_owned(),
     )
+    .public()
 }
 
 pub(crate) fn check_group(group: &str) -> Result<(), Problem> {
@@ -203,7 +210,8 @@ pub(crate) fn check_group(group: &str) -> Result<(), Problem> {
         true => Ok(()),
         false => Err(malformed(format!(
             "The group must have 1 to {NAME_BYTES_MAX} of the characters A-Z a-z 0-9 _ - . @ | = + ~ :"
-        ))),
+        ))
+        .public()),
     }
 }
 
@@ -253,12 +261,7 @@ fn parse_acks(text: &str) -> Option<Vec<Option<Lease>>> {
     (leases.len() as u64 <= *COUNT.end()).then_some(leases)
 }
 
-fn read_lease_request(
-    query: Query<'_>,
-    body: &[u8],
-    now: Duration,
-    warnings: &mut Warnings,
-) -> Result<QueueRequest, Problem> {
+fn read_lease_request(query: Query<'_>, body: &[u8], warnings: &mut Warnings) -> Result<QueueRequest, Problem> {
     let [limit, lease_for, wait, acks, worker, results, omitted] =
         fields(body, ["limit", "for", "wait", "acks", "worker", "results", "resultsOmitted"])?;
     let acks = field("acks", acks, ACKS_ALLOWED, parse_acks)?;
@@ -267,9 +270,9 @@ fn read_lease_request(
         |text: &str| if acks.is_some() && text::whole(text) == Some(0) { Some(0) } else { parse_count(text) };
     let limit = field("limit", limit, COUNT_ALLOWED, parse_limit)?;
     let limit = either("limit", optional(query, "limit", COUNT_ALLOWED, parse_limit)?, limit)?.unwrap_or(1);
-    let lease_ms = LEASE_FOR.in_request(query, lease_for, now)?;
+    let lease_ms = LEASE_FOR.in_request(query, lease_for)?;
     // A worker must not wait for the results of its acks until another task arrives.
-    let wait = WAIT.in_request(query, wait, now)?.filter(|_| acks.as_ref().is_none_or(Vec::is_empty));
+    let wait = WAIT.in_request(query, wait)?.filter(|_| acks.as_ref().is_none_or(Vec::is_empty));
     let results = task_results::read_many(
         acks.as_deref().unwrap_or_default(),
         results.as_deref(),
@@ -384,14 +387,8 @@ impl QueueAction<'_> {
         )
     }
 
-    /// Options may be in the query or in the body. `now` is the time since the Unix epoch.
-    pub(crate) fn read(
-        self,
-        query: Query<'_>,
-        body: &[u8],
-        now: Duration,
-        warnings: &mut Warnings,
-    ) -> Result<QueueRequest, Problem> {
+    /// Options may be in the query or in the body.
+    pub(crate) fn read(self, query: Query<'_>, body: &[u8], warnings: &mut Warnings) -> Result<QueueRequest, Problem> {
         let lease = |text| LeaseText::parse(text).ok_or_else(invalid_lease);
         let dead_letter = |text| {
             parse_task(text).ok_or_else(|| {
@@ -403,7 +400,7 @@ impl QueueAction<'_> {
                 .ok_or_else(|| Problem::bad_request("The cursor is invalid. Pass the field \"cursor\" of a task."))
         };
         Ok(match self {
-            QueueAction::Lease => read_lease_request(query, body, now, warnings)?,
+            QueueAction::Lease => read_lease_request(query, body, warnings)?,
             QueueAction::Pause => QueueRequest::Pause,
             QueueAction::Resume => QueueRequest::Write(Operation::Resume),
             QueueAction::Run(text) => QueueRequest::Write(Operation::Run(task(text)?)),
@@ -415,7 +412,7 @@ impl QueueAction<'_> {
                 let dead = field("dead", dead, "true or false", text::switch)?;
                 QueueRequest::Write(nack(
                     lease(text)?,
-                    DELAY.in_request(query, delay, now)?,
+                    DELAY.in_request(query, delay)?,
                     either("dead", switch(query, "dead")?, dead)?.unwrap_or(false),
                     either("error", query.first("error").map(String::from), error)?,
                     either("stack", query.first("stack").map(String::from), stack)?,
@@ -423,7 +420,7 @@ impl QueueAction<'_> {
             }
             QueueAction::Release(text) => {
                 let [delay] = fields(body, ["delay"])?;
-                let delay_ms = DELAY.in_request(query, delay, now)?.unwrap_or(0);
+                let delay_ms = DELAY.in_request(query, delay)?.unwrap_or(0);
                 QueueRequest::Write(Operation::GiveBack { lease: lease(text)?, delay_ms })
             }
             QueueAction::ListTasks => {
@@ -451,7 +448,7 @@ impl QueueAction<'_> {
             QueueAction::Cancel(text) => QueueRequest::Write(Operation::Cancel(task(text)?)),
             QueueAction::Extend(text) => {
                 let [lease_for] = fields(body, ["for"])?;
-                let lease_ms = LEASE_FOR.in_request(query, lease_for, now)?;
+                let lease_ms = LEASE_FOR.in_request(query, lease_for)?;
                 QueueRequest::Write(Operation::Extend { lease: lease(text)?, lease_ms })
             }
             QueueAction::ListDead => {

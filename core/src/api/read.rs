@@ -64,7 +64,7 @@ pub(crate) fn since_at(query: Query<'_>, headers: &impl Fields, now: Duration) -
         let given = query.first(name).unwrap_or_default();
         let given = text::value(&given);
         if !given.is_empty() {
-            return Since::parse_at(given, now).map(Some).map_err(|allowed| invalid(name, given, allowed));
+            return Since::parse_at(given, now).map(Some).map_err(|allowed| invalid(name, given, &allowed));
         }
     }
     Ok(None)

@@ -1,25 +1,25 @@
-//! The warnings of each route.
+//! The options of each route, and the mistakes that it recognizes.
 //!
 //! The known fields of a body are the constants that its parser reads, so a new field needs no change here. List it only if it is
-//! a duration or an object.
+//! an object.
 
 use std::time::Duration;
 
 use super::operator::{self, OperatorCall};
-use super::queue::QueueAction;
+use super::parameters::switch;
+use super::problem::Problem;
+use super::queue::{DELAY, LeaseText, QueueAction};
 use super::revocations::{self, RevocationCall};
 use super::route::{ChannelCall, Multiplexed, Route};
 use super::stream_timing::{HEARTBEAT_RANGE, RETRY_RANGE};
-use super::warnings::{Hint, Schema, Warnings};
+use super::warnings::{Hint, Schema, Warnings, is_credential, mistake};
 use super::{HookCall, create, hooks, post, read, scoped_tokens};
-use crate::base::duration_scale::Scale;
-use crate::base::text::{is_same_name, shorten};
+use crate::base::text;
 use crate::codec::http::{FieldBlock, Query};
 use crate::model::feed::FEED_FIELDS;
 use crate::model::settings::{HISTORY_FIELDS, QUEUE_FIELDS};
 
 const HISTORY: Schema = Schema {
-    durations: &[("ttl", Scale::Long)],
     hints: &[
         ("limit count length max messages maxMessages maxLen", Hint::Use("size")),
         ("age maxAge expires expiry duration retention timeout", Hint::Use("ttl")),
@@ -31,7 +31,6 @@ const HISTORY: Schema = Schema {
 const PAUSED: (&str, Hint) = ("paused pause", Hint::Sentence("Use POST /channels/{id}/pause and /resume."));
 
 const QUEUE: Schema = Schema {
-    durations: &[("lease", Scale::Long), ("backoff", Scale::Medium), ("keep", Scale::Long)],
     hints: &[
         ("visibilityTimeout timeout ackWait", Hint::Use("lease")),
         ("retries maxAttempts tries", Hint::Use("attempts")),
@@ -49,7 +48,6 @@ const FEED: Schema = Schema {
 
 const CHANNEL: Schema = Schema {
     names: &create::POST_FIELDS,
-    durations: &[("timeout", Scale::Long)],
     objects: &[("history", HISTORY), ("queue", QUEUE), ("feed", FEED)],
     hints: &[
         ("ttl expires expiresIn expiry lifetime idleTimeout", Hint::Use("timeout")),
@@ -69,44 +67,41 @@ const CHANNEL: Schema = Schema {
         ("name id", Hint::Sentence("A channel gets its name from the path of PUT /channels/{name}.")),
         ("presence presenceState", Hint::Sentence("Only named channels have presence. Use PUT /channels/{name}.")),
     ],
+    is_from_response: |name, value| match name {
+        "presence" | "presenceState" => value == "false",
+        _ => ["id", "name", "clients", "paused"].contains(&name),
+    },
 };
 
 const TOKEN: Schema = Schema {
-    durations: &[("ttl", Scale::Long)],
     hints: &[
         ("expires expiresIn expiresAt expiry expiration exp lifetime timeout maxAge duration", Hint::Use("ttl")),
         ("scope scopes permissions rights can", Hint::Use("may")),
     ],
     ..Schema::of(&scoped_tokens::MEMBERS)
 };
-const TOKEN_QUERY: Schema = Schema { hints: &[("may ttl", Hint::Sentence("Send it in the body."))], ..Schema::of(&[]) };
 
 const WEBHOOK: Schema = Schema {
-    names: &hooks::FIELDS,
-    durations: &[("since", Scale::Long)],
-    objects: &[("batch", Schema { durations: &[("delay", Scale::Short)], ..Schema::of(&hooks::BATCH_FIELDS) })],
+    objects: &[("batch", Schema::of(&hooks::BATCH_FIELDS))],
     hints: &[
         ("cursor from after start", Hint::Use("since")),
         ("secret", Hint::Sentence("The server generates the secret, and returns it once.")),
     ],
+    ..Schema::of(&hooks::FIELDS)
 };
+const EXISTING_WEBHOOK: Schema = Schema { is_from_response: |name, _| ["cursor", "state"].contains(&name), ..WEBHOOK };
 
-const REVOCATION: Schema = Schema {
-    durations: &[("ban", Scale::Long)],
-    hints: &[("ttl duration for until expires", Hint::Use("ban"))],
-    ..Schema::of(&revocations::FIELDS)
-};
+const REVOCATION: Schema =
+    Schema { hints: &[("ttl duration for until expires", Hint::Use("ban"))], ..Schema::of(&revocations::FIELDS) };
 
 const SINCE: (&str, Hint) = ("cursor after from offset start", Hint::Use("since"));
 
 const POLL: Schema = Schema {
-    durations: &[("since", Scale::Long), ("wait", Scale::Medium)],
     hints: &[SINCE, ("timeout", Hint::Use("wait")), ("count max", Hint::Use("limit")), ("sort", Hint::Use("order"))],
     ..Schema::of(&["since", "lastEventId", "before", "limit", "wait", "order"])
 };
 
 const STREAM: Schema = Schema {
-    durations: &[("since", Scale::Long), ("heartbeat", Scale::Long), ("retry", Scale::Medium)],
     hints: &[SINCE, ("ping keepalive", Hint::Use("heartbeat"))],
     ..Schema::of(&[
         "since",
@@ -123,11 +118,25 @@ const STREAM: Schema = Schema {
     ])
 };
 
-const REQUEST: Schema = Schema {
-    durations: &[("wait", Scale::Medium)],
-    hints: &[("timeout", Hint::Use("wait"))],
-    ..Schema::of(&["wait", "replies"])
+/// The handshake of a WebSocket.
+const SOCKET: Schema = Schema {
+    hints: &[SINCE, ("delay group replace", Hint::Sentence("Set it in each publish operation on /connect."))],
+    ..Schema::of(&[
+        "since",
+        "lastEventId",
+        "echo",
+        "pull",
+        "channels",
+        "partial",
+        "keys",
+        "beat",
+        "prefetch",
+        "confirm",
+        "worker",
+    ])
 };
+
+const REQUEST: Schema = Schema { hints: &[("timeout", Hint::Use("wait"))], ..Schema::of(&["wait", "replies"]) };
 
 const LEASE_FOR: (&str, Hint) = ("lease ttl duration visibilityTimeout", Hint::Use("for"));
 const ONLY_NACK: (&str, Hint) = ("delay dead", Hint::Sentence("It applies only to a nack."));
@@ -135,7 +144,6 @@ const ONLY_LEASE: (&str, Hint) = ("limit wait", Hint::Sentence("It applies only 
 const ONLY_EXTEND: (&str, Hint) = ("for", Hint::Sentence("It applies only to POST /leases and to an extend."));
 
 const LEASE: Schema = Schema {
-    durations: &[("wait", Scale::Medium), ("for", Scale::Long)],
     hints: &[
         ("timeout", Hint::Use("wait")),
         ("count max prefetch", Hint::Use("limit")),
@@ -157,14 +165,13 @@ const ACK: Schema = Schema {
 const ACK_BODY: Schema = Schema { names: &["result", "resultOmitted", "auth"], ..ACK };
 
 const NACK: Schema = Schema {
-    durations: &[("delay", Scale::Medium)],
     hints: &[("backoff retryAfter wait timeout for", Hint::Use("delay")), ONLY_LEASE],
     ..Schema::of(&["delay", "dead", "error", "stack", "auth"])
 };
 
 const EXTEND: Schema = Schema {
-    durations: &[("for", Scale::Long)],
     hints: &[LEASE_FOR, ("timeout delay", Hint::Use("for")), ONLY_NACK, ONLY_LEASE],
+    is_from_response: |name, value| name == "lease" && LeaseText::parse(text::value(value)).is_some(),
     ..Schema::of(&["for", "auth"])
 };
 
@@ -177,66 +184,88 @@ const META_HINTS: [(&str, Hint); 4] = [
     ("key idempotencyKey jobId", Hint::Sentence("Send the header Idempotency-Key.")),
     ("traceparent tracestate", Hint::Sentence("Send it as a header.")),
 ];
-const TASK_PARAMETERS: [&str; 3] = ["delay", "group", "replace"];
-const TASKS: Schema = Schema {
-    durations: NACK.durations,
-    hints: &META_HINTS,
-    ..Schema::of(&["delay", "group", "replace", "keys", "resent"])
-};
-const TASK_HEADERS: Schema = Schema {
+const PUBLISH: Schema = Schema { hints: &META_HINTS, ..Schema::of(&["delay", "group", "replace", "keys", "resent"]) };
+const PUBLISH_HEADERS: Schema = Schema {
     hints: &[("delay group replace", Hint::Sentence("Set it as a query parameter.")), META_HINTS[2]],
-    ..Schema::of(&[])
+    ..Schema::of(&["Name", "User"])
 };
-const RELEASE: Schema = Schema { durations: NACK.durations, ..Schema::of(&["delay", "auth"]) };
+const RELEASE: Schema = Schema::of(&["delay", "auth"]);
 const ONE_TASK: Schema = Schema { hints: &[("state", Hint::Use("finished"))], ..Schema::of(&["finished", "auth"]) };
 const TASK_LIST: Schema = Schema {
     hints: &[("status", Hint::Use("state")), ("finished", Hint::Sentence("Use state=finished."))],
     ..Schema::of(&["state", "group", "after", "limit"])
 };
 
+/// The fields of the operations on `/connect`.
+pub(crate) const OPERATION_FIELDS: [&str; 17] = [
+    "op", "id", "channel", "token", "since", "echo", "pull", "data", "type", "name", "key", "delay", "group",
+    "pipeline", "state", "resent", "replace",
+];
+pub(crate) const SUBSCRIBE_OPERATION: Schema = Schema { hints: &[SINCE], ..Schema::of(&OPERATION_FIELDS) };
+pub(crate) const OTHER_OPERATION: Schema = Schema {
+    hints: &[("event", Hint::Use("name")), ("idempotencyKey jobId", Hint::Use("key"))],
+    ..Schema::of(&OPERATION_FIELDS)
+};
+
+/// Checks a publish to one channel.
+#[inline]
+pub(crate) fn check_publish(query: Query<'_>, headers: &FieldBlock) -> Result<(), Problem> {
+    if !query.raw().is_empty() {
+        Warnings::default().check_query(query, &PUBLISH)?;
+    }
+    PUBLISH_HEADERS.check_headers(headers)
+}
+
+/// Refuses the parameters of a task, in a publish to a channel that is not a work queue.
+#[inline]
+pub(crate) fn refuse_task_parameters(query: Query<'_>) -> Result<(), Problem> {
+    for name in query.names().filter(|name| !is_credential(name)) {
+        let is = |known| text::is_same_name(known, &name);
+        if (is("delay") && !matches!(DELAY.in_query(query), Ok(None | Some(0))))
+            || (is("group") && query.first("group").is_some_and(|group| !group.is_empty()))
+            || (is("replace") && switch(query, "replace") != Ok(Some(false)))
+        {
+            return Err(mistake("parameter", &name, "It applies only to work queues."));
+        }
+    }
+    Ok(())
+}
+
 impl Warnings {
     /// For a request other than a publish to one channel or a read from one.
-    pub(crate) fn of_route(route: &Route<'_>, query: Query<'_>, body: &[u8]) -> Self {
+    pub(crate) fn of_route(route: &Route<'_>, query: Query<'_>, body: &[u8]) -> Result<Self, Problem> {
         let mut warnings = Warnings::default();
+        let mut in_body = |schema: &Schema| warnings.check_only_body(query, body, schema);
         match route {
-            Route::PutChannel(_) => warnings.check_body(body, &Schema { names: &create::PUT_FIELDS, ..CHANNEL }),
-            Route::Channel(_, ChannelCall::Update) => {
-                warnings.check_body(body, &Schema { names: &create::PATCH_FIELDS, ..CHANNEL })
-            }
-            Route::CreateChannel => warnings.check_body(body, &CHANNEL),
+            Route::PutChannel(_) => in_body(&Schema { names: &create::PUT_FIELDS, ..CHANNEL })?,
+            Route::Channel(_, ChannelCall::Update) => in_body(&Schema { names: &create::PATCH_FIELDS, ..CHANNEL })?,
+            Route::CreateChannel => in_body(&CHANNEL)?,
             Route::CreateChannelByGet => {
-                warnings.check_query(query, &Schema { names: &create::QUERY_FIELDS, ..CHANNEL })
+                warnings.check_query(query, &Schema { names: &create::QUERY_FIELDS, ..CHANNEL })?
             }
-            Route::Channel(_, ChannelCall::CreateToken) => {
-                warnings.check_query(query, &TOKEN_QUERY);
-                warnings.check_body(body, &TOKEN);
-            }
-            Route::Channel(_, ChannelCall::Hooks(HookCall::Create | HookCall::Replace(_))) => {
-                warnings.check_body(body, &WEBHOOK)
-            }
+            Route::Channel(_, ChannelCall::CreateToken) => in_body(&TOKEN)?,
+            Route::Channel(_, ChannelCall::Hooks(HookCall::Create)) => in_body(&WEBHOOK)?,
+            Route::Channel(_, ChannelCall::Hooks(HookCall::Replace(_))) => in_body(&EXISTING_WEBHOOK)?,
             Route::Channel(_, ChannelCall::Hooks(HookCall::Replay(_))) => {
-                warnings.check_query(query, &Schema { durations: WEBHOOK.durations, ..Schema::of(&["since"]) })
+                warnings.check_query(query, &Schema { hints: &[SINCE], ..Schema::of(&["since"]) })?
             }
+            Route::Channel(_, ChannelCall::Connect) => warnings.check_query(query, &SOCKET)?,
             Route::Channel(_, ChannelCall::Request) => {
                 warnings = Warnings::for_headers();
-                warnings.check_query(query, &REQUEST);
+                warnings.check_query(query, &REQUEST)?;
                 warnings.check_duration(query, "wait", Duration::ZERO..=post::WAIT_MAX);
                 warnings.check_count(query, "replies", 1..=post::REPLIES_MAX);
             }
-            Route::Revocations(RevocationCall::Revoke) => warnings.check_body(body, &REVOCATION),
-            Route::Recheck => warnings.check_body(body, &Schema::of(&super::rechecks::FIELDS)),
-            Route::Operator(OperatorCall::SetState(_)) => {
-                warnings.check_body(body, &Schema::of(&super::presence_state::FIELDS))
-            }
-            Route::Operator(OperatorCall::SetLogLevel) => {
-                warnings.check_body(body, &Schema::of(&operator::LEVEL_FIELDS))
-            }
+            Route::Revocations(RevocationCall::Revoke) => in_body(&REVOCATION)?,
+            Route::Recheck => in_body(&Schema::of(&super::rechecks::FIELDS))?,
+            Route::Operator(OperatorCall::SetState(_)) => in_body(&Schema::of(&super::presence_state::FIELDS))?,
+            Route::Operator(OperatorCall::SetLogLevel) => in_body(&Schema::of(&operator::LEVEL_FIELDS))?,
             Route::Operator(OperatorCall::Connections | OperatorCall::Refusals)
             | Route::Revocations(RevocationCall::List)
             | Route::ListNamespaces
             | Route::Occupancy(_)
             | Route::Presence(_) => warnings.check_count(query, "limit", 1..=operator::ROWS_MAX as u64),
-            Route::RecoverStorage => warnings.check_query(query, &Schema::of(&["discardData"])),
+            Route::RecoverStorage => warnings.check_query(query, &Schema::of(&["discardData"]))?,
             Route::Queue(call) => {
                 let schema = match call.action {
                     QueueAction::Lease => &LEASE,
@@ -244,7 +273,7 @@ impl Warnings {
                     QueueAction::Extend(_) => &EXTEND,
                     // These routes refuse unknown options, so they need no warnings.
                     QueueAction::Cancel("all") | QueueAction::Retry("all") | QueueAction::Discard("all") => {
-                        return warnings;
+                        return Ok(warnings);
                     }
                     QueueAction::Ack(_) => &ACK,
                     QueueAction::Cancel(_) | QueueAction::Retry(_) | QueueAction::Discard(_) => &NO_OPTIONS,
@@ -252,65 +281,37 @@ impl Warnings {
                     QueueAction::Release(_) => &RELEASE,
                     QueueAction::ListTasks => &TASK_LIST,
                     QueueAction::GetTask(_) => &ONE_TASK,
-                    QueueAction::ListDead => return warnings,
+                    QueueAction::ListDead => return Ok(warnings),
                 };
-                warnings.check_query(query, schema);
+                warnings.check_query(query, schema)?;
                 let fields = match call.action {
                     QueueAction::Lease => &LEASE_BODY,
                     QueueAction::Ack(_) => &ACK_BODY,
                     _ => schema,
                 };
-                warnings.check_body(body, fields);
+                warnings.check_body(body, fields)?;
             }
             Route::Multiplexed(Multiplexed::Events | Multiplexed::Ndjson) => return Warnings::of_stream(query),
+            Route::Multiplexed(_) => warnings.check_query(query, &SOCKET)?,
             _ => {}
         }
-        warnings
+        Ok(warnings)
     }
 
-    /// For a webhook of a history that is given the fields of a work queue's.
-    pub(crate) fn of_history_webhook(body: &[u8]) -> Self {
-        const SCHEMA: Schema = Schema {
-            names: hooks::FIELDS.split_at(hooks::FIELDS.len() - 2).0,
-            hints: &[("concurrency timeout", Hint::Sentence("It applies only to work queues."))],
-            ..WEBHOOK
-        };
+    pub(crate) fn of_poll(query: Query<'_>) -> Result<Self, Problem> {
         let mut warnings = Warnings::default();
-        warnings.check_body(body, &SCHEMA);
-        warnings
-    }
-
-    /// For a request that adds tasks to one queue.
-    pub(crate) fn of_tasks(query: Query<'_>, headers: &FieldBlock) -> Self {
-        let mut warnings = Warnings::default();
-        warnings.check_query(query, &TASKS);
-        warnings.check_headers(headers, &TASK_HEADERS);
-        warnings
-    }
-
-    /// For a publish to one channel that is not a work queue. `is_echo` says that the response's body is the message itself.
-    pub(crate) fn of_messages(query: Query<'_>, is_echo: bool) -> Self {
-        let mut warnings = if is_echo { Warnings::for_headers() } else { Warnings::default() };
-        for name in query.names().filter(|name| TASK_PARAMETERS.iter().any(|known| is_same_name(known, name))) {
-            warnings.push(format!("The parameter {:?} was ignored. It applies only to work queues.", shorten(&name)));
-        }
-        warnings
-    }
-
-    pub(crate) fn of_poll(query: Query<'_>) -> Self {
-        let mut warnings = Warnings::default();
-        warnings.check_query(query, &POLL);
+        warnings.check_query(query, &POLL)?;
         warnings.check_duration(query, "wait", Duration::ZERO..=read::WAIT_MAX);
         warnings.check_count(query, "limit", 1..=read::LIMIT_MAX);
-        warnings
+        Ok(warnings)
     }
 
-    pub(crate) fn of_stream(query: Query<'_>) -> Self {
+    pub(crate) fn of_stream(query: Query<'_>) -> Result<Self, Problem> {
         let mut warnings = Warnings::for_headers();
-        warnings.check_query(query, &STREAM);
+        warnings.check_query(query, &STREAM)?;
         warnings.check_duration(query, "heartbeat", HEARTBEAT_RANGE);
         warnings.check_duration(query, "retry", RETRY_RANGE);
-        warnings
+        Ok(warnings)
     }
 }
 
@@ -335,6 +336,17 @@ mod tests {
     }
 
     #[test]
+    fn every_field_of_a_response_can_be_sent_back() {
+        let document: Value = serde_json::from_slice(&crate::web::openapi::document("0")).unwrap();
+        for (name, schema) in [("Channel", CHANNEL), ("Token", TOKEN), ("Hook", EXISTING_WEBHOOK)] {
+            for field in document["components"]["schemas"][name]["properties"].as_object().unwrap().keys() {
+                let body = format!("{{\"{field}\":false}}");
+                assert_eq!(Warnings::default().check_body(body.as_bytes(), &schema), Ok(()), "{name}");
+            }
+        }
+    }
+
+    #[test]
     fn every_channel_setting_has_its_warnings() {
         for setting in SETTINGS {
             let name = setting.name;
@@ -346,16 +358,15 @@ mod tests {
     }
 
     #[test]
-    fn hints_and_durations_name_known_fields() {
+    fn hints_name_known_fields() {
         for schema in
-            [HISTORY, QUEUE, CHANNEL, TOKEN, WEBHOOK, REVOCATION, POLL, STREAM, REQUEST, LEASE, NACK, EXTEND, TASKS]
+            [HISTORY, QUEUE, CHANNEL, TOKEN, WEBHOOK, REVOCATION, POLL, STREAM, REQUEST, LEASE, NACK, EXTEND, PUBLISH]
         {
             let hinted = schema.hints.iter().filter_map(|(_, hint)| match hint {
                 Hint::Use(name) => Some(name),
                 Hint::Sentence(_) => None,
             });
-            let durations = schema.durations.iter().map(|(name, _)| name);
-            for name in hinted.chain(durations).chain(schema.objects.iter().map(|(name, _)| name)) {
+            for name in hinted.chain(schema.objects.iter().map(|(name, _)| name)) {
                 assert!(schema.names.contains(name), "{name}");
             }
         }

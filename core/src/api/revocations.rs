@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
+use super::meta::{check_user_in_body, check_user_parameter};
 use super::problem::Problem;
+use crate::base::duration;
 use crate::base::text::{self, shorten};
 use crate::codec::http::Query;
 use crate::codec::members;
 use crate::model::revocations::{FOREVER, USER_BYTES_MAX, is_user};
-use crate::model::settings::millis;
 
 /// The fields of `POST /revocations`.
 pub(super) const FIELDS: [&str; 3] = ["user", "ban", "auth"];
@@ -51,21 +52,21 @@ pub(super) fn user(place: &str, given: Option<&str>) -> Result<Arc<str>, Problem
         Problem::bad_request(format!(
             "The {place} \"user\" is {state}; it must have 1 to {USER_BYTES_MAX} bytes and no control characters."
         ))
+        .public()
     })
 }
 
 impl RevokeUser {
     pub(crate) fn read(body: &[u8]) -> Result<Self, Problem> {
         let [given, ban, _] = members::read(body, true, FIELDS)?;
+        check_user_in_body(body)?;
         let user = user("field", given.as_deref())?;
         let ban = match ban.as_deref().map(text::value) {
             None => 0,
             Some("-1") => FOREVER,
-            Some(text) => millis(text).map(|millis| millis.div_ceil(1_000)).ok_or_else(|| {
-                Problem::bad_request(format!(
-                    "The field \"ban\" is {:?}; it must be milliseconds, a duration such as \"1h\", or -1 for a permanent ban.",
-                    shorten(text)
-                ))
+            Some(text) => duration::millis(text).map(|millis| millis.div_ceil(1_000)).map_err(|error| {
+                let allowed = error.expected("a duration such as \"1h\", or -1 for a permanent ban");
+                Problem::bad_request(format!("The field \"ban\" is {:?}; it must be {allowed}.", shorten(text)))
             })?,
         };
         Ok(RevokeUser { user, ban })
@@ -74,5 +75,6 @@ impl RevokeUser {
 
 /// Reads the user of `DELETE /revocations`.
 pub(crate) fn lifted_user(query: Query<'_>) -> Result<Arc<str>, Problem> {
+    check_user_parameter(query)?;
     user("parameter", query.first("user").as_deref())
 }

@@ -1,7 +1,5 @@
 //! The requests and responses of scoped tokens.
 
-use std::time::Duration;
-
 use bytes::BytesMut;
 use http::StatusCode;
 use serde::Serialize;
@@ -11,6 +9,7 @@ use super::problem::Problem;
 use super::response::put_json_text;
 use super::{MILLIS_OR_CLIENTS_MAX, Response};
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
+use crate::base::duration;
 use crate::base::text::{self, is_same_name, shorten};
 use crate::codec::http::Fields;
 use crate::codec::members;
@@ -64,16 +63,15 @@ fn rights(given: Option<&str>) -> Result<Permissions, Problem> {
     }
 }
 
-/// Reads a time to live: milliseconds, a duration with its unit, or -1 for none.
+/// Reads a time to live: a duration, or -1 for none.
 fn parse_ttl(given: &str) -> Result<Option<u64>, Problem> {
     let given = text::value(given);
     if given.strip_prefix('-').and_then(text::whole) == Some(1) {
         return Ok(None);
     }
-    let millis = text::duration(given, Duration::from_millis(1)).and_then(|ttl| u64::try_from(ttl.as_millis()).ok());
-    millis.filter(|millis| (1..=MILLIS_OR_CLIENTS_MAX).contains(millis)).map(Some).ok_or_else(|| {
-        let right = "it must be milliseconds or a duration such as \"10m\", at least 1, or -1 for no expiry";
-        Problem::bad_request(format!("The field \"ttl\" is {:?}; {right}.", shorten(given)))
+    duration::within(duration::millis(given), &(1..=MILLIS_OR_CLIENTS_MAX)).map(Some).map_err(|error| {
+        let allowed = error.expected("a positive duration such as \"10m\", or -1 for no expiry");
+        Problem::bad_request(format!("The field \"ttl\" is {:?}; it must be {allowed}.", shorten(given)))
     })
 }
 
@@ -149,7 +147,7 @@ mod tests {
         for (body, wanted) in [
             (r#"{"may":["receive"]}"#, (true, false, None)),
             (r#"{"may":["send"],"ttl":"10m"}"#, (false, true, Some(600_000))),
-            (r#"{"May":["send", "Receive"],"ttl":5000}"#, (true, true, Some(5_000))),
+            (r#"{"May":["send", "Receive"],"ttl":"5s"}"#, (true, true, Some(5_000))),
             (r#"{"may":"receive","ttl":-1}"#, (true, false, None)),
             ("may=send,receive&ttl=1h", (true, true, Some(3_600_000))),
         ] {

@@ -1,45 +1,44 @@
-//! Warnings about a request that succeeds, but probably not as its author meant: an unknown field, a value that was clamped, or a
-//! number of milliseconds that looks like seconds.
+//! Checks the names of a request's options. A recognized mistake is an error, and anything else that is unknown is ignored with a
+//! warning. So is a value that was clamped.
 //!
 //! A request without warnings allocates nothing here. For any other, the work and the text are bounded.
 
+use std::borrow::Cow;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::problem::Problem;
 use super::response::put_json_text;
-use crate::base::duration_scale::Scale;
+use crate::base::error_code::ErrorCode;
 use crate::base::spelling::nearest;
 use crate::base::text::{self, is_same_name, shorten};
 use crate::codec::http::{FieldBlock, Query};
 use crate::codec::members;
-use crate::model::rate;
 
 /// The response header for warnings that the body cannot carry.
 pub(crate) const WARNING_HEADER: &str = "WRS-Warning";
 /// The maximum number of warnings in one response.
 const WARNINGS_MAX: usize = 8;
 /// The maximum number of unknown names per request that are compared with the known ones.
-const UNKNOWN_NAMES_MAX: usize = 32;
-/// The Unix times of the years 2023 to 2049, in seconds. As milliseconds they are 19 to 29 days.
-const TIMESTAMPS: RangeInclusive<u64> = 1_700_000_000..=2_500_000_000;
+const UNKNOWN_NAMES_MAX: usize = 64;
 
 /// The fields of a body, or the parameters of a query.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Schema {
+pub(crate) struct Schema {
     /// The names that the parser reads.
     pub(super) names: &'static [&'static str],
-    /// The fields that are durations in milliseconds.
-    pub(super) durations: &'static [(&'static str, Scale)],
     /// The fields that are nested objects.
     pub(super) objects: &'static [(&'static str, Schema)],
     /// Advice for names that are common in other APIs. Each entry lists its names separated by spaces.
     pub(super) hints: &'static [(&'static str, Hint)],
+    /// Whether a field with this name and value can come from a response. A client may send back what it has read.
+    pub(super) is_from_response: fn(&str, &str) -> bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Hint {
+pub(crate) enum Hint {
     /// The equivalent name in this API.
     Use(&'static str),
     Sentence(&'static str),
@@ -47,7 +46,7 @@ pub(super) enum Hint {
 
 impl Schema {
     pub(super) const fn of(names: &'static [&'static str]) -> Self {
-        Schema { names, durations: &[], objects: &[], hints: &[] }
+        Schema { names, objects: &[], hints: &[], is_from_response: |_, _| false }
     }
 
     fn known(&self, name: &str) -> Option<&'static str> {
@@ -55,18 +54,45 @@ impl Schema {
     }
 
     /// A sentence about what an unknown name probably means.
-    fn advice(&self, name: &str) -> Option<String> {
+    pub(crate) fn advice(&self, name: &str) -> Option<String> {
         let listed = self.hints.iter().find(|(names, _)| names.split(' ').any(|known| is_same_name(known, name)));
         let misspelled = || {
             let letters: String = name.chars().filter(|c| !matches!(c, '-' | '_')).collect();
             let known = self.names.iter().map(|known| known.to_ascii_lowercase());
-            self.known(&nearest(&letters.to_ascii_lowercase(), known)?).map(Hint::Use)
+            let letters = letters.to_ascii_lowercase();
+            // Another last letter makes another word of a short name, as in `foo` and `for`.
+            let is_other_word = |name: &String| {
+                name.len() == 3 && letters.len() == 3 && letters != *name && letters.get(..2) == name.get(..2)
+            };
+            self.known(&nearest(&letters, known.filter(|name| !is_other_word(name)))?).map(Hint::Use)
         };
         Some(match listed.map(|(_, hint)| *hint).or_else(misspelled)? {
             Hint::Use(meant) => format!("Did you mean \"{meant}\"?"),
             Hint::Sentence(sentence) => sentence.to_owned(),
         })
     }
+
+    /// Refuses a header such as `WRS-Group` that the hints list without the prefix.
+    #[inline]
+    pub(super) fn check_headers(&self, headers: &FieldBlock) -> Result<(), Problem> {
+        let mut result = Ok(());
+        headers.for_each_own_name(&mut |name| {
+            if let Some(advice) = self.known(name).is_none().then(|| self.advice(name)).flatten() {
+                result = Err(mistake("header", &format!("WRS-{name}"), &advice));
+            }
+        });
+        result
+    }
+}
+
+/// The error for an option that would have no effect. Its name resembles a known one, so it is no secret.
+pub(crate) fn mistake(place: &str, name: &str, advice: &str) -> Problem {
+    let detail = format!("The {place} {:?} is not supported here. {advice}", shorten(name));
+    Problem::bad_request(detail).coded(ErrorCode::Malformed).public()
+}
+
+pub(super) fn is_credential(name: &str) -> bool {
+    matches!(name, "token" | "auth")
 }
 
 /// The warnings for one response.
@@ -120,104 +146,90 @@ impl Warnings {
     }
 
     /// Checks a JSON object or a form. A malformed body is left to its parser.
-    pub(super) fn check_body(&mut self, body: &[u8], schema: &Schema) {
-        let Ok(body) = text::decode(body) else { return };
+    pub(super) fn check_body(&mut self, body: &[u8], schema: &Schema) -> Result<(), Problem> {
+        let body = text::decode(body).unwrap_or_default();
         match text::trim(&body) {
             object if object.starts_with('{') => self.check_object("", object, schema),
-            form => {
-                for (name, value) in Query::new(form).pairs() {
-                    self.check_field("", &name, &value, schema);
-                }
+            form if form.contains('=') => {
+                Query::new(form).pairs().try_for_each(|(name, value)| self.check_field("", &name, &value, schema))
             }
+            _ => Ok(()),
         }
+    }
+
+    /// Checks a request whose options belong in its body.
+    pub(super) fn check_only_body(&mut self, query: Query<'_>, body: &[u8], schema: &Schema) -> Result<(), Problem> {
+        if let Some(name) = query.names().find(|name| !is_credential(name) && schema.known(name).is_some()) {
+            return Err(mistake("parameter", &name, "Send it in the body."));
+        }
+        self.check_query(query, schema)?;
+        self.check_body(body, schema)
     }
 
     /// `parent` is the field whose value the object is, or empty.
-    pub(super) fn check_object(&mut self, parent: &str, object: &str, schema: &Schema) {
+    pub(super) fn check_object(&mut self, parent: &str, object: &str, schema: &Schema) -> Result<(), Problem> {
+        let mut result = Ok(());
         if self.unknown_names < UNKNOWN_NAMES_MAX {
-            members::for_each(object, |name, value| self.check_field(parent, name, value, schema));
+            members::for_each(object, |name, value| {
+                if result.is_ok() && value != "null" {
+                    result = self.check_field(parent, name, value, schema);
+                }
+            });
         }
+        result
     }
 
-    fn check_field(&mut self, parent: &str, name: &str, value: &str, schema: &Schema) {
-        let dot = if parent.is_empty() { "" } else { "." };
-        let Some(name) = schema.known(name) else {
-            if self.count_unknown() {
-                let advice = schema.advice(name).unwrap_or_else(|| {
-                    // `auth` carries the API token, so it is not suggested as a setting.
-                    let names: Vec<_> = schema.names.iter().copied().filter(|name| *name != "auth").collect();
-                    match names.is_empty() {
-                        true => "This request takes no fields.".to_owned(),
-                        false => format!("The known fields are {}.", names.join(", ")),
-                    }
-                });
-                let path = format!("{parent}{dot}{}", shorten(name));
-                self.push(format!("The field {path:?} is unknown and was ignored. {advice}"));
+    fn check_field(&mut self, parent: &str, name: &str, value: &str, schema: &Schema) -> Result<(), Problem> {
+        if let Some(name) = schema.known(name) {
+            return self.check_nested(name, || value.into(), schema);
+        }
+        if !self.count_unknown() {
+            return Ok(());
+        }
+        let path = format!("{parent}{}{}", if parent.is_empty() { "" } else { "." }, shorten(name));
+        let advice = match schema.advice(name) {
+            Some(advice) if (schema.is_from_response)(name, value) => advice,
+            Some(advice) => return Err(mistake("field", &path, &advice)),
+            None => {
+                // `auth` carries the API token, so it is not suggested as a setting.
+                let names: Vec<_> = schema.names.iter().copied().filter(|name| *name != "auth").collect();
+                match names.is_empty() {
+                    true => "This request takes no fields.".to_owned(),
+                    false => format!("The known fields are {}.", names.join(", ")),
+                }
             }
-            return;
         };
-        self.check_unit(format_args!("field \"{parent}{dot}{name}\""), name, value, schema);
-        if name == "rate"
-            && let Some(warning) = rate::warning(value)
-        {
-            self.push(format!("The field \"{parent}{dot}{name}\" {warning}."));
-        }
-        if let Some((_, inner)) = schema.objects.iter().find(|(known, _)| *known == name) {
-            self.check_object(name, value, inner);
-        }
+        self.push(format!("The field {path:?} is unknown and was ignored. {advice}"));
+        Ok(())
     }
 
-    /// Checks a query. An unknown parameter is reported only if its meaning can be guessed, because clients and proxies add
-    /// their own.
-    pub(super) fn check_query(&mut self, query: Query<'_>, schema: &Schema) {
-        for name in query.names() {
-            match schema.known(&name) {
-                Some(name) if schema.durations.iter().any(|(known, _)| *known == name) => {
-                    let value = query.first(name).unwrap_or_default();
-                    self.check_unit(format_args!("parameter \"{name}\""), name, &value, schema);
-                }
-                Some(name) => {
-                    if let Some((_, inner)) = schema.objects.iter().find(|(known, _)| *known == name) {
-                        self.check_object(name, &query.first(name).unwrap_or_default(), inner);
-                    }
-                }
-                None if matches!(&*name, "token" | "auth") || !self.count_unknown() => {}
-                None => {
-                    if let Some(advice) = schema.advice(&name) {
-                        self.push(format!("The parameter {:?} is unknown and was ignored. {advice}", shorten(&name)));
-                    }
-                }
-            }
-        }
+    /// Checks the value of a known name, if that is an object.
+    fn check_nested<'v>(
+        &mut self,
+        name: &str,
+        value: impl FnOnce() -> Cow<'v, str>,
+        schema: &Schema,
+    ) -> Result<(), Problem> {
+        let inner = schema.objects.iter().find(|(known, _)| *known == name);
+        inner.map_or(Ok(()), |(_, inner)| self.check_object(name, &value(), inner))
     }
 
-    /// Reports the headers such as `WRS-Group` that the hints of `schema` list without the prefix.
-    #[inline]
-    pub(super) fn check_headers(&mut self, headers: &FieldBlock, schema: &Schema) {
-        headers.for_each_own_name(&mut |name| {
-            if let Some(advice) = schema.advice(name) {
-                self.push(format!("The header \"WRS-{}\" is unknown and was ignored. {advice}", shorten(name)));
+    /// Checks a query. Clients and proxies add their own parameters, so those that resemble no known one get no warning.
+    pub(super) fn check_query(&mut self, query: Query<'_>, schema: &Schema) -> Result<(), Problem> {
+        for name in query.names().filter(|name| !is_credential(name)) {
+            if let Some(name) = schema.known(&name) {
+                self.check_nested(name, || query.first(name).unwrap_or_default(), schema)?;
+            } else if let Some(advice) = self.count_unknown().then(|| schema.advice(&name)).flatten() {
+                return Err(mistake("parameter", &name, &advice));
             }
-        });
+        }
+        Ok(())
     }
 
     /// Returns whether another unknown name may be examined.
     fn count_unknown(&mut self) -> bool {
         self.unknown_names += 1;
         self.unknown_names <= UNKNOWN_NAMES_MAX
-    }
-
-    fn check_unit(&mut self, subject: std::fmt::Arguments<'_>, name: &str, value: &str, schema: &Schema) {
-        let Some((_, scale)) = schema.durations.iter().find(|(known, _)| *known == name) else { return };
-        let Some(number) = text::whole(value) else { return };
-        if TIMESTAMPS.contains(&number) && !number.is_multiple_of(3_600_000) {
-            self.push(format!(
-                "The {subject} looks like a Unix timestamp, but was read as {number} milliseconds. Write a duration such as \
-                 \"90s\", or \"{number}ms\" to confirm."
-            ));
-        } else if let Some(warning) = scale.warning(number) {
-            self.push(format!("The {subject} {warning}."));
-        }
     }
 
     /// Reports a parameter whose number is clamped to `range`.

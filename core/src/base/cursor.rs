@@ -7,7 +7,7 @@
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::base::text;
+use crate::base::{duration, text};
 
 /// The length of a log id.
 pub(crate) const LOG_ID_CHARS: usize = 8;
@@ -147,20 +147,20 @@ impl Since {
 
     /// Parses the `since` parameter. Returns `None` unless it is one of [`Since::ALLOWED`].
     pub fn parse(text: &str) -> Option<Self> {
+        Since::read(text).ok()
+    }
+
+    /// Like [`parse`](Self::parse). The error says what the value must be.
+    pub(crate) fn read(text: &str) -> Result<Self, String> {
         let text = text::value(text);
         if let Some(cursor) = Cursor::parse(text) {
-            return Some(Since::Cursor(cursor));
+            return Ok(Since::Cursor(cursor));
         }
-        if let Some(count) = text.strip_prefix('-') {
-            return text::whole(count).map(Since::Last);
-        }
-        match text {
-            _ if text.eq_ignore_ascii_case("now") => Some(Since::Now),
-            _ if text.eq_ignore_ascii_case("all") => Some(Since::All),
-            _ => {
-                let age = text::duration(text, Duration::from_millis(1)).filter(|_| !text.is_empty())?;
-                u64::try_from(age.as_millis()).ok().map(Since::Age)
-            }
+        match text.strip_prefix('-').and_then(text::whole) {
+            Some(count) => Ok(Since::Last(count)),
+            None if text.eq_ignore_ascii_case("now") => Ok(Since::Now),
+            None if text.eq_ignore_ascii_case("all") => Ok(Since::All),
+            None => duration::millis(text).map(Since::Age).map_err(|error| error.expected(Since::ALLOWED).into()),
         }
     }
 
@@ -168,22 +168,13 @@ impl Since {
     /// zero if it is unknown.
     ///
     /// # Errors
-    /// What the value must be. A recent Unix timestamp is rejected, because a bare number means an age in milliseconds.
-    pub fn parse_at(text: &str, now: Duration) -> Result<Self, &'static str> {
-        const ALLOWED: &str = "a cursor, \"now\", \"all\", a count such as -5 for the last five messages, a duration such as \
-                               \"30s\", or a time such as 2026-01-31T12:00:00Z";
-        const DAY: Duration = Duration::from_secs(86_400);
-        const NO_TIMESTAMP: &str =
-            "a time such as 2026-01-31T12:00:00Z or a duration such as \"30s\", not a Unix timestamp";
-        let text = text::value(text);
-        if now.is_zero() {
-            return Since::parse(text).ok_or(Since::ALLOWED);
+    /// What the value must be.
+    pub fn parse_at(text: &str, now: Duration) -> Result<Self, String> {
+        let age = || u64::try_from(now.saturating_sub(parse_rfc_3339(text::value(text))?).as_millis()).ok();
+        match Since::read(text) {
+            Err(allowed) if !now.is_zero() => age().map(Since::Age).ok_or_else(|| format!("{allowed}, or {TIME}")),
+            result => result,
         }
-        if text::is_timestamp(text, now.saturating_sub(365 * DAY)..=now.saturating_add(DAY)) {
-            return Err(NO_TIMESTAMP);
-        }
-        let age = || u64::try_from(now.saturating_sub(parse_rfc_3339(text)?).as_millis()).ok();
-        Since::parse(text).or_else(|| age().map(Since::Age)).ok_or(ALLOWED)
     }
 
     /// Parses `Last-Event-ID`. An invalid value is treated as a cursor of another log, because browsers send the header
@@ -202,6 +193,9 @@ impl Since {
         matches!(self, Since::Cursor(_) | Since::Nowhere)
     }
 }
+
+/// Describes a time, for error messages.
+pub(crate) const TIME: &str = "a time such as 2026-01-31T12:00:00Z";
 
 /// Parses an RFC 3339 time into the time since the Unix epoch.
 pub(crate) fn parse_rfc_3339(text: &str) -> Option<Duration> {
@@ -239,7 +233,8 @@ mod tests {
             ("-5", Some(Since::Last(5))),
             ("30s", Some(Since::Age(30_000))),
             ("10m", Some(Since::Age(600_000))),
-            ("1500", Some(Since::Age(1_500))),
+            ("1500ms", Some(Since::Age(1_500))),
+            ("1500", None),
             ("", None),
             ("q8Zt1LmC", None),
             ("q8Zt1LmC-", None),
@@ -260,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_becomes_an_age_and_a_recent_timestamp_is_rejected() {
+    fn a_time_becomes_an_age_and_a_timestamp_is_rejected() {
         // 2026-01-31T12:00:00Z
         let parse = |text| Since::parse_at(text, Duration::from_secs(1_769_860_800));
         for (text, age) in [
@@ -270,13 +265,13 @@ mod tests {
             ("2026-01-31T13:29:00 01:30", 60_000),
             ("2026-01-31T06:59:00.000000-05:00", 60_000),
             ("2030-01-01T00:00:00Z", 0),
-            ("2592000000", 2_592_000_000),
+            ("30d", 2_592_000_000),
             ("1769860000ms", 1_769_860_000),
         ] {
             assert_eq!(parse(text), Ok(Since::Age(age)), "{text}");
         }
         for timestamp in ["1769860000", "1769860000.25", "1769860000000", "1769860000000000", "1769860900000000000"] {
-            assert!(parse(timestamp).unwrap_err().contains("Unix timestamp"), "{timestamp}");
+            assert!(parse(timestamp).unwrap_err().contains("with a unit"), "{timestamp}");
         }
         for invalid in ["2026-01-31", "2026-01-31T12:00:00", "2026-02-30T12:00:00Z", "2026-01-31T12:00:00+25:00", "é"]
         {

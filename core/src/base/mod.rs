@@ -7,7 +7,7 @@ pub(crate) mod cron;
 
 pub mod cursor;
 pub mod dense;
-pub(crate) mod duration_scale;
+pub mod duration;
 pub(crate) mod error_code;
 pub(crate) mod hint;
 pub mod id;

@@ -6,8 +6,6 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::ops::RangeInclusive;
-use std::time::Duration;
 
 /// Windows editors and shells write this at the start of a text.
 const BYTE_ORDER_MARK: char = '\u{FEFF}';
@@ -152,23 +150,6 @@ pub fn whole(text: &str) -> Option<u64> {
     digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
 }
 
-/// Parses a duration such as `500ms`, `10s`, `5m`, `2h` or `1d`. A bare number is in units of `plain`.
-pub fn duration(text: &str, plain: Duration) -> Option<Duration> {
-    const SECOND: u64 = 1_000;
-    const UNITS: [(&str, u64); 5] =
-        [("ms", 1), ("s", SECOND), ("m", 60 * SECOND), ("h", 3_600 * SECOND), ("d", 86_400 * SECOND)];
-    let plain = u64::try_from(plain.as_millis()).ok()?;
-    with_unit(text, &UNITS, plain).map(Duration::from_millis)
-}
-
-/// Whether a text is a Unix time within `times`, in seconds, milliseconds, microseconds or nanoseconds.
-pub(crate) fn is_timestamp(text: &str, times: RangeInclusive<Duration>) -> bool {
-    let (digits, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let number = whole(digits).filter(|_| fraction.bytes().all(|digit| digit.is_ascii_digit()));
-    let seconds = times.start().as_secs()..=times.end().as_secs();
-    number.is_some_and(|number| [0, 3, 6, 9].iter().any(|places| seconds.contains(&(number / 10u64.pow(*places)))))
-}
-
 /// Parses a size such as `65536`, `64KiB`, `64KB` or `64K`, or the same with M or G. All units are powers of 1,024.
 pub fn size(text: &str) -> Option<u64> {
     const UNITS: [(&str, u64); 10] = [
@@ -183,14 +164,9 @@ pub fn size(text: &str) -> Option<u64> {
         ("g", 1 << 30),
         ("b", 1),
     ];
-    with_unit(text, &UNITS, 1)
-}
-
-/// Parses a number with the first matching suffix of `units`, ignoring case. A bare number is in units of `plain`.
-fn with_unit(text: &str, units: &[(&str, u64)], plain: u64) -> Option<u64> {
     let lower = value(text).to_ascii_lowercase();
-    let found = units.iter().find_map(|(name, unit)| Some((lower.strip_suffix(name)?, *unit)));
-    let (number, unit) = found.unwrap_or((&lower, plain));
+    let found = UNITS.iter().find_map(|(name, unit)| Some((lower.strip_suffix(name)?, *unit)));
+    let (number, unit) = found.unwrap_or((&lower, 1));
     whole(number)?.checked_mul(unit)
 }
 
@@ -277,26 +253,6 @@ mod tests {
     }
 
     #[test]
-    fn durations_use_their_suffix_or_the_default_unit() {
-        let ms = Duration::from_millis(1);
-        for (text, millis) in [
-            ("500ms", 500),
-            ("10s", 10_000),
-            ("5m", 300_000),
-            ("2h", 7_200_000),
-            ("1d", 86_400_000),
-            ("7", 7),
-            ("5 M", 300_000),
-        ] {
-            assert_eq!(duration(text, ms), Some(Duration::from_millis(millis)), "{text}");
-        }
-        assert_eq!(duration("7", Duration::from_secs(1)), Some(Duration::from_secs(7)));
-        for text in ["", "s", "-1s", "1.5h", "1w", "1h30m", "10 0s", "99999999999999999d"] {
-            assert_eq!(duration(text, ms), None, "{text}");
-        }
-    }
-
-    #[test]
     fn sizes_are_bytes_or_binary_multiples() {
         for text in ["65536", "64KiB", "64kib", "64KB", "64K", "64k", "64 KiB", "65536B", "64.0K"] {
             assert_eq!(size(text), Some(1 << 16), "{text}");
@@ -310,7 +266,7 @@ mod tests {
     proptest! {
         #[test]
         fn parsers_never_panic(text in "\\PC{0,12}|[0-9.a-zA-Z \"'-]{0,8}", bytes: Vec<u8>) {
-            let _ = (switch(&text), whole(&text), duration(&text, Duration::from_millis(1)), size(&text));
+            let _ = (switch(&text), whole(&text), size(&text));
             prop_assert!(value(&text).len() <= text.len());
             if let Ok(decoded) = decode(&bytes) {
                 prop_assert!(decoded.len() <= 2 * bytes.len());

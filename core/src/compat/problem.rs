@@ -202,7 +202,7 @@ impl CreateScopedToken {
 impl WantedHook {
     /// Reads the body of a request that creates or replaces a webhook.
     pub fn read(headers: &impl Fields, body: &[u8]) -> Result<Self, Problem> {
-        Ok(Self::read_at(headers, body, Duration::ZERO)?.0)
+        Ok(Self::read_at(headers, body, Duration::ZERO, None)?.0)
     }
 }
 

@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use wrs_storage::protocol::Rate;
 
-use crate::base::text;
+use crate::base::{duration, text};
 
 const COUNT_MAX: u32 = 1_000_000;
 const PERIOD_MAX: Duration = Duration::from_secs(30 * 86_400);
-pub(super) const ALLOWED: &str =
-    "a count and a duration such as \"10/s\" or \"600/1m\" (at most 1000000 and \"30d\"), or false";
+pub(super) const ALLOWED: &str = "a count without separators and a duration, such as \"10/s\" or \"600/1m\" with \"m\" \
+                                  for minutes (at most 1000000 and \"30d\"), or false";
 
 /// Parses `COUNT/DURATION`. The duration needs a unit, which can be a word, and is 1 of that unit unless it has a number.
 pub(super) fn parse(text: &str) -> Option<Rate> {
-    let text = text::value(text).to_ascii_lowercase();
-    let (count, period) = split(&text)?;
+    // Many locales write a thousand as 1.000.
+    let (count, period) = split(text::value(text)).filter(|(count, _)| !count.ends_with(".000"))?;
     let count = u32::try_from(text::whole(count)?).ok().filter(|count| *count <= COUNT_MAX)?;
     let number = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
-    let period = humantime::parse_duration(&format!("{number}{period}")).ok();
+    let period = duration::parse(&format!("{number}{period}")).ok();
     let period = period.filter(|period| *period <= PERIOD_MAX && period.subsec_nanos().is_multiple_of(1_000_000))?;
     Some(Rate { count: count.try_into().ok()?, period_ms: u32::try_from(period.as_millis()).ok()?.try_into().ok()? })
 }
@@ -26,25 +26,6 @@ fn split(text: &str) -> Option<(&str, &str)> {
     let at = text.find('/').map(|at| (at, 1)).or_else(|| Some((text.to_ascii_lowercase().find(" per ")?, 5)));
     let (at, length) = at?;
     Some((text.get(..at)?.trim(), text.get(at + length..)?.trim()))
-}
-
-/// If a valid rate can mean something else, the words that follow the name of its field in a warning.
-pub(crate) fn warning(text: &str) -> Option<String> {
-    let shown = display(parse(text)?);
-    let (count, period) = split(text::value(text))?;
-    // Many locales write a thousand as 1.000.
-    let has_thousands = |number: &str| {
-        let digits = |rest: &str| rest.bytes().take_while(u8::is_ascii_digit).count();
-        number.split_once('.').is_some_and(|(whole, rest)| whole != "0" && digits(rest) == 3)
-    };
-    let advice = if has_thousands(count) || has_thousands(period) {
-        "A dot starts a fraction, so write thousands without one"
-    } else if period.trim_start_matches(|c: char| !c.is_alphabetic()) == "M" {
-        "\"M\" means minutes, so write \"30d\" for a month, or \"m\" to confirm"
-    } else {
-        return None;
-    };
-    Some(format!("was read as \"{shown}\". {advice}"))
 }
 
 /// Formats a rate with the largest unit that is exact.
@@ -63,7 +44,7 @@ mod tests {
     fn rates_are_accepted_as_people_write_them() {
         for (written, shown) in [
             ("10/s", "10/1s"),
-            (" 600 / 1M ", "600/1m"),
+            (" 600 / 1MIN ", "600/1m"),
             ("5/min", "5/1m"),
             ("5 per hour", "5/1h"),
             ("3/90 seconds", "3/90s"),
@@ -80,14 +61,12 @@ mod tests {
     }
 
     #[test]
-    fn only_ambiguous_rates_get_a_warning() {
-        for (written, shown) in
-            [("1000/M", "1000/1m"), ("\"9 PER 2 M\"", "9/2m"), ("1.000/h", "1/1h"), ("5/1.500s", "5/1500ms")]
-        {
-            assert!(warning(written).unwrap().contains(&format!("\"{shown}\"")), "{written}");
+    fn ambiguous_rates_are_refused() {
+        for ambiguous in ["1000/M", "\"9 PER 2 M\"", "1.000/h", "1/month"] {
+            assert_eq!(parse(ambiguous), None, "{ambiguous}");
         }
-        for clear in ["1000/m", "1000/MIN", "10/MS", "10.0/s", "1/0.250s", "1/1.5h", "false", "1/Mx"] {
-            assert_eq!(warning(clear), None, "{clear}");
+        for clear in ["1000/m", "1000/MIN", "10/MS", "10.0/s", "1/0.250s", "1/1.5h"] {
+            assert!(parse(clear).is_some(), "{clear}");
         }
     }
 }

@@ -6,7 +6,6 @@
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::Duration;
 
 use wrs_storage::protocol::{LeaseLimits, Rate};
 
@@ -16,7 +15,9 @@ use super::channel::{
 };
 use super::pattern::Pattern;
 use super::rate;
+pub(crate) use super::settings_table::Context;
 use super::settings_table::{Given, Setting, channel_settings};
+use crate::base::duration::{self, DurationError};
 use crate::base::text::{self, shorten};
 use crate::codec::members;
 
@@ -66,19 +67,19 @@ channel_settings! {
     }
     client_limit: Option<u64> {
         name: "clientLimit", needs_name: false, is_feature: false, fields: &[],
-        parse: |given| limit(given, text::whole, "a whole number"),
+        parse: |given| limit(given, "a whole number", |text| text::whole(text).ok_or(DurationError::Invalid)),
         value: |channel| Some(channel.client_limit),
         example: r#"{"pattern":"pub-sub","clientLimit":3}"#,
     }
     timeout_ms: Option<u64> {
         name: "timeout", needs_name: false, is_feature: false, fields: &[],
-        parse: |given| limit(given, millis, "milliseconds or a duration such as \"10m\""),
+        parse: timeout,
         value: |channel| Some(channel.timeout_ms),
         example: r#"{"pattern":"pub-sub","timeout":"1h"}"#,
     }
     history: Option<PartialRetention> {
         name: "history", needs_name: false, is_feature: true, fields: &HISTORY_FIELDS,
-        parse: |given| retention(given.text),
+        parse: retention,
         value: |channel| channel.history_limits().map(|limits| Some(limits.into())),
         example: r#"{"pattern":"pub-sub","history":{"size":5}}"#,
     }
@@ -120,7 +121,7 @@ channel_settings! {
     }
     queue: PartialQueue {
         name: "queue", needs_name: false, is_feature: false, fields: &QUEUE_FIELDS,
-        parse: |given| parse_queue(given.text),
+        parse: parse_queue,
         value: |channel| Some(PartialQueue::of(channel.queue()?, channel.history?)),
         example: r#"{"pattern":"work-queue","queue":{"attempts":3}}"#,
     }
@@ -246,19 +247,34 @@ impl PartialQueue {
 
 impl PartialSettings {
     /// Parses the `texts` that [`members::read`] has returned for `names`. Skips the fields that are not settings.
-    /// `send_buffer_max` is `WRS_SEND_BUFFER`.
     pub(crate) fn parse(
         names: &[&'static str],
         texts: &[Option<String>],
-        send_buffer_max: usize,
+        context: Context<'_>,
     ) -> Result<Self, String> {
         let mut settings = PartialSettings::default();
         for (name, text) in names.iter().zip(texts) {
             if let Some(text) = text {
-                settings.set(Given { name, text: text::value(text), send_buffer_max })?;
+                settings.set(Given { name, text: text::value(text), context })?;
             }
         }
         Ok(settings)
+    }
+
+    /// Like [`parse`](Self::parse), for a request that creates a channel in `namespace`. Also returns that channel.
+    pub(crate) fn parse_new(
+        names: &[&'static str],
+        texts: &[Option<String>],
+        context: Context<'_>,
+        namespace: Option<&PartialSettings>,
+    ) -> Result<(Self, Channel), String> {
+        let given = Self::parse(names, texts, Context { allows_bare_timeout: true, ..context })?;
+        let channel = given.complete(namespace)?;
+        // The original service has no channels with stored messages, which a misread timeout would delete.
+        if channel.history.is_some() && given.timeout_ms.is_some() {
+            Self::parse(names, texts, context)?;
+        }
+        Ok((given, channel))
     }
 
     /// Makes these the settings of a namespace with `shared`. The error continues a sentence about that field.
@@ -505,7 +521,7 @@ fn switch(given: Given<'_>) -> Result<bool, String> {
 }
 
 /// Parses `history`: `true`, `false`, or an object with limits.
-fn retention(text: &str) -> Result<Option<PartialRetention>, String> {
+fn retention(Given { text, context, .. }: Given<'_>) -> Result<Option<PartialRetention>, String> {
     if !text.starts_with('{') {
         let allowed = "true, false, or an object such as {\"size\":100,\"ttl\":\"5m\",\"bytes\":\"1MiB\"}";
         return Ok(text::switch(text)
@@ -518,25 +534,28 @@ fn retention(text: &str) -> Result<Option<PartialRetention>, String> {
     if durable.is_some() {
         return Err("The field \"durable\" must be next to \"history\", not inside it.".to_owned());
     }
+    let current = context.current.and_then(|channel| channel.history_limits()).map(|limits| limits.ttl_ms);
+    let allowed = "a duration such as \"5m\", or -1 for no limit";
     Ok(Some(PartialRetention {
         size: storage_limit("history", "size", size, text::whole)?,
         ttl_ms: match ttl.as_deref().map(text::value) {
             Some("-1") => Some(TTL_NEVER),
-            _ => storage_limit("history", "ttl", ttl, millis)?,
+            _ => nested_duration(("history", "ttl"), ttl, current, 1..=NUMBER_MAX, allowed)?,
         },
         bytes: storage_limit("history", "bytes", bytes, text::size)?,
     }))
 }
 
-fn parse_queue(text: &str) -> Result<PartialQueue, String> {
+fn parse_queue(Given { text, context, .. }: Given<'_>) -> Result<PartialQueue, String> {
     if !text.starts_with('{') {
         return Err(invalid("queue", text, "an object such as {\"lease\":\"30s\",\"attempts\":5}"));
     }
     let [lease, attempts, backoff, size, bytes, group_limit, own_tasks, dead_letters, concurrency, rate, keep] =
         members::read(text.as_bytes(), false, QUEUE_FIELDS).map_err(|fault| fault.to_string())?;
-    let duration = |field, given: Option<String>, range: RangeInclusive<u64>, allowed| {
-        nested("queue", field, given, allowed, |text| millis(text).filter(|ms| range.contains(ms)))
-    };
+    let current = context.current.and_then(|channel| Some(PartialQueue::of(channel.queue()?, channel.history?)));
+    let current = current.unwrap_or_default();
+    let duration =
+        |field, given, current, range, allowed| nested_duration(("queue", field), given, current, range, allowed);
     let parse_count = |text: &str| match text.strip_prefix('-') {
         Some(negative) => (text::whole(negative) == Some(1)).then_some(None),
         None => u32::try_from(text::whole(text)?).ok().filter(|count| *count > 0).map(Some),
@@ -552,9 +571,12 @@ fn parse_queue(text: &str) -> Result<PartialQueue, String> {
         "false" | "-1" => Some(None),
         text => rate::parse(text).map(Some),
     };
-    let parse_keep = |text: &str| match text::value(text) {
-        "false" => Some(QUEUE_RETENTION.ttl_ms),
-        text => millis(text).filter(|ms| (1_000..=KEEP_MS_MAX.into()).contains(ms)),
+    let keep_ms = match keep.as_deref().map(text::value) {
+        Some("false") => Some(QUEUE_RETENTION.ttl_ms),
+        _ => {
+            let allowed = "a duration from \"1s\" to \"30d\", or false";
+            duration("keep", keep, current.limits.ttl_ms, 1_000..=KEEP_MS_MAX.into(), allowed)?
+        }
     };
     Ok(PartialQueue {
         concurrency: nested(
@@ -568,12 +590,18 @@ fn parse_queue(text: &str) -> Result<PartialQueue, String> {
         group_limit: nested("queue", "groupLimit", group_limit, "a whole number from 1 to 1000", parse_limit)?,
         own_tasks: nested("queue", "ownTasks", own_tasks, "true or false", text::switch)?,
         dead_letters: nested("queue", "deadLetters", dead_letters, "a channel's name or id, or false", parse_target)?,
-        lease_ms: duration("lease", lease, LEASE_MS, "a duration from \"1s\" to \"12h\"")?,
+        lease_ms: duration("lease", lease, current.lease_ms, LEASE_MS, "a duration from \"1s\" to \"12h\"")?,
         attempts: nested("queue", "attempts", attempts, &counts, parse_count)?,
-        backoff_ms: duration("backoff", backoff, 0..=BACKOFF_MS_MAX, "a duration from 0 to \"15m\"")?,
+        backoff_ms: duration(
+            "backoff",
+            backoff,
+            current.backoff_ms,
+            0..=BACKOFF_MS_MAX,
+            "a duration from 0 to \"15m\"",
+        )?,
         limits: PartialRetention {
             size: storage_limit("queue", "size", size, text::whole)?,
-            ttl_ms: nested("queue", "keep", keep, "a duration from \"1s\" to \"30d\", or false", parse_keep)?,
+            ttl_ms: keep_ms,
             bytes: storage_limit("queue", "bytes", bytes, text::size)?,
         },
     })
@@ -586,7 +614,7 @@ fn storage_limit(
     given: Option<String>,
     parse: fn(&str) -> Option<u64>,
 ) -> Result<Option<u64>, String> {
-    let allowed = format!("a whole number from 1 to {NUMBER_MAX}, optionally with a unit (\"5m\", \"1MiB\")");
+    let allowed = format!("a whole number from 1 to {NUMBER_MAX}, optionally with a unit (\"1MiB\")");
     nested(object, field, given, &allowed, |text| parse(text).filter(|number| (1..=NUMBER_MAX).contains(number)))
 }
 
@@ -598,35 +626,53 @@ fn nested<T>(
     allowed: &str,
     parse: impl Fn(&str) -> Option<T>,
 ) -> Result<Option<T>, String> {
-    let error =
-        |text: &str| format!("The field \"{field}\" of \"{object}\" is {:?}; it must be {allowed}.", shorten(text));
-    given.map(|text| parse(&text).ok_or_else(|| error(&text))).transpose()
+    given.map(|text| parse(&text).ok_or_else(|| invalid_nested((object, field), &text, allowed))).transpose()
+}
+
+/// Like [`nested`], for a duration in milliseconds.
+fn nested_duration(
+    path: (&str, &str),
+    given: Option<String>,
+    current: Option<u64>,
+    range: RangeInclusive<u64>,
+    allowed: &str,
+) -> Result<Option<u64>, String> {
+    let Some(text) = given else { return Ok(None) };
+    let millis = duration::within(duration::setting_millis(&text, current), &range);
+    millis.map(Some).map_err(|error| invalid_nested(path, &text, &error.expected(allowed)))
+}
+
+fn invalid_nested((object, field): (&str, &str), given: &str, allowed: &str) -> String {
+    format!("The field \"{field}\" of \"{object}\" is {:?}; it must be {allowed}.", shorten(given))
+}
+
+fn timeout(given: Given<'_>) -> Result<Option<u64>, String> {
+    let Context { current, allows_bare_timeout, .. } = given.context;
+    limit(given, "a duration such as \"10m\"", |text| match allows_bare_timeout {
+        true => duration::wait_millis(text),
+        false => duration::setting_millis(text, current.and_then(|channel| channel.timeout_ms)),
+    })
 }
 
 /// Parses -1 as `None`, or a number from 0 to [`NUMBER_MAX`].
 fn limit(
     Given { name, text, .. }: Given<'_>,
-    parse: fn(&str) -> Option<u64>,
     unit: &str,
+    parse: impl Fn(&str) -> Result<u64, DurationError>,
 ) -> Result<Option<u64>, String> {
-    let number = match text.strip_prefix('-') {
-        Some(negative) => match text::whole(negative) {
-            Some(1) => return Ok(None),
-            zero => zero.filter(|&number| number == 0),
-        },
-        None => parse(text),
+    let number = match text.strip_prefix('-').and_then(text::whole) {
+        Some(1) => return Ok(None),
+        Some(0) => Ok(0),
+        _ => parse(text),
     };
-    let error = || invalid(name, text, &format!("{unit}, from 0 to {NUMBER_MAX}, or -1 for no limit"));
-    number.filter(|&number| number <= NUMBER_MAX).map(Some).ok_or_else(error)
+    duration::within(number, &(0..=NUMBER_MAX)).map(Some).map_err(|error| {
+        invalid(name, text, &error.expected(&format!("{unit}, from 0 to {NUMBER_MAX}, or -1 for no limit")))
+    })
 }
 
-fn buffer_size(Given { name, text, send_buffer_max: max }: Given<'_>) -> Result<usize, String> {
+fn buffer_size(Given { name, text, context }: Given<'_>) -> Result<usize, String> {
+    let max = context.send_buffer_max;
     let allowed = || format!("a size such as \"64KiB\", from {SEND_BUFFER_MIN} to {max} bytes (WRS_SEND_BUFFER)");
     let size = text::size(text).and_then(|size| usize::try_from(size).ok());
     size.filter(|size| (SEND_BUFFER_MIN..=max).contains(size)).ok_or_else(|| invalid(name, text, &allowed()))
-}
-
-/// Parses a duration. A bare number is in milliseconds.
-pub(crate) fn millis(text: &str) -> Option<u64> {
-    text::duration(text, Duration::from_millis(1)).and_then(|duration| u64::try_from(duration.as_millis()).ok())
 }

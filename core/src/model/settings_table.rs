@@ -1,11 +1,13 @@
 //! What the table of a channel's settings generates. The table itself is in [`settings`](super::settings).
 
+use super::channel::Channel;
+
 /// The part of a row that does not depend on the setting's type.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setting {
     /// Its name in requests, namespaces and errors.
     pub(crate) name: &'static str,
-    /// Whether only a named channel can have it. `POST /channels` then ignores it with a warning.
+    /// Whether only a named channel can have it. `POST /channels` then refuses it.
     pub(crate) needs_name: bool,
     /// The fields of its value, if that can be an object.
     pub(crate) fields: &'static [&'static str],
@@ -19,8 +21,24 @@ pub(crate) struct Setting {
 pub(super) struct Given<'a> {
     pub(super) name: &'static str,
     pub(super) text: &'a str,
+    pub(super) context: Context<'a>,
+}
+
+/// What the meaning of a setting's text depends on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Context<'a> {
     /// `WRS_SEND_BUFFER`.
-    pub(super) send_buffer_max: usize,
+    pub(crate) send_buffer_max: usize,
+    /// The channel that the request is about, if it exists. Its own durations pass without a unit.
+    pub(crate) current: Option<&'a Channel>,
+    /// Whether any `timeout` passes without a unit, as in the original service.
+    pub(crate) allows_bare_timeout: bool,
+}
+
+impl<'a> Context<'a> {
+    pub(crate) fn new(send_buffer_max: usize, current: Option<&'a Channel>) -> Self {
+        Context { send_buffer_max, current, allows_bare_timeout: false }
+    }
 }
 
 /// Declares `SETTINGS` and `PartialSettings`, with the methods that treat all settings alike.

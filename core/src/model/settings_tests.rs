@@ -16,7 +16,7 @@ const PLAIN: &str = r#"{"pattern":"pub-sub"}"#;
 
 fn parse(body: &str) -> PartialSettings {
     let texts = members::read(body.as_bytes(), false, SETTING_NAMES).unwrap();
-    PartialSettings::parse(&SETTING_NAMES, &texts, SEND_BUFFER_MAX).unwrap()
+    PartialSettings::parse(&SETTING_NAMES, &texts, super::settings::Context::new(SEND_BUFFER_MAX, None)).unwrap()
 }
 
 /// The channel that first use creates in a namespace.

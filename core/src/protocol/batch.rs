@@ -15,7 +15,7 @@ use bytes::BytesMut;
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::keys::applies_strict_keys;
-use super::request::{HttpRequest, authenticate, wall_clock};
+use super::request::{HttpRequest, authenticate};
 use super::tasks::Task;
 use crate::api::batch::{put_results, read_batch};
 use crate::api::problem::Problem;
@@ -65,7 +65,7 @@ impl Batches {
     pub(super) fn publish(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
         let principal = authenticate(io, request.head)?.for_many_channels();
         let mut warnings = crate::api::Warnings::default();
-        let mut content = read_batch(request.head, request.body, io.cx.config, wall_clock(io), &mut warnings)?;
+        let mut content = read_batch(request.head, request.body, io.cx.config, &mut warnings)?;
         for key in content.entries.iter_mut().filter_map(|entry| entry.key.as_mut()) {
             *key = key.after_upload(io.transport.upload_seconds(request.conn()));
         }

@@ -4,9 +4,10 @@ use super::io::Io;
 use super::keys::{StoredKeys, applies_strict_keys};
 use super::outcomes::CATALOGUE_FULL;
 use super::parked::ParkedRequests;
-use super::request::{HttpRequest, authenticate, authorize, require_api_token, shutting_down, warn_of_task_parameters};
+use super::request::{HttpRequest, authenticate, authorize, require_api_token, shutting_down};
 use crate::api::message_key::KeyParameters;
 use crate::api::problem::Problem;
+use crate::api::request_warnings::refuse_task_parameters;
 use crate::api::route::ChannelCall;
 use crate::api::{HookCall, Posted, RETRY_AFTER, Response};
 use crate::auth::admission::Credentials;
@@ -145,7 +146,7 @@ pub(super) fn serve(
                 return Err(Problem::not_closable());
             }
             if io.broker.is_publish_dropped(&name) && !is_forwarding_delayed(io, request, &name, &posted) {
-                warn_of_task_parameters(io, request, false);
+                refuse_task_parameters(request.query())?;
                 let client = (adapter, request.conn(), request.from);
                 let key = key.map(|key| key.after_upload(io.transport.upload_seconds(request.conn())));
                 let keys = StoredKeys::of_absent(io, (&principal, &name), key, parameters.is_strict);

@@ -10,15 +10,15 @@ use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::keys::{StoredKeys, applies_strict_keys};
 use super::request::{
-    HttpRequest, authorize, channel, check_delay, check_task_name, is_queue, refuse_queue, task_group,
-    verify_api_token, wall_clock, warn_of_task_parameters,
+    HttpRequest, authorize, channel, check_delay, check_task_name, is_queue, refuse_queue, task_group, verify_api_token,
 };
 use crate::api::message_key::{KeyParameters, MessageKey};
 use crate::api::parameters::switch;
 use crate::api::problem::Problem;
 use crate::api::queue::DELAY;
 use crate::api::reason::Reason;
-use crate::api::{AskWorker, Posted, RETRY_AFTER, Receipts, Response, Warnings};
+use crate::api::request_warnings::refuse_task_parameters;
+use crate::api::{AskWorker, Posted, RETRY_AFTER, Receipts, Response};
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
@@ -105,12 +105,11 @@ pub(super) struct Publishers {
 #[inline(never)]
 fn task_options(io: &mut Io, request: &HttpRequest, grant: &Grant) -> Result<Box<TaskOptions>, Problem> {
     let query = request.query();
-    io.transport.response_options().set_warnings(request.conn(), Warnings::of_tasks(query, &request.head.headers));
     let (group, replaces) = (query.first("group").map(Arc::from), switch(query, "replace")?.unwrap_or(false));
     let has_api_token =
         || io.cx.config.auth.as_ref().is_some_and(|auth| verify_api_token(&auth.token, request.head, &[]).is_ok());
     let group = task_group(io, grant, (group.as_ref(), replaces), has_api_token)?;
-    let delay_ms = DELAY.in_query(query, wall_clock(io))?.unwrap_or(0);
+    let delay_ms = DELAY.in_query(query)?.unwrap_or(0);
     check_delay(io.broker, grant, delay_ms)?;
     Ok(Box::new(TaskOptions { delay_ms, group, replaces, trace: request.head.headers.trace_context() }))
 }
@@ -139,8 +138,8 @@ impl Publishers {
         let has_strict_keys = parameters.is_strict && io.broker.stores_strict_keys();
         match FirstHop::for_channel(channel(io.broker, id)?) {
             FirstHop::Plain(To::Sender) => {
+                refuse_task_parameters(request.query())?;
                 io.broker.record_use(&mut io.cx, grant.channel());
-                warn_of_task_parameters(io, request, true);
                 return Ok(Some(Response::echoed(&posted)));
             }
             FirstHop::Envelopes(_) => posted.require_replies()?,
@@ -149,7 +148,7 @@ impl Publishers {
         let task = if is_queue(io.broker, id) {
             Some(task_options(io, request, &grant)?)
         } else {
-            warn_of_task_parameters(io, request, false);
+            refuse_task_parameters(request.query())?;
             None
         };
         let publisher = Publisher {

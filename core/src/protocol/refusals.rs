@@ -14,6 +14,7 @@ use super::refusal_state::Caller;
 use super::request::SHUTTING_DOWN;
 use crate::api::problem::Problem;
 use crate::auth::admission::{Credentials, client_address};
+use crate::base::error_code::ErrorCode;
 use crate::base::id::ConnId;
 use crate::client_memory::Exhausted;
 use crate::codec::frame::CloseCode;
@@ -96,6 +97,7 @@ fn safe_detail(problem: &Problem) -> Cow<'static, str> {
         (Cow::Borrowed(text), _) => Cow::Borrowed(text),
         (Cow::Owned(text), _) if problem.is_detail_fixed => Cow::Owned(text.clone()),
         (Cow::Owned(text), 401 | 403 | 409 | 413 | 414 | 429 | 431 | 503 | 504) => Cow::Owned(cut(text).to_owned()),
+        _ if problem.code == Some(ErrorCode::BadName) => Cow::Borrowed("The channel name is invalid."),
         _ => Cow::Borrowed(problem.status.canonical_reason().unwrap_or_default()),
     }
 }

@@ -237,14 +237,10 @@ pub(super) fn check_delay(broker: &Broker, grant: &Grant, delay_ms: u64) -> Resu
     }
 }
 
-/// Warns of the parameters of a task, in a publish to a channel that is not a work queue.
+/// Checks a message that is published without creating its channel, which is therefore no work queue.
 #[inline]
-pub(super) fn warn_of_task_parameters(io: &mut Io, request: &HttpRequest, is_echo: bool) {
-    if request.query().names().next().is_some() {
-        io.transport
-            .response_options()
-            .set_warnings(request.conn(), api::Warnings::of_messages(request.query(), is_echo));
-    }
+pub(super) fn refuse_task_options(delay_ms: u64, group: Option<&Arc<str>>, replaces: bool) -> Result<(), Problem> {
+    if delay_ms > 0 || group.is_some() || replaces { Err(Problem::needs_queue()) } else { Ok(()) }
 }
 
 /// Checks the name of a message. A handler takes a task with a schedule's name for one of its runs.
@@ -262,7 +258,7 @@ fn require_manager(grant: &Grant, what: &str) -> Result<(), Problem> {
     grant.check_manager().map_err(|denied| Problem { detail: detail(), ..denied.into() })
 }
 
-/// Checks the options `group` and `replace` of a message, and returns the group. Channels other than work queues ignore that.
+/// Checks the options `group` and `replace` of a message, and returns the group.
 #[inline]
 pub(super) fn task_group(
     io: &Io,
@@ -287,7 +283,7 @@ fn check_task_group(
 ) -> Result<Option<Arc<str>>, Problem> {
     let (broker, id) = (&*io.broker, grant.channel());
     if !is_queue(broker, id) {
-        return if replaces { Err(Problem::needs_queue()) } else { Ok(None) };
+        return Err(Problem::needs_queue());
     }
     api::queue::check_group(group)?;
     // A task that keeps failing blocks its group, so a user gets only their own, and never that of a schedule.

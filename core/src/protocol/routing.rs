@@ -403,9 +403,11 @@ impl Adapters {
         if checks.needs == Needs::Operator {
             require_api_token(config, request)?;
         }
-        if !matches!(route, Route::Channel(_, ChannelCall::Connect | ChannelCall::Publish | ChannelCall::Close)) {
+        if matches!(route, Route::Channel(_, ChannelCall::Publish | ChannelCall::Close)) {
+            api::request_warnings::check_publish(request.query(), &head.headers)?;
+        } else {
             api::filters::check(&route, request.query(), body)?;
-            io.transport.response_options().set_warnings(conn, Warnings::of_route(&route, request.query(), body));
+            io.transport.response_options().set_warnings(conn, Warnings::of_route(&route, request.query(), body)?);
         }
         if lacks_lease {
             return self.refuse_without_lease(io, stream, checks.needs);
@@ -603,7 +605,7 @@ impl Adapters {
             ));
         }
         let check = if format.is_some() { Warnings::of_stream } else { Warnings::of_poll };
-        io.transport.response_options().set_warnings(request.conn(), check(request.query()));
+        io.transport.response_options().set_warnings(request.conn(), check(request.query())?);
         match format {
             Some(format) => self.streams.subscribe(io, request, grant, format),
             None => {

@@ -19,7 +19,7 @@ use super::request::{
 };
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::{HookCall, HookView, Progress, RETRY_AFTER, Response, WantedHook, Warnings, channel_path};
+use crate::api::{HookCall, HookView, Progress, RETRY_AFTER, Response, WantedHook, channel_path};
 use crate::auth::grant::{Grant, Intent};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Since};
@@ -142,7 +142,7 @@ impl WebhookApi {
         match call {
             HookCall::Create | HookCall::Replace(_) => {
                 let (wanted, wanted_options) =
-                    WantedHook::read_at(&request.head.headers, request.body, wall_clock(io))?;
+                    WantedHook::read_at(&request.head.headers, request.body, wall_clock(io), hook.as_deref())?;
                 if wanted_options.skips_challenge {
                     require_api_token(io.cx.config, request).map_err(|_| challenge_required())?;
                 }
@@ -150,12 +150,6 @@ impl WebhookApi {
                     return Err(Problem::bad_request(
                         "The fields \"since\" and \"batch\" do not apply to a work queue.",
                     ));
-                }
-                if !is_queue && wanted_options.has_push_fields() {
-                    // These replace the route's warnings, which list the fields of a queue's webhook as known.
-                    let options = io.transport.response_options();
-                    options.take_warnings(request.conn());
-                    options.set_warnings(request.conn(), Warnings::of_history_webhook(request.body));
                 }
                 since = wanted.since.or((call == HookCall::Create && !is_queue).then_some(Since::Now));
                 is_secret_new = hook.is_none() || wanted.rotates;

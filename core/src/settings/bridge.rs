@@ -130,9 +130,19 @@ pub struct BridgeSettings {
     sentinel_credentials: Option<Credentials>,
 }
 
+/// Refuses a password that is an unresolved reference.
+fn refuse_references(text: &str) -> Read<()> {
+    urls(text).try_for_each(|(url, query)| {
+        let credentials = url.split_once("://").and_then(|(_, rest)| Some(rest.rsplit_once('@')?.0));
+        let sentinel = query.split('&').filter_map(|parameter| parameter.strip_prefix("sentinel_password="));
+        credentials.into_iter().chain(sentinel).try_for_each(super::reference::refuse_password)
+    })
+}
+
 impl BridgeSettings {
     /// Reads a list of URLs. A parameter of any URL applies to all. The error never quotes the text.
     pub(super) fn read(text: &str) -> Read<Self> {
+        refuse_references(text)?;
         Self::read_list(text, false)
     }
 
@@ -196,6 +206,7 @@ impl BridgeSettings {
 
     /// Reads `WRS_ENGINE`. Unlike pub/sub, keys belong to a database, so another one than 0 cannot be ignored.
     pub(super) fn read_engine(text: &str) -> Read<Self> {
+        refuse_references(text)?;
         let is_default_database = |(url, _): (&str, &str)| {
             let address = url.rsplit('@').next().unwrap_or(url);
             let address = address.split_once("://").map_or(address, |(_, address)| address);

@@ -97,7 +97,7 @@ impl<'a> Expansion<'a> {
     }
 }
 
-fn is_name(text: &str) -> bool {
+pub(super) fn is_name(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
@@ -106,11 +106,4 @@ fn is_name(text: &str) -> bool {
 pub(super) fn first_reference(text: &str) -> Option<&str> {
     let references = text.split("${").skip(1).filter_map(|after| Some(after.split_once('}')?.0));
     references.filter_map(|reference| reference.split(":-").next()).find(|name| is_name(name))
-}
-
-/// Whether a whole value looks like a variable that nothing has expanded, such as `$NAME`, `${NAME}`, `$(NAME)` or `%NAME%`.
-pub(super) fn is_placeholder(text: &str) -> bool {
-    [("${", "}"), ("$(", ")"), ("$", ""), ("%", "%")]
-        .into_iter()
-        .any(|(open, close)| text.strip_prefix(open).and_then(|rest| rest.strip_suffix(close)).is_some_and(is_name))
 }

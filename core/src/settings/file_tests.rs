@@ -231,13 +231,11 @@ fn a_secret_and_its_file_are_one_setting() {
 }
 
 #[test]
-fn a_secret_that_names_a_file_stays_literal_with_a_warning() {
+fn a_secret_that_names_a_file_is_refused() {
     let files = [("s3cr3t", &b"other"[..])];
-    let started = start("--cluster-secret @s3cr3t", &[], &files).unwrap();
-    assert!(started.config.cluster_secret.unwrap().matches(b"@s3cr3t"));
-    assert_refused::<()>(Err(started.warnings.concat()), "to read the file, use --cluster-secret-file");
+    assert_refused(start("--cluster-secret @s3cr3t", &[], &files), "to read the file, use --cluster-secret-file");
     assert!(start("--cluster-secret @missing", &[], &files).unwrap().warnings.is_empty());
-    assert_refused(start("", &[("WRS_JWT_SECRET", "@s3cr3t")], &files), "but WRS_JWT_SECRET_FILE does");
+    assert_refused(start("", &[("WRS_JWT_SECRET", "@missing")], &files), "but WRS_JWT_SECRET_FILE does");
 }
 
 #[test]
@@ -325,7 +323,7 @@ fn an_error_in_a_namespace_quotes_the_text_of_the_file() {
     for (fields, expected) in [
         ("authorize = 'https://a/?key=${S}'", r#"authorize: expected an object, but found "https://a/?key=${S}""#),
         ("maxChannels = ['7', '${S}']", r#"but found ["7","${S}"#),
-        ("timeout = '${S}'", r#"The field "timeout" is "${S}"; it must be milliseconds"#),
+        ("timeout = '${S}'", r#"The field "timeout" is "${S}"; it must be a duration"#),
         ("history = { size = '${OK:-1}', ttl = '${S}' }", r#"The field "ttl" of "history" is "${S}"; it must be"#),
         ("allow = { channels = 'x:${S}', may = 'send' }", r#"invalid pattern "x:${S}"#),
         (
@@ -352,21 +350,39 @@ fn warnings_of(env: Pairs<'_>, toml: &str) -> Vec<String> {
 }
 
 #[test]
+fn an_ambiguous_duration_or_an_unresolved_secret_is_refused() {
+    let (unit, reference) = (r#""600s" or "600ms""#, "unresolved reference");
+    for (env, toml, cause) in [
+        (&[][..], "ping-interval = 600", unit),
+        (&[("WRS_DRAIN_DELAY", "600")], "", unit),
+        (&[], "jwt-leeway = 600", unit),
+        (&[], "[namespaces.r]\npattern = 'echo'\ntimeout = 600", unit),
+        (&[], "[namespaces.r.history]\nttl = 600", unit),
+        (&[], "[namespaces.r.history]\nttl = '1M'", "\"M\" is ambiguous"),
+        (&[], "[namespaces.r.authorize]\nurl = 'http://a.example'\ncache = 600", unit),
+        (&[], "[namespaces.j]\npattern = 'work-queue'\nqueue.backoff = 600", unit),
+        (&[], "[namespaces.j]\npattern = 'work-queue'\nqueue.rate = '9/M'", "\"m\" for minutes"),
+        (&[], "cluster-secret = '$SECRET'", reference),
+        (&[("WRS_AUTH_TOKEN", "op://relay/token")], "", reference),
+        (&[("WRS_JWT_SECRET", "$(cat /run/secrets/the-relays-jwt-secret)")], "", reference),
+        (&[("WRS_CLUSTER_SECRET", "\"# generate one\"")], "", reference),
+        (&[("WRS_PUSHER_APP", "1:key:${SECRET}")], "", reference),
+        (&[("WRS_ENGINE", "redis://:${PASSWORD}@redis")], "", reference),
+        (&[("WRS_HOOKS_PROXY", "http://wrs:$PASSWORD@proxy")], "", reference),
+    ] {
+        let toml = format!("{GUARDED}{toml}");
+        let started = start("--config a", env, &[("a", toml.as_bytes())]);
+        assert_refused(
+            started.and_then(|mut run| crate::users::prepare(&mut run.config, |_, _| Err(String::new()))),
+            cause,
+        );
+    }
+}
+
+#[test]
 fn a_value_that_is_probably_misread_gets_a_warning() {
     for (env, toml, expected) in [
-        (&[][..], "cluster-secret = '$SECRET'", "a:4: cluster-secret looks like the name of a variable"),
-        (&[("WRS_CLUSTER_SECRET", "${SECRET}")], "", "WRS_CLUSTER_SECRET looks like the name of a variable"),
-        (&[], "ping-interval = 30", "a:4: ping-interval has no unit and was read as 30 milliseconds. Write \"30s\""),
-        (&[], "keepalive-timeout = '3600'", "a:4: keepalive-timeout has no unit"),
-        (&[("WRS_DRAIN_DELAY", "5")], "", "WRS_DRAIN_DELAY has no unit"),
-        (&[], "[namespaces.r]\npattern = 'echo'\ntimeout = 600", "a:6: namespaces.r.timeout: the value has no unit"),
-        (&[], "[namespaces.r.history]\nsize = 5\nttl = 3600", "a:6: namespaces.r.history.ttl: the value has no unit"),
-        (
-            &[],
-            "[namespaces.j]\npattern = 'work-queue'\nqueue.rate = '9/M'",
-            "a:6: namespaces.j.queue.rate: the value was read as \"9/1m\"",
-        ),
-        (&[], "[namespaces.r]\n\nmax-channels = 5", "a:6: max-channels applies only to the namespace \"r\""),
+        (&[][..], "[namespaces.r]\n\nmax-channels = 5", "a:6: max-channels applies only to the namespace \"r\""),
         (&[], "[namespaces.r]\nmax_message_size = '1KiB'", "or write maxMessageSize to confirm"),
     ] {
         let warnings = warnings_of(env, toml);

@@ -63,7 +63,7 @@ pub fn settings_help() -> String {
         "Each setting is a flag, an environment variable, and a key of the configuration file. The key is the\n\
          long flag without its dashes. A flag overrides a variable, which overrides the file. An empty value\n\
          is treated as unset. BYTES accepts units (64KiB, 64K, 10MB). A duration accepts units (500ms, 10s,\n\
-         5m, 2h, 1d). Without a unit, MS is in milliseconds and SECONDS is in seconds. Separate list items\n\
+         5m, 2h, 1d). TIME needs a unit, and MS is in milliseconds unless it has one. Separate list items\n\
          with spaces or commas. Flags shown without a value are booleans and also accept true/false, yes/no,\n\
          on/off or 1/0.\n"
             .to_owned();

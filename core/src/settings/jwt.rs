@@ -8,7 +8,7 @@ use super::Secret;
 use super::expansion::first_reference;
 use super::toml_json::KeyLines;
 use super::value::{self, Read};
-use crate::base::text;
+use crate::base::duration;
 use crate::base::text::shorten;
 
 /// The shortest HS256 secret in bytes (RFC 7518 section 3.2).
@@ -93,6 +93,7 @@ impl NamespaceSource {
 }
 
 pub(super) fn secret(text: &str) -> Read<Option<Secret>> {
+    super::reference::refuse(text)?;
     if text.len() < JWT_SECRET_BYTES_MIN {
         return Err(format!("must be at least {JWT_SECRET_BYTES_MIN} bytes; generate one with: openssl rand -hex 32"));
     }
@@ -126,10 +127,10 @@ pub(super) fn claims(text: &str) -> Read<Vec<String>> {
     value::list(text, |claim| Some(claim.to_owned()), "names of claims")
 }
 
-/// A bare number is in seconds, like the times in a token.
 pub(super) fn duration(text: &str, min_secs: u64, max_days: u64) -> Read<Duration> {
-    let allowed = Duration::from_secs(min_secs)..=Duration::from_secs(max_days * 86_400);
-    text::duration(text, Duration::from_secs(1))
-        .filter(|duration| allowed.contains(duration))
-        .ok_or_else(|| format!("must be a duration from {min_secs}s to {max_days}d, such as 30s, 15m or 12h"))
+    let millis = duration::within(duration::millis(text), &(min_secs * 1_000..=max_days * 86_400_000));
+    millis.map(Duration::from_millis).map_err(|error| {
+        let allowed = format!("a duration from {min_secs}s to {max_days}d, such as 30s, 15m or 12h");
+        format!("must be {}", error.expected(&allowed))
+    })
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::AddressBlock;
 use super::value::{self, Read};
-use crate::base::cursor::{Since, parse_rfc_3339};
+use crate::base::cursor::{Since, TIME, parse_rfc_3339};
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelRef;
-use crate::base::text::{self, is_same_name, shorten};
+use crate::base::text::{is_same_name, shorten};
 
 const EXAMPLE: &str = "lines://127.0.0.1:9001/CHANNEL?may=send";
 
@@ -29,17 +29,10 @@ pub(crate) enum StartPosition {
 
 impl StartPosition {
     fn parse(given: &str) -> Read<Self> {
-        /// From 2020 to 2049. Settings are read without a clock.
-        const TIMESTAMPS: std::ops::Range<u64> = 1_577_836_800..2_500_000_000;
-        const TIME: &str = "a time such as 2026-01-31T12:00:00Z";
-        let is_timestamp =
-            |number| [0, 3, 6, 9].iter().any(|digits| TIMESTAMPS.contains(&(number / 10u64.pow(*digits))));
-        if text::whole(given).is_some_and(is_timestamp) {
-            return Err(format!("must be {TIME} or a duration such as \"30s\", not a Unix timestamp"));
-        }
         let time = || parse_rfc_3339(&percent_encoding::percent_decode_str(given).decode_utf8_lossy());
-        let position = Since::parse(given).map(StartPosition::Since).or_else(|| time().map(StartPosition::Time));
-        position.ok_or_else(|| format!("must be {}, or {TIME}", Since::ALLOWED))
+        let position = Since::read(given).map(StartPosition::Since);
+        position
+            .or_else(|allowed| time().map(StartPosition::Time).ok_or_else(|| format!("must be {allowed}, or {TIME}")))
     }
 
     /// `now` is the time since the Unix epoch.
@@ -336,8 +329,8 @@ mod tests {
             (&format!("{good}&from=10.0.0.0/33"), "from must be"),
             (&format!("{good}&echo=maybe"), "echo must be true or false"),
             (&format!("{good}&since=soon"), "since must be"),
-            (&format!("{good}&since=1798000000"), "not a Unix timestamp"),
-            (&format!("{good}&since=1798000000000"), "not a Unix timestamp"),
+            (&format!("{good}&since=1798000000"), "with a unit"),
+            (&format!("{good}&since=1798000000000"), "or a time such as"),
             (&format!("{good}&since=all"), "since requires may=receive"),
             (&format!("{good}&tls=true"), "requires WRS_SSL=true"),
         ] {

@@ -24,6 +24,7 @@ mod parse;
 mod proxy;
 mod pusher_app;
 mod redaction;
+mod reference;
 mod rules;
 mod schedules;
 mod secret;

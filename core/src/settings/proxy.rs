@@ -26,6 +26,7 @@ impl Proxy {
             text.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http")).ok_or_else(invalid)?;
         let (credentials, address) = rest.rsplit_once('@').map_or((None, rest), |(left, right)| (Some(left), right));
         let NodeAddress { host, port } = NodeAddress::parse(address.trim_end_matches('/')).ok_or_else(invalid)?;
+        credentials.map_or(Ok(()), super::reference::refuse_password)?;
         let authorization = credentials.map(|text| {
             let mut pair: Vec<u8> = percent_decode_str(text).collect();
             pair.extend((!text.contains(':')).then_some(b':'));

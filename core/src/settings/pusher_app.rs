@@ -40,6 +40,7 @@ impl PusherApp {
                 ));
             }
         }
+        super::reference::refuse(secret).map_err(|why| format!("has a secret that {why}"))?;
         Ok(PusherApp { id: id.to_owned(), key: key.to_owned(), secret: Secret::new(secret) })
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::draft::{Conflict, Draft};
 use super::error::ConfigError;
-use super::expansion::{Environment, Expansion, is_placeholder};
+use super::expansion::{Environment, Expansion};
 use super::file::Scope;
 use super::redaction::{Expanded, redact};
 use super::secret_file::{CONFIG_BYTES_MAX, ReadFile, read_secret, read_text};
@@ -19,7 +19,6 @@ use super::toml_json::KeyLines;
 use super::variable::Variable;
 use super::{Config, HostFacts, file};
 use crate::base::boxed_map::BoxedMap;
-use crate::base::duration_scale::Scale;
 use crate::base::text::{self, shorten};
 
 /// The texts of flags or variables, by the variable's name. None is empty.
@@ -90,10 +89,10 @@ impl Sources {
         }
         sources.add(&variables, Source::Variable, warnings);
         sources.add(&flags, Source::Flag, warnings);
-        warnings.extend(sources.given.values().filter_map(|given| sources.literal_path_warning(given, read)));
+        if let Some(why) = sources.given.values().find_map(|given| sources.literal_path_error(given, read)) {
+            return Err(ConfigError::Conflict(why));
+        }
         sources.read_secrets(read).map_err(ConfigError::Conflict)?;
-        warnings.extend(sources.given.values().filter_map(|given| sources.placeholder_warning(given)));
-        warnings.extend(sources.given.values().filter_map(|given| sources.unit_warning(given)));
         warnings
             .extend(sources.given.values().filter_map(|given| given.lines.as_deref()).flat_map(KeyLines::misplaced));
         Ok(Sources { flags, variables, ..sources })
@@ -146,7 +145,7 @@ impl Sources {
     }
 
     /// Client commands read `@path` as a file, so users expect the same of a secret.
-    fn literal_path_warning(&self, given: &Given, read: ReadFile<'_>) -> Option<String> {
+    fn literal_path_error(&self, given: &Given, read: ReadFile<'_>) -> Option<String> {
         let (file_row, path) = (table::file_row(given.row)?, text::value(&given.text).strip_prefix('@')?);
         let path = match &self.file {
             Some(file) if given.is_in_file() => file::beside(file, path).ok()?,
@@ -154,33 +153,10 @@ impl Sources {
         };
         read(Path::new(&path), 0).ok()?;
         Some(format!(
-            "{} is @ and the path of a file, but that text itself is the secret; to read the file, use {}",
+            "{} is @ and the path of a file, but that text itself would be the secret; to read the file, use {}",
             self.label(given),
             given.source.name(file_row)
         ))
-    }
-
-    /// A secret that is the name of a variable is easy to guess.
-    fn placeholder_warning(&self, given: &Given) -> Option<String> {
-        let is_secret = given.row.secret || given.secret_file.is_some();
-        let advice = match given.is_in_file() && given.secret_file.is_none() {
-            true => "write ${NAME} to expand it",
-            false => "wrs expands variables only in the configuration file",
-        };
-        (is_secret && is_placeholder(text::value(&given.text))).then(|| {
-            format!(
-                "{} looks like the name of a variable, but that text itself is the secret; {advice}",
-                self.label(given)
-            )
-        })
-    }
-
-    /// Most other servers read a duration without a unit as seconds.
-    fn unit_warning(&self, given: &Given) -> Option<String> {
-        let number = text::whole(text::value(&given.text)).filter(|_| given.row.placeholder == "MS")?;
-        // The cluster's own timeouts are often tuned to fractions of a second.
-        let scale = if given.row.name.starts_with("WRS_NODE_") { Scale::Short } else { Scale::Long };
-        Some(format!("{} {}", self.label(given), scale.warning(number)?))
     }
 
     fn read_secrets(&mut self, read: ReadFile<'_>) -> Result<(), String> {

@@ -245,20 +245,12 @@ const USERS: &[Variable] = &[
         |d, t| put(&mut d.config.jwt.info_claims, jwt::claims(t)),
     )
     .shape(LIST),
-    value(
-        "WRS_JWT_MAX_TTL",
-        "SECONDS",
-        "7d",
-        "Maximum lifetime of a token (exp minus iat). A bare number is in seconds.",
-        |d, t| put(&mut d.config.jwt.max_ttl, jwt::duration(t, 1, 3_650)),
-    ),
-    value(
-        "WRS_JWT_LEEWAY",
-        "SECONDS",
-        "5s",
-        "Tolerance for clock differences when checking exp, nbf and iat. A bare number is in seconds.",
-        |d, t| put(&mut d.config.jwt.leeway, jwt::duration(t, 0, 1)),
-    ),
+    value("WRS_JWT_MAX_TTL", "TIME", "7d", "Maximum lifetime of a token (exp minus iat).", |d, t| {
+        put(&mut d.config.jwt.max_ttl, jwt::duration(t, 1, 3_650))
+    }),
+    value("WRS_JWT_LEEWAY", "TIME", "5s", "Tolerance for clock differences when checking exp, nbf and iat.", |d, t| {
+        put(&mut d.config.jwt.leeway, jwt::duration(t, 0, 1))
+    }),
 ];
 
 const TLS: &[Variable] = &[
@@ -407,36 +399,36 @@ const LIMITS: &[Variable] = &[
 const TIMES: &[Variable] = &[
     value(
         "WRS_PING_INTERVAL",
-        "MS",
-        "30000",
+        "TIME",
+        "30s",
         "Interval between WebSocket pings to a client. 0 disables pings.",
         |d, t| put(&mut d.config.ping_interval, v::millis_or_none(t, 10, DAY)),
     ),
     value(
         "WRS_HANDSHAKE_TIMEOUT",
-        "MS",
-        "10000",
+        "TIME",
+        "10s",
         "Time allowed for the headers of a request to arrive. Its body may be silent for this long, or fall this far \
          behind a rate of 2 KiB per second.",
         |d, t| put(&mut d.config.handshake_timeout, v::millis(t, 10, DAY)),
     ),
     value(
         "WRS_KEEPALIVE_TIMEOUT",
-        "MS",
-        "75000",
+        "TIME",
+        "75s",
         "Idle timeout between requests on an HTTP connection. A client that reads a response at less than 256 bytes \
          per second for this long is also disconnected.",
         |d, t| put(&mut d.config.keepalive_timeout, v::millis(t, 10, DAY)),
     ),
     value(
         "WRS_DRAIN_DELAY",
-        "MS",
-        "0",
+        "TIME",
+        "0s",
         "Delay between the shutdown signal and draining connections. During the delay the node keeps serving and \
          /readyz returns 503.",
         |d, t| put(&mut d.config.drain_delay, v::millis(t, 0, DAY)),
     ),
-    value("WRS_DRAIN_TIMEOUT", "MS", "10000", "Maximum time to drain connections at shutdown.", |d, t| {
+    value("WRS_DRAIN_TIMEOUT", "TIME", "10s", "Maximum time to drain connections at shutdown.", |d, t| {
         put(&mut d.config.drain_timeout, v::millis(t, 0, DAY))
     }),
     value(
@@ -617,21 +609,21 @@ const CLUSTER: &[Variable] = &[
         "MS",
         "300",
         "Interval between heartbeats from the leader. Must be less than WRS_NODE_MIN_ELECTION_TIMEOUT.",
-        |d, t| put(&mut d.config.heartbeat, v::millis(t, 1, DAY)),
+        |d, t| put(&mut d.config.heartbeat, v::original_millis(t, 1, DAY)),
     ),
     value(
         "WRS_NODE_MIN_ELECTION_TIMEOUT",
         "MS",
         "2000",
         "Minimum time without a heartbeat before a node starts an election.",
-        |d, t| put(&mut d.config.election_timeout_min, v::millis(t, 1, DAY)),
+        |d, t| put(&mut d.config.election_timeout_min, v::original_millis(t, 1, DAY)),
     ),
     value(
         "WRS_NODE_MAX_ELECTION_TIMEOUT",
         "MS",
         "3000",
         "Maximum time without a heartbeat before a node starts an election.",
-        |d, t| put(&mut d.config.election_timeout_max, v::millis(t, 1, DAY)),
+        |d, t| put(&mut d.config.election_timeout_max, v::original_millis(t, 1, DAY)),
     ),
     value(
         "WRS_NODE_SNAPSHOT_LENGTH",
@@ -667,7 +659,7 @@ const CLUSTER: &[Variable] = &[
         "MS",
         "6000",
         "Maximum random delay before a node without WRS_SEEDS looks for a cluster to join at WRS_DOMAIN.",
-        |d, t| put(&mut d.config.startup_delay_max, v::millis(t, 0, DAY)),
+        |d, t| put(&mut d.config.startup_delay_max, v::original_millis(t, 0, DAY)),
     ),
     value(
         "WRS_SEEDS",

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::address::is_host_name;
-use super::{AddressBlock, LogFormat, NodeAddress, Origin, Origins, PusherApp, Secret};
+use super::{AddressBlock, LogFormat, NodeAddress, Origin, Origins, PusherApp, Secret, reference};
+use crate::base::duration::{self, DurationError};
 use crate::base::text::{self, is_same_name};
 
 /// What a text was read as, or what is allowed in its place.
@@ -45,17 +46,25 @@ pub(super) fn port(text: &str) -> Read<u16> {
     })
 }
 
-/// A duration from `min` to `max` ms; a plain number is milliseconds.
+/// One of the server's own timeouts, from `min` to `max` ms.
 pub(super) fn millis(text: &str, min: u64, max: u64) -> Read<Duration> {
-    let (shortest, longest) = (Duration::from_millis(min), Duration::from_millis(max));
-    text::duration(text, Duration::from_millis(1))
-        .filter(|duration| (shortest..=longest).contains(duration))
-        .ok_or_else(|| format!("must be from {min} to {max} ms, as a number or with a unit (500ms, 10s, 5m, 2h, 1d)"))
+    millis_within(duration::timeout_millis(text), min, max)
 }
 
-/// A duration from `min` to `max` ms, or 0 for none.
+/// Like [`millis`], for a variable of the original service. Any bare number is in milliseconds.
+pub(super) fn original_millis(text: &str, min: u64, max: u64) -> Read<Duration> {
+    millis_within(duration::wait_millis(text), min, max)
+}
+
+fn millis_within(parsed: Result<u64, DurationError>, min: u64, max: u64) -> Read<Duration> {
+    duration::within(parsed, &(min..=max)).map(Duration::from_millis).map_err(|error| {
+        format!("must be {}", error.expected(&format!("from {min} to {max} ms, such as 500ms, 10s, 5m, 2h or 1d")))
+    })
+}
+
+/// Like [`millis`], or 0 for none.
 pub(super) fn millis_or_none(text: &str, min: u64, max: u64) -> Read<Option<Duration>> {
-    if text::duration(text, Duration::from_millis(1)) == Some(Duration::ZERO) {
+    if duration::millis(text) == Ok(0) {
         return Ok(None);
     }
     millis(text, min, max).map(Some).map_err(|why| format!("{why}, or 0 to disable"))
@@ -97,6 +106,7 @@ pub(super) fn path(text: &str) -> Read<Option<PathBuf>> {
 
 /// A token that clients send in a header or a query.
 pub(super) fn token(text: &str) -> Read<Option<Secret>> {
+    reference::refuse(text)?;
     let legal = text.len() <= SECRET_BYTES_MAX && text.bytes().all(|b| b.is_ascii_graphic());
     legal
         .then(|| Some(Secret::new(text)))
@@ -105,6 +115,7 @@ pub(super) fn token(text: &str) -> Read<Option<Secret>> {
 
 /// A secret that nodes share.
 pub(super) fn secret(text: &str) -> Read<Option<Secret>> {
+    reference::refuse(text)?;
     let legal = text.len() <= SECRET_BYTES_MAX;
     legal.then(|| Some(Secret::new(text))).ok_or_else(|| format!("must be at most {SECRET_BYTES_MAX} bytes"))
 }
@@ -202,8 +213,8 @@ mod tests {
     #[test]
     fn zero_means_none_only_where_documented() {
         assert_eq!((millis_or_none("0", 10, 100), millis_or_none("0s", 10, 100)), (Ok(None), Ok(None)));
-        assert_eq!(millis_or_none("10", 10, 100), Ok(Some(Duration::from_millis(10))));
-        assert!(millis_or_none("9", 10, 100).is_err() && millis("0", 10, 100).is_err());
+        assert_eq!(millis_or_none("10ms", 10, 100), Ok(Some(Duration::from_millis(10))));
+        assert!(millis_or_none("9ms", 10, 100).is_err() && millis("0", 10, 100).is_err());
     }
 
     #[test]

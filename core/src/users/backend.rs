@@ -9,8 +9,8 @@ use super::json::Node;
 use super::rules::NOTHING;
 use crate::auth::identity::{Identity, Rights};
 use crate::auth::tokens::Permissions;
-use crate::base::text;
 use crate::base::time::rfc_3339;
+use crate::base::{duration, text};
 use crate::model::name::ChannelName;
 use crate::settings::AuthorizeSecrets;
 use crate::webhook::{CALL_TIMEOUT, Url, UrlRequest, UrlResponse, signature};
@@ -52,19 +52,20 @@ impl Endpoint {
         let [url, cache, timeout] =
             node.fields(["url", "cache", "timeout"])?.map(|field| field.and_then(Node::non_null));
         let url = url.ok_or_else(|| node.error("the field \"url\" is missing"))?;
-        let duration = |node: Option<Node>, default, range: std::ops::RangeInclusive<Duration>, expected| {
-            let parse = |given: &str| {
-                text::duration(given, Duration::from_millis(1)).filter(|duration| range.contains(duration))
-            };
-            node.map_or(Ok(default), |node| node.read(expected, parse))
+        let read = |node: Option<Node>, default, parse: fn(&str) -> _, range, allowed| {
+            let Some(node) = node else { return Ok(default) };
+            let millis = duration::within(parse(&node.text()), &range);
+            millis.map(Duration::from_millis).map_err(|error| node.expected(&error.expected(allowed)))
         };
+        let (cache_ms, timeout_ms) = (0..=CACHE_MAX.as_millis() as u64, 1..=TIMEOUT_MAX.as_millis() as u64);
         Ok(Endpoint {
             url: Url::parse(&url.text()).map_err(|why| url.error(why))?,
-            cache: duration(cache, CACHE_DEFAULT, Duration::ZERO..=CACHE_MAX, "a duration from 0 to \"1h\"")?,
-            timeout: duration(
+            cache: read(cache, CACHE_DEFAULT, duration::millis, cache_ms, "a duration from 0 to \"1h\"")?,
+            timeout: read(
                 timeout,
                 TIMEOUT_DEFAULT,
-                Duration::from_millis(1)..=TIMEOUT_MAX,
+                duration::timeout_millis,
+                timeout_ms,
                 "a duration from \"1ms\" to \"5s\"",
             )?,
         })

@@ -16,7 +16,7 @@ use crate::model::channel::Channel;
 use crate::model::feed::Feed;
 use crate::model::name::{ChannelName, NAME_BYTES_MAX, is_segment};
 use crate::model::pattern::Pattern;
-use crate::model::settings::{PartialSettings, SETTINGS, Scope};
+use crate::model::settings::{Context, PartialSettings, SETTINGS, Scope};
 use crate::settings::{BridgeSettings, BridgeSystem, Config};
 
 /// The size limit of `WRS_NAMESPACES`.
@@ -176,8 +176,8 @@ impl Namespace {
             }
         }
         let texts = settings.map(|field| field.map(|field| field.text()));
-        let mut settings =
-            PartialSettings::parse(&FIELDS, &texts, config.send_buffer_bytes_max).map_err(|why| node.error(why))?;
+        let mut settings = PartialSettings::parse(&FIELDS, &texts, Context::new(config.send_buffer_bytes_max, None))
+            .map_err(|why| node.error(why))?;
         if let Some(shared) = &shared
             && shared.read("true or false", text::switch)?
         {

@@ -1,22 +1,10 @@
 //! Warnings about namespaces that are valid, but that probably do not work as intended.
 
-use super::json::Node;
 use super::namespaces::{Namespace, Namespaces};
-use crate::base::duration_scale::Scale;
-use crate::base::text::{self, is_same_name};
+use crate::base::text;
 use crate::model::channel::Channel;
-use crate::model::rate;
 use crate::settings::{Config, NamespaceSource};
 
-/// The paths of the fields that are durations in milliseconds.
-const DURATIONS: [(&[&str], Scale); 6] = [
-    (&["timeout"], Scale::Long),
-    (&["history", "ttl"], Scale::Long),
-    (&["queue", "backoff"], Scale::Medium),
-    (&["queue", "keep"], Scale::Long),
-    (&["authorize", "cache"], Scale::Long),
-    (&["authorize", "timeout"], Scale::Medium),
-];
 /// The smallest history for a stream. A writer sends many small messages per second, and a late reader needs all of them.
 const STREAM_MESSAGES_MIN: u64 = 1_000;
 const STREAM_BYTES_MIN: u64 = 64 << 10;
@@ -32,8 +20,7 @@ pub(crate) fn file_warnings(bytes: &[u8], config: &Config) -> Vec<String> {
 
 /// `namespaces` are the result of parsing `json`. Each warning starts with its place.
 pub(super) fn namespace_warnings(source: &NamespaceSource, json: &str, namespaces: &Namespaces) -> Vec<String> {
-    let mut warnings = unit_warnings(json);
-    warnings.extend(source.unexpanded_variable(json));
+    let mut warnings = Vec::from_iter(source.unexpanded_variable(json));
     for (name, namespace) in namespaces.iter() {
         let Ok(channel) = namespace.settings.complete(Some(&namespace.settings)) else { continue };
         warnings.extend(lifetime_quota(name, namespace, &channel));
@@ -69,26 +56,4 @@ fn short_history(name: &str, namespace: &Namespace, channel: &Channel) -> Option
     Some(format!(
         "{name}.closable: the history is too short for a stream, so a late reader misses its start; set {remedy}"
     ))
-}
-
-/// Warns about the durations in valid namespaces that have no unit and look like seconds, and about ambiguous rates. Each
-/// warning starts with a path.
-fn unit_warnings(json: &str) -> Vec<String> {
-    fn field<'j>(node: &Node<'j>, path: &[&str]) -> Option<Node<'j>> {
-        let (name, rest) = path.split_first()?;
-        let (_, found) = node.entries().ok()?.into_iter().find(|(key, _)| is_same_name(key, name))?;
-        if rest.is_empty() { Some(found) } else { field(&found, rest) }
-    }
-    let mut warnings = Vec::new();
-    for (_, namespace) in Node::root(json).and_then(|root| root.entries()).unwrap_or_default() {
-        warnings.extend(DURATIONS.iter().filter_map(|(path, scale)| {
-            let node = field(&namespace, path)?;
-            Some(node.error(format_args!("the value {}", scale.warning(text::whole(&node.text())?)?)))
-        }));
-        let queue_rate = field(&namespace, &["queue", "rate"]);
-        warnings.extend(
-            queue_rate.and_then(|node| Some(node.error(format_args!("the value {}", rate::warning(&node.text())?)))),
-        );
-    }
-    warnings
 }

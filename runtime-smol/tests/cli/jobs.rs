@@ -276,5 +276,5 @@ fn a_quota_paces_the_jobs_and_a_first_use_reports_an_ignored_delay() {
     assert_eq!(worker.finish().done(), format!("0\n{jobs}"));
 
     let why = node.run(&["pub", "room:new", "--auth", api_token, "--delay", "10m", "a"]).failed(1);
-    assert!(why.contains("ignored --delay"), "{why}");
+    assert!(why.contains("only to work queues"), "{why}");
 }

@@ -731,7 +731,7 @@ fn the_reason_for_a_close_is_reported() {
     let sub = node.start_command(&["sub", &id, &token]);
     node.await_clients(&id, 1);
     // The channel may expire before the response, so only the subscriber's result counts.
-    node.run(&["update", &id, &token, "--timeout", "300"]);
+    node.run(&["update", &id, &token, "--timeout", "300ms"]);
     assert!(sub.finish().failed(1).contains("4408: channel timed out"));
 }
 

@@ -170,17 +170,14 @@ fn the_command_of_a_cancelled_task_is_stopped() {
 }
 
 #[test]
-fn a_delay_without_a_unit_is_in_milliseconds_and_gets_a_warning() {
+fn a_delay_without_a_unit_is_refused() {
     let jobs = Jobs::start("delay", "attempts=1");
-    let warned = jobs.run(&["pub"], &["--delay", "3600000", "a"]);
-    let warning = "wrs: warning: --delay has no unit and was read as 3600000 milliseconds.";
-    assert!(warned.err.starts_with(warning) && warned.err.lines().count() == 1, "{warned:?}");
-    warned.done();
+    assert!(jobs.run(&["pub"], &["--delay", "600", "a"]).failed(2).contains(r#""600s" or "600ms""#));
     for clear in ["3600000ms", "1h", "0"] {
         let published = jobs.run(&["pub"], &["--delay", clear, "b"]);
         assert_eq!((published.code, published.err.as_str()), (Some(0), ""), "{clear}");
     }
-    assert_eq!(jobs.run(&["tasks", "list"], &["--state", "delayed"]).done().lines().count(), 3);
+    assert_eq!(jobs.run(&["tasks", "list"], &["--state", "delayed"]).done().lines().count(), 2);
 }
 
 #[test]

@@ -1,22 +1,20 @@
-//! Warnings go to standard error, and change neither the output nor the exit code.
+//! Durations without a unit, and warnings. Those go to standard error, and change neither the output nor the exit code.
 
 use crate::Node;
 
 #[test]
-fn a_number_that_looks_like_seconds_is_reported_unless_it_has_a_unit() {
+fn a_lifetime_needs_a_unit() {
     let node = Node::start(&[]);
     let [id, token] = node.create("pub-sub");
-    for (command, field) in [
-        (&["create", "pub-sub", "--timeout"][..], "timeout"),
-        (&["create", "pub-sub", "--history-ttl"], "history.ttl"),
-        (&["token", &id, &token, "--may", "send", "--ttl"], "ttl"),
+    for (command, code) in [
+        (&["create", "pub-sub", "--history", "--timeout"][..], 1),
+        (&["update", &id, &token, "--timeout"], 1),
+        (&["create", "pub-sub", "--history-ttl"], 2),
+        (&["token", &id, &token, "--may", "send", "--ttl"], 2),
     ] {
-        let warned = node.run(&[command, &["3600"]].concat());
-        let expected = format!("wrs: warning: The field \"{field}\" has no unit and was read as 3600 milliseconds.");
-        assert!(warned.err.starts_with(&expected) && warned.err.lines().count() == 1, "{warned:?}");
-        assert_eq!(warned.done().split_whitespace().count(), 2);
-        for clear in ["3600ms", "3600s", "60000"] {
-            assert_eq!(node.run(&[command, &[clear]].concat()).err, "", "{field} {clear}");
+        assert!(node.run(&[command, &["3600"]].concat()).failed(code).contains(r#""3600s" or "3600ms""#));
+        for clear in ["3600s", "1h30m", "PT1H"] {
+            assert_eq!(node.run(&[command, &[clear]].concat()).err, "", "{command:?} {clear}");
         }
     }
 }
@@ -33,7 +31,5 @@ fn history_reports_evicted_messages_and_a_position_without_a_unit() {
     let followed = node.run(&["sub", id, token, "--since", "all", "--count", "2"]);
     assert_eq!((followed.out, followed.err), (all.out, all.err));
     assert_eq!(node.run(&["history", id, token]).err, "");
-    let unitless = node.run(&["history", id, token, "--since", "30"]);
-    assert!(unitless.err.contains("Write 30s for seconds, or -30 for the last"), "{unitless:?}");
-    unitless.done();
+    assert!(node.run(&["history", id, token, "--since", "30"]).failed(2).contains(r#""30s" or "30ms""#));
 }

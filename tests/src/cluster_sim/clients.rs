@@ -274,12 +274,11 @@ impl State {
 
 /// The body of a request to create a channel.
 pub(super) fn creation_body(pattern: Pattern, limit: Option<u64>, timeout: Option<u64>, history: bool) -> String {
-    let text = |n: Option<u64>| n.map_or("-1".to_owned(), |n| n.to_string());
     format!(
         "{{\"pattern\":\"{}\",\"clientLimit\":{},\"timeout\":{},\"history\":{history}}}",
         pattern.as_str(),
-        text(limit),
-        text(timeout),
+        limit.map_or("-1".to_owned(), |limit| limit.to_string()),
+        timeout.map_or("-1".to_owned(), |millis| format!("\"{millis}ms\"")),
     )
 }
 

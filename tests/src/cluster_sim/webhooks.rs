@@ -151,7 +151,7 @@ impl World {
     pub(super) fn create_webhooks(&mut self, client_index: usize, mut random: Random) {
         for number in 0..1 + random.below(2) as usize {
             let Some(histories) = &mut self.state.histories else { return };
-            let batch = if random.coin() { r#","batch":{"size":20,"delay":50}"# } else { "" };
+            let batch = if random.coin() { r#","batch":{"size":20,"delay":"50ms"}"# } else { "" };
             let body = format!(r#"{{"url":"http://receiver.example/{number}","since":"all"{batch}}}"#);
             let path = format!("/channels/{}/hooks?token={}", histories.id, histories.token);
             histories.endpoint.webhooks.push(Webhook { reader: histories.readers.len(), ..Webhook::default() });

@@ -151,7 +151,7 @@ pub fn run(seed: u64) -> Result<(), String> {
     let mut settings = settings::variables(&namespaces, seed % 2 == 1);
     // All clients have the same address.
     settings.retain(|setting| !setting.starts_with("WRS_MAX_"));
-    settings.extend([format!("WRS_MAX_CLIENTS={}", 2 * CLIENTS), format!("WRS_DRAIN_TIMEOUT={timeout_ms}")]);
+    settings.extend([format!("WRS_MAX_CLIENTS={}", 2 * CLIENTS), format!("WRS_DRAIN_TIMEOUT={timeout_ms}ms")]);
     let count = if seed % 4 < 2 { 3 } else { 1 };
     let servers: Box<dyn Servers> = match seed % 2 {
         0 => Box::new(start_distant_nodes(count, &settings, MILLI, Config::default().protocol, seed)?),

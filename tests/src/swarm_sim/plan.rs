@@ -204,9 +204,10 @@ impl Spec {
     }
 
     pub(super) fn settings(&self, history_size: u64) -> Value {
-        let mut settings = json!({"pattern": "pub-sub", "timeout": self.timeout / MILLI});
+        let mut settings = json!({"pattern": "pub-sub", "timeout": format!("{}ms", self.timeout / MILLI)});
         if self.has_history() {
-            settings["history"] = json!({"size": history_size, "ttl": HISTORY_TTL / MILLI, "bytes": "16MiB"});
+            settings["history"] =
+                json!({"size": history_size, "ttl": format!("{}ms", HISTORY_TTL / MILLI), "bytes": "16MiB"});
         } else if self.has(Feature::Queue) {
             settings["pattern"] = "work-queue".into();
             settings["queue"] = json!({"lease": "3s", "attempts": -1});

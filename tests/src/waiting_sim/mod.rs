@@ -79,7 +79,7 @@ impl Setup {
         namespaces["timedjobs"] = namespaces["jobs"].clone();
         let timed = ["timed", "timedjobs", "room", "user", "stream"];
         for name in &timed[..if self.is_unedited { 2 } else { timed.len() }] {
-            namespaces[name]["timeout"] = (self.timeout / MILLI).into();
+            namespaces[name]["timeout"] = format!("{}ms", self.timeout / MILLI).into();
         }
         if self.is_relays {
             let all = namespaces.as_object_mut().unwrap();

@@ -105,7 +105,7 @@ fn write(folder: &Path, name: &str, stops: bool) -> Value {
     for text in ["evicted", "first"] {
         _ = post("log:open/messages", text);
     }
-    post("log:open/messages?user=ada&name=chat", "annotated");
+    post("log:open/messages", "annotated");
     call(&server, "POST", "/channels/log:open/messages", Some("key"), "last");
 
     create("log:closed", json!({"pattern": "pub-sub", "durable": true, "closable": true}));

@@ -134,7 +134,7 @@ fn write(folder: &Path, names: &[&str], snapshot_length: usize) -> Value {
     }
     cluster.ready();
     let server = cluster.node(0);
-    let history = json!({ "size": 7, "ttl": 60_000, "bytes": 65_536 });
+    let history = json!({ "size": 7, "ttl": "1m", "bytes": 65_536 });
     let bodies = ["echo", "pub-sub", "push-pull", "req-repl", "fan-in-out"].into_iter().flat_map(|pattern| {
         [json!({ "pattern": pattern }), json!({ "pattern": pattern, "timeout": -1, "clientLimit": 3 })]
     });

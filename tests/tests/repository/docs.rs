@@ -19,7 +19,7 @@ its dashes. A flag overrides a variable, which overrides the file. An empty valu
 is invalid, the program prints a one-line error and exits with code 2. `wrs settings` prints this list.
 
 Whitespace and quotes around a value are ignored. BYTES accepts units (`64KiB`, `64K`, `10MB`). Durations accept units too (`500ms`, `10s`,
-`5m`, `2h`, `1d`). **Without a unit, MS is in milliseconds and SECONDS is in seconds.** Separate list items with spaces or commas. Flags shown
+`5m`, `2h`, `1d`). **TIME needs a [unit](api.md#durations), and MS is in milliseconds unless it has one.** Separate list items with spaces or commas. Flags shown
 without a value are booleans, and also accept `true`/`false`, `yes`/`no`, `on`/`off` or `1`/`0`.
 ";
 

@@ -116,7 +116,7 @@ fn pings_are_answered() {
 #[test]
 fn an_idle_client_is_pinged() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_PING_INTERVAL=150"]);
+        let server = runtime.start(&["WRS_PING_INTERVAL=150ms"]);
         let channel = server.channel("echo");
         let start = Instant::now();
         let mut client = server.join(&channel);
@@ -128,7 +128,7 @@ fn an_idle_client_is_pinged() {
 #[test]
 fn a_silent_client_is_dropped_with_1008() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_PING_INTERVAL=150"]);
+        let server = runtime.start(&["WRS_PING_INTERVAL=150ms"]);
         let channel = server.channel("echo");
         let start = Instant::now();
         let mut http = server.http();
@@ -150,7 +150,7 @@ fn a_silent_client_is_dropped_with_1008() {
 #[test]
 fn a_client_that_only_acknowledges_is_dropped() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_PING_INTERVAL=300"]);
+        let server = runtime.start(&["WRS_PING_INTERVAL=300ms"]);
         let channel = server.channel("pub-sub");
         let mut proxy = server.http();
         proxy.write(wrs_tests::real::upgrade_request(&channel.path(""), &[("X-Forwarded-For", "192.0.2.1")]));
@@ -167,7 +167,7 @@ fn a_client_that_only_acknowledges_is_dropped() {
 #[test]
 fn a_client_that_answers_pings_stays() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_PING_INTERVAL=700"]);
+        let server = runtime.start(&["WRS_PING_INTERVAL=700ms"]);
         let channel = server.channel("echo");
         let mut client = server.join(&channel);
         for _ in 0..4 {
@@ -191,7 +191,7 @@ fn a_client_that_answers_pings_stays() {
 fn a_frozen_server_drops_nobody() {
     scenario(|runtime| {
         const INTERVAL: Duration = Duration::from_millis(800);
-        let server = runtime.start(&["WRS_PING_INTERVAL=800"]);
+        let server = runtime.start(&["WRS_PING_INTERVAL=800ms"]);
         let channel = server.channel("pub-sub");
         let mut clients: Vec<Ws> = (0..20)
             .map(|_| {
@@ -225,7 +225,7 @@ fn a_frozen_server_drops_nobody() {
 fn a_large_message_on_a_slow_connection_drops_no_client() {
     scenario(|runtime| {
         const SIZE: usize = 3 << 20;
-        let server = runtime.start(&["WRS_PING_INTERVAL=800", "WRS_MAX_MESSAGE_SIZE=4MiB"]);
+        let server = runtime.start(&["WRS_PING_INTERVAL=800ms", "WRS_MAX_MESSAGE_SIZE=4MiB"]);
         let channel = server.channel("pub-sub");
         // Built in advance with a zero mask, because a busy machine may take longer than two intervals to mask it.
         let frame = [&b"\x82\xFF"[..], &(SIZE as u64).to_be_bytes(), &[0; 4], &vec![b'x'; SIZE]].concat();

@@ -124,7 +124,7 @@ fn a_request_in_progress_completes() {
 #[test]
 fn a_client_that_never_reads_cannot_hold_up_the_exit() {
     scenario(|runtime| {
-        let mut server = runtime.start(&["WRS_DRAIN_TIMEOUT=500"]);
+        let mut server = runtime.start(&["WRS_DRAIN_TIMEOUT=500ms"]);
         let channel = server.channel("pub-sub");
         let mut sender = server.join_as(&channel, "&echo=false");
         let _deaf = server.join(&channel);

@@ -175,7 +175,7 @@ fn since_selects_where_reading_begins() {
         let server = runtime.start(&[]);
         let channel = server.create(r#"{"pattern":"pub-sub","history":true}"#);
         let cursors = publish(&server, &channel, numbers(1..=7));
-        // Make every message older than a millisecond, so that `since=1` matches none.
+        // Make every message older than a millisecond, so that `since=1ms` matches none.
         thread::sleep(Duration::from_millis(20));
         for transport in TRANSPORTS {
             let default = if transport == Transport::Poll { 7 } else { 0 };
@@ -188,7 +188,7 @@ fn since_selects_where_reading_begins() {
                 ("-0", 0),
                 ("10m", 7),
                 ("30s", 7),
-                ("1", 0),
+                ("1ms", 0),
                 (&cursors[3], 3),
                 (&cursors[6], 0),
                 (&moved(&cursors[0], -1), 7),
@@ -309,7 +309,7 @@ fn messages_are_evicted_by_count_size_and_age() {
         let after = server.get(&small.below("messages", &format!("&since={before}"))).json();
         assert_eq!((&after["resume"], &after["lost"], &after["data"]), (&json!("gap"), &json!(1), &json!([])));
 
-        let short = server.create(r#"{"pattern":"pub-sub","history":{"ttl":300}}"#);
+        let short = server.create(r#"{"pattern":"pub-sub","history":{"ttl":"300ms"}}"#);
         let cursors = publish(&server, &short, numbers(1..=2));
         until("both messages have expired", || (read(&short)["data"] == json!([])).then_some(()));
         let newest = server.get(&short.below("messages", &format!("&since={}", cursors[1]))).json();
@@ -705,7 +705,7 @@ fn since_takes_a_time_and_rejects_a_unix_timestamp() {
         let get = |path: &str, since: String| server.get(&channel.below(path, &format!("&since={since}")));
         assert_eq!(get("messages", wrs_core::unstable::time::rfc_3339(now + minute)).json()["data"], json!([]));
         for (path, timestamp) in [("messages", now.as_secs().to_string()), ("stream", now.as_millis().to_string())] {
-            assert!(get(path, timestamp).problem(400).contains("not a Unix timestamp"));
+            assert!(get(path, timestamp).problem(400).contains("with a unit"));
         }
     });
 }

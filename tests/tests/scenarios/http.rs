@@ -239,7 +239,7 @@ fn garbage_is_refused_and_harmless() {
 #[test]
 fn a_slowly_sent_head_times_out() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_HANDSHAKE_TIMEOUT=400"]);
+        let server = runtime.start(&["WRS_HANDSHAKE_TIMEOUT=400ms"]);
         let mut http = server.http();
         let start = Instant::now();
         http.write("GET /channels HTTP/1.1\r\nHost: a\r\n");
@@ -259,7 +259,7 @@ fn a_slowly_sent_head_times_out() {
 #[test]
 fn a_slowly_sent_body_times_out() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_HANDSHAKE_TIMEOUT=400"]);
+        let server = runtime.start(&["WRS_HANDSHAKE_TIMEOUT=400ms"]);
         let mut http = server.http();
         let start = Instant::now();
         http.write("POST /channels HTTP/1.1\r\nHost: a\r\nContent-Length: 50000\r\n\r\n");
@@ -278,7 +278,7 @@ fn a_slowly_sent_body_times_out() {
 #[test]
 fn a_silent_connection_is_closed() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_HANDSHAKE_TIMEOUT=200"]);
+        let server = runtime.start(&["WRS_HANDSHAKE_TIMEOUT=200ms"]);
         let start = Instant::now();
         let mut http = server.http();
         http.read().problem(408);
@@ -309,7 +309,7 @@ fn resets_do_not_affect_later_connections() {
 #[test]
 fn an_idle_connection_is_closed() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=300", "WRS_HANDSHAKE_TIMEOUT=5000"]);
+        let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=300ms", "WRS_HANDSHAKE_TIMEOUT=5000"]);
         let mut http = server.http();
         let start = Instant::now();
         assert_eq!(http.call("GET", "/healthz", "").status, 200);
@@ -353,7 +353,7 @@ fn a_frozen_server_serves_the_requests_that_arrived_meanwhile() {
 #[test]
 fn a_server_frozen_while_responding_completes_its_responses() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=200"]);
+        let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=200ms"]);
         for round in 0..10 {
             let mut asking: Vec<_> = (0..60).map(|_| server.http()).collect();
             for http in &mut asking {

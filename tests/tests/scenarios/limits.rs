@@ -385,7 +385,7 @@ fn a_response_that_is_read_steadily_does_not_time_out() {
 #[ignore = "long: scripts/test-long"]
 fn a_response_that_is_read_too_slowly_times_out() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=700"]);
+        let server = runtime.start(&["WRS_KEEPALIVE_TIMEOUT=700ms"]);
         for _ in 0..500 {
             server.channel("echo");
         }

@@ -350,7 +350,7 @@ fn a_posted_message_prolongs_a_channel() {
         let server = runtime.start(&[]);
         let mut http = server.http();
         let bodies = [
-            r#"{"pattern":"pub-sub","timeout":600000,"history":true}"#,
+            r#"{"pattern":"pub-sub","timeout":"10m","history":true}"#,
             r#"{"pattern":"pub-sub","timeout":600000}"#,
             r#"{"pattern":"echo","timeout":600000}"#,
         ];

@@ -131,7 +131,7 @@ fn the_cluster_port_in_use_is_exit_1() {
 #[test]
 fn a_stopped_node_restarts_immediately_on_its_ports() {
     scenario(|runtime| {
-        const SETTINGS: [&str; 1] = ["WRS_DRAIN_TIMEOUT=400"];
+        const SETTINGS: [&str; 1] = ["WRS_DRAIN_TIMEOUT=400ms"];
         let mut server = runtime.start(&SETTINGS);
         for (round, signal) in ["KILL", "TERM", "KILL", "TERM", "KILL"].into_iter().enumerate() {
             let channel = server.channel("pub-sub");

@@ -80,7 +80,7 @@ fn a_message_that_gets_an_error_also_prolongs_a_channel() {
 #[test]
 fn a_silent_client_does_not_prolong_a_channel() {
     scenario(|runtime| {
-        let server = runtime.start(&["WRS_PING_INTERVAL=700"]);
+        let server = runtime.start(&["WRS_PING_INTERVAL=700ms"]);
         let channel = with_timeout(&server, 2_000);
         let start = Instant::now();
         let mut client = server.join(&channel);

@@ -133,7 +133,7 @@ fn garbage_on_the_tls_port_is_harmless() {
 fn a_handshake_that_takes_too_long_is_cut_off() {
     scenario(|runtime| {
         let certificate = Certificate::new();
-        let server = encrypted(runtime, &certificate, &["WRS_HANDSHAKE_TIMEOUT=300"]);
+        let server = encrypted(runtime, &certificate, &["WRS_HANDSHAKE_TIMEOUT=300ms"]);
         let start = std::time::Instant::now();
         let mut stream = Stream::plain(server.port);
         stream.write_all(b"\x16\x03\x01\x02\x00\x01\x00").unwrap();

@@ -33,7 +33,9 @@ use crate::protocol::io::Io;
 use crate::protocol::joining::{Candidate, Joiner};
 use crate::protocol::keys::StoredKeys;
 use crate::protocol::refusal_state::Caller;
-use crate::protocol::request::{channel, check_delay, check_task_name, message_meta, not_serving, task_group};
+use crate::protocol::request::{
+    channel, check_delay, check_task_name, message_meta, not_serving, refuse_task_options, task_group,
+};
 use crate::users::{Access, NOTHING, Principal};
 
 /// The work of a delivery to one subscriber, in bytes copied.
@@ -262,6 +264,7 @@ impl Batch {
             // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
             (_, ChannelRef::Name(name)) if self.absent.get(&name).is_some() => return Ok(Started::Absent(name)),
             (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => {
+                refuse_task_options(entry.delay_ms, entry.group.as_ref(), entry.replaces)?;
                 let message = std::iter::once((entry.kind, &entry.payload[..]));
                 let keys = StoredKeys::of_absent(io, (principal, &name), entry.key, self.request.wants_strict_keys);
                 let (client, batch) = ((ID, *conn, *from), (keys.options(), meta.borrowed()));

@@ -22,7 +22,7 @@ use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::model::channel::Channel;
 use crate::model::feed::{Feed, FeedKey};
 use crate::model::name::ChannelName;
-use crate::model::settings::{PartialSettings, UpdateError};
+use crate::model::settings::{Context, PartialSettings, UpdateError};
 use crate::peer_message::Tally;
 use crate::protocol::io::Io;
 use crate::protocol::outcomes::CATALOGUE_FULL;
@@ -128,11 +128,12 @@ impl Management {
         request: &HttpRequest,
         name: ChannelName,
     ) -> Result<(), Problem> {
-        let (given, feed) = api::put_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
+        let catalogue = io.broker.catalogue();
+        let current = catalogue.find(name.as_str()).and_then(|id| catalogue.get(id)).map(|entry| &entry.channel);
+        let context = Context::new(io.cx.config.send_buffer_bytes_max, current);
+        let namespace = io.broker.namespaces().get(name.namespace()).map(|namespace| &namespace.settings);
+        let (given, mut settings, feed) = api::put_settings(&request.head.headers, request.body, context, namespace)?;
         let feed = feed.map(|text| parse_feed(io, request, &text)).transpose()?;
-        let namespace = io.broker.namespaces().get(name.namespace());
-        let mut settings =
-            given.complete(namespace.map(|namespace| &namespace.settings)).map_err(Problem::bad_request)?;
         if let Some(feed) = feed {
             settings = make_feed(settings, &name, feed, given.timeout_ms.is_some())?;
         }

@@ -16,7 +16,7 @@ use crate::base::id::ChannelId;
 use crate::base::versions::{FEATURE_UPDATES_SINCE, UPDATES_SINCE};
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::feed::{Feed, FeedKey};
-use crate::model::settings::UpdateError;
+use crate::model::settings::{Context, UpdateError};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::protocol::outcomes::add_warnings;
@@ -65,7 +65,8 @@ impl Management {
         id: ChannelId,
     ) -> Result<(), Problem> {
         authorize_manager(io, request, id)?;
-        let mut patch = api::patch_settings(&request.head.headers, request.body, io.cx.config.send_buffer_bytes_max)?;
+        let context = Context::new(io.cx.config.send_buffer_bytes_max, Some(channel(io.broker, id)?));
+        let mut patch = api::patch_settings(&request.head.headers, request.body, context)?;
         let warnings = io.broker.check_update(channel(io.broker, id)?, &mut patch.given, patch.inherits)?;
         add_warnings(io, request.conn(), warnings);
         let feed = patch.feed.as_deref().map(|text| Feed::parse(text, FeedKey(0)));

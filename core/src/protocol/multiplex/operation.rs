@@ -116,13 +116,7 @@ impl From<Problem> for Box<Invalid> {
     }
 }
 
-/// The names of [`Fields`].
-const FIELD_NAMES: [&str; 17] = [
-    "op", "id", "channel", "token", "since", "echo", "pull", "data", "type", "name", "key", "delay", "group",
-    "pipeline", "state", "resent", "replace",
-];
-
-/// Fields are read in a second step, so that an error can name the operation's `id`.
+/// Fields are read in a second step, so that an error can name the operation's `id`. `OPERATION_FIELDS` lists their names.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Fields<'a> {
@@ -161,21 +155,21 @@ pub(super) fn parse(text: &[u8], config: &Config, now: Duration) -> Parsed {
         Err(error) => return parse_refused(text, error, config, now),
     };
     let id = fields.id.map(check_id).transpose()?;
-    fields.operation(id.map(ToOwned::to_owned), config, now).map_err(|problem| {
-        let id = id.map(ToOwned::to_owned);
-        let channel = string_field("channel", fields.channel).ok().flatten();
-        Box::new(Invalid { id, channel: channel.map(|channel| echo_channel(&channel)), problem })
-    })
+    fields.operation(id.map(ToOwned::to_owned), config, now).map_err(|problem| fields.invalid(problem))
 }
 
 /// Parses a frame that is invalid JSON, repeats a field, or has unknown fields.
 #[cold]
 fn parse_refused(text: &[u8], error: serde_json::Error, config: &Config, now: Duration) -> Parsed {
     let error = match serde_json::from_slice::<&RawValue>(text) {
-        Ok(object) => match unknown_fields::remove(object.get(), &FIELD_NAMES) {
-            Some((known, warnings)) => {
+        Ok(object) => match unknown_fields::remove(object.get()) {
+            Some((known, Ok(warnings))) => {
                 return Ok(Operation::WithWarnings(Box::new((warnings, parse(known.as_bytes(), config, now)))));
             }
+            Some((known, Err(problem))) => match serde_json::from_str::<Fields>(&known) {
+                Ok(fields) => return Err(fields.invalid(problem)),
+                Err(repeated) => repeated,
+            },
             None => error,
         },
         Err(syntax) => syntax,
@@ -218,6 +212,12 @@ pub(super) fn parse_since(text: &str, now: Duration) -> Result<Since, Problem> {
 }
 
 impl Fields<'_> {
+    fn invalid(&self, problem: Problem) -> Box<Invalid> {
+        let id = self.id.and_then(|id| check_id(id).ok()).map(ToOwned::to_owned);
+        let channel = string_field("channel", self.channel).ok().flatten();
+        Box::new(Invalid { id, channel: channel.map(|channel| echo_channel(&channel)), problem })
+    }
+
     fn operation(&self, id: OperationId, config: &Config, now: Duration) -> Result<Operation, Problem> {
         let action = match &*required("op", self.op)? {
             "ping" => return Ok(Operation::Ping(id)),
@@ -235,7 +235,6 @@ impl Fields<'_> {
                 ChannelAction::Publish(JsonMessage::parse(
                     MessageFields { data, kind, name, key, resent, delay, group, replace },
                     config,
-                    now,
                 )?)
             }
             _ => {
@@ -318,10 +317,11 @@ mod tests {
 
     #[test]
     fn only_unknown_fields_get_warnings() {
-        let all =
-            FIELD_NAMES.map(|name| format!("\"{name}\":{}", if name == "op" { "\"ping\"" } else { "1" })).join(",");
+        let all = crate::api::request_warnings::OPERATION_FIELDS
+            .map(|name| format!("\"{name}\":{}", if name == "op" { "\"ping\"" } else { "1" }))
+            .join(",");
         assert!(matches!(read(&format!("{{{all}}}")), Ok(Operation::Ping(Some(_)))));
-        let Ok(Operation::WithWarnings(parsed)) = read(&format!("{{\"sinse\":{{}},{all}}}")) else { panic!() };
+        let Ok(Operation::WithWarnings(parsed)) = read(&format!("{{\"colour\":{{}},{all}}}")) else { panic!() };
         assert!(matches!(&*parsed, (warnings, Ok(Operation::Ping(Some(_)))) if warnings.len() == 1), "{parsed:?}");
         assert!(read(r#"{"sinse":1,"op":"ping""#).is_err() && read(r#"{"op":"ping","op":"ping"}"#).is_err());
     }

@@ -23,7 +23,7 @@ use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
 use crate::protocol::io::Io;
 use crate::protocol::keys::StoredKeys;
-use crate::protocol::request::{check_delay, check_task_name, message_meta, task_group};
+use crate::protocol::request::{check_delay, check_task_name, message_meta, refuse_task_options, task_group};
 use crate::users::Access;
 
 impl Session<'_, '_> {
@@ -41,6 +41,7 @@ impl Session<'_, '_> {
         let grant = match access {
             Access::Granted(grant) => grant,
             Access::Create(name) if self.io.broker.is_publish_dropped(&name) => {
+                refuse_task_options(message.delay_ms, message.group.as_ref(), message.replaces)?;
                 let user = self.client.principal.identity().map(|identity| &**identity.user());
                 let meta = MetaRef { user, name: message.name.as_deref() };
                 let message = std::iter::once((message.kind, &message.payload[..]));

@@ -21,6 +21,7 @@ use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{PusherOperation, Response};
 use crate::base::boxed_map::BoxedMap;
+use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
 use crate::base::pending_peers::PendingPeers;
 use crate::base::text;
@@ -362,7 +363,8 @@ impl Pusher {
     /// Returns the client that does not receive the event.
     fn check_event(io: &Io, event: &codec::Event) -> Result<ClientId, Problem> {
         if let Some(name) = event.channels.iter().find(|name| codec::Kind::of(name).is_none()) {
-            return Err(Problem::bad_request(format!("Invalid channel name {:?}.", text::shorten(name))));
+            let detail = format!("Invalid channel name {:?}.", text::shorten(name));
+            return Err(Problem::bad_request(detail).coded(ErrorCode::BadName));
         }
         let limit = io.cx.config.message_bytes_max;
         if event.data.len() > limit {

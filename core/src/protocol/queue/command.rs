@@ -1,7 +1,5 @@
 //! Parses the commands that a worker sends on its WebSocket.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use wrs_storage::protocol::Operation;
@@ -36,8 +34,8 @@ fn including_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&
     Deserialize::deserialize(deserializer).map(Some)
 }
 
-/// The error is the reason with which the WebSocket is closed. `now` is the time since the Unix epoch.
-pub(super) fn parse(kind: Kind, payload: &[u8], now: Duration) -> Result<Operation, &'static str> {
+/// The error is the reason with which the WebSocket is closed.
+pub(super) fn parse(kind: Kind, payload: &[u8]) -> Result<Operation, &'static str> {
     // Serde would also read a struct from an array.
     if kind != Kind::Text || !payload.trim_ascii_start().starts_with(b"{") {
         return Err(NOT_A_COMMAND);
@@ -45,7 +43,8 @@ pub(super) fn parse(kind: Kind, payload: &[u8], now: Duration) -> Result<Operati
     let lease = |text| LeaseText::parse(text).ok_or("invalid lease");
     let fields: Fields = serde_json::from_slice(payload).map_err(|_| NOT_A_COMMAND)?;
     let delay_ms = |delay: Option<&RawValue>| {
-        DELAY.in_field(delay.map(RawValue::get), now).map_err(|_| r#""delay" must be a duration from 0 to "30d""#)
+        let millis = DELAY.in_field(delay.map(RawValue::get));
+        millis.map_err(|_| r#""delay" must be a duration from 0 to "30d" with a unit, such as "600s" or "600ms""#)
     };
     if [fields.ack, fields.nack, fields.extend, fields.release].iter().flatten().count() > 1 {
         return Err(NOT_A_COMMAND);
@@ -68,9 +67,9 @@ pub(super) fn parse(kind: Kind, payload: &[u8], now: Duration) -> Result<Operati
             Ok(Operation::GiveBack { lease: lease(text)?, delay_ms: delay_ms(delay)?.unwrap_or(0) })
         }
         Fields { extend: Some(text), delay: None, dead: None, error: None, stack: None, lease_for, .. } => {
-            let lease_ms = LEASE_FOR
-                .in_field(lease_for.map(RawValue::get), now)
-                .map_err(|_| r#""for" must be a duration from "1s" to "12h""#)?;
+            let lease_ms = LEASE_FOR.in_field(lease_for.map(RawValue::get)).map_err(
+                |_| r#""for" must be a duration from "1s" to "12h" with a unit, such as "600s" or "1500ms""#,
+            )?;
             Ok(Operation::Extend { lease: lease(text)?, lease_ms })
         }
         _ => Err(NOT_A_COMMAND),

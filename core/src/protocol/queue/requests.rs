@@ -23,7 +23,7 @@ use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
 use crate::protocol::request::{
-    HttpRequest, authenticate, is_queue, needs_upgrade, require_api_token, require_controls, require_tasks, wall_clock,
+    HttpRequest, authenticate, is_queue, needs_upgrade, require_api_token, require_controls, require_tasks,
 };
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
@@ -222,7 +222,7 @@ impl Requests {
             }
         };
         let mut warnings = Warnings::default();
-        let wanted = action.read(request.query(), request.body, wall_clock(io), &mut warnings)?;
+        let wanted = action.read(request.query(), request.body, &mut warnings)?;
         if matches!(&wanted, QueueRequest::Lease { acks: Some(acks), .. } if !acks.is_empty()) {
             check_ack_rule(io, request, &principal, &channel)?;
         }

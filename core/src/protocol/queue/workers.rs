@@ -23,7 +23,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::admission::{Handshake, Handshakes};
 use crate::protocol::frames;
 use crate::protocol::io::{AdapterTimer, Io};
-use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, wall_clock};
+use crate::protocol::request::{HttpRequest, SHUTTING_DOWN};
 use crate::transport::websocket::{Incoming, Interrupt};
 use crate::transport::{ClientInfo, ClientOptions};
 
@@ -133,13 +133,13 @@ impl Workers {
         let key = io.transport.client(conn).map(|client| Key::of(client.sender.client));
         let Some(worker) = key.and_then(|key| self.workers.get_mut(&key)) else { return incoming.length() };
         let interrupt = loop {
-            let (now, unix_time) = (io.cx.now, wall_clock(io));
+            let now = io.cx.now;
             let Some(mut reader) = io.transport.reader(io.cx.config, conn) else { return incoming.length() };
             if !incoming.is_empty() && !worker.accepts_commands() {
                 reader.wait_until(now + PAUSE_INTERVAL);
                 break Interrupt::End;
             }
-            match reader.next(now, &mut incoming, |message| command::parse(message.kind, &message.payload, unix_time)) {
+            match reader.next(now, &mut incoming, |message| command::parse(message.kind, &message.payload)) {
                 Ok(Ok(command)) => worker.execute(io, &mut self.index, command),
                 Ok(Err(reason)) => break Interrupt::Fault(Fault { code: BAD_COMMAND, reason }),
                 Err(Interrupt::Ping(payload)) => frames::send_pong(io, conn, &payload),

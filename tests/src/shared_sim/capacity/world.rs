@@ -43,7 +43,7 @@ impl Limits {
     pub const HIGH: Limits = Limits { size: 1_000, bytes: 1 << 20, ttl: 86_400_000 };
 
     pub fn to_json(self) -> Value {
-        json!({"size": self.size, "bytes": self.bytes, "ttl": self.ttl})
+        json!({"size": self.size, "bytes": self.bytes, "ttl": format!("{}ms", self.ttl)})
     }
 
     /// The newest rows that are within the limits at this time.

@@ -25,25 +25,25 @@ pub fn initial_count(key: &str) -> u64 {
 pub fn namespaces() -> Value {
     json!({
         "room": {
-            "pattern": "pub-sub", "timeout": "10m", "history": {"size": 5, "ttl": 300_000}, "presence": true, "presenceState": true,
+            "pattern": "pub-sub", "timeout": "10m", "history": {"size": 5, "ttl": "5m"}, "presence": true, "presenceState": true,
             "maxChannelsPerUser": initial_count("maxChannelsPerUser"),
             "maxMessageSize": initial_quota("maxMessageSize"),
             "maxMessageRate": initial_count("maxMessageRate"),
             "allow": [{"channels": "room:*", "may": ["receive", "send"]}],
         },
         "news": {
-            "pattern": "pub-sub", "timeout": "30s", "history": {"size": 1, "ttl": 20_000}, "wildcards": true,
+            "pattern": "pub-sub", "timeout": "30s", "history": {"size": 1, "ttl": "20s"}, "wildcards": true,
             "allow": [
                 {"channels": ["news:*", "news:top"], "may": ["receive"], "anonymous": true},
                 {"channels": "news:*", "may": ["send"]},
             ],
         },
         "stream": {
-            "pattern": "pub-sub", "timeout": "30s", "history": {"size": 20, "ttl": 300_000, "bytes": 200}, "closable": true,
+            "pattern": "pub-sub", "timeout": "30s", "history": {"size": 20, "ttl": "5m", "bytes": 200}, "closable": true,
             "allow": [{"channels": "stream:{sub}:*", "may": ["receive", "send"]}],
         },
         "private": {
-            "pattern": "pub-sub", "timeout": "1d", "history": {"size": 200, "ttl": 300_000}, "presence": true,
+            "pattern": "pub-sub", "timeout": "1d", "history": {"size": 200, "ttl": "5m"}, "presence": true,
             "authorize": {"url": format!("http://{BACKEND}/")},
         },
     })

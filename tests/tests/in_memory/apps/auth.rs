@@ -382,7 +382,7 @@ fn the_old_secret_and_another_user_claim_work_and_an_unexpected_audience_does_no
 
 /// Opens a client of each single-channel transport on both shards, lets `end` end their token, and checks how they notice.
 fn check_all_transports_end(end: impl FnOnce(&mut App), code: &str) {
-    let mut app = start(&["WRS_JWT_LEEWAY=2"]);
+    let mut app = start(&["WRS_JWT_LEEWAY=2s"]);
     let mut claims = all_rights();
     let bystander = app.jwt("bob", &claims);
     claims["exp"] = json!(app.node.seconds() + 10);

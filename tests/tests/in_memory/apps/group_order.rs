@@ -318,10 +318,10 @@ fn the_mutant_that_overtakes_refused_tasks_is_noticed() {
 }
 
 #[test]
-fn a_batch_for_a_channel_that_is_no_queue_ignores_its_groups() {
+fn a_batch_for_a_channel_that_is_no_queue_refuses_its_groups() {
     let mut app = start(&[]);
     let message = json!({"channels": ["room:a"], "data": "x", "group": "a"});
     let text = json!({"messages": [message, message]}).to_string();
     let response = body(&app.request("POST", "/messages", API_TOKEN, "", &text));
-    assert_eq!((&response["failed"], response["data"][1].get("group")), (&json!(0), None));
+    assert_eq!((&response["failed"], response["data"][1].get("group")), (&json!(2), None));
 }

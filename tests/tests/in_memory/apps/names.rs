@@ -130,9 +130,9 @@ fn put_takes_omitted_settings_from_the_namespace() {
 }
 
 #[test]
-fn post_ignores_name_and_presence() {
+fn post_ignores_the_name_and_presence_of_a_response() {
     let mut app = start(&[]);
-    let plain = app.manage("POST", "/channels", r#"{"pattern":"pub-sub","name":"game:1","presence":"maybe"}"#);
+    let plain = app.manage("POST", "/channels", r#"{"pattern":"pub-sub","name":"game:1","presence":false}"#);
     assert_eq!(["name", "presence", "slow", "sendBuffer"].map(|field| plain.get(field)), [None; 4]);
     let skipping = app.manage("POST", "/channels", r#"{"pattern":"pub-sub","slow":"skip","sendBuffer":"8KiB"}"#);
     let shown = app.request("GET", &format!("/channels/{}", skipping["id"].as_str().unwrap()), "", "", "");

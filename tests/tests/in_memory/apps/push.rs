@@ -194,7 +194,8 @@ fn the_fields_of_histories_and_of_queues_do_not_mix() {
         json!({"concurrency": 0}),
         json!({"concurrency": 257}),
         json!({"timeout": "16m"}),
-        json!({"timeout": 20}),
+        json!({"timeout": "20ms"}),
+        json!({"timeout": 5_000}),
     ] {
         assert_eq!(jobs.try_hook(fields.clone()).0, 400, "{fields}");
     }
@@ -203,13 +204,11 @@ fn the_fields_of_histories_and_of_queues_do_not_mix() {
     assert_eq!(jobs.error("POST", &format!("{}/replay?since=all", hooks[0])), "409 work-queue");
     let changed = jobs.ok("PUT", &hooks[0], r#"{"concurrency":9}"#)["data"].take();
     assert_eq!((&changed["concurrency"], &changed["timeout"]), (&json!(9), &json!(300_000)));
+    jobs.ok("PUT", &hooks[0], &json!({"timeout": changed["timeout"], "state": changed["state"]}).to_string());
 
     let mut app = start(&[]);
     let (history, token) = create(&mut app, &json!({"pattern": "pub-sub", "history": true}));
     let fields = json!({"url": "https://receiver.example", "verify": false, "concurrency": 0}).to_string();
     let created = body(&app.request("POST", &format!("{history}/hooks?auth={API_TOKEN}"), &token, "", &fields));
-    assert!(
-        created["warnings"][0].as_str().unwrap().contains("only to work queues")
-            && created["data"].get("concurrency").is_none()
-    );
+    assert!(created["status"] == 400 && created["detail"].as_str().unwrap().contains("only to work queues"));
 }

@@ -218,7 +218,7 @@ fn invalid_requests_are_refused_and_change_nothing() {
     let mut jobs = Jobs::new(json!({"size": 2, "bytes": 100}));
     jobs.add(&["one", "two"]);
     let task = jobs.lease("").remove(0);
-    let parameters = ["limit=0", "limit=1001", "limit=x", "wait=61s", "wait=-1", "for=999", "for=13h"];
+    let parameters = ["limit=0", "limit=1001", "limit=x", "wait=61s", "wait=-1", "for=999ms", "for=13h"];
     let mut targets = parameters.map(|query| format!("/leases?{query}")).to_vec();
     targets.extend(["nack?delay=31d", "nack?dead=maybe", "extend?for=0"].map(|action| of(&task, action)));
     targets.extend(["/messages?delay=31d", "/messages?delay=soon", "/leases/x/ack", "/dead/x/retry"].map(String::from));
@@ -274,7 +274,7 @@ fn options_in_the_body_are_applied() {
     let requests = [
         ("nack", r#"{"dead":true}"#),
         ("nack", "delay=10m"),
-        ("nack?delay=60000", r#"{"delay":"1m"}"#),
+        ("nack?delay=60s", r#"{"delay":"1m"}"#),
         ("extend", r#"{"for":"1h"}"#),
     ];
     for (task, (action, text)) in tasks.iter().zip(requests) {
@@ -285,31 +285,32 @@ fn options_in_the_body_are_applied() {
 }
 
 #[test]
-fn an_option_that_does_not_apply_gets_a_warning() {
+fn an_option_that_does_not_apply_is_refused() {
     let mut jobs = Jobs::new(json!({}));
     jobs.add(&["a"]);
     let task = jobs.lease("").remove(0);
-    let in_a_year = jobs.app.node.seconds() + 365 * 86_400 + 1;
     for (target, text, advice) in [
         (of(&task, "extend?delay=1m"), "", "Did you mean \"for\"?"),
         (of(&task, "extend"), r#"{"dead":true}"#, "only to a nack"),
         (of(&task, "nack"), r#"{"for":"1m"}"#, "Did you mean \"delay\"?"),
         (of(&task, "ack?dead=true"), "", "only to a nack"),
-        ("/resume".to_owned(), r#"{"result":1}"#, "takes no fields"),
+        (of(&task, "extend"), r#"{"lease":"1m"}"#, "Did you mean \"for\"?"),
         ("/leases?delay=1s".to_owned(), "", "only to a nack"),
         ("/messages?delay=30".to_owned(), "a", "\"30s\""),
-        (format!("/messages?delay={}", in_a_year.max(1_700_000_001)), "a", "looks like a Unix timestamp"),
     ] {
-        let response = jobs.ok("POST", &target, text);
+        let problem = body(&jobs.app.request("POST", &format!("{}{target}", jobs.path), &jobs.token, "", text));
         assert!(
-            response["warnings"][0].as_str().is_some_and(|warning| warning.contains(advice)),
-            "{target} {text}: {response}"
+            problem["status"] == 400 && problem["detail"].as_str().unwrap().contains(advice),
+            "{target}: {problem}"
         );
     }
+    assert_eq!(jobs.counts(), [0, 0, 1, 0]);
+    jobs.ok("POST", &of(&task, "extend?foo=bar"), &task.to_string());
+    assert!(jobs.ok("POST", "/resume", r#"{"result":1}"#)["warnings"][0].as_str().unwrap().contains("takes no fields"));
 }
 
 #[test]
-fn a_unix_timestamp_is_not_a_delay() {
+fn a_bare_number_is_not_a_delay() {
     let mut jobs = Jobs::new(json!({}));
     jobs.add(&["a"]);
     let (task, due) = (jobs.lease("").remove(0), jobs.app.node.seconds() + 61);
@@ -324,16 +325,13 @@ fn a_unix_timestamp_is_not_a_delay() {
         ("/messages".to_owned(), batch(due.into())),
     ] {
         let problem = body(&jobs.app.request("POST", &target, &jobs.token, "", &text));
-        assert!(
-            problem["status"] == 400 && problem.to_string().contains("not a Unix timestamp"),
-            "{target}: {problem}"
-        );
+        assert!(problem["status"] == 400 && problem.to_string().contains("with a unit"), "{target}: {problem}");
     }
     let mut socket = jobs.app.socket("/connect", API_TOKEN);
     let frames = jobs.app.call(&mut socket, &json!({"op": "publish", "channel": channel, "data": "b", "delay": due}));
     assert_eq!(frames[1]["status"], 400);
     assert_eq!(jobs.counts(), [0, 0, 1, 0]);
-    for delay in [format!("{due}ms"), (21 * 86_400_000).to_string()] {
+    for delay in [format!("{due}ms"), "P21D".to_owned()] {
         assert_eq!(jobs.ok("POST", &format!("/messages?delay={delay}"), "b").get("warnings"), None);
     }
     assert_eq!(jobs.counts(), [0, 2, 1, 0]);
@@ -350,7 +348,8 @@ fn the_delay_in_the_query_of_a_batch_is_the_default_of_its_messages() {
         {"channels": ["jobs:mail"], "data": "now", "delay": 0},
     ]});
     let response = body(&jobs.app.request("POST", "/messages?delay=1h&name=a", API_TOKEN, "", &messages.to_string()));
-    assert!(response["warnings"][0].as_str().unwrap().contains("a field of each message"), "{response}");
+    assert!(response["detail"].as_str().unwrap().contains("a field of each message"), "{response}");
+    jobs.app.manage("POST", "/messages?delay=1h", &messages.to_string());
     assert_eq!(jobs.counts(), [1, 1, 0, 0]);
     assert_eq!(texts(&jobs.lease("limit=2"), "data"), ["now"]);
 }
@@ -436,7 +435,7 @@ fn with_confirm_each_command_gets_its_result_in_order() {
     let mut worker = jobs.socket("confirm=true");
     let lease = jobs.app.frames(&mut worker)[0]["lease"].clone();
     let commands = [
-        json!({"extend": lease, "for": 60000}),
+        json!({"extend": lease, "for": "1m"}),
         json!({"nack": lease, "dead": true}),
         json!({"extend": lease}),
         json!({"ack": "00000000-1_1"}),
@@ -639,9 +638,9 @@ fn multiplexed_connections_and_batches_add_tasks_but_cannot_subscribe() {
     assert_eq!(app.request("GET", "/stream?channels=jobs:mail", API_TOKEN, "", "").status, 409);
 
     app.manage("PUT", "/channels/room:1", "");
-    assert_eq!(call(&mut app, &mut socket, publish("room:1", json!(5000)))["code"], "needs-queue");
+    assert_eq!(call(&mut app, &mut socket, publish("room:1", json!("5s")))["code"], "needs-queue");
     let messages = json!([
-        {"channels": ["room:1", "jobs:mail"], "data": "b", "delay": 3_600_000},
+        {"channels": ["room:1", "jobs:mail"], "data": "b", "delay": "1h"},
         {"channels": ["jobs:mail"], "data": "c"},
     ]);
     let results = app.manage("POST", "/messages", &json!({"messages": messages}).to_string());

@@ -269,6 +269,6 @@ fn a_scope_that_is_empty_or_invalid_is_refused() {
         assert_eq!(app.request("POST", "/rechecks", API_TOKEN, "", scope).status, 400, "{scope}");
     }
     let misspelled = app.request("POST", "/rechecks", API_TOKEN, "", r#"{"user":7,"chanel":"room:1"}"#);
-    assert!(misspelled.status == 200 && format!("{}{}", misspelled.head, body(&misspelled)).contains("chanel"));
+    assert!(misspelled.status == 400 && format!("{}{}", misspelled.head, body(&misspelled)).contains("chanel"));
     assert_eq!(app.request("GET", "/rechecks", API_TOKEN, "", "").status, 405);
 }

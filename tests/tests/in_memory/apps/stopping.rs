@@ -12,7 +12,7 @@ const EVENTS: &str = "/channels/room:1/events";
 #[test]
 fn a_slow_reader_and_a_pending_request_get_their_ends_before_the_rest_is_aborted() {
     for millis in [10_000, 1_000, 100] {
-        let (timeout, setting) = (Duration::from_millis(millis), format!("WRS_DRAIN_TIMEOUT={millis}"));
+        let (timeout, setting) = (Duration::from_millis(millis), format!("WRS_DRAIN_TIMEOUT={millis}ms"));
         let mut app = App::start(&json!({"room": {"pattern": "pub-sub"}}), &[&setting, "WRS_HANDSHAKE_TIMEOUT=60s"]);
         let [slow, vanished] = [(); 2].map(|()| app.send("GET", EVENTS, API_TOKEN, "", ""));
         let upload = app.node.open([192, 0, 2, 1].into(), false);

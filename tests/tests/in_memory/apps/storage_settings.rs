@@ -51,7 +51,7 @@ fn contradictions_and_values_out_of_range_are_refused() {
         (json!({"pattern": "work-queue", "closable": true}), "work-queue does not support \"closable\""),
         (json!({"pattern": "work-queue", "slow": "skip"}), "work-queue does not support \"slow\""),
         (queue(json!(true)), "\"queue\" is \"true\""),
-        (queue(json!({"lease": 999})), "\"lease\" of \"queue\""),
+        (queue(json!({"lease": "999ms"})), "\"lease\" of \"queue\""),
         (queue(json!({"lease": "13h"})), "\"lease\" of \"queue\""),
         (queue(json!({"attempts": 0})), "\"attempts\" of \"queue\""),
         (queue(json!({"attempts": -2})), "\"attempts\" of \"queue\""),

@@ -119,8 +119,8 @@ fn a_result_that_cannot_be_stored_does_not_fail_its_ack() {
     assert_eq!(jobs.list("finished").len(), 9);
     for (ack, expected) in [(r#"{"resultOmitted":true}"#, "omitted"), ("{placeholder", "none")] {
         let task = jobs.start_task("task");
-        let response = jobs.ok("POST", &of(&task, "ack?result=1"), ack);
-        assert!(response["warnings"].to_string().contains("in a JSON body"), "{response}");
+        assert_eq!(jobs.error("POST", &of(&task, "ack?result=1")), "400 malformed");
+        jobs.ok("POST", &of(&task, "ack"), ack);
         assert_eq!(jobs.result(&task), expected);
     }
 }

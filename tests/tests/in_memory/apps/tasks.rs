@@ -296,14 +296,17 @@ fn the_group_limit_is_fixed_at_creation() {
 }
 
 #[test]
-fn every_producer_sets_groups_which_other_channels_ignore() {
+fn every_producer_sets_groups_which_other_channels_refuse() {
     let mut app = start(&[]);
     let message = |group: Value| json!({"channels": ["jobs:1", "room:1"], "data": "x", "group": group});
     let batch = json!({"messages": [message(json!(42)), message(json!("a b"))]});
     let results = app.manage("POST", "/messages", &batch.to_string());
     let shown = |result: &Value| format!("{} {} {}", result["status"], result["group"], result["code"]);
     let shown: Vec<_> = results.as_array().unwrap().iter().map(shown).collect();
-    assert_eq!(shown, [r#"200 "42" null"#, "200 null null", r#"400 null "malformed""#, "200 null null"]);
+    assert_eq!(
+        shown,
+        [r#"200 "42" null"#, r#"409 null "needs-queue""#, r#"400 null "malformed""#, r#"409 null "needs-queue""#]
+    );
     let mut socket = app.socket("/connect", &app.jwt("42", &json!({"wrs": {"send": ["jobs:*"]}})));
     app.frames(&mut socket);
     let receipt =
@@ -315,7 +318,8 @@ fn every_producer_sets_groups_which_other_channels_ignore() {
             app.request("POST", &format!("/channels/jobs:1/messages?group={group}"), API_TOKEN, "", "x").status,
             400
         );
-        app.manage("POST", &format!("/channels/room:1/messages?group={group}"), "x");
+        let in_room = app.request("POST", &format!("/channels/room:1/messages?group={group}"), API_TOKEN, "", "x");
+        assert_eq!(in_room.status, if group.is_empty() { 200 } else { 400 });
     }
 }
 

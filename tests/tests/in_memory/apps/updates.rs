@@ -153,7 +153,7 @@ fn a_skipped_subscriber_catches_up_after_skipping_is_turned_off() {
 fn fixed_and_invalid_settings_change_nothing() {
     let mut app = start(json!({"pattern": "pub-sub", "history": true}), &[]);
     for (settings, expected) in [
-        (json!({"pattern": "echo", "timeout": 1}), "409 settings-differ"),
+        (json!({"pattern": "echo", "timeout": "1ms"}), "409 settings-differ"),
         (json!({"history": false}), "409 settings-differ"),
         (json!({"durable": true}), "409 settings-differ"),
         (json!({"presenceState": true}), "400"),
@@ -165,7 +165,7 @@ fn fixed_and_invalid_settings_change_nothing() {
         assert_eq!(patch(&mut app, ROOM, API_TOKEN, &settings), expected, "{settings}");
     }
     assert_eq!(app.manage("GET", ROOM, "")["timeout"], 600_000);
-    assert_eq!(patch(&mut app, "/channels/room:absent", API_TOKEN, &json!({"timeout": 1})), "404 no-channel");
+    assert_eq!(patch(&mut app, "/channels/room:absent", API_TOKEN, &json!({"timeout": "1ms"})), "404 no-channel");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The `warnings` of a response, and the count of evicted messages.
+//! Recognized mistakes, the `warnings` of a response, and the count of evicted messages.
 
 use serde_json::{Value, json};
 
@@ -20,8 +20,16 @@ fn warnings(app: &mut App, request: &str, text: &str) -> Vec<String> {
     serde_json::from_value(list).unwrap()
 }
 
+/// The detail of a request that must get 400.
+fn refusal(app: &mut App, request: &str, headers: &str, text: &str) -> String {
+    let (method, target) = request.split_once(' ').unwrap();
+    let problem = body(&app.request(method, target, API_TOKEN, headers, text));
+    assert_eq!(problem["status"], 400, "{request} {text}: {problem}");
+    problem["detail"].as_str().unwrap().to_owned()
+}
+
 #[test]
-fn each_mistake_is_named_with_its_likely_meaning() {
+fn each_mistake_is_refused_with_its_likely_meaning() {
     let mut app = start();
     post(&mut app, "room:1", "stored");
     let tokens = "POST /channels/room:1/tokens";
@@ -29,29 +37,46 @@ fn each_mistake_is_named_with_its_likely_meaning() {
         ("POST /channels", r#"{"pattern":"pub-sub","histroy":true}"#, "\"histroy\"", "Did you mean \"history\"?"),
         ("POST /channels", "pattern=echo&Client_Limt=3", "\"Client_Limt\"", "Did you mean \"clientLimit\"?"),
         ("POST /channels", r#"{"pattern":"echo","ttl":"1h"}"#, "\"ttl\"", "Did you mean \"timeout\"?"),
-        ("POST /channels", r#"{"pattern":"echo","colour":1}"#, "\"colour\"", "The known fields are pattern, "),
         ("POST /channels", r#"{"pattern":"echo","presence":true}"#, "\"presence\"", "PUT /channels/{name}"),
         ("POST /channels", r#"{"pattern":"pub-sub","history":{"max":5}}"#, "\"history.max\"", "\"size\"?"),
-        ("POST /channels", r#"{"pattern":"pub-sub","history":{"ttl":300}}"#, "\"history.ttl\"", "\"300s\""),
-        ("POST /channels", r#"{"pattern":"echo","timeout":86400}"#, "\"timeout\"", "86400 milliseconds"),
-        ("POST /channels", "\u{feff}{\"pattern\":\"echo\",\"\\u0074imeout\":\"60\"}", "\"timeout\"", "\"60s\""),
+        ("POST /channels", r#"{"pattern":"pub-sub","history":{"ttl":300}}"#, "\"ttl\" of \"history\"", "\"300s\""),
         ("PUT /channels/room:2", r#"{"presense":true}"#, "\"presense\"", "Did you mean \"presence\"?"),
         ("GET /channels/create?pattern=pub-sub&histroy=1", "", "\"histroy\"", "Did you mean \"history\"?"),
         (tokens, r#"{"may":"send","expires":"1h"}"#, "\"expires\"", "Did you mean \"ttl\"?"),
         (tokens, r#"{"may":"send","ttl":3600}"#, "\"ttl\"", "\"3600s\""),
         ("POST /channels/room:1/tokens?ttl=1h", r#"{"may":"send"}"#, "\"ttl\"", "Send it in the body."),
         ("POST /revocations", r#"{"user":"eve","ban":600}"#, "\"ban\"", "\"600s\""),
-        ("PUT /log-level", r#"{"level":"info","node":"1"}"#, "\"node\"", "The known fields are level."),
-        ("GET /connections?limit=5000", "", "\"limit\"", "maximum, 1000."),
-        ("GET /channels/room:1/messages?wait=5m", "", "\"wait\"", "maximum, 60s."),
-        ("GET /channels/room:1/messages?since=now&wait=30", "", "\"wait\"", "\"30s\""),
         ("GET /channels/room:1/messages?since=30", "", "\"since\"", "\"30s\""),
-        ("GET /channels/room:1/messages?limit=5000", "", "\"limit\"", "maximum, 1000."),
-        ("GET /channels/room:1/messages?limit=0", "", "\"limit\"", "minimum, 1."),
         ("GET /channels/room:1/messages?cursor=x", "", "\"cursor\"", "Did you mean \"since\"?"),
         ("POST /channels/room:1/messages?delay=10m", "a", "\"delay\"", "only to work queues."),
         ("POST /channels/room:3/messages?group=a", "a", "\"group\"", "only to work queues."),
         ("POST /channels/live:absent/messages?replace=true", "a", "\"replace\"", "only to work queues."),
+        ("POST /channels/echo:1/messages?delay=1m", "a", "\"delay\"", "only to work queues."),
+        ("POST /channels/room:1/messages?dealy=1m", "a", "\"dealy\"", "Did you mean \"delay\"?"),
+        (
+            "POST /channels",
+            r#"{"pattern":"pub-sub","history":true,"timeout":600}"#,
+            "\"timeout\"",
+            "\"600s\" or \"600ms\"",
+        ),
+        ("PUT /channels/room:2", r#"{"timeout":600}"#, "\"timeout\"", "\"600s\""),
+        ("PATCH /channels/room:1", r#"{"timeout":600}"#, "\"timeout\"", "\"600s\""),
+        ("PATCH /channels/room:1", r#"{"timeout":"1M"}"#, "\"timeout\"", "\"M\" is ambiguous"),
+        ("POST /revocations?ban=1h", r#"{"user":"eve"}"#, "\"ban\"", "Send it in the body."),
+        ("POST /revocations", r#"{"user":["eve"]}"#, "\"user\"", "or an integer"),
+        ("POST /rechecks", r#"{"user":42.0}"#, "\"user\"", "or an integer"),
+        (
+            "POST /messages",
+            r#"{"messages":[{"channels":["room:1"],"data":"a","user":{}}]}"#,
+            "\"user\"",
+            "or an integer",
+        ),
+        ("POST /revocations", "user=eve+1@example.com", "\"user\"", "%2B"),
+        ("DELETE /revocations?user=eve+1", "", "\"user\"", "%2B"),
+        ("GET /connections?user=eve+1", "", "\"user\"", "%2B"),
+        ("GET /connect?channels=room:1&sinse=all", "", "\"sinse\"", "Did you mean \"since\"?"),
+        ("GET /channels/room:1/connect?cursor=x", "", "\"cursor\"", "Did you mean \"since\"?"),
+        ("GET /channels/room:1/events?sinse=all", "", "\"sinse\"", "Did you mean \"since\"?"),
         ("GET /channels/room:new/messages?limt=1", "", "\"limt\"", "Did you mean \"limit\"?"),
         (
             "POST /messages",
@@ -59,6 +84,49 @@ fn each_mistake_is_named_with_its_likely_meaning() {
             "\"messages[].event\"",
             "Did you mean \"name\"?",
         ),
+    ] {
+        let detail = refusal(&mut app, request, "Content-Type: application/x-www-form-urlencoded\r\n", text);
+        assert!(detail.contains(subject) && detail.contains(advice), "{request} {text}: {detail}");
+    }
+    assert_eq!(app.manage("GET", "/channels/room:1/messages", "").as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn a_client_can_send_back_what_it_has_read() {
+    let mut app = super::queues::start(&[]);
+    for (name, settings) in
+        [("room:1", r#"{"history":{"ttl":"1h"}}"#), ("jobs:a", r#"{"timeout":"1d","queue":{"keep":"1h"}}"#)]
+    {
+        let path = format!("/channels/{name}");
+        app.manage("PUT", &path, settings);
+        let shown = app.manage("GET", &path, "");
+        for method in ["PUT", "PATCH"] {
+            assert_eq!(app.manage(method, &path, &shown.to_string())["timeout"], shown["timeout"]);
+        }
+    }
+}
+
+#[test]
+fn a_refused_name_or_group_is_listed_with_its_cause() {
+    let mut app = super::queues::start(&[]);
+    for (target, cause) in [("room:a!b/messages", "channel name"), ("jobs:a/messages?group=a!b", "group must")] {
+        refusal(&mut app, &format!("POST /channels/{target}"), "", "x");
+        let listed = app.manage("GET", "/refusals", "").to_string();
+        assert!(listed.contains(cause) && !listed.contains("a!b"), "{listed}");
+    }
+}
+
+#[test]
+fn what_is_harmless_gets_a_warning() {
+    let mut app = start();
+    post(&mut app, "room:1", "stored");
+    for (request, text, subject, advice) in [
+        ("POST /channels", r#"{"pattern":"echo","colour":1}"#, "\"colour\"", "The known fields are pattern, "),
+        ("PUT /log-level", r#"{"level":"info","node":"1"}"#, "\"node\"", "The known fields are level."),
+        ("GET /connections?limit=5000", "", "\"limit\"", "maximum, 1000."),
+        ("GET /channels/room:1/messages?wait=5m", "", "\"wait\"", "maximum, 60s."),
+        ("GET /channels/room:1/messages?limit=5000", "", "\"limit\"", "maximum, 1000."),
+        ("GET /channels/room:1/messages?limit=0", "", "\"limit\"", "minimum, 1."),
     ] {
         let found = warnings(&mut app, request, text);
         assert!(
@@ -72,10 +140,13 @@ fn each_mistake_is_named_with_its_likely_meaning() {
 fn a_correct_request_has_no_warnings() {
     let mut app = start();
     post(&mut app, "room:1", "stored");
-    let full = json!({"pattern": "pub-sub", "client_limit": 30, "TIMEOUT": 60_000, "history": {"size": 5, "ttl": "30ms"}, "auth": API_TOKEN});
+    let full = json!({"pattern": "pub-sub", "client_limit": 30, "TIMEOUT": "1 min", "history": {"size": 5, "ttl": "30ms"}, "auth": API_TOKEN});
     for (request, text) in [
         ("POST /channels", &*full.to_string()),
         ("POST /channels", r#"{"pattern":"echo","timeout":-1}"#),
+        ("POST /channels", r#"{"pattern":"echo","timeout":600,"persistent":null}"#),
+        ("POST /revocations", "user=eve%2B1%20x&ban=PT1H"),
+        ("POST /channels/room:1/messages?delay=0&group=&replace=false&_=17", "a"),
         ("PUT /channels/room:2", r#"{"presence":true}"#),
         ("POST /channels/room:1/tokens", r#"{"may":"send","ttl":"1h"}"#),
         ("POST /channels/room:1/messages", r#"{"histroy":true,"timeout":5}"#),
@@ -117,20 +188,12 @@ fn a_shared_page_is_the_same_with_and_without_a_warning() {
 }
 
 #[test]
-fn an_echo_keeps_its_body_beside_a_warning() {
-    let headers = "Content-Type: application/json\r\n";
-    let response = start().request("POST", "/channels/echo:1/messages?delay=1m", API_TOKEN, headers, "{}");
-    assert_eq!(response.body, b"{}");
-    assert!(response.field("WRS-Warning").unwrap().contains("only to work queues"), "{response:?}");
-}
-
-#[test]
 fn streams_and_replies_carry_warnings_in_a_header() {
     let mut app = start();
     post(&mut app, "room:1", "stored");
     for target in ["/channels/room:1/events?", "/channels/room:1/stream?", "/events?channels=room:1&"] {
-        let conn = app.send("GET", &format!("{target}sinse=all"), API_TOKEN, "", "");
-        let header = "WRS-Warning: The parameter \"sinse\" is unknown and was ignored. Did you mean \"since\"?\r\n";
+        let conn = app.send("GET", &format!("{target}retry=5"), API_TOKEN, "", "");
+        let header = "WRS-Warning: The parameter \"retry\" was raised to its minimum, 100ms.\r\n";
         assert!(app.node.text(conn).contains(header), "{}", app.node.text(conn));
         let conn = app.send("GET", &format!("{target}since=all&heartbeat=5s&retry=500"), API_TOKEN, "", "");
         assert!(!app.node.text(conn).contains("WRS-Warning"), "{}", app.node.text(conn));
@@ -231,8 +294,8 @@ fn an_operation_with_an_unknown_field_runs_and_gets_a_limited_number_of_warnings
     let mut app = start();
     let mut socket = app.socket("/connect", API_TOKEN);
     app.frames(&mut socket);
-    let frames = app.call(&mut socket, &json!({"op": "subscribe", "channel": "room:1", "sinse": "all", "id": 1}));
-    let message = r#"The field "sinse" is unknown and was ignored. Did you mean "since"?"#;
+    let frames = app.call(&mut socket, &json!({"op": "subscribe", "channel": "room:1", "colour": "red", "id": 1}));
+    let message = r#"The field "colour" is unknown and was ignored."#;
     assert!(frames.contains(&json!({"event": "warning", "message": message})), "{frames:?}");
     assert!(frames.iter().any(|frame| frame["event"] == "open" && frame["id"] == 1), "{frames:?}");
     let frames: Vec<_> =
@@ -241,33 +304,51 @@ fn an_operation_with_an_unknown_field_runs_and_gets_a_limited_number_of_warnings
 }
 
 #[test]
-fn misplaced_and_ambiguous_options_of_queues_get_a_warning() {
+fn an_operation_with_a_recognized_mistake_is_refused() {
+    let mut app = start();
+    let mut socket = app.socket("/connect", API_TOKEN);
+    app.frames(&mut socket);
+    for (op, channel, field, code) in [
+        ("subscribe", "room:1", "sinse", "malformed"),
+        ("subscribe", "room:1", "cursor", "malformed"),
+        ("publish", "room:1", "idempotencyKey", "malformed"),
+        ("publish", "room:1", "group", "needs-queue"),
+        ("publish", "live:absent", "delay", "needs-queue"),
+    ] {
+        let frames = app.call(&mut socket, &json!({"op": op, "channel": channel, "data": "a", field: "1h", "id": 1}));
+        assert!(matches!(&frames[..], [error] if error["code"] == code && error["id"] == 1), "{field}: {frames:?}");
+    }
+}
+
+#[test]
+fn misplaced_and_ambiguous_options_of_queues_are_refused() {
     let mut app = super::queues::start(&[]);
-    let mut warnings = |request: &str, header: &str, text: &str| {
-        let (method, target) = request.split_once(' ').unwrap();
-        let headers = if header.is_empty() { String::new() } else { format!("{header}\r\n") };
-        let response = app.request(method, target, API_TOKEN, &headers, text);
-        assert!(response.status < 300, "{request}: {}", body(&response));
-        serde_json::from_value::<Option<Vec<String>>>(body(&response)["warnings"].take()).unwrap().unwrap_or_default()
-    };
+    assert!(warnings(&mut app, "POST /channels/jobs:a/pause", "")[0].contains("this pause has created it"));
     let (add, batch) = ("POST /channels/jobs:a/messages", r#"{"messages":[{"channels":["jobs:a"],"data":"x"}]}"#);
     for (request, header, text, advice) in [
-        ("POST /channels/jobs:a/pause", "", "", "this pause has created it"),
-        (&format!("{add}?name=resize"), "", "x", "Send the header WRS-Name."),
+        (&*format!("{add}?name=resize"), "", "x", "Send the header WRS-Name."),
         (&format!("{add}?user=ada"), "", "x", "Send the header WRS-User."),
         (&format!("{add}?key=1"), "", "x", "Send the header Idempotency-Key."),
-        (add, "WRS-Group: 7", "x", "\"WRS-Group\" is unknown and was ignored. Set it as a query parameter."),
+        (add, "WRS-Group: 7", "x", "\"WRS-Group\" is not supported here. Set it as a query parameter."),
         (add, "wrs-delay: 1h", "x", "Set it as a query parameter."),
         (add, "WRS-Replace: true", "x", "Set it as a query parameter."),
         ("POST /channels/jobs:new/messages", "WRS-Group: 7", "x", "Set it as a query parameter."),
         ("POST /messages", "WRS-Group: 7", batch, "Set it as a field of each message."),
         ("POST /channels/jobs:a/leases", "", r#"{"nacks":["x"]}"#, "/leases/{lease}/nack."),
-        ("PATCH /channels/jobs:a", "", r#"{"queue":{"rate":"1000/M"}}"#, "was read as \"1000/1m\""),
-        ("PUT /channels/jobs:b", "", r#"{"queue":{"rate":"1.000/h"}}"#, "was read as \"1/1h\""),
+        ("PATCH /channels/jobs:a", "", r#"{"queue":{"rate":"1000/M"}}"#, "for minutes"),
+        ("PUT /channels/jobs:b", "", r#"{"queue":{"rate":"1.000/h"}}"#, "without separators"),
     ] {
-        let found = warnings(request, header, text);
-        assert!(matches!(&found[..], [warning] if warning.contains(advice)), "{request} {header}: {found:?}");
+        let headers = if header.is_empty() { String::new() } else { format!("{header}\r\n") };
+        let detail = refusal(&mut app, request, &headers, text);
+        assert!(detail.contains(advice), "{request} {header}: {detail}");
     }
-    assert_eq!(warnings("POST /channels/jobs:a/pause", "", ""), [""; 0]);
-    assert_eq!(warnings(&format!("{add}?group=7&delay=1h&replace=true"), "WRS-Name: resize", "x"), [""; 0]);
+    assert_eq!(warnings(&mut app, "POST /channels/jobs:a/pause", ""), [""; 0]);
+    let added = app.request(
+        "POST",
+        "/channels/jobs:a/messages?group=7&delay=1h&replace=true",
+        API_TOKEN,
+        "WRS-Name: resize\r\n",
+        "x",
+    );
+    assert_eq!((added.status, body(&added).get("warnings")), (200, None));
 }

@@ -56,7 +56,7 @@ pub fn namespaces() -> Value {
     json!({
         "room": {"pattern": "pub-sub", "bridge": "both"},
         "log": {"pattern": "pub-sub", "history": true, "closable": true, "bridge": "both"},
-        "feed": {"pattern": "pub-sub", "bridge": "in", "timeout": 1000},
+        "feed": {"pattern": "pub-sub", "bridge": "in", "timeout": "1s"},
         "audit": {"pattern": "pub-sub", "bridge": "out"},
         "local": {"pattern": "pub-sub"},
     })

@@ -380,7 +380,7 @@ fn options() -> Result<Options, String> {
         "memory": {"pattern": "pub-sub", "history": history, "timeout": -1},
         "disk": {"pattern": "pub-sub", "history": history, "durable": true},
         "brief": {"pattern": "pub-sub", "history": history, "durable": true, "timeout": "10s"},
-        "idle": {"pattern": "pub-sub", "history": history, "durable": true, "timeout": IDLE_TIMEOUT / MILLI},
+        "idle": {"pattern": "pub-sub", "history": history, "durable": true, "timeout": format!("{}ms", IDLE_TIMEOUT / MILLI)},
         "room": {"pattern": "pub-sub", "presence": true, "timeout": -1, "allow": allow},
     });
     let variables = [

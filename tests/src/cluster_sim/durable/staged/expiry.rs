@@ -18,7 +18,7 @@ const SHORT_TIMEOUT: u64 = 4 * SECOND;
 const RESTART_AFTER_EVICTION: u64 = 7_500 * MILLI;
 
 fn history(timeout: u64) -> Value {
-    json!({"pattern": "pub-sub", "history": true, "timeout": timeout / MILLI})
+    json!({"pattern": "pub-sub", "history": true, "timeout": format!("{}ms", timeout / MILLI)})
 }
 
 fn with_flag(mut settings: Value, flag: &str) -> Value {
@@ -157,7 +157,7 @@ pub(super) fn a_node_crashes_after_its_receipts(stage: &mut Stage) -> Result<(),
 }
 
 pub(super) fn the_node_of_waiting_requests_crashes(stage: &mut Stage) -> Result<(), String> {
-    let queues = stage.create(&json!({"pattern": "work-queue", "timeout": TIMEOUT / MILLI}))?;
+    let queues = stage.create(&json!({"pattern": "work-queue", "timeout": format!("{}ms", TIMEOUT / MILLI)}))?;
     let rooms = stage.create(&history(TIMEOUT))?;
     for (queue, room) in queues.iter().zip(&rooms) {
         let target = stage.victim_shard();
@@ -205,7 +205,7 @@ fn use_up_delay(stage: &mut Stage) -> Result<(), String> {
 pub(super) fn a_node_that_keeps_crashing_confirms_a_late_publish(stage: &mut Stage) -> Result<(), String> {
     let mut channels = stage.create(&history(TIMEOUT))?;
     channels.extend(stage.create(&with_flag(history(TIMEOUT), "durable"))?);
-    channels.extend(stage.create(&json!({"pattern": "work-queue", "timeout": TIMEOUT / MILLI}))?);
+    channels.extend(stage.create(&json!({"pattern": "work-queue", "timeout": format!("{}ms", TIMEOUT / MILLI)}))?);
     use_up_delay(stage)?;
     let (used, target) = (stage.now(), stage.victim_shard());
     stage.publish(target, &channels)?;
@@ -286,7 +286,8 @@ pub(super) fn the_node_of_publishers_crashes_after_an_update(stage: &mut Stage) 
     let mut clients = connect(stage, &channels, &["send"])?;
     stage.driver.step(SECOND)?;
     for channel in &channels {
-        stage.request(&format!("PATCH {channel}"), &json!({"timeout": TIMEOUT / MILLI}).to_string())?;
+        stage
+            .request(&format!("PATCH {channel}"), &json!({"timeout": format!("{}ms", TIMEOUT / MILLI)}).to_string())?;
     }
     keep_publishing(stage, &mut clients)?;
     let used = keep_publishing(stage, &mut clients)?;

@@ -290,7 +290,7 @@ fn options() -> Result<Options, String> {
     let mut namespaces = json!({
         "memory": {"history": history, "timeout": -1, "sendBuffer": 4096},
         "disk": {"history": history, "durable": true, "sendBuffer": 4096},
-        "brief": {"history": history, "timeout": BRIEF_TIMEOUT / MILLI},
+        "brief": {"history": history, "timeout": format!("{}ms", BRIEF_TIMEOUT / MILLI)},
         "live": {"slow": "skip", "timeout": -1, "sendBuffer": 4096},
         "fresh": {},
     });
