@@ -3,7 +3,6 @@
 //! Each shape covers the whole value, because a random key can contain `$(` or start with `#`.
 
 use super::expansion::is_name;
-use super::value::Read;
 
 /// The first and last characters of the references of shells, templates and secret stores.
 const ENCLOSED: [(&str, &str); 10] = [
@@ -21,7 +20,7 @@ const ENCLOSED: [(&str, &str); 10] = [
 const PREFIXES: [&str; 7] = ["$env:", "arn:aws", "vault:", "secretref:", "file:/", "/run/secrets/", "@/run/secrets/"];
 
 /// Refuses such a secret. The error continues a sentence about its setting.
-pub(super) fn refuse(secret: &str) -> Read<()> {
+pub(super) fn refuse(secret: &str) -> Result<(), String> {
     if is_reference(secret.strip_prefix("base64:").unwrap_or(secret)) {
         return Err("looks like a comment or an unresolved reference, whose text would become the secret; pass the \
                     secret itself, because wrs expands only ${NAME}, and only in the configuration file"
@@ -31,7 +30,7 @@ pub(super) fn refuse(secret: &str) -> Read<()> {
 }
 
 /// Like [`refuse`], for the `[user:]password` of a URL.
-pub(super) fn refuse_password(credentials: &str) -> Read<()> {
+pub(super) fn refuse_password(credentials: &str) -> Result<(), String> {
     let password = credentials.split_once(':').map_or(credentials, |(_, password)| password);
     refuse(credentials).and(refuse(password)).map_err(|why| format!("has a password that {why}"))
 }
