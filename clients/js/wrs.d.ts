@@ -141,7 +141,7 @@ export interface PublishOptions {
   key?: string;
   /** Only on a work queue: how long the task waits before it is ready, with a unit, such as `'10s'`. At most 30 days. */
   delay?: string;
-  /** On a work queue: tasks of one group run one at a time, in order. Other channels ignore it. */
+  /** On a work queue: tasks of one group run one at a time, in order. Other channels refuse it. */
   group?: string;
   /**
    * On a work queue: replaces the last task of `group`, if that was also added with `replace` and has never been leased. It needs the right

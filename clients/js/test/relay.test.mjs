@@ -318,13 +318,11 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
     }
   });
 
-  test('a numeric group causes no warning', async (t) => {
-    const [jobs, room, warn] = [unique('jobs'), unique('room'), t.mock.method(console, 'warn')];
-    for (const channel of [jobs, room]) await relay.publish(channel, 'task', { group: 42 });
-    assert.deepEqual(
-      [jobs, room].map((channel) => warn.mock.calls.some((call) => call.arguments.join().includes(channel))),
-      [false, true],
-    );
+  test('a numeric group causes no warning on a queue, and a room refuses it', async (t) => {
+    const [jobs, warn] = [unique('jobs'), t.mock.method(console, 'warn')];
+    await relay.publish(jobs, 'task', { group: 42 });
+    assert.ok(!warn.mock.calls.some((call) => call.arguments.join().includes(jobs)));
+    await assert.rejects(relay.publish(unique('room'), 'task', { group: 42 }), { code: 'needs-queue' });
   });
 
   test('history reads all pages, and tells of evicted messages and of the end', async () => {
