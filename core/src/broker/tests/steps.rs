@@ -280,32 +280,25 @@ fn a_pending_subscription_must_retry_if_its_channel_is_converted() {
 }
 
 #[test]
-fn each_append_lets_one_more_history_move_while_the_window_is_full() {
-    let mut rig = Rig::with_small_steps(1);
-    let grants = rig.create_many(Pattern::PubSub, HISTORY);
-    for grant in &grants {
-        drop(rig.publish(grant.clone(), "hi"));
-    }
-    rig.add_node(2);
-    rig.complete_reports(Ledger::default());
-    // The other node confirms no copy, as if its inbox were full.
-    let moving = |rig: &mut Rig| {
-        for _ in 0..10 {
-            rig.next_iteration();
-            rig.notifications();
+fn a_handover_that_falls_behind_exceeds_its_window_unless_its_histories_are_large() {
+    for (bytes, expected) in [(2, [16, 32, 80, 144]), (20_000, [16, 32, 67, 67])] {
+        let mut rig = Rig::with_small_steps(1);
+        for grant in rig.create_many(Pattern::PubSub, HISTORY) {
+            drop(rig.publish(grant, &"a".repeat(bytes)));
         }
-        let channel_of = |(_, message): &(NodeSession, LinkMessage)| match message {
-            LinkMessage::Piece { channel, .. } => Some(*channel),
-            _ => None,
-        };
-        rig.broker.shared.router.outbox.iter().filter_map(channel_of).collect::<Vec<_>>()
-    };
-    let first = moving(&mut rig);
-    assert_eq!(first.len(), rig.call(|broker, cx| broker.shared.bus(cx).handover_window()));
-    for _ in 0..5 {
-        drop(rig.publish(Grant::configured(first[0], Permissions::ALL), "hi"));
+        rig.add_node(2);
+        rig.complete_reports(Ledger::default());
+        // The other node confirms no copy, as if its inbox were full.
+        let moving = [0, 25, 75, 100].map(|millis| {
+            rig.now = rig.now + Duration::from_millis(millis);
+            for _ in 0..50 {
+                rig.next_iteration();
+                rig.notifications();
+            }
+            rig.broker.shared.router.outbox.iter().filter(|(_, sent)| matches!(sent, LinkMessage::Piece { .. })).count()
+        });
+        assert_eq!(moving, expected);
     }
-    assert_eq!(moving(&mut rig).len(), first.len() + 5);
 }
 
 #[test]
