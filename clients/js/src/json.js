@@ -3,16 +3,16 @@
 export const kindOf = (/** @type {unknown} */ value) => Object.prototype.toString.call(value).slice(8, -1);
 
 /** @param {string} kind @param {string} [key] */
-const refusal = (kind, key) =>
-  new TypeError(`Cannot send a value of the type ${kind}${key ? ` in "${key}"` : ''} as JSON.`);
+const refusal = (kind, key) => new TypeError(`Cannot send this ${kind}${key ? ` in "${key}"` : ''} as JSON.`);
 
 /** @param {string} key @param {any} value The result of its `toJSON`, if it has one. */
 function refuseLoss(key, value) {
   if (!value || typeof value !== 'object') return value;
-  if (value[Symbol.asyncIterator]) throw refusal('stream', key);
   const kind = kindOf(value);
-  if (/^(Object|Array|Number|String|Boolean)$/.test(kind) || ArrayBuffer.isView(value)) return value;
-  if (value[Symbol.iterator] || value.then || !Object.keys(value).length) throw refusal(kind, key);
+  if (/Array$|^(Number|String|Boolean)$/.test(kind)) return value;
+  const isEmpty = !Object.keys(value).length;
+  const isOpaque = value[Symbol.iterator] ? isEmpty || kind !== 'Object' : isEmpty && kind !== 'Object';
+  if (isOpaque || kind === 'Error' || value.then?.call || value[Symbol.asyncIterator]) throw refusal(kind, key);
   return value;
 }
 

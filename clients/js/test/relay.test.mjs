@@ -210,7 +210,9 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
       await assert.rejects(relay.publish(room, data), TypeError);
     }
     const tagged = Object.assign(new Map([[1, 2]]), { tag: 1 });
-    for (const lost of [new Set([1]), tagged, Promise.resolve(1), new Error('x'), new ArrayBuffer(1), [1].values()]) {
+    const errors = [new Error('x'), Object.assign(new Error('x'), { code: 'ENOENT' })];
+    const opaque = [new ArrayBuffer(1), new DataView(new ArrayBuffer(1)), [1].values(), { *[Symbol.iterator]() {} }];
+    for (const lost of [new Set([1]), tagged, Promise.resolve(1), { then() {} }, ...errors, ...opaque]) {
       const refusal = { name: 'TypeError', message: /in "lost"/ };
       await assert.rejects(relay.publish(room, [{ lost }]), refusal);
       await assert.rejects(relay.request('PUT', `/channels/${room}`, { lost }), refusal);
