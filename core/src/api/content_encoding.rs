@@ -34,7 +34,10 @@ pub(crate) fn decode_body(head: &RequestHead, body: &[u8], mut limit: impl FnMut
     }
     let content_type = head.headers.first(FieldName::ContentType).unwrap_or_default();
     let Some(DecodedBody { body, must_close }) = decompress(head, body, &mut limit) else {
-        return Some(DecodedBody { body: to_utf8(content_type, body, limit)?, must_close: false });
+        let is_encoded = head.headers.content_encoding().is_some_and(|coding| !coding.eq_ignore_ascii_case("identity"));
+        return (!is_encoded)
+            .then(|| to_utf8(content_type, body, limit))?
+            .map(|body| DecodedBody { body, must_close: false });
     };
     let body = body.and_then(|body| to_utf8(content_type, &body, limit).unwrap_or(Ok(body)));
     Some(DecodedBody { body, must_close })
@@ -50,10 +53,16 @@ fn foreign_charset(content_type: &[u8]) -> Option<&str> {
     parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("charset")).map(|(_, label)| text::value(label))
 }
 
+/// Some clients add a `charset` to every type, and a binary body can start like a byte order mark.
+fn is_text(media_type: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(media_type).to_ascii_lowercase();
+    name.is_empty() || name.starts_with("text/") || ["json", "xml", "urlencoded"].iter().any(|part| name.contains(part))
+}
+
 /// Converts a text body to UTF-8 without a byte order mark. Returns `None` if there is nothing to convert.
 fn to_utf8(content_type: &[u8], body: &[u8], limit: impl FnOnce() -> usize) -> Option<Result<Bytes, Problem>> {
     let (label, is_marked) = (foreign_charset(content_type), Encoding::for_bom(body).is_some());
-    if label.is_none() && !is_marked || media_type(content_type).eq_ignore_ascii_case(b"application/octet-stream") {
+    if label.is_none() && !is_marked || !is_text(media_type(content_type)) {
         return None;
     }
     let encoding = label.and_then(|label| Encoding::for_label_no_replacement(label.as_bytes()));
@@ -156,6 +165,8 @@ mod tests {
             ("text/plain; charset=iso-8859-1", "ü".as_bytes(), unchanged.clone()),
             ("text/plain; charset=utf8mb4", "ü".as_bytes(), unchanged.clone()),
             ("application/octet-stream; charset=utf-16", b"\xFF\xFEa\0", unchanged),
+            ("image/png; charset=iso-8859-1", b"\x08\x96", None),
+            ("audio/mpeg", b"\xFF\xFEa\0", None),
             ("text/plain; charset=utf-16le", b"a\0b", Some(Err(400))),
             ("text/plain; charset=utf-32le", b"a\0\0\0", Some(Err(400))),
             ("text/plain; charset=cp850", b"\x81", Some(Err(400))),
