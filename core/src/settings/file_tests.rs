@@ -240,13 +240,20 @@ fn a_secret_that_names_a_file_is_refused() {
 
 #[test]
 fn variables_are_expanded_in_every_string() {
-    let env = [("PORT", "81"), ("EMPTY", ""), ("HOME", "/home/a"), ("WRS_OWN", "'\nport = 1 ${PORT}"), ("MAY", "send")];
+    let env = [
+        ("PORT", "81"),
+        ("EMPTY", ""),
+        ("HOME", "/home/a"),
+        ("WRS_OWN", "'\nport = 1 ${P}"),
+        ("MAY", "send"),
+        ("P", "1"),
+    ];
     let toml = r#"
         port = "${PORT}"
         node-port = '${UNSET:-40}${EMPTY:-01}'
         data-dir = "${HOME}/data"
         seeds = ["a:${PORT}", "b:2"]
-        cluster-secret = "a$$b$${PORT}$c${WRS_OWN}."
+        cluster-secret = "a$$b$${P}$c${WRS_OWN}."
         # ${IGNORED}
         [namespaces.room]
         allow = [{ channels = "room:*", may = ["${MAY}"], anonymous = true }]
@@ -255,7 +262,7 @@ fn variables_are_expanded_in_every_string() {
     let Invocation { config, warnings, sources, .. } = started;
     assert_eq!((config.api_port, config.node_port, config.seeds[0].port), (81, 4001, Some(81)));
     assert_eq!(config.data_dir.unwrap(), Path::new("/home/a/data"));
-    assert!(config.cluster_secret.unwrap().matches(b"a$$b${PORT}$c'\nport = 1 ${PORT}."));
+    assert!(config.cluster_secret.unwrap().matches(b"a$$b${P}$c'\nport = 1 ${P}."));
     assert!(config.namespaces.json.unwrap().contains(r#"["send"]"#));
     assert_eq!(warnings, [""; 0]);
     let (_, reloaded) = sources.reread(&|_, _| Ok(b"port = '1${PORT}'".into()), &mut Vec::new()).unwrap();

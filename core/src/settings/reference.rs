@@ -5,7 +5,7 @@
 use super::expansion::is_name;
 
 /// The first and last characters of the references of shells, templates and secret stores.
-const ENCLOSED: [(&str, &str); 10] = [
+const ENCLOSED: [(&str, &str); 12] = [
     ("${", "}"),
     ("$(", ")"),
     ("`", "`"),
@@ -14,10 +14,13 @@ const ENCLOSED: [(&str, &str); 10] = [
     ("#{", "}#"),
     ("((", "))"),
     ("<%", "%>"),
-    ("@Microsoft.KeyVault(", ")"),
+    ("@Microsoft.", ")"),
+    ("@microsoft.", ")"),
+    ("{env.", "}"),
     ("ENC[", "]"),
 ];
-const PREFIXES: [&str; 7] = ["$env:", "arn:aws", "vault:", "secretref:", "file:/", "/run/secrets/", "@/run/secrets/"];
+const PREFIXES: [&str; 7] =
+    ["$env:", "arn:aws", "vault:", "secretref:", "file:/", "/run/secrets/", "/var/run/secrets/"];
 
 /// Refuses such a secret. The error continues a sentence about its setting.
 pub(super) fn refuse(secret: &str) -> Result<(), String> {
@@ -42,10 +45,17 @@ fn is_reference(text: &str) -> bool {
         || PREFIXES.into_iter().any(|prefix| text.starts_with(prefix))
         || inside("$", "").or(inside("%", "%")).is_some_and(is_variable)
         || inside("<", ">").is_some_and(|words| consists_of(words, "0123456789 _-:/#."))
-        || text.split_once("://").is_some_and(|(scheme, _)| !scheme.is_empty() && consists_of(scheme, "+-"))
+        || text.split_once("://").is_some_and(|(scheme, _)| !scheme.is_empty() && consists_of(scheme, "+-0123456789"))
         || (text.starts_with("projects/") && text.contains("/secrets/"))
-        || (text.starts_with('#') && text.contains(' '))
+        || inside("@/", "").is_some_and(|path| consists_of(path, "0123456789/._-"))
+        || text.split("${").skip(1).filter_map(|rest| rest.split_once('}')).any(|(name, _)| is_capital_name(name))
+        || inside("#", "").is_some_and(|comment| comment.contains(' ') || is_capital_name(comment))
+        || text.contains(" # ")
         || text.starts_with("// ")
+}
+
+fn is_capital_name(text: &str) -> bool {
+    text.len() >= 3 && text.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_')
 }
 
 /// Random letters and digits can also be a valid name, but they mix digits with lower case and have no underscore.
@@ -77,6 +87,13 @@ mod tests {
             "ref+vault://relay#/jwt",
             "arn:aws:secretsmanager:eu-west-1:1:secret:jwt",
             "projects/shop/secrets/jwt/versions/1",
+            "k8s://relay/jwt",
+            "@/etc/wrs/token",
+            "prod-${TOKEN}",
+            "\\${TOKEN}",
+            "{env.TOKEN}",
+            "k7Qz9w # production",
+            "#TODO",
             "# generate one with openssl",
         ] {
             assert!(refuse(text).is_err(), "{text}");
