@@ -124,8 +124,6 @@ pub fn changeable_settings(arguments: &Arguments) -> Result<Map<String, Value>, 
     }
     let timeout = match arguments.text("--timeout") {
         Some("-1") => Some(Value::from(-1)),
-        // Only the node knows whether this channel's timeout needs a unit.
-        Some(given) if let Some(number) = text::whole(given) => Some(Value::from(number)),
         _ => arguments.duration_field("--timeout", 0..=LARGEST as u64)?,
     };
     wanted.extend(timeout.map(|timeout| ("timeout".to_owned(), timeout)));
@@ -198,6 +196,7 @@ mod tests {
                 match flag.value {
                     "" => {}
                     "SETTINGS" => words.push("size=1".to_owned()),
+                    "TIME" => words.push("1s".to_owned()),
                     _ => words.push("1".to_owned()),
                 }
             }

@@ -96,6 +96,9 @@ pub async fn send(
             is_queue = node.is_work_queue(channel).await;
         }
         if is_blank(&message) && is_queue != Some(false) {
+            if is_queue.is_none() {
+                remark("a blank line was skipped, because the channel may be a queue");
+            }
             next = messages.next().await;
             continue;
         }

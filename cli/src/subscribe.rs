@@ -42,7 +42,7 @@ pub fn since(arguments: &Arguments) -> Result<Option<String>, Failure> {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     Since::parse_at(given, now).map_err(|allowed| Failure::usage(format!("--since must be {allowed}")))?;
     // The server reads the plus sign of a time zone offset correctly without encoding.
-    Ok(Some(text::value(given).split_whitespace().collect()))
+    Ok(Some(text::value(given).replace(", ", "").split_whitespace().collect()))
 }
 
 /// Prints messages.

@@ -6,13 +6,13 @@ use crate::Node;
 fn a_lifetime_needs_a_unit() {
     let node = Node::start(&[]);
     let [id, token] = node.create("pub-sub");
-    for (command, code) in [
-        (&["create", "pub-sub", "--history", "--timeout"][..], 1),
-        (&["update", &id, &token, "--timeout"], 1),
-        (&["create", "pub-sub", "--history-ttl"], 2),
-        (&["token", &id, &token, "--may", "send", "--ttl"], 2),
+    for command in [
+        &["create", "pub-sub", "--timeout"][..],
+        &["update", &id, &token, "--timeout"],
+        &["create", "pub-sub", "--history-ttl"],
+        &["token", &id, &token, "--may", "send", "--ttl"],
     ] {
-        assert!(node.run(&[command, &["3600"]].concat()).failed(code).contains(r#""3600s" or "3600ms""#));
+        assert!(node.run(&[command, &["3600"]].concat()).failed(2).contains(r#""3600s" or "3600ms""#));
         for clear in ["3600s", "1h30m", "PT1H"] {
             assert_eq!(node.run(&[command, &[clear]].concat()).err, "", "{command:?} {clear}");
         }
