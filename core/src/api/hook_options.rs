@@ -35,7 +35,8 @@ fn read_verify(text: &str) -> Result<bool, Problem> {
 }
 
 fn read_headers(text: &str) -> Result<Headers, Problem> {
-    if is_false(text) {
+    // A response lists the names of the headers.
+    if is_false(text) || text == "[]" {
         return Ok(Headers::default());
     }
     let wrong = || invalid("headers", r#"must be an object of strings, such as {"X-Api-Key":"…"}"#);

@@ -50,6 +50,9 @@ pub(super) fn check_user_parameter(query: Query<'_>) -> Result<(), Problem> {
         (Some(pair), _) if pair.contains('+') => {
             Err(malformed("A + in \"user\" is ambiguous. Write %2B for a plus sign, or %20 for a space."))
         }
+        (Some(pair), _) if percent_encoding::percent_decode_str(pair).decode_utf8().is_err() => {
+            Err(malformed("The \"user\" must be percent-encoded UTF-8."))
+        }
         _ => Ok(()),
     }
 }

@@ -24,6 +24,7 @@ const HISTORY: Schema = Schema {
         ("limit count length max messages maxMessages maxLen", Hint::Use("size")),
         ("age maxAge expires expiry duration retention timeout", Hint::Use("ttl")),
         ("maxBytes maxSize memory", Hint::Use("bytes")),
+        ("persist persistent persistence", Hint::Sentence("Set \"durable\" beside \"history\".")),
     ],
     ..Schema::of(&HISTORY_FIELDS)
 };
@@ -54,9 +55,9 @@ const CHANNEL: Schema = Schema {
         ("limit clients maxClients maxConnections", Hint::Use("clientLimit")),
         ("type mode kind", Hint::Use("pattern")),
         ("retain retention replay", Hint::Use("history")),
-        ("persist persistent", Hint::Use("durable")),
+        ("persist persistent persistence", Hint::Use("durable")),
         (
-            "concurrency rate",
+            "concurrency rate lease attempts backoff keep groupLimit",
             Hint::Sentence("Set it inside \"queue\", such as {\"concurrency\":20,\"rate\":\"10/s\"}."),
         ),
         PAUSED,
@@ -75,7 +76,10 @@ const CHANNEL: Schema = Schema {
 
 const TOKEN: Schema = Schema {
     hints: &[
-        ("expires expiresIn expiresAt expiry expiration exp lifetime timeout maxAge duration", Hint::Use("ttl")),
+        (
+            "expire expires expiresIn expiresAt expiry expiration exp lifetime timeout maxAge duration validFor",
+            Hint::Use("ttl"),
+        ),
         ("scope scopes permissions rights can", Hint::Use("may")),
     ],
     ..Schema::of(&scoped_tokens::MEMBERS)
@@ -91,8 +95,10 @@ const WEBHOOK: Schema = Schema {
 };
 const EXISTING_WEBHOOK: Schema = Schema { is_from_response: |name, _| ["cursor", "state"].contains(&name), ..WEBHOOK };
 
-const REVOCATION: Schema =
-    Schema { hints: &[("ttl duration for until expires", Hint::Use("ban"))], ..Schema::of(&revocations::FIELDS) };
+const REVOCATION: Schema = Schema {
+    hints: &[("ttl duration for until expires expiresIn banFor permanent", Hint::Use("ban"))],
+    ..Schema::of(&revocations::FIELDS)
+};
 
 const SINCE: (&str, Hint) = ("cursor after from offset start", Hint::Use("since"));
 
@@ -178,15 +184,20 @@ const EXTEND: Schema = Schema {
 /// A pause, a resume, or the run, cancel, retry or discard of one task.
 const NO_OPTIONS: Schema = Schema { hints: &[ONLY_NACK, ONLY_LEASE, ONLY_EXTEND], ..Schema::of(&["auth"]) };
 
-const META_HINTS: [(&str, Hint); 4] = [
+const META_HINTS: [(&str, Hint); 5] = [
     ("name event", Hint::Sentence("Send the header WRS-Name.")),
     ("user sender", Hint::Sentence("Send the header WRS-User.")),
     ("key idempotencyKey jobId", Hint::Sentence("Send the header Idempotency-Key.")),
     ("traceparent tracestate", Hint::Sentence("Send it as a header.")),
+    ("countdown eta runAt startAfter", Hint::Use("delay")),
 ];
 const PUBLISH: Schema = Schema { hints: &META_HINTS, ..Schema::of(&["delay", "group", "replace", "keys", "resent"]) };
 const PUBLISH_HEADERS: Schema = Schema {
-    hints: &[("delay group replace", Hint::Sentence("Set it as a query parameter.")), META_HINTS[2]],
+    hints: &[
+        ("delay group replace", Hint::Sentence("Set it as a query parameter.")),
+        ("event", Hint::Use("Name")),
+        META_HINTS[2],
+    ],
     ..Schema::of(&["Name", "User"])
 };
 const RELEASE: Schema = Schema::of(&["delay", "auth"]);
@@ -264,7 +275,10 @@ impl Warnings {
             | Route::Revocations(RevocationCall::List)
             | Route::ListNamespaces
             | Route::Occupancy(_)
-            | Route::Presence(_) => warnings.check_count(query, "limit", 1..=operator::ROWS_MAX as u64),
+            | Route::Presence(_) => {
+                warnings.check_query(query, &Schema::of(&["user", "limit"]))?;
+                warnings.check_count(query, "limit", 1..=operator::ROWS_MAX as u64);
+            }
             Route::RecoverStorage => warnings.check_query(query, &Schema::of(&["discardData"]))?,
             Route::Queue(call) => {
                 let schema = match call.action {

@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::problem::Problem;
 use super::response::put_json_text;
 use crate::base::error_code::ErrorCode;
-use crate::base::spelling::nearest;
+use crate::base::spelling::{MISSPELT_LETTERS_MAX, nearest_within};
 use crate::base::text::{self, is_same_name, shorten};
 use crate::codec::http::{FieldBlock, Query};
 use crate::codec::members;
@@ -23,6 +23,11 @@ pub(crate) const WARNING_HEADER: &str = "WRS-Warning";
 const WARNINGS_MAX: usize = 8;
 /// The maximum number of unknown names per request that are compared with the known ones.
 const UNKNOWN_NAMES_MAX: usize = 64;
+
+/// What other APIs append to the name of a duration.
+const UNITS: [&str; 7] = ["inseconds", "milliseconds", "seconds", "millis", "secs", "sec", "ms"];
+/// Words that are one letter away from a known name, but which programs use for their own purposes.
+const OTHER_WORDS: [&str; 10] = ["beta", "date", "foo", "form", "full", "key", "poll", "recent", "relay", "reset"];
 
 /// The fields of a body, or the parameters of a query.
 #[derive(Clone, Copy, Debug)]
@@ -53,18 +58,22 @@ impl Schema {
         self.names.iter().copied().find(|known| is_same_name(known, name))
     }
 
-    /// A sentence about what an unknown name probably means.
+    /// A sentence about what an unknown field probably means.
     pub(crate) fn advice(&self, name: &str) -> Option<String> {
-        let listed = self.hints.iter().find(|(names, _)| names.split(' ').any(|known| is_same_name(known, name)));
+        self.advice_within(name, MISSPELT_LETTERS_MAX)
+    }
+
+    /// The same, if a misspelling may differ in this many letters.
+    fn advice_within(&self, name: &str, letters_max: usize) -> Option<String> {
+        let letters = name.replace(['-', '_'], "").to_ascii_lowercase();
+        let without_unit = UNITS.iter().find_map(|unit| letters.strip_suffix(unit));
+        let is_meant =
+            |known: &str| is_same_name(known, name) || without_unit.is_some_and(|rest| is_same_name(known, rest));
+        let listed = self.hints.iter().find(|(names, _)| names.split(' ').any(is_meant));
         let misspelled = || {
-            let letters: String = name.chars().filter(|c| !matches!(c, '-' | '_')).collect();
-            let known = self.names.iter().map(|known| known.to_ascii_lowercase());
-            let letters = letters.to_ascii_lowercase();
-            // Another last letter makes another word of a short name, as in `foo` and `for`.
-            let is_other_word = |name: &String| {
-                name.len() == 3 && letters.len() == 3 && letters != *name && letters.get(..2) == name.get(..2)
-            };
-            self.known(&nearest(&letters, known.filter(|name| !is_other_word(name)))?).map(Hint::Use)
+            let near = nearest_within(&letters, self.names.iter().map(|known| known.to_ascii_lowercase()), letters_max);
+            let near = near.filter(|_| !OTHER_WORDS.contains(&letters.as_str()));
+            self.known(without_unit.unwrap_or_default()).or_else(|| self.known(&near?)).map(Hint::Use)
         };
         Some(match listed.map(|(_, hint)| *hint).or_else(misspelled)? {
             Hint::Use(meant) => format!("Did you mean \"{meant}\"?"),
@@ -78,7 +87,7 @@ impl Schema {
         let mut result = Ok(());
         headers.for_each_own_name(&mut |name| {
             if let Some(advice) = self.known(name).is_none().then(|| self.advice(name)).flatten() {
-                result = Err(mistake("header", &format!("WRS-{name}"), &advice));
+                result = Err(mistake("header", &format!("WRS-{name}"), &advice.replace("mean \"", "mean \"WRS-")));
             }
         });
         result
@@ -214,12 +223,14 @@ impl Warnings {
         inner.map_or(Ok(()), |(_, inner)| self.check_object(name, &value(), inner))
     }
 
-    /// Checks a query. Clients and proxies add their own parameters, so those that resemble no known one get no warning.
+    /// Checks a query. Clients and proxies add their own parameters, so only a difference of one letter is a misspelling, and the others get no warning.
     pub(super) fn check_query(&mut self, query: Query<'_>, schema: &Schema) -> Result<(), Problem> {
         for name in query.names().filter(|name| !is_credential(name)) {
             if let Some(name) = schema.known(&name) {
                 self.check_nested(name, || query.first(name).unwrap_or_default(), schema)?;
-            } else if let Some(advice) = self.count_unknown().then(|| schema.advice(&name)).flatten() {
+            } else if self.count_unknown()
+                && let Some(advice) = schema.advice_within(&name, 1)
+            {
                 return Err(mistake("parameter", &name, &advice));
             }
         }

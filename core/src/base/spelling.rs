@@ -3,16 +3,21 @@
 use super::text::SHOWN_CHARS_MAX;
 
 /// How many letters may differ for a "did you mean".
-const MISSPELT_LETTERS_MAX: usize = 3;
+pub(crate) const MISSPELT_LETTERS_MAX: usize = 3;
 
 /// The known word that differs least, if it differs little.
 pub(crate) fn nearest(word: &str, known: impl Iterator<Item = String>) -> Option<String> {
+    nearest_within(word, known, MISSPELT_LETTERS_MAX)
+}
+
+/// The same, if at most this many letters differ.
+pub(crate) fn nearest_within(word: &str, known: impl Iterator<Item = String>, letters_max: usize) -> Option<String> {
     if word.len() > SHOWN_CHARS_MAX {
         return None;
     }
     known
         .map(|known| (if is_transposed(word, &known) { 1 } else { distance(word, &known) }, known))
-        .filter(|(distance, known)| *distance <= MISSPELT_LETTERS_MAX.min(known.len() / 3))
+        .filter(|(distance, known)| *distance <= letters_max.min(known.len() / 3))
         .min()
         .map(|(_, known)| known)
 }

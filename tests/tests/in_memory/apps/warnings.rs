@@ -73,6 +73,11 @@ fn each_mistake_is_refused_with_its_likely_meaning() {
         ),
         ("POST /revocations", "user=eve+1@example.com", "\"user\"", "%2B"),
         ("DELETE /revocations?user=eve+1", "", "\"user\"", "%2B"),
+        ("POST /revocations", "user=M%FCller", "\"user\"", "UTF-8"),
+        ("GET /connections?usr=eve", "", "\"usr\"", "Did you mean \"user\"?"),
+        (tokens, r#"{"may":"send","ttl_ms":5}"#, "\"ttl_ms\"", "Did you mean \"ttl\"?"),
+        (tokens, r#"{"may":"send","expiresInSeconds":5}"#, "\"expiresInSeconds\"", "Did you mean \"ttl\"?"),
+        ("POST /channels/room:1/messages?delayMs=5", "a", "\"delayMs\"", "Did you mean \"delay\"?"),
         ("GET /connections?user=eve+1", "", "\"user\"", "%2B"),
         ("GET /connect?channels=room:1&sinse=all", "", "\"sinse\"", "Did you mean \"since\"?"),
         ("GET /channels/room:1/connect?cursor=x", "", "\"cursor\"", "Did you mean \"since\"?"),
@@ -89,6 +94,16 @@ fn each_mistake_is_refused_with_its_likely_meaning() {
         assert!(detail.contains(subject) && detail.contains(advice), "{request} {text}: {detail}");
     }
     assert_eq!(app.manage("GET", "/channels/room:1/messages", "").as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn a_program_may_add_parameters_of_its_own() {
+    let mut app = start();
+    let own = "evs_last_event_id=1&config=1&work=1&beta=1&full=1&form=1&relay=1&replay=1&reset=1&_=1";
+    app.manage("POST", &format!("/channels/room:1/messages?{own}"), "a");
+    app.manage("GET", &format!("/channels/room:1/messages?{own}"), "");
+    let socket = app.socket(&format!("/channels/room:1/connect?{own}&key=1&order=1&poll=1"), API_TOKEN);
+    assert_eq!(app.node.response(socket.conn).unwrap().status, 101);
 }
 
 #[test]
