@@ -283,7 +283,8 @@ fn a_pending_subscription_must_retry_if_its_channel_is_converted() {
 fn a_handover_that_falls_behind_exceeds_its_window_unless_its_histories_are_large() {
     for (bytes, expected) in [(2, [16, 32, 80, 144]), (20_000, [16, 32, 67, 67])] {
         let mut rig = Rig::with_small_steps(1);
-        for grant in rig.create_many(Pattern::PubSub, HISTORY) {
+        let history = HISTORY.map(|history| Retention { bytes: 30_000, ..history });
+        for grant in rig.create_many(Pattern::PubSub, history) {
             drop(rig.publish(grant, &"a".repeat(bytes)));
         }
         rig.add_node(2);
