@@ -2,7 +2,9 @@
 
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
-import { chromium } from 'playwright-core';
+import { chromium, firefox } from 'playwright-core';
+import { freePort } from './ports.mjs';
+import { SETUP } from './setups.mjs';
 
 const CHROMIUM = process.env.CHROMIUM ?? '/usr/bin/chromium';
 
@@ -12,7 +14,35 @@ export const WHOLE_CHROMIUM = CHROMIUM.replace(/-headless-shell$/, '');
 // The reason to skip, or false.
 export const withoutChromium = existsSync(CHROMIUM) ? false : `there is no Chromium at ${CHROMIUM}; set CHROMIUM`;
 
+export async function firefoxPreferences() {
+  // Firefox's own services get a proxy that refuses connections. Loopback addresses bypass it.
+  const closedPort = await freePort();
+  return {
+    'network.proxy.type': 1,
+    'network.proxy.http': '127.0.0.1',
+    'network.proxy.http_port': closedPort,
+    'network.proxy.ssl': '127.0.0.1',
+    'network.proxy.ssl_port': closedPort,
+    'network.proxy.failover_direct': false,
+    'network.proxy.allow_bypass': false,
+    'network.dns.native-is-localhost': true,
+    'network.trr.mode': 5,
+  };
+}
+
+// This channel of Playwright uses WebDriver BiDi, which needs no patched build. Preferences replace two features that it lacks.
+async function launchFirefox() {
+  const firefoxUserPrefs = { ...await firefoxPreferences(), 'ui.prefersReducedMotion': 1, 'dom.events.testing.asyncClipboard': true };
+  const browser = await firefox.launch({ channel: 'moz-firefox', executablePath: process.env.FIREFOX ?? '/usr/bin/firefox-esr', firefoxUserPrefs });
+  // Playwright sets the color scheme of every context, with a command that Firefox ESR 153 does not have.
+  const session = browser._connection.toImpl(browser)._browserSession;
+  const send = session.send.bind(session);
+  session.send = async (method, params) => method === 'emulation.setMediaFeaturesOverride' ? {} : send(method, params);
+  return browser;
+}
+
 export async function startBrowser(options = {}) {
+  if (SETUP === 'firefox') return launchFirefox();
   return chromium.launch({
     executablePath: CHROMIUM,
     ...options,
@@ -22,7 +52,8 @@ export async function startBrowser(options = {}) {
 
 // `allowed`: console errors that this test provokes, such as a 404 it asks for.
 export async function visit(browser, origin, path, { width = 1280, height = 900, allowed = /^$/, ...options } = {}) {
-  const context = await browser.newContext({ viewport: { width, height }, reducedMotion: 'reduce', ...options });
+  const defaults = { viewport: { width, height }, reducedMotion: 'reduce', ignoreHTTPSErrors: SETUP === 'proxy' };
+  const context = await browser.newContext({ ...defaults, ...options, ...SETUP === 'firefox' && { permissions: [] } });
   const page = await context.newPage();
   const wrong = [];
   const asked = [];

@@ -3,6 +3,7 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { fileURLToPath } from 'node:url';
+import { originInSetup, settingsInSetup } from './setups.mjs';
 
 export const BINARY = process.env.WRS_BIN ?? fileURLToPath(new URL('../../target/debug/wrs', import.meta.url));
 const START_MS_MAX = 15000;
@@ -12,7 +13,7 @@ const DROPPED = /\b(message-(undecodable|unknown|unsendable)|storage-undecodable
 
 export async function startNode(settings = {}, binary = BINARY) {
   const inherited = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('WRS_')));
-  const env = { ...inherited, WRS_API_PORT: '0', WRS_NODE_PORT: '0', WRS_DRAIN_TIMEOUT: '1000', ...settings };
+  const env = { ...inherited, WRS_API_PORT: '0', WRS_NODE_PORT: '0', WRS_DRAIN_TIMEOUT: '1000', ...await settingsInSetup(settings) };
   const child = spawn(binary, [], { env, stdio: ['ignore', 'pipe', 'pipe'] });
   let said = '';
   const port = await new Promise((resolve, reject) => {
@@ -27,9 +28,10 @@ export async function startNode(settings = {}, binary = BINARY) {
     child.on('error', (error) => { clearTimeout(late); reject(new Error(`${binary}: ${error.message}; build it, or set WRS_BIN`)); });
     child.on('exit', (code) => { clearTimeout(late); reject(new Error(`exit ${code}; the server said: ${said}`)); });
   });
-  const origin = `http://127.0.0.1:${port}`;
+  const origin = await originInSetup(port);
   return {
     origin,
+    port,
     said: () => said,
     async create(pattern, more = {}, headers = {}) {
       const answer = await fetch(`${origin}/channels`, {

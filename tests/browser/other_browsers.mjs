@@ -1,4 +1,4 @@
-// Firefox and WebKitGTK as a distribution ships them. Playwright can only drive its own patched builds.
+// Firefox and WebKitGTK as a distribution ships them. Playwright can drive such a Firefox (setups.mjs), but not WebKitGTK.
 //
 // A browser has `open(url)`, which returns a new tab, and `close()`. A tab has `run(body)`, which runs the body of an async function in the
 // page and returns its result. Await each call before the next, because WebDriver has only one current tab.
@@ -11,7 +11,7 @@ import { rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import WebSocket from 'ws';
-import { eventually } from './browser.mjs';
+import { eventually, firefoxPreferences } from './browser.mjs';
 import { freePort } from './ports.mjs';
 
 const START_MS_MAX = 120000;
@@ -77,20 +77,7 @@ async function connectBidi(url) {
 
 export async function startFirefox() {
   const home = newHome();
-  // Firefox's own services get a proxy that refuses connections. Loopback addresses bypass it.
-  const closedPort = await freePort();
-  const preferences = {
-    'network.proxy.type': 1,
-    'network.proxy.http': '127.0.0.1',
-    'network.proxy.http_port': closedPort,
-    'network.proxy.ssl': '127.0.0.1',
-    'network.proxy.ssl_port': closedPort,
-    'network.proxy.failover_direct': false,
-    'network.proxy.allow_bypass': false,
-    'network.dns.native-is-localhost': true,
-    'network.trr.mode': 5,
-  };
-  const lines = Object.entries(preferences).map(([name, value]) => `user_pref("${name}", ${JSON.stringify(value)});\n`);
+  const lines = Object.entries(await firefoxPreferences()).map(([name, value]) => `user_pref("${name}", ${JSON.stringify(value)});\n`);
   writeFileSync(join(home, 'user.js'), lines.join(''));
   const args = ['--headless', '--no-remote', '--profile', home, '--remote-debugging-port', '0', 'about:blank'];
   const program = await launch(process.env.FIREFOX ?? 'firefox-esr', args, home);
