@@ -1,6 +1,6 @@
 //! The machine-readable error codes of all protocols.
 //!
-//! An error can carry only a code from this table. The list in the OpenAPI document and the tables in `docs/errors.md` are
+//! An error can carry only a code from this table. The errors in the OpenAPI document and the tables in `docs/errors.md` are
 //! generated from it. Released codes keep their spelling.
 
 use serde::{Serialize, Serializer};
@@ -67,7 +67,7 @@ error_codes! {
         MayNotReceive = "may-not-receive", [403],
             "Neither the token, a rule nor your backend grants the [right](users.md#rights) to receive.";
         MayNotSend = "may-not-send", [403],
-            "Likewise for the right to publish.";
+            "Neither the token, a rule nor your backend grants the [right](users.md#rights) to publish.";
         OtherUser = "other-user", [403],
             "The request acts as another user without the API token, or a connection's new token belongs to another \
              user.";

@@ -1,10 +1,11 @@
 //! The OpenAPI 3.1 document of the REST API, which is served at `GET /openapi.json` and shown on the page `/docs`.
 //!
-//! The document is maintained by hand in `openapi.json`, so that it can be reviewed directly. Only the version, the patterns and the error
-//! codes are filled in. It has no effect on routing: the routes are in [`crate::api`], and a test there checks that both agree.
+//! The document is maintained by hand in `openapi.json`, so that it can be reviewed directly. Only the version, the patterns and the
+//! errors are filled in. It has no effect on routing: the routes are in [`crate::api`], and a test there checks that both agree.
 
 use bytes::Bytes;
 
+use super::openapi_errors;
 use crate::base::error_code::ERROR_CODES;
 use crate::model::pattern::{Pattern, words};
 
@@ -16,11 +17,9 @@ pub fn document(version: &str) -> Bytes {
     let version = serde_json::Value::from(version).to_string();
     let names = words::fill("{{patterns: ,}}", "\"");
     let meanings = Pattern::ALL.map(|pattern| format!("`{}`: {}.", pattern.as_str(), pattern.rules().about));
-    let document = words::fill(DOCUMENT, "`").replacen("\"{{pattern names}}\"", &names, 1).replacen(
-        "{{pattern meanings}}",
-        &meanings.join(" "),
-        1,
-    );
+    let document = words::fill(&openapi_errors::fill(DOCUMENT), "`")
+        .replacen("\"{{pattern names}}\"", &names, 1)
+        .replacen("{{pattern meanings}}", &meanings.join(" "), 1);
     let codes: serde_json::Value = ERROR_CODES.iter().map(|error| error.code).collect();
     let document = document.replacen("\"{{error codes}}\"", &codes.to_string(), 1);
     Bytes::from(document.replacen("\"{{version}}\"", &version, 1))
