@@ -93,6 +93,14 @@ export function noSidewaysScroll(page) {
   return page.evaluate(() => document.documentElement.scrollWidth <= document.documentElement.clientWidth);
 }
 
+// Whether all of the first such element is on the screen, below the header.
+export function isInSight(page, selector) {
+  return page.locator(selector).first().evaluate((element) => {
+    const { top, bottom } = element.getBoundingClientRect();
+    return top < bottom && top >= document.querySelector('.top').getBoundingClientRect().bottom && bottom <= innerHeight;
+  });
+}
+
 // The words of the console's badges that are spread over several lines.
 export function splitBadgeWords(page) {
   return page.$$eval('.badge', (badges) => badges.flatMap(({ firstChild: text }) => [...text.data.matchAll(/\w+/g)].flatMap(({ 0: word, index }) => {

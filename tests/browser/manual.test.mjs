@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
-import { eventually, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { eventually, isInSight, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
 const shown = (page) => page.$$eval('.page:not([hidden])', (pages) => pages.map(({ id }) => id));
@@ -27,9 +27,54 @@ describe('the manual', { skip: withoutChromium }, () => {
     await page.goBack();
     await page.goBack();
     await eventually(() => shown(page), ['quickstart']);
-    const links = await page.$$eval('.prose a:not([href^="#"])', (found) => found.map((link) => link.href));
+    const links = await page.$$eval('.prose a:not([href^="#"], [href^="https://"])', (found) => found.map((link) => link.href));
     assert.ok(links.length >= 3);
     for (const link of links) assert.equal((await fetch(link)).status, 200, link);
+    await leave();
+  });
+
+  test('returns to the reading position', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme#patterns');
+    const position = async () => [await shown(page), await page.evaluate(() => Math.round(window.scrollY))];
+    const link = page.locator('#patterns a[href="#connect/operations"]');
+    await link.scrollIntoViewIfNeeded();
+    const reading = await position();
+    assert.ok(reading[1] > 1000);
+    await link.click();
+    await eventually(() => isNearTop(page, 'connect/operations'), true);
+    await page.evaluate(() => window.scrollTo(0, 300));
+    await eventually(() => page.evaluate(() => history.state?.scrollY), 300);
+    await page.goBack();
+    await eventually(position, reading);
+    await page.goForward();
+    await eventually(position, [['connect'], 300]);
+    await leave();
+  });
+
+  test('says that an anchor is wrong, and opens its page if there is one', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme#nothing');
+    assert.match(await page.textContent('#missing'), /no section “nothing”/);
+    for (const [hash, name, isWrong] of [['queues/renamed', 'queues', true], ['expiry', 'expiry', false]]) {
+      await page.evaluate((id) => { location.hash = id; }, hash);
+      await eventually(async () => [await shown(page), await isInSight(page, '#missing')], [[name], isWrong]);
+    }
+    await leave();
+  });
+
+  test('keeps the search box in sight, and the Copy buttons off the code', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme#changelog', { width: 1366, height: 660 });
+    assert.ok(await isInSight(page, '#search') && await isInSight(page, '.contents .current > a'));
+    const covered = await page.$$eval('.page', (pages) => {
+      for (const one of pages) one.hidden = false;
+      return [...document.querySelectorAll('.holder')].filter((holder) => (
+        holder.querySelector('button').getBoundingClientRect().bottom > holder.querySelector('code').getBoundingClientRect().top)).length;
+    });
+    assert.equal(covered, 0);
+    await page.setViewportSize({ width: 390, height: 740 });
+    await page.fill('#search', 'webhook');
+    await page.press('#search', 'Enter');
+    await eventually(() => shown(page), ['webhooks']);
+    assert.ok(await isInSight(page, '#search') && await isInSight(page, '#webhooks h1'));
     await leave();
   });
 

@@ -28,7 +28,7 @@ describe('pages behind nginx', { skip: withoutChromium || withoutNginx }, () => 
       // Opens one of `PAGES`, and checks that it leads to all others and to everything that it names.
       async function openAndCheckLinks(from, more) {
         const opened = await open(from, more);
-        const links = await opened.page.$$eval('.top a, main a:not([href^="#"]):not(#swagger-ui a)', (found) => found.map((link) => link.href));
+        const links = await opened.page.$$eval('.top a, main a:not([href^="#"], .page [href^="https://"]):not(#swagger-ui a)', (found) => found.map((link) => link.href));
         assert.deepEqual([...new Set(links.slice(0, 5))], PAGES.map((to) => `${service}${to}`), from);
         for (const link of new Set(links)) {
           const status = await opened.page.evaluate(async (url) => (await fetch(url)).status, link);

@@ -70,7 +70,12 @@ const menu = document.querySelector('.contents details');
 const narrow = matchMedia('(max-width: 60rem)');
 const resetMenu = () => { menu.open = !narrow.matches; };
 narrow.addEventListener('change', resetMenu);
-menu.addEventListener('click', (event) => { if (event.target.closest('a')) resetMenu(); });
+menu.parentElement.addEventListener('click', (event) => {
+  if (!event.target.closest('a') || !narrow.matches) return;
+  resetMenu();
+  // The search results would push the chosen page off the screen.
+  Object.assign(document.getElementById('search'), { value: '' }).dispatchEvent(new Event('input'));
+});
 resetMenu();
 
 // The built-in manual has several pages, of which one is shown. An operator's own guide has none.
@@ -83,8 +88,12 @@ function titleOf(page) {
 }
 
 function showPage() {
-  const target = document.getElementById(location.hash.slice(1));
-  const current = target?.closest('.page') ?? pages.find((page) => !page.hidden);
+  const id = location.hash.slice(1);
+  const target = document.getElementById(id);
+  // A link to a heading that has been renamed still opens its page.
+  const current = target?.closest('.page') ?? pages.find((page) => id.startsWith(`${page.id}/`)) ?? pages.find((page) => !page.hidden);
+  const textContent = `The manual has no section “${id}”. It may have been renamed, so try the search.`;
+  Object.assign(document.getElementById('missing'), { textContent, hidden: !id || Boolean(target) });
   for (const page of pages) {
     page.hidden = page !== current;
     links.get(page.id)?.parentElement.classList.toggle('current', page === current);
@@ -94,14 +103,26 @@ function showPage() {
   if (links.has(current.id)) {
     // Scroll the sidebar just far enough to show the page's entry and its sections.
     const { offsetTop, offsetHeight } = links.get(current.id).parentElement;
-    const sidebar = menu.parentElement;
-    sidebar.scrollTop = Math.min(offsetTop, Math.max(sidebar.scrollTop, offsetTop + offsetHeight + 48 - sidebar.clientHeight));
+    menu.scrollTop = Math.min(offsetTop, Math.max(menu.scrollTop, offsetTop + offsetHeight + 48 - menu.clientHeight));
   }
-  if (!target || target === current) scrollTo(0, 0);
+  if (history.state || !target || target === current) scrollTo(0, history.state?.scrollY ?? 0);
   else target.scrollIntoView();
 }
 
+// The browser would restore the reading position while its page is still hidden, so each history entry stores its own.
+function rememberPositions() {
+  const SETTLE_MS = 150;
+  const remember = () => history.replaceState({ scrollY }, '');
+  let timer;
+  history.scrollRestoration = 'manual';
+  // Browsers limit how often a page may replace its state.
+  addEventListener('scroll', () => { clearTimeout(timer); timer = setTimeout(remember, SETTLE_MS); });
+  addEventListener('click', remember);
+  addEventListener('popstate', () => clearTimeout(timer));
+}
+
 if (pages.length > 0) {
+  rememberPositions();
   addEventListener('hashchange', () => {
     if (!location.hash) pages[0].hidden = false;
     showPage();

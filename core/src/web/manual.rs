@@ -89,7 +89,8 @@ fn render_page(page: &Page, http: &str, ws: &str) -> Guide {
         }
         rendered.push(event);
     }
-    Guide { contents, text: guide::to_html(rendered) }
+    // HTML does not need this end tag, and the manual is close to the largest size that is compressed.
+    Guide { contents, text: guide::to_html(rendered).replace("</td>", "") }
 }
 
 /// Renders an image, and takes its alternative text from `events`. If the server does not have the file, only that text is shown.
@@ -108,11 +109,14 @@ fn image<'a>(file: &str, events: &mut impl Iterator<Item = Event<'a>>) -> Event<
     }
 }
 
-/// Translates a link within the repository into a link within the served manual. Returns `None` if the server does not have the target,
-/// such as a source file. The link is then shown as plain text.
+/// Translates a link within the repository into a link within the served manual. Links to other sites stay. Returns `None` for a file that
+/// the server does not have, such as source code. The link is then shown as plain text.
 fn served_target(from: &Page, target: &str) -> Option<String> {
     if let Some(path) = target.strip_prefix(EXAMPLE_HTTP) {
         return Some(format!(".{path}"));
+    }
+    if target.starts_with("https://") {
+        return Some(target.to_owned());
     }
     if let Some(path) = screenshots::path(target) {
         return Some(path);
@@ -145,6 +149,7 @@ mod tests {
     fn links_to_the_server_are_relative_and_links_to_the_repository_are_text() {
         let text = render("https://relay.example", "wss://relay.example").text;
         assert!(page(&text, "quickstart").contains("<a href=\"./docs\">API reference</a>"));
+        assert!(page(&text, "guide-migrate").contains("<a href=\"https://docs.bullmq.io/\">BullMQ</a>"));
         assert!(page(&text, "deployment").contains("<p>compose.yml runs"));
         assert_eq!(text.matches("<a ").count(), text.matches("</a>").count());
     }
