@@ -243,7 +243,7 @@ describe('test client', { skip: withoutChromium }, () => {
     const { page, asked, leave } = await visit(browser, node.origin, `/client#id=${id}&token=${token}`);
     await eventually(() => page.locator('.card[data-state=open]').count(), 1);
     assert.equal(page.url(), `${node.origin}/client`);
-    assert.ok(asked.some((url) => url.startsWith('ws://') && url.includes(id)));
+    assert.ok(asked.some((url) => /^wss?:/.test(url) && url.includes(id)));
     assert.deepEqual(asked.filter((url) => url.replace(/#.*/, '').includes(token)), []);
     await leave();
   });
@@ -276,7 +276,7 @@ describe('test client', { skip: withoutChromium }, () => {
     await page.reload();
     const kept = () => page.locator('#kept-channels .again').allTextContents();
     assert.deepEqual(await kept(), [`${second} pub-sub`, `${first} echo`]);
-    await page.getByRole('button', { name: `${first} echo` }).click();
+    await page.getByRole('button', { name: `${first} echo`, exact: true }).click();
     await send(page, 'A', 'still mine');
     await eventually(() => words(page, 'A').allTextContents(), ['still mine']);
     await page.locator('#delete').click();

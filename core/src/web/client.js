@@ -16,10 +16,12 @@ let isPolling = false;
 const cards = [];
 const stale = new Set();
 
+// A notice stays on the screen until the next click, wherever the page is scrolled.
 function say(words, bad = false) {
   place('notice').textContent = words;
-  place('notice').classList.toggle('bad', bad);
+  place('notice').className = bad ? 'pinned bad' : 'pinned';
 }
+addEventListener('click', () => place('notice').classList.remove('pinned'), { capture: true });
 
 function report(error) {
   say(lacksApiToken(error) && session.isSignedOut() ? `${error.message} Sign in with the API token first.` : error.message, true);
@@ -66,7 +68,8 @@ function addCard(options = {}) {
   const number = Array.from({ length: CLIENTS_MAX }, (_, n) => n).find((n) => !taken.has(String.fromCharCode(65 + n)));
   const hue = number % HUES;
   const credentials = () => credentialsOf(channel);
-  const card = new Card(channel, String.fromCharCode(65 + number), hue, { credentials, draw, changed: askSoon, remove: removeCard, hasRoom });
+  const connected = () => cards.filter(({ line }) => line).length;
+  const card = new Card(channel, String.fromCharCode(65 + number), hue, { credentials, connected, draw, changed: askSoon, remove: removeCard, hasRoom });
   card.share = share(card, hue);
   card.part('pull').checked = options.pull ?? true;
   card.part('auto').checked = options.auto ?? false;
@@ -82,7 +85,7 @@ function addCard(options = {}) {
 
 // Whether one more client can be connected by plain requests.
 function hasRoom() {
-  return cards.filter((card) => card.line && card.way !== 'socket').length < REQUEST_WAYS_MAX;
+  return cards.filter((card) => card.line && card.holdsConnection).length < REQUEST_WAYS_MAX;
 }
 
 // Those connections are shared by all tabs. One that nobody sees leaves them to the others; the history keeps what comes meanwhile.
@@ -151,7 +154,7 @@ function open(next, crew) {
     addCard({ way, ...n > 0 ? workerOptions() : { pull: !(kind?.to === 'next' && (crew > 1 || kind.tasks)) } });
   }
   if (channel.token && !isJwt(channel.token)) keepChannel(channel);
-  place('notice').scrollIntoView({ block: 'start', behavior: 'smooth' });
+  place('stage').scrollIntoView({ block: 'start', behavior: 'smooth' });
   // The next thing to type is a message. Where that would bring up a keyboard on the screen, it waits for a tap.
   const first = cards[0]?.part('body');
   if (first && matchMedia('(pointer: fine)').matches) {
@@ -227,8 +230,13 @@ function wanted(id) {
   return /^-?\d+$/.test(text) ? Number(text) : text;
 }
 
+// A double click is one request, whether its second click comes before the response or after it.
+let isCreating = false;
+place('create').querySelector('.primary').onclick = (event) => { if (event.detail > 1) event.preventDefault(); };
 place('create').onsubmit = async (event) => {
   event.preventDefault();
+  if (isCreating) return;
+  isCreating = true;
   const body = { pattern: place('pattern').value, clientLimit: wanted('client-limit'), timeout: wanted('timeout') };
   if (PATTERNS[body.pattern].history && place('history').checked) body.history = true;
   try {
@@ -236,12 +244,14 @@ place('create').onsubmit = async (event) => {
     const { data, token } = await call(...name ? ['PUT', pathOf(name)] : ['POST', 'channels'], asOperator(), body);
     if (!token) throw new Error(`${name} exists already. Join it, or choose another name.`);
     const id = data.name ?? data.id;
-    say(`Created ${id}. Its token is shown below and saved in this browser.`);
+    forgetChannel(id);
+    say(`Created ${id}. Its token is saved in this browser.`);
     const room = data.clientLimit >= 0 ? data.clientLimit : Infinity;
     open({ ...data, id, token, may: ['receive', 'send', 'manage'], usesApiToken: true, isOwn: true }, Math.min(PATTERNS[data.pattern]?.crew ?? 1, room));
   } catch (error) {
     report(error);
   }
+  isCreating = false;
 };
 
 // The API token has every right on a named channel, and would hide what a user's token may do there. It is therefore added to
@@ -256,13 +266,31 @@ async function lookUp(id, token, usesApiToken = !isName(id) || !token) {
   }
 }
 
+// The API token passes for a named channel's own token in requests, but not in a handshake. It must be neither shown nor saved.
+async function refuseApiToken(token) {
+  // This route needs the API token whatever the access rules say. A proxy may hide it.
+  const error = await call('GET', 'log-level', { token }).then(() => null, (error) => error);
+  if ([401, 403, 404].includes(error?.status)) return;
+  if (error) throw error;
+  forgetToken(token);
+  place('join-token').value = '';
+  throw new Error('This is the API token. Sign in with it, and then join without a token or with the channel\'s.');
+}
+
 async function joinChannel(id, token) {
   try {
     const found = await lookUp(id, token);
     if (!token && !found.name) throw new Error('A channel without a name needs its token.');
     const { may } = await readChannel(found.id, credentialsOf(found));
-    say(`Joined ${found.id}.${found.queue && may.includes('receive') ? ' Select “Accept work” to lease its tasks.' : ''}`);
+    if (token && found.name && place('sign-in') && may.includes('manage')) await refuseApiToken(token);
+    say(`Joining ${found.id}…`);
     open({ ...found, may }, 1);
+    const [card] = cards;
+    card.onFirstOutcome = (refused) => {
+      card.onFirstOutcome = undefined;
+      if (refused) say(`Could not join ${found.id}: ${refused}`, true);
+      else say(`Joined ${found.id}.${found.queue && may.includes('receive') ? ' Select “Accept work” to lease its tasks.' : ''}`);
+    };
   } catch (error) {
     if (error.status === 404) forgetChannel(id);
     report(error);
@@ -340,6 +368,8 @@ if (place('sign-in')) {
   place('join').querySelector(':scope > button').classList.add('primary');
 }
 session.onSessionChange(() => {
+  // Earlier versions saved the API token if it was used to join.
+  if (session.apiToken()) forgetToken(session.apiToken());
   lockCreation(session.isSignedOut());
   if (!channel) return;
   // Without a token of their own, the clients have the rights of the previous session.

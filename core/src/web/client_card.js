@@ -5,6 +5,8 @@ const AWAITED_MAX = 1000;
 const TRIPS_MAX = 200;
 // How long a plain request may take to be answered until that is worth a word.
 const OPEN_MS = 4000;
+// Distinguishes this page's requests from those of another tab.
+const PAGE_ID = Math.random().toString(36).slice(2, 6);
 
 class Card {
   constructor(channel, letter, hue, settings) {
@@ -17,7 +19,7 @@ class Card {
     this.part = (name) => this.element.querySelector(`.${name}`);
     this.list = this.element.querySelector('.log ol');
     this.pending = [];
-    this.requests = 0;
+    this.requests = this.burst = 0;
     this.reset();
     this.label();
     this.listen();
@@ -25,7 +27,7 @@ class Card {
   }
 
   reset() {
-    this.sent = this.received = this.counted = this.sentBytes = this.receivedBytes = 0;
+    this.sent = this.refused = this.received = this.counted = this.sentBytes = this.receivedBytes = 0;
     this.awaited = [];
     this.trips = [];
     this.pending.length = 0;
@@ -73,10 +75,14 @@ class Card {
 
   get way() { return this.part('by').value; }
 
-  // A plain request is no client: what it sends comes back, and it stands in a queue for as long as it listens.
+  get listens() { return this.part('for-pull').hidden || this.part('pull').checked; }
+
+  get holdsConnection() { return this.way !== 'socket' && this.listens; }
+
+  // An HTTP publisher is not a client, so its own stream always gets the echo.
   chooseWay() {
     this.part('for-echo').hidden = this.way !== 'socket' || this.kind.to !== 'everyone';
-    this.part('for-pull').hidden = this.way !== 'socket' || this.kind.to !== 'next';
+    this.part('for-pull').hidden = this.kind.to !== 'next';
   }
 
   reconnect() {
@@ -104,15 +110,21 @@ class Card {
   // Where it was on the channel before, it goes on from there.
   connect() {
     if (this.line) return;
-    if (this.way !== 'socket' && !this.settings.hasRoom()) {
+    if (this.holdsConnection && !this.settings.hasRoom()) {
+      this.show('bad', 'too many HTTP clients');
       this.note('bad', `Browsers limit HTTP connections per host. Disconnect one of the ${REQUEST_WAYS_MAX} clients that use HTTP, or choose WebSocket.`);
       return;
     }
     const query = new URLSearchParams();
     if (!this.part('for-echo').hidden && !this.part('echo').checked) query.set('echo', 'false');
-    if (!this.part('for-pull').hidden && !this.part('pull').checked) query.set('pull', 'false');
-    const options = query.size ? `?${query}` : '';
-    const at = { channel: this.channel, envelope: this.kind.envelope, credentials: this.settings.credentials(), cursor: this.cursor, query };
+    if (!this.listens) query.set('pull', 'false');
+    let options = query.size ? `?${query}` : '';
+    if (this.way === 'polls' && !this.channel.history) options = 'misses what is sent between two polls';
+    if (this.way !== 'socket' && !this.listens) options = 'only publishes, by POST';
+    const at = {
+      channel: this.channel, credentials: this.settings.credentials(), cursor: this.cursor, query,
+      envelope: this.kind.envelope, asksAll: this.kind.to === 'others', others: () => this.settings.connected() - 1,
+    };
     let line;
     // What a line says that was left is not heard.
     const heard = (listen) => (...told) => { if (line && this.line === line) listen(...told); };
@@ -120,13 +132,15 @@ class Card {
       opened: heard((how) => this.opened(how, options)),
       message: heard((...message) => this.take(...message)),
       gap: heard((gap) => this.note('bad', howItResumes({ resume: 'gap', ...gap }))),
+      waits: heard((replies) => this.note('info', `waiting for ${replies} replies, which arrive together`)),
+      refused: heard((words) => { this.refused += 1; this.note('bad', words); }),
       failed: heard((words) => this.note('bad', words)),
       ended: heard((end) => this.ended(end)),
     };
     try {
-      line = new (wayOf(this.channel, this.way))(at, hears);
+      line = new (wayOf(this.channel, this.way, this.listens))(at, hears);
     } catch {
-      this.note('bad', 'A token contains characters that are not allowed in a WebSocket subprotocol.');
+      queueMicrotask(() => this.ended({ refused: 'A token contains characters that are not allowed in a WebSocket subprotocol.' }));
       return;
     }
     this.line = line;
@@ -142,6 +156,7 @@ class Card {
     this.cursor = how.cursor ?? this.cursor;
     this.show('open', 'connected');
     this.note(how.resume === 'gap' ? 'bad' : 'info', ['connected', options, howItResumes(how)].filter(Boolean).join(' · '));
+    this.onFirstOutcome?.();
     this.settings.changed();
   }
 
@@ -162,8 +177,11 @@ class Card {
     if (refused) {
       this.show('bad', 'refused');
       this.note('bad', `refused: ${refused}`);
+      this.onFirstOutcome?.(refused);
       return;
     }
+    // The server has refused the first message of the last burst, and has not read the others.
+    if (code === 1009) this.refused += this.burst;
     const meaning = CLOSE_CODES[code] ?? 'application-defined code';
     this.show(code === 1000 ? 'idle' : 'bad', `closed ${code}: ${meaning}`);
     this.note(code === 1000 ? 'info' : 'bad', `closed ${code}: ${meaning}${reason ? ` (“${reason}”)` : ''}`);
@@ -182,6 +200,7 @@ class Card {
         if (!file) throw new Error('Choose a file first.');
         binary = new Uint8Array(await file.arrayBuffer());
       }
+      this.burst = times;
       for (let n = 1; n <= times; n += 1) {
         const text = times > 1 ? `${body} ${n}` : body;
         if (binary) this.send(binary);
@@ -195,7 +214,7 @@ class Card {
 
   request(body) {
     this.requests += 1;
-    const id = `${this.letter}${this.requests}`;
+    const id = `${this.letter}${this.requests}-${PAGE_ID}`;
     this.send(JSON.stringify({ type: 'request', id, body }), id);
   }
 
@@ -240,10 +259,9 @@ class Card {
     this.receivedBytes += bytes;
     if (!this.kind.envelope || json?.type === 'request') this.counted += 1;
     const trip = this.tripOf(json ? json.type === 'reply' && json.id : keyOf(data), now);
-    const failed = json?.type === 'error';
     const responses = Object.entries(this.responsesTo(json, task));
     const isAutomatic = this.part('auto').checked;
-    this.log(failed ? 'bad' : 'in', data, bytes, { trip, cursor, user, name, attempt: task?.attempt, responses: isAutomatic ? [] : responses });
+    this.log('in', data, bytes, { trip, cursor, user, name, attempt: task?.attempt, responses: isAutomatic ? [] : responses });
     if (isAutomatic) responses[0]?.[1]();
     this.changed();
   }
@@ -287,7 +305,7 @@ class Card {
 
   // Called once a frame at most, however many messages came in.
   draw() {
-    this.part('sent').textContent = `${this.sent} · ${size(this.sentBytes)}`;
+    this.part('sent').textContent = `${Math.max(0, this.sent - this.refused)} · ${this.refused ? `${this.refused} refused` : size(this.sentBytes)}`;
     this.part('received').textContent = `${this.received} · ${size(this.receivedBytes)}`;
     this.part('trip').textContent = this.trips.length ? `${millis(this.trips.at(-1))}, median ${millis(median(this.trips))}` : '–';
     if (!this.pending.length) return;

@@ -20,26 +20,32 @@ function keep(channels) {
   showKept();
 }
 
-function keepChannel({ id, token, pattern }) {
-  keep([{ id, token, pattern }, ...keptChannels().filter((kept) => kept.id !== id)]);
+// A channel can have several tokens, and none replaces another.
+function keepChannel({ id, token, pattern, may }) {
+  const rights = may.includes('manage') ? undefined : may.join(', ');
+  keep([{ id, token, pattern, rights }, ...keptChannels().filter((kept) => kept.token !== token)]);
 }
 
 function forgetChannel(id) {
   keep(keptChannels().filter((kept) => kept.id !== id));
 }
 
+function forgetToken(token) {
+  keep(keptChannels().filter((kept) => kept.token !== token));
+}
+
 function showKept() {
-  const rows = keptChannels().map(({ id, token, pattern }) => {
+  const rows = keptChannels().map(({ id, token, pattern, rights }) => {
     const row = document.createElement('li');
     const [join, forget] = ['button', 'button'].map((name) => document.createElement(name));
     join.type = forget.type = 'button';
     join.className = 'again';
-    join.textContent = `${id} ${pattern ?? ''}`;
+    join.textContent = `${id} ${pattern ?? ''}${rights ? ` (${rights})` : ''}`;
     join.onclick = () => joinChannel(id, token);
     forget.className = 'quiet';
     forget.textContent = '×';
-    forget.ariaLabel = `Forget ${id}`;
-    forget.onclick = () => { forgetChannel(id); place('join-id').focus(); };
+    forget.ariaLabel = `Forget ${join.textContent}`;
+    forget.onclick = () => { forgetToken(token); place('join-id').focus(); };
     row.append(join, forget);
     return row;
   });

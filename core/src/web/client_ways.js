@@ -1,8 +1,12 @@
 // The ways to be on a channel. Each begins by itself and tells whoever listens: `opened` with how it goes on from the cursor that it
-// was given, `message` with its cursor, task and sender, `gap`, `failed` for what could not be sent, and `ended` once. Tokens stay out of addresses.
+// was given, `message` with its cursor, task and sender, `gap`, `refused` for a message that was not published, `failed` for any other
+// error, and `ended` once. Tokens stay out of addresses.
 
 const POLL_WAIT = '25s';
-const ASK_WAIT = '20s';
+// How long a request waits for replies, from the click. One that has used that up in the queue still gets the minimum.
+const [REPLY_MS_MIN, REPLY_MS_MAX] = [2000, 20000];
+// A plain WebSocket gets the server's refusals among its messages.
+const REFUSAL = /^(!warning \{|\n?\{"type":"error","code":"[a-z-]+","message":)/;
 
 class SocketWay {
   constructor({ channel, credentials, cursor, query }, hears) {
@@ -16,6 +20,7 @@ class SocketWay {
     socket.onopen = () => { if (socket.protocol !== 'wrs.cursor') opened({}); };
     socket.onmessage = ({ data }) => {
       const bytes = typeof data === 'string' ? undefined : new Uint8Array(data);
+      if (!bytes && this.sent !== undefined && data !== this.sent && REFUSAL.test(data)) return hears.refused(data.slice(data.indexOf('{')));
       if (socket.protocol !== 'wrs.cursor') return hears.message(bytes ?? data);
       if (!bytes && data[0] === '!') {
         const note = JSON.parse(data.slice(data.indexOf(' ')));
@@ -29,13 +34,16 @@ class SocketWay {
     this.socket = socket;
   }
 
-  send(data) { this.socket.send(data); }
+  send(data) { this.socket.send(this.sent = data); }
 
   close() { this.socket.close(1000); }
 }
 
 // The content of a message object.
 const contentOf = ({ type, data }) => type === 'binary' ? Uint8Array.from(atob(data), (letter) => letter.charCodeAt(0)) : data;
+
+// A request without the `origin` that the server adds.
+const requestKey = (text) => JSON.stringify({ ...envelope(text), origin: undefined });
 
 // A WebSocket on /connect with one subscription. Unlike that of a single channel, it receives the sender of each message.
 class MultiplexWay {
@@ -60,7 +68,7 @@ class MultiplexWay {
         end({ code: frame.code, reason: '' });
       } else if (frame.event === 'error') {
         const why = `${frame.status}: ${frame.message}`;
-        if (open) hears.failed(why);
+        if (open) hears.refused(why);
         else end({ refused: why });
       }
     };
@@ -82,7 +90,12 @@ class MultiplexWay {
   }
 }
 
-// What both ways of plain requests have in common: how they send, and how they end.
+// A browser has six connections for plain requests to one node. Each client that listens over HTTP holds one. The requests of all
+// clients take turns on one more, so that the last is always free for their replies.
+const REQUEST_WAYS_MAX = 4;
+let requestsInTurn = Promise.resolve();
+
+// A client that only publishes over HTTP. The subclasses also listen.
 class RequestWay {
   constructor(at, hears) {
     Object.assign(this, { at, hears, stop: new AbortController(), sent: Promise.resolve() });
@@ -90,6 +103,13 @@ class RequestWay {
       if (!this.stop.signal.aborted) hears.ended(error.status ? { refused: error.message } : { code: 1006, reason: '' });
     });
   }
+
+  async listen() {
+    await this.state();
+    this.hears.opened({});
+  }
+
+  state() { return readChannel(this.at.channel.id, this.at.credentials); }
 
   async ask(path, init = {}) {
     const { channel, credentials } = this.at;
@@ -100,22 +120,38 @@ class RequestWay {
     throw Object.assign(new Error(`${response.status}: ${why.detail ?? response.statusText}`), { status: response.status });
   }
 
-  // Messages go one after the other, so that they keep their order. A question goes at once, and its answer comes as a message.
+  // Messages go one after the other, so that they keep their order.
   send(data) {
-    const failed = (error) => { if (!this.stop.signal.aborted) this.hears.failed(error.message); };
+    // After a timeout or a lost connection, the message may have been published.
+    const failed = ({ status, message }) => this.hears[status === 503 || (status >= 400 && status < 500) ? 'refused' : 'failed'](message);
     const isText = typeof data === 'string';
     if (this.at.envelope && isText && envelope(data)?.type === 'request') {
-      const asked = this.ask(`requests?wait=${ASK_WAIT}`, { method: 'POST', body: data });
-      asked.then((response) => response.text()).then((reply) => this.hears.message(reply)).catch(failed);
+      const deadline = Date.now() + REPLY_MS_MAX;
+      requestsInTurn = requestsInTurn.then(() => this.request(data, deadline)).catch(failed);
       return;
     }
     const headers = { 'Content-Type': isText ? 'text/plain' : 'application/octet-stream' };
     this.sent = this.sent.then(() => this.ask('messages', { method: 'POST', body: data, headers })).catch(failed);
   }
 
+  async request(body, deadline) {
+    this.stop.signal.throwIfAborted();
+    // The server counts this client's own stream, and does not count a client that is between two polls.
+    const replies = this.at.asksAll ? Math.max(1, (await this.state()).clients - 1, this.at.others()) : 1;
+    if (replies > 1) this.hears.waits(replies);
+    if (this.at.asksAll) this.asked.add(requestKey(body));
+    const wait = Math.max(REPLY_MS_MIN, deadline - Date.now());
+    const text = await (await this.ask(`requests?wait=${wait}ms&replies=${replies}`, { method: 'POST', body })).text();
+    for (const reply of replies > 1 ? text.split('\n').filter(Boolean) : [text]) this.hears.message(reply);
+  }
+
+  // The server cannot know that a POST and a stream belong to one client, so it also sends these requests to their sender.
+  asked = new Set();
+
   // A message as every plain way shows it.
   tell(message) {
-    const { cursor, lease, attempt } = message;
+    const { cursor, lease, attempt, data } = message;
+    if (this.asked.size && this.asked.delete(requestKey(data))) return;
     this.hears.message(contentOf(message), cursor ?? undefined, lease && { lease, attempt }, message);
   }
 
@@ -154,13 +190,16 @@ class PollsWay extends RequestWay {
     // The first answer comes at once and says where reading begins.
     let wait = this.at.channel.history ? '' : `&wait=${POLL_WAIT}`;
     if (wait) await Promise.resolve().then(() => this.hears.opened({}));
-    for (;;) {
-      const page = await (await this.ask(`messages?since=${since}${wait}`)).json();
+    const poll = async () => (await this.ask(`messages?since=${since}${wait}`)).json();
+    for (let next = poll(); ;) {
+      const page = await next;
       if (!wait) this.hears.opened(page);
       else if (page.resume === 'gap') this.hears.gap(page);
-      page.data.forEach((message) => this.tell(message));
       since = page.cursor ?? since;
       wait = `&wait=${POLL_WAIT}`;
+      // The next poll starts before any reply, which may cause the next request.
+      next = poll();
+      page.data.forEach((message) => this.tell(message));
     }
   }
 }
@@ -174,7 +213,7 @@ class QueueWay extends RequestWay {
       if (frame.lease) this.tell(frame);
       else if (frame.type === 'error') this.hears.failed(frame.message);
     };
-    this.socket = new SocketWay(this.at, { ...this.hears, message });
+    this.socket = new SocketWay(this.at, { ...this.hears, message, refused: this.hears.failed });
   }
 
   // `command` is `ack` or `nack`.
@@ -190,13 +229,11 @@ const WAYS = { socket: SocketWay, events: EventsWay, polls: PollsWay };
 const SHOWN_WAYS = Object.keys(WAYS);
 
 // The class of a client's connection. Users exist only on named channels, and only a subscriber can be told who has published.
-function wayOf({ pattern, name, may }, transport) {
+function wayOf({ pattern, name, may }, transport, listens) {
   if (PATTERNS[pattern]?.tasks) return QueueWay;
+  if (transport !== 'socket' && !listens) return RequestWay;
   return transport === 'socket' && pattern === 'pub-sub' && name && may.includes('receive') ? MultiplexWay : WAYS[transport];
 }
-
-// A browser has six connections for plain requests to one node: each of these clients holds one, and some have to be left for sending.
-const REQUEST_WAYS_MAX = 4;
 
 // How a client goes on from where it was.
 function howItResumes({ resume, lost }) {
