@@ -30,9 +30,15 @@ export async function firefoxPreferences() {
   };
 }
 
-// This channel of Playwright uses WebDriver BiDi, which needs no patched build. Preferences replace two features that it lacks.
+// This channel of Playwright uses WebDriver BiDi, which needs no patched build. Preferences replace the emulation that it lacks.
 async function launchFirefox() {
-  const firefoxUserPrefs = { ...await firefoxPreferences(), 'ui.prefersReducedMotion': 1, 'dom.events.testing.asyncClipboard': true };
+  const firefoxUserPrefs = {
+    ...await firefoxPreferences(),
+    'ui.prefersReducedMotion': 1,
+    'dom.events.testing.asyncClipboard': true,
+    // A mouse, which is fine and can hover.
+    'ui.primaryPointerCapabilities': 6,
+  };
   const browser = await firefox.launch({ channel: 'moz-firefox', executablePath: process.env.FIREFOX ?? '/usr/bin/firefox-esr', firefoxUserPrefs });
   // Playwright sets the color scheme of every context, with a command that Firefox ESR 153 does not have.
   const session = browser._connection.toImpl(browser)._browserSession;
@@ -57,7 +63,10 @@ export async function visit(browser, origin, path, { width = 1280, height = 900,
   const page = await context.newPage();
   const wrong = [];
   const asked = [];
-  page.on('pageerror', (error) => wrong.push(`script: ${error.message}`));
+  page.on('pageerror', ({ message }) => {
+    // Firefox reports a refused handshake here, and Chromium in the console.
+    if (!(message.startsWith('Firefox can’t establish') && allowed.test('WebSocket connection'))) wrong.push(`script: ${message}`);
+  });
   page.on('console', (message) => {
     const text = `${message.text()} at ${message.location().url}`;
     if (['error', 'warning'].includes(message.type()) && !allowed.test(text)) wrong.push(`console: ${text}`);

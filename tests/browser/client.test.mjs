@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { eventually, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
+import { SETUP } from './setups.mjs';
 
 const card = (page, letter) => page.getByRole('article', { name: `Client ${letter}`, exact: true });
 const words = (page, letter, way = 'in') => card(page, letter).locator(`.log .${way} .words`);
@@ -243,7 +244,8 @@ describe('test client', { skip: withoutChromium }, () => {
     const { page, asked, leave } = await visit(browser, node.origin, `/client#id=${id}&token=${token}`);
     await eventually(() => page.locator('.card[data-state=open]').count(), 1);
     assert.equal(page.url(), `${node.origin}/client`);
-    assert.ok(asked.some((url) => /^wss?:/.test(url) && url.includes(id)));
+    // Firefox does not report WebSockets to the test.
+    assert.ok(SETUP === 'firefox' || asked.some((url) => /^wss?:/.test(url) && url.includes(id)));
     assert.deepEqual(asked.filter((url) => url.replace(/#.*/, '').includes(token)), []);
     await leave();
   });
@@ -358,6 +360,7 @@ describe('test client', { skip: withoutChromium }, () => {
     await press('Enter');
     await eventually(() => page.locator('.card[data-state=open]').count(), 1);
     await eventually(async () => /^00:(10:00|09:5\d)$/.test(await page.textContent('#channel-countdown')), true);
+    await press('Shift+Tab');
     await tabTo('body-A');
     const outline = await page.evaluate(() => getComputedStyle(document.activeElement).outlineStyle);
     assert.notEqual(outline, 'none', 'what has the focus shows it');
@@ -366,10 +369,7 @@ describe('test client', { skip: withoutChromium }, () => {
     await press('Enter');
     await eventually(() => words(page, 'A').allTextContents(), ['by hand']);
     await tabTo('log');
-    // From the last stop the focus leaves the page, and Shift+Tab walks all the way back.
-    await press('Tab');
-    assert.notEqual(await focused(), 'log');
-    await page.locator('.card .log').focus();
+    // From the last stop, Shift+Tab walks all the way back.
     for (let n = 0; n < 60 && await focused() !== 'skip'; n += 1) await press('Shift+Tab');
     assert.equal(await focused(), 'skip');
     await page.locator('#delete').focus();
@@ -378,6 +378,10 @@ describe('test client', { skip: withoutChromium }, () => {
     await press('Escape');
     assert.equal(await page.locator('#sure').isVisible(), false);
     assert.equal(await focused(), 'delete');
+    // Tab leaves the page. This comes last, because Firefox's toolbar then gets the keys.
+    await page.locator('.card .log').focus();
+    await press('Tab');
+    assert.ok(await focused() !== 'log' || !await page.evaluate(() => document.hasFocus()));
     await leave();
   });
 

@@ -87,8 +87,13 @@ describe('test client on every transport', { skip: withoutChromium }, () => {
   });
 
   test('pub-sub delivers a burst from each transport to each transport', async (t) => {
-    const page = await open(t, `/client?auth=${API_TOKEN}#ways`);
-    await page.press('#name', 'Enter');
+    const page = await open(t, `/client#id=room:burst&token=${sign('ada')}`, { allowed: /status of (404|426)/ });
+    for (const n of [1, 2]) {
+      await connected(page, n);
+      await page.click('#add');
+      await connected(page, n + 1);
+      await page.locator('.by').nth(n).selectOption(TRANSPORTS[n]);
+    }
     await connected(page, 3);
     const sent = [];
     for (const sender of 'ABC') {
@@ -183,7 +188,7 @@ describe('test client on every transport', { skip: withoutChromium }, () => {
 
   test('a refused client has not joined', async (t) => {
     const { id, token } = await node.create('echo', { clientLimit: 0 }, AS_OPERATOR);
-    const page = await open(t, `/client#id=${id}&token=${token}`, { allowed: /WebSocket connection|establish a connection|status of (401|426)/ });
+    const page = await open(t, `/client#id=${id}&token=${token}`, { allowed: /WebSocket connection|status of (401|426)/ });
     await notice(page, `Could not join ${id}: the channel is full (0)`);
   });
 

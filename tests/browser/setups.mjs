@@ -2,7 +2,7 @@
 //
 // - `firefox`: `startBrowser` starts Firefox.
 // - `proxy`: a node's `origin` is that of an nginx with TLS and the path prefix /relay.
-// - `relays`: a node has a Redis, and shares its pub-sub namespaces that have a history and are not durable.
+// - `relays`: a node with namespaces has a Redis, and shares those that have a history and are not durable.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -37,14 +37,14 @@ async function startRedis() {
 }
 
 export async function settingsInSetup(settings) {
-  if (SETUP !== 'relays') return settings;
+  if (SETUP !== 'relays' || !settings.WRS_NAMESPACES) return settings;
   const port = settings.WRS_API_PORT ?? String(await freePort());
-  const namespaces = JSON.parse(settings.WRS_NAMESPACES ?? '{}');
+  const namespaces = JSON.parse(settings.WRS_NAMESPACES);
   for (const namespace of Object.values(namespaces)) {
     if (namespace.pattern === 'pub-sub' && namespace.history && !namespace.durable) namespace.shared = true;
   }
   const { url } = await onceFor(port, startRedis);
-  return { WRS_ENGINE: url, ...settings, WRS_API_PORT: port, ...settings.WRS_NAMESPACES && { WRS_NAMESPACES: JSON.stringify(namespaces) } };
+  return { WRS_ENGINE: url, ...settings, WRS_API_PORT: port, WRS_NAMESPACES: JSON.stringify(namespaces) };
 }
 
 export async function originInSetup(port) {
