@@ -3,7 +3,7 @@ const EVERYWHERE = ['AbortController', 'AbortSignal', 'Blob', 'Event', 'EventTar
   'TextEncoder', 'URL', 'URLSearchParams', 'WebSocket', 'atob', 'btoa', 'clearInterval', 'clearTimeout', 'console', 'crypto', 'fetch', 'setInterval', 'setTimeout'];
 const IN_PAGES = ['EventSource', 'dispatchEvent', 'document', 'getComputedStyle', 'history', 'innerHeight', 'localStorage', 'location', 'navigator',
   'performance', 'sessionStorage', 'window'];
-const IN_CONSOLE = ['Element', 'HTMLElement', 'addEventListener', 'scrollTo'];
+const IN_CONSOLE = ['BroadcastChannel', 'Element', 'HTMLElement', 'addEventListener', 'scrollTo'];
 const IN_NODE = ['Buffer', 'clearImmediate', 'process', 'setImmediate'];
 
 const globals = (...lists) => Object.fromEntries(lists.flat().map((name) => [name, 'readonly']));

@@ -7,6 +7,7 @@ import { createServer } from 'node:http';
 import { after, before, describe, test } from 'node:test';
 import { eventually as within, noSidewaysScroll, splitBadgeWords, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
+import { SETUP } from './setups.mjs';
 
 const API_TOKEN = 'open+sesame/=';
 const SECRET = 'a secret of at least thirty-two bytes';
@@ -160,8 +161,11 @@ describe('console', { skip: withoutChromium }, () => {
     await call('POST', 'channels/news:top/messages', API_TOKEN, 'first use');
     await eventually(() => cells('Namespaces', 'Channels'), ['1 of 5', '0 of 100,000']);
     assert.deepEqual(await cells('Namespaces', 'Differences'), ['–', '–']);
-    await call('PATCH', 'channels/news:top', API_TOKEN, JSON.stringify({ clientLimit: 7 }));
-    await eventually(async () => (await cells('Namespaces', 'Differences'))[0].includes('Run wrs update --namespace news.'), true);
+    // A shared channel always has the settings of its namespace.
+    if (SETUP !== 'relays') {
+      await call('PATCH', 'channels/news:top', API_TOKEN, JSON.stringify({ clientLimit: 7 }));
+      await eventually(async () => (await cells('Namespaces', 'Differences'))[0].includes('Run wrs update --namespace news.'), true);
+    }
     await showsOnlyText();
     await page.getByRole('link', { name: 'news', exact: true }).click();
     await eventually(() => cells('Channels', 'Channel'), ['news:top']);
@@ -223,7 +227,7 @@ describe('console', { skip: withoutChromium }, () => {
     const { paths } = await (await fetch(`${node.origin}/openapi.json`)).json();
     const documented = Object.keys(paths).map((path) => new RegExp(`^${path.replace(/\{\w+\}/g, '[^/]+')}$`));
     const used = asked.filter((address) => address.startsWith('http'));
-    assert.deepEqual(used.filter((address) => !documented.some((path) => path.test(new URL(address).pathname))), []);
+    assert.deepEqual(used.filter((address) => !documented.some((path) => path.test(address.slice(node.origin.length).split(/[?#]/)[0]))), []);
     assert.deepEqual(used.filter((address) => address.includes('sesame')), []);
     await leave();
   });

@@ -8,6 +8,7 @@ import { after, before, describe, test } from 'node:test';
 import { Relay } from '../../clients/js/backend/index.js';
 import { eventually, noSidewaysScroll, splitBadgeWords, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
+import { SETUP } from './setups.mjs';
 import { PATIENCE_MS, SETTINGS, call, manage, sign } from './users.mjs';
 
 const MARKUP = '<img src=x onerror="document.title=1"><b>&amp;</b>';
@@ -20,7 +21,7 @@ const SCHEDULES = { leap: { queue: 'jobs:reports', cron: '0 3 29 2 *', timezone:
 
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 
-describe('work queues in the console', { skip: withoutChromium }, () => {
+describe('work queues in the console', { skip: withoutChromium || (SETUP === 'relays' && 'relays have no work queues') }, () => {
   let folder;
   let node;
   let browser;

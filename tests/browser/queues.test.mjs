@@ -144,7 +144,7 @@ describe('work queues and durable channels', { concurrency: true }, () => {
     await page.getByRole('button', { name: 'Next' }).click();
     await soon(firstTask, `${'y'.repeat(300)}…`);
     await change('Discard all', 'Discard');
-    await page.getByText('There are no more dead letters.').waitFor();
+    await page.getByText('There are no dead letters.').waitFor();
     await soon(counts, ['1', '0', '0', '0', '0']);
     await leave();
   });

@@ -12,6 +12,7 @@ const NOT_ONE_SEGMENT = /\/\.{0,2}(\/|%3b|$)|%(25)*(2f|5c)|%(25)+2e/i;
  * @property {Record<string, string | number | undefined>} [query] Empty values are omitted.
  * @property {object} [body] Sent as JSON.
  * @property {string} [text] Sent as it is, in place of `body`.
+ * @property {string} [key] An idempotency key.
  * @property {number} [timeout] In milliseconds.
  * @property {AbortSignal} [signal]
  * @property {string | null} [token] Replaces the session's API token.
@@ -22,10 +23,12 @@ export class ApiError extends Error {
   /**
    * @param {number} status
    * @param {string} message
+   * @param {string} [code]
    */
-  constructor(status, message) {
+  constructor(status, message, code) {
     super(message);
     this.status = status;
+    this.code = code;
   }
 }
 
@@ -37,6 +40,9 @@ export const hasStatus = (error, ...statuses) => error instanceof ApiError && st
 
 /** @param {unknown} error Whether the same request would fail again. */
 export const isPermanent = (error) => error instanceof ApiError && error.status < 500 && error.status !== 429;
+
+/** @param {unknown} error Whether the channel does not exist. */
+export const isAbsent = (error) => error instanceof ApiError && error.code === 'no-channel';
 
 /** @param {unknown} error */
 export const describe = (error) => error instanceof ApiError ? error.message : 'The node is not responding.';
@@ -54,14 +60,15 @@ export function queryString(query = {}) {
  * @param {string} resource
  * @param {RequestOptions} options
  */
-async function send(resource, { method, query, body, text, signal, token = apiToken() }) {
+export async function send(resource, { method, query, body, text, key, signal, token = apiToken() }) {
   if (NOT_ONE_SEGMENT.test(resource)) throw new ApiError(400, 'A name or id must be one path segment, without a slash or a backslash.');
   const headers = new Headers(token ? { Authorization: `Bearer ${token}` } : {});
   if (body) headers.set('Content-Type', 'application/json');
+  if (key) headers.set('Idempotency-Key', key);
   const response = await fetch(resource + queryString(query), { method, headers, body: body ? JSON.stringify(body) : text, cache: 'no-store', signal });
   if (response.ok) return response;
   const problem = await response.json().catch(() => null);
-  throw new ApiError(response.status, problem?.detail ?? `The request for /${resource} returned ${response.status}.`);
+  throw new ApiError(response.status, problem?.detail ?? `The request for /${resource} returned ${response.status}.`, problem?.code);
 }
 
 /**
@@ -76,6 +83,17 @@ export async function requestText(resource, options = {}) {
 }
 
 /**
+ * Keeps the digits of numbers that a double would round, such as 64-bit ids. `JSON.stringify` writes them back unchanged.
+ * @param {string} text
+ */
+export function parseJson(text) {
+  const { parse, rawJSON } = /** @type {any} */ (JSON);
+  /** @type {(key: string, value: unknown, context: { source: string }) => unknown} */
+  const keepDigits = (_key, value, { source }) => typeof value === 'number' && Math.abs(value) > Number.MAX_SAFE_INTEGER ? rawJSON(source) : value;
+  return parse(text, rawJSON && keepDigits);
+}
+
+/**
  * Returns the body of the response, parsed as JSON.
  * @template T
  * @param {string} resource
@@ -83,24 +101,5 @@ export async function requestText(resource, options = {}) {
  * @returns {Promise<{ data: T, missing?: string[] }>}
  */
 export async function request(resource, options = {}) {
-  return JSON.parse(await requestText(resource, options));
-}
-
-/**
- * Yields the objects of a JSON stream, all that arrive together in one list.
- * @template T
- * @param {string} resource
- * @param {RequestOptions} options
- * @returns {AsyncGenerator<T[]>}
- */
-export async function* stream(resource, options) {
-  const reader = (await send(resource, options)).body?.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = '';
-  while (reader) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    const lines = (rest + value).split('\n');
-    rest = lines.pop() ?? '';
-    yield lines.filter(Boolean).map((line) => JSON.parse(line));
-  }
+  return parseJson(await requestText(resource, options));
 }

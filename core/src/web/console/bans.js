@@ -1,6 +1,6 @@
 // Bans users, lists the bans and lifts them, and rechecks a user's rights.
 
-import { request } from './api.js';
+import { ApiError, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html } from './dom.js';
 import { date, exact } from './format.js';
@@ -13,8 +13,13 @@ import { badge, code, field, heading, rowButton, select, userLink } from './widg
 const FOREVER = '-1';
 /** The `notBefore` of a permanent ban: the end of the year 9999. */
 const PERMANENT = 253402300799;
+/** How far the browser's clock may be behind the server's. */
+const CLOCK_SKEW_MS = 600000;
 /** @type {[string, string][]} */
-const DURATIONS = [['1h', '1 hour'], ['1d', '1 day'], ['7d', '7 days'], [FOREVER, 'Forever'], ['', 'Only revoke the current tokens']];
+const DURATIONS = [['1h', '1 hour'], ['24h', '1 day'], ['168h', '7 days'], [FOREVER, 'Forever'], ['', 'Only revoke the current tokens']];
+
+/** @param {Revocation} revocation */
+const banned = ({ notBefore }) => notBefore >= PERMANENT ? 'banned forever' : `banned until ${date(notBefore * 1000)}`;
 
 /**
  * @param {string} user
@@ -27,9 +32,12 @@ export function askToBan(user, onDone) {
     content: [html('p', {}, 'All connections of ', code(user), ' are closed, and the user\'s signed tokens are refused.'), field('Duration', length)],
     action: 'Ban',
     async run() {
-      await request('revocations', { method: 'POST', body: { user, ban: length.value === FOREVER ? -1 : length.value || undefined } });
+      /** @type {{ data: Revocation }} */
+      const { data } = await request('revocations', { method: 'POST', body: { user, ban: length.value === FOREVER ? -1 : length.value || undefined } });
       onDone();
-      return length.value ? 'The user is banned.' : 'The user\'s tokens are revoked.';
+      const latestEnd = Date.now() + parseInt(length.value || '0') * 3600000 + CLOCK_SKEW_MS;
+      if (length.value !== FOREVER && data.notBefore * 1000 > latestEnd) throw new ApiError(409, `The user is already ${banned(data)}. To shorten a ban, lift it first.`);
+      return length.value ? `The user is ${banned(data)}.` : 'The user\'s tokens are revoked.';
     },
   });
 }
@@ -67,10 +75,9 @@ function askToRecheck(user) {
 }
 
 /** @param {Revocation} revocation */
-function effect({ notBefore }) {
-  if (notBefore >= PERMANENT) return badge('banned forever', 'bad');
-  const time = notBefore * 1000;
-  return time > Date.now() ? badge(`banned until ${date(time)}`, 'bad') : badge(`tokens revoked on ${date(time)}`);
+function effect(revocation) {
+  const time = revocation.notBefore * 1000;
+  return time > Date.now() ? badge(banned(revocation), 'bad') : badge(`tokens revoked on ${date(time)}`);
 }
 
 /** @type {import('./route.js').View} */
@@ -86,16 +93,16 @@ export function showBans(root, _params, signal) {
     after: ({ user }) => user,
     empty: () => 'Nobody is banned.',
   });
-  const user = html('input', { required: true, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
+  const user = html('input', { required: true, pattern: '.*\\S.*', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   /** @param {Event} event */
   const submit = (event) => {
     event.preventDefault();
-    askToBan(user.value, () => {
+    askToBan(user.value.trim(), () => {
       user.value = '';
       list.refresh();
     });
   };
-  const recheck = html('button', { type: 'button', click: () => user.reportValidity() && askToRecheck(user.value) }, 'Recheck…');
+  const recheck = html('button', { type: 'button', click: () => user.reportValidity() && askToRecheck(user.value.trim()) }, 'Recheck…');
   root.append(
     heading('Bans', 'Users whose signed tokens are refused. Bans do not apply to channel tokens or Pusher clients.'),
     html('form', { class: 'inline', submit }, field('User', user), html('button', {}, 'Ban…'), recheck),

@@ -1,6 +1,6 @@
 // One channel, with its messages, presence and webhooks, or with its tasks.
 
-import { describe, path, request } from './api.js';
+import { describe, isAbsent, path, request } from './api.js';
 import { lacksToken, tokenForm } from './channel_token.js';
 import { clientCount, expiry } from './channels.js';
 import { html, update } from './dom.js';
@@ -53,7 +53,7 @@ function storage(channel) {
 /** @param {Channel} channel */
 function facts(channel) {
   const { id, pattern, feed, queue, clientLimit } = channel;
-  const collects = feed && { Sources: feed.channels.join(', '), Events: feed.events.join(', ') };
+  const collects = feed && { Sources: code(feed.channels.join(', ')), Events: feed.events.join(', ') };
   // Only the workers on a WebSocket are clients, so a queue's count matters only for its limit.
   const clients = (!queue || clientLimit >= 0) && { Clients: clientCount(channel) };
   const entries = { Id: code(id), Pattern: pattern, ...collects, ...clients, ...storage(channel), 'Expires in': expiry(channel) };
@@ -71,6 +71,7 @@ function contents(channel, signal, onRefused) {
   // Subscribing by name would create the channel again after it is deleted.
   const parts = [messageFeed(signal, {
     resource: path('channels', id, 'stream'),
+    id,
     token,
     since: history && `-${RECENT_MESSAGES}`,
     isPaused: clientLimit >= 0,
@@ -97,10 +98,10 @@ export function showChannel(root, params, signal) {
   const [statistics, pause] = [html('div'), pauseButton(() => refresh())];
   const links = html('div', { class: 'buttons' }, pause.element, ...[['connections', 'Connections'], ['refusals', 'Refusals']].map(([view, text]) => (
     html('a', { class: 'button small', href: address(view, { channel: label }) }, text))));
-  root.append(html('a', { class: 'back', href: address('channels') }, 'All channels'), heading(label, null, links), status.element, summary, statistics, body);
+  root.append(html('a', { class: 'back', href: address('channels') }, 'All channels'), heading(code(label), null, links), status.element, summary, statistics, body);
 
   let shown = new AbortController();
-  /** The channel whose contents are shown. A name gets a new id when its channel is created again. */
+  /** The channel whose contents are shown. Empty once it is gone, because a channel that is created again can have the same id. */
   let shownId = '';
   /** @type {ReturnType<typeof taskCard> | undefined} */
   let tasks;
@@ -130,7 +131,6 @@ export function showChannel(root, params, signal) {
     activity = channel.queue && queueActivity();
     statistics.replaceChildren(activity?.element ?? '');
     const own = AbortSignal.any([signal, shown.signal]);
-    const onError = (/** @type {unknown} */ error) => needsToken(error) && askForToken(error);
     if (channel.pattern !== 'pub-sub' && !channel.queue) body.replaceChildren(unwatchable(channel.pattern));
     else if (!canRead(channel)) askForToken();
     else if (!channel.queue) body.replaceChildren(...contents(channel, own, onError));
@@ -141,7 +141,10 @@ export function showChannel(root, params, signal) {
   }
 
   /** @param {unknown} error */
-  const needsToken = (error) => lacksToken(label, error);
+  function onError(error) {
+    if (isAbsent(error)) shownId = '';
+    if (lacksToken(label, error)) askForToken(error);
+  }
 
   const refresh = poll(signal, async (signal) => {
     /** @type {{ data: Channel }} */
@@ -156,8 +159,10 @@ export function showChannel(root, params, signal) {
     // A link to the tasks in one state leads past the charts.
     if (isNew && params.has('state')) tasks?.element.scrollIntoView({ block: 'center' });
   }, (error) => {
-    status.report(needsToken(error) ? null : error);
+    status.report(lacksToken(label, error) ? null : error);
     for (const part of [summary, statistics]) part.classList.toggle('outdated', Boolean(error));
-    if (needsToken(error)) askForToken(error);
+    onError(error);
+    // A name can be used again, unlike an id.
+    return isAbsent(error) && label.includes(':');
   });
 }

@@ -61,9 +61,10 @@ function features(channel) {
 
 /**
  * @param {() => string} search
+ * @param {() => string} namespace
  * @param {AbortSignal} signal
  */
-function channelList(search, signal) {
+function channelList(search, namespace, signal) {
   /** @type {Table<Channel>} */
   const table = new Table('Channels', ({ id }) => id, [
     { title: 'Channel', kind: 'wide', cell: ({ id, name }) => channelLink(name ?? id) },
@@ -75,7 +76,13 @@ function channelList(search, signal) {
   return liveList(table, signal, {
     size: PAGE_SIZE,
     interval: REFRESH_MS,
-    load: (page, signal) => request('channels', { query: { ...page, sort: 'name', search: search() }, signal }),
+    async load({ limit, after }, signal) {
+      const only = namespace();
+      // A namespace's channels are adjacent in the order of names. `after` must be a valid name, and 9 is the character before the colon.
+      /** @type {{ data: Channel[] }} */
+      const { data } = await request('channels', { query: { limit, after: after ?? (only && `${only}9~:~`), sort: 'name', search: search() }, signal });
+      return { data: data.filter(({ name }) => !only || name?.startsWith(`${only}:`)) };
+    },
     after: ({ id, name }) => name ?? id,
     empty: () => search() ? 'No channel matches this search.' : html('span', {}, 'There are no channels yet. Create one in the ', html('a', { href: 'client' }, 'test client'), '.'),
   });
@@ -104,9 +111,13 @@ function pusherList(app, search, signal) {
 
 /** @type {import('./route.js').View} */
 export function showChannels(root, params, signal) {
-  const search = () => params.get('search') ?? '';
-  const lists = [channelList(search, signal)];
-  const form = filters(params, signal, () => lists.forEach((list) => list.restart()), { Search: searchInput('search', 'Part of a name or id') });
+  const namespace = () => params.get('namespace') ?? '';
+  const search = () => params.get('search') || (namespace() && `${namespace()}:`);
+  const lists = [channelList(search, namespace, signal)];
+  const form = filters(params, signal, () => lists.forEach((list) => list.restart()), {
+    Search: searchInput('search', 'Part of a name or id'),
+    Namespace: searchInput('namespace', 'Exact name', '[\\w\\-.@\\|=+~]+'),
+  });
   const watch = requiresToken() && html('a', { class: 'button small', href: address('wildcard') }, 'Watch a pattern');
   root.append(heading('Channels', 'Open a channel to see its messages, users and webhooks.', watch), form, html('div', { class: 'panel card' }, lists[0].element));
   if (!requiresToken()) return;

@@ -59,5 +59,5 @@ export function clusterProblem(cluster) {
 /** @param {Cluster} cluster */
 export function clusterSummary({ nodes, term, epoch }) {
   if (nodes.length === 1) return 'Running as a single node.';
-  return `${nodes.length} nodes, ${nodes.filter((node) => node.live).length} live. Clients can connect to any node. Term ${term}, epoch ${epoch}.`;
+  return `${nodes.length} nodes, ${nodes.filter((node) => node.live).length} live. Term ${term}, epoch ${epoch}.`;
 }

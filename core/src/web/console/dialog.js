@@ -1,31 +1,34 @@
 // Asks for confirmation before a change, and announces its result.
 
-import { describe } from './api.js';
+import { ApiError, describe, hasStatus } from './api.js';
 import { byId, html } from './dom.js';
 
 const TOAST_MS = 6000;
 let toastTimer = 0;
 
-/** @param {string} text */
+/** @param {Node | string} text */
 export function toast(text) {
   const element = byId('toast');
-  element.textContent = text;
+  element.replaceChildren(text);
   clearTimeout(toastTimer);
   toastTimer = setTimeout(() => element.replaceChildren(), TOAST_MS);
 }
 
 /**
- * Shows a modal dialog. It stays open with the error if the change fails.
+ * Shows a modal dialog. It stays open with the error if the change fails. No change is offered while a filter of the view is invalid.
  * @param {object} options
- * @param {string} options.title
+ * @param {Node | string} options.title
  * @param {import('./dom.js').Child[]} options.content
  * @param {string} options.action The label of the confirming button.
  * @param {boolean} [options.isHarmless] Whether the change destroys nothing.
- * @param {() => Promise<string>} options.run Makes the change and describes the result.
+ * @param {() => Promise<void>} [options.prepare] Completes the content. The change cannot be confirmed before that.
+ * @param {() => Promise<Node | string>} options.run Makes the change and describes the result.
  */
-export function confirmChange({ title, content, action, isHarmless = false, run }) {
+export function confirmChange({ title, content, action, isHarmless = false, prepare, run }) {
+  const invalid = byId('view').querySelector('.filters :invalid');
+  if (invalid instanceof HTMLElement) return invalid.focus();
   const failure = html('p', { class: 'notice', role: 'alert' });
-  const confirm = html('button', { class: isHarmless ? 'primary' : 'danger' }, action);
+  const confirm = html('button', { class: isHarmless ? 'primary' : 'danger', 'aria-disabled': prepare && 'true' }, action);
   // "Cancel" and "Close" are also changes that a dialog can ask about.
   const back = html('button', { type: 'button', autofocus: !isHarmless, click: () => dialog.close() }, 'Go back');
   /** @param {Event} event */
@@ -37,7 +40,8 @@ export function confirmChange({ title, content, action, isHarmless = false, run 
       toast(await run());
       dialog.close();
     } catch (error) {
-      failure.textContent = describe(error);
+      const isUncertain = !(error instanceof ApiError) || hasStatus(error, 502, 504);
+      failure.textContent = `${describe(error)}${isUncertain ? ' The change may have been made.' : ''}`;
       confirm.ariaDisabled = null;
     }
   };
@@ -45,4 +49,5 @@ export function confirmChange({ title, content, action, isHarmless = false, run 
   const dialog = html('dialog', { class: 'panel', 'aria-labelledby': 'dialog-title', close: () => dialog.remove() }, form);
   byId('view').append(dialog);
   dialog.showModal();
+  prepare?.().then(() => { confirm.ariaDisabled = null; }, (error) => { failure.textContent = describe(error); });
 }

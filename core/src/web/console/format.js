@@ -49,5 +49,7 @@ export function bytes(count) {
 export function duration(millis) {
   // Almost a day is shown as 1 d, not as 24 h.
   const [unit, size] = TIME_UNITS.find(([, size]) => millis >= size * 0.98) ?? ['s', 1000];
-  return `${Math.max(0, Math.round(millis / size))} ${unit}`;
+  // Whole units would show 36 hours as 1 d or 2 d.
+  const steps = size > 1000 && millis < 10 * size ? 10 : 1;
+  return `${Math.max(0, Math.round(millis / size * steps) / steps)} ${unit}`;
 }

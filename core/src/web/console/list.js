@@ -31,6 +31,8 @@ export function liveList(table, signal, { load, after, empty, arrange = (rows) =
   const trail = [];
   /** @type {string | undefined} */
   let following;
+  /** The index of the last page that had rows. */
+  let filled = 0;
   let warning = '';
   const status = notice();
   const previous = html('button', { type: 'button', class: 'small', click: () => turn(() => trail.pop()) }, 'Previous');
@@ -39,12 +41,15 @@ export function liveList(table, signal, { load, after, empty, arrange = (rows) =
   const pager = html('div', { class: 'pager', hidden: true }, previous, position, next);
   const element = html('div', { class: 'list' }, status.element, table.element, pager);
 
+  /** @type {() => void} */
   const refresh = poll(signal, async (signal) => {
     // One more row tells whether another page follows.
     const { data, missing, isCut = false } = await load({ limit: size + 1, after: trail.at(-1) }, signal);
+    if (data.length > 0) filled = trail.length;
+    else if (trail.length > 0 && trail.length <= filled) return turn(() => trail.pop());
     const hasMore = isCut || data.length > size;
     following = hasMore ? after?.(data[Math.min(size, data.length) - 1]) : undefined;
-    table.show(arrange(data.slice(0, size)), empty());
+    table.show(arrange(data.slice(0, size)), trail.length > 0 ? 'Nothing follows the previous page.' : empty());
     warning = incomplete(missing);
     // A disabled button would lose the focus.
     previous.ariaDisabled = String(trail.length === 0);
@@ -76,31 +81,42 @@ export function liveList(table, signal, { load, after, empty, arrange = (rows) =
  * @param {Record<string, HTMLInputElement | HTMLSelectElement>} controls By label.
  */
 export function filters(params, signal, onChange, controls) {
+  const inputs = Object.values(controls);
+  const status = notice();
   let timer = 0;
+  const check = () => {
+    const invalid = Object.keys(controls).find((label) => !controls[label].validity.valid);
+    status.show(invalid ? `The filter "${invalid}" is invalid. Correct or clear it to see the list.` : '');
+    return !invalid;
+  };
   const apply = () => {
     clearTimeout(timer);
-    if (signal.aborted) return;
-    for (const { name, value } of Object.values(controls)) params.set(name, value.trim());
+    timer = 0;
+    // The server would refuse a value that is still incomplete.
+    if (signal.aborted || !check()) return;
+    for (const { name, value } of inputs) params.set(name, value.trim());
     saveParams(params);
     onChange();
   };
   const input = () => {
     clearTimeout(timer);
-    // The server would refuse a value that is still incomplete.
-    if (Object.values(controls).every((control) => control.validity.valid)) timer = setTimeout(apply, TYPING_MS);
+    timer = setTimeout(apply, TYPING_MS);
   };
-  for (const control of Object.values(controls)) control.value = params.get(control.name) ?? '';
+  // Leaving a field applies it at once, so that no button acts on the previous filter.
+  const focusout = () => timer && apply();
+  for (const control of inputs) control.value = params.get(control.name) ?? '';
+  check();
   const fields = Object.entries(controls).map(([label, control]) => field(label, control));
-  return html('form', { class: 'filters', role: 'search', input, submit: (event) => { event.preventDefault(); apply(); } }, ...fields);
+  return html('form', { class: 'filters', role: 'search', novalidate: true, input, focusout, submit: (event) => { event.preventDefault(); apply(); } }, ...fields, status.element);
 }
 
 /**
  * @param {string} name
  * @param {string} placeholder
- * @param {string} [pattern] What a complete value looks like.
+ * @param {string} [pattern] What a complete value looks like. Pasted values often have spaces around them, which are ignored.
  */
 export function searchInput(name, placeholder, pattern) {
-  return html('input', { type: 'search', name, placeholder, pattern, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
+  return html('input', { type: 'search', name, placeholder, pattern: pattern && `\\s*(${pattern})?\\s*`, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
 }
 
 export const addressInput = () => searchInput('address', 'IP address', '(\\d+\\.){3}\\d+|.*:.*:.*');

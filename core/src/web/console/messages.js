@@ -1,13 +1,14 @@
 // Shows the messages of a channel or a wildcard as they arrive, newest first.
 
-import { describe, isPermanent, stream } from './api.js';
+import { describe, isPermanent } from './api.js';
 import { html, update } from './dom.js';
-import { bytes, clock, counted } from './format.js';
+import { bytes, clock, counted, truncated } from './format.js';
+import { readSocket, readStream } from './subscription.js';
 import { badge, card, channelLink, code, notice } from './widgets.js';
 
 /** Older messages are removed from the page. */
 const MESSAGES_MAX = 200;
-/** Longer messages are truncated. */
+/** Longer messages are shown in full only on request. */
 const CHARACTERS_MAX = 4000;
 /** The page is redrawn at most this often, however fast messages arrive. */
 const REDRAW_MS = 200;
@@ -29,7 +30,8 @@ const STREAM_CLOSED = 4410;
  * @property {string} [user]
  * @property {string} [name]
  * @property {{ channel: string }} [source]
- * @property {number | null} [lost]
+ * @property {string} [resume]
+ * @property {number | null} [lost] Null if the number is unknown.
  * @property {number} [code] Why the server ends the stream.
  */
 
@@ -45,17 +47,19 @@ function render(line) {
   if (line.event) return html('li', { class: 'gap' }, ...describeEvent(line));
   const { channel, match, time, type, data = '', user, name, cursor, source } = line;
   const size = type === 'binary' ? atob(data).length : new Blob([data]).size;
-  const isLong = data.length > CHARACTERS_MAX;
+  const text = html('pre', {}, truncated(data, CHARACTERS_MAX));
+  const expand = html('button', { type: 'button', class: 'small', click() { update(text, data); expand.remove(); } }, 'Show all');
   const details = html('div', {}, html('time', {}, clock(time ?? Date.now())), match && channelLink(channel), source && code(source.channel),
-    user && code(user), name && badge(name), type === 'binary' && badge('binary, as Base64'), isLong && badge('truncated', 'warn'),
+    user && code(user), name && badge(name), type === 'binary' && badge('binary, as Base64'), data.length > CHARACTERS_MAX && expand,
     html('span', { class: 'size' }, cursor && `${cursor} · `, bytes(size)));
-  return html('li', {}, details, html('pre', {}, isLong ? `${data.slice(0, CHARACTERS_MAX)}…` : data));
+  return html('li', {}, details, text);
 }
 
 /**
  * @param {AbortSignal} signal
  * @param {object} source
  * @param {string} source.resource The path of a JSON stream.
+ * @param {string} [source.id] The channel's id, unless it is Pusher's.
  * @param {string} [source.pattern] A wildcard. Its stream has no cursor to resume from.
  * @param {string} [source.token] The channel's token.
  * @param {string} [source.since] Where to start, if the channel has a history.
@@ -64,7 +68,7 @@ function render(line) {
  * @param {(line: Line) => Line} [source.decode] Converts a message for display.
  * @param {(error: unknown) => void} [source.onRefused] Called when the server refuses the stream for good.
  */
-export function messageFeed(signal, { resource, pattern, token, since, isPaused = false, hint, decode = (line) => line, onRefused }) {
+export function messageFeed(signal, { resource, id, pattern, token, since, isPaused = false, hint, decode = (line) => line, onRefused }) {
   const list = html('ol', { class: 'messages', tabindex: '0', 'aria-label': 'Messages, newest first', hidden: true });
   const empty = html('p', { class: 'empty' }, 'No messages yet.');
   const [state, status] = [html('span', { role: 'status' }), notice()];
@@ -94,8 +98,8 @@ export function messageFeed(signal, { resource, pattern, token, since, isPaused 
         if (hasOpened && (since === undefined || pattern)) pending.push({ event: 'gap' });
         hasOpened = true;
       }
-      if (line.event === 'close' && line.code === STREAM_CLOSED) finish();
-      if (!line.event || line.event === 'gap' || line.event === 'removed' || line.truncated || (line.event === 'open' && line.lost)) pending.push(line);
+      if (line.code === STREAM_CLOSED) finish();
+      if (!line.event || line.event === 'gap' || line.event === 'removed' || line.truncated || line.resume === 'gap') pending.push(line);
     }
     pending = pending.slice(-MESSAGES_MAX);
     if (pending.length) timer ||= setTimeout(redraw, REDRAW_MS);
@@ -119,11 +123,13 @@ export function messageFeed(signal, { resource, pattern, token, since, isPaused 
     watching?.abort();
     watching = new AbortController();
     const own = AbortSignal.any([signal, watching.signal]);
+    const channel = id ?? pattern;
     toggle.textContent = 'Pause';
     while (!own.aborted) {
       update(state, badge('connecting', 'warn'));
       try {
-        for await (const lines of stream(resource, { query: { channels: pattern, since, token }, signal: own })) receive(lines);
+        const hasConnected = channel && await readSocket({ channel, since: since || undefined, token }, own, receive);
+        if (!hasConnected) await readStream(resource, { query: { channels: pattern, since, token }, signal: own }, receive);
       } catch (error) {
         if (own.aborted) return;
         status.show(describe(error));

@@ -67,7 +67,7 @@ function rules({ allow, authorize }) {
 export function showNamespaces(root, _params, signal) {
   /** @type {Table<Namespace>} */
   const table = new Table('Namespaces', ({ name }) => name, [
-    { title: 'Namespace', cell: ({ name }) => html('a', { href: address('channels', { search: `${name}:` }) }, code(name)) },
+    { title: 'Namespace', cell: ({ name }) => html('a', { href: address('channels', { namespace: name }) }, code(name)) },
     { title: 'Pattern', cell: ({ pattern }) => html('span', { class: 'nowrap' }, pattern ?? NONE) },
     { title: 'Features', cell: features },
     { title: 'Channels', kind: 'number', cell: channelCount },

@@ -10,12 +10,14 @@ import { badge, code, heading, notice } from './widgets.js';
 
 /** @import { Cluster, Member, Status } from './cluster.js' */
 
+const UNKNOWN = 'The members of the cluster.';
+
 /** @param {Status} status */
 const statusBadge = ({ text, tone }) => badge(text, tone);
 
 /** @type {import('./route.js').View} */
 export function showNodes(root, _params, signal) {
-  const [summary, health] = [html('span', {}, 'The members of the cluster.'), notice()];
+  const [summary, health] = [html('span', {}, UNKNOWN), notice()];
   /** @type {Table<{ node: Member, cluster: Cluster }>} */
   const table = new Table('Nodes', ({ node }) => node.id, [
     { title: 'Node', cell: ({ node }) => code(node.id) },
@@ -31,7 +33,10 @@ export function showNodes(root, _params, signal) {
     empty: () => 'No nodes are known yet.',
     async load(_page, signal) {
       /** @type {{ data: Cluster }} */
-      const { data: cluster } = await request('cluster', { signal });
+      const { data: cluster } = await request('cluster', { signal }).catch((error) => {
+        update(summary, UNKNOWN);
+        throw error;
+      });
       update(summary, clusterSummary(cluster));
       health.show(clusterProblem(cluster));
       return { data: cluster.nodes.map((node) => ({ node, cluster })) };

@@ -1,4 +1,4 @@
-// The overview: the node's key numbers and live charts, and the queues that need attention.
+// The overview: the node's key numbers and live charts, and the queues and webhooks that need attention.
 
 import { request } from './api.js';
 import { chart } from './chart.js';
@@ -9,6 +9,7 @@ import { latest, nodeSamples, onSample } from './metrics.js';
 import { poll } from './poll.js';
 import { queueProblems } from './queue_problems.js';
 import { address } from './route.js';
+import { webhookProblems } from './webhooks.js';
 import { code, heading, notice } from './widgets.js';
 
 /** @type {import('./chart.js').ChartOptions[]} */
@@ -36,7 +37,7 @@ export function showOverview(root, _params, signal) {
   const tiles = TILES.map(({ label, view }, index) => html('a', { class: 'panel tile', href: address(view) }, values[index], label));
   const charts = CHARTS.map((options) => chart(nodeSamples, options));
   const body = html('div', {}, html('div', { class: 'tiles' }, ...tiles), html('div', { class: 'charts' }, ...charts.map(({ element }) => element)));
-  root.append(heading('Overview', description), status.element, health.element, html('div', { class: 'stack' }, queueProblems(signal), body));
+  root.append(heading('Overview', description), status.element, health.element, html('div', { class: 'stack' }, queueProblems(signal), webhookProblems(signal), body));
 
   onSample(signal, (error) => {
     status.report(error);

@@ -9,7 +9,7 @@ export const POLL_MS = 2000;
  * which aborts a run in progress, so that an old response never replaces a newer one.
  * @param {AbortSignal} signal Stops polling.
  * @param {(signal: AbortSignal) => Promise<void>} load
- * @param {(error: unknown) => void} report Receives the error of each run, or null.
+ * @param {(error: unknown) => boolean | void} report Receives the error of each run, or null. Returns true to repeat a refused request.
  * @param {number} interval With `Infinity`, a run that has ended is repeated only on request.
  */
 export function poll(signal, load, report, interval = POLL_MS) {
@@ -30,7 +30,7 @@ export function poll(signal, load, report, interval = POLL_MS) {
     isDone = interval === Infinity;
     // Each repetition of a refused request would appear among the refusals.
     if (!isDone && !isPermanent(error)) timer = setTimeout(start, interval);
-    report(error);
+    if (report(error) === true) timer = setTimeout(start, interval);
   };
   signal.addEventListener('abort', stop);
   document.addEventListener('visibilitychange', () => isDone || start(), { signal });

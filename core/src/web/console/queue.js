@@ -11,7 +11,7 @@ import { plural, stateButtons, taskButtons } from './task_actions.js';
 import { findTasks } from './task_requests.js';
 import { taskSearch } from './task_search.js';
 import { failure, fromNow, retention, runningTime, stateBadge, taskResult } from './task_state.js';
-import { badge, card, code, field } from './widgets.js';
+import { badge, card, code, field, moment, withId } from './widgets.js';
 
 /** @import { Task } from './task_requests.js' */
 /** @typedef {keyof typeof STATES} State */
@@ -39,7 +39,7 @@ function content(task) {
 
 /** @type {Partial<Record<State, import('./table.js').Column<Task>[]>>} */
 const DETAILS = {
-  delayed: [{ title: 'Due', cell: ({ due }) => fromNow(due) }],
+  delayed: [{ title: 'Due', cell: ({ due }) => moment(due) }],
   leased: [
     { title: 'Worker', cell: ({ worker }) => code(worker) },
     { title: 'Running for', cell: (task) => html('span', {}, runningTime(task), html('small', {}, `Lease ends ${fromNow(task.deadline)}`)) },
@@ -71,10 +71,10 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
   let shown = new AbortController();
   let refresh = () => {};
 
-  const queue = { id, token, onChange() { refresh(); onChange(); } };
+  const queue = { id, label, token, onChange() { refresh(); onChange(); } };
 
   /** @param {string} cursor */
-  const taskLink = (cursor) => html('a', { class: 'nowrap', href: address('task', { queue: label, id: cursor }) }, cursor);
+  const taskLink = (cursor) => html('a', { class: 'nowrap', href: address('task', { queue: label, id: cursor }) }, code(cursor));
 
   function add() {
     const data = html('textarea', { rows: '4', required: true, autofocus: true, spellcheck: 'false' });
@@ -82,6 +82,8 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
     const replace = html('input', { type: 'checkbox', change: () => { group.required = replace.checked; } });
     const replaceField = html('div', {}, html('label', { class: 'check' }, replace, 'Replace a waiting task'),
       html('small', {}, "Replaces the group's last task if that was added the same way and has not started."));
+    /** A retry of the same task repeats its key, so a lost response adds no duplicate. @type {Map<string, { key: string, time: number }>} */
+    const attempts = new Map();
     confirmChange({
       title: 'Add a task',
       content: [html('div', { class: 'stack' }, field('Data', data), field('Group', group), field('Delay', delay), replaceField)],
@@ -89,10 +91,15 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
       isHarmless: true,
       async run() {
         const query = { token, group: group.value.trim(), delay: delay.value.trim(), replace: replace.checked ? 'true' : undefined };
+        const task = JSON.stringify([data.value, query]);
+        const first = attempts.get(task);
+        const attempt = first ?? { key: crypto.getRandomValues(new Uint32Array(4)).join('-'), time: Date.now() };
+        attempts.set(task, attempt);
+        const resent = first && Math.max(0, Date.now() - first.time);
         /** @type {{ data: { cursor: string } }} */
-        const receipt = await request(path('channels', id, 'messages'), { method: 'POST', query, text: data.value });
+        const receipt = await request(path('channels', id, 'messages'), { method: 'POST', query: { ...query, resent }, text: data.value, key: attempt.key });
         queue.onChange();
-        return `Added task ${receipt.data.cursor}.`;
+        return withId('Added task ', receipt.data.cursor, '.');
       },
     });
   }
@@ -119,26 +126,22 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
         : { title: 'Actions', kind: 'actions', cell: (task) => taskButtons(queue, { ...task, state }) },
     ]);
     const all = html('div', { class: 'buttons', hidden: true }, ...isFinished ? [] : stateButtons(queue, state, 'all', group));
-    // Dead letters have a route of their own, which also works while a node runs an older version.
-    const [resource, filter] = state === 'dead' ? ['dead', {}] : ['tasks', { state }];
     /** @type {string | undefined} */
     let next;
-    let isFirstPage = true;
     const list = liveList(table, AbortSignal.any([signal, shown.signal]), {
       size,
       arrange: state === 'leased' ? longestRunningFirst : undefined,
       after: () => next,
       interval: isSearch ? Infinity : undefined,
-      empty: () => `There are no ${isFirstPage ? '' : 'more '}${plural(state, group)}.`,
+      empty: () => `There are no ${plural(state, group)}.`,
       async load({ after }, signal) {
-        const page = findTasks(path('channels', id, resource), { query: { ...filter, group, after, limit: size, token }, signal });
+        const page = findTasks(id, state, { group, after, limit: size, token }, signal);
         const response = await page.catch((error) => {
           onError(error);
           throw error;
         });
         // A node of version 0.4.0 ignores the group, and would change the tasks of all groups.
         all.hidden = response.data.length === 0 || response.group !== group;
-        isFirstPage = after === undefined;
         next = response.next ?? undefined;
         return { data: response.data, isCut: next !== undefined };
       },

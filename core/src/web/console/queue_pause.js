@@ -4,6 +4,7 @@ import { path, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
 import { canRead, channelTokens } from './session.js';
+import { withId } from './widgets.js';
 
 const PAUSE = { route: 'pause', label: 'Pause', result: 'Paused', effect: 'Workers finish the tasks that they have, and get no new ones. The queue still accepts tasks.' };
 const RESUME = { route: 'resume', label: 'Resume', result: 'Resumed', effect: 'Workers will get tasks again.' };
@@ -21,7 +22,7 @@ export function pauseButton(onChange) {
       element.classList.toggle('primary', Boolean(channel.paused));
       update(element, label);
       element.onclick = () => confirmChange({
-        title: `${label} ${name}?`,
+        title: withId(`${label} `, name, '?'),
         content: [html('p', {}, effect)],
         action: label,
         isHarmless: true,
@@ -29,7 +30,7 @@ export function pauseButton(onChange) {
           // Pausing by name would create the queue again after it is deleted.
           await request(path('channels', channel.id, route), { method: 'POST', query: { token: channelTokens.get(name) } });
           onChange();
-          return `${result} ${name}.`;
+          return withId(`${result} `, name, '.');
         },
       });
     },

@@ -5,6 +5,7 @@ import { toast } from './dialog.js';
 import { html } from './dom.js';
 import { clock, date, exact } from './format.js';
 import { addressInput, filters, liveList, searchInput } from './list.js';
+import { poll } from './poll.js';
 import { address } from './route.js';
 import { Table } from './table.js';
 import { badge, code, field, heading, select, userLink } from './widgets.js';
@@ -37,22 +38,22 @@ function logLevel(signal) {
   const show = ({ data }) => {
     const isSame = data.every(({ level }) => level === data[0].level);
     if (isSame) mixed.remove();
-    else control.append(mixed);
-    control.value = isSame ? data[0]?.level : '';
+    else if (!mixed.isConnected) control.append(mixed);
+    const level = isSame ? data[0]?.level : '';
+    if (control.value !== level) control.value = level;
     control.disabled = false;
   };
-  // The list of refusals reports a node that does not respond.
-  const load = () => request('log-level', { signal }).then(show, () => {});
+  // A restart resets the level. The list of refusals reports a node that does not respond.
+  const load = poll(signal, (signal) => request('log-level', { signal }).then(show), () => {});
   control.addEventListener('change', async () => {
     try {
       const response = await request('log-level', { method: 'PUT', body: { level: control.value } });
       toast(response.missing?.length ? `No response from: ${response.missing.join(', ')}.` : 'The log level is changed on all nodes.');
     } catch (error) {
       toast(describe(error));
-      load();
     }
+    load();
   });
-  load();
   return field('Log level', control);
 }
 

@@ -2,27 +2,18 @@
 
 import { request } from './api.js';
 import { html } from './dom.js';
-import { NONE, date, duration, truncated } from './format.js';
+import { NONE } from './format.js';
 import { liveList } from './list.js';
 import { Table } from './table.js';
-import { card, channelLink, code } from './widgets.js';
+import { card, channelLink, code, moment } from './widgets.js';
 
 /** @typedef {{ name: string, queue: string, cron: string, timezone: string, data?: unknown, next: number | null, last: number | null, lastState?: string | null }} Schedule */
 
 const REFRESH_MS = 5000;
-/** Longer data is truncated. */
-const CHARACTERS_MAX = 100;
-
-/** @param {number | null} time */
-function runTime(time) {
-  if (time === null) return NONE;
-  const ahead = time - Date.now();
-  return html('span', {}, date(time), html('small', {}, ahead > 0 ? `in ${duration(ahead)}` : `${duration(-ahead)} ago`));
-}
 
 /** @param {Schedule} schedule */
 function task({ name, data }) {
-  return html('span', {}, code(name), data !== undefined && html('small', {}, code(truncated(JSON.stringify(data), CHARACTERS_MAX))));
+  return html('span', {}, code(name), data !== undefined && html('small', {}, code(JSON.stringify(data))));
 }
 
 /** @param {AbortSignal} signal */
@@ -32,8 +23,8 @@ export function scheduleCard(signal) {
     { title: 'Schedule', kind: 'wide', cell: task },
     { title: 'Queue', cell: ({ queue }) => channelLink(queue) },
     { title: 'Cron', cell: ({ cron, timezone }) => html('span', {}, code(cron), html('small', {}, timezone)) },
-    { title: 'Next run', cell: ({ next }) => runTime(next) },
-    { title: 'Last task due', cell: ({ last }) => runTime(last) },
+    { title: 'Next run', cell: ({ next }) => moment(next) },
+    { title: 'Last task due', cell: ({ last }) => moment(last) },
     { title: 'Last task', cell: ({ lastState }) => lastState ?? NONE },
   ]);
   const list = liveList(table, signal, {

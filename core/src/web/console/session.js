@@ -18,8 +18,26 @@ function storage() {
   }
 }
 
-// If the access rules protect this page, the token is in its address. A space there is a `+` that was not encoded.
-let token = new URLSearchParams(location.search).get('auth')?.replaceAll(' ', '+') || storage()?.getItem(STORAGE_KEY) || null;
+// If the access rules protect this page, the token is in its address, where a reload needs it. A space there is a `+` that was not encoded.
+// The tab's history keeps such addresses after signing out, so only one that was newly opened signs in.
+const isRevisit = performance.getEntriesByType('navigation').some((entry) => ['reload', 'back_forward'].includes(entry.toJSON().type));
+const opened = !isRevisit && new URLSearchParams(location.search).get('auth')?.replaceAll(' ', '+');
+if (opened) storage()?.setItem(STORAGE_KEY, opened);
+let token = opened || storage()?.getItem(STORAGE_KEY) || null;
+
+function cleanAddress() {
+  const url = new URL(location.href);
+  if (token !== null || !url.searchParams.has('auth')) return;
+  url.searchParams.delete('auth');
+  history.replaceState(null, '', url);
+}
+
+cleanAddress();
+addEventListener('popstate', cleanAddress);
+// The back/forward cache restores a page with its token, although the operator may have signed out on another page.
+addEventListener('pageshow', ({ persisted }) => {
+  if (persisted && token !== null && !storage()?.getItem(STORAGE_KEY)) setApiToken(null);
+});
 
 export const apiToken = () => token;
 
@@ -40,6 +58,7 @@ export function setApiToken(next) {
   if (next === null) {
     storage()?.removeItem(STORAGE_KEY);
     channelTokens.clear();
+    cleanAddress();
   } else {
     storage()?.setItem(STORAGE_KEY, next);
   }

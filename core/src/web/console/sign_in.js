@@ -25,9 +25,6 @@ async function signIn(event) {
 
 /** @param {string} reason Shown in the form. */
 export function signOut(reason = '') {
-  const url = new URL(location.href);
-  url.searchParams.delete('auth');
-  history.replaceState(null, '', url);
   byId('sign-in-error').textContent = reason;
   setApiToken(null);
 }

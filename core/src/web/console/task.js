@@ -11,7 +11,7 @@ import { taskButtons } from './task_actions.js';
 import { requestTasks } from './task_requests.js';
 import { taskSearch } from './task_search.js';
 import { failure, fromNow, hasFinished, retention, runningTime, stateBadge, taskResult } from './task_state.js';
-import { card, code, definitions, heading, notice } from './widgets.js';
+import { card, code, definitions, heading, notice, withId } from './widgets.js';
 
 /** @import { Channel } from './channels.js' */
 /** @import { Child } from './dom.js' */
@@ -33,9 +33,10 @@ function progress(task) {
 }
 
 /** @param {Task} task */
-function facts({ time, startedAt, finishedAt, worker, name, user, group, traceparent }) {
+function facts({ time, startedAt, finishedAt, due, worker, name, user, group, traceparent }) {
   return definitions({
     Added: timestamp(time),
+    'Due at': due !== undefined && timestamp(due),
     Started: startedAt !== undefined && timestamp(startedAt),
     Finished: finishedAt !== undefined && timestamp(finishedAt),
     Worker: worker && code(worker),
@@ -77,7 +78,7 @@ export function showTask(root, params, signal) {
   const status = notice();
   const [actions, summary, body] = [html('div'), html('dl', { class: 'panel facts', hidden: true }), html('div', { class: 'stack' })];
   const back = html('a', { class: 'back', href: address('channel', { id: label }) }, code(label));
-  root.append(back, heading(`Task ${id}`, null, actions), status.element, summary, body);
+  root.append(back, heading(withId('Task ', id), null, actions), status.element, summary, body);
 
   /** @param {Child} content Takes the place of the task. */
   function showInstead(content) {
@@ -105,7 +106,7 @@ export function showTask(root, params, signal) {
     const token = channelTokens.get(label);
     /** @type {{ data: Task }} */
     const { data: task } = await requestTasks(path('channels', channel.id, 'tasks', id), { query: { finished: 'true', token }, signal });
-    update(actions, !hasFinished(task) && taskButtons({ id: channel.id, token, onChange: refresh }, task));
+    update(actions, !hasFinished(task) && taskButtons({ id: channel.id, label, token, onChange: refresh }, task));
     update(summary, ...progress(task));
     summary.hidden = false;
     update(body, ...contents(task));

@@ -2,13 +2,15 @@
 
 import { path, request } from './api.js';
 import { confirmChange } from './dialog.js';
-import { html } from './dom.js';
+import { html, update } from './dom.js';
 import { counted } from './format.js';
-import { rowButton } from './widgets.js';
+import { countTasks } from './task_requests.js';
+import { code, definitions, rowButton, withId } from './widgets.js';
 
 /**
  * @typedef {object} Queue
  * @property {string} id
+ * @property {string} label Its name, or its id if it has none.
  * @property {string | undefined} token The channel's token.
  * @property {() => void} onChange
  */
@@ -33,14 +35,14 @@ export const plural = (state, group) => `${state === 'dead' ? 'dead letters' : `
  */
 function runButton({ id, token, onChange }, cursor) {
   return rowButton('Run now', `task ${cursor}`, () => confirmChange({
-    title: `Run task ${cursor} now?`,
+    title: withId('Run task ', cursor, ' now?'),
     content: [html('p', {}, "Its delay or backoff ends. The order of its group, a pause and the queue's limits still apply.")],
     action: 'Run now',
     isHarmless: true,
     async run() {
       await request(path('channels', id, 'tasks', cursor, 'run'), { method: 'POST', query: { token } });
       onChange();
-      return `Task ${cursor} is no longer delayed.`;
+      return withId('Task ', cursor, ' is no longer delayed.');
     },
   }));
 }
@@ -51,7 +53,8 @@ function runButton({ id, token, onChange }, cursor) {
  * @param {string} cursor A task, or `all`.
  * @param {string} [group] Limits `all`.
  */
-export function stateButtons({ id, token, onChange }, state, cursor, group) {
+export function stateButtons(queue, state, cursor, group) {
+  const { id, token, onChange } = queue;
   const isAll = cursor === 'all';
   /** @type {(keyof typeof ACTIONS)[]} */
   const actions = state === 'dead' ? ['retry', 'discard'] : ['cancel'];
@@ -60,9 +63,16 @@ export function stateButtons({ id, token, onChange }, state, cursor, group) {
     const [label, subject] = isAll ? [`${verb} all`, plural(state, group)] : [verb, `task ${cursor}`];
     const resource = path('channels', id, action === 'cancel' ? 'tasks' : 'dead', cursor, action);
     const query = { token, group, state: isAll && action === 'cancel' ? state : undefined };
+    const count = html('span');
+    const scope = html('dl', { class: 'facts' }, ...definitions({ Queue: code(queue.label), Group: group ? code(group) : 'all groups', Tasks: count }));
+    async function prepare() {
+      update(count, 'counting…');
+      update(count, await countTasks(queue, state, group));
+    }
     return rowButton(label, subject, () => confirmChange({
-      title: `${label} ${subject}?`,
-      content: [html('p', {}, effect)],
+      title: isAll ? `${label} ${subject}?` : withId(`${label} task `, cursor, '?'),
+      content: [isAll && scope, html('p', {}, effect)],
+      prepare: isAll ? prepare : undefined,
       action: `${verb} ${isAll ? 'these tasks' : 'this task'}`,
       async run() {
         /** @type {{ data: { count: number } }} */

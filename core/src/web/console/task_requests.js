@@ -1,6 +1,7 @@
 // Reads tasks and their records from the API.
 
-import { requestText } from './api.js';
+import { path, request, requestText } from './api.js';
+import { exact } from './format.js';
 
 /**
  * @typedef {object} Task
@@ -27,6 +28,7 @@ import { requestText } from './api.js';
  * @property {string} [traceparent]
  */
 
+const COUNTED_PAGES_MAX = 10;
 /** A JSON string, with its colon if it is a key, or a character that delimits values. */
 const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*":?|[{}[\],]/g;
 
@@ -69,15 +71,35 @@ export async function requestTasks(resource, options) {
 /**
  * Returns the next page of a list that has a task, or its last page. The server examines a limited number of tasks for each page of
  * a group, so that can be empty although more follow.
- * @param {string} resource
- * @param {import('./api.js').RequestOptions} options
+ * @param {string} id The queue.
+ * @param {string} state
+ * @param {import('./api.js').RequestOptions['query']} query
+ * @param {AbortSignal} [signal]
  * @returns {Promise<{ data: Task[], group?: string, next?: string | null }>}
  */
-export async function findTasks(resource, options) {
-  for (let { query } = options; ;) {
+export async function findTasks(id, state, query, signal) {
+  // Dead letters have a route of their own, which also works while a node runs an older version.
+  const [resource, filter] = state === 'dead' ? ['dead', {}] : ['tasks', { state }];
+  for (;;) {
     /** @type {Awaited<ReturnType<typeof findTasks>>} */
-    const page = await requestTasks(resource, { ...options, query });
+    const page = await requestTasks(path('channels', id, resource), { query: { ...filter, ...query }, signal });
     if (page.data.length > 0 || !page.next) return page;
     query = { ...query, after: page.next };
+  }
+}
+
+/**
+ * Returns the number of tasks in a state, as text. The server does not count by group, so a group's tasks are listed.
+ * @param {import('./task_actions.js').Queue} queue
+ * @param {string} state
+ * @param {string} [group]
+ */
+export async function countTasks({ id, token }, state, group) {
+  if (!group) return exact((await request(path('channels', id), { query: { token } })).data[state]);
+  for (let count = 0, pages = 1, after; ; pages++) {
+    const page = await findTasks(id, state, { group, after, limit: 1000, token });
+    count += page.data.length;
+    if (!page.next || pages === COUNTED_PAGES_MAX) return `${page.next ? 'at least ' : ''}${exact(count)}`;
+    after = page.next;
   }
 }

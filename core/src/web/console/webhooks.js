@@ -1,6 +1,7 @@
 // Webhooks and the state of their deliveries.
 
 import { hasStatus, path, request } from './api.js';
+import { attentionCard } from './attention.js';
 import { html } from './dom.js';
 import { NONE, clock, exact } from './format.js';
 import { liveList } from './list.js';
@@ -40,6 +41,9 @@ const COLUMNS = [
   { title: 'Last error', kind: 'wide', cell: lastError },
 ];
 
+/** @type {import('./table.js').Column<Row>[]} */
+const WITH_CHANNEL = [{ title: 'Channel', cell: ({ channel }) => channelLink(channel.name ?? channel.id) }, ...COLUMNS];
+
 /** @param {Row} row */
 const key = ({ channel, hook }) => `${channel.id} ${hook?.id}`;
 
@@ -53,6 +57,32 @@ async function rowsOf(channel, signal) {
   const { data } = await request(path('channels', channel.id, 'hooks'), { query: { token: channelTokens.get(channel.name ?? channel.id) }, signal });
   return data.map((hook) => ({ channel, hook }));
 }
+
+/**
+ * @param {Channel[]} channels
+ * @param {AbortSignal} signal
+ * @returns {Promise<Row[][]>}
+ */
+const rowsOfEach = (channels, signal) => Promise.all(channels.map(async (channel) => {
+  // The channel may have been deleted since it was listed, and a pasted token may be a scoped one.
+  const rows = canRead(channel) ? await rowsOf(channel, signal).catch((error) => hasStatus(error, 401, 403, 404) ? [] : Promise.reject(error)) : [];
+  return rows.length ? rows : [{ channel }];
+}));
+
+/** @param {AbortSignal} signal */
+export const webhookProblems = (signal) => attentionCard(signal, {
+  title: 'Webhooks that need attention',
+  noun: 'channel',
+  query: { hooks: 'true', limit: CHANNELS_PER_PAGE },
+  async inspect(channels, signal) {
+    const rows = (await rowsOfEach(channels, signal)).flat();
+    return { found: rows.filter(({ hook }) => hook && hook.state !== 'active'), unknown: rows.filter(({ hook }) => !hook).length };
+  },
+  whyUnknown: "reading such a channel's webhooks needs its own token",
+  order: (a, b) => (b.hook?.lag ?? 0) - (a.hook?.lag ?? 0),
+  key,
+  columns: WITH_CHANNEL,
+});
 
 /**
  * @param {AbortSignal} signal
@@ -75,7 +105,7 @@ export function channelWebhooks(signal, channel) {
 
 /** @type {import('./route.js').View} */
 export function showWebhooks(root, _params, signal) {
-  const table = new Table('Webhooks', key, [{ title: 'Channel', cell: ({ channel }) => channelLink(channel.name ?? channel.id) }, ...COLUMNS]);
+  const table = new Table('Webhooks', key, WITH_CHANNEL);
   // A page holds channels, and the table one row for each of their webhooks.
   /** @type {Pick<Table<Row[]>, 'element' | 'show' | 'fail'>} */
   const pages = { element: table.element, fail: () => table.fail(), show: (page, empty) => table.show(page.flat(), empty) };
@@ -87,12 +117,7 @@ export function showWebhooks(root, _params, signal) {
     async load(page, signal) {
       /** @type {{ data: Channel[] }} */
       const { data: channels } = await request('channels', { query: { ...page, hooks: 'true' }, signal });
-      const data = await Promise.all(channels.map(async (channel) => {
-        // The channel may have been deleted since it was listed, and a pasted token may be a scoped one.
-        const rows = canRead(channel) ? await rowsOf(channel, signal).catch((error) => hasStatus(error, 401, 403, 404) ? [] : Promise.reject(error)) : [];
-        return rows.length ? rows : [{ channel }];
-      }));
-      return { data };
+      return { data: await rowsOfEach(channels, signal) };
     },
   });
   root.append(heading('Webhooks', 'The endpoints that receive the messages of a channel.'), html('div', { class: 'panel card' }, list.element));

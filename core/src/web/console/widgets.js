@@ -2,13 +2,13 @@
 
 import { describe } from './api.js';
 import { html, update } from './dom.js';
-import { NONE } from './format.js';
+import { NONE, date, duration } from './format.js';
 import { address } from './route.js';
 
 /** @import { Child } from './dom.js' */
 
 /**
- * @param {string} title
+ * @param {Child} title
  * @param {Child} description
  * @param {Child[]} actions
  */
@@ -34,6 +34,20 @@ export const badge = (text, tone = '') => html('span', { class: `badge ${tone}` 
  * @param {string | null | undefined} text
  */
 export const code = (text) => text ? html('bdi', { class: 'code' }, text) : NONE;
+
+/**
+ * A phrase that contains an id.
+ * @param {string} before
+ * @param {string} id
+ */
+export const withId = (before, id, after = '') => html('span', {}, before, code(id), after);
+
+/** @param {number | null | undefined} time Shown as a date, and relative to now. */
+export function moment(time) {
+  if (typeof time !== 'number') return NONE;
+  const ahead = time - Date.now();
+  return html('span', {}, date(time), html('small', {}, ahead > 0 ? `in ${duration(ahead)}` : `${duration(-ahead)} ago`));
+}
 
 /** @param {string | null | undefined} user */
 export const userLink = (user) => user ? html('a', { href: address('connections', { user }) }, code(user)) : NONE;

@@ -1,0 +1,290 @@
+// The console changes only what the operator means, and shows what is true: after pasted text, lost responses, deletions and restarts.
+
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, before, describe, test } from 'node:test';
+import { eventually, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { startNode } from './node_of_wrs.mjs';
+import { freePort } from './ports.mjs';
+import { SETUP } from './setups.mjs';
+import { PATIENCE_MS, SETTINGS, call, manage, sign } from './users.mjs';
+
+const BIG = '12345678901234567891';
+const room = { pattern: 'pub-sub', history: true, presence: true, presenceState: true, allow: [{ channels: 'room:*', may: ['receive', 'send'] }] };
+const NAMESPACES = { room, chatroom: { pattern: 'pub-sub' }, jobs: { pattern: 'work-queue' } };
+const withoutQueues = SETUP === 'relays' && 'relays have no work queues';
+
+const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
+
+describe('the accuracy of the console', { skip: withoutChromium }, () => {
+  let folder;
+  let settings;
+  let node;
+  let browser;
+  async function start() {
+    node = await startNode(settings);
+    await soon(async () => (await call(node, 'GET', '/readyz')).status, 200);
+  }
+  before(async () => {
+    folder = mkdtempSync(join(tmpdir(), 'wrs-console-'));
+    settings = {
+      ...SETTINGS, WRS_API_PORT: String(await freePort()), WRS_DATA_DIR: folder, WRS_NAMESPACES: JSON.stringify(NAMESPACES),
+      WRS_SCHEDULES: `{"leap":{"queue":"jobs:reports","cron":"0 3 29 2 *","data":{"id":${BIG}}}}`,
+      WRS_PUSHER_APP: '3:key:secret', WRS_HOOKS: 'true', WRS_HOOKS_ALLOW: '127.0.0.0/8',
+    };
+    await start();
+    browser = await startBrowser();
+  });
+  after(async () => { await browser?.close(); await node?.stop(); rmSync(folder, { recursive: true }); });
+
+  const SIGN_IN = `/?auth=${SETTINGS.WRS_AUTH_TOKEN}`;
+  const publish = (channel, data, query = '') => manage(node, 'POST', `/channels/${channel}/messages${query}`, data);
+
+  async function openConsole(t, view, allowed) {
+    const { page, leave } = await visit(browser, node.origin, SIGN_IN, { allowed });
+    t.after(leave);
+    page.setDefaultTimeout(PATIENCE_MS);
+    // Views refresh every few seconds, and the tests would spend most of their time waiting for that.
+    await page.evaluate(() => {
+      const { setTimeout } = window;
+      window.setTimeout = (run, ms) => setTimeout(run, ms === 2000 || ms === 3000 || ms === 5000 ? 400 : ms);
+    });
+    const open = (view) => page.evaluate((view) => { location.hash = `#/${view}`; }, view);
+    await open(view);
+    const dialog = page.getByRole('dialog');
+    return {
+      page,
+      open,
+      dialog,
+      press: (name) => page.getByRole('button', { name, exact: true }).click(),
+      confirm: (name) => dialog.getByRole('button', { name }).click(),
+      cells: (table, title) => page.locator(`table[aria-label="${table}"] td[data-title="${title}"]`).allTextContents(),
+      lines: () => page.locator('.messages :is(pre, .gap)').allTextContents(),
+    };
+  }
+
+  async function subscribe(t, channel, user) {
+    const response = await fetch(`${node.origin}/channels/${channel}/stream?token=${sign(user)}`);
+    assert.equal(response.status, 200);
+    t.after(() => response.body.locked || response.body.cancel().catch(() => {}));
+    return response;
+  }
+
+  test('a bulk action applies to the filter that is shown, and states it with its count', { skip: withoutQueues }, async (t) => {
+    for (const group of ['customer-42', 'customer-42', 'a', 'b', 'c']) {
+      await publish('jobs:bulk', 'task', `?group=${group}`);
+      const [{ lease }] = await manage(node, 'POST', '/channels/jobs:bulk/leases');
+      await manage(node, 'POST', `/channels/jobs:bulk/leases/${lease}/nack?dead=true`);
+    }
+    const { page, dialog, press, confirm } = await openConsole(t, 'channel?id=jobs:bulk&state=dead');
+    const scope = () => dialog.locator('dd').allTextContents();
+    const filter = page.getByLabel('Only this group');
+    await press('Retry all dead letters');
+    await soon(scope, ['jobs:bulk', 'all groups', '5']);
+    await confirm('Go back');
+
+    await filter.fill('customer 42');
+    await page.getByText('The filter "Only this group" is invalid.').waitFor();
+    assert.equal(await page.getByRole('button', { name: /Discard|Retry/ }).count(), 0);
+    await press('Pause');
+    assert.equal(await dialog.count(), 0);
+
+    // The operator leaves the field before the delay for typing has passed.
+    const address = await filter.evaluate((input) => {
+      input.value = 'customer-42 ';
+      for (const type of ['input', 'focusout']) input.dispatchEvent(new Event(type, { bubbles: true }));
+      return location.hash;
+    });
+    assert.match(address, /group=customer-42$/);
+    await press('Discard all dead letters of group customer-42');
+    await soon(scope, ['jobs:bulk', 'customer-42', '2']);
+    await confirm('Discard');
+    await page.getByText('Discarded 2 tasks.').waitFor();
+    assert.deepEqual((await manage(node, 'GET', '/channels/jobs:bulk/dead')).map(({ group }) => group), ['a', 'b', 'c']);
+  });
+
+  test('a task whose response is lost is added once, and shows its due time', { skip: withoutQueues }, async (t) => {
+    await manage(node, 'PUT', '/channels/jobs:once', '{"pattern":"work-queue"}');
+    const { page, dialog, press, confirm, cells } = await openConsole(t, 'channel?id=jobs:once&state=delayed');
+    await page.evaluate(() => {
+      const { fetch } = window;
+      let losses = 2;
+      window.fetch = async (url, options) => {
+        const response = await fetch(url, options);
+        if (options.method === 'POST' && losses-- > 0) throw new TypeError('lost');
+        return response;
+      };
+    });
+    await press('Add a task');
+    await dialog.getByLabel('Delay').fill('36h');
+    // An edited task is another task.
+    for (const data of ['first', 'second']) {
+      await dialog.getByLabel('Data').fill(data);
+      await confirm('Add');
+      await soon(async () => (await cells('Delayed tasks', 'Task')).at(-1), data);
+      await dialog.getByText('The change may have been made.').waitFor();
+    }
+    await confirm('Add');
+    await dialog.waitFor({ state: 'detached' });
+    const tasks = await manage(node, 'GET', '/channels/jobs:once/tasks?state=delayed');
+    assert.deepEqual(tasks.map(({ data }) => data), ['first', 'second']);
+    const due = await page.evaluate((due) => new Date(due).toLocaleString('en', { dateStyle: 'medium', timeStyle: 'short', hourCycle: 'h23' }), tasks[0].due);
+    assert.equal((await cells('Delayed tasks', 'Due'))[0], `${due}in 1.5 d`);
+    await page.getByRole('link', { name: tasks[0].cursor }).click();
+    await page.getByText('Due at').waitFor();
+    assert.match(await page.locator('h1').getByText(tasks[0].cursor).evaluate((id) => window.getComputedStyle(id).fontFamily), /monospace/);
+  });
+
+  test('a pasted name finds and bans its user, and a ban that changes nothing says so', async (t) => {
+    const stream = await subscribe(t, 'room:bans', 'eve');
+    const { page, open, dialog, press, confirm, cells } = await openConsole(t, 'connections');
+    await soon(() => cells('Connections', 'User'), ['eve']);
+    await page.getByLabel('Address').fill('10.0.0');
+    await page.getByText('The filter "Address" is invalid.').waitFor();
+    assert.equal(await page.getByRole('button', { name: /Disconnect|Ban/ }).count(), 0);
+    await page.getByLabel('Address').fill(' 10.0.0.1 ');
+    await page.getByText('No connection matches these filters.').waitFor();
+
+    await open('bans');
+    await page.getByRole('heading', { name: 'Bans' }).waitFor();
+    async function ban(length) {
+      await page.getByLabel('User', { exact: true }).fill('eve ');
+      await press('Ban…');
+      await dialog.getByLabel('Duration').selectOption({ label: length });
+      await confirm('Ban');
+    }
+    await ban('Forever');
+    await page.getByText('The user is banned forever.').waitFor();
+    assert.match(await stream.text(), /"code":4401/);
+    await ban('1 hour');
+    await dialog.getByText('The user is already banned forever.').waitFor();
+  });
+
+  test('a list returns to the previous page when its last one becomes empty', async (t) => {
+    await Promise.all(Array.from({ length: 50 }, (_, number) => manage(node, 'POST', '/revocations', `{"user":"user-${number}","ban":"1h"}`)));
+    await manage(node, 'POST', '/revocations', '{"user":"zoe","ban":"1h"}');
+    const { page, press, cells } = await openConsole(t, 'bans');
+    await press('Next');
+    await page.getByText('Page 2').waitFor();
+    for (const user of await cells('Bans', 'User')) await manage(node, 'DELETE', `/revocations?user=${user}`);
+    await soon(async () => (await cells('Bans', 'User')).length, 50);
+  });
+
+  test('no address in the history signs in again after signing out', async (t) => {
+    const { page, press } = await openConsole(t, 'overview', /status of 401/);
+    const isSignedIn = () => page.locator('#tabs').isVisible();
+    await page.reload();
+    await soon(isSignedIn, true);
+    await page.goto(`${node.origin}${SIGN_IN}&again#/bans`);
+    await page.locator('#tabs').getByRole('link', { name: 'Nodes' }).click();
+    await press('Sign out');
+    // The first step stays in the document, and the second leaves it.
+    for (const hash of ['#/bans', '#/overview']) {
+      await page.evaluate(() => { setTimeout(() => history.back()); });
+      await soon(() => page.evaluate(() => [location.hash, location.search.includes('auth')]).catch(String), [hash, false]);
+      assert.ok(!await isSignedIn());
+    }
+    await page.reload();
+    await page.getByLabel('API token').waitFor();
+    assert.ok(!await isSignedIn());
+  });
+
+  test('six tabs watch six rooms, and streams over HTTP leave connections for requests', async (t) => {
+    const { page } = await openConsole(t, 'bans');
+    const tabs = [];
+    for (let index = 0; index < 6; index++) {
+      await publish(`room:tab-${index}`, 'stored');
+      const tab = await page.context().newPage();
+      tab.setDefaultTimeout(PATIENCE_MS);
+      await tab.goto(`${node.origin}${SIGN_IN}#/channel?id=room:tab-${index}`);
+      await tab.locator('.messages').getByText('stored').waitFor();
+      tabs.push(tab);
+    }
+    for (const [index, tab] of tabs.entries()) {
+      await publish(`room:tab-${index}`, 'new');
+      await tab.bringToFront();
+      await tab.locator('.messages').getByText('new').waitFor();
+      await tab.getByText('Nobody is present.').waitFor();
+    }
+    for (const tab of tabs) {
+      await tab.bringToFront();
+      await tab.evaluate(() => { location.hash = '#/pusher-channel?app=3&name=presence-a'; });
+      await tab.getByText('A channel of Pusher app').waitFor();
+      await tab.locator('.badge.good').waitFor();
+      await tab.getByText('Nobody is present.').waitFor();
+    }
+    const isHttp1 = await page.evaluate(() => performance.getEntriesByType('resource')[0].nextHopProtocol.startsWith('http/1'));
+    await soon(() => Promise.all(tabs.map((tab) => tab.getByText('newer tabs need').count())), isHttp1 ? [1, 1, 0, 0, 0, 0] : [0, 0, 0, 0, 0, 0]);
+  });
+
+  test('a room returns after its deletion, and a long message can be read in full', async (t) => {
+    await publish('room:again', 'before');
+    const { page, press, lines } = await openConsole(t, 'channel?id=room:again', /status of 404/);
+    await soon(lines, ['before']);
+    await manage(node, 'DELETE', '/channels/room:again');
+    // On relays, a shared room exists as long as someone asks for it.
+    if (SETUP !== 'relays') await page.locator('#view > .notice', { hasText: 'Channel not found' }).waitFor();
+    const long = `${'x'.repeat(4000)}end`;
+    await publish('room:again', long);
+    await soon(async () => (await lines())[0], `${long.slice(0, 4000)}…`);
+    await press('Show all');
+    assert.equal((await lines())[0], long);
+    await soon(() => page.getByText('Channel not found').count(), 0);
+    assert.deepEqual((await manage(node, 'GET', '/refusals')).filter(({ status, channel }) => status === 404 && channel === 'room:again'), []);
+  });
+
+  test('64-bit ids keep their digits, and the link of a namespace lists only its channels', async (t) => {
+    const stream = await subscribe(t, 'room:ids', 'ada');
+    const state = `{"id":${BIG}}`;
+    const path = `/connections/${stream.headers.get('WRS-Client-Id')}/state`;
+    await manage(node, 'PUT', path, `{"channel":"room:ids","state":${state}}`, { Authorization: `Bearer ${sign('ada')}` });
+    for (const name of ['chatroom:lobby', 'room:+', 'roomy:room:1']) await call(node, 'PUT', `/channels/${encodeURIComponent(name)}`, '{"pattern":"pub-sub"}');
+    const { page, open, cells } = await openConsole(t, 'channel?id=room:ids');
+    await soon(() => cells('Presence', 'States'), [state]);
+    await open('queues');
+    if (!withoutQueues) await soon(() => cells('Schedules', 'Schedule'), [`leap${state}`]);
+    await open('namespaces');
+    await page.getByRole('link', { name: 'room', exact: true }).click();
+    const names = (await manage(node, 'GET', '/channels?sort=name')).map(({ name }) => name);
+    assert.ok(names.includes('chatroom:lobby'));
+    await soon(() => cells('Channels', 'Channel'), names.filter((name) => name.startsWith('room:')));
+  });
+
+  test('the overview names failing webhooks', async (t) => {
+    const endpoint = createServer((_request, response) => response.writeHead(500).end()).listen(0, '127.0.0.1');
+    t.after(() => { endpoint.close(); endpoint.closeAllConnections(); });
+    await once(endpoint, 'listening');
+    for (const name of ['hooked:idle', 'hooked:broken']) {
+      await manage(node, 'PUT', `/channels/${name}`, '{"pattern":"pub-sub","history":true}');
+      await manage(node, 'POST', `/channels/${name}/hooks`, JSON.stringify({ url: `http://127.0.0.1:${endpoint.address().port}/`, verify: false }));
+    }
+    await publish('hooked:broken', 'hello');
+    const { cells } = await openConsole(t, 'overview');
+    await soon(() => cells('Webhooks that need attention', 'Channel'), ['hooked:broken']);
+    for (const name of ['hooked:idle', 'hooked:broken']) await manage(node, 'DELETE', `/channels/${name}`);
+  });
+
+  test('a restart shows as a gap, and resets the log level', async (t) => {
+    const DOWN = /ERR_|WebSocket connection|status of (404|50\d)/;
+    await publish('room:restart', 'before');
+    await manage(node, 'PUT', '/log-level', '{"level":"warn"}');
+    const { lines } = await openConsole(t, 'channel?id=room:restart', DOWN);
+    await soon(lines, ['before']);
+    const { page } = await openConsole(t, 'refusals', DOWN);
+    const level = () => page.getByLabel('Log level').inputValue();
+    await soon(level, 'warn');
+    const { page: nodes } = await openConsole(t, 'nodes', DOWN);
+    await nodes.locator('#view').getByText('Running as a single node.').waitFor();
+    await node.kill();
+    await nodes.getByText('The members of the cluster.').waitFor();
+    await start();
+    await publish('room:restart', 'after');
+    // The engine keeps the messages of a relay.
+    await soon(lines, SETUP === 'relays' ? ['after', 'before'] : ['after', 'Messages may have been missed', 'before']);
+    await soon(level, 'info');
+  });
+});
