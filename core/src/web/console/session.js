@@ -38,6 +38,9 @@ addEventListener('popstate', cleanAddress);
 addEventListener('pageshow', ({ persisted }) => {
   if (persisted && token !== null && !storage()?.getItem(STORAGE_KEY)) setApiToken(null);
 });
+// Firefox also restores that page's old copy of the storage. But it drops a cached page that receives a message.
+const cachedPages = new BroadcastChannel(STORAGE_KEY);
+cachedPages.onmessage = () => {};
 
 export const apiToken = () => token;
 
@@ -59,6 +62,7 @@ export function setApiToken(next) {
     storage()?.removeItem(STORAGE_KEY);
     channelTokens.clear();
     cleanAddress();
+    cachedPages.postMessage('signed out');
   } else {
     storage()?.setItem(STORAGE_KEY, next);
   }
