@@ -226,7 +226,8 @@ describe('console', { skip: withoutChromium }, () => {
 
     const { paths } = await (await fetch(`${node.origin}/openapi.json`)).json();
     const documented = Object.keys(paths).map((path) => new RegExp(`^${path.replace(/\{\w+\}/g, '[^/]+')}$`));
-    const used = asked.filter((address) => address.startsWith('http'));
+    // Firefox lists the handshake of this test's own Pusher client as a request.
+    const used = asked.filter((address) => address.startsWith('http') && !address.endsWith('/app/key'));
     assert.deepEqual(used.filter((address) => !documented.some((path) => path.test(address.slice(node.origin.length).split(/[?#]/)[0]))), []);
     assert.deepEqual(used.filter((address) => address.includes('sesame')), []);
     await leave();

@@ -263,7 +263,7 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
       await manage(node, 'POST', `/channels/${name}/hooks`, JSON.stringify({ url: `http://127.0.0.1:${endpoint.address().port}/`, verify: false }));
     }
     await publish('hooked:broken', 'hello');
-    const { cells } = await openConsole(t, 'overview');
+    const { cells } = await openConsole(t, 'overview', /status of 404/);
     await soon(() => cells('Webhooks that need attention', 'Channel'), ['hooked:broken']);
     for (const name of ['hooked:idle', 'hooked:broken']) await manage(node, 'DELETE', `/channels/${name}`);
   });

@@ -35,6 +35,9 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
   });
   after(async () => { await browser?.close(); await node?.stop(); rmSync(folder, { recursive: true }); });
 
+  // Without the prefix of a proxy.
+  const pathOf = (url) => decodeURIComponent(url.slice(node.origin.length).split('?')[0]);
+
   async function openConsole(t, view, allowed, width = 1280) {
     const { page, leave } = await visit(browser, node.origin, `/?auth=${SETTINGS.WRS_AUTH_TOKEN}`, { allowed, width, timezoneId: 'UTC' });
     t.after(async () => { await page.unrouteAll({ behavior: 'ignoreErrors' }); await leave(); });
@@ -65,7 +68,7 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
         await page.getByRole('dialog').waitFor({ state: 'detached' });
       },
       // Overwrites fields of the node's responses, for states that take minutes or a cluster to reach.
-      pretend: (path, fields) => page.route(({ pathname }) => decodeURIComponent(pathname) === path, async (route) => {
+      pretend: (path, fields) => page.route(({ href }) => pathOf(href) === path, async (route) => {
         const json = await (await route.fetch()).json();
         for (const row of [json.data].flat()) Object.assign(row, fields(row));
         await route.fulfill({ json });
@@ -283,7 +286,7 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await open('channel?id=kept:groups&state=finished&group=ada');
     await soon(() => cells('Finished tasks', 'Task'), ['found']);
     await page.evaluate(() => document.dispatchEvent(new Event('visibilitychange')));
-    for (let count = 0; count < 3; count++) await page.waitForResponse((response) => decodeURIComponent(new URL(response.url()).pathname) === '/channels/kept:groups');
+    for (let count = 0; count < 3; count++) await page.waitForResponse((response) => pathOf(response.url()) === '/channels/kept:groups');
     assert.equal(requests, 3);
     await page.getByRole('button', { name: /^Finished/ }).click();
     await soon(() => requests, 6);
