@@ -8,6 +8,7 @@ import { after, before, describe, test } from 'node:test';
 import { Relay } from '../../clients/js/backend/index.js';
 import { eventually, noSidewaysScroll, splitBadgeWords, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
+import { SETUP } from './setups.mjs';
 import { PATIENCE_MS, SETTINGS, call, manage, sign } from './users.mjs';
 
 const MARKUP = '<img src=x onerror="document.title=1"><b>&amp;</b>';
@@ -20,7 +21,7 @@ const SCHEDULES = { leap: { queue: 'jobs:reports', cron: '0 3 29 2 *', timezone:
 
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 
-describe('work queues in the console', { skip: withoutChromium }, () => {
+describe('work queues in the console', { skip: withoutChromium || (SETUP === 'relays' && 'relays have no work queues') }, () => {
   let folder;
   let node;
   let browser;
@@ -33,6 +34,9 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
     await soon(async () => (await call(node, 'GET', '/readyz')).status, 200);
   });
   after(async () => { await browser?.close(); await node?.stop(); rmSync(folder, { recursive: true }); });
+
+  // Without the prefix of a proxy.
+  const pathOf = (url) => decodeURIComponent(url.slice(node.origin.length).split('?')[0]);
 
   async function openConsole(t, view, allowed, width = 1280) {
     const { page, leave } = await visit(browser, node.origin, `/?auth=${SETTINGS.WRS_AUTH_TOKEN}`, { allowed, width, timezoneId: 'UTC' });
@@ -64,7 +68,7 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
         await page.getByRole('dialog').waitFor({ state: 'detached' });
       },
       // Overwrites fields of the node's responses, for states that take minutes or a cluster to reach.
-      pretend: (path, fields) => page.route(({ pathname }) => decodeURIComponent(pathname) === path, async (route) => {
+      pretend: (path, fields) => page.route(({ href }) => pathOf(href) === path, async (route) => {
         const json = await (await route.fetch()).json();
         for (const row of [json.data].flat()) Object.assign(row, fields(row));
         await route.fulfill({ json });
@@ -282,7 +286,7 @@ describe('work queues in the console', { skip: withoutChromium }, () => {
     await open('channel?id=kept:groups&state=finished&group=ada');
     await soon(() => cells('Finished tasks', 'Task'), ['found']);
     await page.evaluate(() => document.dispatchEvent(new Event('visibilitychange')));
-    for (let count = 0; count < 3; count++) await page.waitForResponse((response) => decodeURIComponent(new URL(response.url()).pathname) === '/channels/kept:groups');
+    for (let count = 0; count < 3; count++) await page.waitForResponse((response) => pathOf(response.url()) === '/channels/kept:groups');
     assert.equal(requests, 3);
     await page.getByRole('button', { name: /^Finished/ }).click();
     await soon(() => requests, 6);
