@@ -101,13 +101,17 @@ faults! {
         OverdueHoldAllPlaces, "overdue requests for rights, and their retries, can take every place";
     }
 
+    /// A fault that needs shards with different numbers of clients, which `apps/stopping.rs` has.
+    OF_UNEVEN_SHARDS {
+        ClosesLastBatchAlone, "a shard with few clients accepts nothing while its siblings still serve theirs";
+    }
+
     /// Faults of the pace at which a stopping server closes its clients, with their descriptions.
     OF_STOPPING {
         ClosesCrowdAtOnce, "a stopping node closes all its clients at once";
         KeepsPusherChannels, "with an empty catalogue, a stopping node owns Pusher's channels until it leaves";
         PacesBeyondTimeout, "the batches of a stopping node do not grow when time is short";
         StopsListeningEarly, "a stopping node closes its port before its first batch";
-        ClosesLastBatchAlone, "a shard with few clients accepts nothing while its siblings still serve theirs";
         PacesSingleNode, "a single node delays its restart, although its clients have no other server";
     }
 

@@ -182,3 +182,12 @@ fn a_shard_with_few_clients_accepts_requests_until_its_sibling_has_closed_its_cr
         assert!(!relays.node(0).is_listening && crowd.iter().all(|socket| relays.close_code(socket) == Some(1001)));
     }
 }
+
+/// The simulator's shards have about the same number of clients.
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_mutant_that_closes_its_last_batch_alone_is_noticed() {
+    wrs_tests::mutation::switch_on(Some(wrs_tests::mutation::Mutation::ClosesLastBatchAlone));
+    let scenario = a_shard_with_few_clients_accepts_requests_until_its_sibling_has_closed_its_crowd;
+    assert!(std::panic::catch_unwind(scenario).is_err());
+}
