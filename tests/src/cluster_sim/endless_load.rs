@@ -2,8 +2,8 @@
 //!
 //! One user subscribes and unsubscribes in a loop, one backend publishes at full speed, and `authorize` hangs for one tenant, whose
 //! pages retry. Meanwhile a node stops and starts again. Invariants:
-//! - Every other user's subscription opens at the first attempt, and within [`SUBSCRIPTION_TIME_MAX`].
-//! - The stop and the start each take at most [`CHANGE_TIME_MAX`], so the node never gives up its handover.
+//! - Every other user's subscription opens at the first attempt, and within `SUBSCRIPTION_TIME_MAX`.
+//! - The stop and the start each take at most `CHANGE_TIME_MAX`, so the node never gives up its handover.
 
 use std::cell::Cell;
 
