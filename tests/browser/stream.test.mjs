@@ -77,7 +77,7 @@ describe('readStream', { skip: withoutChromium, concurrency: 4 }, () => {
       await reader.shows({ text: 'a', status: 'streaming' });
       reader.gate.isDown = true;
       reader.gate.cut();
-      await manage(node, 'PATCH', `/channels/${channel}`, JSON.stringify({ timeout: 250 }));
+      await manage(node, 'PATCH', `/channels/${channel}`, JSON.stringify({ timeout: '250ms' }));
       await soon(async () => (await call(node, 'GET', `/channels/${channel}`)).status, 404);
       reader.gate.isDown = false;
       await hasClients(channel, 1);
