@@ -104,7 +104,10 @@ export function filters(params, signal, onChange, controls) {
   };
   // Leaving a field applies it at once, so that no button acts on the previous filter.
   const focusout = () => timer && apply();
-  for (const control of inputs) control.value = params.get(control.name) ?? '';
+  for (const control of inputs) {
+    control.value = params.get(control.name)?.trim() ?? '';
+    if (params.has(control.name)) params.set(control.name, control.value);
+  }
   check();
   const fields = Object.entries(controls).map(([label, control]) => field(label, control));
   return html('form', { class: 'filters', role: 'search', novalidate: true, input, focusout, submit: (event) => { event.preventDefault(); apply(); } }, ...fields, status.element);

@@ -10,10 +10,14 @@ import { card, channelLink, code, moment } from './widgets.js';
 /** @typedef {{ name: string, queue: string, cron: string, timezone: string, data?: unknown, next: number | null, last: number | null, lastState?: string | null }} Schedule */
 
 const REFRESH_MS = 5000;
+/** Longer data is truncated. */
+const CHARACTERS_MAX = 100;
 
 /** @param {Schedule} schedule */
 function task({ name, data }) {
-  return html('span', {}, code(name), data !== undefined && html('small', {}, code(JSON.stringify(data))));
+  const text = JSON.stringify(data) ?? '';
+  const shown = text.length > CHARACTERS_MAX ? `${text.slice(0, CHARACTERS_MAX)}…` : text;
+  return html('span', {}, code(name), shown && html('small', {}, code(shown)));
 }
 
 /** @param {AbortSignal} signal */

@@ -76,7 +76,9 @@ export const webhookProblems = (signal) => attentionCard(signal, {
   query: { hooks: 'true', limit: CHANNELS_PER_PAGE },
   async inspect(channels, signal) {
     const rows = (await rowsOfEach(channels, signal)).flat();
-    return { found: rows.filter(({ hook }) => hook && hook.state !== 'active'), unknown: rows.filter(({ hook }) => !hook).length };
+    const found = rows.filter(({ hook }) => hook && hook.state !== 'active');
+    // The webhooks of a channel without a name can never be read here, which alone needs no attention.
+    return { found, unknown: found.length && rows.filter(({ hook }) => !hook).length };
   },
   whyUnknown: "reading such a channel's webhooks needs its own token",
   order: (a, b) => (b.hook?.lag ?? 0) - (a.hook?.lag ?? 0),
