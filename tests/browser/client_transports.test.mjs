@@ -186,6 +186,15 @@ describe('test client on every transport', { skip: withoutChromium }, () => {
     await notice(page, `Joined ${unnamed.id}.`);
   });
 
+  test('the API token is not shown or saved if a proxy hides the route that recognizes it', async (t) => {
+    const page = await open(t, '/client', { allowed: /WebSocket connection|status of (401|403|426)/ });
+    await page.route('**/log-level', (route) => route.fulfill({ status: 403, json: {} }));
+    await manage(node, 'PUT', '/channels/room:hidden', '{}');
+    await submitJoin(page, 'room:hidden', API_TOKEN);
+    await notice(page, 'Could not join room:hidden');
+    assert.ok(!await page.evaluate((token) => JSON.stringify([localStorage, document.body.innerHTML]).includes(token), API_TOKEN));
+  });
+
   test('a refused client has not joined', async (t) => {
     const { id, token } = await node.create('echo', { clientLimit: 0 }, AS_OPERATOR);
     const page = await open(t, `/client#id=${id}&token=${token}`, { allowed: /WebSocket connection|status of (401|426)/ });

@@ -69,7 +69,8 @@ function addCard(options = {}) {
   const hue = number % HUES;
   const credentials = () => credentialsOf(channel);
   const connected = () => cards.filter(({ line }) => line).length;
-  const card = new Card(channel, String.fromCharCode(65 + number), hue, { credentials, connected, draw, changed: askSoon, remove: removeCard, hasRoom });
+  const silent = () => cards.filter((other) => other !== card && other.line && !other.part('auto').checked).length;
+  const card = new Card(channel, String.fromCharCode(65 + number), hue, { credentials, connected, silent, draw, changed: askSoon, remove: removeCard, hasRoom });
   card.share = share(card, hue);
   card.part('pull').checked = options.pull ?? true;
   card.part('auto').checked = options.auto ?? false;
@@ -110,9 +111,9 @@ function removeCard(card) {
   drawSpread();
 }
 
-function showCredential({ token }) {
+function showCredential({ token, isUnverified }) {
   const kind = isJwt(token) ? 'User' : token ? 'Token' : 'Joined';
-  const texts = { User: subjectOf(token) ?? 'unknown', Token: token, Joined: session.apiToken() ? 'with the API token' : 'anonymously' };
+  const texts = { User: subjectOf(token) ?? 'unknown', Token: isUnverified ? '…' : token, Joined: session.apiToken() ? 'with the API token' : 'anonymously' };
   place('channel-credential').textContent = kind;
   place('channel-token').textContent = texts[kind];
   place('copy-token').hidden = !token;
@@ -153,7 +154,7 @@ function open(next, crew) {
     const way = channel.history ? SHOWN_WAYS[n] : 'socket';
     addCard({ way, ...n > 0 ? workerOptions() : { pull: !(kind?.to === 'next' && (crew > 1 || kind.tasks)) } });
   }
-  if (channel.token && !isJwt(channel.token)) keepChannel(channel);
+  if (channel.token && !isJwt(channel.token) && !channel.isUnverified) keepChannel(channel);
   place('stage').scrollIntoView({ block: 'start', behavior: 'smooth' });
   // The next thing to type is a message. Where that would bring up a keyboard on the screen, it waits for a tap.
   const first = cards[0]?.part('body');
@@ -189,6 +190,8 @@ function showGone() {
   showStale('');
   isPolling = false;
   forgetChannel(channel.id);
+  // The server closes the clients that listen.
+  for (const card of cards.filter(({ way, listens }) => way !== 'socket' && !listens)) card.disconnect('the channel was deleted');
   showPresence(undefined);
   place('channel').classList.add('gone');
   place('delete').disabled = true;
@@ -268,7 +271,7 @@ async function lookUp(id, token, usesApiToken = !isName(id) || !token) {
 
 // The API token passes for a named channel's own token in requests, but not in a handshake. It must be neither shown nor saved.
 async function refuseApiToken(token) {
-  // This route needs the API token whatever the access rules say. A proxy may hide it.
+  // This route needs the API token whatever the access rules say. A proxy may hide it, so the token stays unverified until a handshake.
   const error = await call('GET', 'log-level', { token }).then(() => null, (error) => error);
   if ([401, 403, 404].includes(error?.status)) return;
   if (error) throw error;
@@ -282,14 +285,18 @@ async function joinChannel(id, token) {
     const found = await lookUp(id, token);
     if (!token && !found.name) throw new Error('A channel without a name needs its token.');
     const { may } = await readChannel(found.id, credentialsOf(found));
-    if (token && found.name && place('sign-in') && may.includes('manage')) await refuseApiToken(token);
+    const isUnverified = Boolean(token && found.name && place('sign-in')) && may.includes('manage');
+    if (isUnverified) await refuseApiToken(token);
     say(`Joining ${found.id}…`);
-    open({ ...found, may }, 1);
+    open({ ...found, may, isUnverified }, 1);
     const [card] = cards;
     card.onFirstOutcome = (refused) => {
       card.onFirstOutcome = undefined;
-      if (refused) say(`Could not join ${found.id}: ${refused}`, true);
-      else say(`Joined ${found.id}.${found.queue && may.includes('receive') ? ' Select “Accept work” to lease its tasks.' : ''}`);
+      if (refused) return say(`Could not join ${found.id}: ${refused}`, true);
+      channel.isUnverified = false;
+      showCredential(channel);
+      if (isUnverified && !isJwt(token)) keepChannel(channel);
+      say(`Joined ${found.id}.${found.queue && may.includes('receive') ? ' Select “Accept work” to lease its tasks.' : ''}`);
     };
   } catch (error) {
     if (error.status === 404) forgetChannel(id);
@@ -368,7 +375,6 @@ if (place('sign-in')) {
   place('join').querySelector(':scope > button').classList.add('primary');
 }
 session.onSessionChange(() => {
-  // Earlier versions saved the API token if it was used to join.
   if (session.apiToken()) forgetToken(session.apiToken());
   lockCreation(session.isSignedOut());
   if (!channel) return;
@@ -380,6 +386,8 @@ session.onSessionChange(() => {
 });
 // The landing page leads here to show all ways side by side.
 if (location.hash === '#ways') place('history').checked = true;
+// Earlier versions saved the API token if it was used to join.
+if (session.apiToken()) forgetToken(session.apiToken());
 showKept();
 place('forget-all').onclick = () => { keep([]); place('join-id').focus(); };
 // Another tab has opened a channel.

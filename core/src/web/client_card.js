@@ -123,7 +123,7 @@ class Card {
     if (this.way !== 'socket' && !this.listens) options = 'only publishes, by POST';
     const at = {
       channel: this.channel, credentials: this.settings.credentials(), cursor: this.cursor, query,
-      envelope: this.kind.envelope, asksAll: this.kind.to === 'others', others: () => this.settings.connected() - 1,
+      envelope: this.kind.envelope, asksAll: this.kind.to === 'others', others: () => this.settings.connected() - 1, silent: this.settings.silent,
     };
     let line;
     // What a line says that was left is not heard.
@@ -133,6 +133,7 @@ class Card {
       message: heard((...message) => this.take(...message)),
       gap: heard((gap) => this.note('bad', howItResumes({ resume: 'gap', ...gap }))),
       waits: heard((replies) => this.note('info', `waiting for ${replies} replies, which arrive together`)),
+      queued: heard(() => this.note('info', 'this request waits until an earlier one has its reply')),
       refused: heard((words) => { this.refused += 1; this.note('bad', words); }),
       failed: heard((words) => this.note('bad', words)),
       ended: heard((end) => this.ended(end)),

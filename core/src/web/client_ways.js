@@ -127,7 +127,8 @@ class RequestWay {
     const isText = typeof data === 'string';
     if (this.at.envelope && isText && envelope(data)?.type === 'request') {
       const deadline = Date.now() + REPLY_MS_MAX;
-      requestsInTurn = requestsInTurn.then(() => this.request(data, deadline)).catch(failed);
+      const timer = setTimeout(this.hears.queued, REPLY_MS_MIN);
+      requestsInTurn = requestsInTurn.then(() => { clearTimeout(timer); return this.request(data, deadline); }).catch(failed);
       return;
     }
     const headers = { 'Content-Type': isText ? 'text/plain' : 'application/octet-stream' };
@@ -136,8 +137,9 @@ class RequestWay {
 
   async request(body, deadline) {
     this.stop.signal.throwIfAborted();
-    // The server counts this client's own stream, and does not count a client that is between two polls.
-    const replies = this.at.asksAll ? Math.max(1, (await this.state()).clients - 1, this.at.others()) : 1;
+    // The server counts this client's own stream, and does not count a client that is between two polls. Replies arrive together, so
+    // a client without auto-reply is not awaited.
+    const replies = this.at.asksAll ? Math.max(1, Math.max((await this.state()).clients - 1, this.at.others()) - this.at.silent()) : 1;
     if (replies > 1) this.hears.waits(replies);
     if (this.at.asksAll) this.asked.add(requestKey(body));
     const wait = Math.max(REPLY_MS_MIN, deadline - Date.now());
