@@ -41,6 +41,8 @@ describe('the manual', { skip: withoutChromium }, () => {
     const reading = await position();
     assert.ok(reading[1] > 1000);
     await link.click();
+    // A section of a hidden page counts as near the top.
+    await eventually(() => shown(page), ['connect']);
     await eventually(() => isNearTop(page, 'connect/operations'), true);
     await page.evaluate(() => window.scrollTo(0, 300));
     await eventually(() => page.evaluate(() => history.state?.scrollY), 300);
