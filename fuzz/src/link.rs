@@ -13,7 +13,7 @@ use wrs_core::time::Time;
 use wrs_core::unstable::codec::compact::put_number;
 use wrs_core::unstable::fuzzing::check_tagged;
 use wrs_core::unstable::id::{ChannelId, NodeId, NodeSession};
-use wrs_core::unstable::link::{Introduction, LinkEvent, PeerLinks, VERSION};
+use wrs_core::unstable::link::{Introduction, LinkEvent, PeerLinks};
 use wrs_core::unstable::peer_message::LinkMessage;
 use wrs_core::unstable::random::Random;
 
@@ -133,11 +133,11 @@ fn message(bytes: &[u8]) {
     check_tagged(&bytes);
     if bytes.windows(10).any(|number| matches!(number, [0xFE | 0xFF, middle @ .., 1] if middle == [0xFF; 8])) {
         // The two largest ages reach back before time zero even from `LATEST`, so they saturate.
-        return drop(LinkMessage::decode(bytes, LATEST, VERSION));
+        return drop(LinkMessage::decode(bytes, LATEST));
     }
-    if let Some(message) = LinkMessage::decode(bytes.clone(), LATEST, VERSION) {
+    if let Some(message) = LinkMessage::decode(bytes.clone(), LATEST) {
         let mut again = BytesMut::new();
-        let payload = message.encode(LATEST, VERSION, &mut again).expect("a decoded message can be encoded");
+        let payload = message.encode(LATEST, &mut again).expect("a decoded message can be encoded");
         for piece in payload.pieces() {
             again.extend_from_slice(piece);
         }
@@ -209,7 +209,7 @@ mod tests {
     /// A reliable message, a best-effort message, a ping, and an acknowledgement of the message that `listen` has queued.
     fn seed() -> Vec<u8> {
         let mut letter = BytesMut::new();
-        LinkMessage::Interest { channel: ChannelId::from_bits(7, 4) }.encode(NOW, VERSION, &mut letter).unwrap();
+        LinkMessage::Interest { channel: ChannelId::from_bits(7, 4) }.encode(NOW, &mut letter).unwrap();
         [frame(17, &letter), frame(19, b"word"), frame(20, &[5]), frame(18, &[1])].concat()
     }
 

@@ -47,18 +47,6 @@ def test_every_confirmed_message_is_copied_although_the_owner_is_killed(
         assert 0 < int(cli(engine, "TTL", key)) <= 360
 
 
-def test_a_feed_waits_until_no_relay_without_feeds_is_connected(stack: ExitStack, binary: str) -> None:
-    engine = Broker(stack, "redis")
-    relay = Relay(stack, binary, engine.url)
-    # This is all that the engine sees of an idle relay of 0.4.0.
-    old = Process(stack, [installed("redis-cli"), "-p", engine.port, "SSUBSCRIBE", "wrs:{revocations}"])
-    eventually(lambda: cli(engine, "PUBSUB", "SHARDNUMSUB", "wrs:{revocations}").split()[1] == "2", lambda: old.lines)
-    status, problem = relay.request("PUT", "feed:app", FEED)
-    assert (status, "older version" in json.dumps(problem)) == (503, True)
-    old.stop()
-    eventually(lambda: relay.request("PUT", "feed:app", FEED)[0] == 201, lambda: relay.lines)
-
-
 def test_the_command_line_creates_a_shared_feed(stack: ExitStack, binary: str) -> None:
     relay = Relay(stack, binary, Broker(stack, "redis").url)
     relay.await_status("ada", 200)

@@ -39,11 +39,6 @@ def test_the_routes_of_a_connection_and_rechecks_reach_another_relay(stack: Exit
     other.process.wait(PATIENCE)
     assert live_nodes(engine) == 1
 
-    # A relay of 0.4.0 subscribes only to the revocations.
-    old = stack.enter_context(subprocess.Popen(["redis-cli", "-p", engine.port, "SSUBSCRIBE", "wrs:{revocations}"], stdout=subprocess.DEVNULL))
-    stack.callback(old.kill)
-    eventually(lambda: "0.4.0" in str(one.request("POST", "/rechecks", '{"user":"ada"}')[1].get("warnings")), lambda: one.lines)
-
 
 def test_wrs_delete_erases_a_history_everywhere(stack: ExitStack, binary: str) -> None:
     engine = Broker(stack, "redis")

@@ -174,7 +174,7 @@ def test_check_names_each_missing_permission(stack: ExitStack, binary: str) -> N
     manual = (pathlib.Path(__file__).resolve().parents[2] / "docs/shared.md").read_text()
     # Without these, no script runs. The last two are for a cluster.
     commands = set(re.findall(r"\+(\S+)", manual.split("ACL SETUSER ")[1].split("```")[0])) - {"eval", "evalsha", "script|load", "info"}
-    further = {"hsetnx", "hgetall", "unlink", "rename", "zadd", "zrange", "zrem", "zremrangebylex", "pubsub|shardnumsub", "scan"}
+    further = {"hsetnx", "hgetall", "unlink", "rename", "zadd", "zrange", "zrem", "zremrangebylex", "scan"}
     assert further < commands
     commands -= {"cluster|slots", "asking"} | further
     cli(engine, "ACL", "SETUSER", "wrs", "on", ">secret", "~*", "&*", "+@all", *(f"-{command}" for command in commands))
@@ -182,7 +182,7 @@ def test_check_names_each_missing_permission(stack: ExitStack, binary: str) -> N
     assert result.returncode == 1
     assert set(re.findall(r"may not run (.*)", result.stderr)[0].lower().split(", ")) == commands > {"hset", "lrange", "ltrim"}
 
-    # The permissions of 0.4.0 are enough for histories.
+    # The other permissions are enough for histories.
     cli(engine, "ACL", "SETUSER", "wrs", "+@all", *(f"-{command}" for command in further))
     result = check(binary, engine.url.replace("//", "//wrs:secret@"))
     assert result.returncode == 0

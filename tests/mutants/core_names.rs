@@ -283,7 +283,7 @@ faults! {
         RemembersOwnLowering, "a limit that only one relay has lowered still applies after that was undone";
         TrimsCopiedRowsByOwnLimits, "a feed's owner trims the sources by its own limits";
         TrimsByOwnLimitsWhenShort, "a relay trims by its own limits while memory is short";
-        IgnoresUnknownLimits, "a relay trims although it does not know the limits of a released relay";
+        IgnoresUnknownLimits, "a relay trims although it does not know the limits of another relay";
     }
 
     /// Faults of the relays' leases and of their requests to each other, with their descriptions.

@@ -51,8 +51,6 @@ pub enum Mutant {
     TrustsFingerprints,
     /// The stored fingerprints of a channel's keys are not read.
     NeverLoadsFingerprints,
-    /// A backup has the evicted keys that share a row with others.
-    ExportsEvictedKeys,
     /// A span's charge includes the messages that were deleted on their own.
     RefundsSpansTwice,
     /// A write revives a deleted channel.
@@ -191,8 +189,6 @@ pub enum Mutant {
     MigrationAddsToReserve,
     /// A directory that cannot be opened counts as a failed sync.
     OpensDirectoryInSync,
-    /// A history's limits are raised before the messages that they hide are deleted.
-    RaisesLimitsAtOnce,
     /// The stored header of a history omits which messages its earlier limits have removed.
     ForgetsRemovedMessages,
     /// A paused queue starts leases.

@@ -74,18 +74,9 @@ fn reply(call: &Call, last: &mut i64) -> Reply {
     match call.arguments().first().map(Vec::as_slice) {
         // The node is the only one with a lease.
         Some(b"EVALSHA") if call.arguments().get(3).is_some_and(|key| key.ends_with(b":nodes")) => {
-            let node = Reply::Bytes(call.arguments().get(6).cloned().unwrap_or_default().into());
+            let node = Reply::Bytes(call.arguments().get(4).cloned().unwrap_or_default().into());
             let version = Reply::Integer(wrs_core::unstable::settings::PROTOCOL.into());
-            Reply::Array(vec![
-                Reply::Integer(1),
-                Reply::Integer(1),
-                Reply::Integer(0),
-                text("id"),
-                node,
-                text(""),
-                version,
-                text(""),
-            ])
+            Reply::Array(vec![Reply::Integer(1), Reply::Integer(1), text("id"), node, text(""), version, text("")])
         }
         // A call without a message opens the channel: it exists, and has its log id, its last offset and no retained messages.
         Some(b"EVALSHA") if call.arguments().iter().all(|argument| argument.len() < MESSAGE_SIZE) => {

@@ -44,11 +44,6 @@ impl From<DefinitionError> for Problem {
                 let detail = "The engine (WRS_ENGINE) or a relay did not confirm the change in time. Check whether it was applied before you retry.";
                 Problem::new(StatusCode::GATEWAY_TIMEOUT, detail).coded(StorageError::Unconfirmed.code())
             }
-            DefinitionError::OldNode => Problem::unavailable(
-                "A relay of this engine runs an older version and does not support shared feeds. Retry after all relays have \
-                 been upgraded.",
-                RETRY_AFTER,
-            ),
         }
     }
 }

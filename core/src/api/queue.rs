@@ -352,19 +352,6 @@ impl QueueRequest {
             request => matches!(request, QueueRequest::Write(Operation::AckWithResult(..))),
         }
     }
-
-    /// Whether it is limited to one group.
-    pub(crate) fn selects_group(&self) -> bool {
-        match self {
-            QueueRequest::ListTasks { group, .. } => group.is_some(),
-            QueueRequest::Write(operation) => operation.selects_group(),
-            QueueRequest::Lease { .. }
-            | QueueRequest::ListDead { .. }
-            | QueueRequest::GetTask(_)
-            | QueueRequest::GetTaskOrRecord(_)
-            | QueueRequest::Pause => false,
-        }
-    }
 }
 
 impl QueueAction<'_> {
@@ -377,14 +364,6 @@ impl QueueAction<'_> {
     /// Whether `ownTasks` can allow it.
     pub(crate) fn is_about_one_task(self) -> bool {
         matches!(self, QueueAction::GetTask(cursor) | QueueAction::Cancel(cursor) if cursor != "all")
-    }
-
-    /// Whether every node must support the management of tasks.
-    pub(crate) fn is_new(self) -> bool {
-        matches!(
-            self,
-            QueueAction::Release(_) | QueueAction::ListTasks | QueueAction::GetTask(_) | QueueAction::Cancel(_)
-        )
     }
 
     /// Options may be in the query or in the body.

@@ -15,8 +15,7 @@ use crate::codec::members;
 
 const RESULT_BYTES_MAX: usize = 16 << 10;
 const OMITTED: &str = "A result was not stored, because it is not valid JSON of at most 16 KiB and 120 levels.";
-pub(crate) const NOT_KEPT: &str =
-    "A result was not stored, because the queue has no \"keep\", or a node of the cluster is not upgraded yet.";
+pub(crate) const NOT_KEPT: &str = "A result was not stored, because the queue has no \"keep\".";
 
 /// Returns the result verbatim if it can be stored.
 pub(crate) fn checked(value: &RawValue) -> TaskResult {

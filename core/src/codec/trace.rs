@@ -1,7 +1,6 @@
 //! The W3C trace context of a task (<https://www.w3.org/TR/trace-context/>).
 //!
 //! This is a stored format: the task's frame is followed by a text frame with `traceparent`, and then `tracestate` if there is one.
-//! Older versions read only the first frame of a task, so they can restore a backup with traces.
 
 use std::sync::Arc;
 

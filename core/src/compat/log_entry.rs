@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use super::catalogue::Command;
 use crate::base::id::NodeSession;
-pub use crate::base::versions::SCOPED_TOKENS_SINCE;
 use crate::control_plane::codec;
 pub use crate::control_plane::codec::{UnsupportedChange, VERSION, VERSION_MIN};
+pub use crate::record::versions::SCOPED_TOKENS_SINCE;
 
 /// A decoded log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -79,7 +79,7 @@ released! {
         pub use crate::compat::deed::{Deed, State};
         pub mod codec {
             pub use crate::compat::log_entry::*;
-            pub use crate::base::versions::SCOPED_TOKENS_SINCE as PASSES_SINCE;
+            pub use crate::record::versions::SCOPED_TOKENS_SINCE as PASSES_SINCE;
             pub use crate::control_plane::UnsupportedChange as Unspoken;
         }
         pub use crate::model::operator::{Done, JoinRefusal, Refused};
@@ -87,7 +87,7 @@ released! {
             pub use crate::control_plane::wire::*;
             pub use crate::model::operator::JoinRefusal;
         }
-        pub use crate::base::versions::{SCOPED_TOKENS_SINCE, SCOPED_TOKENS_SINCE as PASSES_SINCE};
+        pub use crate::record::versions::{SCOPED_TOKENS_SINCE, SCOPED_TOKENS_SINCE as PASSES_SINCE};
         pub use crate::control_plane::UnsupportedChange as Unspoken;
     };
     links = broker::router::flow_control {

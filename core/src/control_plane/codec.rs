@@ -12,11 +12,7 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::{
-    APPS_SINCE, CONTROLS_SINCE, CONVERSIONS_SINCE, FEATURE_UPDATES_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE,
-    GROUP_FILTERS_SINCE, LEASE_KEY_SINCE, RECORDS_SINCE, SCOPED_TOKENS_SINCE, STORAGE_SINCE, TASKS_SINCE,
-    UPDATES_SINCE, WEBHOOKS_SINCE,
-};
+use crate::base::versions::CONVERSIONS_SINCE;
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
@@ -26,6 +22,10 @@ use crate::record::channel_codec::{
     read_storage_settings, read_whole,
 };
 use crate::record::fields::{Reader, put_blob, put_member, put_option};
+use crate::record::versions::{
+    APPS_SINCE, FEATURE_UPDATES_SINCE, FIRST_VERSION, SCOPED_TOKENS_SINCE, STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE,
+    WEBHOOKS_SINCE,
+};
 use crate::record::{hook_options, hooks};
 use crate::webhook::HookChange;
 
@@ -82,18 +82,18 @@ impl Logged {
             Command::Update { channel, changes_features: true, .. } => channel.since().max(FEATURE_UPDATES_SINCE),
             Command::Update { channel, .. } => channel.since().max(UPDATES_SINCE),
             Command::Convert { .. } => CONVERSIONS_SINCE,
-            Command::Delete { .. } | Command::Reset | Command::Node(_) => 1,
+            Command::Delete { .. } | Command::Reset | Command::Node(_) => FIRST_VERSION,
             Command::Hook { change, .. } if change.sets_push_options() => TASKS_SINCE,
             Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
             Command::Hook { .. } => WEBHOOKS_SINCE,
             Command::Admit { .. } | Command::Revoke { .. } => SCOPED_TOKENS_SINCE,
             Command::RevokeUser { .. } | Command::LiftRevocation { .. } => APPS_SINCE,
-            Command::Storage(StorageCommand::LeaseKeyOffered) => LEASE_KEY_SINCE,
-            Command::Storage(StorageCommand::Version8Used) => GROUP_FILTERS_SINCE,
-            Command::Storage(StorageCommand::Version9Used) => RECORDS_SINCE,
-            Command::Storage(StorageCommand::Version10Used) => CONTROLS_SINCE,
-            Command::Storage(StorageCommand::Version11Used) => FORMAT_5_SINCE,
-            Command::Storage(StorageCommand::Version12Used) => FORMAT_6_SINCE,
+            Command::Storage(StorageCommand::LeaseKeyOffered) => 7,
+            Command::Storage(StorageCommand::Version8Used) => 8,
+            Command::Storage(StorageCommand::Version9Used) => 9,
+            Command::Storage(StorageCommand::Version10Used) => 10,
+            Command::Storage(StorageCommand::Version11Used) => 11,
+            Command::Storage(StorageCommand::Version12Used) => 12,
             Command::Storage(_) => STORAGE_SINCE,
         }
     }

@@ -2,8 +2,7 @@
 //!
 //! The leader logs that the node is stopping. That starts an epoch in which the node is live but is neither primary nor
 //! replica of any channel, so its copies move to other nodes while it still has them. It leaves once every node has
-//! reported that its histories are replicated in the current epoch. Nodes older than [`HANDOVER_SINCE`] cannot read the log
-//! entry, so a mixed cluster only waits for the reports.
+//! reported that its histories are replicated in the current epoch.
 
 use std::time::Duration;
 
@@ -13,10 +12,10 @@ use wrs_raft::Input;
 use super::{Cluster, Directive};
 use crate::base::id::NodeSession;
 use crate::base::time::Time;
-use crate::base::versions::{HANDOVER_SINCE, HISTORIES_SINCE};
 use crate::model::catalogue::Command;
 use crate::model::members::NodeChange;
 use crate::record::fields::Reader;
+use crate::record::versions::{HANDOVER_SINCE, HISTORIES_SINCE};
 
 /// The control message that asks the leader for a handover: the format of `wire`, with a kind that it does not use.
 pub(super) const REQUEST: &[u8] = &[1, 22];
@@ -105,7 +104,7 @@ impl Cluster {
         }
 
         // Marking the node only starts the copying. It must stay until the copies of the new epoch are complete.
-        self.can_be_marked(session) || (!self.are_histories_replicated() && self.config.protocol >= HANDOVER_SINCE)
+        self.can_be_marked(session) || !self.are_histories_replicated()
     }
 
     /// Whether every history has its copies in the current epoch.
@@ -130,10 +129,9 @@ impl Cluster {
         only_moves_copies && had_replicas && self.has_spare_copies()
     }
 
-    /// Whether the session has yet to be marked as stopping, and every member can read that log entry.
+    /// Whether the session has yet to be marked as stopping.
     fn can_be_marked(&self, session: NodeSession) -> bool {
-        let is_owner = self.members.node_of(session).is_some() && !self.members.stopping().contains(&session);
-        is_owner && self.version() >= HANDOVER_SINCE
+        self.members.node_of(session).is_some() && !self.members.stopping().contains(&session)
     }
 
     /// Asks the leader to mark this node as stopping, until it has.
@@ -172,12 +170,8 @@ impl Cluster {
 
     /// As leader: logs that a node is stopping. If Raft refuses the entry, the request is repeated.
     pub(super) fn mark_as_stopping(&mut self, session: NodeSession) {
-        if self.is_ready_leader()
-            && self.can_be_marked(session)
-            && self.newest_to_append(HANDOVER_SINCE).0 >= HANDOVER_SINCE
-            && self.step(Input::Propose { ticket: wrs_raft::Ticket(0), payload: encode(session) })
-        {
-            self.note_appended(HANDOVER_SINCE);
+        if self.is_ready_leader() && self.can_be_marked(session) {
+            self.step(Input::Propose { ticket: wrs_raft::Ticket(0), payload: encode(session) });
         }
     }
 
@@ -206,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn released_messages_and_entries_are_distinct_from_these() {
+    fn other_messages_and_entries_are_distinct_from_these() {
         assert_eq!(wire::decode(&Bytes::from_static(REQUEST)), None);
         assert_eq!(codec::decode(&encode(NodeSession(7))), None);
     }

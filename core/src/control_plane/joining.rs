@@ -19,6 +19,7 @@ use crate::base::time::Time;
 use crate::model::members::Member;
 use crate::model::operator::{Done, JoinRefusal, Refused};
 use crate::peer_message::Ticket;
+use crate::record::versions::FIRST_VERSION;
 use crate::settings::NodeAddress;
 
 /// How long an attempt to join may take.
@@ -276,7 +277,7 @@ impl Cluster {
         self.proposals = Proposals::default();
         self.proposals.requeue_responses(responses);
         self.members = Members::new();
-        self.log_version = VERSION_MIN;
+        self.log_version = FIRST_VERSION;
         self.leadership = None;
         self.leader = None;
         self.snapshots = Snapshots::default();

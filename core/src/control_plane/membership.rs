@@ -116,7 +116,7 @@ impl Cluster {
         } else if newest < VERSION_MIN || oldest > self.config.protocol || !self.is_log_readable_in(newest) {
             Some(JoinRefusal::Version)
         } else if self.catalogue.has_storage() && !is_persistent(request.incarnation) {
-            // The released `JoinRefusal` has no variant for this, so the text of `Version` names both causes.
+            // The encoding of `JoinRefusal` has no code for this, so the text of `Version` names both causes.
             Some(JoinRefusal::Version)
         } else if self.config.cluster_secret.is_none() && !loopback {
             Some(JoinRefusal::NotLoopback)

@@ -100,6 +100,7 @@ use crate::link::{Introduction, LinkEnd, LinkFault};
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::members::{Member, Members, NodeChange, ephemeral_incarnation};
 use crate::peer_message::Ticket;
+use crate::record::versions::FIRST_VERSION;
 use crate::settings::{Config, NodeAddress};
 use crate::telemetry::event::Event;
 use crate::telemetry::undecodable::Undecodable;
@@ -283,7 +284,7 @@ impl Cluster {
             schedule: Schedule::new(now),
             readiness_log: ReadinessLog::default(),
             needs_resend: false,
-            log_version: VERSION_MIN,
+            log_version: FIRST_VERSION,
             departed: BoxedMap::new(),
             failed: None,
         };

@@ -6,25 +6,21 @@ use bytes::{Bytes, BytesMut};
 use wrs_raft::EntryKind;
 
 use super::snapshot::{self, Builder};
-use super::{Cluster, Directive, Start, State, VERSION, disk};
+use super::{Cluster, Directive, Start, State, VERSION, VERSION_MIN, disk};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::NodeId;
 use crate::base::random::Random;
 use crate::base::time::Time;
-use crate::base::versions::CONTROLS_SINCE;
 use crate::effect::FileName;
 use crate::model::catalogue::{Catalogue, Command};
-use crate::model::channel::Channel;
 use crate::model::members::Members;
 use crate::model::storage::StorageCommand;
 use crate::settings::Config;
 use crate::webhook::HookChange;
 
-/// The oldest protocol version that can read a catalogue without limits on leases, so that its releases can verify and restore a
-/// backup. They ignore the rows that they do not know, and get all others in their own format (`Export` in wrs-storage).
-const EXPORT_VERSION: u8 = 7;
+// A backup claims `VERSION_MIN`, so that the previous release can restore it.
 const _: () =
-    assert!(VERSION == 13, "raise EXPORT_VERSION if the new version adds anything to backups that older ones misread");
+    assert!(VERSION == 13, "a backup must claim the new version if its catalogue has anything that older ones misread");
 
 /// The snapshot of a catalogue, without members, in parts that each take little time.
 #[derive(Debug)]
@@ -36,9 +32,7 @@ pub(crate) struct Export {
 
 impl Export {
     pub(crate) fn new(catalogue: Catalogue) -> Export {
-        let has_limits = catalogue.storage_keys().iter().any(|(id, _)| catalogue.is(*id, Channel::has_lease_limits));
-        let version = if has_limits { CONTROLS_SINCE.max(EXPORT_VERSION) } else { EXPORT_VERSION };
-        Export { catalogue, builder: Some(Builder::streaming(version)) }
+        Export { catalogue, builder: Some(Builder::streaming(VERSION_MIN)) }
     }
 }
 
@@ -52,7 +46,7 @@ impl Iterator for Export {
         }
         builder.add_revocations(&self.catalogue);
         builder.add_storage(&self.catalogue);
-        builder.add_trailer(EXPORT_VERSION, &Members::new(), &BoxedMap::new());
+        builder.add_trailer(VERSION_MIN, &Members::new(), &BoxedMap::new());
         self.builder.take().map(|mut builder| builder.take())
     }
 }

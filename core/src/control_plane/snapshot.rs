@@ -37,10 +37,6 @@ use super::{Cluster, Directive, State, storage_codec};
 use crate::auth::tokens::ScopedToken;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::{
-    APPS_SINCE, HANDOVER_SINCE, PRESENCE_STATE_SINCE, SCOPED_TOKENS_SINCE, SHARED_SINCE, STORAGE_SINCE, UPDATES_SINCE,
-    WEBHOOKS_SINCE,
-};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, Properties};
 use crate::model::members::Members;
@@ -49,11 +45,13 @@ use crate::record::channel_codec::{
     read_channel, read_feed, read_revision, read_storage_settings,
 };
 use crate::record::fields::{Reader, put_count, put_member};
+use crate::record::versions::{
+    APPS_SINCE, FIRST_VERSION, HANDOVER_SINCE, PRESENCE_STATE_SINCE, SCOPED_TOKENS_SINCE, SHARED_SINCE, STORAGE_SINCE,
+    UPDATES_SINCE, WEBHOOKS_SINCE,
+};
 use crate::record::{hook_options, hooks};
 use crate::webhook::{Hook, HookId};
 
-/// The version that introduced this layout. It can read channels without newer settings.
-const FIRST: u8 = 1;
 const TRAILER: u8 = 0;
 const CHANNEL: u8 = 1;
 const DELETED_CHANNEL: u8 = 2;
@@ -90,7 +88,7 @@ pub(super) struct Builder {
 impl Builder {
     fn new() -> Self {
         let mut out = BytesMut::zeroed(SEAL_BYTES);
-        out.put_u8(FIRST);
+        out.put_u8(FIRST_VERSION);
         Builder { out, ..Builder::default() }
     }
 
@@ -216,7 +214,7 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
         feed,
     } = &**channel;
     match base_version(channel) {
-        FIRST => out.put_u8(CHANNEL),
+        FIRST_VERSION => out.put_u8(CHANNEL),
         since => out.put_slice(&[NEWER_CHANNEL, since]),
     }
     put_channel(out, id, channel);
@@ -305,7 +303,7 @@ pub(super) struct Decoded {
 /// Decodes a snapshot. Returns `None` if the bytes are invalid or have an unsupported version.
 pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
     let mut reader = Reader::new(bytes.clone());
-    let log_version = reader.u8().filter(|version| (FIRST..=VERSION).contains(version))?;
+    let log_version = reader.u8().filter(|version| (FIRST_VERSION..=VERSION).contains(version))?;
     let mut channels = BoxedMap::new();
     let mut hooks_by_channel: BoxedMap<ChannelId, BoxedMap<HookId, Hook>> = BoxedMap::new();
     let mut last = None;
@@ -314,7 +312,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
     loop {
         match reader.u8()? {
             kind @ (CHANNEL | NEWER_CHANNEL) => {
-                let since = if kind == CHANNEL { FIRST } else { reader.u8()? };
+                let since = if kind == CHANNEL { FIRST_VERSION } else { reader.u8()? };
                 let (id, channel) = read_channel(&mut reader, since)?;
                 if since > log_version {
                     return None;
@@ -532,7 +530,7 @@ pub(super) mod tests {
         for n in 0..count {
             put_item(&mut builder.out, ChannelId::from_bits(n, 16), Some(&echo()));
         }
-        builder.finish(FIRST, members, &BoxedMap::new())
+        builder.finish(FIRST_VERSION, members, &BoxedMap::new())
     }
 
     #[test]
@@ -644,7 +642,7 @@ pub(super) mod tests {
             count in 0..4u128,
             nodes in proptest::collection::btree_map((1..50u64).prop_map(NodeId), member(), 0..3),
             noise in proptest::collection::vec(any::<u8>(), 1..200),
-            version in prop_oneof![0..FIRST, VERSION + 1..],
+            version in prop_oneof![0..FIRST_VERSION, VERSION + 1..],
             kind in HOOK + 1..,
         ) {
             let valid = snapshot_of(&Members::restore(9, nodes, BTreeSet::new()), count);
@@ -655,8 +653,8 @@ pub(super) mod tests {
             let is_refused = |parts: &[&[u8]]| read(&parts.concat().into()).is_none();
             prop_assert!(is_refused(&[&valid, &noise]), "trailing bytes");
             prop_assert!(is_refused(&[&[version], &valid[1..]]), "unknown version");
-            prop_assert!(is_refused(&[&[FIRST, kind], &valid[1..]]), "unknown item");
-            prop_assert!(is_refused(&[&[FIRST, kind % (HOOK + 1)], &noise]), "random item");
+            prop_assert!(is_refused(&[&[FIRST_VERSION, kind], &valid[1..]]), "unknown item");
+            prop_assert!(is_refused(&[&[FIRST_VERSION, kind % (HOOK + 1)], &noise]), "random item");
         }
     }
 }

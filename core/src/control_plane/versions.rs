@@ -7,7 +7,7 @@
 //! - A node is admitted only if it can read every entry that the log has ever contained.
 //!
 //! Both rules consider the applied state and the entries that this leader has appended since. For example, if a node of
-//! version 1 joins while a channel that needs version 2 is being created, the leader appends whichever comes first and
+//! version 12 joins while a change that needs version 13 is being proposed, the leader appends whichever comes first and
 //! rejects the other.
 //!
 //! Entries from earlier leaders need no special handling, because a leader applies all of them before it makes these
@@ -39,9 +39,12 @@ impl Default for Appended {
 
 impl Cluster {
     /// Returns the newest protocol version that every member supports. Log entries may use up to this version.
+    ///
+    /// A member's stored version stays old until that node announces itself, and forever if it is dead. It counts as at least
+    /// `VERSION_MIN`, because no older node can link to this one.
     pub fn version(&self) -> u8 {
         let own = self.config.protocol;
-        self.members.iter().map(|(_, member)| member.version).min().unwrap_or(own).min(own)
+        self.members.iter().map(|(_, member)| member.version).min().unwrap_or(own).min(own).max(VERSION_MIN)
     }
 
     /// Records that the log requires version `needs`. If this node does not support it, stops the node and returns
@@ -85,7 +88,7 @@ impl Cluster {
             let member = self.members.get(node).map(|member| member.version);
             member.or_else(|| self.departed.get(&node).copied()).unwrap_or(VERSION_MIN)
         };
-        configured.iter().map(speaks).chain(joining).fold(members, u8::min)
+        configured.iter().map(speaks).chain(joining).fold(members, u8::min).max(VERSION_MIN)
     }
 
     /// Records that changes which require version `since` have been appended.

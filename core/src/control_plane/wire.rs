@@ -242,7 +242,6 @@ pub fn encode(message: &ControlMessage) -> Bytes {
             out.put_u8(match why {
                 Refusal::NotLeader => 0,
                 Refusal::Overloaded => 1,
-                // Version 1 does not know this code. It is sent only to a node that proposed a newer kind of change.
                 Refusal::TooNew => 2,
             });
         }

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::settings::PROTOCOL_MIN;
+
 /// Why a peer's connection is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkFault {
@@ -101,6 +103,11 @@ impl fmt::Display for LinkFault {
             LinkFault::Version { oldest: 0, newest: 0 } => {
                 f.write_str("the peer uses an incompatible protocol version")
             }
+            LinkFault::Version { newest, .. } if *newest < PROTOCOL_MIN => write!(
+                f,
+                "the peer runs a version of wrs before 0.8 (protocol version {newest}), which cannot share a cluster with this one; \
+                 upgrade all nodes to 0.10 first"
+            ),
             LinkFault::Version { oldest, newest } => {
                 write!(f, "the peer supports protocol versions {oldest} to {newest}, none of which this node supports")
             }

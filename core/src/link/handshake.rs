@@ -181,8 +181,7 @@ impl PeerLinks {
         let Phase::Handshaking(handshake) = &entry.phase else { return Ok(()) };
         let Some(theirs) = handshake.authenticated_peer() else { return Err(LinkFault::OutOfTurn) };
         let limit = usize::try_from(theirs.frame_bytes_max).unwrap_or(usize::MAX).min(FRAME_BYTES_CAP);
-        let mut link =
-            Link::new(now, conn, entry.from, serial, theirs, limit.max(self.frame_bytes_max)).with_window(&self.config);
+        let mut link = Link::new(now, conn, entry.from, serial, theirs, limit.max(self.frame_bytes_max), &self.config);
         link.muted = self.ended.contains(session);
         link.introduction_due = *handshake.ours() != self.introduction;
         let introduction = theirs.introduction.clone();
@@ -190,7 +189,6 @@ impl PeerLinks {
         let version = link.version;
         let peer = self.peers.entry(session).or_default();
         peer.link = Some(link);
-        peer.version = Some(version);
         if let Err(fault) = peer.resume(delivered) {
             peer.link = None;
             return Err(fault);

@@ -82,16 +82,15 @@ impl PeerLinks {
             RELIABLE | PART | URGENT | START | ACK if link.muted => return Ok(()),
             RELIABLE => {
                 link.traffic.messages_in += 1;
-                let version = link.version;
                 let reliable = peer.reliable.as_mut().ok_or(LinkFault::OutOfTurn)?;
-                if let Some(message) = reliable.inbox.take(now, body, version)? {
+                if let Some(message) = reliable.inbox.take(now, body)? {
                     self.events.push_back(LinkEvent::Mail(session, message));
                 }
             }
             PART => return self.on_part(now, session, &body),
             URGENT => {
                 link.traffic.messages_in += 1;
-                let message = LinkMessage::decode(body, now, link.version).ok_or(LinkFault::Malformed)?;
+                let message = LinkMessage::decode(body, now).ok_or(LinkFault::Malformed)?;
                 self.events.push_back(LinkEvent::Mail(session, message));
                 return Ok(());
             }

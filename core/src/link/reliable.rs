@@ -61,10 +61,10 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Queues a message. Returns false if `version` cannot encode it, or if it does not fit a frame of `limit` bytes.
-    pub(super) fn put(&mut self, now: Time, message: &LinkMessage, version: u8, limit: usize) -> bool {
+    /// Queues a message. Returns false if it cannot be encoded, or if it does not fit a frame of `limit` bytes.
+    pub(super) fn put(&mut self, now: Time, message: &LinkMessage, limit: usize) -> bool {
         self.scratch.clear();
-        let Some(payload) = message.encode(now, version, &mut self.scratch) else { return false };
+        let Some(payload) = message.encode(now, &mut self.scratch) else { return false };
         let body = self.scratch.len() + payload.bytes();
         if body >= limit {
             return false;
@@ -229,11 +229,11 @@ impl Inbox {
     ///
     /// # Errors
     /// The bytes are not a valid message, or the peer has not sent `START`.
-    pub(super) fn take(&mut self, now: Time, body: Bytes, version: u8) -> Result<Option<LinkMessage>, LinkFault> {
+    pub(super) fn take(&mut self, now: Time, body: Bytes) -> Result<Option<LinkMessage>, LinkFault> {
         let number = self.next.ok_or(LinkFault::OutOfTurn)?;
         self.unacked_bytes = self.unacked_bytes.saturating_add(body.len());
         let message = if number > self.delivered {
-            let message = LinkMessage::decode(body, now, version).ok_or(LinkFault::Malformed)?;
+            let message = LinkMessage::decode(body, now).ok_or(LinkFault::Malformed)?;
             self.delivered = number;
             Some(message)
         } else {
@@ -383,7 +383,7 @@ mod tests {
         inbox.start(1).unwrap();
         assert!(!inbox.has_unacked() && !inbox.is_ack_due(now));
         let mut body = BytesMut::new();
-        message(1, 0).encode(now, 1, &mut body).unwrap();
+        message(1, 0).encode(now, &mut body).unwrap();
         body.put_bytes(0, ACK_BYTES / 2);
         let body = body.freeze();
         inbox.take(now, body.clone(), 1).unwrap();

@@ -8,12 +8,11 @@ use bytes::{Bytes, BytesMut};
 use super::dials::{Attempt, ExpectedPeer};
 use super::fault::LinkFault;
 use super::frame::{self, ACK, Batch, Decoder, INTRODUCTION, PING, PONG, START, URGENT};
-use super::hello::{Handshake, Introduction, PeerHello, VERSION};
+use super::hello::{Handshake, Introduction, PeerHello};
 use super::reliable::{Inbox, Outbox};
 use super::window::Window;
 use crate::base::id::{ConnId, DialId};
 use crate::base::time::Time;
-use crate::base::versions::PRIORITY_SINCE;
 use crate::effect::{Actions, Effect};
 use crate::peer_message::LinkMessage;
 use crate::settings::Config;
@@ -101,9 +100,7 @@ pub(super) struct Link {
     pub(super) muted: bool,
     /// Reassembles the messages that arrive in `PART` frames.
     pub(super) parts: Decoder,
-    /// `None` if the peer's version has no window. Its pongs then queue behind its own reliable messages, so they do
-    /// not measure this direction.
-    window: Option<Window>,
+    window: Window,
     last_ping: u64,
     /// Frames other than reliable messages, to be sent by the next flush.
     control: Batch,
@@ -125,6 +122,7 @@ impl Link {
         serial: u64,
         theirs: &PeerHello,
         limit: usize,
+        config: &Config,
     ) -> Self {
         Link {
             conn,
@@ -139,7 +137,7 @@ impl Link {
             round_trip: None,
             muted: false,
             parts: Decoder::nested(),
-            window: None,
+            window: Window::new(config.election_timeout_min / DELAYS_PER_ELECTION_TIMEOUT),
             last_ping: 0,
             control: Batch::default(),
             start: None,
@@ -150,14 +148,8 @@ impl Link {
         }
     }
 
-    /// Enables the send window, if the peer supports it.
-    pub(super) fn with_window(self, config: &Config) -> Self {
-        let window = Window::new(config.election_timeout_min / DELAYS_PER_ELECTION_TIMEOUT);
-        Link { window: (self.version >= PRIORITY_SINCE).then_some(window), ..self }
-    }
-
     fn can_send_reliable(&self, conn: &Conn) -> bool {
-        conn.unsent < SOCKET_BYTES_MAX && self.window.as_ref().is_none_or(Window::is_open)
+        conn.unsent < SOCKET_BYTES_MAX && self.window.is_open()
     }
 
     /// Adds a ping, and returns its stamp. Stamps increase, so that a pong identifies its ping.
@@ -169,15 +161,12 @@ impl Link {
 
     /// Counts sent bytes towards the window, and sends a probe if one is due. Returns `bytes` plus the probe's size.
     fn on_reliable_sent(&mut self, now: Time, bytes: u64, conn: &mut Conn, out: &mut Actions) -> u64 {
-        let Some(window) = &mut self.window else { return bytes };
-        window.on_sent(bytes);
-        if !window.wants_probe() {
+        self.window.on_sent(bytes);
+        if !self.window.wants_probe() {
             return bytes;
         }
         let stamp = self.put_ping(now);
-        if let Some(window) = &mut self.window {
-            window.on_probe(stamp);
-        }
+        self.window.on_probe(stamp);
         bytes + conn.send(self.conn, self.control.tail.split().freeze(), out)
     }
 
@@ -187,16 +176,14 @@ impl Link {
     }
 
     pub(super) fn shortest_round_trip(&self) -> Option<Duration> {
-        self.window.as_ref()?.shortest_round_trip()
+        self.window.shortest_round_trip()
     }
 
     /// Handles the pong for the ping that was sent at `stamp`.
     pub(super) fn on_pong(&mut self, now: Time, stamp: u64) {
         let sample = now.since(Time::from_nanos(stamp));
         self.round_trip = Some(self.round_trip.map_or(sample, |known| (known * 7 + sample) / 8));
-        if let Some(window) = &mut self.window {
-            window.on_pong(now, stamp);
-        }
+        self.window.on_pong(now, stamp);
     }
 
     /// Adds the pending control frames: introduction, ping and pong. Call it only while the connection has room.
@@ -223,8 +210,6 @@ pub(super) struct Peer {
     pub(super) link: Option<Link>,
     /// When its last link ended.
     pub(super) unlinked_at: Option<Time>,
-    /// The protocol version of its most recent link.
-    pub(super) version: Option<u8>,
     /// `None` until either node sends a reliable message.
     pub(super) reliable: Option<Reliable>,
     pub(super) expected: Option<ExpectedPeer>,
@@ -242,16 +227,11 @@ impl Peer {
     }
 
     /// Queues a reliable message. Returns false if it cannot be encoded or is too long.
-    ///
-    /// A peer that has never been linked is assumed to support the newest version. That is safe because a message has
-    /// the same encoding in every version that supports it, and newer messages only concern kinds of channels that
-    /// exist once all nodes support them.
     pub(super) fn write(&mut self, now: Time, message: &LinkMessage, limit: usize) -> bool {
-        let version = self.version.unwrap_or(VERSION);
         if self.reliable.is_none() {
             self.init_reliable(Reliable::default());
         }
-        let put = self.reliable.as_mut().is_some_and(|reliable| reliable.outbox.put(now, message, version, limit));
+        let put = self.reliable.as_mut().is_some_and(|reliable| reliable.outbox.put(now, message, limit));
         if let Some(link) = self.link.as_mut().filter(|_| put) {
             link.traffic.messages_out += 1;
         }
@@ -263,12 +243,11 @@ impl Peer {
         self.put_ahead(unsent, frame::BEST_EFFORT, bytes)
     }
 
-    /// Queues a message that overtakes the outbox. Returns false if the link is down, full or muted, or its version is
-    /// too old.
+    /// Queues a message that overtakes the outbox. Returns false if the link is down, full or muted.
     pub(super) fn put_urgent(&mut self, now: Time, unsent: usize, message: &LinkMessage) -> bool {
-        let link = self.link.as_ref().filter(|link| link.version >= PRIORITY_SINCE && !link.muted);
+        let link = self.link.as_ref().filter(|link| !link.muted);
         let mut body = BytesMut::new();
-        let Some(payload) = link.and_then(|link| message.encode(now, link.version, &mut body)) else { return false };
+        let Some(payload) = link.and_then(|_| message.encode(now, &mut body)) else { return false };
         for piece in payload.pieces() {
             body.extend_from_slice(piece);
         }
@@ -371,7 +350,7 @@ impl Peer {
         sent += conn.send(id, link.control.tail.split().freeze(), out);
         // The window may have shrunk so far that the bytes since the last probe now require one.
         sent += link.on_reliable_sent(now, 0, conn, out);
-        let part_bytes = link.window.as_ref().map_or(usize::MAX, Window::part_bytes);
+        let part_bytes = link.window.part_bytes();
         while link.can_send_reliable(conn)
             && let Some((frames, payload)) = reliable.as_mut().and_then(|reliable| reliable.outbox.next(part_bytes))
         {

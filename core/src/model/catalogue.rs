@@ -44,7 +44,7 @@ pub(crate) enum Command {
         id: ChannelId,
         base: u32,
         channel: Channel,
-        /// Whether it changes `presence`, `presenceState` or `closable`, which older nodes refuse.
+        /// Whether it changes `presence`, `presenceState` or `closable`, which its log entry shows by its version.
         changes_features: bool,
     },
     /// Replaces the channel `old` with a durable one of the same name and revision, which takes over its webhooks and scoped tokens.

@@ -12,10 +12,6 @@ use super::pattern::Pattern;
 use crate::auth::admission::TokenHash;
 use crate::base::name::NAME_BYTES_MAX;
 use crate::base::random::Random;
-use crate::base::versions::{
-    APPS_SINCE, CONTROLS_SINCE, HISTORIES_SINCE, PRESENCE_STATE_SINCE, SHARED_SINCE, STORAGE_SINCE, TASKS_SINCE,
-    UPDATES_SINCE,
-};
 
 /// The `ttl` of a history whose messages never expire.
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
@@ -30,8 +26,6 @@ const SKIP_BUFFER_DEFAULT: usize = 64 << 10;
 /// The longest that a relay keeps the entry of an unused shared channel. The engine keeps a history for at least 600 seconds after
 /// a renewal, and a subscription renews it every 200, so the entry goes first.
 const SHARED_IDLE_MS_MAX: u64 = 300_000;
-/// What an error calls a feature that has no name of its own.
-const OTHER_FEATURE: &str = "this kind of channel";
 
 /// What happens to a subscriber that exceeds the channel's send buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -70,8 +64,7 @@ pub struct Retention {
 impl Retention {
     /// For the limits of a work queue: how long it keeps the records of finished tasks.
     ///
-    /// `keep` is stored as the age limit, which older versions preserve but do not apply to a queue. It can therefore be set during a
-    /// rolling upgrade, and does not prevent them from restoring a backup.
+    /// `keep` is stored as the age limit.
     pub(crate) fn keep_ms(self) -> Option<u32> {
         u32::try_from(self.ttl_ms).ok().filter(|keep_ms| *keep_ms <= KEEP_MS_MAX)
     }
@@ -94,7 +87,7 @@ pub(crate) struct QueueSettings {
     pub(crate) features: QueueFeatures,
 }
 
-/// The settings of a work queue that need [`TASKS_SINCE`].
+/// The optional settings of a work queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct QueueFeatures {
     /// How many tasks of one group can be active.
@@ -103,7 +96,7 @@ pub(crate) struct QueueFeatures {
     pub(crate) own_tasks: bool,
     /// The channel that is notified of each new dead letter.
     pub(crate) dead_letters: Option<ChannelText>,
-    /// `concurrency` and `rate`, which need [`CONTROLS_SINCE`].
+    /// `concurrency` and `rate`.
     pub(crate) lease_limits: LeaseLimits,
 }
 
@@ -244,32 +237,20 @@ impl Properties {
     }
 }
 
-/// What a channel may need of every node in the cluster.
-struct Requirement {
-    is_used: bool,
-    /// The protocol version that introduced it.
-    since: u8,
-    /// What an error calls it.
-    feature: &'static str,
-}
-
 impl Channel {
     /// A channel without a name, a token, limits or optional features.
     pub(crate) fn new(pattern: Pattern) -> Self {
         Properties::new(pattern).into()
     }
 
-    /// Any value of a setting but its default needs the version that introduced it. An error names the first requirement that is
-    /// used, so add a new one at the top.
-    // Every creation calls `since`, which must not pay for the texts.
-    #[inline(always)]
-    fn requirements(&self) -> [Requirement; 10] {
+    /// Whether it has no name, and no settings but a client limit, a timeout and a history in memory.
+    pub(crate) fn is_basic(&self) -> bool {
         let Properties {
             token: _,
             pattern,
             client_limit: _,
             timeout_ms: _,
-            history,
+            history: _,
             presence,
             presence_state,
             slow,
@@ -281,40 +262,10 @@ impl Channel {
             creator,
             feed,
         } = &**self;
-        let has_attributes = self.name.is_some() || *presence || *slow != Slow::Close || send_buffer.is_some();
-        let has_queue_features = self.queue_features().is_some_and(|features| *features != QueueFeatures::NONE);
-        [
-            Requirement { is_used: feed.is_some(), since: UPDATES_SINCE, feature: "feeds" },
-            Requirement { is_used: *presence_state, since: PRESENCE_STATE_SINCE, feature: "presence state" },
-            Requirement {
-                is_used: *closable || storage.is_some(),
-                since: STORAGE_SINCE,
-                feature: "closable or durable channels",
-            },
-            Requirement { is_used: self.has_lease_limits(), since: CONTROLS_SINCE, feature: OTHER_FEATURE },
-            Requirement { is_used: has_queue_features, since: TASKS_SINCE, feature: OTHER_FEATURE },
-            Requirement { is_used: creator.is_some(), since: UPDATES_SINCE, feature: OTHER_FEATURE },
-            Requirement { is_used: *shared, since: SHARED_SINCE, feature: OTHER_FEATURE },
-            Requirement { is_used: has_attributes, since: APPS_SINCE, feature: OTHER_FEATURE },
-            Requirement { is_used: history.is_some(), since: HISTORIES_SINCE, feature: OTHER_FEATURE },
-            Requirement { is_used: true, since: pattern.since(), feature: OTHER_FEATURE },
-        ]
-    }
-
-    /// The lowest cluster protocol version that can represent this channel. The channel is appended to the Raft log only if every
-    /// member supports that version.
-    pub(crate) fn since(&self) -> u8 {
-        self.requirements().iter().filter(|needed| needed.is_used).map(|needed| needed.since).fold(0, u8::max)
-    }
-
-    /// What to call the channel in the error that an older node does not support it.
-    pub(crate) fn feature_name(&self) -> &'static str {
-        self.requirements().iter().find(|needed| needed.is_used).map_or(OTHER_FEATURE, |needed| needed.feature)
-    }
-
-    /// Whether it has no name, and no settings but a client limit, a timeout and a history in memory.
-    pub(crate) fn is_basic(&self) -> bool {
-        self.since() <= HISTORIES_SINCE
+        let has_flags = *presence || *presence_state || *closable || *shared || *slow != Slow::Close;
+        let has_parts =
+            self.name.is_some() || send_buffer.is_some() || storage.is_some() || creator.is_some() || feed.is_some();
+        !has_flags && !has_parts && *pattern != Pattern::WorkQueue
     }
 
     /// Whether both are revisions of one channel. An id alone does not show that, because ids are reused.
@@ -396,7 +347,7 @@ impl Channel {
         self.queue_features().is_some_and(|features| features.lease_limits != LeaseLimits::NONE)
     }
 
-    /// `None` unless the channel is a work queue with `keep`. That is inactive until all nodes support [`FORMAT_5_SINCE`].
+    /// `None` unless the channel is a work queue with `keep`.
     pub(crate) fn keep_ms(&self) -> Option<u32> {
         self.queue_features().and(self.history)?.keep_ms()
     }

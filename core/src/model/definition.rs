@@ -49,8 +49,6 @@ pub(crate) enum DefinitionError {
     Unavailable,
     /// The definition may have been written, or a node has not applied it in time.
     Unconfirmed,
-    /// A node is connected that would not mark its messages for a new feed.
-    OldNode,
 }
 
 impl Edit {

@@ -23,9 +23,6 @@ pub(crate) struct Reading {
     pub(crate) was_evicted: bool,
     /// False for one lease after an outage or a reset of the engine.
     pub(crate) counts_absence: bool,
-    pub(crate) has_old_nodes: bool,
-    /// The lowest protocol version of the live nodes.
-    pub(crate) lowest_version: u8,
 }
 
 /// The default is the state before the first renewal.
@@ -50,8 +47,6 @@ pub(crate) struct Leases {
     /// Whether this node lets its lease run out, because one of its shards has stalled.
     has_stalled_shard: bool,
     counts_absence: bool,
-    has_old_nodes: bool,
-    lowest_version: u8,
 }
 
 fn choose_owner<'a>(name: &str, nodes: impl Iterator<Item = &'a NodeSession>) -> Option<NodeSession> {
@@ -71,12 +66,9 @@ impl Leases {
             mut without_webhooks,
             was_evicted,
             counts_absence,
-            has_old_nodes,
-            mut lowest_version,
         } = reading;
 
         stopped.sort_unstable();
-        let listed = nodes.len();
         if !counts_absence {
             nodes.extend(self.nodes.iter().filter(|node| stopped.binary_search(node).is_err()));
         }
@@ -88,9 +80,6 @@ impl Leases {
         without_webhooks.sort_unstable();
         without_webhooks.dedup();
 
-        if nodes.len() > listed {
-            lowest_version = lowest_version.min(self.lowest_version);
-        }
         let is_new_term = was_evicted || self.own != Some(own);
         Leases {
             own: Some(own),
@@ -106,8 +95,6 @@ impl Leases {
             has_stalled_shard: false,
             evictions: self.evictions + u64::from(was_evicted),
             counts_absence,
-            has_old_nodes,
-            lowest_version,
         }
     }
 
@@ -211,16 +198,6 @@ impl Leases {
     pub(crate) fn owns_webhooks(&self, name: &str, now: Time) -> bool {
         self.may_work(now) && self.webhook_owner(name) == self.own
     }
-
-    /// Whether a node of 0.4.0 is connected to the engine. It has no lease and receives no requests.
-    pub(crate) fn has_old_nodes(&self) -> bool {
-        self.has_old_nodes
-    }
-
-    /// Whether all nodes that use the engine have at least this protocol version. That is unknown before the first renewal.
-    pub(crate) fn all_support(&self, version: u8) -> bool {
-        !self.has_old_nodes && self.lowest_version >= version
-    }
 }
 
 #[cfg(test)]
@@ -239,8 +216,6 @@ mod tests {
             without_webhooks: Vec::new(),
             was_evicted: false,
             counts_absence,
-            has_old_nodes: false,
-            lowest_version: 9,
         }
     }
 

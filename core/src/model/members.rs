@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeId, NodeSession};
-use crate::settings::{Config, NodeAddress};
+use crate::settings::{Config, NodeAddress, PROTOCOL_MIN};
 
 /// A cluster member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Member {
     pub life: Option<NodeSession>,
 }
 
-/// The upper half of the incarnation of a node without a data directory, from protocol version 6 on.
+/// The upper half of the incarnation of a node without a data directory.
 const EPHEMERAL: u64 = 0x6E6F_6469;
 
 /// Marks a random incarnation as that of a node without a data directory.
@@ -33,7 +33,7 @@ pub(crate) fn ephemeral_incarnation(random: u64) -> u64 {
     EPHEMERAL << 32 | random & u64::from(u32::MAX)
 }
 
-/// Whether an incarnation is that of a data directory. It is also true for all nodes before protocol version 6.
+/// Whether an incarnation is that of a data directory. It is also true for all members that 0.2 and earlier have stored.
 pub(crate) fn is_persistent(incarnation: u64) -> bool {
     incarnation >> 32 != EPHEMERAL
 }
@@ -188,8 +188,10 @@ impl Members {
     }
 
     /// Returns whether every member supports a protocol version.
+    ///
+    /// A stored version can be below `PROTOCOL_MIN`, but such a node has to be upgraded before it can connect again.
     pub(crate) fn all_support(&self, version: u8) -> bool {
-        self.iter().all(|(_, member)| member.version >= version)
+        version <= PROTOCOL_MIN || self.iter().all(|(_, member)| member.version >= version)
     }
 
     /// Iterates over the ended sessions whose clients may still be connected.

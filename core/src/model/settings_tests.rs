@@ -80,16 +80,16 @@ fn a_channel_from_first_use_follows_every_edit_of_its_namespace() {
 
 #[test]
 fn every_setting_needs_the_version_that_introduced_it() {
-    const OTHER: &str = "this kind of channel";
     for (setting, channel) in examples() {
-        let needs = (channel.since(), channel.feature_name());
+        let needs = channel.since();
+        assert_eq!(channel.is_basic(), needs <= 2, "{}", setting.name);
         match setting.name {
-            "pattern" | "clientLimit" | "timeout" => assert_eq!(needs, (1, OTHER)),
-            "history" => assert_eq!(needs, (2, OTHER)),
-            "presence" | "slow" | "sendBuffer" => assert_eq!(needs, (5, OTHER)),
-            "closable" | "durable" | "queue" => assert_eq!(needs, (6, "closable or durable channels")),
-            "presenceState" => assert_eq!(needs, (7, "presence state")),
-            name => assert!(channel.since() > 12, "the nodes of 0.9.0 have version 12, and cannot read {name}"),
+            "pattern" | "clientLimit" | "timeout" => assert_eq!(needs, 1),
+            "history" => assert_eq!(needs, 2),
+            "presence" | "slow" | "sendBuffer" => assert_eq!(needs, 5),
+            "closable" | "durable" | "queue" => assert_eq!(needs, 6),
+            "presenceState" => assert_eq!(needs, 7),
+            name => assert!(needs > crate::settings::PROTOCOL_MIN, "the previous release cannot read {name}"),
         }
     }
 }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
-    Cursor, DeadLetter, Founding, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats, Refusal,
-    RunOffer, Size, Status, TakeDetails, Task, TaskInfo, TaskList, Written,
+    Cursor, Founding, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats, Refusal, RunOffer, Size,
+    Status, TakeDetails, Task, TaskInfo, TaskList, Written,
 };
 
 use super::members::Members;
@@ -22,17 +22,13 @@ pub(crate) enum StorageCommand {
     Found(Founding),
     /// The partition has deleted the data with these keys.
     Purged(Vec<u64>),
-    /// The partition may have a lease key. It changes no state, but versions that cannot read the key cannot read this either.
+    /// Earlier releases logged this and the following commands to keep out the nodes that could not read the partition's log. They
+    /// change no state, and are only decoded.
     LeaseKeyOffered,
-    /// The partition's log may have operations that need protocol version 8. Like `LeaseKeyOffered`, this changes no state.
     Version8Used,
-    /// The partition's log may have operations that need protocol version 9. Like `LeaseKeyOffered`, this changes no state.
     Version9Used,
-    /// The partition may have storage format 4, which needs protocol version 10. Like `LeaseKeyOffered`, this changes no state.
     Version10Used,
-    /// The partition may have storage format 5, which needs protocol version 11. Like `LeaseKeyOffered`, this changes no state.
     Version11Used,
-    /// The partition may have storage format 6, which needs protocol version 12. Like `LeaseKeyOffered`, this changes no state.
     Version12Used,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),
@@ -151,10 +147,6 @@ pub(crate) enum StorageRequest {
         group: String,
         frame: Bytes,
     },
-    ListDead {
-        after: Option<Cursor>,
-        limit: u32,
-    },
     ListTasks {
         list: TaskList,
         group: Option<String>,
@@ -178,7 +170,6 @@ pub(crate) enum StorageResponse {
     Acked { acks: Vec<Result<(), Refusal>>, tasks: Vec<Task> },
     LastRuns(Vec<LastRun>),
     Written(Written),
-    DeadLetters { letters: Vec<DeadLetter>, more: bool },
     Listed { tasks: Vec<TaskInfo>, next: Option<ListPosition> },
     Queue(QueueStats),
     Sizes(Vec<Size>),

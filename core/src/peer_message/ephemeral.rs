@@ -19,7 +19,7 @@ pub enum EphemeralBroadcast {
     Left,
     /// An event, as complete server frames, for all subscribers except the given client.
     Event(ClientId, Bytes),
-    /// On a user's own channel: close the user's connections.
+    /// Closes the connections that are subscribed to a user's channel. Only 0.10 sends it, together with `Unicast::TerminateUser`.
     Terminate,
     /// To the session of a client without a WebSocket: a message from that client.
     Said(Bytes),

@@ -32,7 +32,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// No collector has this round, so version 0.4.0 ignores the report.
+    /// No collector has this round.
     const INHERITED: u64 = 0;
 
     /// From a former collector to the primary: rows that it had, which may have ended without a record.

@@ -199,10 +199,10 @@ fn link_message(v: Values, n: usize) -> Vec<LinkMessage> {
 /// Returns what arrives, or `None` if the message cannot be encoded.
 fn over_link(link_message: &LinkMessage) -> Option<LinkMessage> {
     let mut out = BytesMut::new();
-    for piece in link_message.encode(NOW, PROTOCOL, &mut out)?.pieces() {
+    for piece in link_message.encode(NOW, &mut out)?.pieces() {
         out.extend_from_slice(piece);
     }
-    let arrived = LinkMessage::decode(out.freeze(), NOW, PROTOCOL);
+    let arrived = LinkMessage::decode(out.freeze(), NOW);
     assert!(arrived.is_some(), "the decoder refuses a message of kind {:?} that was encoded", link_message.kind());
     arrived
 }

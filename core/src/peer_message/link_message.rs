@@ -1,4 +1,4 @@
-//! The released peer messages that can cross nodes. `table` has their tags and the order of their fields.
+//! The peer messages that can cross nodes. `table` has their tags and the order of their fields.
 //!
 //! A payload comes last and has no length prefix. Decoding slices it from the input, and encoding does not copy it if it is large.
 
@@ -512,13 +512,12 @@ impl LinkMessage {
     }
 
     /// Appends the message without its payload, which is returned for the caller to write next. Appends nothing and
-    /// returns `None` if link `version` does not support it, or if a list exceeds [`LINK_LIST_MAX`](super::LINK_LIST_MAX).
-    pub fn encode(&self, now: Time, version: u8, out: &mut BytesMut) -> Option<Payload<'_>> {
-        let (number, since) = self.kind();
-        if since > version || !self.fits() {
+    /// returns `None` if a list exceeds [`LINK_LIST_MAX`](super::LINK_LIST_MAX).
+    pub fn encode(&self, now: Time, out: &mut BytesMut) -> Option<Payload<'_>> {
+        if !self.fits() {
             return None;
         }
-        out.put_u8(number);
+        out.put_u8(self.tag());
         self.write_fields(now, out);
         Some(match self {
             LinkMessage::Publish { frames, .. } => Payload::Whole(frames.clone()),
@@ -532,14 +531,13 @@ impl LinkMessage {
         })
     }
 
-    /// Decodes a message from a link of this version, or returns `None` if it is invalid. Payloads are slices of
+    /// Decodes a message from a link, or returns `None` if it is invalid. Payloads are slices of
     /// `bytes`.
-    pub fn decode(bytes: Bytes, now: Time, version: u8) -> Option<LinkMessage> {
+    pub fn decode(bytes: Bytes, now: Time) -> Option<LinkMessage> {
         let mut reader = Reader::new(bytes);
         let number = reader.byte()?;
         let link_message = LinkMessage::read_fields(number, &mut reader, now)?;
-        let (_, since) = link_message.kind();
-        if since <= version { reader.end(link_message) } else { None }
+        reader.end(link_message)
     }
 }
 

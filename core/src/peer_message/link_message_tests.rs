@@ -131,7 +131,7 @@ fn data() -> impl Strategy<Value = LinkMessage> {
 
 fn bytes(message: &LinkMessage) -> Option<Bytes> {
     let mut out = BytesMut::new();
-    let payload = message.encode(NOW, 1, &mut out)?;
+    let payload = message.encode(NOW, &mut out)?;
     assert_eq!(payload.bytes(), payload.pieces().map(<[u8]>::len).sum::<usize>());
     for piece in payload.pieces() {
         out.put_slice(piece);
@@ -145,12 +145,11 @@ proptest! {
     #[test]
     fn messages_round_trip(message in prop_oneof![subscription(), data()], cut in any::<prop::sample::Index>()) {
         let written = bytes(&message).unwrap();
-        let read = LinkMessage::decode(written.clone(), NOW, 1).unwrap();
+        let read = LinkMessage::decode(written.clone(), NOW).unwrap();
         prop_assert_eq!(format!("{read:?}"), format!("{message:?}"));
-        prop_assert_eq!(LinkMessage::decode(written.clone(), NOW, 0).map(drop), None, "version 0 has no messages");
         // A truncated message is invalid, or has a shorter payload.
         let short = written.slice(..cut.index(written.len()));
-        if let Some(less) = LinkMessage::decode(short.clone(), NOW, 1) {
+        if let Some(less) = LinkMessage::decode(short.clone(), NOW) {
             prop_assert!(message.data().is_some() && less.data().is_some());
             prop_assert_eq!(bytes(&less), Some(short));
         }
@@ -169,9 +168,9 @@ proptest! {
 fn encode_again(read: &[u8]) -> Option<Vec<u8>> {
     // Ages beyond the origin of time are clamped, so the clock is at its last exact value. `Time::MAX` stands for two values.
     let now = Time::from_nanos(u64::MAX - 2);
-    let message = LinkMessage::decode(Bytes::copy_from_slice(read), now, 1)?;
+    let message = LinkMessage::decode(Bytes::copy_from_slice(read), now)?;
     let mut out = BytesMut::new();
-    let payload = message.encode(now, 1, &mut out).unwrap();
+    let payload = message.encode(now, &mut out).unwrap();
     for piece in payload.pieces() {
         out.put_slice(piece);
     }
@@ -193,11 +192,11 @@ fn a_payload_is_not_copied_by_encoding_or_decoding() {
     let channel = ChannelId::from_bits(9, 4);
     let message = LinkMessage::Publish { channel, frames: frames.clone(), from: client, back: true };
     let mut out = BytesMut::new();
-    let Some(Payload::Whole(payload)) = message.encode(NOW, 1, &mut out) else { panic!() };
+    let Some(Payload::Whole(payload)) = message.encode(NOW, &mut out) else { panic!() };
     assert!(std::ptr::eq(payload.as_ptr(), frames.as_ptr()));
     assert!(out.len() < 20, "{} bytes beside the payload", out.len());
     let arrived = bytes(&message).unwrap();
-    let Some(LinkMessage::Publish { frames, .. }) = LinkMessage::decode(arrived.clone(), NOW, 1) else { panic!() };
+    let Some(LinkMessage::Publish { frames, .. }) = LinkMessage::decode(arrived.clone(), NOW) else { panic!() };
     assert!(arrived.as_ptr_range().contains(&frames.as_ptr()));
 }
 
@@ -214,7 +213,7 @@ fn a_delivery_encodes_only_the_frames_for_its_shard() {
     let channel = ChannelId::from_bits(9, 4);
     let message = LinkMessage::Deliver { channel, from: client, to: (NodeSession(1), ShardId(0)), parcel: assigned };
     let Some(LinkMessage::Deliver { parcel: AssignedBatch { frames, handed: recipients, .. }, .. }) =
-        LinkMessage::decode(bytes(&message).unwrap(), NOW, 1)
+        LinkMessage::decode(bytes(&message).unwrap(), NOW)
     else {
         panic!()
     };
@@ -293,7 +292,7 @@ fn every_message_has_the_bytes_of_the_first_release() {
         (LinkMessage::Held { step: Step::Send, life: NodeSession(7), epoch }, "10010700000000000000c801"),
     ] {
         let mut out = BytesMut::new();
-        let payload = message.encode(now, 1, &mut out).unwrap();
+        let payload = message.encode(now, &mut out).unwrap();
         for piece in payload.pieces() {
             out.put_slice(piece);
         }
@@ -312,7 +311,7 @@ fn a_list_beyond_its_limit_is_neither_written_nor_read() {
     put_number(&mut long, 1);
     put_number(&mut long, LINK_LIST_MAX as u64 + 1);
     long.put_bytes(1, LINK_LIST_MAX + 1);
-    assert!(LinkMessage::decode(long.freeze(), NOW, 1).is_none());
+    assert!(LinkMessage::decode(long.freeze(), NOW).is_none());
 }
 
 #[test]
@@ -321,9 +320,9 @@ fn times_are_sent_between_nodes_as_ages() {
         bytes(&LinkMessage::Disinterest { channel: ChannelId::from_bits(1, 4), active: Time::from_millis(999_000) })
             .unwrap();
     let there = Time::from_millis(5_000);
-    let read = LinkMessage::decode(written.clone(), there, 1);
+    let read = LinkMessage::decode(written.clone(), there);
     assert!(matches!(read, Some(LinkMessage::Disinterest { active: at, .. }) if at == Time::from_millis(4_000)));
     // An age beyond the node's uptime is clamped to its start.
-    let read = LinkMessage::decode(written, Time::ZERO, 1);
+    let read = LinkMessage::decode(written, Time::ZERO);
     assert!(matches!(read, Some(LinkMessage::Disinterest { active: Time::ZERO, .. })));
 }

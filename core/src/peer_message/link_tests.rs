@@ -74,9 +74,9 @@ fn check(samples: impl IntoIterator<Item = (impl AsRef<str>, Bytes)>, reencode: 
     assert!(unrecorded.is_empty(), "link_bytes.txt does not have these lines:{unrecorded}");
 }
 
-fn encode(link_message: &LinkMessage, version: u8) -> Option<Bytes> {
+fn encode(link_message: &LinkMessage) -> Option<Bytes> {
     let mut out = BytesMut::new();
-    for piece in link_message.encode(NOW, version, &mut out)?.pieces() {
+    for piece in link_message.encode(NOW, &mut out)?.pieces() {
         out.extend_from_slice(piece);
     }
     Some(out.freeze())
@@ -169,23 +169,14 @@ fn link_message() -> Vec<(&'static str, LinkMessage)> {
 }
 
 #[test]
-fn messages_keep_their_bytes_in_every_link_version() {
+fn messages_keep_their_bytes() {
     let mut samples = Vec::new();
     for (name, message) in link_message() {
-        let since = (0..=VERSION).find(|version| encode(&message, *version).is_some()).unwrap();
-        let bytes = encode(&message, since).unwrap();
-        for version in 0..=VERSION {
-            assert_eq!(encode(&message, version), (version >= since).then(|| bytes.clone()), "{name} in {version}");
-            assert_eq!(LinkMessage::decode(bytes.clone(), NOW, version), (version >= since).then(|| message.clone()));
-        }
-        samples.push((format!("{name}, since version {since}"), bytes));
-        if message.has_meta() {
-            let mut downgraded = message;
-            downgraded.strip_meta();
-            samples.push((format!("{name}, before version 5"), encode(&downgraded, since).unwrap()));
-        }
+        let bytes = encode(&message).unwrap();
+        assert_eq!(LinkMessage::decode(bytes.clone(), NOW), Some(message));
+        samples.push((name.to_owned(), bytes));
     }
-    check(samples, |bytes| encode(&LinkMessage::decode(bytes, NOW, VERSION)?, VERSION));
+    check(samples, |bytes| encode(&LinkMessage::decode(bytes, NOW)?));
 }
 
 fn ephemeral_unicasts() -> Vec<(&'static str, EphemeralUnicast)> {

@@ -38,7 +38,7 @@ macro_rules! tagged {
 
 macro_rules! table {
     (
-        released { $($number:literal since $since:literal $message:ident { $($part:ident),* })* }
+        link { $($number:literal $message:ident { $($part:ident),* })* }
         $(
             $(#[$about:meta])*
             enum $name:ident {
@@ -51,10 +51,9 @@ macro_rules! table {
         )*
     ) => {
         impl LinkMessage {
-            /// Returns the message's tag and the link version that introduced it.
-            pub(super) fn kind(&self) -> (u8, u8) {
+            pub(super) fn tag(&self) -> u8 {
                 match self {
-                    $(LinkMessage::$message { .. } => ($number, $since),)*
+                    $(LinkMessage::$message { .. } => $number,)*
                 }
             }
 

@@ -17,7 +17,6 @@ pub(crate) mod bridge;
 pub(crate) mod catalogue;
 mod codec;
 pub(crate) mod directory;
-mod downgrade;
 pub(crate) mod engine;
 pub(crate) mod ephemeral;
 pub(crate) mod feeds;

@@ -43,7 +43,7 @@ pub(crate) enum Operation {
         client: u128,
         token: String,
     },
-    /// From version 7. `state` is JSON text.
+    /// `state` is JSON text.
     SetState {
         client: u128,
         token: String,

@@ -29,45 +29,45 @@ use crate::base::time::Time;
 use crate::codec::compact::Reader;
 
 table! {
-    // The first byte of a message, and the link version that introduced it. `LinkMessage` is released, so it gets no further rows.
-    released {
-        1 since 1 Seat { client, channel, pull, epoch }
-        2 since 1 Seated { client, verdict, epoch, stamp }
-        3 since 1 Leave { client, channel }
-        4 since 1 Interest { channel }
-        5 since 1 InterestNoted { channel }
-        6 since 1 Disinterest { channel, active }
-        7 since 1 Survey { ticket, channels }
-        8 since 1 Surveyed { ticket, tallies }
-        9 since 1 Publish { channel, from, back, frames }
-        10 since 1 Ask { channel, from, wish, count, number, epoch }
-        11 since 1 Turns { to, number, epoch, turns }
-        12 since 1 Deliver { channel, from, to, parcel }
-        13 since 1 OriginGone { client }
-        14 since 1 Reported { epoch, ledger, more }
-        15 since 1 Credit { bytes }
-        16 since 1 Held { step, life, epoch }
-        17 since 2 Put { channel, epoch, put }
-        18 since 2 Kept { to, channel, number, end }
-        19 since 2 Read { channel, epoch, question }
-        20 since 2 Page { to, channel, epoch, page }
-        21 since 2 Live { channel, epoch, live }
-        22 since 2 Unfollow { channel, from, epoch, ticket }
-        23 since 2 Copies { epoch, copies }
-        24 since 2 Fetch { to, home, channel, epoch }
-        25 since 2 Piece { to, from, channel, epoch, piece }
-        26 since 2 Copy { to, channel, epoch, run }
-        27 since 2 Copied { to, channel, epoch, end }
-        28 since 2 Drop { to, home, channel, epoch }
-        29 since 2 Dropped { to, from, channel, epoch }
-        30 since 2 Trip { to, home, ticket }
-        31 since 2 Marks { to, channel, epoch, marks }
-        32 since 2 Mark { to, home, channel, epoch, mark }
-        33 since 2 Marked { to, channel, epoch, hook }
-        34 since 2 AskHooks { channel, epoch, from, ticket }
-        35 since 2 HookStates { to, ticket, states }
-        36 since 3 Whisper { channel, from, note }
-        37 since 3 Word { to, from, note }
+    // The first byte of a message. A node closes the link at one that it does not know, so add new messages to the enums below.
+    link {
+        1 Seat { client, channel, pull, epoch }
+        2 Seated { client, verdict, epoch, stamp }
+        3 Leave { client, channel }
+        4 Interest { channel }
+        5 InterestNoted { channel }
+        6 Disinterest { channel, active }
+        7 Survey { ticket, channels }
+        8 Surveyed { ticket, tallies }
+        9 Publish { channel, from, back, frames }
+        10 Ask { channel, from, wish, count, number, epoch }
+        11 Turns { to, number, epoch, turns }
+        12 Deliver { channel, from, to, parcel }
+        13 OriginGone { client }
+        14 Reported { epoch, ledger, more }
+        15 Credit { bytes }
+        16 Held { step, life, epoch }
+        17 Put { channel, epoch, put }
+        18 Kept { to, channel, number, end }
+        19 Read { channel, epoch, question }
+        20 Page { to, channel, epoch, page }
+        21 Live { channel, epoch, live }
+        22 Unfollow { channel, from, epoch, ticket }
+        23 Copies { epoch, copies }
+        24 Fetch { to, home, channel, epoch }
+        25 Piece { to, from, channel, epoch, piece }
+        26 Copy { to, channel, epoch, run }
+        27 Copied { to, channel, epoch, end }
+        28 Drop { to, home, channel, epoch }
+        29 Dropped { to, from, channel, epoch }
+        30 Trip { to, home, ticket }
+        31 Marks { to, channel, epoch, marks }
+        32 Mark { to, home, channel, epoch, mark }
+        33 Marked { to, channel, epoch, hook }
+        34 AskHooks { channel, epoch, from, ticket }
+        35 HookStates { to, ticket, states }
+        36 Whisper { channel, from, note }
+        37 Word { to, from, note }
     }
 
     /// A message to one shard. On a link it is the payload of a `LinkMessage::Word`.

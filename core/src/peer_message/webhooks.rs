@@ -231,11 +231,10 @@ mod tests {
         #[test]
         fn messages_round_trip(message in link_message(), cut in any::<prop::sample::Index>()) {
             let mut out = BytesMut::new();
-            prop_assert!(message.encode(Time::ZERO, 1, &mut out).is_none(), "older nodes do not know it");
-            message.encode(Time::ZERO, 2, &mut out).unwrap();
+            message.encode(Time::ZERO, &mut out).unwrap();
             let bytes = out.freeze();
-            prop_assert_eq!(LinkMessage::decode(bytes.clone(), Time::ZERO, 2), Some(message));
-            prop_assert_eq!(LinkMessage::decode(bytes.slice(..cut.index(bytes.len())), Time::ZERO, 2), None);
+            prop_assert_eq!(LinkMessage::decode(bytes.clone(), Time::ZERO), Some(message));
+            prop_assert_eq!(LinkMessage::decode(bytes.slice(..cut.index(bytes.len())), Time::ZERO), None);
         }
     }
 }

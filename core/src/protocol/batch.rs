@@ -14,7 +14,6 @@ use bytes::BytesMut;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
-use super::keys::applies_strict_keys;
 use super::request::{HttpRequest, authenticate};
 use super::tasks::Task;
 use crate::api::batch::{put_results, read_batch};
@@ -143,7 +142,7 @@ impl Batches {
     fn respond(&mut self, io: &mut Io, key: Key, why: &str, reason: Reason) {
         let Some(mut batch) = self.remove(io, key) else { return };
         batch.fail_open_pairs(io, why, reason);
-        let has_strict_keys = applies_strict_keys(io, batch.wants_strict_keys());
+        let has_strict_keys = batch.wants_strict_keys();
         let Some(stream) = io.remove_request(batch.client().conn) else { return };
         let results = batch.results();
         if batch.is_single() {

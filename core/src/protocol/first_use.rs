@@ -1,10 +1,10 @@
 //! Requests to a channel name whose entry is absent, unconfirmed or fenced. Their rights are checked first, and then they open the channel.
 
 use super::io::Io;
-use super::keys::{StoredKeys, applies_strict_keys};
+use super::keys::StoredKeys;
 use super::outcomes::CATALOGUE_FULL;
 use super::parked::ParkedRequests;
-use super::request::{HttpRequest, authenticate, authorize, require_api_token, shutting_down};
+use super::request::{HttpRequest, authenticate, authorize, needs_upgrade, require_api_token, shutting_down};
 use crate::api::message_key::KeyParameters;
 use crate::api::problem::Problem;
 use crate::api::request_warnings::refuse_task_parameters;
@@ -46,10 +46,7 @@ impl From<CreateError> for Problem {
                 RETRY_AFTER,
             ),
             CreateError::NoFreeId => unavailable("Almost all channel ids are in use. Increase WRS_ID_LENGTH."),
-            CreateError::TooNew => unavailable(
-                "A node of the cluster runs an older version and does not support this named channel. Retry after all \
-                 nodes have been upgraded.",
-            ),
+            CreateError::TooNew => needs_upgrade(),
             CreateError::NeedsDataDir => {
                 let detail = "Durable channels and work queues need a data directory. Set WRS_DATA_DIR on every node.";
                 Problem::new(::http::StatusCode::CONFLICT, detail).coded(ErrorCode::NeedsDataDir)
@@ -154,11 +151,7 @@ pub(super) fn serve(
                 let pending =
                     io.broker.publish_absent(&mut io.cx, client, (&name, &principal), batch, posted.messages())?;
                 let Some(publisher) = pending else {
-                    return Ok(Some(Response::receipt_with_keys(
-                        None,
-                        0,
-                        applies_strict_keys(io, parameters.is_strict),
-                    )));
+                    return Ok(Some(Response::receipt_with_keys(None, 0, parameters.is_strict)));
                 };
                 await_receipt(io, publisher);
                 return Ok(None);

@@ -75,7 +75,7 @@ impl<'m> Joiner<'m> {
     }
 
     fn is_permitted(&self, io: &Io, next: Candidate) -> bool {
-        check_meta(io.broker, next.meta, || self.has_api_token).is_ok()
+        check_meta(next.meta, || self.has_api_token).is_ok()
             && check_delay(io.broker, self.grant, next.delay_ms).is_ok()
             && check_task_name(io.broker, self.grant, next.meta.name).is_ok()
             && task_group(io, self.grant, (next.group, next.replaces), || self.has_api_token).is_ok()
@@ -84,10 +84,8 @@ impl<'m> Joiner<'m> {
     /// Whether one append can hold the first publish and one that differs from it.
     fn can_store(&self, io: &Io, next: Candidate) -> bool {
         let Joiner { first, grant, .. } = *self;
-        if !is_queue(io.broker, grant.channel()) {
-            // A delivery decides by the first frame of a batch whether it has annotations to remove.
-            return next.message(grant).meta.is_empty() == first.message(grant).meta.is_empty();
-        }
-        next.delay_ms == first.delay_ms && !next.replaces && !first.replaces || io.broker.supports_mixed_tasks()
+        // A delivery decides by the first frame of a batch whether it has annotations to remove.
+        is_queue(io.broker, grant.channel())
+            || next.message(grant).meta.is_empty() == first.message(grant).meta.is_empty()
     }
 }

@@ -13,12 +13,6 @@ use crate::broker::router::BatchOptions;
 use crate::model::name::ChannelName;
 use crate::users::Principal;
 
-/// Whether the response confirms `keys=strict`: the client has requested it, and all nodes and relays use records.
-#[inline]
-pub(super) fn applies_strict_keys(io: &Io, is_requested: bool) -> bool {
-    is_requested && io.broker.supports_strict_keys(&io.cx)
-}
-
 /// The keys of a batch, as the fields of [`BatchOptions`] describe them.
 #[derive(Default)]
 pub(super) struct StoredKeys {
@@ -73,7 +67,6 @@ impl StoredKeys {
         let resent_ms = first.resent_ms;
         if let KeyName::Numbered(key) = first.name
             && is_strict
-            && io.broker.stores_strict_keys()
         {
             // A publisher is not scoped to a user or a token. It is too random to guess, and outlives a token.
             let publisher = first.separate(key.publisher());
@@ -86,8 +79,7 @@ impl StoredKeys {
                 }
             }
             let strict = StrictKeys { numbered: Some(numbered), resent_ms };
-            let is_used_elsewhere = || io.broker.has_exports() || io.broker.needs_ordinary_keys(grant.channel());
-            let needs_digest = strict.needs_key_lookup() || !strict.is_per_message() && is_used_elsewhere();
+            let needs_digest = strict.needs_key_lookup() || !strict.is_per_message() && io.broker.has_exports();
             let digest = needs_digest.then(|| digest(first.name));
             return StoredKeys { digest, message_digests: Vec::new(), strict: Some(strict) };
         }
@@ -96,8 +88,7 @@ impl StoredKeys {
             let message_digests = std::iter::once(first.name).chain(later).map(digest).collect();
             return StoredKeys { digest: None, message_digests, strict: None };
         }
-        let is_checked = resent_ms.is_some() && io.broker.stores_strict_keys();
-        let strict = is_checked.then_some(StrictKeys { numbered: None, resent_ms });
+        let strict = resent_ms.is_some().then_some(StrictKeys { numbered: None, resent_ms });
         StoredKeys { digest: Some(digest(first.name)), message_digests: Vec::new(), strict }
     }
 

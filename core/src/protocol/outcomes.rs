@@ -49,9 +49,6 @@ fn sentence(warning: Warning) -> String {
             "This channel expires when it is unused, and its webhooks are deleted with it. Set its \"timeout\" to -1, or put \
              the webhook on a feed."
         }
-        Warning::OldRelay => {
-            "A relay of version 0.4.0 is connected to the engine, and gets no requests from other relays. Send this one to it too."
-        }
     };
     text.to_owned()
 }

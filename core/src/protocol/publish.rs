@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
-use super::keys::{StoredKeys, applies_strict_keys};
+use super::keys::StoredKeys;
 use super::request::{
     HttpRequest, authorize, channel, check_delay, check_task_name, is_queue, refuse_queue, task_group, verify_api_token,
 };
@@ -135,7 +135,6 @@ impl Publishers {
         let parameters = KeyParameters::read(request.query())?;
         let key = posted.message_key(parameters.resent_ms)?;
         let key = key.map(|key| key.after_upload(io.transport.upload_seconds(request.conn())));
-        let has_strict_keys = parameters.is_strict && io.broker.stores_strict_keys();
         match FirstHop::for_channel(channel(io.broker, id)?) {
             FirstHop::Plain(To::Sender) => {
                 refuse_task_parameters(request.query())?;
@@ -170,9 +169,12 @@ impl Publishers {
                 io.broker.watch_token(&mut io.cx, request.conn(), &publisher.grant);
                 Stage::DelayedBatch(Box::new((posted, key)))
             }
-            None => send_batch(io, &publisher, &meta, &posted, (key, has_strict_keys), task.as_deref()),
+            None => send_batch(io, &publisher, &meta, &posted, (key, parameters.is_strict), task.as_deref()),
         };
-        self.pending.insert(publisher.tag.key, Pending { publisher, meta, stage, charge, task, has_strict_keys });
+        self.pending.insert(
+            publisher.tag.key,
+            Pending { publisher, meta, stage, charge, task, has_strict_keys: parameters.is_strict },
+        );
         Ok(None)
     }
 
@@ -180,8 +182,7 @@ impl Publishers {
     pub(super) fn await_receipt(&mut self, io: &mut Io, request: &HttpRequest, publisher: Publisher) {
         io.defer(request.stream, publisher.tag, publisher.grant.channel(), io.cx.now + RECEIPT_TIMEOUT);
         let (key, meta) = (publisher.tag.key, MessageMeta::default());
-        let is_requested = KeyParameters::read(request.query()).is_ok_and(|parameters| parameters.is_strict);
-        let has_strict_keys = applies_strict_keys(io, is_requested);
+        let has_strict_keys = KeyParameters::read(request.query()).is_ok_and(|parameters| parameters.is_strict);
         self.pending
             .insert(key, Pending { publisher, meta, stage: Stage::Receipt, charge: None, task: None, has_strict_keys });
     }
@@ -234,7 +235,7 @@ impl Publishers {
     fn send_receipt(&mut self, io: &mut Io, key: Key, cursor: Option<Cursor>, clients: u64) {
         let Some(pending) = self.remove(io, key) else { return };
         let Some(stream) = io.remove_request(pending.publisher.conn) else { return };
-        let is_strict = applies_strict_keys(io, pending.has_strict_keys);
+        let is_strict = pending.has_strict_keys;
         match pending.task.as_deref() {
             Some(TaskOptions { group: Some(group), replaces, .. }) => {
                 io.conns().respond(stream, &Response::grouped_receipt(cursor, clients, (group, *replaces), is_strict))

@@ -6,7 +6,6 @@ use ::http::StatusCode;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
-use super::outcomes::add_warnings;
 use super::request::HttpRequest;
 use crate::api::create::check_content_type;
 use crate::api::problem::Problem;
@@ -35,11 +34,6 @@ impl Rechecks {
     pub(super) fn start(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
         check_content_type(&request.head.headers)?;
         let scope = read_scope(request.body)?;
-        if !io.broker.supports_rechecks() {
-            let detail = "A node of the cluster runs an older version without rechecks. Retry after all nodes have been \
-                          upgraded.";
-            return Err(Problem::unavailable(detail, RETRY_AFTER));
-        }
         let tag = Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) };
         io.defer(request.stream, tag, ChannelId::NONE, io.cx.now + TIMEOUT);
         io.broker.recheck(&mut io.cx, tag, &scope);
@@ -57,12 +51,11 @@ impl Rechecks {
 
 impl Adapter for Rechecks {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
-        let Notification::Rechecked(report) = notification else {
+        let Notification::Rechecked(result) = notification else {
             return debug_assert!(false, "{notification:?} was not requested");
         };
         let Some(conn) = self.pending.remove(&key) else { return };
-        add_warnings(io, conn, report.warnings);
-        let response = match report.result {
+        let response = match result {
             Ok(counts) => Ok(Response::data("Success: the rights were checked again.", &counts)),
             Err(RecheckError::TooMany) => {
                 Err(Problem::unavailable("Too many rechecks are running. Retry later.", RETRY_AFTER))

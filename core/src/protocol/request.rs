@@ -72,33 +72,22 @@ pub(super) fn deferred_cost(broker: &Broker, now: Time, head: &RequestHead) -> O
 
 /// Decides the metadata of a message. The user is the verified `identity`, unless a client with the API token requests another.
 pub(super) fn message_meta(
-    broker: &Broker,
     mut requested: MessageMeta,
     identity: Option<&Arc<Identity>>,
     has_api_token: impl FnOnce() -> bool,
 ) -> Result<MessageMeta, Problem> {
-    check_meta(broker, requested.borrowed(), has_api_token)?;
+    check_meta(requested.borrowed(), has_api_token)?;
     requested.user = requested.user.or_else(|| Some(identity?.user().clone()));
     Ok(requested)
 }
 
 /// Checks the user and the event name that a client has requested.
 #[inline]
-pub(super) fn check_meta(
-    broker: &Broker,
-    requested: MetaRef,
-    has_api_token: impl FnOnce() -> bool,
-) -> Result<(), Problem> {
+pub(super) fn check_meta(requested: MetaRef, has_api_token: impl FnOnce() -> bool) -> Result<(), Problem> {
     if requested.user.is_some() && !has_api_token() {
         return Err(
             Problem::forbidden("Publishing on behalf of a user requires the API token.").coded(ErrorCode::OtherUser)
         );
-    }
-    // A verified user needs no such check, because named channels exist only once all nodes support them.
-    if !requested.is_empty() && !broker.supports_apps() {
-        let detail = "A node of the cluster runs an older version without users and event names. Retry after all nodes have \
-                      been upgraded.";
-        return Err(Problem::unavailable(detail, RETRY_AFTER));
     }
     Ok(())
 }
@@ -108,7 +97,7 @@ impl<'r> HttpRequest<'r> {
     pub(super) fn message_meta(&self, io: &Io, identity: Option<&Arc<Identity>>) -> Result<MessageMeta, Problem> {
         let credentials = || Credentials::of(self.query(), &self.head.headers);
         let has_api_token = || io.cx.config.auth.as_ref().is_some_and(|auth| credentials().open_api(&auth.token));
-        message_meta(io.broker, api::requested_meta(&self.head.headers)?, identity, has_api_token)
+        message_meta(api::requested_meta(&self.head.headers)?, identity, has_api_token)
     }
 
     pub(super) fn conn(&self) -> ConnId {
@@ -309,25 +298,13 @@ fn check_task_group(
         {
             return Err(Problem::guarded_channel(true));
         }
-        require_controls(broker, "\"replace\"")?;
     }
-    require_tasks(broker, "groups").map(|()| Some(group.clone()))
+    Ok(Some(group.clone()))
 }
 
-/// Like [`require_tasks`], for the features of protocol version 10.
-pub(super) fn require_controls(broker: &Broker, what: &str) -> Result<(), Problem> {
-    if broker.supports_controls() { Ok(()) } else { Err(needs_upgrade(what)) }
-}
-
-/// Refuses a feature of work queues that some node lacks.
-pub(super) fn require_tasks(broker: &Broker, what: &str) -> Result<(), Problem> {
-    if broker.supports_tasks() { Ok(()) } else { Err(needs_upgrade(what)) }
-}
-
-pub(super) fn needs_upgrade(what: &str) -> Problem {
-    let detail = format!(
-        "A node of the cluster runs an older version without {what}. Retry after all nodes have been upgraded."
-    );
+/// The error for a change of the catalogue that some node could not read.
+pub(super) fn needs_upgrade() -> Problem {
+    let detail = "A node of the cluster runs an older version that does not support this change. Retry after all nodes have been upgraded.";
     Problem::unavailable(detail, RETRY_AFTER)
 }
 

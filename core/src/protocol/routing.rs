@@ -519,14 +519,14 @@ impl Adapters {
             }
             Route::PutChannel(name) => management.put(io, request, name)?,
             Route::ListChannels { after, limit } => match ChannelFilter::read(request.query())? {
-                Some(filter) if filter.wants_largest => management.list_largest(io, stream, filter)?,
+                Some(filter) if filter.wants_largest => management.list_largest(io, stream, filter),
                 Some(filter) => management.search(io, stream, filter, after),
                 None => Management::list(io, stream, after, limit),
             },
             Route::Reset => management.reset(io, stream)?,
             Route::Revocations(call) => return management.revocations(io, request, call),
             Route::Recheck => self.rechecks.start(io, request)?,
-            Route::ListSchedules => return self.queues.list_schedules(io, request),
+            Route::ListSchedules => return Ok(self.queues.list_schedules(io, request)),
             Route::ListNamespaces => return self.management.list_namespaces(io, request.stream, request.query()),
             Route::Metrics => management.metrics(io, stream),
             Route::Cluster => management.cluster_status(io, stream),

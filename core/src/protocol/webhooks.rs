@@ -15,7 +15,7 @@ use super::io::Io;
 use super::outcomes::add_warnings;
 use super::request::{
     HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, needs_upgrade, owner_unreachable,
-    require_api_token, require_tasks, shutting_down, wall_clock,
+    require_api_token, shutting_down, wall_clock,
 };
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
@@ -117,10 +117,8 @@ impl WebhookApi {
     ) -> Result<(), Problem> {
         let grant = authorize(io.broker, request.head, channel_id, Intent::Manage)?;
         let is_queue = is_queue(io.broker, channel_id);
-        match call {
-            HookCall::Replay(_) if is_queue => return Err(Problem::work_queue()),
-            _ if is_queue => require_tasks(io.broker, "webhooks on work queues")?,
-            _ => {}
+        if is_queue && matches!(call, HookCall::Replay(_)) {
+            return Err(Problem::work_queue());
         }
         if channel(io.broker, channel_id)?.history.is_none() {
             return Err(Problem::needs_history("Webhooks require a history. Create the channel with \"history\"."));
@@ -308,10 +306,7 @@ impl Pending {
             DefineError::Cluster(Outcome::Taken) => {
                 conflict("Another request modified the webhook at the same time, so nothing was changed. Retry.".into())
             }
-            DefineError::Cluster(Outcome::TooNew) if self.sets_options => {
-                needs_upgrade("the webhook fields \"headers\", \"basicAuth\" and \"format\"")
-            }
-            DefineError::Cluster(Outcome::TooNew) => needs_upgrade("webhooks"),
+            DefineError::Cluster(Outcome::TooNew) => needs_upgrade(),
             DefineError::Cluster(Outcome::Unknown) => change_unconfirmed(),
             DefineError::Cluster(Outcome::Absent) => not_found(),
             _ => Problem::unavailable("The cluster has no leader, so nothing was changed. Retry later.", RETRY_AFTER),

@@ -10,6 +10,10 @@ use bytes::{BufMut, BytesMut};
 use wrs_storage::protocol::{LeaseLimits, Rate};
 
 use super::fields::{Reader, put_blob, put_option};
+use super::versions::{
+    APPS_SINCE, HISTORIES_SINCE, LEASE_LIMITS_SINCE, PRESENCE_STATE_SINCE, SHARED_SINCE, STORAGE_SINCE, TASKS_SINCE,
+    UPDATES_SINCE,
+};
 use crate::auth::admission::TokenHash;
 use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::id::ChannelId;
@@ -25,6 +29,41 @@ const QUEUE: u8 = 1;
 const QUEUE_WITH_FEATURES: u8 = 2;
 /// From version 10.
 const QUEUE_WITH_LIMITS: u8 = 3;
+
+impl Channel {
+    /// The lowest protocol version that can represent this channel. Any value of a setting but its default needs the version that
+    /// introduced it.
+    pub(crate) fn since(&self) -> u8 {
+        let Properties {
+            token: _,
+            pattern,
+            client_limit: _,
+            timeout_ms: _,
+            history,
+            presence,
+            presence_state,
+            slow,
+            send_buffer,
+            closable,
+            shared,
+            storage,
+            revision: _,
+            creator,
+            feed,
+        } = &**self;
+        let requirements = [
+            (history.is_some(), HISTORIES_SINCE),
+            (self.name.is_some() || *presence || *slow != Slow::Close || send_buffer.is_some(), APPS_SINCE),
+            (*closable || storage.is_some(), STORAGE_SINCE),
+            (feed.is_some() || creator.is_some(), UPDATES_SINCE),
+            (*presence_state, PRESENCE_STATE_SINCE),
+            (*shared, SHARED_SINCE),
+            (self.queue_features().is_some_and(|features| *features != QueueFeatures::NONE), TASKS_SINCE),
+            (self.has_lease_limits(), LEASE_LIMITS_SINCE),
+        ];
+        requirements.into_iter().filter(|(is_used, _)| *is_used).map(|(_, since)| since).fold(pattern.since(), u8::max)
+    }
+}
 
 pub(crate) fn read_id(reader: &mut Reader) -> Option<ChannelId> {
     Some(ChannelId::from_bits(reader.u128()?, ChannelId::GROUP_DIGITS_MAX))

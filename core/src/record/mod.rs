@@ -6,3 +6,4 @@ pub(crate) mod definition_codec;
 pub(crate) mod fields;
 pub(crate) mod hook_options;
 pub(crate) mod hooks;
+pub(crate) mod versions;

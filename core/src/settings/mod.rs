@@ -72,8 +72,8 @@ const MIB: usize = 1024 * KIB;
 
 /// The newest cluster protocol version. A node writes it once all members support it.
 pub const PROTOCOL: u8 = 13;
-/// The oldest supported version.
-pub const PROTOCOL_MIN: u8 = 1;
+/// The oldest version that a peer may have: that of the previous release.
+pub const PROTOCOL_MIN: u8 = 12;
 /// The most shards of a node.
 pub const SHARDS_MAX: u16 = 1_024;
 

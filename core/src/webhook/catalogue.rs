@@ -13,7 +13,7 @@ use crate::base::shared_map::SharedMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HookChange {
     Create(Box<Hook>),
-    /// Replaces the previous version. Without `sets_options`, the webhook keeps its options, and older nodes can read the change.
+    /// Replaces the previous version. Without `sets_options`, the webhook keeps its options.
     Replace {
         hook: Box<Hook>,
         sets_options: bool,

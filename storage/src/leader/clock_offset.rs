@@ -34,7 +34,7 @@ impl ClockOffset {
         }
         if self.is_unproposed && proposals.queued().next().is_some() {
             self.is_unproposed = false;
-            proposals.prepend(vec![Command::SetClockOffset(self.offset)]);
+            proposals.prepend(Command::SetClockOffset(self.offset));
         }
     }
 }

@@ -8,7 +8,6 @@ mod followers;
 mod log_time;
 mod outbox;
 mod proposals;
-mod raises;
 mod reads;
 mod service;
 mod sessions;

@@ -26,10 +26,6 @@ pub(super) struct Proposals {
     bytes: usize,
     /// How many commands have been added since the last call of [`Proposals::new_commands`].
     new_commands: usize,
-    /// How many of the queued commands change a history's settings.
-    settings: usize,
-    /// The index of the first command that must not be offered yet.
-    held: Option<usize>,
     /// How many entries are needed even without commands.
     needed_entries: usize,
     /// The number of commands and bytes in the entry that was offered last.
@@ -50,10 +46,6 @@ fn bytes(command: &Command) -> usize {
         }
         _ => COMMAND_BYTES,
     }
-}
-
-fn configures_history(command: &Command) -> bool {
-    matches!(command, Command::Write { write, .. } if write.operation.configures_history())
 }
 
 pub(super) fn write_bytes(write: &Write) -> usize {
@@ -107,45 +99,17 @@ impl Proposals {
     pub(super) fn push(&mut self, command: Command) {
         self.bytes += bytes(&command);
         self.new_commands += 1;
-        self.settings += usize::from(configures_history(&command));
         self.queue.push_back(command);
     }
 
-    /// Puts commands before all that wait, including the held ones.
-    pub(super) fn prepend(&mut self, commands: Vec<Command>) {
-        self.held = self.held.map(|index| index + commands.len());
-        for command in commands.into_iter().rev() {
-            self.bytes += bytes(&command);
-            self.settings += usize::from(configures_history(&command));
-            self.queue.push_front(command);
-        }
+    /// Puts a command before all that wait.
+    pub(super) fn prepend(&mut self, command: Command) {
+        self.bytes += bytes(&command);
+        self.queue.push_front(command);
     }
 
     pub(super) fn queued(&self) -> impl Iterator<Item = &Command> {
         self.queue.iter()
-    }
-
-    /// Returns the commands that Raft has taken and that are not applied yet.
-    pub(super) fn in_flight(&self) -> impl Iterator<Item = &Command> {
-        self.in_flight.iter().flat_map(|(entry, _)| match entry {
-            Entry::Commands { commands, .. } => commands.as_slice(),
-            Entry::Generation(_) => &[],
-        })
-    }
-
-    /// Returns whether a change of a history's settings is queued.
-    pub(super) fn has_settings(&self) -> bool {
-        self.settings > 0
-    }
-
-    /// Keeps the queued commands from `index` on out of the log, until the next call.
-    pub(super) fn hold_from(&mut self, index: Option<usize>) {
-        self.held = index;
-    }
-
-    /// Returns whether everything before a held command has been applied.
-    pub(super) fn is_blocked(&self) -> bool {
-        self.held == Some(0) && self.needed_entries == 0 && self.in_flight.is_empty()
     }
 
     /// Returns the commands that have been added since the last call. Changes must not affect their size.
@@ -170,7 +134,7 @@ impl Proposals {
     pub(super) fn offer(&mut self, time: u64, bytes_max: u64) -> Option<Bytes> {
         let mut count = 0;
         let mut total = 0;
-        for size in self.queue.iter().take(self.held.unwrap_or(usize::MAX)).map(bytes) {
+        for size in self.queue.iter().map(bytes) {
             if count > 0 && total + size > ENTRY_BYTES {
                 break;
             }
@@ -188,10 +152,6 @@ impl Proposals {
 
     pub(super) fn on_proposed(&mut self) {
         let (count, bytes) = std::mem::take(&mut self.offered);
-        if self.has_settings() {
-            self.settings -= self.queue.range(..count).filter(|command| configures_history(command)).count();
-            self.held = self.held.map(|index| index - count);
-        }
         let ((time, bytes_max), commands) = (self.offered_with, self.queue.drain(..count).collect());
         self.bytes -= bytes;
         self.needed_entries = self.needed_entries.saturating_sub(1);

@@ -8,7 +8,6 @@ use super::followers::{Followers, join_frames};
 use super::log_time::LogTime;
 use super::outbox::Outbox;
 use super::proposals::Proposals;
-use super::raises::Raises;
 use super::reads::{Query, Read, Reads};
 use super::sessions::Sessions;
 use super::takes::{Take, Takes};
@@ -27,21 +26,14 @@ pub(crate) struct Leader {
     clock_offset: ClockOffset,
     admission: Admission,
     proposals: Proposals,
-    raises: Raises,
     reads: Reads,
     takes: Takes,
     followers: Followers,
     outbox: Outbox,
     /// Whether the machine has a lease key, or will have before any later command.
     has_lease_key: bool,
-    /// Whether the machine uses storage format 3, or will before any later command.
-    has_format_3: bool,
-    /// Whether the machine uses storage format 4, or will before any later command. All nodes then know its responses.
-    has_format_4: bool,
-    /// Whether the machine uses storage format 5, or will before any later command.
-    has_format_5: bool,
-    /// Whether the machine uses storage format 6, or will before any later command.
-    has_format_6: bool,
+    /// The storage format that the machine uses, or will before any later command.
+    format: u32,
     is_overloaded: bool,
 }
 
@@ -55,16 +47,12 @@ impl Leader {
             clock_offset: ClockOffset::default(),
             admission: Admission::default(),
             proposals: Proposals::default(),
-            raises: Raises::default(),
             reads: Reads::default(),
             takes: Takes::default(),
             followers: Followers::default(),
             outbox: Outbox::default(),
             has_lease_key: machine.has_lease_key(),
-            has_format_3: machine.has_format_3(),
-            has_format_4: machine.has_format_4(),
-            has_format_5: machine.has_format_5(),
-            has_format_6: machine.has_format_6(),
+            format: machine.format(),
             is_overloaded: false,
         }
     }
@@ -158,33 +146,22 @@ impl Leader {
                 self.outbox.credit(from, bytes);
                 self.takes.unblock(from);
             }
-            Request::UseFormat3 => {
-                if !std::mem::replace(&mut self.has_format_3, true) {
-                    self.proposals.push(Command::UseFormat3);
-                }
-            }
-            Request::UseFormat4 => {
-                if !std::mem::replace(&mut self.has_format_4, true) {
-                    self.proposals.push(Command::UseFormat4);
-                }
-            }
-            Request::UseFormat5 => {
-                if !std::mem::replace(&mut self.has_format_5, true) {
-                    self.has_format_4 = true;
-                    self.proposals.push(Command::UseFormat5);
-                }
-            }
-            Request::UseFormat6 => {
-                if !std::mem::replace(&mut self.has_format_6, true) {
-                    (self.has_format_4, self.has_format_5) = (true, true);
-                    self.proposals.push(Command::UseFormat6);
-                }
-            }
+            Request::UseFormat3 => self.use_format(3, Command::UseFormat3),
+            Request::UseFormat4 => self.use_format(4, Command::UseFormat4),
+            Request::UseFormat5 => self.use_format(5, Command::UseFormat5),
+            Request::UseFormat6 => self.use_format(6, Command::UseFormat6),
             Request::OfferLeaseKey(key) => {
                 if !std::mem::replace(&mut self.has_lease_key, true) {
                     self.proposals.push(Command::SetLeaseKey(key));
                 }
             }
+        }
+    }
+
+    fn use_format(&mut self, format: u32, command: Command) {
+        if self.format < format {
+            self.format = format;
+            self.proposals.push(command);
         }
     }
 
@@ -257,9 +234,6 @@ impl Leader {
             machine.renew_cursors(map, command)?;
         }
         self.clock_offset.poll(time, &mut self.proposals);
-        if self.proposals.has_settings() {
-            self.raises.review(time, machine, map, &mut self.proposals)?;
-        }
         if self.time_entry_deadline().is_some_and(|deadline| deadline <= now) {
             self.proposals.require_entries(1);
         }
@@ -309,21 +283,14 @@ impl Leader {
                 let runs = schedules.iter().map(|(channel, group)| machine.last_run(map, *channel, group, time));
                 Response::last_runs(ticket, runs.collect::<Result<_, _>>()?)
             }
-            Query::Queues(channels) if self.has_format_4 => {
+            Query::Queues(channels) => {
                 let describe = |channel| {
                     let (end, stats) = machine.describe_queue(map, channel, time)?;
-                    let mut activity =
-                        machine.activity(map, channel, &stats, self.takes.count_waiting(channel), time)?;
-                    activity.stalled_ms = activity.stalled_ms.filter(|_| self.has_format_5);
-                    activity.failing_ms = activity.failing_ms.filter(|_| self.has_format_6);
+                    let activity = machine.activity(map, channel, &stats, self.takes.count_waiting(channel), time)?;
                     Ok((end, stats, activity))
                 };
                 let queues = channels.into_iter().map(describe).collect::<Result<_, StoreError>>()?;
                 Response::queues(ticket, queues)
-            }
-            Query::Queues(channels) => {
-                let queues = channels.into_iter().map(|channel| machine.describe_queue(map, channel, time));
-                Response::QueuesDescribed { ticket, queues: queues.collect::<Result<_, _>>()? }
             }
             Query::Unreported(after) => Response::Unreported { ticket, queues: Machine::unreported(map, after)? },
             Query::Offsets => Response::Offsets { ticket, offsets: machine.offsets(map, channel)? },
@@ -389,7 +356,6 @@ impl Leader {
     /// Returns when to poll if nothing else happens. It may be in the past.
     pub(crate) fn deadline(&self) -> Option<u64> {
         let has_work = self.takes.has_woken()
-            || self.proposals.is_blocked()
             || self.admission.has_turn(self.proposals.unapplied_bytes())
             || self.reads.confirmed_shards().any(|shard| self.outbox.has_room(shard));
         let next_lease = self.takes.next_timer().map(|time| self.log_time.on_clock(time));

@@ -429,11 +429,9 @@ const LOW_LIMITS: [Settings; 3] = [
 fn a_limit_that_is_lowered_and_raised_at_once_brings_no_message_back() {
     // The deletion takes more than one round.
     const COUNT: u64 = 20_000;
-    for (low, has_format_5) in LOW_LIMITS.into_iter().flat_map(|low| [(low, false), (low, true)]) {
+    for low in LOW_LIMITS {
         let mut node = Node::new();
-        if has_format_5 {
-            node.leader.on_request(WRITER, Request::UseFormat5);
-        }
+        node.leader.on_request(WRITER, Request::UseFormat6);
         node.append(messages(HISTORY, COUNT as usize, 10));
         node.settle();
         node.now += 100;
@@ -471,7 +469,6 @@ fn raise_in_format_5(low: Settings) {
     let backup = crate::machine::Export::default().convert(rows.collect()).unwrap();
     let restored: Rows = backup.into_iter().map(|(key, value)| (key.0.to_vec(), value.0.to_vec())).collect();
     let machine = Machine::open(&restored).unwrap();
-    assert!(machine.has_format_5(), "an older version must refuse the backup");
     assert_eq!(machine.page(&restored, CHANNEL, &wanted(Start::Now), 0).unwrap().first, COUNT + 1);
 
     node.settle();
@@ -494,6 +491,7 @@ fn the_test_of_raised_limits_catches_its_mutant() {
 fn a_raised_limit_does_not_show_the_rows_that_wait_for_their_deletion() {
     for (low, is_in_flight) in LOW_LIMITS.into_iter().flat_map(|low| [(low, false), (low, true)]) {
         let mut node = Node::new();
+        node.leader.on_request(WRITER, Request::UseFormat6);
         node.append(messages(low, 3, 10));
         node.settle();
         node.now += 100;
@@ -505,21 +503,4 @@ fn a_raised_limit_does_not_show_the_rows_that_wait_for_their_deletion() {
         node.settle();
         assert_eq!(node.first(), 4, "{low:?}");
     }
-}
-
-#[test]
-fn a_raised_ttl_does_not_wait_for_messages_that_expire_after_it_has_arrived() {
-    let mut node = Node::new();
-    for _ in 0..150 {
-        node.append(messages(LOW_LIMITS[2], 1, 10));
-        node.settle();
-        node.now += 1;
-    }
-    node.configure(HISTORY);
-    for _ in 0..2 {
-        let entries = node.propose();
-        node.now += 5;
-        node.apply(&entries);
-    }
-    assert_eq!((node.leader.take_responses().len(), node.first()), (1, 52));
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::keys::{self, Key, Space};
+use super::keys::{Key, Space};
 use super::map::{Direction, Map, Result};
 use super::rows;
 use crate::protocol::ChannelKey;
@@ -61,13 +61,6 @@ fn fingerprint(channel: ChannelKey, digest: u128) -> u16 {
     ((folded ^ channel.0).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16
 }
 
-/// Returns the channel of a block's row, and its keys with their sequence numbers.
-pub(super) fn decode_block(key: &[u8], value: &[u8]) -> Result<(ChannelKey, impl Iterator<Item = (u64, LoggedKey)>)> {
-    let [channel, number] = keys::suffix(key);
-    let (block, _) = rows::decode::<Vec<LoggedKey>>(key, value)?;
-    Ok((ChannelKey(channel), (number * BLOCK_KEYS..).zip(block)))
-}
-
 impl KeyLog {
     /// The sequence numbers of its keys.
     pub(super) fn sequences(&self) -> Range<u64> {
@@ -76,11 +69,6 @@ impl KeyLog {
 
     pub(super) fn len(&self) -> u64 {
         self.next - self.first
-    }
-
-    /// The keys that are in no row yet, with their sequence numbers. Some may have been removed.
-    pub(super) fn open_block(&self) -> impl Iterator<Item = (u64, LoggedKey)> {
-        (self.next - self.next % BLOCK_KEYS..).zip(self.open_block.iter().copied())
     }
 
     pub(super) fn heap_bytes(&self) -> usize {

@@ -65,12 +65,6 @@ pub(super) enum Table {
     FeedLag = 33,
 }
 
-impl Table {
-    pub(super) fn contains(self, key: &[u8]) -> bool {
-        Space::Data.contains(key) && key.get(1 + size_of::<ChannelKey>()) == Some(&(self as u8))
-    }
-}
-
 /// A key, or a prefix of keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key(KeyBytes);

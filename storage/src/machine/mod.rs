@@ -13,19 +13,22 @@
 //! queue's header and a task's state, and the rows of feeds.
 //!
 //! Format 3 starts with `Command::UseFormat3`. New idempotency keys then go to a `key_log::KeyLog`, and appends trim a history by
-//! `spans`. A backup is converted to format 2 (`export`).
+//! `spans`.
 //!
 //! Format 4 starts with `Command::UseFormat4`, or with the first operation that needs it. It adds the rows of schedules, and optional
 //! last fields to a queue's header, a group's row, the ready index, a task's state and its error.
 //!
 //! Format 5 starts with `Command::UseFormat5`, or with the first operation that needs it. It adds the rows of schedules outside their
-//! queues, and leases say whether the previous one was lost. A backup has these rows, and claims format 4.
+//! queues, and leases say whether the previous one was lost.
 //! Format 5 also adds the records of finished tasks, the wall clock, and optional last fields to a queue's header and to the leased
-//! and dead indexes. A backup has none of those.
+//! and dead indexes.
 //!
 //! Format 6 starts with `Command::UseFormat6`. A new record then replaces older ones even if they exceed their room. The format adds
-//! optional last fields to a queue's header and to its index of records. A backup has neither. `Operation::AppendMixed` needs this
+//! optional last fields to a queue's header and to its index of records. `Operation::AppendMixed` needs this
 //! format, but writes the same rows as single appends.
+//!
+//! Shards request only format 6. The rules of the earlier formats remain, because replicas replay a log from different checkpoints and
+//! must reach identical rows.
 //!
 //! A **log entry** is an `entry::Entry` in postcard.
 //!

@@ -61,10 +61,6 @@ impl Sessions {
         Ok(Sessions { by_shard })
     }
 
-    pub(super) fn newest(&self, shard: ShardAddr) -> u64 {
-        self.by_shard.get(&shard).map_or(0, |session| session.newest)
-    }
-
     pub(super) fn admit(&mut self, from: ShardAddr, write: &Write, time: u64) -> Admission {
         let session = self.by_shard.entry(from).or_default();
         session.active = time;

@@ -26,7 +26,6 @@ use crate::protocol::{
 mod queues;
 mod records;
 mod schedules;
-mod trims;
 
 pub(crate) use queues::Backlog;
 
@@ -249,7 +248,7 @@ impl Machine {
                 result
             }
         };
-        // The session keeps the original result, which is the one that replicas of older versions store.
+        // The session keeps the original result, because a replay must store the same rows in every version.
         let result = match (result, lease, task) {
             (Err(Refusal::Foreign), Some(lease), _)
                 if earlier_logs::may_have_issued(map, channel, self.now, lease)? =>
@@ -393,29 +392,12 @@ impl Machine {
         self.task_records.totals()
     }
 
-    /// Returns the number of a shard's last applied write.
-    pub(crate) fn newest_write(&self, shard: ShardAddr) -> u64 {
-        self.sessions.newest(shard)
-    }
-
     pub(crate) fn has_lease_key(&self) -> bool {
         self.serials.is_some()
     }
 
-    pub(crate) fn has_format_3(&self) -> bool {
-        self.format >= FORMAT_3
-    }
-
-    pub(crate) fn has_format_4(&self) -> bool {
-        self.format >= FORMAT_4
-    }
-
-    pub(crate) fn has_format_5(&self) -> bool {
-        self.format >= FORMAT_5
-    }
-
-    pub(crate) fn has_format_6(&self) -> bool {
-        self.format >= FORMAT_6
+    pub(crate) fn format(&self) -> u32 {
+        self.format
     }
 
     pub(crate) fn generation(&self) -> u64 {

@@ -51,7 +51,7 @@ pub(super) struct Summary {
 #[derive(Deserialize)]
 struct Stored {
     summary: Summary,
-    /// In a backup: the format for the versions that know this field.
+    /// The real format in a backup of 0.6 to 0.10, whose summary claims format 1 or 2.
     #[serde(deserialize_with = "rows::trailing")]
     newer_format: Option<u32>,
 }
@@ -77,20 +77,5 @@ impl Summary {
 
     pub(super) fn write(&self, map: &mut dyn Map) -> Result<()> {
         rows::put(map, &Key::new(Space::Summary), self, &[])
-    }
-
-    /// Returns the summary that a backup stands for. The rows of later formats are left out or safe to ignore, so it claims at most format 4.
-    pub(super) fn for_backup(self) -> Self {
-        Summary { format: self.format.min(FORMAT_4), ..self }
-    }
-
-    /// Returns the row's value for a backup, which has nothing of format 3. Older versions ignore the fields of format 4.
-    pub(super) fn exported(self, key: &[u8]) -> Result<Box<[u8]>> {
-        let format = if self.lease_key.is_some() { FORMAT_WITH_KEY } else { FORMAT_WITHOUT_KEY };
-        if self.format < FORMAT_4 {
-            return rows::encode(key, &Summary { format, ..self }, &[]);
-        }
-        // An optional field can be omitted only if nothing follows it.
-        rows::encode(key, &(Summary { format, lease_key: None, ..self }, self.lease_key, Some(self.format)), &[])
     }
 }

@@ -30,7 +30,7 @@ struct Received {
 #[derive(Default)]
 pub(super) struct Membership {
     reports: BTreeMap<u64, Received>,
-    /// The latest from each follower, with its session. Version 0.3.0 sends none.
+    /// The latest from each follower, with its session.
     rooms: BTreeMap<u64, (u64, Room)>,
     /// When each member of the group was last known to be usable.
     present_at: BTreeMap<u64, u64>,

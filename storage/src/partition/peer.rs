@@ -38,7 +38,7 @@ pub(super) enum PeerMessage {
         node: u64,
         room: Room,
     },
-    /// Only version 0.4 sends this, and only to a follower that has asked for it.
+    /// Never sent. It keeps its position, because postcard numbers the variants.
     Compact,
 }
 

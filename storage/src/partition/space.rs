@@ -16,7 +16,7 @@ const AMPLIFICATION: u64 = 2;
 pub(super) struct Room {
     /// The most stored bytes that it can hold.
     pub(super) capacity: u64,
-    /// Only version 0.4 sets or reads this.
+    /// Always false. It is part of the encoding on links.
     wants_compaction: bool,
 }
 

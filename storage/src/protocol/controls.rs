@@ -1,5 +1,4 @@
-//! What operators control and observe in a queue: limits, totals, failures and schedules. All of it needs protocol version 10 or
-//! later.
+//! What operators control and observe in a queue: limits, totals, failures and schedules.
 
 use std::num::NonZeroU32;
 
@@ -80,7 +79,7 @@ pub struct Offered {
     pub has_replaced: bool,
 }
 
-/// An [`Offer`] in storage format 5. This and the types below need protocol version 11.
+/// An [`Offer`] in storage format 5.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RunOffer {
     pub run: Offer,

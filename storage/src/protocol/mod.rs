@@ -129,7 +129,7 @@ pub enum Kind {
         backoff_ms: u64,
         options: QueueOptions,
     },
-    /// Every replica must support protocol version 10. The durations are narrow, because a larger variant would enlarge every append.
+    /// The durations are narrow, because a larger variant would enlarge every append.
     QueueWithLimits {
         lease_ms: u32,
         attempts: Option<u32>,
@@ -137,7 +137,7 @@ pub enum Kind {
         options: QueueOptions,
         limits: LeaseLimits,
     },
-    /// A queue that keeps a record of each finished task. Every replica must support protocol version 11.
+    /// A queue that keeps a record of each finished task.
     QueueWithKeep {
         lease_ms: u32,
         attempts: Option<u32>,

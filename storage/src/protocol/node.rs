@@ -18,7 +18,7 @@ pub enum Input {
     Recover { ticket: u64, discards_data: bool },
     /// A step of the backup with this ticket. It concerns only this node.
     Backup { ticket: u64, command: BackupCommand },
-    /// Equivalent to a [`Request::Write`] for each of `writes`, in order. The leader needs protocol version 9.
+    /// Equivalent to a [`Request::Write`] for each of `writes`, in order.
     Writes { from: ShardAddr, leadership: Leadership, writes: Vec<Write> },
 }
 

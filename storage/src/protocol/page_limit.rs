@@ -8,7 +8,7 @@ pub const PAGE_MESSAGES: u64 = 1_024;
 pub const PAGE_SCALE_MAX: u64 = 16;
 
 /// The limits of one page. Released requests have a single number for them: its lower half counts messages, and its upper half
-/// is a cap on bytes, or 0. Stores before protocol 12 take the whole number for a count, so they must not get a cap.
+/// is a cap on bytes, or 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageLimit {
     messages: u32,

@@ -114,8 +114,7 @@ pub enum Request {
         ticket: u64,
     },
     UnfollowAll,
-    /// Like `ListTasks`, for one group. A page examines a limited number of tasks, so it can be empty although more follow. It needs
-    /// protocol version 8.
+    /// Like `ListTasks`, for one group. A page examines a limited number of tasks, so it can be empty although more follow.
     ListGroup {
         ticket: u64,
         channel: ChannelKey,
@@ -124,9 +123,9 @@ pub enum Request {
         after: Option<ListPosition>,
         limit: u32,
     },
-    /// The partition switches to storage format 3, unless it has it. It needs protocol version 9 on every replica.
+    /// The partition switches to storage format 3, unless it has it.
     UseFormat3,
-    /// The partition switches to storage format 4, unless it has it. This and the requests below need protocol version 10 on every replica.
+    /// The partition switches to storage format 4, unless it has it.
     UseFormat4,
     /// Acknowledges tasks, and then leases up to `limit` in the same log entry. `Response::Acked` follows, without waiting for a task.
     /// An ack is safe to repeat, so this need not be a [`Write`].
@@ -142,7 +141,7 @@ pub enum Request {
         ticket: u64,
         schedules: Vec<(ChannelKey, String)>,
     },
-    /// The partition switches to storage format 5, unless it has it. This and the requests below need protocol version 11 on every node.
+    /// The partition switches to storage format 5, unless it has it.
     UseFormat5,
     /// The shard's clock, in milliseconds since 1970. The partition dates leases and records by it.
     ReportClock(u64),
@@ -162,7 +161,7 @@ pub enum Request {
         channel: ChannelKey,
         task: Cursor,
     },
-    /// The partition switches to storage format 6, unless it has it. It needs protocol version 12 on every node.
+    /// The partition switches to storage format 6, unless it has it.
     UseFormat6,
     /// Like `Read`, for a webhook whose cursor may be from before a restore or a recovery. The page has the surviving messages of that
     /// log under their old cursors, or else the gap that leads to the next log. It needs protocol version 13 on every node.
@@ -253,16 +252,16 @@ pub enum Operation {
     AppendForFeeds(Append, Option<Quota>, Feeds),
     /// With a feed's key in place of a channel's: the feed has the messages of these sources up to these cursors.
     Copied(Vec<(ChannelKey, Cursor)>),
-    /// Like `CancelAll`, for the tasks of one group. This and the next operation need protocol version 8 on every replica.
+    /// Like `CancelAll`, for the tasks of one group.
     CancelGroup(TaskList, String, Option<Cancellation>),
     /// Does one step of retrying the dead letters of a group, and continues like `CancelAll`.
     RetryGroup(String, Option<Cancellation>),
-    /// Like `Append`, with any combination of options. It needs protocol version 8 on every replica.
+    /// Like `Append`, with any combination of options.
     AppendWith(Append, Box<AppendOptions>),
-    /// Like `AppendWith`, for numbered keys and for retries. It needs protocol version 9 on every replica.
+    /// Like `AppendWith`, for numbered keys and for retries.
     /// The options are shared, because a shard keeps a copy of each write until it has the result.
     AppendStrict(Append, #[serde(with = "super::shared")] Arc<(AppendOptions, StrictKeys)>),
-    /// Adds tasks that replace a waiting one. This and the operations below need protocol version 10 on every replica.
+    /// Adds tasks that replace a waiting one.
     Replace(Append, Box<Replacement>),
     /// Like `NackWithError`. An error or a stack replaces both of the task's last ones.
     NackWithFailure {
@@ -277,8 +276,7 @@ pub enum Operation {
     Resume,
     /// Ends a task's delay or backoff.
     Run(Cursor),
-    /// Like `Replace` with an offer, which it supersedes in storage format 5. This and the operations below need protocol version 11 on
-    /// every replica.
+    /// Like `Replace` with an offer, which it supersedes in storage format 5.
     OfferRun(Append, Box<(RunOffer, Replacement)>),
     /// Like `NackWithFailure`. The error and the stack are dropped if the queue's group has no room for them.
     NackWithin {
@@ -291,7 +289,7 @@ pub enum Operation {
     },
     /// Like `Ack`. The result is dropped unless this ack creates a record.
     AckWithResult(Lease, TaskResult),
-    /// Adds tasks that differ in their delay, or in what they replace. It needs protocol version 12 on every replica.
+    /// Adds tasks that differ in their delay, or in what they replace.
     AppendMixed(Append, Box<MixedTasks>),
 }
 
@@ -411,45 +409,7 @@ impl Operation {
         }
     }
 
-    /// Whether it is an append with any kind of idempotency key.
-    pub fn has_keys(&self) -> bool {
-        matches!(self, Operation::AppendStrict(..))
-            || self.append().is_some_and(|append| append.key.is_some())
-            || self.append_options().is_some_and(|options| !options.keys.is_empty())
-    }
-
-    /// Whether versions without a lease key cannot apply it.
-    pub fn needs_lease_key(&self) -> bool {
-        !matches!(
-            self,
-            Operation::Append(_)
-                | Operation::Ack(_)
-                | Operation::Nack { .. }
-                | Operation::Extend { .. }
-                | Operation::Release(_)
-                | Operation::Retry(_)
-                | Operation::Discard(_)
-                | Operation::SetOffset { .. }
-                | Operation::Delete
-        )
-    }
-
-    /// Whether it changes the tasks of one group.
-    pub fn selects_group(&self) -> bool {
-        matches!(self, Operation::CancelGroup(..) | Operation::RetryGroup(..))
-    }
-
-    /// Whether versions before protocol version 8 cannot apply it.
-    pub fn needs_version_8(&self) -> bool {
-        self.selects_group() || matches!(self, Operation::AppendWith(..))
-    }
-
-    /// Whether versions before protocol version 9 cannot apply it.
-    pub fn needs_version_9(&self) -> bool {
-        matches!(self, Operation::AppendStrict(..))
-    }
-
-    /// Whether versions before protocol version 10 cannot apply it.
+    /// Whether applying it switches the store to format 4.
     pub fn needs_version_10(&self) -> bool {
         let has_limits = |settings: &Settings| matches!(settings.kind, Kind::QueueWithLimits { .. });
         match self {
@@ -463,7 +423,7 @@ impl Operation {
         }
     }
 
-    /// Whether versions before protocol version 11 cannot apply it.
+    /// Whether applying it switches the store to format 5.
     pub fn needs_version_11(&self) -> bool {
         let has_keep = |settings: &Settings| matches!(settings.kind, Kind::QueueWithKeep { .. });
         match self {
@@ -473,7 +433,7 @@ impl Operation {
         }
     }
 
-    /// Whether versions before protocol version 12 cannot apply it.
+    /// Whether applying it switches the store to format 6.
     pub fn needs_version_12(&self) -> bool {
         matches!(self, Operation::AppendMixed(..))
     }
@@ -481,11 +441,6 @@ impl Operation {
     /// The length of an ack's result, and 0 for any other operation.
     pub fn result_bytes(&self) -> usize {
         if let Operation::AckWithResult(_, result) = self { result.bytes() } else { 0 }
-    }
-
-    /// Whether it changes the limits of a history.
-    pub fn configures_history(&self) -> bool {
-        matches!(self, Operation::Configure { settings: Settings { kind: Kind::History { .. }, .. }, .. })
     }
 
     /// Turns an operation that works in steps into the step after the one that has returned `next`.

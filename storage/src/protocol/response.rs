@@ -401,7 +401,7 @@ pub struct Task {
     /// Milliseconds since 1970.
     pub time: u64,
     pub frame: Blob,
-    /// Older versions do not know it, so it is encoded by [`Response::GroupedTasks`].
+    /// On links, it is encoded by [`Response::GroupedTasks`].
     #[serde(skip)]
     pub group: Option<String>,
     /// Whether its last attempt ended because the lease expired or the worker disconnected. It is set from storage format 5 on, and

@@ -1,4 +1,4 @@
-//! Who runs a task, and how it has ended. All of it needs protocol version 11.
+//! Who runs a task, and how it has ended.
 
 use serde::{Deserialize, Serialize};
 

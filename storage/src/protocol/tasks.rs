@@ -65,9 +65,9 @@ pub enum TaskList {
     Dead,
     /// The dead letters that wait for `Operation::Reported`.
     Unreported,
-    /// The former dead letters that a retry or a discard of all has yet to reach. It needs protocol version 8, and cannot be cancelled.
+    /// The former dead letters that a retry or a discard of all has yet to reach. It cannot be cancelled.
     Unswept,
-    /// The records of finished tasks, newest first. It needs protocol version 11, and cannot be cancelled.
+    /// The records of finished tasks, newest first. It cannot be cancelled.
     Finished,
 }
 
@@ -103,7 +103,7 @@ pub struct TaskInfo {
     /// The last error that a nack gave.
     pub error: Option<String>,
     pub frame: Blob,
-    /// Older versions do not know this field, so it is encoded by `Response::ListedWithFailures`.
+    /// On links, it is encoded by `Response::ListedWithFailures`.
     #[serde(skip)]
     pub failure: Failure,
     /// Set from storage format 5 on, and encoded by `Response::ListedWithExecutions`.
@@ -135,7 +135,7 @@ pub struct QueueStats {
     pub blocked: u64,
     /// How long the next task has been ready.
     pub oldest_ready_ms: Option<u64>,
-    /// Present from storage format 4 on. Older versions do not know this field, so it is encoded by `Response::QueuesWithActivity`.
+    /// Present from storage format 4 on. On links, it is encoded by `Response::QueuesWithActivity`.
     #[serde(skip)]
     pub activity: Option<QueueActivity>,
 }

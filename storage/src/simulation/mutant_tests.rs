@@ -165,6 +165,5 @@ caught! {
     migrating_without_room: MigratesWithoutRoom by shortages;
     adding_a_migration_to_the_reserve: MigrationAddsToReserve by migration_tests::no_append_is_refused_with_the_recommended_room;
     opening_the_directory_in_a_sync: OpensDirectoryInSync by shortages;
-    raising_limits_at_once: RaisesLimitsAtOnce by shortages;
     ending_a_migration_early: EndsMigrationEarly by store_tests::changes_during_a_migration_stay_on_top;
 }

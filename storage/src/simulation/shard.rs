@@ -14,8 +14,6 @@ use crate::protocol::{
 const UNCONFIRMED_MAX: usize = 32;
 /// A shard asks for format 3 after this many writes.
 const FORMAT_3_WRITES: u64 = 50;
-/// About one of so many changes of a history's limits asks for format 5.
-const RESIZES_BEFORE_FORMAT_5: u64 = 16;
 /// A publisher of numbered keys ends after this many ids.
 const PUBLISHER_IDS: u64 = 8;
 /// By this time, whatever an ended shard has sent has arrived or is lost.
@@ -167,8 +165,9 @@ impl Shard {
         if channel == GROUPED && write.number.is_multiple_of(FORMAT_3_WRITES / 2) {
             self.requests.push(Request::UseFormat4);
         }
-        // Earlier changes of the limits wait for the deletion of rows, and later ones do not.
-        if write.operation.configures_history() && write.number.is_multiple_of(RESIZES_BEFORE_FORMAT_5) {
+        // Before format 5, a raised limit would show removed messages again.
+        if matches!(write.operation, Operation::Configure { settings: Settings { kind: Kind::History { .. }, .. }, .. })
+        {
             self.requests.push(Request::UseFormat5);
         }
         self.requests.push(Request::Write(write.clone()));

@@ -350,15 +350,15 @@ fn api_client_action(world: &mut World, client_index: usize, channels: &[usize])
         (0..=14, _) if creates => {
             let pattern = Pattern::IN_MEMORY[world.state.random.below(Pattern::IN_MEMORY.len() as u64) as usize];
             let limit = (world.state.random.below(3) == 0).then(|| 1 + world.state.random.below(4));
-            let newer = world.state.plan.aim.upgrade && world.state.random.below(3) == 0;
-            let pattern = if newer { Pattern::PubSub } else { pattern };
+            let has_history = world.state.plan.aim.upgrade && world.state.random.below(3) == 0;
+            let pattern = if has_history { Pattern::PubSub } else { pattern };
             let short = world.state.plan.timeouts && world.state.random.below(2) == 0;
             let timeout = match world.state.random.below(3) {
                 _ if short => Some(1_000 + world.state.random.below(4_000)),
                 0 => None,
                 _ => Some(86_400_000),
             };
-            world.create(client_index, pattern, limit, timeout, newer);
+            world.create(client_index, pattern, limit, timeout, has_history);
         }
         (15..=17, Some(channel_index)) if deletes => {
             let path = format!("/channels/{}", world.state.model.channels[channel_index].id);

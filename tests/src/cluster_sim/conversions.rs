@@ -156,7 +156,7 @@ async fn check_end(stage: &Stage, mut subscription: Subscription<'_>) -> Check<b
     }
 }
 
-async fn edit_namespace(stage: &Stage, calls: &Calls, has_old_nodes: bool) -> Check<usize> {
+async fn edit_namespace(stage: &Stage, calls: &Calls, is_previous_version: bool) -> Check<usize> {
     let mut rooms = Vec::new();
     for number in 0..BUSY_ROOMS {
         rooms.push(Room::create(stage, number).await?);
@@ -176,7 +176,7 @@ async fn edit_namespace(stage: &Stage, calls: &Calls, has_old_nodes: bool) -> Ch
 
     let nodes = stage.servers().count();
     let last = stage.any_server();
-    for node in (0..nodes).filter(|node| *node != last || has_old_nodes) {
+    for node in (0..nodes).filter(|node| *node != last || is_previous_version) {
         reload(stage, node, true);
     }
     stage.sleep(2 * SECOND).await;
@@ -185,7 +185,7 @@ async fn edit_namespace(stage: &Stage, calls: &Calls, has_old_nodes: bool) -> Ch
         ensure!(response.status == 200, "node {node} must still confirm from memory, but sent {response:?}");
     }
     ensure!(count_durable(stage).await? == 0, "a room was converted too early");
-    if has_old_nodes {
+    if is_previous_version {
         return Ok(0);
     }
 
@@ -223,14 +223,14 @@ async fn edit_namespace(stage: &Stage, calls: &Calls, has_old_nodes: bool) -> Ch
 pub fn run(seed: u64) -> Result<usize, String> {
     let mut variables = settings::variables_without_quotas(&namespaces(false));
     variables.push("WRS_DATA_DIR=data".to_owned());
-    let has_old_nodes = seed % 8 == 3;
-    let world = match has_old_nodes {
-        true => start_distant_nodes(3, &variables, 0, 12, seed)?,
+    let is_previous_version = seed % 8 == 3;
+    let world = match is_previous_version {
+        true => start_distant_nodes(3, &variables, 0, wrs_core::unstable::settings::PROTOCOL_MIN, seed)?,
         false => start_nodes(if seed % 8 == 2 { 1 } else { 3 }, &variables, seed)?,
     };
     let (stage, calls) = (Stage::new(Box::new(world), Random::new(seed).branch(11)), Calls::default());
     let mut scheduler = Scheduler::new(&stage);
     scheduler.spawn(serve_webhooks(&stage, &calls));
-    let result = scheduler.finish(edit_namespace(&stage, &calls, has_old_nodes));
+    let result = scheduler.finish(edit_namespace(&stage, &calls, is_previous_version));
     result.map_err(|reason| stage.describe_failure(seed, &reason))
 }

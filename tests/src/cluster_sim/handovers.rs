@@ -27,8 +27,6 @@ const PLAIN_CHANNELS: u64 = 20;
 const PUBLISHERS: u64 = 4;
 /// From a message's receipt to its delivery. The whole handover takes several times as long.
 const DELIVERY_TIME_MAX: u64 = 400 * MILLI;
-/// In some seeds the nodes speak this version, so each group gets its messages only in its turn, as from a primary of 0.9.
-const PROTOCOL_WITHOUT_WAKE_UPS: u8 = 11;
 /// Until an eviction and a whole handover are over.
 const RECOVERY_TIME: u64 = 12 * SECOND;
 
@@ -45,7 +43,6 @@ struct Run {
     /// A message's text is its index.
     messages: RefCell<Vec<Message>>,
     subscribed: Cell<u64>,
-    delivery_time_max: u64,
 }
 
 impl Run {
@@ -149,7 +146,7 @@ impl Run {
             let Some(confirmed) = confirmed else { continue };
             let delay = arrived.map(|arrived| arrived.saturating_sub(confirmed));
             ensure!(
-                delay.is_some_and(|delay| delay <= self.delivery_time_max),
+                delay.is_some_and(|delay| delay <= DELIVERY_TIME_MAX),
                 "during a {change}, the message of {sent} on {channel} arrived {delay:?} ns after its receipt"
             );
         }
@@ -161,15 +158,12 @@ fn departing() -> impl Iterator<Item = String> {
     (0..CHANNELS).map(|number| format!("plain:departing-{number}"))
 }
 
-fn start(seed: u64, has_wake_ups: bool) -> Check<Stage> {
+fn start(seed: u64) -> Check<Stage> {
     let namespaces = json!({"stored": {"pattern": "pub-sub", "history": true}, "plain": {"pattern": "pub-sub"}});
     let variables = settings::variables_without_quotas(&namespaces);
     let (mut plan, random) = (servers::plan_nodes(CHANGING + 1, &variables, seed)?, &mut Random::new(seed).branch(13));
     // A shard moves one history at a time.
     plan.config.list_chunk = 2;
-    if !has_wake_ups {
-        plan.config.protocol = PROTOCOL_WITHOUT_WAKE_UPS;
-    }
     let shards = (0..=CHANGING).map(|_| pick(random, &[1, 2, 3])).collect();
     let plan = Plan { shards, delay: (2 * MILLI, 200 * MICRO), aim: Aim { lag_us: 500, ..plan.aim }, ..plan };
     Ok(Stage::new(Box::new(driven::form(plan)?), random.branch(1)))
@@ -179,7 +173,7 @@ fn start(seed: u64, has_wake_ups: bool) -> Check<Stage> {
 fn recover<'a>(run: &'a Run, scheduler: &mut Scheduler<'a>, change: &str) -> Check {
     let until = run.stage.now() + RECOVERY_TIME;
     scheduler.run((0..PUBLISHERS).map(|_| run.publisher(until)))?;
-    scheduler.run_for(2 * run.delivery_time_max)?;
+    scheduler.run_for(2 * DELIVERY_TIME_MAX)?;
     run.check_deliveries(change)
 }
 
@@ -215,13 +209,6 @@ fn run_changes(run: &Run) -> Check {
 /// # Errors
 /// Describes the first invariant that was violated.
 pub fn run(seed: u64) -> Result<(), String> {
-    let has_wake_ups = seed % 4 != 1;
-    let delivery_time_max = if has_wake_ups { DELIVERY_TIME_MAX } else { RECOVERY_TIME };
-    let run = Run {
-        stage: start(seed, has_wake_ups)?,
-        messages: RefCell::default(),
-        subscribed: Cell::new(0),
-        delivery_time_max,
-    };
+    let run = Run { stage: start(seed)?, messages: RefCell::default(), subscribed: Cell::new(0) };
     run_changes(&run).map_err(|reason| format!("seed {seed}: {reason}"))
 }

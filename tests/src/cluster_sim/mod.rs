@@ -27,7 +27,7 @@
 //! | `pusher_presence`, `presence` | Presence on Pusher's channels, and on channels in the catalogue |
 //! | `durable`, `storage_thread` | Durable histories and work queues, and each node's part of the partition |
 //! | `driven`, `servers` | A cluster whose clients and endpoints are those of another simulation |
-//! | `version_race` | A race between the join of an older node and the creation of a newer channel |
+//! | `version_race` | A race between the join of an older node and a change that it could not read |
 //! | `evictions` | Which faults lead to an eviction, and when |
 //! | `races` | Staged races around the start or the eviction of a node |
 

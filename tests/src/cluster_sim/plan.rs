@@ -89,12 +89,10 @@ pub struct Aim {
     /// Whether more nodes may be unavailable at once than the cluster tolerates (`WRS_SIM_HARSH`).
     pub harsh: bool,
     /// Whether a rolling upgrade is in progress. Restarted and new nodes then use the newest version of the cluster protocol, and
-    /// clients create channels that require it.
+    /// clients also create channels with a history.
     pub upgrade: bool,
     /// Whether new nodes support only the oldest protocol version.
     pub straggler: bool,
-    /// Whether the older nodes of a preformed cluster are listed with the newest version, so that their links cannot carry every message.
-    pub wrong_versions: bool,
     /// Whether all nodes have disks, and disk faults are the most frequent kind (`WRS_SIM_DISKS`).
     pub disks: bool,
 }
@@ -338,7 +336,7 @@ impl Plan {
             incarnation: 1 + slot as u64,
             address: Plan::address(slot),
             shards: self.shards[slot],
-            version: if self.aim.upgrade && !self.aim.wrong_versions { PROTOCOL_MIN } else { VERSION },
+            version: if self.aim.upgrade { PROTOCOL_MIN } else { VERSION },
             life: None,
         };
         let members = (0..self.nodes).map(|slot| (id(slot), member(slot))).collect();

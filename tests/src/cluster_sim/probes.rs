@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use wrs_core::unstable::pattern::Pattern;
 
 use super::model::{EndReason, PATTERNS, RequestKind};
-use super::state::NodeStatus;
 use super::world::World;
 use crate::patterns::{Expected, Fallback, expected_outcome, guarantee};
 use crate::sim::{MILLI, SECOND};
@@ -38,36 +37,6 @@ pub fn run_all(world: &mut World) {
     }
     if !world.has_violation() && (!short || world.state.random.below(4) == 0) {
         check_expiry(world);
-    }
-    if !world.has_violation() && world.state.plan.aim.upgrade {
-        check_newer_channel(world);
-    }
-}
-
-/// Invariant: a channel that requires the newest protocol version is created if all nodes support that version. Otherwise it is
-/// refused with the reason.
-fn check_newer_channel(world: &mut World) {
-    let slot = random_node(world);
-    let Some(client_index) = world.connect(slot, true).filter(|_| world.state.plan.config.channels_max > 100) else {
-        return;
-    };
-    world.create(client_index, Pattern::PubSub, None, None, true);
-    world.run_until(30 * SECOND, |world| world.state.model.clients[client_index].response.is_some());
-    let response = world.state.model.clients[client_index].response.clone();
-    let outcome = response.as_ref().map(|response| (response.status, response.text("detail").unwrap_or_default()));
-    let state = &mut world.state;
-    let mut known = state.nodes.iter().enumerate().filter(|(_, node)| node.status != NodeStatus::NeverStarted);
-    let are_upgraded = known.all(|(slot, node)| state.plan.is_upgraded(slot, node.pid));
-    let is_valid = match &outcome {
-        Some((201, _)) => are_upgraded,
-        // Permitted by docs/cluster.md#rolling-upgrades: new features work only after the last node is upgraded.
-        Some((503, detail)) => !are_upgraded && detail.contains("an older version"),
-        _ => false,
-    };
-    if !is_valid {
-        state.model.record_violation(format!(
-            "creating a channel of the newest version on node {slot} got {outcome:?} (all nodes upgraded: {are_upgraded})"
-        ));
     }
 }
 

@@ -771,10 +771,7 @@ impl Host for SimHost<'_> {
     }
 
     fn log(&mut self, event: LogEvent) {
-        // Permitted by docs/monitoring.md#dropped-messages-between-nodes: nodes that are configured inconsistently drop what a
-        // link cannot carry.
-        let is_expected = self.state.plan.aim.wrong_versions && event.name() == "message-unsendable";
-        if dropped::is_event(&event) && !is_expected {
+        if dropped::is_event(&event) {
             self.state.model.record_violation(format!(
                 "node {} must not drop messages, but logged {}",
                 self.slot,

@@ -20,8 +20,7 @@ const DEFAULT: Runtime = Runtime { kind: Kind::Smol, shards: 2 };
 /// |---|---|
 /// | None | On every server |
 /// | `needs_cc`, `needs_io_uring`, `needs_namespaces`, `needs_redis` | If the prerequisite is present |
-/// | `needs_released` | In the part `upgrades`, with each release |
-/// | `needs_released_0_4`, `needs_released_0_5`, `needs_released_0_6`, `needs_released_before_0_4` | Only with those releases, which lack the scenario's feature |
+/// | `needs_released` | In the part `upgrades`, with the last release |
 /// | `smol_only` | Only on the default server |
 /// | `load_test` | In the part `load` |
 pub fn scenario(test: fn(&Runtime)) {

@@ -1,7 +1,6 @@
 //! What a seed selects. Each load is one that its consumers can carry with room to spare.
 
 use serde_json::{Value, json};
-use wrs_core::unstable::settings::PROTOCOL;
 
 use super::TICK;
 use crate::sim::{Random, SECOND};
@@ -112,8 +111,6 @@ pub enum Fault {
 pub struct Plan {
     /// Its servers.
     pub deployment: Deployment,
-    /// The version of a cluster's peer protocol.
-    pub(super) protocol: u8,
     /// Of one direction between nodes, or to the engine.
     pub(super) latency: u64,
     pub(super) channel: &'static str,
@@ -150,7 +147,6 @@ impl Plan {
         };
         let plan = Plan {
             deployment,
-            protocol: PROTOCOL,
             latency: if deployment == Deployment::Node { 0 } else { pick(random, &[0, TICK]) },
             channel: pick(random, &HISTORIES),
             consumers: Vec::new(),

@@ -26,12 +26,11 @@ pub struct ReplayCost {
 /// A request has failed, or a message is missing or out of order.
 pub fn replay_costs(
     deployment: Deployment,
-    protocol: u8,
     prefix: &'static str,
     channels: usize,
     sizes: &[usize],
 ) -> Result<Vec<ReplayCost>, String> {
-    let stage = &setup::start(0, &Plan { protocol, ..Plan::without_load(deployment, LATENCY, prefix) })?;
+    let stage = &setup::start(0, &Plan::without_load(deployment, LATENCY, prefix))?;
     let mut scheduler = Scheduler::new(stage);
     let channels: Vec<_> = (0..channels).map(|index| format!("{prefix}-{index}")).collect();
     let texts: Vec<_> = sizes.iter().enumerate().map(|(index, size)| format!("{index:0size$}")).collect();

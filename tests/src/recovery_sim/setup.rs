@@ -13,13 +13,14 @@ use crate::shared_sim::redis::Kind;
 use crate::sim::{MILLI, Random};
 use crate::stage::servers::Servers;
 use crate::stage::{Check, Relays, Scheduler, Stage, ensure};
+use wrs_core::unstable::settings::PROTOCOL;
 
 pub(super) fn start(seed: u64, plan: &Plan) -> Check<Stage> {
     let (root, count) = (Random::new(seed), plan.deployment.servers());
     let servers: Box<dyn Servers> = if plan.deployment == Deployment::Relays {
         Box::new(Relays::start(count, Kind::Single, plan.latency / MILLI, variables(plan), root.branch(12)))
     } else {
-        Box::new(start_distant_nodes(count, &variables(plan), plan.latency, plan.protocol, seed)?)
+        Box::new(start_distant_nodes(count, &variables(plan), plan.latency, PROTOCOL, seed)?)
     };
     let stage = Stage::new(servers, root.branch(13));
     Scheduler::new(&stage).finish(create_channel(&stage, plan))?;

@@ -36,8 +36,8 @@ const FILES: [Limits; 4] = [
     Limits { bytes: 3 * MESSAGE_BYTES, ..Limits::HIGH },
     Limits { ttl: 1_000, ..Limits::HIGH },
 ];
-/// What the leases of 0.5.0 and 0.6.0 have between their two times. The second has the digest of a file that no other relay has.
-const RELEASED_LEASES: [&str; 2] = ["v9", "v10 r1"];
+/// The middle of a lease without limits, and with the digest of a file that no other relay has.
+const UNKNOWN_LEASE: &str = "v12 r1";
 
 #[derive(Default)]
 struct Room {
@@ -58,8 +58,8 @@ struct World {
     events: Report,
     /// The index of each running relay, and that of its file.
     running: Vec<(usize, usize)>,
-    /// The lease of a released relay, which has the right file.
-    released: Option<&'static str>,
+    /// Whether a relay with that lease runs. It has the right file.
+    has_unknown_relay: bool,
     /// The highest limits that a relay may still take for current, each with the last time at which they were.
     recent: VecDeque<(u64, Limits)>,
     differs_since: Option<u64>,
@@ -79,7 +79,7 @@ pub fn run(seed: u64) -> Result<Report, String> {
         fleet,
         events: Report::new(),
         running: Vec::new(),
-        released: None,
+        has_unknown_relay: false,
         recent: VecDeque::new(),
         differs_since: None,
         rooms: Default::default(),
@@ -144,8 +144,8 @@ impl World {
                 "a relay ends"
             }
             6 => {
-                self.released = self.random.pick(&RELEASED_LEASES).copied();
-                "a released relay runs"
+                self.has_unknown_relay = true;
+                "a relay with unknown limits runs"
             }
             _ => return Ok(()),
         };
@@ -159,8 +159,8 @@ impl World {
         for place in 0..self.running.len() {
             self.reload(place, file);
         }
-        if self.released.take().is_some() {
-            self.set_released_lease(&format!("-{}", self.unix_millis()));
+        if std::mem::take(&mut self.has_unknown_relay) {
+            self.set_unknown_lease(&format!("-{}", self.unix_millis()));
         }
         self.wait(STEP)?;
         for (room, name) in ROOMS.iter().enumerate().take(ROOM_COUNT) {
@@ -208,7 +208,7 @@ impl World {
         self.settle();
     }
 
-    fn set_released_lease(&mut self, value: &str) {
+    fn set_unknown_lease(&mut self, value: &str) {
         self.fleet.engine.command(&["HSET", &format!("{REVOCATIONS}:nodes"), "00000000000000aa", value]);
     }
 
@@ -220,11 +220,11 @@ impl World {
 
     fn settle(&mut self) {
         let now = self.unix_millis();
-        if let Some(middle) = self.released {
-            self.set_released_lease(&format!("{now} {middle} {now}"));
+        if self.has_unknown_relay {
+            self.set_unknown_lease(&format!("{now} {UNKNOWN_LEASE} {now}"));
         }
         self.fleet.settle();
-        let files = self.running.iter().map(|(_, file)| FILES[*file]).chain(self.released.map(|_| FILES[0]));
+        let files = self.running.iter().map(|(_, file)| FILES[*file]).chain(self.has_unknown_relay.then_some(FILES[0]));
         let highest = files.reduce(|one, other| Limits {
             size: one.size.max(other.size),
             bytes: one.bytes.max(other.bytes),

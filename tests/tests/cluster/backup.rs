@@ -14,6 +14,7 @@ use wrs_tests::real::{
 };
 
 use crate::durable::{await_voters, publish, texts, with_disks};
+use crate::upgrade_durable::insist;
 
 const DURABLE: &str = r#"{"pattern":"pub-sub","durable":true,"history":{"size":1000000,"bytes":"64MiB"}}"#;
 /// Only `DELETE /reset` is guarded, so most requests of these tests need no API token.
@@ -455,53 +456,56 @@ fn any_replica_is_backed_up_and_the_restored_cluster_grows() {
     });
 }
 
-/// Backs up an upgraded node while a node of the released version leads the storage.
+/// Backs up both versions while a node of the released one leads the storage. Each version restores the other's backup.
 #[test]
 #[ignore = "needs a released server: scripts/test-long"]
 fn a_node_among_released_ones_is_backed_up_needs_released() {
     scenario(|runtime| {
         let scratch = Scratch::new();
-        let mut cluster = Cluster::places(&Runtime { kind: Kind::Released, ..*runtime }, 3, &SETTINGS);
+        let released = Runtime { kind: Kind::Released, ..*runtime };
+        let mut cluster = Cluster::places(&released, 3, &SETTINGS);
         cluster.seed(3);
         for index in 0..3 {
             cluster.set(index, &format!("WRS_DATA_DIR={}", scratch.path().join(index.to_string()).display()));
             cluster.start(index);
         }
         cluster.ready();
-        // Releases before `c2d0500` have no durable channels.
-        let has_storage = view(cluster.node(0))["version"].as_u64().unwrap() >= 6;
-        let channel = cluster.node(0).create(if has_storage { DURABLE } else { r#"{"pattern":"pub-sub"}"# });
-        if has_storage {
-            publish(cluster.node(0), &channel, "old");
-            await_voters(&cluster, 3);
-        }
+        let channel = cluster.node(0).create(DURABLE);
+        publish(cluster.node(0), &channel, "old");
+        await_voters(&cluster, 3);
+        let queue = cluster.node(0).create(r#"{"pattern":"work-queue","queue":{"keep":"1d","concurrency":2}}"#);
         let is_follower = |view: Value| view["storage"]["leader"] != view["id"];
         let upgraded = (0..3).find(|index| is_follower(view(cluster.node(*index)))).unwrap();
         cluster.kill(upgraded);
         cluster.run_as(upgraded, *runtime);
         cluster.start(upgraded);
         cluster.ready();
-        let (released, file, target) =
-            (cluster.node((upgraded + 1) % 3), scratch.path().join("b"), scratch.path().join("r"));
-        let get = |node: &Server, path: &str| node.get(&format!("{path}auth={API_TOKEN}")).status;
-        // Releases before 0.4 have no backups.
-        if view(released)["version"].as_u64().unwrap() >= 7 {
-            back_up(runtime, released, &file).unwrap();
-            assert_eq!(get(cluster.node(upgraded), "/channels?largest=true&"), 200);
-        } else {
-            assert!(back_up(runtime, released, &file).unwrap_err().contains("older version"));
-            assert_eq!([cluster.node(upgraded), released].map(|node| get(node, "/namespaces?")), [200, 404]);
-            assert_eq!(get(cluster.node(upgraded), "/channels?largest=true&"), 503);
+        let (old, new) = (cluster.node((upgraded + 1) % 3), cluster.node(upgraded));
+        let publish_with_key = |server: &Server| {
+            let send = || server.send("POST", &channel.below("messages", ""), &[("Idempotency-Key", "k")], "mixed");
+            until("the message is stored", || (send().status == 200).then_some(()));
+        };
+        let lease =
+            |server: &Server| insist(server.port, &queue.below("leases", "&wait=10s&for=1h&worker=w"), "")[0].take();
+        publish_with_key(old);
+        for task in ["done", "leased", "blocked"] {
+            insist(new.port, &queue.below("messages", "&group=g"), task);
         }
-        if has_storage {
-            publish(released, &channel, "mixed");
-        }
-        back_up(runtime, cluster.node(upgraded), &file).unwrap();
-        restore(runtime, &file, &target, &[]).unwrap();
-        let restored = start_on(runtime, &target);
-        until("the channel is restored", || (restored.get(&channel.resource()).status == 200).then_some(()));
-        if has_storage {
-            assert_eq!(texts(&restored, &channel), ["old", "mixed"]);
+        insist(new.port, &queue.below(&format!("leases/{}/ack", lease(new)["lease"].as_str().unwrap()), ""), "");
+        assert_eq!(lease(new)["data"], "leased");
+
+        for (name, source, restorer) in [("forward", old, runtime), ("same", new, runtime), ("back", new, &released)] {
+            let (file, target) = (scratch.path().join(format!("{name}.backup")), scratch.path().join(name));
+            back_up(restorer, source, &file).unwrap();
+            restore(restorer, &file, &target, &[]).unwrap();
+            let restored = start_on(restorer, &target);
+            publish_with_key(&restored);
+            assert_eq!(texts(&restored, &channel), ["old", "mixed"], "{name}");
+            for (data, attempt) in [("leased", 2), ("blocked", 1)] {
+                let task = lease(&restored);
+                assert!(task["data"] == data && task["attempt"] == attempt, "{name}: {task}");
+                insist(restored.port, &queue.below(&format!("leases/{}/ack", task["lease"].as_str().unwrap()), ""), "");
+            }
         }
     });
 }

@@ -235,30 +235,3 @@ fn a_killed_node_vacates_its_sources_and_a_consumer_converges() {
 fn a_feeds_webhook_gets_the_messages_of_a_source_that_is_created_again() {
     scenario(|runtime| a_webhook_outlives_its_sources(runtime, 3));
 }
-
-#[test]
-#[ignore = "needs a released server: scripts/test-long"]
-fn no_feed_is_created_beside_a_released_node_needs_released_before_0_4() {
-    scenario(|runtime| {
-        // The first release does not support the rule `manage`.
-        let settings = [SETTINGS[0], SETTINGS[1], "WRS_AUTH_RESOURCES=DELETE:/reset"];
-        let mut cluster = Cluster::places(&Runtime { kind: Kind::Released, ..*runtime }, 2, &settings);
-        cluster.seed(2);
-        cluster.run_as(1, *runtime);
-        for index in 0..2 {
-            cluster.start(index);
-        }
-        cluster.ready();
-        let settings =
-            json!({"pattern": "pub-sub", "history": true, "feed": {"channels": "user:*", "events": "occupancy"}});
-        let refused = cluster.node(1).send("PUT", &with_token(FEED), &[], &settings.to_string());
-        assert!(refused.status == 503 && refused.text().contains("feeds"), "{}", refused.text());
-        // A release that has named channels but no feeds ignores the `feed` field, as its response shows.
-        if view(cluster.node(0))["version"].as_u64().unwrap() >= 5 {
-            let created = cluster.node(0).send("PUT", &with_token(FEED), &[], &settings.to_string());
-            assert_eq!((created.status, &created.json()["data"]["feed"]), (201, &Value::Null));
-            let occupancy = cluster.node(1).get(&with_token(&format!("{FEED}/occupancy")));
-            assert_eq!((occupancy.status, &occupancy.json()["code"]), (409, &json!("needs-feed")));
-        }
-    });
-}

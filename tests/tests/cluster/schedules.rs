@@ -67,7 +67,7 @@ fn a_move_or_an_edit_during_a_restart_neither_repeats_nor_loses_a_run_needs_cc()
 
 #[test]
 #[ignore = "needs a released server: scripts/test-long"]
-fn a_rolling_upgrade_adds_each_run_once_and_then_reports_lost_leases_needs_released_0_6() {
+fn a_rolling_upgrade_adds_each_run_once_needs_released() {
     scenario(|runtime| {
         let released = Runtime { kind: Kind::Released, ..*runtime };
         let clock = ShiftedClock::new(&dir(runtime, "schedules-upgrade-clock", 0), hour(0) + 1);
@@ -85,17 +85,8 @@ fn a_rolling_upgrade_adds_each_run_once_and_then_reports_lost_leases_needs_relea
         await_voters(&cluster, 3);
         clock.set(hour(1));
         await_run(cluster.node(0), 1);
-        call(cluster.node(0).port, "PATCH", "", r#"{"queue":{"attempts":-1,"backoff":0}}"#);
-        // The first run's lease expires each time. Later runs wait behind it.
-        let lose_lease = |server: &Server| {
-            let task = until("a task is leased", || {
-                call(server.port, "POST", "/leases?wait=1s&for=1s", "")["data"].get(0).cloned()
-            });
-            task["leaseLost"] == true
-        };
 
         for index in 0..3 {
-            assert!(!lose_lease(cluster.node(0)) && !lose_lease(cluster.node(2)), "a released node is left");
             cluster.kill(index);
             clock.set(hour(2 + index as u64));
             cluster.run_as(index, *runtime);
@@ -104,13 +95,11 @@ fn a_rolling_upgrade_adds_each_run_once_and_then_reports_lost_leases_needs_relea
             await_voters(&cluster, 3);
             await_run(cluster.node(index), 2 + index as u64);
         }
-        until("all nodes know of the upgrade", || lose_lease(cluster.node(2)).then_some(()));
-        assert!(cluster.running().all(lose_lease));
         clock.set(hour(5));
         assert_eq!(await_run(cluster.node(1), 5), "blocked");
         assert_eq!(queue(cluster.node(0))["totals"]["added"], 5);
 
-        // The way back is a backup. The released version continues from it, and can be upgraded again.
+        // The released version continues from a backup, and can be upgraded again.
         let scratch = Scratch::new();
         let (file, data) = (scratch.path().join("wrs.backup"), scratch.path().join("data"));
         back_up(runtime, cluster.node(0), &file).unwrap();
@@ -122,9 +111,5 @@ fn a_rolling_upgrade_adds_each_run_once_and_then_reports_lost_leases_needs_relea
             await_run(&server, number);
             assert_eq!(queue(&server)["totals"]["added"], number);
         }
-
-        cluster.kill(2);
-        let (code, _, error) = exit_of(released, &["-p", "0", "-n", "0", "--data-dir", dirs.0[2].to_str().unwrap()]);
-        assert!(code != Some(0) && error.contains("version"), "{code:?}: {error}");
     });
 }

@@ -10,10 +10,6 @@ use wrs_tests::real::{Channel, Cluster, Server, attempt, until, view};
 
 use crate::durable::{await_voters, texts};
 
-/// The version of the cluster protocol of 0.4, the first release that changes the settings of channels.
-const UPDATES_SINCE: u64 = 7;
-/// The version of the cluster protocol of `12afee6`, the first release that makes an existing channel closable.
-const CLOSABLE_UPDATES_SINCE: u64 = 8;
 const CLOSABLE: &str = r#"{"closable":true}"#;
 
 /// What the server has confirmed to a client.
@@ -90,22 +86,17 @@ impl DurableTraffic {
             insist(server.port, &self.held.below(&format!("leases/{lease}/extend"), ""), "");
         }
         for server in cluster.running() {
-            // An upgraded node refuses a change that an older one could not apply.
-            let statuses = [self.resize_history(server, 500_000), self.change_history(server, CLOSABLE)];
-            match view(server)["version"].as_u64().unwrap() {
-                CLOSABLE_UPDATES_SINCE.. => assert_eq!(statuses, [200, 200]),
-                UPDATES_SINCE => assert!(matches!(statuses, [200, 409 | 503]), "{statuses:?}"),
-                _ => assert!(matches!(statuses, [405, 405] | [503, 503]), "{statuses:?}"),
-            }
+            assert_eq!([self.resize_history(server, 500_000), self.change_history(server, CLOSABLE)], [200, 200]);
         }
         let ports = [1, 2].map(|step| cluster.node((replaced + step) % 3).port);
         let (history, jobs, mut confirmed) =
             (self.history.clone(), self.jobs.clone(), std::mem::take(&mut self.confirmed));
+        let stage = self.leases.len();
         let stop = Arc::new(AtomicBool::new(false));
         let is_stopped = stop.clone();
         let client = thread::spawn(move || {
             for number in (0..).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
-                let (port, text) = (ports[number % 2], format!("{replaced}-{number}"));
+                let (port, text) = (ports[number % 2], format!("{replaced}-{stage}-{number}"));
                 confirmed.messages.extend(post(port, &history.below("messages", ""), &text).map(|_| text.clone()));
                 confirmed.added.extend(post(port, &jobs.below("messages", ""), &text).map(|_| text));
                 work(port, &jobs, &mut confirmed.done);
@@ -149,7 +140,6 @@ impl DurableTraffic {
         });
         println!("{} durable messages and {} tasks were confirmed during the upgrade", messages.len(), added.len());
 
-        until("the totals have started", || server.channel_data(&self.held)?["totals"].is_object().then_some(()));
         let guess = format!("leases/{}_1/ack", text(&self.hold_task(server)["cursor"]));
         assert_eq!(server.post(&self.held.below(&guess, ""), "").json()["code"], "unknown-task");
         assert_eq!(server.channel_data(&self.held).unwrap()["leased"], self.leases.len());
@@ -158,7 +148,6 @@ impl DurableTraffic {
         }
         assert_eq!(server.channel_data(&self.held).unwrap()["leased"], 0);
         assert_eq!(server.channel_data(&self.held).unwrap()["totals"]["succeeded"], self.leases.len());
-        until("the history is closable", || (self.change_history(server, CLOSABLE) == 200).then_some(()));
         assert!(cluster.running().all(|server| server.channel_data(&self.history).unwrap()["closable"] == true));
         assert_eq!(self.resize_history(server, 2), 200);
         assert!(cluster.running().all(|server| texts(server, &self.history).len() == 2));

@@ -5,9 +5,6 @@ use wrs_tests::real::{Channel, Cluster, Server, until};
 
 use crate::upgrade_durable::insist;
 
-/// The version of the cluster protocol of 0.7, the first release with records.
-pub const RECORDS_SINCE: u64 = 11;
-
 pub struct RecordTraffic {
     queue: Channel,
     /// The cursor, worker and result of each finished task, newest first.

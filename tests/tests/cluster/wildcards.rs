@@ -79,38 +79,3 @@ fn a_mirror_follows_all_nodes_through_a_failure() {
         assert_eq!(socket.json(), json!({"event": "removed", "channel": "memory:3", "match": "memory:*"}));
     });
 }
-
-#[test]
-#[ignore = "needs a released server: scripts/test-long"]
-fn wildcards_are_refused_beside_a_released_node_needs_released_before_0_4() {
-    scenario(|runtime| {
-        // The first release does not support the rule `manage`.
-        let rules = "WRS_AUTH_RESOURCES=POST:/channels$ GET:/channels$ DELETE:/channels(/[^/]*)?$ *:/reset *:/cluster *:/metrics";
-        let mut cluster = Cluster::places(runtime, 3, &[SETTINGS[0], SETTINGS[1], rules]);
-        for index in 0..2 {
-            cluster.set(index, r#"WRS_NAMESPACES={"live":{"pattern":"pub-sub","wildcards":true}}"#);
-        }
-        cluster.run_as(2, Runtime { kind: Kind::Released, ..*runtime });
-        cluster.seed(3);
-        for index in 0..3 {
-            cluster.start(index);
-        }
-        cluster.ready();
-        let (_, refusal) = subscribe(cluster.node(0), "live:*", "now");
-        assert!(
-            refusal["status"] == 503 && refusal["message"].as_str().unwrap().contains("older version"),
-            "{refusal}"
-        );
-
-        let mut older = cluster.take(2);
-        older.signal("TERM");
-        older.wait();
-        cluster.run_as(2, *runtime);
-        cluster.start(2);
-        cluster.ready();
-        let (mut socket, response) = subscribe(cluster.node(0), "live:*", "now");
-        assert_eq!(response["event"], "open");
-        publish(cluster.node(1), "live:1", "hello");
-        assert_eq!(socket.json()["data"], "hello");
-    });
-}

@@ -113,10 +113,10 @@ fn a_new_node_learns_that_the_last_client_of_a_formerly_single_node_has_left() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn exactly_one_of_an_older_node_and_a_newer_channel_is_accepted() {
+fn exactly_one_of_an_older_node_and_a_newer_change_is_accepted() {
     let winners = replay::run_in_parallel(&replay::seeds(0..8, 0..40), version_race::run);
     assert!(
-        winners.len() < 40 || winners.contains(&Winner::Channel) && winners.contains(&Winner::OlderNode),
+        winners.len() < 40 || winners.contains(&Winner::Conversion) && winners.contains(&Winner::OlderNode),
         "{winners:?}"
     );
 }
@@ -188,12 +188,6 @@ fn the_eviction_checks_notice_each_mutant() {
         switch_on(None);
         eprintln!("{mutant:?}: {}", failure.unwrap_or_else(|| panic!("{mutant:?} was not detected")));
     }
-}
-
-/// If the credit were not returned, the window between the two nodes would stay full and publishers would stay paused.
-#[test]
-fn messages_that_a_link_cannot_carry_return_their_credit() {
-    cluster_sim::run_with_aim(645, Aim { wrong_versions: true, ..Aim::of(645) }).unwrap();
 }
 
 #[test]

@@ -5,7 +5,6 @@
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
 
-use wrs_core::unstable::settings::PROTOCOL;
 use wrs_tests::cluster_sim::durable::saturation;
 use wrs_tests::cluster_sim::durable::staged::{self, SCENARIOS};
 use wrs_tests::cluster_sim::{durable, replay};
@@ -26,10 +25,8 @@ fn nothing_confirmed_is_lost_or_duplicated() {
 /// Of the two nodes that do not lead, each shard sends its first write alone, and the others in two batches.
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn writes_to_many_channels_share_messages_unless_a_node_is_older() {
-    for (protocol, batches) in [(PROTOCOL, 8), (8, 0)] {
-        assert_eq!(durable::write_batches::run(0, protocol), Ok(batches), "protocol version {protocol}");
-    }
+fn writes_to_many_channels_share_messages() {
+    assert_eq!(durable::write_batches::run(0), Ok(8));
 }
 
 #[test]
@@ -49,7 +46,7 @@ fn no_other_node_may_stop_until_a_restarted_one_has_its_replica() {
 fn saturated_links_evict_no_node_and_depose_no_leader() {
     replay::run_in_parallel(&replay::seeds(0..2, 0..10), |seed| {
         let is_durable = seed % 2 == 0;
-        let seen = saturation::saturate(seed, PROTOCOL, is_durable)?;
+        let seen = saturation::saturate(seed, is_durable)?;
         println!("seed {seed}: {seen:?}");
         let is_stable = (seen.unready, seen.evictions, seen.leaderships) == (0, 0, usize::from(is_durable));
         if is_stable && seen.receipts > 0 { Ok(()) } else { Err(format!("seed {seed}: {seen:?}")) }

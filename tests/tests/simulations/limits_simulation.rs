@@ -18,7 +18,9 @@ fn only_the_highest_limits_remove_messages() {
         *counts.entry(*event).or_default() += 1;
     }
     println!("{} seeds: {counts:?}", runs.len());
-    for event in ["a reload is undone", "a feed copies the rooms", "memory is short", "a released relay runs"] {
+    for event in
+        ["a reload is undone", "a feed copies the rooms", "memory is short", "a relay with unknown limits runs"]
+    {
         assert!(runs.len() < 32 || counts.contains_key(event), "no seed covered {event}");
     }
 }

@@ -5,7 +5,6 @@
 // Tests report failures by panicking.
 #![allow(clippy::panic, clippy::print_stdout)]
 
-use wrs_core::unstable::settings::PROTOCOL;
 use wrs_tests::cluster_sim::replay;
 use wrs_tests::mutation::{self, Mutation};
 use wrs_tests::recovery_sim::{self, Consumer, Deployment, Fault, Plan, SITUATIONS};
@@ -53,20 +52,10 @@ const STORES: [(&str, Deployment, &str); 3] = [
 #[test]
 fn a_connection_replays_fifty_channels_in_a_few_round_trips() {
     for (store, deployment, prefix) in STORES {
-        let costs = recovery_sim::replay_costs(deployment, PROTOCOL, prefix, 50, &[200; 50]).expect(store);
+        let costs = recovery_sim::replay_costs(deployment, prefix, 50, &[200; 50]).expect(store);
         println!("{store}: {costs:?}");
         assert!(costs.iter().all(|cost| cost.round_trips <= 15), "{store}: {costs:?}");
     }
-}
-
-#[test]
-fn a_cluster_whose_stores_cannot_cap_pages_replays_only_a_few_channels_at_once() {
-    let round_trips = |protocol| {
-        let costs = recovery_sim::replay_costs(Deployment::Cluster, protocol, "room:1", 30, &[20; 20]).unwrap();
-        costs.iter().map(|cost| cost.round_trips).sum::<u64>()
-    };
-    let (older, newest) = (round_trips(11), round_trips(PROTOCOL));
-    assert!(older > 2 * newest, "{older} and {newest}");
 }
 
 #[test]
@@ -76,7 +65,7 @@ fn a_replay_reads_each_message_once_even_if_later_ones_are_larger() {
         // The first page has 16 messages. The first large one exceeds the next page, or fits into it alone.
         for large in [30_000, 15_000] {
             let sizes = [vec![20; 16], vec![large; 4]].concat();
-            let costs = recovery_sim::replay_costs(deployment, PROTOCOL, prefix, CHANNELS, &sizes).expect(store);
+            let costs = recovery_sim::replay_costs(deployment, prefix, CHANNELS, &sizes).expect(store);
             // One of three nodes has the messages itself, whereas every relay reads them.
             let copies = if deployment == Deployment::Cluster { costs.len() - 1 } else { costs.len() };
             let needed = copies * CHANNELS * sizes.iter().sum::<usize>();

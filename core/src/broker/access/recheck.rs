@@ -11,7 +11,7 @@ use crate::base::id::{FIRST_SHARD, NodeSession};
 use crate::base::pending_peers::PendingPeers;
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Notification, RECHECK, Tag};
-use crate::broker::bus::outcomes::{RecheckError, Report, Warning};
+use crate::broker::bus::outcomes::RecheckError;
 use crate::broker::bus::relays::{Asker, RelayRequests};
 use crate::broker::bus::{Bus, Timer};
 use crate::peer_message::Unicast;
@@ -136,7 +136,6 @@ impl RecheckRequests {
 
     fn finish(&mut self, bus: &mut Bus, key: Key, result: Result<RecheckCounts, RecheckError>) {
         let Some(pending) = self.pending.remove(&key) else { return };
-        let warnings = Vec::from_iter(bus.leases().has_old_nodes().then_some(Warning::OldRelay));
-        bus.notify(pending.caller, Notification::Rechecked(Box::new(Report { result, warnings })));
+        bus.notify(pending.caller, Notification::Rechecked(result));
     }
 }

@@ -23,7 +23,7 @@ impl Broker {
     /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and
     /// no history. Then call [`Broker::publish_absent`].
     pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
-        open::is_publish_dropped(self.catalogue(), &self.namespaces, name) && self.supports_apps()
+        open::is_publish_dropped(self.catalogue(), &self.namespaces, name)
     }
 
     /// Whether messages for a name go to the bridge or to a wildcard.

@@ -4,7 +4,6 @@ use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
 use crate::auth::tokens::Permissions;
 use crate::base::id::ConnId;
-use crate::base::versions::PRESENCE_STATE_SINCE;
 use crate::broker::Broker;
 use crate::broker::access::rights::{Hold, Holder};
 use crate::broker::bus::interface::Key;
@@ -14,10 +13,6 @@ use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::presence_state::{MemberId, StateError, StateValue};
 
 impl Broker {
-    pub(crate) fn supports_presence_state(&self) -> bool {
-        self.members().iter().all(|(_, member)| member.version >= PRESENCE_STATE_SINCE)
-    }
-
     /// How other subscribers see a watcher, if its channel has `presenceState`.
     pub(crate) fn member_id(&self, sender: &Sender) -> Option<MemberId> {
         self.presence.member_id(sender.channel, Key::of(sender.client))

@@ -7,7 +7,6 @@ use crate::auth::grant::Grant;
 use crate::auth::tokens::Only;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
-use crate::base::versions::{APPEND_OPTIONS_SINCE, FORMAT_6_SINCE, RECORDS_SINCE};
 use crate::broker::access::quotas::{self, Headroom};
 use crate::broker::bus::interface::Key;
 use crate::broker::clients::publishes;
@@ -177,11 +176,8 @@ impl Broker {
     pub(crate) fn prefers_batches(&self, id: ChannelId, is_pipelined: bool, has_keys: bool) -> bool {
         let (catalogue, router) = (&self.shared.catalogue, &self.shared.router);
         let Some(channel) = catalogue.channel(id) else { return false };
-        let is_possible = match has_keys && channel.history.is_some() {
-            true => router.membership.members().all_support(APPEND_OPTIONS_SINCE),
-            // A queue would refuse all tasks if one does not fit.
-            false => channel.pattern == Pattern::PubSub,
-        };
+        // A queue would refuse all tasks if one does not fit.
+        let is_possible = has_keys && channel.history.is_some() || channel.pattern == Pattern::PubSub;
         // The bridge takes one key for a batch, and has its own limit for a message.
         let is_exported = || router.exports.as_ref().is_some_and(|exports| exports.exported(catalogue, id).is_some());
         is_possible
@@ -193,27 +189,6 @@ impl Broker {
     pub(crate) fn headroom(&self, cx: &Cx, grant: &Grant, from: IpAddr) -> Headroom {
         let name = self.shared.catalogue.name_of(grant.channel());
         quotas::headroom((&self.shared.common.quotas, cx.config), cx.now, name, grant, from)
-    }
-
-    /// Whether the tasks of a batch may differ in their delay, and in what they replace.
-    pub(crate) fn supports_mixed_tasks(&self) -> bool {
-        self.members().all_support(FORMAT_6_SINCE)
-    }
-
-    /// Whether every node or relay keeps the records of publishers, and notes the keys that it evicts.
-    pub(crate) fn supports_strict_keys(&self, cx: &Cx) -> bool {
-        self.stores_strict_keys() && (cx.config.engine.is_none() || self.leases().all_support(RECORDS_SINCE))
-    }
-
-    /// Whether this node's stores accept strict keys. That must not depend on the other relays, whose versions are only an
-    /// estimate: a retry has to find its record even while that estimate is wrong.
-    pub(crate) fn stores_strict_keys(&self) -> bool {
-        self.members().all_support(RECORDS_SINCE)
-    }
-
-    /// Whether a retry on this channel may reach a relay without records, so that a numbered key is also stored as an ordinary one.
-    pub(crate) fn needs_ordinary_keys(&self, id: ChannelId) -> bool {
-        store::needs_ordinary_keys(&self.shared.catalogue, self.leases(), id)
     }
 
     /// Whether the bridge may export a batch, with the digest of its key.

@@ -8,7 +8,6 @@ use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
 use crate::auth::tokens::Permissions;
 use crate::base::id::{ChannelId, ConnId};
-use crate::base::versions::RECHECKS_SINCE;
 use crate::broker::Broker;
 use crate::broker::access::rights::{Hold, Holder};
 use crate::broker::bus::interface::{Key, Tag};
@@ -132,10 +131,6 @@ impl Broker {
         if let Some((needs, name)) = self.users.needs(conn).zip(self.catalogue().name_of(channel).cloned()) {
             self.review_right(conn.into(), &name, Permissions { send: needs.send || may_send, ..needs }, needs);
         }
-    }
-
-    pub(crate) fn supports_rechecks(&self) -> bool {
-        self.members().iter().all(|(_, member)| member.life.is_none() || member.version >= RECHECKS_SINCE)
     }
 
     /// Makes every node and every other relay ask the backend again. `Notification::Rechecked` follows, unless a node never responds.

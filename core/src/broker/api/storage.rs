@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use crate::base::id::ChannelId;
-use crate::base::versions::{CONTROLS_SINCE, FORMAT_5_SINCE, GROUP_FILTERS_SINCE, TASKS_SINCE};
 use crate::broker::Broker;
 use crate::broker::bus::calls::Caller;
 use crate::broker::bus::interface::{ShardAddr, Tag};
@@ -15,29 +14,9 @@ use crate::users::schedules::Schedules;
 use crate::webhook::{CallId, HookId, UrlRequest};
 
 impl Broker {
-    /// Whether every node supports the management of tasks, groups and push delivery.
-    pub(crate) fn supports_tasks(&self) -> bool {
-        self.members().iter().all(|(_, member)| member.version >= TASKS_SINCE)
-    }
-
-    /// Whether every node can select the tasks of a group, and list those that a retry of all dead letters has yet to reach.
-    pub(crate) fn supports_group_filters(&self) -> bool {
-        self.members().iter().all(|(_, member)| member.version >= GROUP_FILTERS_SINCE)
-    }
-
-    /// Whether every node supports pauses, limits on leases, replacements and schedules.
-    pub(crate) fn supports_controls(&self) -> bool {
-        self.members().all_support(CONTROLS_SINCE)
-    }
-
-    /// Whether every node supports storage format 5.
-    pub(crate) fn supports_format_5(&self) -> bool {
-        self.members().all_support(FORMAT_5_SINCE)
-    }
-
-    /// A queue's `keep`, if every node supports that.
+    /// A queue's `keep`.
     pub(crate) fn active_keep_ms(&self, queue: ChannelId) -> Option<u32> {
-        self.catalogue().channel(queue)?.keep_ms().filter(|_| self.supports_format_5())
+        self.catalogue().channel(queue)?.keep_ms()
     }
 
     pub(crate) fn schedules(&self) -> &Arc<Schedules> {

@@ -37,8 +37,6 @@ pub(in crate::broker) enum Proposer {
     Webhook(ChannelId, HookId),
     /// On shard 0: a change of the partition's record.
     Storage,
-    /// This shard has offered the partition a lease key.
-    LeaseKey,
     /// A client has used a name without an entry, or one whose conversion is due. A creation counts towards this address.
     FirstUse(ChannelName, Option<IpAddr>),
     /// On shard 0: an entry differs from its namespace.

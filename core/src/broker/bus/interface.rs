@@ -295,7 +295,6 @@ pub(crate) struct PresenceUpdate {
 /// Why a wildcard subscription was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WildcardRefusal {
-    OlderNode,
     TooManyPatterns,
     MemoryExhausted,
 }
@@ -408,9 +407,9 @@ pub(crate) enum Notification {
     /// The result of `Broker::define`.
     Defined(Box<Report<Defined, DefineError>>),
     /// The result of `Broker::delete`.
-    Deleted(Box<Report<(), DeleteError>>),
+    Deleted(Result<(), DeleteError>),
     /// The result of `Broker::recheck`.
-    Rechecked(Box<Report<RecheckCounts, RecheckError>>),
+    Rechecked(Result<RecheckCounts, RecheckError>),
     /// The response to a `StorageRequest`. A read of a durable history can also fail with it.
     Storage(StorageResponse),
     /// The result of `Broker::recover_storage`.

@@ -23,8 +23,6 @@ pub(crate) enum Warning {
     NotDurable,
     /// The webhook is deleted when its channel expires.
     WebhookExpires,
-    /// A relay of 0.4.0 has not received the request.
-    OldRelay,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -67,10 +67,6 @@ impl Quotas {
         self.limits_messages
     }
 
-    pub(in crate::broker) fn limits_storage(&self) -> bool {
-        self.namespaces.values().any(|limits| limits.storage.is_some())
-    }
-
     /// A channel's namespace, if that is configured.
     pub(in crate::broker) fn of(
         &self,

@@ -12,7 +12,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::Proposer;
 use crate::broker::bus::interface::{DELETE, Key, Notification, Tag};
-use crate::broker::bus::outcomes::{DeleteError, Report, Warning};
+use crate::broker::bus::outcomes::DeleteError;
 use crate::broker::bus::relays::Asker;
 use crate::broker::store::{self, DeleteStep};
 use crate::model::catalogue::{Command, Outcome, Removal};
@@ -33,7 +33,6 @@ struct Pending {
     steps: VecDeque<DeleteStep>,
     /// Whether a step has deleted something that made the channel exist.
     has_existed: bool,
-    warnings: Vec<Warning>,
 }
 
 #[derive(Debug, Default)]
@@ -63,7 +62,7 @@ fn start_step(bus: &mut Bus, parts: &mut Parts, tag: Tag, step: &DeleteStep) -> 
 
 impl Pending {
     /// Ends the step in progress.
-    fn end_step(&mut self, bus: &Bus, result: Notification) -> Result<(), DeleteError> {
+    fn end_step(&mut self, result: Notification) -> Result<(), DeleteError> {
         match (self.steps.pop_front(), result) {
             (_, Notification::Opened(result)) => {
                 let id = result.map_err(DeleteError::NotOpened)?.id;
@@ -85,7 +84,6 @@ impl Pending {
                 if responses.iter().any(|response| matches!(response, RelayResponse::Refused)) {
                     return Err(DeleteError::RelayRefused);
                 }
-                self.warnings.extend(bus.leases().has_old_nodes().then_some(Warning::OldRelay));
             }
             (step, result) => debug_assert!(false, "{result:?} is not a response to {step:?}"),
         }
@@ -93,7 +91,7 @@ impl Pending {
     }
 
     fn finish(self, bus: &mut Bus, result: Result<(), DeleteError>) {
-        bus.notify(self.caller, Notification::Deleted(Box::new(Report { result, warnings: self.warnings })));
+        bus.notify(self.caller, Notification::Deleted(result));
     }
 }
 
@@ -102,7 +100,7 @@ impl DeleteRequests {
     pub(in crate::broker) fn delete(&mut self, bus: &mut Bus, parts: &mut Parts, caller: Tag, deletion: Deletion) {
         let Deletion { channel, has_api_token } = deletion;
         let steps = store::deletion_steps(bus, parts.namespaces, channel);
-        let pending = Pending { caller, steps, has_existed: false, warnings: Vec::new() };
+        let pending = Pending { caller, steps, has_existed: false };
         if !has_api_token && pending.steps.iter().any(|step| matches!(step, DeleteStep::Relays(..))) {
             return pending.finish(bus, Err(DeleteError::NeedsApiToken));
         }
@@ -113,7 +111,7 @@ impl DeleteRequests {
     /// The step with this tag has its result.
     pub(in crate::broker) fn on_step(&mut self, bus: &mut Bus, parts: &mut Parts, tag: Tag, result: Notification) {
         let Some(mut pending) = self.pending.remove(&tag.key) else { return };
-        match pending.end_step(bus, result) {
+        match pending.end_step(result) {
             Ok(()) => self.advance(bus, parts, tag, pending),
             Err(error) => pending.finish(bus, Err(error)),
         }

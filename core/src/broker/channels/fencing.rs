@@ -18,7 +18,6 @@ use super::fence_requests::{KnownUse, merge};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
 use crate::base::time::{Time, earlier};
-use crate::base::versions::FENCES_SINCE;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::fences::{Cause, Fenced};
 use crate::broker::bus::{Bus, Deferred, Timer};
@@ -68,16 +67,10 @@ pub(in crate::broker) struct Fencing {
     timer: Option<Time>,
 }
 
-/// Sends a message to the nodes that know fences, and returns them. During an upgrade, only the survey that precedes a round covers
-/// the older ones.
+/// Sends a message to all live nodes, and returns them.
 fn send_to_all(bus: &mut Bus, message: &Unicast) -> Vec<NodeSession> {
-    if bus.config.protocol < FENCES_SINCE {
-        return Vec::new();
-    }
     let own = bus.node_session();
-    let members = bus.members().iter().filter(|(_, member)| member.version >= FENCES_SINCE);
-    let nodes: Vec<_> =
-        members.filter_map(|(_, member)| member.life).filter(|node| *node != own).chain([own]).collect();
+    let nodes: Vec<_> = bus.members().lives().filter(|node| *node != own).chain([own]).collect();
     for node in &nodes {
         bus.unicast(None, (*node, FIRST_SHARD), message.clone());
     }

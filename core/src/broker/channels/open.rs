@@ -21,7 +21,6 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::lookup_map::{HashKey, KeyedMap};
 use crate::base::time::Time;
-use crate::base::versions::UPDATES_SINCE;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::bus::outcomes::{CreateError, Opened};
@@ -180,15 +179,15 @@ pub(in crate::broker) fn known_absence(
     Some(if current.lacks_definitions { Denied::DefinitionsUnknown } else { namespaces.explain_absence(name) })
 }
 
-/// The limit of the channels that one user creates. Older nodes cannot record a creator.
-fn per_user_limit(bus: &Bus, namespaces: &Namespaces, name: &ChannelName) -> Option<u64> {
-    namespaces.get(name.namespace())?.limits.channels_per_user.filter(|_| bus.all_support(UPDATES_SINCE))
+/// The limit of the channels that one user creates.
+fn per_user_limit(namespaces: &Namespaces, name: &ChannelName) -> Option<u64> {
+    namespaces.get(name.namespace())?.limits.channels_per_user
 }
 
 /// Whether no quota or limit is expected to refuse a creation, even if all `pending` names of this shard are created.
 fn creates_freely(bus: &Bus, namespaces: &Namespaces, name: &ChannelName, opener: &Opener, pending: u64) -> bool {
     let has_quota = opener.address.is_some() && bus.config.create_rate_max > 0
-        || opener.account.is_some() && per_user_limit(bus, namespaces, name).is_some();
+        || opener.account.is_some() && per_user_limit(namespaces, name).is_some();
     let namespace_max = namespaces.get(name.namespace()).map_or(0, |namespace| namespace.max_channels);
     let has_room = bus.catalogue.namespace_len(name.namespace()) + pending <= namespace_max
         && bus.catalogue.len() as u64 + pending <= bus.config.channels_max;
@@ -421,7 +420,7 @@ impl Openings {
         if !store::is_available(bus, &channel) {
             return self.finish(&name, Err(CreateError::NeedsDataDir));
         }
-        let per_user = per_user_limit(bus, namespaces, &name).filter(|_| is_creation);
+        let per_user = per_user_limit(namespaces, &name).filter(|_| is_creation);
         let per_creator = per_user.unwrap_or(u64::MAX);
         let creator = |opener: &Opener| per_user.and(opener.account.as_ref()).map(Account::digest);
         let catalogue = bus.catalogue;

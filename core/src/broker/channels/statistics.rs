@@ -8,7 +8,7 @@ use wrs_storage::protocol::{QueueStats, Size};
 
 use crate::auth::account::Account;
 use crate::base::boxed_map::BoxedMap;
-use crate::base::cursor::{Cursor, Since};
+use crate::base::cursor::Since;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Description, Notification, Tag};
@@ -26,8 +26,6 @@ use crate::peer_message::{LinkMessage, Page, PeerId, Tally, Ticket};
 #[derive(Clone, Copy, Debug)]
 pub(in crate::broker) enum Purpose {
     Describe(Tag),
-    /// The subscriber count for a publish receipt, while an older node that does not report its counts is live.
-    Receipt(Tag, Option<Cursor>),
     /// A channel's idle timeout seemed to have passed at this time.
     Expire(Time),
     /// This inspection looks for channels that are empty and unused.
@@ -218,10 +216,6 @@ impl Statistics {
         match purpose {
             Purpose::Describe(_) => self.add_history_ends(bus, readers, account, purpose, channels, counts),
             Purpose::Inspect(_) => report(bus, purpose, Description { channels, counts, ..Description::default() }),
-            Purpose::Receipt(tag, cursor) => {
-                let clients = counts.first().map_or(0, |count| count.clients);
-                bus.notify(tag, Notification::Published { cursor, clients });
-            }
             Purpose::Peer { peer, ticket } => bus.send_to(peer, LinkMessage::Surveyed { ticket, tallies: counts }),
             Purpose::Expire(asked) => {
                 for (channel, count) in channels.into_iter().zip(counts) {

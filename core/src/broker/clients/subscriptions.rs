@@ -753,7 +753,7 @@ pub(in crate::broker) fn activate(
     counts::on_local_change(bus, channel, subscriber_count(bus, slot));
     let mut replay = page.map(|page| readers.replay(bus, channel, key, subscriber, page));
     if let Some(replay) = replay.as_mut().filter(|_| role == Role::Added) {
-        readers.fit_next_page(bus, replay);
+        readers.fit_next_page(replay);
     }
     (sender, replay)
 }

@@ -1,11 +1,10 @@
 //! The release of each live node, and whether its namespaces, schedules and JWT settings are the same as this node's.
 //!
 //! Shard 0 sends its summary to the other nodes when an epoch opens and when its namespaces change. It passes theirs on to its
-//! siblings, so that every shard can respond to `GET /cluster`. Older nodes send none, and count as unknown.
+//! siblings, so that every shard can respond to `GET /cluster`.
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{FIRST_SHARD, NodeSession};
-use crate::base::versions::SUMMARY_SINCE;
 use crate::broker::bus::Bus;
 use crate::peer_message::summary::NodeSummary;
 use crate::peer_message::{Message, Unicast};
@@ -14,7 +13,7 @@ use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Gauge;
 
 pub(in crate::broker) struct Summaries {
-    /// The digest of the namespaces includes the schedules, because older nodes cannot read a further field.
+    /// The digest of the namespaces includes the schedules.
     own: NodeSummary,
     has_schedules: bool,
     /// By node session. Sessions that have ended are removed when an epoch opens.
@@ -78,9 +77,8 @@ impl Summaries {
     }
 
     fn announce(&mut self, bus: &mut Bus) {
-        let members = bus.members().iter().filter(|(_, member)| member.version >= SUMMARY_SINCE);
         let (own, nodes): (Vec<NodeSession>, Vec<NodeSession>) =
-            members.filter_map(|(_, member)| member.life).partition(|node| *node == bus.addr().0);
+            bus.members().lives().partition(|node| *node == bus.addr().0);
         if bus.shard() == FIRST_SHARD && !own.is_empty() {
             for node in nodes {
                 bus.unicast(None, (node, FIRST_SHARD), Unicast::Summary(self.own.clone()));

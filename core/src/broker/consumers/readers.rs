@@ -9,13 +9,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wrs_storage::protocol::{PAGE_BYTES, PAGE_MESSAGES, PageLimit};
+use wrs_storage::protocol::{PAGE_BYTES, PAGE_MESSAGES};
 
 use crate::auth::account::Account;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Gap, Resume, Since};
 use crate::base::id::ChannelId;
-use crate::base::versions::PAGE_CAPS_SINCE;
 use crate::broker::bus::interface::{AdapterId, BrokerEvent, Key, NewMessages, Notification, Replay, Tag};
 use crate::broker::bus::{Bus, Deferred, Recipient};
 use crate::broker::directory::usage;
@@ -155,13 +154,8 @@ impl Readers {
         account: Option<Account>,
         channel: ChannelId,
         reader: Reader,
-        mut wanted: Wanted,
+        wanted: Wanted,
     ) -> Ticket {
-        // An older node may have joined since the reader got a share of a page. `replay` then shortens the page.
-        let messages = PageLimit::decode(wanted.limit).messages();
-        if wanted.limit != messages && !bus.all_support(PAGE_CAPS_SINCE) {
-            wanted.limit = messages;
-        }
         let ticket = bus.next_ticket();
         let (translated, group_pages) = Default::default();
         self.queries
@@ -470,10 +464,8 @@ impl Readers {
     }
 
     /// After the first page of one of a connection's many subscriptions: limits the next page to the expected rest of the history.
-    pub(in crate::broker) fn fit_next_page(&mut self, bus: &Bus, replay: &mut Replay) {
-        if let Some(size) = self.page_sizes.get_mut(&Key::of(replay.client))
-            && bus.all_support(PAGE_CAPS_SINCE)
-        {
+    pub(in crate::broker) fn fit_next_page(&mut self, replay: &mut Replay) {
+        if let Some(size) = self.page_sizes.get_mut(&Key::of(replay.client)) {
             size.fit_rest(&replay.page);
             replay.next_page = size.share();
         }

@@ -7,28 +7,17 @@ use std::time::Duration;
 use crate::base::allowance::next_iteration;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::{Time, earlier};
-use crate::base::versions::USAGE_SINCE;
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::router::registrations::Registrations;
 use crate::broker::router::table::{ChannelEntry, InterestState};
 use crate::peer_message::directory::{DirectoryMessage, Usage};
-use crate::peer_message::{LinkMessage, Message, PeerId, Unicast};
+use crate::peer_message::{Message, PeerId, Unicast};
 
 /// How long a report waits for others. The manual allows 250 ms until it has arrived.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) fn is_alone(bus: &Bus) -> bool {
     bus.members().lives().nth(1).is_none()
-}
-
-fn reports_counts(bus: &Bus, node: NodeSession) -> bool {
-    let members = bus.members();
-    members.node_of(node).and_then(|node| members.get(node)).is_some_and(|member| member.version >= USAGE_SINCE)
-}
-
-/// Whether all live nodes report their counts. During an upgrade they do not.
-pub(in crate::broker) fn are_reported(bus: &Bus) -> bool {
-    is_alone(bus) || bus.members().iter().all(|(_, member)| member.life.is_none() || member.version >= USAGE_SINCE)
 }
 
 fn on_this_node(entry: &ChannelEntry) -> u64 {
@@ -136,13 +125,12 @@ pub(in crate::broker) fn on_timer(bus: &mut Bus) {
 
 /// On shard 0: passes a directory's report on to the other nodes.
 pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
-    let (mut news, mut unwatched, now) = (Vec::new(), Vec::new(), bus.now);
+    let (mut news, now) = (Vec::new(), bus.now);
     for usage in list {
         let Some(entry) = bus.entry_or_insert(usage.channel) else { continue };
         entry.active = entry.active.max(Time::from_nanos(usage.active));
         // Other nodes ask a node with subscribers for its last use.
         let is_unwatched = entry.nodes.as_ref().is_none_or(|nodes| nodes.told == InterestState::No);
-        unwatched.extend(is_unwatched.then_some((usage.channel, entry.active)));
         if is_unwatched || usage.clients.is_some() {
             news.push(Usage { active: now.as_nanos().saturating_sub(entry.active.as_nanos()), ..usage });
         }
@@ -153,13 +141,9 @@ pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
     }
     let (report, from) = (Unicast::Usage(news), bus.addr());
     for node in bus.common.known_nodes.clone() {
-        if reports_counts(bus, from.0) && reports_counts(bus, node) {
+        if bus.members().node_of(node).is_some() {
             let message = Message::Unicast { to: (node, FIRST_SHARD), from, body: report.clone() };
             bus.router.send_message(PeerId::Node(node), message, None, bus.out);
-        } else {
-            for &(channel, active) in &unwatched {
-                bus.send_to(PeerId::Node(node), LinkMessage::Disinterest { channel, active });
-            }
         }
     }
 }

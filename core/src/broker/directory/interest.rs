@@ -187,7 +187,7 @@ pub(in crate::broker) fn on_node_acknowledged(bus: &mut Bus, node: NodeSession, 
     }
 }
 
-/// Handles `LinkMessage::Disinterest`: a peer has no subscribers any more. An older node also reports a use with it.
+/// Handles `LinkMessage::Disinterest`: a peer has no subscribers any more.
 pub(in crate::broker) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: ChannelId, active: Time) {
     let Some(entry) = bus.entry_or_insert(channel) else { return };
     entry.active = entry.active.max(active);

@@ -26,9 +26,9 @@ use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::peer_message::directory::{Change, DirectoryMessage, Route};
 use crate::peer_message::{LinkMessage, NodeCommand};
 
-/// The other shards that may have subscribers according to a route, on the nodes of version `since` or later.
-pub(super) fn shards_in(bus: &Bus, route: &Route, since: u8) -> Vec<ShardAddr> {
-    let members = bus.members().iter().filter(|(_, member)| route.has_remote && member.version >= since);
+/// The other shards that may have subscribers according to a route.
+pub(super) fn shards_in(bus: &Bus, route: &Route) -> Vec<ShardAddr> {
+    let members = bus.members().iter().filter(|_| route.has_remote);
     let nodes = members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))));
     let others = nodes.filter(|(node, _)| *node != bus.node_session());
     let remote = others.flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard))));

@@ -178,7 +178,7 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
     if is_kept_by_publishers(bus, channel) {
         return Some(bus.now);
     }
-    // As a use, the rule also stops the expiry that an older node has started, because that asks every shard for its last one.
+    // As a use, the rule also stops the expiry that a node of 0.10 has started, because that asks every shard for its last one.
     if bus.catalogue.is_kept_by_webhooks(channel) {
         return Some(bus.now);
     }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use crate::base::cursor::{Cursor, LogId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::WAKE_UPS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Key;
 use crate::peer_message::{LinkMessage, Live, NodeCommand};
@@ -17,8 +16,7 @@ pub(in crate::broker) fn wake_cluster(bus: &mut Bus, channel: ChannelId) {
     let nodes = bus.router.table.get(channel).and_then(|entry| entry.nodes.as_deref());
     let may_be_interested =
         |node: &NodeSession| !bus.authority().knows_routes() || nodes.is_some_and(|it| it.interested.contains(node));
-    let members = bus.members().iter().filter(|(_, member)| member.version >= WAKE_UPS_SINCE);
-    let others = members.filter_map(|(_, member)| member.life).filter(|node| *node != bus.node_session());
+    let others = bus.members().lives().filter(|node| *node != bus.node_session());
     for to in others.filter(may_be_interested).collect::<Vec<_>>() {
         let (before, from) = (Cursor { edition: LogId::of_bits(0), offset: 0 }, bus.client(Key(0)));
         let live = Box::new(Live { to, shards: Vec::new(), before, time: 0, from, frames: Bytes::new() });

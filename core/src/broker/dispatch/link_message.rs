@@ -56,10 +56,6 @@ impl Broker {
             return Handled::Postponed;
         }
 
-        if matches!(link_message, LinkMessage::Piece { .. }) {
-            self.store.record_transfer(cx.now);
-        }
-
         let is_for_ended_node = || match link_message.address() {
             Some(Address::Shard(node, _)) => node != router.membership.node_session(),
             _ => false,

@@ -106,8 +106,6 @@ impl Broker {
                     self.with_definitions(cx, |definitions, bus| definitions.on_settled(bus, name, outcome))
                 }
                 (Some(Proposer::Storage), _) => self.store.partition_mut().on_settled(bus, outcome == Outcome::Noted),
-                (Some(Proposer::LeaseKey), Outcome::Noted) => {}
-                (Some(Proposer::LeaseKey), _) => self.store.partition_mut().on_lease_key_unrecorded(bus),
                 (Some(Proposer::Expiry(channel)), _) => self.on_expiry_settled(cx, channel, outcome),
                 (None, _) | (Some(Proposer::Webhook(..)), Outcome::Hooked) => {}
                 (Some(Proposer::Webhook(channel, id)), _) => self.webhooks.retry(bus, channel, id),

@@ -3,7 +3,6 @@
 use crate::base::id::{ChannelId, NodeSession};
 use crate::broker::Broker;
 use crate::broker::bus::interface::{BrokerEvent, Notification};
-use crate::broker::channels::statistics::Purpose;
 use crate::broker::clients::publishes::Sent;
 use crate::broker::clients::subscriptions::Decision;
 use crate::broker::consumers::readers::Reader;
@@ -111,12 +110,8 @@ impl Broker {
     pub(in crate::broker) fn send_receipts(&mut self, cx: &mut Cx, sent: impl IntoIterator<Item = Sent>) {
         let bus = &mut self.shared.bus(cx);
         for Sent { tag, channel, cursor, clients } in sent {
-            if counts::are_reported(bus) {
-                let clients = clients.unwrap_or_else(|| counts::total(bus, channel));
-                bus.notify(tag, Notification::Published { cursor, clients });
-            } else {
-                self.statistics.query(bus, &mut self.readers, Purpose::Receipt(tag, cursor), vec![channel]);
-            }
+            let clients = clients.unwrap_or_else(|| counts::total(bus, channel));
+            bus.notify(tag, Notification::Published { cursor, clients });
         }
     }
 }

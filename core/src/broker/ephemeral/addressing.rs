@@ -1,7 +1,6 @@
 //! Finds the shards that messages about ephemeral channels go to.
 
 use crate::base::id::{ChannelId, ConnId, NodeSession, ShardId};
-use crate::base::versions::EPHEMERAL_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::router::owner::owner_shard;
@@ -9,10 +8,9 @@ use crate::model::members::Members;
 use crate::peer_message::directory::{Relay, Relayed};
 use crate::peer_message::ephemeral::EphemeralBroadcast;
 
-/// Every live node that supports ephemeral channels, and its number of shards.
+/// Every live node, and its number of shards.
 pub(crate) fn nodes(members: &Members) -> impl Iterator<Item = (NodeSession, u16)> {
-    let members = members.iter().filter(|(_, member)| member.version >= EPHEMERAL_SINCE);
-    members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))))
+    members.iter().filter_map(|(_, member)| Some((member.life?, member.shards.max(1))))
 }
 
 /// Every shard of those nodes.

@@ -9,7 +9,6 @@ use bytes::BytesMut;
 
 use super::{EphemeralChannel, EphemeralChannels, Task, Waiting, broadcast_work, deliver_here, send_frames};
 use crate::base::id::{ChannelId, ClientId};
-use crate::base::versions::EPHEMERAL_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, Notification, ShardAddr, Tag};
 use crate::broker::directory::known_route;
@@ -73,7 +72,7 @@ impl EphemeralChannels {
     pub(super) fn start_sync(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(ephemeral) = self.channels.get_mut(&channel) else { return };
         let route = known_route(bus, channel).unwrap_or_default();
-        let others = ephemeral.list.start_sync(shards_in(bus, &route, EPHEMERAL_SINCE).into_iter(), bus.addr());
+        let others = ephemeral.list.start_sync(shards_in(bus, &route).into_iter(), bus.addr());
         self.scheduler.spend(bus.now, others.len() * broadcast_work(bus));
         for shard in others {
             bus.unicast(None, shard, EphemeralUnicast::AskWho(SYNC_TICKET, channel));

@@ -12,11 +12,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
-use crate::base::versions::{HANDOVER_SINCE, HISTORIES_SINCE};
 use crate::model::members::Members;
-
-/// Older nodes do not report. Their transfers count as finished when this node has seen none for this long.
-const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 /// However long its messages wait, a shard starts one window of handovers in this time. That is 20,000 a second for the node.
 const WINDOW_TIME_MAX: Duration = Duration::from_millis(25);
@@ -123,7 +119,6 @@ pub(crate) struct ClusterReplication {
     nodes: BoxedMap<NodeSession, u64>,
     /// The epoch last reported to each other node.
     notified: BoxedMap<NodeSession, u64>,
-    last_transfer: Time,
     /// The latest epoch that all nodes have reported, or 0.
     complete: u64,
 }
@@ -151,41 +146,27 @@ impl ClusterReplication {
         self.nodes.insert(node_session, epoch);
     }
 
-    /// Records that an epoch opened or that a chunk of a log passed through this node.
-    pub(crate) fn note_transfer(&mut self, now: Time) {
-        self.last_transfer = now;
-    }
-
     /// Returns whether all shards of this node have reported the epoch.
     pub(crate) fn is_node_done(&self, epoch: u64, shards: u16) -> bool {
         (0..shards.max(1)).all(|shard| self.shards.get(&ShardId(shard)) == Some(&epoch))
     }
 
-    /// Takes the nodes that still need this node's report. A node's version can change within an epoch.
+    /// Takes the nodes that still need this node's report.
     pub(crate) fn take_unnotified(&mut self, own: NodeSession, members: &Members) -> Vec<NodeSession> {
         self.notified.retain(|node_session, _| members.node_of(*node_session).is_some());
         self.nodes.retain(|node_session, _| members.node_of(*node_session).is_some());
-        let reporting = versions(own, members)
-            .filter(|(_, version)| *version >= HANDOVER_SINCE)
-            .map(|(node_session, _)| node_session);
-        reporting
+        members
+            .lives()
+            .filter(|node_session| *node_session != own)
             .filter(|node_session| self.notified.insert(*node_session, members.epoch()) != Some(members.epoch()))
             .collect()
     }
 
-    /// Returns when the other nodes count as done, or `None` while a report is missing or after
-    /// [`ClusterReplication::complete`].
-    pub(crate) fn others_done_at(&self, own: NodeSession, members: &Members) -> Option<Time> {
-        let mut at = Time::ZERO;
-        for (node_session, version) in versions(own, members) {
-            match version {
-                _ if self.nodes.get(&node_session) == Some(&members.epoch()) => {}
-                HANDOVER_SINCE.. => return None,
-                HISTORIES_SINCE.. => at = self.last_transfer + QUIET_PERIOD,
-                _ => {}
-            }
-        }
-        (self.complete != members.epoch()).then_some(at)
+    /// Returns whether all other nodes have reported the current epoch.
+    pub(crate) fn are_others_done(&self, own: NodeSession, members: &Members) -> bool {
+        members
+            .lives()
+            .all(|node_session| node_session == own || self.nodes.get(&node_session) == Some(&members.epoch()))
     }
 
     pub(crate) fn complete(&mut self, epoch: u64) {
@@ -193,43 +174,37 @@ impl ClusterReplication {
     }
 }
 
-/// Iterates over the other live nodes and their protocol versions.
-fn versions(own: NodeSession, members: &Members) -> impl Iterator<Item = (NodeSession, u8)> + '_ {
-    members
-        .iter()
-        .filter_map(move |(_, member)| Some((member.life.filter(|node_session| *node_session != own)?, member.version)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::id::NodeId;
     use crate::model::members::{Member, NodeChange};
-    use crate::settings::NodeAddress;
+    use crate::settings::{NodeAddress, PROTOCOL};
 
-    fn join(members: &mut Members, number: u64, version: u8) {
+    fn join(members: &mut Members, number: u64) {
         let (node, address) = (NodeId(number), NodeAddress::parse("127.0.0.1:4000").unwrap());
-        let member = Member { incarnation: 1, address, shards: 1, version, life: None };
+        let member = Member { incarnation: 1, address, shards: 1, version: PROTOCOL, life: None };
         members.apply(&NodeChange::Join { node, member });
         members.apply(&NodeChange::Live { node, life: NodeSession(number) });
     }
 
     #[test]
-    fn older_node_is_done_after_a_quiet_period_and_is_notified_once_upgraded() {
+    fn reports_count_and_are_sent_once_per_epoch() {
         let mut members = Members::new();
         let mut cluster = ClusterReplication::default();
         let own = NodeSession(1);
-        for (number, version) in [(1, 4), (2, 4), (3, 3)] {
-            join(&mut members, number, version);
+        for number in [1, 2] {
+            join(&mut members, number);
         }
-        cluster.note_transfer(Time::from_millis(5_000));
         cluster.node_reported(NodeSession(2), members.epoch() - 1);
-        assert_eq!(cluster.others_done_at(own, &members), None, "a report of an earlier epoch");
+        assert!(!cluster.are_others_done(own, &members), "a report of an earlier epoch");
         cluster.node_reported(NodeSession(2), members.epoch());
-        assert_eq!(cluster.others_done_at(own, &members), Some(Time::from_millis(6_000)));
+        assert!(cluster.are_others_done(own, &members));
         assert_eq!(cluster.take_unnotified(own, &members), [NodeSession(2)]);
-        join(&mut members, 3, 4);
-        assert_eq!(cluster.take_unnotified(own, &members), [NodeSession(3)]);
-        assert_eq!(cluster.others_done_at(own, &members), None);
+        assert_eq!(cluster.take_unnotified(own, &members), []);
+
+        join(&mut members, 3);
+        assert_eq!(cluster.take_unnotified(own, &members), [NodeSession(2), NodeSession(3)]);
+        assert!(!cluster.are_others_done(own, &members));
     }
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use crate::base::id::NodeId;
 use crate::base::time::Time;
-use crate::base::versions::APPS_SINCE;
 use crate::broker::Broker;
 use crate::context::Cx;
 use crate::peer_message::NodeCommand;
@@ -69,11 +68,6 @@ impl Broker {
         let (own_session, _) = self.addr();
         let summary = if node_session == own_session { own } else { self.summaries.of(node_session)? };
         Some((&summary.release, own.differences(summary)))
-    }
-
-    /// Whether every member understands names, users and their peer messages. False while an older node is a member.
-    pub(crate) fn supports_apps(&self) -> bool {
-        self.members().iter().all(|(_, member)| member.version >= APPS_SINCE)
     }
 
     /// Whether a durable channel exists or has existed.

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
-use crate::base::versions::APPS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::directory::{known_route, shards_in};
@@ -78,7 +77,7 @@ impl Peers {
     /// A shard is in the route before its first subscription is active.
     pub(super) fn sources_in(&self, bus: &Bus, route: &Route) -> Vec<ShardAddr> {
         match self {
-            Peers::Shards { .. } => shards_in(bus, route, APPS_SINCE).into_iter().chain([bus.addr()]).collect(),
+            Peers::Shards { .. } => shards_in(bus, route).into_iter().chain([bus.addr()]).collect(),
             Peers::Engine(_) => vec![ENGINE],
         }
     }

@@ -8,10 +8,8 @@ use wrs_storage::protocol::{GroupRun, StrictKeys};
 use super::{Router, Sender};
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
-use crate::base::versions::{APPEND_OPTIONS_SINCE, RECORDS_SINCE};
 use crate::broker::history::Batch;
 use crate::broker::history::request::{StoreRequest, TaskOptions};
-use crate::broker::history::stream_end::outcome_unknown;
 use crate::broker::router::table::SlotIndex;
 use crate::codec::batch_keys::BatchKeys;
 use crate::codec::encoding::{Encoding, Place};
@@ -176,14 +174,6 @@ impl Router {
         let (Some((Batch { from, key, frames }, confirmed)), Some(primary)) = (batch, primary) else {
             return;
         };
-        if BatchKeys::are_in(frames) {
-            let is_strict = BatchKeys::split(frames).0.strict().is_some();
-            // An older node has joined since the batch was made. An earlier primary may have stored it.
-            if !self.membership.members().all_support(if is_strict { RECORDS_SINCE } else { APPEND_OPTIONS_SINCE }) {
-                let to = (self.membership.node_session(), self.membership.shard());
-                return self.inbox.push_back(LinkMessage::Kept { to, channel, number, end: outcome_unknown() }.into());
-            }
-        }
         let put = Box::new(Put { from: *from, number, heard: confirmed, key: *key, frames: frames.clone() });
         self.forward(primary, LinkMessage::Put { channel, epoch, put }, source, out);
     }

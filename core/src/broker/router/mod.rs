@@ -35,7 +35,6 @@ use bytes::{Bytes, BytesMut};
 
 use crate::base::id::{ChannelId, ClientId, ConnId, FIRST_SHARD, NodeSession, ShardId};
 use crate::base::time::Time;
-use crate::base::versions::APPS_SINCE;
 use crate::broker::history::Outgoing;
 use crate::broker::history::request::StoreRequest;
 use crate::broker::router::assignments::Assignments;
@@ -684,21 +683,9 @@ impl Router {
     }
 
     /// Sends a message to a peer, which may be this shard. Pauses `source` if the peer's window is full.
-    pub(crate) fn forward(
-        &mut self,
-        peer: PeerId,
-        mut message: LinkMessage,
-        source: Option<ConnId>,
-        out: &mut Actions,
-    ) {
+    pub(crate) fn forward(&mut self, peer: PeerId, message: LinkMessage, source: Option<ConnId>, out: &mut Actions) {
         if peer == PeerId::Shard(self.membership.shard()) {
             return self.inbox.push_back(message.into());
-        }
-        if let PeerId::Node(node_session) = peer
-            && message.has_meta()
-            && !self.reads_meta(node_session)
-        {
-            message.strip_meta();
         }
         let data = message.data();
         let full = data.is_some_and(|bytes| self.windows.sent(peer, bytes));
@@ -714,13 +701,6 @@ impl Router {
             self.metrics.increase(Counter::Paused, 1);
             out.emit(Effect::Pause { conn });
         }
-    }
-
-    /// Returns whether a node is known to support message metadata.
-    fn reads_meta(&self, node_session: NodeSession) -> bool {
-        let member =
-            self.membership.members().node_of(node_session).and_then(|node| self.membership.members().get(node));
-        member.is_some_and(|member| member.version >= APPS_SINCE)
     }
 
     /// Returns whether a connection is paused because too much of its data is in flight.

@@ -163,7 +163,7 @@ pub(in crate::broker) fn check_tokens(catalogue: &Catalogue, channel: ChannelId)
     }
 }
 
-/// Whether a new webhook creates the channel of a name. Released relays do that, because they refuse `PUT`.
+/// Whether a new webhook creates the channel of a name. It does in a shared namespace.
 pub(in crate::broker) fn is_created_by_webhook(namespaces: &Namespaces, name: &ChannelName) -> bool {
     is_in_shared_namespace(namespaces, name)
 }

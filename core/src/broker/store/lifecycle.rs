@@ -2,7 +2,6 @@
 
 use super::{Disk, HistoryStore, LinkMessageOutcome};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::time::Time;
 use crate::broker::bus::control::ControlRequests;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::bus::retired::Retired;
@@ -149,11 +148,6 @@ impl HistoryStore {
         self.redis.release_withheld(bus);
         self.redis.watches_mut().release_withheld(bus);
         self.review_consumers(bus);
-    }
-
-    /// Part of a log has passed through this shard.
-    pub(in crate::broker) fn record_transfer(&mut self, now: Time) {
-        self.memory.record_transfer(now);
     }
 
     /// A peer's window has room again.

@@ -6,7 +6,6 @@
 use super::{HistoryStore, Kind, finish_append, open, refusal_by_feed};
 use crate::auth::account::Account;
 use crate::base::id::ChannelId;
-use crate::base::versions::{LEASE_KEY_SINCE, RECORDS_SINCE, UPDATES_SINCE};
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
 use crate::broker::history::NumberedBatch;
@@ -15,7 +14,6 @@ use crate::broker::history::request::{Read, StoreRequest, TaskOptions};
 use crate::broker::router::table::ChannelEntry;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::Channel;
-use crate::model::leases::Leases;
 use crate::peer_message::engine::OpenCaller;
 use crate::peer_message::{LinkMessage, Question, Ticket, Unicast};
 
@@ -66,12 +64,11 @@ pub(in crate::broker) fn describe(
     ticket: Ticket,
     channels: Vec<ChannelId>,
 ) -> Vec<ChannelId> {
-    let has_sizes = bus.all_support(UPDATES_SINCE);
     let (mut on_disk, mut to_read) = (Vec::new(), Vec::new());
     for channel in channels {
         match Kind::of(bus.catalogue, channel) {
             Kind::Memory => {
-                if has_sizes && let Some(primary) = bus.membership().owner_address(channel) {
+                if let Some(primary) = bus.membership().owner_address(channel) {
                     bus.unicast(None, primary, Unicast::HistorySizeQuery(ticket.0, channel));
                 }
             }
@@ -85,7 +82,7 @@ pub(in crate::broker) fn describe(
         }
         to_read.push(channel);
     }
-    if has_sizes && !on_disk.is_empty() {
+    if !on_disk.is_empty() {
         bus.router.request_store(StoreRequest::Sizes(ticket, on_disk));
     }
     to_read
@@ -109,27 +106,11 @@ pub(in crate::broker) fn is_permanent(channel: &Channel) -> bool {
     channel.is_durable()
 }
 
-/// Whether every node supports [`HistoryStore::close_if_empty`] for a channel.
-pub(in crate::broker) fn can_close(bus: &Bus, channel: ChannelId) -> bool {
-    match Kind::of(bus.catalogue, channel) {
-        Kind::Memory | Kind::Redis => true,
-        Kind::Disk => bus.all_support(LEASE_KEY_SINCE),
-    }
-}
-
 /// Whether a batch costs the channel's store much less than its single messages.
 pub(in crate::broker) fn prefers_batches(catalogue: &Catalogue, channel: ChannelId) -> bool {
     match Kind::of(catalogue, channel) {
         Kind::Memory | Kind::Redis => false,
         Kind::Disk => catalogue.is(channel, |channel| channel.queue().is_none()),
-    }
-}
-
-/// Whether a writer outside this cluster may use a channel's history without knowing the records of publishers.
-pub(in crate::broker) fn needs_ordinary_keys(catalogue: &Catalogue, leases: &Leases, channel: ChannelId) -> bool {
-    match Kind::of(catalogue, channel) {
-        Kind::Memory | Kind::Disk => false,
-        Kind::Redis => !leases.all_support(RECORDS_SINCE),
     }
 }
 

@@ -458,8 +458,8 @@ fn a_wake_up_crosses_a_link_of_protocol_12() {
     };
     assert_eq!(wake(11), None);
     let ((_, message), mut bytes) = (wake(12).unwrap(), bytes::BytesMut::new());
-    assert_eq!(message.encode(Time::ZERO, 12, &mut bytes).unwrap().bytes(), 0);
-    assert_eq!(LinkMessage::decode(bytes.freeze(), Time::ZERO, 12), Some(message));
+    assert_eq!(message.encode(Time::ZERO, &mut bytes).unwrap().bytes(), 0);
+    assert_eq!(LinkMessage::decode(bytes.freeze(), Time::ZERO), Some(message));
 }
 
 #[test]

@@ -9,7 +9,7 @@ fn message_of(bytes: usize) -> LinkMessage {
     let (channel, from) = (ChannelId::from_bits(7, 4), ClientId { life: session(1), shard: ShardId(0), serial: 1 });
     let publish = |frames| LinkMessage::Publish { channel, from, back: true, frames };
     let mut head = BytesMut::new();
-    publish(Bytes::new()).encode(Time::ZERO, VERSION, &mut head).unwrap();
+    publish(Bytes::new()).encode(Time::ZERO, &mut head).unwrap();
     publish(vec![bytes as u8; bytes - head.len()].into())
 }
 

@@ -11,7 +11,6 @@ use proptest::prelude::*;
 
 use super::frame::PING;
 use super::*;
-use crate::base::versions::PRIORITY_SINCE;
 use crate::settings::PROTOCOL;
 use crate::telemetry::event::LogEvent;
 use harness::{Harness, address, introduction, links, session};
@@ -287,6 +286,22 @@ fn incompatible_versions_and_id_lengths_are_rejected() {
     );
 }
 
+/// Every release has sent its versions in the same two bytes, and logs the peer's if it supports none of them.
+#[test]
+fn both_nodes_log_why_an_older_one_is_refused_whichever_dials() {
+    for (dialer, acceptor) in [(1, 2), (2, 1)] {
+        let mut older = links(2, "secret");
+        older.versions = Versions { oldest: 1, newest: VERSION_MIN - 1 };
+        let mut harness = Harness::with(vec![links(1, "secret"), older], 1);
+        harness.at(dialer, |links, _, _| links.meet(address(acceptor)));
+        harness.run_until(2_000);
+        assert!(harness.nodes.iter().all(|links| links.views().all(|view| view.up.is_none())));
+        let log = format!("{:?}", harness.events);
+        assert!(log.contains("(protocol version 11)") && log.contains("upgrade all nodes to 0.10 first"), "{log}");
+        assert!(log.contains(&format!("the peer supports protocol versions 12 to {PROTOCOL}")), "{log}");
+    }
+}
+
 #[test]
 fn the_newest_common_version_is_negotiated() {
     let mut other = links(2, "secret");
@@ -523,27 +538,23 @@ fn output_to_a_peer_that_does_not_read_is_bounded() {
 }
 
 #[test]
-fn best_effort_and_urgent_messages_overtake_large_ones_unless_the_peer_is_older() {
-    for (newest, overtakes) in [(PROTOCOL, true), (PRIORITY_SINCE - 1, false)] {
-        let mut older = links(2, "secret");
-        older.versions.newest = newest;
-        let mut harness = Harness::with(vec![links(1, "secret"), older], 1);
-        harness.expect(1, &[2]);
-        harness.run_until(1_000);
-        let from = |serial| crate::base::id::ClientId { life: session(2), shard: crate::base::id::FIRST_SHARD, serial };
-        let (channel, frames) = (crate::base::id::ChannelId::from_bits(7, 4), Bytes::from(vec![1; 3 << 20]));
-        harness.at(1, |links, now, _| {
-            links.mail(now, session(2), &LinkMessage::Publish { channel, frames, from: from(1), back: true })
-        });
-        harness.at(1, |links, now, _| {
-            links.post(session(2), &Bytes::from_static(b"heartbeat"));
-            links.send_urgently(now, session(2), &LinkMessage::OriginGone { client: from(2) });
-        });
-        harness.run_until(2_000);
-        assert_eq!(harness.numbers(1, 2), if overtakes { [2, 1] } else { [1, 2] });
-        let position = |bytes: &Vec<u8>| bytes.windows(9).position(|window| window == b"heartbeat");
-        assert_eq!(harness.sent.values().find_map(position).unwrap() < 100_000, overtakes);
-    }
+fn best_effort_and_urgent_messages_overtake_large_ones() {
+    let mut harness = Harness::new(2, 1);
+    harness.expect(1, &[2]);
+    harness.run_until(1_000);
+    let from = |serial| crate::base::id::ClientId { life: session(2), shard: crate::base::id::FIRST_SHARD, serial };
+    let (channel, frames) = (crate::base::id::ChannelId::from_bits(7, 4), Bytes::from(vec![1; 3 << 20]));
+    harness.at(1, |links, now, _| {
+        links.mail(now, session(2), &LinkMessage::Publish { channel, frames, from: from(1), back: true })
+    });
+    harness.at(1, |links, now, _| {
+        links.post(session(2), &Bytes::from_static(b"heartbeat"));
+        links.send_urgently(now, session(2), &LinkMessage::OriginGone { client: from(2) });
+    });
+    harness.run_until(2_000);
+    assert_eq!(harness.numbers(1, 2), [2, 1]);
+    let position = |bytes: &Vec<u8>| bytes.windows(9).position(|window| window == b"heartbeat");
+    assert!(harness.sent.values().find_map(position).unwrap() < 100_000);
 }
 
 /// Sends reliable messages in both directions while connections break, go silent and are dialed twice. Checks that no

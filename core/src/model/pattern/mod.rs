@@ -160,7 +160,7 @@ impl Pattern {
         self.rules().name
     }
 
-    /// Returns the cluster protocol version that introduced the pattern. Older nodes cannot decode its channels.
+    /// Returns the cluster protocol version that introduced the pattern. It labels the stored records of its channels.
     pub const fn since(self) -> u8 {
         self.rules().since
     }

@@ -258,7 +258,7 @@ impl Batch {
         let own = entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
         let access = io.broker.authorize_as(own.as_ref().unwrap_or(principal), &target, Intent::Publish)?;
         let identity = if let Access::Granted(grant) = &access { grant.identity() } else { principal.identity() };
-        let meta = message_meta(io.broker, entry.meta.clone(), identity, || principal.has_api_token())?;
+        let meta = message_meta(entry.meta.clone(), identity, || principal.has_api_token())?;
         let mut append = Append { first: index, followers: Vec::new(), has_group: false };
         let grant = match (access, target) {
             // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.

@@ -3,7 +3,7 @@
 use ::http::StatusCode;
 use bytes::BytesMut;
 
-use super::{Management, Pending, too_new};
+use super::{Management, Pending};
 use crate::api;
 use crate::api::feed::{make_feed, too_many_feeds};
 use crate::api::problem::Problem;
@@ -28,7 +28,7 @@ use crate::protocol::io::Io;
 use crate::protocol::outcomes::CATALOGUE_FULL;
 use crate::protocol::outcomes::add_warnings;
 use crate::protocol::request::{
-    HttpRequest, authorize, change_unconfirmed, channel, check_disk, require_api_token, shutting_down,
+    HttpRequest, authorize, change_unconfirmed, channel, check_disk, needs_upgrade, require_api_token, shutting_down,
 };
 use crate::transport::http1::StreamId;
 use crate::transport::session::Listing;
@@ -90,7 +90,7 @@ fn single_object<'a>(io: &'a Io, description: &'a Description) -> Result<Channel
     objects(io, description).next().ok_or_else(Problem::no_channel)
 }
 
-fn creation_problem(io: &Io, channel: &Channel, error: DefineError) -> Problem {
+fn creation_problem(error: DefineError) -> Problem {
     match error {
         DefineError::Unsupported(unsupported) => unsupported.into(),
         DefineError::Differs(fields) if fields.contains(&"feed") => UpdateError::Fixed(vec!["feed"]).into(),
@@ -106,7 +106,7 @@ fn creation_problem(io: &Io, channel: &Channel, error: DefineError) -> Problem {
         DefineError::Limit(DefineLimit::FeedsInCluster) => too_many_feeds("cluster"),
         DefineError::Limit(_) => Problem::unavailable(CATALOGUE_FULL, RETRY_AFTER).because(Reason::TooManyChannels),
         DefineError::Engine(error) => error.into(),
-        DefineError::Cluster(Outcome::TooNew) => too_new(io.broker, channel.since(), channel.feature_name()),
+        DefineError::Cluster(Outcome::TooNew) => needs_upgrade(),
         DefineError::Cluster(_) => change_unconfirmed(),
     }
 }
@@ -185,8 +185,8 @@ impl Management {
         if channel.is_durable() && !io.broker.members().have_data_dirs(io.cx.config) {
             return Err(CreateError::NeedsDataDir.into());
         }
-        if io.broker.members().iter().any(|(_, member)| member.version < channel.since()) {
-            return Err(too_new(io.broker, channel.since(), "this kind of channel"));
+        if !io.broker.members().all_support(channel.since()) {
+            return Err(needs_upgrade());
         }
         self.propose(io, stream, Pending::Replace(channel), Command::Delete { id: old, why: Removal::Deleted })
     }
@@ -220,7 +220,7 @@ impl Management {
             Ok(Defined::WebhookChanged) => debug_assert!(false, "no webhook was defined"),
             Err(DefineError::Cluster(Outcome::NoLeader)) => self.refuse_change(io, stream),
             Err(error) => {
-                let problem = creation_problem(io, &new.channel, error);
+                let problem = creation_problem(error);
                 io.respond(stream, Err(problem));
             }
         }

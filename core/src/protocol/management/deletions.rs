@@ -5,13 +5,12 @@ use ::http::StatusCode;
 use super::{Management, Pending};
 use crate::api::problem::Problem;
 use crate::api::{self, RETRY_AFTER, Response};
-use crate::broker::bus::outcomes::{DeleteError, Report};
+use crate::broker::bus::outcomes::DeleteError;
 use crate::broker::channels::delete::Deletion;
 use crate::model::catalogue::Outcome;
 use crate::model::name::ChannelRef;
 use crate::model::storage::StorageError;
 use crate::protocol::io::Io;
-use crate::protocol::outcomes::add_warnings;
 use crate::protocol::request::{HttpRequest, change_unconfirmed, check_disk, require_api_token};
 use crate::transport::http1::StreamId;
 
@@ -35,11 +34,10 @@ impl Management {
         io: &mut Io,
         stream: StreamId,
         token_error: Option<Problem>,
-        report: Report<(), DeleteError>,
+        result: Result<(), DeleteError>,
     ) {
-        let problem = match report.result {
+        let problem = match result {
             Ok(()) => {
-                add_warnings(io, stream.conn(), report.warnings);
                 return io.respond(stream, Ok(Response::message("Success: the channel was deleted.")));
             }
             Err(DeleteError::Cluster(Outcome::NoLeader)) => return self.refuse_change(io, stream),

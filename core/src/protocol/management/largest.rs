@@ -4,12 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use super::{Management, Pending, too_new};
+use super::{Management, Pending};
 use crate::api::Response;
 use crate::api::inspection::ChannelFilter;
 use crate::api::problem::Problem;
 use crate::base::id::ChannelId;
-use crate::base::versions::UPDATES_SINCE;
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::protocol::io::Io;
 use crate::transport::http1::StreamId;
@@ -27,17 +26,8 @@ pub(super) struct Ranking {
 }
 
 impl Management {
-    pub(in crate::protocol) fn list_largest(
-        &mut self,
-        io: &mut Io,
-        stream: StreamId,
-        filter: ChannelFilter,
-    ) -> Result<(), Problem> {
-        if io.broker.members().iter().any(|(_, member)| member.version < UPDATES_SINCE) {
-            return Err(too_new(io.broker, UPDATES_SINCE, "the sizes of channels"));
-        }
+    pub(in crate::protocol) fn list_largest(&mut self, io: &mut Io, stream: StreamId, filter: ChannelFilter) {
         self.continue_ranking(io, stream, Ranking { limit: filter.limit, asked: Vec::new(), found: BTreeSet::new() });
-        Ok(())
     }
 
     fn continue_ranking(&mut self, io: &mut Io, stream: StreamId, ranking: Ranking) {

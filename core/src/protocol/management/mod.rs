@@ -23,13 +23,11 @@ use ::http::StatusCode;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
-use super::request::{change_unconfirmed, check_disk, shutting_down};
+use super::request::{change_unconfirmed, check_disk, needs_upgrade, shutting_down};
 use crate::api::problem::Problem;
-use crate::api::{RETRY_AFTER, Rendering, Response};
+use crate::api::{Rendering, Response};
 use crate::auth::tokens::{ScopedToken, ScopedTokenId};
 use crate::base::id::ChannelId;
-use crate::base::versions::SCOPED_TOKENS_SINCE;
-use crate::broker::Broker;
 use crate::broker::bus::interface::{AdapterId, Description, Key, Notification, Tag};
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::channel::Channel;
@@ -131,15 +129,13 @@ impl Management {
         let response = match (pending, outcome) {
             (_, Outcome::NoLeader) => return self.refuse_change(io, stream),
             (_, Outcome::Unknown) => Err(change_unconfirmed()),
+            (_, Outcome::TooNew) => Err(needs_upgrade()),
             (Pending::Update(update), _) => return self.on_updated(io, stream, update, outcome),
             (Pending::Replace(channel), Outcome::Deleted) => return self.create_replacement(io, stream, channel),
             (Pending::Revoke(revoking), _) => return self.on_revoked(io, stream, revoking, outcome),
-            (Pending::LiftRevocation, _) => revocations::lifted(io, outcome),
+            (Pending::LiftRevocation, _) => revocations::lifted(outcome),
             (Pending::Replace(_), _) => Err(Problem::no_channel()),
             (Pending::Reset, _) => return self.continue_reset(io, stream),
-            (Pending::CreateToken { .. } | Pending::RevokeToken(_), Outcome::TooNew) => {
-                Err(too_new(io.broker, SCOPED_TOKENS_SINCE, "scoped tokens"))
-            }
             (Pending::CreateToken { channel, token, secret }, _) => {
                 tokens::created(io, channel, &token, &secret, outcome)
             }
@@ -153,17 +149,6 @@ impl Management {
     }
 }
 
-/// The error for something that a protocol version introduced, during a rolling upgrade to that version.
-fn too_new(broker: &Broker, since: u8, what: &str) -> Problem {
-    let older = broker.members().iter().filter(|(_, member)| member.version < since);
-    let who = match &older.map(|(node, _)| node.to_string()).collect::<Vec<_>>()[..] {
-        // This shard has not heard yet of a node that is just joining or leaving.
-        [] => "A node of the cluster runs an older version and does".to_owned(),
-        nodes => format!("Some nodes ({}) run an older version and do", nodes.join(", ")),
-    };
-    Problem::unavailable(format!("{who} not support {what}. Retry after all nodes have been upgraded."), RETRY_AFTER)
-}
-
 impl Adapter for Management {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         let Some((stream, pending)) = self.pending.remove(&key) else { return };
@@ -172,8 +157,8 @@ impl Adapter for Management {
             (Notification::EngineUnconfirmed, _) => io.respond(stream, Err(Problem::revocation_unconfirmed())),
             (Notification::NotDefined(error), _) => io.respond(stream, Err(error.into())),
             (Notification::Defined(report), Pending::Create(new)) => self.on_defined(io, stream, new, *report),
-            (Notification::Deleted(report), Pending::Delete { token_error }) => {
-                self.on_deleted(io, stream, token_error, *report)
+            (Notification::Deleted(result), Pending::Delete { token_error }) => {
+                self.on_deleted(io, stream, token_error, result)
             }
             (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
             (Notification::Operated(result), Pending::Cluster(query @ ClusterQuery::Readiness)) => {

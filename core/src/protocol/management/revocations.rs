@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Management, Pending, too_new};
+use super::{Management, Pending};
 use crate::api::create::check_content_type;
 use crate::api::operator::row_limit;
 use crate::api::problem::Problem;
@@ -12,7 +12,6 @@ use crate::api::revocations::{RevocationCall, RevocationList, RevocationRow, Rev
 use crate::api::{RETRY_AFTER, Response};
 use crate::base::error_code::ErrorCode;
 use crate::base::time::Time;
-use crate::base::versions::APPS_SINCE;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::revocations::{FOREVER, REVOCATIONS_MAX, Revocation};
 use crate::protocol::io::Io;
@@ -89,7 +88,6 @@ impl Management {
                 revoking.not_before = stored.unwrap_or(0).max(revoking.not_before);
                 return self.confirm_withdrawal(io, stream, revoking.response(), revoking.respond_at);
             }
-            Outcome::TooNew => too_new(io.broker, APPS_SINCE, "revocations"),
             _ => Problem::unavailable(
                 format!("The limit of {REVOCATIONS_MAX} revocations is reached. Lift some, or wait until they expire."),
                 RETRY_AFTER,
@@ -115,10 +113,9 @@ fn revoke(io: &Io, request: &HttpRequest) -> Result<(Revoking, Revocation), Prob
     Ok((Revoking { user, not_before, respond_at }, revocation))
 }
 
-pub(super) fn lifted(io: &Io, outcome: Outcome) -> Result<Response, Problem> {
+pub(super) fn lifted(outcome: Outcome) -> Result<Response, Problem> {
     match outcome {
         Outcome::Noted => Ok(Response::message("Success: the revocation was lifted.")),
-        Outcome::TooNew => Err(too_new(io.broker, APPS_SINCE, "revocations")),
         _ => Err(not_revoked()),
     }
 }

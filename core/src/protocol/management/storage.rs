@@ -50,7 +50,7 @@ struct StorageView {
     replicas: Vec<ReplicaView>,
 }
 
-/// A member's release and settings. Both are unknown while it is not live, or if it runs an older release.
+/// A member's release and settings. Both are unknown while it is not live.
 #[derive(Serialize)]
 struct SettingsView<'a> {
     node: String,

@@ -8,19 +8,18 @@ use std::time::Duration;
 use ::http::StatusCode;
 
 use super::tokens::authorize_manager;
-use super::{ID, Management, Pending, too_new};
+use super::{ID, Management, Pending};
 use crate::api::problem::Problem;
 use crate::api::{self, Patch, RETRY_AFTER};
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
-use crate::base::versions::{FEATURE_UPDATES_SINCE, UPDATES_SINCE};
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::feed::{Feed, FeedKey};
 use crate::model::settings::{Context, UpdateError};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::protocol::outcomes::add_warnings;
-use crate::protocol::request::{HttpRequest, channel, require_controls};
+use crate::protocol::request::{HttpRequest, channel};
 use crate::transport::http1::StreamId;
 
 /// How often a change is proposed while others change the same channel.
@@ -32,10 +31,6 @@ const STORAGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Update {
     id: ChannelId,
     patch: Patch,
-    /// The protocol version that the last proposal needs.
-    since: u8,
-    /// Whether it changes presence, presenceState or closable.
-    changes_features: bool,
     attempts: u32,
 }
 
@@ -77,7 +72,7 @@ impl Management {
         }
         let (current, target) = (channel(io.broker, id)?, patch.given.queue.and_then(|queue| queue.dead_letters()));
         super::dead_letters::check_target(io, request, current.name.as_ref(), Some(current), target)?;
-        let update = Update { id, patch, since: UPDATES_SINCE, changes_features: false, attempts: 0 };
+        let update = Update { id, patch, attempts: 0 };
         self.propose_update(io, request.stream, Box::new(update))
     }
 
@@ -104,11 +99,6 @@ impl Management {
             self.store_update(io, stream, id);
             return Ok(());
         }
-        if new.has_lease_limits() {
-            require_controls(io.broker, "\"concurrency\" and \"rate\"")?;
-        }
-        update.changes_features = !old.has_same_features(&new);
-        update.since = new.since().max(if update.changes_features { FEATURE_UPDATES_SINCE } else { UPDATES_SINCE });
         update.attempts += 1;
         let command = Command::update(id, old, new);
         self.propose(io, stream, Pending::Update(update), command)
@@ -124,10 +114,6 @@ impl Management {
             Outcome::Taken => {
                 Problem::unavailable("Other requests keep changing this channel. Retry later.", RETRY_AFTER)
             }
-            Outcome::TooNew if update.changes_features => {
-                too_new(io.broker, update.since, "changes of presence, presenceState and closable")
-            }
-            Outcome::TooNew => too_new(io.broker, update.since, "changes of settings"),
             _ => Problem::no_channel(),
         };
         io.respond(stream, Err(problem));

@@ -120,11 +120,7 @@ impl Session<'_, '_> {
 
     fn prefers_batches(&self, operation: &ChannelOperation, channel: ChannelId) -> bool {
         let key = plain_message(operation).and_then(|message| message.key);
-        // A batch carries either numbered keys or ordinary ones.
-        let needs_both = matches!(key, Some(KeyName::Numbered(_)))
-            && self.client.wants_strict_keys
-            && self.io.broker.needs_ordinary_keys(channel);
-        !needs_both && self.io.broker.prefers_batches(channel, operation.pipeline.is_some(), key.is_some())
+        self.io.broker.prefers_batches(channel, operation.pipeline.is_some(), key.is_some())
     }
 
     /// Takes the waiting publishes that can join `first`, which is being started.

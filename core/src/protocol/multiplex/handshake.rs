@@ -16,7 +16,6 @@ use crate::broker::bus::interface::{Admitted, Key, Sink, Tag};
 use crate::codec::handshake;
 use crate::protocol::admission::Handshake;
 use crate::protocol::io::Io;
-use crate::protocol::keys::applies_strict_keys;
 use crate::protocol::request::SHUTTING_DOWN;
 use crate::protocol::tasks::Task;
 use crate::transport::{ClientInfo, ClientOptions};
@@ -85,9 +84,7 @@ impl Multiplex {
         );
         self.index.insert(Key::of(sender.client), conn);
         let raw = format.behavior.raw_input(&channels);
-        let has_strict_keys = applies_strict_keys(io, wants_strict_keys);
-        let client =
-            Client { raw, socketcluster, wants_strict_keys, has_strict_keys, ..Client::new(info, format, principal) };
+        let client = Client { raw, socketcluster, wants_strict_keys, ..Client::new(info, format, principal) };
         self.clients.insert(conn, Box::new(client));
         self.with(io, conn, |session| {
             session.watch_user();

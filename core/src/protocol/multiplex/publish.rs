@@ -68,7 +68,7 @@ impl Session<'_, '_> {
             Access::Create(name) => return Ok(Started::Absent(name)),
         };
         let requested = MessageMeta { user: None, name: message.name.clone() };
-        let meta = message_meta(self.io.broker, requested, grant.identity(), || false)?;
+        let meta = message_meta(requested, grant.identity(), || false)?;
         let meta = meta.borrowed();
         let kind = message.kind;
         let payload = &message.payload[..];

@@ -27,7 +27,7 @@ impl Session<'_, '_> {
             Access::Granted(grant) => grant,
             Access::Create(name) => return Ok(Started::Absent(name)),
         };
-        let meta = message_meta(self.io.broker, MessageMeta::default(), grant.identity(), || false)?;
+        let meta = message_meta(MessageMeta::default(), grant.identity(), || false)?;
         let key = self.io.broker.next_requester(&mut self.io.cx, &grant).ok_or_else(Problem::no_channel)?;
         let publisher =
             Publisher { tag: Tag { adapter: ID, key }, grant, conn: self.client.conn(), from: self.client.info.from };

@@ -72,7 +72,6 @@ pub(super) struct Client {
     pub(super) unsent: Unsent,
     /// Whether it has connected with `keys=strict`, and whether all nodes supported that then.
     pub(super) wants_strict_keys: bool,
-    pub(super) has_strict_keys: bool,
     /// The channel that was the last to get a turn for catching up.
     pub(super) last_turn: Option<ChannelId>,
     /// Whether a task will send its next parts of presence lists.
@@ -103,7 +102,6 @@ impl Client {
             socketcluster: None,
             unsent: Unsent::default(),
             wants_strict_keys: false,
-            has_strict_keys: false,
             last_turn: None,
             awaits_presence_turn: false,
             timer: None,
@@ -143,7 +141,7 @@ impl Client {
             client: self.info.sender.client.to_string(),
             user: identity.map(|identity| &**identity.user()),
             expires: identity.map(|identity| identity.expires()),
-            keys: self.has_strict_keys.then_some("strict"),
+            keys: self.wants_strict_keys.then_some("strict"),
         }
     }
 }

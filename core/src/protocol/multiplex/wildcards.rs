@@ -121,9 +121,6 @@ impl Session<'_, '_> {
         let detail = match refusal {
             WildcardRefusal::MemoryExhausted => return self.io.memory_exhausted(),
             WildcardRefusal::TooManyPatterns => "The node has reached its limit of 100,000 distinct wildcards.",
-            WildcardRefusal::OlderNode => {
-                "A node of the cluster runs an older version without wildcards. Retry after all nodes have been upgraded."
-            }
         };
         Problem::unavailable(detail, RETRY_AFTER)
     }

@@ -23,7 +23,7 @@ use crate::api::operator::{
     self, ConnectionOrder, ListParameters, OperatorCall, ROWS_MAX, RowFilter, client_number, parse_level,
 };
 use crate::api::problem::Problem;
-use crate::api::{self, RETRY_AFTER, presence_state};
+use crate::api::{self, presence_state};
 use crate::auth::account::Account;
 use crate::auth::admission::Credentials;
 use crate::base::error_code::ErrorCode;
@@ -136,11 +136,6 @@ fn state_operation(io: &mut Io, request: &HttpRequest, client: ClientId) -> Resu
     {
         verify_api_token(&auth.token, request.head, request.body)?;
     }
-    if !io.broker.supports_presence_state() {
-        let detail = "A node of the cluster runs an older version without presence state. Retry after all nodes have been \
-                      upgraded.";
-        return Err(Problem::unavailable(detail, RETRY_AFTER));
-    }
     Ok(Operation::SetState {
         client: client_number(client),
         token,
@@ -249,10 +244,6 @@ impl Operations {
             require_api_token(io.cx.config, request)?;
         }
         let query = new_query(io, request, call)?;
-        if !io.broker.supports_apps() {
-            let detail = "A node of the cluster runs an older version. Retry after all nodes have been upgraded.";
-            return Err(Problem::unavailable(detail, RETRY_AFTER));
-        }
         let user = if query.operation.is_by_user() { io.user_of(request.head) } else { None };
         io.note_user(request.conn(), user.clone());
         self.queries.start(io, request.stream, user.map(Account::User), query)?;

@@ -33,7 +33,7 @@ use crate::codec::frame;
 use crate::codec::http::RequestHead;
 use crate::model::presence::Member;
 use crate::peer_message::Unicast;
-use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast, RoomView, Rooms};
+use crate::peer_message::ephemeral::{EphemeralUnicast, RoomView, Rooms};
 use crate::protocol::io::Io;
 use crate::protocol::request::HttpRequest;
 use crate::settings::{Config, PusherApp};
@@ -321,7 +321,7 @@ impl Pusher {
             PusherOperation::Terminate(user) => {
                 let user = user_key(app, &user);
                 self.terminate_everywhere(io, user);
-                // Nodes of every version answer this query, and each shard receives it after the order to terminate.
+                // Each shard receives this query after the order to terminate.
                 (Subject::Users(user), Shape::Empty)
             }
         };
@@ -329,8 +329,6 @@ impl Pusher {
     }
 
     fn terminate_everywhere(&mut self, io: &mut Io, user: ChannelId) {
-        // Older nodes understand only this message, which reaches the subscribers of the user's channel.
-        io.broker.broadcast(&mut io.cx, None, user, &EphemeralBroadcast::Terminate);
         self.terminate_user(io, user);
         for shard in other_shards(io.broker) {
             io.broker.unicast(&mut io.cx, None, shard, Unicast::TerminateUser(user));

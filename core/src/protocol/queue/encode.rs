@@ -6,8 +6,8 @@ use ::http::StatusCode;
 use bytes::{BufMut, BytesMut};
 use serde_json::{Value, json};
 use wrs_storage::protocol::{
-    Blob, Cursor, DeadLetter, DeadReason, Ending, Execution, LastRun, ListPosition, RunState, Task, TaskInfo, TaskList,
-    TaskResult, TaskStatus,
+    Blob, Cursor, DeadReason, Ending, Execution, LastRun, ListPosition, RunState, Task, TaskInfo, TaskList, TaskResult,
+    TaskStatus,
 };
 
 use crate::api::Response;
@@ -111,13 +111,6 @@ fn put_info(out: &mut BytesMut, task: &TaskInfo, now: u64) {
     put_message(out, task.cursor, task.time, &task.frame);
 }
 
-/// For a cluster with a node that knows neither groups nor errors.
-fn put_dead_letter(out: &mut BytesMut, letter: &DeadLetter) {
-    let reason = reason_text(letter.reason);
-    put(out, format_args!(r#"{{"reason":"{reason}","attempts":{},"#, letter.attempts));
-    put_message(out, letter.cursor, letter.time, &letter.frame);
-}
-
 /// Returns an object with `message` and `data`, without its closing brace.
 fn list<T>(message: &str, items: &[T], put_item: impl Fn(&mut BytesMut, &T)) -> BytesMut {
     let mut out = BytesMut::new();
@@ -188,15 +181,6 @@ pub(super) fn schedules(schedules: &Schedules, last_runs: &[LastRun], now: u64) 
         row
     });
     Response::data("Success: the schedules.", &rows.collect::<Value>())
-}
-
-pub(super) fn dead_letters(letters: &[DeadLetter], more: bool) -> Response {
-    let mut out = list("Success: the dead letters.", letters, put_dead_letter);
-    match letters.last().filter(|_| more) {
-        Some(last) => put(&mut out, format_args!(r#","next":"{}"}}"#, task_cursor(last.cursor))),
-        None => out.put_slice(br#","next":null}"#),
-    }
-    Response::json(StatusCode::OK, out)
 }
 
 /// Encodes a list of tasks. The list repeats the `group`, by which a client sees that this version applies that filter.

@@ -17,12 +17,12 @@ mod workers;
 use std::time::Duration;
 
 use ::http::StatusCode;
-use wrs_storage::protocol::{Failure, Operation};
+use wrs_storage::protocol::Operation;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
 use super::parked::ParkedRequests;
-use super::request::{HttpRequest, LEFT_CLUSTER, require_tasks};
+use super::request::{HttpRequest, LEFT_CLUSTER};
 use crate::api::Response;
 use crate::api::parameters::switch;
 use crate::api::problem::Problem;
@@ -54,25 +54,12 @@ fn not_confirmed() -> Problem {
     Problem::new(StatusCode::GATEWAY_TIMEOUT, detail).coded(ErrorCode::NotConfirmed)
 }
 
-/// Adds the time to a nack, or removes what some node does not support. Any other command stays as it is.
-fn complete_nack(broker: &Broker, command: Operation) -> Operation {
-    let Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure } = command else { return command };
-    match error {
-        _ if broker.supports_controls() => {
-            let failure = Failure { time: Some(broker.millis()).filter(|time| *time > 0), ..failure };
-            Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure }
-        }
-        Some(error) if broker.supports_tasks() => Operation::NackWithError { lease, delay_ms, is_dead, error },
-        _ => Operation::Nack { lease, delay_ms, is_dead },
+/// Adds the time to a nack. Any other command stays as it is.
+fn complete_nack(broker: &Broker, mut command: Operation) -> Operation {
+    if let Operation::NackWithFailure { failure, .. } = &mut command {
+        failure.time = Some(broker.millis()).filter(|time| *time > 0);
     }
-}
-
-/// Returns a worker's command in a form that every node supports.
-fn supported(broker: &Broker, command: Operation) -> Result<Operation, Problem> {
-    match command {
-        Operation::GiveBack { .. } => require_tasks(broker, "the release of tasks").map(|()| command),
-        command => Ok(complete_nack(broker, command)),
-    }
+    command
 }
 
 /// What a WebSocket on a queue is.
@@ -134,7 +121,7 @@ impl Queues {
         self.requests.serve(io, parked, request, call)
     }
 
-    pub(super) fn list_schedules(&mut self, io: &mut Io, request: &HttpRequest) -> Result<Option<Response>, Problem> {
+    pub(super) fn list_schedules(&mut self, io: &mut Io, request: &HttpRequest) -> Option<Response> {
         self.requests.list_schedules(io, request)
     }
 

@@ -8,8 +8,8 @@ use ::http::Method;
 use serde_json::json;
 use wrs_storage::protocol::{Execution, Failure, Operation, Refusal, TaskInfo, TaskList, Written};
 
-use super::acks::{Acks, Step, StorageRequests};
-use super::{CONFIRM_TIMEOUT, encode, not_confirmed, supported, tag};
+use super::acks::Acks;
+use super::{CONFIRM_TIMEOUT, complete_nack, encode, not_confirmed, tag};
 use crate::api::problem::Problem;
 use crate::api::queue::{QueueAction, QueueCall, QueueRequest, dead_position};
 use crate::api::{Response, Warnings, is_guarded, task_results};
@@ -22,9 +22,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{
-    HttpRequest, authenticate, is_queue, needs_upgrade, require_api_token, require_controls, require_tasks,
-};
+use crate::protocol::request::{HttpRequest, authenticate, is_queue, require_api_token};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::users::schedules::Schedules;
@@ -140,33 +138,25 @@ fn log_unfinished(io: &mut Io, channel: ChannelId, count: u64, why: &str) {
     io.cx.out.log(Event::StorageWarning { message });
 }
 
-/// Returns the first requests to the store. With an `owner`, the client may only see that user's tasks.
-fn plan(
-    io: &Io,
-    queue: ChannelId,
-    wanted: QueueRequest,
-    owner: Option<Arc<str>>,
-) -> Result<(Purpose, StorageRequests), Problem> {
+/// Returns the first request to the store. With an `owner`, the client may only see that user's tasks.
+fn plan(io: &Io, queue: ChannelId, wanted: QueueRequest, owner: Option<Arc<str>>) -> (Purpose, StorageRequest) {
     let list_tasks = |list, group: Option<String>, after, limit| {
         (
             Purpose::List { list, group: group.clone(), limit, steps: 1 },
             StorageRequest::ListTasks { list, group, after, limit },
         )
     };
-    let (purpose, request) = match wanted {
+    match wanted {
         QueueRequest::Lease { limit, lease_ms, wait, acks: Some(leases), details } => {
-            let mut acks = Box::new(Acks::new(leases, limit, lease_ms, io.broker.active_keep_ms(queue)));
-            let requests = acks.start(io.broker.supports_controls(), !wait.is_zero(), details);
-            return Ok((Purpose::Acks(acks), requests));
+            let acks = Box::new(Acks::new(leases, io.broker.active_keep_ms(queue)));
+            let request = acks.request(limit, lease_ms, !wait.is_zero(), details);
+            (Purpose::Acks(acks), request)
         }
         QueueRequest::Lease { limit, lease_ms, wait, acks: None, details } => (
             Purpose::Single(""),
             StorageRequest::Take { limit, lease_ms, waits: !wait.is_zero(), worker: details.worker },
         ),
-        QueueRequest::ListDead { after, limit } if io.broker.supports_tasks() => {
-            list_tasks(TaskList::Dead, None, after.map(dead_position), limit)
-        }
-        QueueRequest::ListDead { after, limit } => (Purpose::Single(""), StorageRequest::ListDead { after, limit }),
+        QueueRequest::ListDead { after, limit } => list_tasks(TaskList::Dead, None, after.map(dead_position), limit),
         QueueRequest::ListTasks { list, group, after, limit } => list_tasks(list, group, after, limit),
         QueueRequest::GetTask(task) => (Purpose::Task { owner, cancels: false }, StorageRequest::GetTask(task)),
         QueueRequest::GetTaskOrRecord(task) => {
@@ -182,13 +172,12 @@ fn plan(
                 Operation::CancelAll(..) | Operation::CancelGroup(..) | Operation::RetryGroup(..) => {
                     Purpose::Steps(Box::new(operation.clone()), 0)
                 }
-                Operation::Retry(None) if io.broker.supports_group_filters() => Purpose::RetryAll,
+                Operation::Retry(None) => Purpose::RetryAll,
                 _ => Purpose::Single(success(&operation)),
             };
-            (purpose, StorageRequest::Write(supported(io.broker, operation)?))
+            (purpose, StorageRequest::Write(complete_nack(io.broker, operation)))
         }
-    };
-    Ok((purpose, [request].into()))
+    }
 }
 
 impl Requests {
@@ -226,12 +215,8 @@ impl Requests {
         if matches!(&wanted, QueueRequest::Lease { acks: Some(acks), .. } if !acks.is_empty()) {
             check_ack_rule(io, request, &principal, &channel)?;
         }
-        match action {
-            QueueAction::Lease => request.check_waiting_request(&io.cx)?,
-            QueueAction::Pause | QueueAction::Resume | QueueAction::Run(_) => {
-                require_controls(io.broker, "this route")?
-            }
-            _ => {}
+        if action == QueueAction::Lease {
+            request.check_waiting_request(&io.cx)?;
         }
         let grant = match access {
             Access::Granted(grant) => grant,
@@ -253,12 +238,6 @@ impl Requests {
         if !is_queue(io.broker, channel) {
             return Err(Problem::needs_queue());
         }
-        if action.is_new() {
-            require_tasks(io.broker, "this route")?;
-        }
-        if wanted.selects_group() && !io.broker.supports_group_filters() {
-            return Err(needs_upgrade("the filter \"group\""));
-        }
         if wanted.has_results() && io.broker.active_keep_ms(channel).is_none() {
             warnings.push(task_results::NOT_KEPT.to_owned());
             io.broker.metrics_mut().increase(Counter::TaskResultsDropped, 1);
@@ -271,16 +250,14 @@ impl Requests {
             }
             _ => Duration::ZERO,
         };
-        let (purpose, requests) = plan(io, channel, wanted, owner)?;
+        let (purpose, first) = plan(io, channel, wanted, owner);
         if !action.is_management() {
             io.broker.record_use(&mut io.cx, channel);
         }
         io.note_user(conn, grant.identity().map(|identity| identity.user().clone()));
         let key = self.defer(io, request, channel, purpose, wait);
         io.broker.watch_channel(&mut io.cx, channel);
-        for request in requests {
-            io.broker.storage_request(&mut io.cx, tag(key), channel, request);
-        }
+        io.broker.storage_request(&mut io.cx, tag(key), channel, first);
         Ok(())
     }
 
@@ -303,14 +280,11 @@ impl Requests {
     }
 
     /// Serves `GET /schedules`. Only the storage knows the last runs.
-    pub(super) fn list_schedules(&mut self, io: &mut Io, request: &HttpRequest) -> Result<Option<Response>, Problem> {
+    pub(super) fn list_schedules(&mut self, io: &mut Io, request: &HttpRequest) -> Option<Response> {
         let schedules = io.broker.schedules().clone();
-        if !schedules.is_empty() {
-            require_controls(io.broker, "schedules")?;
-        }
         let find = |name| io.broker.catalogue().find(name).filter(|queue| is_queue(io.broker, *queue));
         if schedules.is_empty() || !io.broker.has_storage() {
-            return Ok(Some(encode::schedules(&schedules, &[], io.broker.millis())));
+            return Some(encode::schedules(&schedules, &[], io.broker.millis()));
         }
         let rows = schedules
             .iter()
@@ -318,7 +292,7 @@ impl Requests {
             .collect();
         let key = self.defer(io, request, ChannelId::NONE, Purpose::Schedules(schedules), Duration::ZERO);
         io.broker.request_last_runs(&mut io.cx, tag(key), rows);
-        Ok(None)
+        None
     }
 
     pub(super) fn on_response(&mut self, io: &mut Io, key: Key, response: StorageResponse) {
@@ -335,14 +309,9 @@ impl Requests {
             io.broker.metrics_mut().messages_out(tasks.len() as u64, 0);
         }
         let response = match (purpose, response) {
-            (Purpose::Acks(mut acks), response) => match acks.on_response(response) {
-                Step::Continue(Some(request)) => return continue_with(io, Purpose::Acks(acks), request),
-                Step::Continue(None) => {
-                    self.pending.insert(key, Pending { conn, waits: false, channel, purpose: Purpose::Acks(acks) });
-                    return;
-                }
-                Step::Done(response) => response.inspect_err(|_| io.broker.end_storage_requests(&mut io.cx, tag(key))),
-            },
+            (Purpose::Acks(acks), response) => {
+                acks.on_response(response).inspect_err(|_| io.broker.end_storage_requests(&mut io.cx, tag(key)))
+            }
             (Purpose::Schedules(schedules), StorageResponse::LastRuns(runs)) => {
                 Ok(encode::schedules(&schedules, &runs, now))
             }
@@ -355,7 +324,6 @@ impl Requests {
             (Purpose::Sweep(_), StorageResponse::Failed(StorageError::Unavailable)) => Err(not_confirmed()),
             (_, StorageResponse::Failed(error)) => Err(Problem::storage(error)),
             (_, StorageResponse::Tasks(tasks)) => Ok(encode::tasks(&tasks, io.broker.active_keep_ms(channel))),
-            (_, StorageResponse::DeadLetters { letters, more }) => Ok(encode::dead_letters(&letters, more)),
             (Purpose::List { list, group, limit, steps }, StorageResponse::Listed { tasks, next }) => {
                 let may_continue = list != TaskList::Finished || steps < RECORD_SEARCH_STEPS_MAX;
                 // The store has examined only tasks of other groups so far.

@@ -20,7 +20,7 @@ use crate::codec::meta::MetaRef;
 use crate::model::refusal::PublishError;
 use crate::model::storage::{StorageRequest, StorageResponse};
 use crate::protocol::io::{AdapterTimer, Io};
-use crate::protocol::request::{is_queue, require_controls};
+use crate::protocol::request::is_queue;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::users::schedules::{Schedule, Schedules};
@@ -48,23 +48,12 @@ struct Progress {
     refused: Option<Offer>,
     /// The missed runs up to this time have been reported.
     reported: u64,
-    /// Whether the offers have storage format 5. The earlier format does not store the next due time.
-    has_format_5: bool,
 }
 
 impl Progress {
     fn new(schedule: Arc<Schedule>, now: u64) -> Self {
         let offerer = Offerer::new(schedule.definition(), now);
-        Progress {
-            schedule,
-            offerer,
-            period: 0..0,
-            request: None,
-            retry_at: Time::ZERO,
-            refused: None,
-            reported: 0,
-            has_format_5: false,
-        }
+        Progress { schedule, offerer, period: 0..0, request: None, retry_at: Time::ZERO, refused: None, reported: 0 }
     }
 
     fn abandon(&mut self, io: &mut Io, requests: &mut BoxedMap<Key, String>) {
@@ -80,10 +69,6 @@ impl Progress {
             return;
         }
         self.abandon(io, requests);
-        if !self.has_format_5 && io.broker.supports_format_5() {
-            self.has_format_5 = true;
-            self.offerer.offer_again();
-        }
         let (now, timetable) = (io.broker.millis(), &self.schedule.timetable);
         if !self.period.contains(&now) {
             self.period = timetable.latest(now).unwrap_or(0)..timetable.next(now).unwrap_or(u64::MAX);
@@ -109,7 +94,6 @@ impl Progress {
     }
 
     fn send(&self, io: &mut Io, offer: RunOffer) -> Result<Key, Problem> {
-        require_controls(io.broker, "schedules")?;
         let (key, schedule) = (io.broker.next_key(&mut io.cx), &self.schedule);
         let Some(queue) = io.broker.catalogue().find(schedule.queue.as_str()).filter(|id| !io.broker.is_fenced(*id))
         else {

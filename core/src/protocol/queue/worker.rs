@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use wrs_storage::protocol::{Lease, Operation, Task};
 
-use super::{CONFIRM_TIMEOUT, ID, encode, not_confirmed, supported, tag};
+use super::{CONFIRM_TIMEOUT, ID, complete_nack, encode, not_confirmed, tag};
 use crate::api::problem::Problem;
 use crate::api::queue::WorkerOptions;
 use crate::auth::grant::Grant;
@@ -184,18 +184,7 @@ impl Worker {
 
     pub(super) fn execute(&mut self, io: &mut Io, index: &mut RequestIndex, command: Operation) {
         let deadline = io.cx.now + CONFIRM_TIMEOUT;
-        let command = match supported(io.broker, command) {
-            Ok(command) => command,
-            Err(problem) => {
-                let request = io.broker.next_key(&mut io.cx);
-                return self.commands.push_back(Command {
-                    request,
-                    deadline,
-                    bytes: 0,
-                    result: Some(Err(Box::new(problem))),
-                });
-            }
-        };
+        let command = complete_nack(io.broker, command);
         match command.lease() {
             Some(lease) if !matches!(command, Operation::Extend { .. }) => _ = self.leases.remove(&lease),
             _ => io.broker.record_use(&mut io.cx, self.grant.channel()),

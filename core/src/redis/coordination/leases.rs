@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::old_relays::OldRelays;
 use super::relay_limits::RelayLimits;
 use super::shard_watch::ShardWatch;
 use crate::base::id::{NodeSession, ShardId};
@@ -18,6 +17,7 @@ use crate::redis::state::context::Context;
 use crate::redis::wire::retentions::NamespaceLimits;
 use crate::redis::wire::scripts::{Call, REVOCATIONS_TAG as TAG, Reply, Script};
 use crate::settings::PROTOCOL;
+use crate::settings::PROTOCOL_MIN;
 use crate::telemetry::event::Event;
 
 static LEASES: Script = Script::new(concat!(
@@ -66,7 +66,8 @@ pub(in crate::redis) struct Renewal {
     replication_id: Bytes,
     is_new: bool,
     delivers_webhooks: bool,
-    old_relays: OldRelays,
+    /// Whether the last renewal has listed a relay that is too old to run beside this one.
+    has_old_relay: bool,
     limits: RelayLimits,
     shards: ShardWatch,
 }
@@ -161,18 +162,8 @@ impl Renewal {
     }
 
     fn on_renewed(&mut self, cx: &mut Context, own: NodeSession, sent: Sent, reply: &Reply) -> Option<()> {
-        let [
-            joined,
-            counts_absence,
-            old_nodes,
-            replication_id,
-            live,
-            stopped,
-            version,
-            without_webhooks,
-            limits,
-            millis,
-        ] = reply.items()?
+        let [joined, counts_absence, replication_id, live, stopped, version, without_webhooks, limits, millis] =
+            reply.items()?
         else {
             return None;
         };
@@ -191,8 +182,6 @@ impl Renewal {
             without_webhooks: decode_sessions(without_webhooks)?,
             was_evicted: cx.leases.own() == Some(own) && has_rejoined,
             counts_absence: counts_absence.number()? == 1,
-            has_old_nodes: old_nodes.number()? > 0,
-            lowest_version: version.number()?.try_into().ok()?,
         };
         if reading.was_evicted {
             cx.reports.add(Event::EngineLeaseLost);
@@ -200,12 +189,15 @@ impl Renewal {
 
         let limits = limits.items()?;
         let millis = millis.number()?;
+        let has_old_relay = version.number()? < PROTOCOL_MIN.into();
         let listed = reading.live.len();
         cx.leases = cx.leases.next(reading);
         let are_all_listed = cx.leases.nodes().len() == listed;
         self.limits.on_renewed(cx, limits, sent.digest, are_all_listed, millis);
         cx.late_feeds.on_joined(joined);
-        self.old_relays.review(cx);
+        if !std::mem::replace(&mut self.has_old_relay, has_old_relay) && has_old_relay {
+            cx.reports.add(Event::EngineOldRelay);
+        }
 
         self.joined = joined;
         self.replication_id = replication_id.clone();
@@ -242,8 +234,7 @@ impl Part for Renewal {
             }
             Job::Remove(session) => (session, "stop"),
         };
-        let revocations = cx.scripts.key(TAG);
-        let mut call = LEASES.call(&[&format!("{revocations}:nodes"), &revocations, &topic_for_all(cx)]);
+        let mut call = LEASES.call(&[&format!("{}:nodes", cx.scripts.key(TAG))]);
         call.add([session.to_string(), LEASE.as_millis().to_string(), operation.to_owned(), PROTOCOL.to_string()]);
         call.add([u8::from(self.delivers_webhooks)]);
         call.add([format!("{digest:x}"), self.limits.for_lease(cx)]);

@@ -2,7 +2,7 @@
 //!
 //! | Modules | Contents |
 //! |---|---|
-//! | `leases`, `shard_watch`, `old_relays` | which nodes are alive, whether this one's shards run, and warnings about older nodes |
+//! | `leases`, `shard_watch` | which nodes are alive, and whether this one's shards run |
 //! | `relay_limits` | the history limits of the other relays |
 //! | `relay_requests`, `deletion_fences` | requests between relays, and their order relative to messages |
 //! | `revocations`, `revocation_list` | the engine's revocations, and this node's copy |
@@ -10,7 +10,6 @@
 
 pub(super) mod deletion_fences;
 pub(super) mod leases;
-pub(super) mod old_relays;
 pub(super) mod relay_limits;
 pub(super) mod relay_requests;
 pub(super) mod revocation_list;

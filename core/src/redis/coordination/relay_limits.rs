@@ -1,7 +1,6 @@
 //! Learns the history limits of the other relays from their leases, and logs when they differ from this relay's.
 //!
-//! Every lease has a digest of its relay's limits. While the digests differ, leases also carry the limits themselves. Those of 0.6.0
-//! never do, so their limits are known only if a later relay has had the same digest. Earlier versions have no digest.
+//! Every lease has a digest of its relay's limits. While the digests differ, leases also carry the limits themselves.
 
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ const WARNING_DELAY: Duration = Duration::from_secs(2);
 /// The most differences in one log line.
 const DIFFERENCES_SHOWN_MAX: usize = 8;
 
-/// Joins each namespace's name, size, bytes and ttl. The result has no space, so released relays skip it in a lease.
+/// Joins each namespace's name, size, bytes and ttl. The result has no space, because spaces separate the parts of a lease.
 fn encode(namespaces: &NamespaceLimits) -> String {
     let encode = |(name, Retention { size, bytes, ttl_ms }): (&String, &Retention)| {
         format!("{name}{SEPARATOR}{size}{SEPARATOR}{bytes}{SEPARATOR}{ttl_ms},")
@@ -89,11 +88,9 @@ impl RelayLimits {
         let retentions = cx.scripts.retentions_mut();
         let mut known = self.others.take().unwrap_or_default();
         let mut others = BoxedMap::new();
-        let mut have_all_digests = true;
         for pair in listed.chunks(2) {
             let text = |index: usize| pair.get(index).and_then(Reply::text);
             let Some(digest) = text(0).and_then(|digits| u64::from_str_radix(digits, 16).ok()) else {
-                have_all_digests = false;
                 continue;
             };
             let limits = known
@@ -104,7 +101,7 @@ impl RelayLimits {
             others.insert(digest, limits);
         }
 
-        let has_unknown = !have_all_digests || others.values().any(Option::is_none) || cx.leases.has_old_nodes();
+        let has_unknown = others.values().any(Option::is_none);
         if has_unknown || !are_all_listed {
             // A trim by the known limits could remove messages that another relay still serves.
             retentions.forget_others();
@@ -125,7 +122,7 @@ impl RelayLimits {
             .take(DIFFERENCES_SHOWN_MAX)
             .collect();
         if has_unknown {
-            found.push("an older relay has unknown limits, so only publishes remove messages".to_owned());
+            found.push("another relay has unknown limits, so only publishes remove messages".to_owned());
         }
         if found.is_empty() {
             self.differs_since = None;

@@ -297,7 +297,7 @@ impl Part for Requests {
     }
 
     fn tick(&mut self, cx: &mut Context) {
-        // A node that subscribes to the revocations and not to this topic counts as one of 0.4.0.
+        // Relays of 0.10 take a subscriber of the revocations that lacks this topic for a relay without a lease.
         self.port.listen(cx, &topic_for_all(cx));
         self.release_deletions(cx);
         let now = cx.now;

@@ -31,7 +31,6 @@ static DEFINE: Script = Script::new(concat!("#!lua flags=allow-oom\n", include_s
 const WRITTEN: u64 = 0;
 const CHANGED_MEANWHILE: u64 = 1;
 const FULL: u64 = 2;
-const OLD_NODE: u64 = 3;
 /// The most entries in one call.
 const STEP_ENTRIES: usize = 32;
 /// How many deletions are remembered. A node that has missed an older one can write its definition back.
@@ -100,7 +99,6 @@ fn prepare(cx: &Context, Define { name, edit, .. }: &Define) -> Result<(Call, Ou
     let mut call = start_call(cx, "change");
     call.add([name.as_str(), &known.revision.to_string(), list::kind_of(&new), &kind_max.to_string()]);
     call.add_bytes(body);
-    call.add([cx.scripts.key(TAG)]);
     Ok((call, outcome, known.feed_key().filter(|_| new.feed.is_none())))
 }
 
@@ -268,7 +266,6 @@ impl DefinitionSync {
                 return self.changes.push_front(change);
             }
             (Some(FULL), _) => Ok(Outcome::Full),
-            (Some(OLD_NODE), _) => Err(DefinitionError::OldNode),
             (Some(CHANGED_MEANWHILE), _) | (_, Err(Failure::Unavailable | Failure::Refused(_))) => {
                 Err(DefinitionError::Unavailable)
             }

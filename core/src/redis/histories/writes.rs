@@ -9,7 +9,6 @@ use wrs_storage::protocol::Cursor;
 use super::memory_shares::{self, MemoryShares};
 use super::subscriptions::Subscriptions;
 use crate::base::name::ChannelName;
-use crate::base::versions::RECORDS_SINCE;
 use crate::codec::batch_keys::BatchKeys;
 use crate::codec::frame;
 use crate::model::storage::StorageError;
@@ -135,12 +134,7 @@ impl Writes {
             if !cx.definitions.is_feed(&name) {
                 keys.extend(cx.scripts.wildcard_keys(&name));
             }
-            let call = cx.scripts.append(
-                &newest.request.history,
-                keys,
-                !cx.leases.all_support(RECORDS_SINCE),
-                appends.iter().map(|append| &append.request),
-            );
+            let call = cx.scripts.append(&newest.request.history, keys, appends.iter().map(|append| &append.request));
             pipeline.add(call, route.asks());
             sent.push(SentAppends { name, route, appends });
         }

@@ -1,8 +1,8 @@
 -- Changes the hash of definitions, and notifies the relays. A channel's value is "REVISION KIND BODY". The revision is the engine's
 -- time of the change in milliseconds, and the kind is "feed", "webhooks" or "deleted". A second hash repeats the values without
 -- their bodies, so that counting them is cheap.
--- A change returns WRITTEN or CHANGED_MEANWHILE with the stored value, or FULL, or OLD_NODE.
-local WRITTEN, CHANGED_MEANWHILE, FULL, OLD_NODE = 0, 1, 2, 3
+-- A change returns WRITTEN or CHANGED_MEANWHILE with the stored value, or FULL.
+local WRITTEN, CHANGED_MEANWHILE, FULL = 0, 1, 2
 local key, kinds, operation, deletions_max = KEYS[1], KEYS[2], ARGV[1], tonumber(ARGV[2])
 if not redis.acl_check_cmd('SPUBLISH', key, '') then
   return redis.error_reply('WRS the user may not run SPUBLISH on the channel')
@@ -56,7 +56,7 @@ if operation == 'restore' then
   return 1
 end
 
-local name, base, kind, kind_max, body, revocations = ARGV[3], tonumber(ARGV[4]), ARGV[5], tonumber(ARGV[6]), ARGV[7], ARGV[8]
+local name, base, kind, kind_max, body = ARGV[3], tonumber(ARGV[4]), ARGV[5], tonumber(ARGV[6]), ARGV[7]
 local stored = redis.call('HGET', key, name)
 local revision, stored_kind = parse(stored)
 if revision > base then
@@ -64,14 +64,8 @@ if revision > base then
 end
 if kind == 'feed' and stored_kind ~= kind then
   -- Without HSETNX, every publish to a source would fail.
-  if not (redis.acl_check_cmd('HSETNX', key, '', '') and redis.acl_check_cmd('UNLINK', key)
-      and redis.acl_check_cmd('PUBSUB', 'SHARDNUMSUB', key)) then
-    return redis.error_reply('WRS a feed needs a user who may run HSETNX, UNLINK and PUBSUB SHARDNUMSUB')
-  end
-  -- Nodes of all versions subscribe to the revocations.
-  local subscribers = redis.call('PUBSUB', 'SHARDNUMSUB', revocations, key)
-  if subscribers[2] > subscribers[4] then
-    return {OLD_NODE}
+  if not (redis.acl_check_cmd('HSETNX', key, '', '') and redis.acl_check_cmd('UNLINK', key)) then
+    return redis.error_reply('WRS a feed needs a user who may run HSETNX and UNLINK')
   end
 end
 if kind ~= 'deleted' and stored_kind ~= kind and #list(kind) >= kind_max then

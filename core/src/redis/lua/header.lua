@@ -5,7 +5,7 @@
 -- so the history starts a generation: it gets a new log id, and its offsets continue.
 --
 -- The header then ends with a lineage: a space, the process that has started the generation, and the log id and last offset of each
--- earlier one, oldest first. Older relays take that for another replication id, so they reset the history and drop the lineage.
+-- earlier one, oldest first.
 local HEADER, GENERATION, GENERATIONS_AT = '>dddddB', '>dd', 14
 
 -- A log id that every call computes alike, so that a read can use it without storing it. `salt` is the replication id by default.

@@ -1,8 +1,8 @@
 -- Part of the append script: idempotency keys and the records of publishers, by the rules of `strict_keys.rs` in the storage crate.
 --
 -- Each is a string that expires. It has the history's creation id, a key's offset or a record's floor, and the times of its last use
--- and of its listing. A record continues with its runs, in the order of their offsets: sequence, count and offset. Older relays write
--- only the first two numbers.
+-- and of its listing. A record continues with its runs, in the order of their offsets: sequence, count and offset. A value from an earlier
+-- release has only the first two numbers.
 --
 -- Each kind has a list that limits its number. A listing has its time, the latest use of anything that has been evicted (only in the
 -- first listing), and the end of the name. A record is listed again at most once a minute, and a replaced listing is skipped.

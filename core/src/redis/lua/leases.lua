@@ -3,10 +3,10 @@
 -- times, and ignores what is between them. Times are the engine's, in milliseconds. The digest is that of the node's retention limits.
 -- The limits are stored only while digests differ, and by one node for each digest (`relay_limits.rs`).
 -- The empty field is "SINCE REPLICATION_ID": absence counts once a whole lease has passed since then.
--- Returns when the node has joined, whether absence counts, the number of connected nodes without leases (0.4.0), the replication
+-- Returns when the node has joined, whether absence counts, the replication
 -- id, and the live and the stopped nodes, each as one string, the lowest protocol version of the live nodes, and those of
 -- them that deliver no webhooks. Then follow the digests of the other live nodes, each with its limits, and the time. Both can be ''.
-local key, revocations, all_nodes = KEYS[1], KEYS[2], KEYS[3]
+local key = KEYS[1]
 local node, lease, stops, version = ARGV[1], tonumber(ARGV[2]), ARGV[3] == 'stop', ARGV[4]
 local own_flags = ARGV[5] == '1' and '' or ' nohooks'
 local digest, own_limits = ARGV[6], ARGV[7]
@@ -69,17 +69,11 @@ local stored_limits = own_limits ~= '' and (limits[digest] or '') == '' and ' l'
 local own_field = string.format('%.0f v%s%s r%s%s %.0f', now, version, own_flags, digest, stored_limits, joined)
 redis.call('HSET', key, node, own_field, '', string.format('%.0f %s', since, replication_id))
 
-local old_nodes = 0
-local is_known, is_allowed = pcall(redis.acl_check_cmd, 'PUBSUB', 'SHARDNUMSUB', revocations)
-if is_known and is_allowed then
-  local counts = redis.pcall('PUBSUB', 'SHARDNUMSUB', revocations, all_nodes)
-  old_nodes = counts.err and 0 or math.max(0, counts[2] - counts[4])
-end
 local other_limits = {}
 for index, other_digest in ipairs(digests) do
   other_limits[2 * index - 1], other_limits[2 * index] = other_digest, limits[other_digest]
 end
 return {
-  joined, counts_absence and 1 or 0, old_nodes, replication_id, table.concat(live), table.concat(stopped), lowest_version,
+  joined, counts_absence and 1 or 0, replication_id, table.concat(live), table.concat(stopped), lowest_version,
   table.concat(without_hooks), other_limits, now,
 }

@@ -23,14 +23,14 @@ local calls = {
 }
 local further_calls = {
   {'HSETNX', key, '', ''}, {'HGETALL', key}, {'UNLINK', key}, {'ZADD', key, '0', ''}, {'ZRANGE', key, '0', '0'}, {'ZREM', key, ''},
-  {'ZREMRANGEBYLEX', key, '-', '+'}, {'PUBSUB', 'SHARDNUMSUB', key}, {'RENAME', key, key}, {'SCAN', '0'},
+  {'ZREMRANGEBYLEX', key, '-', '+'}, {'RENAME', key, key}, {'SCAN', '0'},
 }
 local function denied(list)
   local names = {}
   for _, call in ipairs(list) do
     local is_known, is_allowed = pcall(redis.acl_check_cmd, unpack(call))
     if not (is_known and is_allowed) then
-      names[#names + 1] = call[1] == 'PUBSUB' and 'PUBSUB|SHARDNUMSUB' or call[1]
+      names[#names + 1] = call[1]
     end
   end
   return table.concat(names, ', ')

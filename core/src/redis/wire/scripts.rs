@@ -419,12 +419,11 @@ impl Scripts {
     }
 
     /// A call that appends batches to a history. `further` are the hashes in which it gets a mark, and then its
-    /// [`Scripts::wildcard_keys`]. With `has_old_relays`, numbered keys are also stored in the form that those relays look up.
+    /// [`Scripts::wildcard_keys`].
     pub(in crate::redis) fn append<'a>(
         &mut self,
         history: &History,
         further: Vec<String>,
-        has_old_relays: bool,
         appends: impl Iterator<Item = &'a Append>,
     ) -> Call {
         let key = self.history_key(&history.name);
@@ -442,7 +441,6 @@ impl Scripts {
             let ordinary = match strict.as_ref().filter(|strict| strict.numbered.is_some()) {
                 _ if append.key.is_none() => OrdinaryKey::Unused,
                 None => OrdinaryKey::Stored,
-                Some(_) if has_old_relays => OrdinaryKey::Stored,
                 Some(strict) if strict.needs_key_lookup() => OrdinaryKey::LookedUp,
                 Some(_) => OrdinaryKey::Unused,
             };

@@ -230,7 +230,7 @@ events! {
     Warn "engine-lease-lost" EngineLeaseLost
     /// The engine has refused a call for several histories, so each gets its own from now on.
     Warn "engine-calls-split" EngineCallsSplit { reason: String }
-    /// A relay of an older version uses the same engine.
+    /// A relay that is too old to run beside this one uses the same engine.
     Warn "engine-old-relay" EngineOldRelay
     /// The history limits of another relay differ from this relay's, or are unknown.
     Warn "engine-limits-differ" EngineLimitsDiffer { differences: String }

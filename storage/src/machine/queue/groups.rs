@@ -104,15 +104,6 @@ impl Waiting {
     }
 }
 
-/// Returns a group's row for a backup. An older version would change the blocked index without updating the row's copy of it.
-pub(in crate::machine) fn exported_group(key: &[u8], value: &[u8]) -> Result<Box<[u8]>> {
-    let (GroupRow { active, waiting }, _) = rows::decode(key, value)?;
-    match waiting.replaceable {
-        None => rows::encode(key, &active, &[]),
-        replaceable => rows::encode(key, &(active, Some(Waiting { replaceable, ..Waiting::default() })), &[]),
-    }
-}
-
 impl GroupId {
     pub(super) fn replaceable(self, update: &Update) -> Result<Option<Replaceable>> {
         Ok(rows::get::<GroupRow>(update.map, &self.key(update, Table::Active))?.and_then(|row| row.waiting.replaceable))

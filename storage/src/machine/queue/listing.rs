@@ -154,7 +154,7 @@ impl TaskReader<'_> {
         Ok(if is_delayed { Position::Delayed { time, sequence } } else { Position::Ready { time, sequence } })
     }
 
-    /// Nothing points to the index row of a task that an older version has added, so this may read both indexes to their end.
+    /// Nothing points to the index row of a task that was added without a lease key, so this may read both indexes to their end.
     fn search_indexes(&self, offset: u64) -> Result<(u64, u64)> {
         for table in [Table::Delayed, Table::Ready] {
             let mut found = None;

@@ -18,7 +18,6 @@ mod waiting;
 
 pub(super) use dead::{Sweep, list_dead};
 pub(super) use errors::ErrorRoom;
-pub(super) use groups::exported_group;
 pub(super) use leases::Nack;
 pub(crate) use listing::Selection;
 pub(super) use listing::TaskReader;

@@ -25,8 +25,8 @@ impl Queue {
         let (Some(group), Some(identity)) = (group, identity) else { return Ok(None) };
         let Some(task) = group.replaceable(update)? else { return Ok(None) };
 
-        // An older version may have restored a backup, and added tasks without updating the group's row. That version also
-        // drops the totals, so the row is trusted only if its task is among the newest ones, which the totals have counted.
+        // Version 0.5 may have restored a backup, and added tasks without updating the group's row. It also
+        // dropped the totals, so the row is trusted only if its task is among the newest ones, which the totals have counted.
         let is_outdated = task.offset + self.controls.totals.added <= self.last;
         if is_outdated || task.identity != identity {
             return Ok(None);

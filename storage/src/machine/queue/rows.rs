@@ -30,7 +30,7 @@ pub(super) struct Body {
     pub(super) size: u32,
     /// Milliseconds since 1970.
     pub(super) time: u64,
-    /// Tasks that were added while a replica ran an older version have none.
+    /// Tasks that were added before the store had a lease key have none.
     #[serde(skip)]
     pub(super) long: Option<LongBody>,
 }

@@ -4,6 +4,7 @@ use super::Machine;
 use crate::machine::header::Content;
 use crate::machine::map::{Map, Result};
 use crate::machine::queue::NamedRow;
+use crate::machine::summary::FORMAT_5;
 use crate::protocol::{ChannelKey, LastRun, Operation, RunState};
 
 impl Machine {
@@ -12,8 +13,8 @@ impl Machine {
     pub(super) fn postpones_offer(&mut self, map: &mut dyn Map, operation: &Operation) -> Result<bool> {
         match operation {
             Operation::OfferRun(..) => Ok(!self.schedule_import.start(map)?),
-            // It was made before the last node was upgraded, and would only see its queue's row.
-            Operation::Replace(_, replacement) => Ok(replacement.offer.is_some() && self.has_format_5()),
+            // This kind of offer is from format 4, and would only see its queue's row.
+            Operation::Replace(_, replacement) => Ok(replacement.offer.is_some() && self.format >= FORMAT_5),
             _ => Ok(false),
         }
     }

@@ -79,17 +79,13 @@ fn a_task_of_a_short_group_costs_three_reads_and_no_scan_of_the_blocked_tasks() 
 }
 
 #[test]
-fn a_backup_has_an_old_format_unless_a_queue_has_a_pause_or_a_limit() {
+fn a_backup_keeps_the_pause_and_the_limits_of_a_queue() {
     let mut store = Store::new();
     store.apply(Some(Command::SetLeaseKey(LeaseKey([7; 32]))));
-    for (operation, format) in
-        [(replacement(None), 2), (Operation::Pause(QUEUE), 4), (Operation::Resume, 2), (hourly_limit(), 4)]
-    {
+    for operation in [replacement(None), Operation::Pause(QUEUE), Operation::Resume, hourly_limit()] {
         store.write(operation).unwrap();
-        let backup = store.backup();
-        assert_eq!(backup[&vec![1]][0], format);
-        let Store { machine, map, .. } = Store::restored(backup);
-        assert!(machine.has_format_4() && machine.has_lease_key());
+        let Store { machine, map, .. } = Store::restored(store.backup());
+        assert!(machine.format() == 4 && machine.has_lease_key());
         assert_eq!(machine.header(&map, CHANNEL), store.machine.header(&store.map, CHANNEL));
     }
 }

@@ -4,6 +4,8 @@ use super::cases::{CHANNEL, Store};
 use super::format_4::replacement;
 use super::{QUEUE, keeping, messages};
 use crate::machine::Command;
+use crate::machine::keys::Space;
+use crate::machine::summary::{FORMAT_4, Summary};
 use crate::machine::update::STEP_ROWS;
 use crate::protocol::*;
 
@@ -146,14 +148,17 @@ fn an_overdue_run_stays_overdue_until_its_queue_accepts_it() {
 }
 
 #[test]
-fn a_backup_has_format_4_and_the_runs_for_every_version() {
+fn the_runs_that_were_added_to_a_backup_in_format_4_are_imported() {
     let mut store = Store::new();
     store.write(offer(10, 1, None)).unwrap();
     store.write(offer(20, 1, None)).unwrap();
-    let mut store = Store::restored(store.backup());
-    assert!(store.machine.has_format_4() && !store.machine.has_format_5());
+    // A backup of 0.7 to 0.10 claims format 4, and lacks the progress of the import.
+    let mut rows = store.backup();
+    rows.remove(&vec![Space::ScheduleImport as u8]).unwrap();
+    Summary { format: FORMAT_4, ..Summary::read(&rows).unwrap() }.write(&mut rows).unwrap();
+    let mut store = Store::restored(rows);
     assert_eq!(store.last_run(), LastRun { due: Some(20), state: RunState::Stored(TaskStatus::Ready) });
-    // An older version continues from the queue's row, and moves the schedule before the next upgrade.
+    // Version 0.6 continues from the queue's row, and moves the schedule before the next upgrade.
     assert_eq!(store.write(old_offer(20, 21)), offered(20, false));
     store.write_to(ChannelKey(1), old_offer(30, 21)).unwrap();
     assert_eq!(store.write(offer(30, 1, None)), offered(30, false));

@@ -144,17 +144,6 @@ fn a_queue_is_failing_until_a_task_succeeds_or_no_attempt_fails_for_an_hour() {
 }
 
 #[test]
-fn a_backup_has_nothing_of_format_6() {
-    let [old, new] = [Command::UseFormat5, Command::UseFormat6].map(|format| {
-        let mut store = Store::in_format(format);
-        store.fill_with_records(3, Some("ada"));
-        store.fail_after(1);
-        store.backup()
-    });
-    assert_eq!(old, new);
-}
-
-#[test]
 fn mixed_tasks_leave_the_same_rows_as_single_appends() {
     let [mut joined, mut single] = [Command::UseFormat5, Command::UseFormat6].map(Store::in_format);
     let mut mixed = MixedTasks { options: AppendOptions::default(), strict: None, terms: Vec::new() };
@@ -177,7 +166,7 @@ fn mixed_tasks_leave_the_same_rows_as_single_appends() {
         single.write(operation).unwrap();
     }
     joined.write(Operation::AppendMixed(messages(keeping(DAY_MS), 105, 1), Box::new(mixed))).unwrap();
-    assert!(joined.machine.has_format_6());
+    assert_eq!(joined.machine.format(), 6);
     assert!(single.machine.size(&single.map, CHANNEL).unwrap().messages < 105, "no task was replaced");
     assert_eq!(joined.machine.task_record_totals(), single.machine.task_record_totals());
     assert_eq!(joined.backup(), single.backup());

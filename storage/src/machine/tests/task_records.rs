@@ -261,7 +261,7 @@ fn run(seed: u64) {
     run.check_lists();
     let [backup, ..] = run.stores.each_mut().map(Store::backup);
     assert!(run.stores[0].map.rows == run.stores[1].map.rows, "the replicas have different rows");
-    assert!(backup.keys().all(|key| key[0] < 14), "a backup has records");
+    assert!(backup.keys().all(|key| key[0] < 15), "a backup has records");
     run.wait(61_000);
     assert_eq!((run.totals().count, run.totals().bytes), (0, 0));
     assert!(run.stores[0].map.rows.keys().all(|key| key[0] < 16), "rows of records remain");

@@ -64,9 +64,11 @@ impl Model {
         }
         let detail = response.text("detail").unwrap_or_default();
         // Permitted by docs/limits.md#configurable-limits: 503 at `max-channels`.
-        // Permitted by docs/cluster.md#rolling-upgrades: new features work only after the last node is upgraded.
-        let has_cause = ["WRS_MAX_CHANNELS", "an older version"].iter().any(|cause| detail.contains(cause));
-        if has_cause { Ok(()) } else { Err(format!("the cluster has no fault, but says: {detail}")) }
+        if detail.contains("WRS_MAX_CHANNELS") {
+            Ok(())
+        } else {
+            Err(format!("the cluster has no fault, but says: {detail}"))
+        }
     }
 
     fn check_status(status: u16, statuses: &[u16]) -> Result<(), String> {

@@ -31,7 +31,7 @@ fn await_permission(driver: &mut Driver, slot: usize) -> Result<(), String> {
 /// # Errors
 /// A node may stop before that replica is open, or still may not afterwards.
 pub fn run(seed: u64) -> Result<(), String> {
-    let mut driver = Driver::new(Context::new(saturation::world(seed, wrs_core::unstable::settings::PROTOCOL)));
+    let mut driver = Driver::new(Context::new(saturation::world(seed)));
     let channel =
         Channel::from_response(&driver.request(None, "POST /channels", r#"{"pattern":"pub-sub","durable":true}"#)?);
     driver.request(None, &format!("POST {}", channel.path("/messages")), "first")?;

@@ -35,7 +35,7 @@ pub struct Saturation {
     pub leaderships: usize,
 }
 
-pub(super) fn world(seed: u64, protocol: u8) -> World {
+pub(super) fn world(seed: u64) -> World {
     let root = Random::new(seed);
     let mut plan = plan(seed, &root);
     plan.nodes = NODES;
@@ -43,19 +43,19 @@ pub(super) fn world(seed: u64, protocol: u8) -> World {
     plan.shards = vec![2; NODES];
     plan.drift_ppm = vec![0; NODES];
     let Config { cluster_secret, bind, startup_delay_max, .. } = plan.config;
-    plan.config = Config { cluster_secret, bind, startup_delay_max, protocol, ..Config::default() };
+    plan.config = Config { cluster_secret, bind, startup_delay_max, ..Config::default() };
     plan.link_window = BUFFER_BYTES;
     let mut world = World::with_plan(plan, &root);
     world.form_cluster();
     world
 }
 
-/// Saturates the links of nodes that speak this version of the cluster protocol.
+/// Saturates the links between the nodes.
 ///
 /// # Errors
 /// The channel cannot be created, or does not accept a message after the load.
-pub fn saturate(seed: u64, protocol: u8, is_durable: bool) -> Result<Saturation, String> {
-    let mut driver = Driver::new(Context::new(world(seed, protocol)));
+pub fn saturate(seed: u64, is_durable: bool) -> Result<Saturation, String> {
+    let mut driver = Driver::new(Context::new(world(seed)));
     let settings = json!({"pattern": "pub-sub", "durable": is_durable, "history": {"bytes": "8MiB"}});
     let channel = Channel::from_response(&driver.request(None, "POST /channels", &settings.to_string())?);
     let publish = format!("POST {}", channel.path("/messages"));

@@ -40,8 +40,8 @@ fn publish(
 ///
 /// # Errors
 /// A history differs from the order of the messages, or from their receipts.
-pub fn run(seed: u64, protocol: u8) -> Result<u64, String> {
-    let mut driver = Driver::new(Context::new(saturation::world(seed, protocol)));
+pub fn run(seed: u64) -> Result<u64, String> {
+    let mut driver = Driver::new(Context::new(saturation::world(seed)));
     let settings = json!({"pattern": "pub-sub", "durable": true, "history": {"size": 1_000, "bytes": "8MiB"}});
     let mut channels = Vec::new();
     for _ in 0..CHANNELS {

@@ -83,7 +83,7 @@ pub struct Engine {
     pub sentinels: u16,
     /// Whether a deposed primary has lost its replicas, and only the first Sentinel is on its side of the partition.
     pub isolates_deposed: bool,
-    /// The commands that the user may not run, as an ACL names them: `zadd`, `pubsub|shardnumsub`.
+    /// The commands that the user may not run, as an ACL names them: `zadd`, `script|load`.
     pub denied: BTreeSet<String>,
     /// The keys that the user may not pass to a script.
     pub denied_keys: BTreeSet<String>,

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use wrs_tests::kit::node::Node;
 
 use super::app::{API_TOKEN, App, Socket, body};
-use super::stores::{Store, choose_storage, on_stores, with_protocol};
+use super::stores::{Store, choose_storage, on_stores};
 use super::webhook_options::{header, status};
 
 const FEED: &str = "/channels/feed:app";
@@ -318,13 +318,6 @@ fn lowering_the_bytes_of_a_feed_replaces_waiting_records_with_notices() {
 
 #[test]
 fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost() {
-    // That happens only during an upgrade, while some node has no fences.
-    assert!(with_protocol(11, race_with_expiries) > 0, "no confirmed message has met the expiry of its source");
-    assert_eq!(race_with_expiries(), 0);
-}
-
-/// Checks that the feed gets every confirmed message. Returns how many sources have expired right after a confirmation.
-fn race_with_expiries() -> usize {
     let mut app = start(json!({"history": true, "timeout": "2s"}), &["WRS_CLIENT_MEMORY=16MiB"]);
     let settings = json!({"pattern": "work-queue", "queue": {"size": 1}, "feed": {"channels": "room:*"}});
     app.manage("PUT", FEED, &settings.to_string());
@@ -333,8 +326,8 @@ fn race_with_expiries() -> usize {
         publish(&mut app, &format!("room:large{number}"), &"x".repeat(150 << 10));
         app.wait(MOMENT);
     }
-    // If shard 1 owns the source and has the publisher, it confirms the message while its proposal waits for shard 0.
-    let (mut confirmed, mut overtaken) = (Vec::new(), 0);
+    // If shard 1 owns the source and has the publisher, the publish arrives while its proposal waits for shard 0.
+    let mut confirmed = Vec::new();
     for number in 0..16 {
         let source = format!("room:{number}");
         app.manage("PUT", &format!("/channels/{source}"), "");
@@ -359,12 +352,11 @@ fn race_with_expiries() -> usize {
         let stored = posts.iter().filter(|(_, post)| app.node.response(*post).unwrap().status == 200);
         confirmed.extend(stored.map(|(text, _)| format!("{source} {text}")));
         let has_expired = outcome(&mut app, "GET", &format!("/channels/{source}"), API_TOKEN, "") != "200";
-        overtaken += usize::from(is_early && has_expired);
+        assert!(!(is_early && has_expired), "{source} has expired right after a confirmation");
     }
     let copies: Vec<_> = work(&mut app).iter().map(summary).collect();
     assert!(confirmed.iter().all(|message| copies.contains(message)), "{confirmed:?}");
     assert_eq!((metric(&mut app, "wrs_feed_lost_total"), metric(&mut app, "wrs_feed_lag_messages")), (0, 0));
-    overtaken
 }
 
 #[test]

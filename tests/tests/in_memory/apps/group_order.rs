@@ -11,7 +11,6 @@ use wrs_tests::sim::random::Random;
 
 use super::app::{API_TOKEN, App, Socket, body};
 use super::queues::{Jobs, start, texts};
-use super::stores::with_protocol;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -180,10 +179,6 @@ fn mixed_tasks_are_stored_like_single_ones() {
         assert!(syncs <= 8, "{syncs} syncs");
         // This queue has room only because of the replacements.
         assert_eq!(add_mixed(&json!({"groupLimit": 5, "size": size}), send).0, expected);
-
-        let (seen, syncs) = with_protocol(11, || add_mixed(&queue, send));
-        assert_eq!(seen, expected);
-        assert!(syncs > 8, "an older replica cannot apply mixed tasks");
     }
 }
 

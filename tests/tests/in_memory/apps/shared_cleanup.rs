@@ -76,8 +76,8 @@ fn leases(relays: &mut Relays) -> Vec<String> {
     values.into_iter().filter_map(text).filter(|value| value.contains(" v")).collect()
 }
 
-/// Lets seconds pass while a released relay renews its lease, which has `middle` between its two times.
-fn wait_beside_released(relays: &mut Relays, middle: &str, seconds: u64) {
+/// Lets seconds pass while another relay renews its lease, which has `middle` between its two times.
+fn wait_beside_other(relays: &mut Relays, middle: &str, seconds: u64) {
     for _ in 0..seconds {
         let now = (START + relays.now().as_secs()) * 1_000;
         relays.command(&["HSET", LEASES, "00000000000000aa", &format!("{now} {middle} {now}")]);
@@ -232,40 +232,39 @@ fn a_reload_of_all_relays_is_not_logged_as_a_difference() {
 }
 
 #[test]
-fn beside_a_released_relay_with_unknown_limits_even_a_full_engine_is_not_trimmed() {
-    // These are the leases of 0.5.0, and of 0.6.0 with another file.
-    for middle in ["v9", "v10 r1"] {
-        let relays = &mut start(Kind::Single, 1, 10);
-        // Only the deferred task can find the room again.
-        relays.engine().denied.insert("scan".to_owned());
-        publish(relays, "room:1", 5);
-        wait_beside_released(relays, middle, 2);
-        relays.fill(true);
-        reload(relays, 0, 2);
-        wait_beside_released(relays, middle, 1);
-        assert_eq!(readable(relays, 0, "room:1"), 2);
-        wait_beside_released(relays, middle, 2);
-        assert_eq!((stored_rows(relays, "room:1"), cleanup_counts(relays, 0)), (5, [0, 1]));
-        assert!(limit_events(relays, 0)[0].contains("an older relay has unknown limits"));
-        relays.wait_until(15 * SECOND, |relays| cleanup_counts(relays, 0) == [3, 1]);
-        assert_eq!(stored_rows(relays, "room:1"), 2);
-    }
+fn beside_a_relay_with_unknown_limits_even_a_full_engine_is_not_trimmed() {
+    // A relay with another file omits its limits until it has seen that the digests differ.
+    let middle = "v12 r1";
+    let relays = &mut start(Kind::Single, 1, 10);
+    // Only the deferred task can find the room again.
+    relays.engine().denied.insert("scan".to_owned());
+    publish(relays, "room:1", 5);
+    wait_beside_other(relays, middle, 2);
+    relays.fill(true);
+    reload(relays, 0, 2);
+    wait_beside_other(relays, middle, 1);
+    assert_eq!(readable(relays, 0, "room:1"), 2);
+    wait_beside_other(relays, middle, 2);
+    assert_eq!((stored_rows(relays, "room:1"), cleanup_counts(relays, 0)), (5, [0, 1]));
+    assert!(limit_events(relays, 0)[0].contains("another relay has unknown limits"));
+    relays.wait_until(15 * SECOND, |relays| cleanup_counts(relays, 0) == [3, 1]);
+    assert_eq!(stored_rows(relays, "room:1"), 2);
 }
 
 #[test]
-fn the_limits_of_a_released_relay_are_known_by_their_digest() {
+fn the_limits_of_another_relay_are_known_by_their_digest() {
     let relays = &mut start(Kind::Single, 1, 10);
     publish(relays, "room:1", 8);
     relays.engine().denied.insert("scan".to_owned());
     reload(relays, 0, 5);
     relays.wait(SECOND / 2);
     let own = leases(relays).remove(0);
-    let middle = format!("v10 {}", own.split(' ').find(|part| part.starts_with('r')).unwrap());
-    wait_beside_released(relays, &middle, 2);
+    let middle = format!("v12 {}", own.split(' ').find(|part| part.starts_with('r')).unwrap());
+    wait_beside_other(relays, &middle, 2);
     reload(relays, 0, 2);
-    wait_beside_released(relays, &middle, 1);
+    wait_beside_other(relays, &middle, 1);
     assert_eq!(readable(relays, 0, "room:1"), 2);
-    wait_beside_released(relays, &middle, 1);
+    wait_beside_other(relays, &middle, 1);
     assert_eq!(stored_rows(relays, "room:1"), 5);
 }
 

@@ -150,24 +150,13 @@ fn a_gap_names_the_feed_if_the_relay_has_published_for_too_long_or_to_too_many_c
 }
 
 #[test]
-fn every_relay_warns_once_about_a_relay_that_writes_to_no_feed() {
+fn every_relay_warns_once_about_a_relay_that_is_too_old() {
     let relays = &mut start(Kind::Single, 2);
-    create_feed(relays, FEED);
-    let warnings = |relays: &mut Relays| {
-        [0, 1].map(|relay| ["engine-old-relay", "feed-bypassed"].map(|event| logged(relays, relay, event)))
-    };
-    // A relay of 0.4.0 subscribes only to the revocations. So does a starting one, for a moment.
-    for (seconds, expected) in [(1, 0), (10, 1), (4, 2)] {
-        let old = relays.engine().add_subscriber("wrs:{revocations}");
-        relays.wait(seconds * SECOND);
-        relays.engine().close(old);
-        relays.wait(2 * SECOND);
-        assert_eq!(warnings(relays), [[expected; 2]; 2]);
+    // The last lease is from before there were versions.
+    for (version, expected) in [(" v12", 0), (" v11", 1), (" v12", 1), ("", 2)] {
+        let now = START * 1_000 + relays.now().as_millis() as u64;
+        relays.command(&["HSET", LEASES, "00000000000000aa", &format!("{now}{version} {now}")]);
+        relays.wait(4 * SECOND);
+        assert_eq!([0, 1].map(|relay| logged(relays, relay, "engine-old-relay")), [expected; 2], "{version}");
     }
-
-    // The lease of a relay that has feeds, but no version.
-    let now = START * 1_000 + relays.now().as_millis() as u64;
-    relays.command(&["HSET", LEASES, "00000000000000aa", &format!("{now} {now}")]);
-    relays.wait(4 * SECOND);
-    assert_eq!(warnings(relays), [[3, 2]; 2]);
 }

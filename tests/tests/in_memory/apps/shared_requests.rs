@@ -144,7 +144,7 @@ fn a_recheck_counts_and_ends_the_subscriptions_on_all_relays() {
 #[test]
 fn leases_and_requests_need_no_permission_beyond_those_of_0_4_0() {
     let mut rig = Rig::start(Kind::Single, 2);
-    let denied = ["hsetnx", "hgetall", "unlink", "del", "zadd", "zrange", "zrem", "pubsub|shardnumsub"];
+    let denied = ["hsetnx", "hgetall", "unlink", "del", "zadd", "zrange", "zrem"];
     rig.relays.engine().denied.extend(denied.map(String::from));
     rig.subscribe(1, "ada", "room:1");
     rig.wait(2 * LEASE);

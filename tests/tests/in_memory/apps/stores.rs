@@ -19,7 +19,6 @@ pub enum Store {
 }
 
 thread_local! {
-    static PROTOCOL: Cell<u8> = const { Cell::new(wrs_core::unstable::settings::PROTOCOL) };
     static STORE: Cell<Store> = const { Cell::new(Store::Memory) };
 }
 
@@ -61,18 +60,9 @@ pub fn start_node(settings: &[&str]) -> Node {
     if let Some(node) = super::real_redis::start_node(settings) {
         return node;
     }
-    let start = |settings: &[&str]| Node::start_with(settings, |config| config.protocol = PROTOCOL.get());
     match STORE.get() {
-        Store::Memory => start(settings),
-        Store::Disk => start(&[settings, &["WRS_DATA_DIR=data"]].concat()),
+        Store::Memory => Node::start(settings),
+        Store::Disk => Node::start(&[settings, &["WRS_DATA_DIR=data"]].concat()),
         Store::Redis => start_with_engine(settings, Engine::new(Kind::Single)),
     }
-}
-
-/// Runs a scenario on a node with an older version of the cluster protocol.
-pub fn with_protocol<T>(version: u8, scenario: impl FnOnce() -> T) -> T {
-    let previous = PROTOCOL.replace(version);
-    let result = scenario();
-    PROTOCOL.set(previous);
-    result
 }

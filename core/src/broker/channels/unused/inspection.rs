@@ -63,7 +63,6 @@ pub(super) fn is_candidate(bus: &Bus, namespaces: &Namespaces, channel: ChannelI
         && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some() && !has_own_settings(namespace))
         && catalogue.hooks().of(channel).next().is_none()
         && catalogue.passes().of(channel).next().is_none()
-        && store::can_close(bus, channel)
 }
 
 impl Inspection {

@@ -27,7 +27,6 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::base::name::{ChannelName, SEPARATOR};
 use crate::base::time::{Time, earlier};
-use crate::base::versions::WILDCARDS_SINCE;
 use crate::broker::bus::interface::{
     AdapterId, Batch, Key, MatchedContent, MatchedItem, Notification, Publication, ShardAddr, Tag, WildcardEvent,
     WildcardRefusal,
@@ -95,11 +94,6 @@ pub(in crate::broker) struct Wildcards {
     timer: Option<Time>,
 }
 
-/// Whether every live node forwards messages to wildcards.
-fn is_supported(bus: &Bus) -> bool {
-    bus.members().iter().all(|(_, member)| member.life.is_none() || member.version >= WILDCARDS_SINCE)
-}
-
 impl Wildcards {
     pub(in crate::broker) fn len(&self) -> usize {
         self.subscribers.len()
@@ -115,9 +109,6 @@ impl Wildcards {
         pattern: &ChannelName,
         snapshot: Option<u64>,
     ) -> Result<Key, WildcardRefusal> {
-        if !is_supported(bus) {
-            return Err(WildcardRefusal::OlderNode);
-        }
         let is_new = !self.patterns.contains(pattern) && !bus.router.wildcards.is_own(pattern);
         if is_new && bus.router.wildcards.own_len().max(self.patterns.len()) >= PATTERNS_MAX {
             return Err(WildcardRefusal::TooManyPatterns);
@@ -252,9 +243,6 @@ impl Wildcards {
         self.versions = Versions::default();
         self.patterns.restart();
         self.interrupt(|_| true);
-        if !is_supported(bus) {
-            self.close(bus, |_| true);
-        }
     }
 
     /// An epoch is open, so the patterns can be announced.

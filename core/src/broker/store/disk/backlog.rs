@@ -95,7 +95,7 @@ impl Disk {
             backlog.is_writing = true;
             let copied = Operation::Copied(backlog.copied.clone());
             self.cancel_backlog_read(bus, feed);
-            self.write_newer(bus, ChannelKey(feed.0), copied, Write::Confirm(feed));
+            self.write(bus, ChannelKey(feed.0), copied, Write::Confirm(feed));
         } else if backlog.copied.is_empty() {
             self.read_backlog(bus, feed, bus.scaled(READ_SOURCES) as u32);
         }

@@ -187,7 +187,7 @@ impl Coordinator {
 
     /// Sends this node's status to all others.
     fn announce(&self, bus: &mut Bus) {
-        // The health concerns only this node, and version 0.3.0 does not know all of its values.
+        // The health concerns only this node.
         let notice = StorageNotice::Leader(Status { health: Health::default(), ..self.overview.local.clone() });
         for node in other_nodes(bus) {
             messages::send_notice(bus, (node, FIRST_SHARD), notice.clone());

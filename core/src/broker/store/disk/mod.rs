@@ -24,7 +24,6 @@ mod backups;
 mod coordinator;
 mod deletions;
 mod following;
-mod lease_key;
 pub(super) mod messages;
 mod monitor;
 mod offsets;
@@ -224,14 +223,6 @@ impl Disk {
             self.coordinator.on_epoch_opened(bus, self.bytes_max);
         }
         self.follow_leader(bus);
-        if bus.common.quotas.limits_storage() {
-            // The last node may have been upgraded.
-            self.settings_sync.restart();
-        }
-        // The last node may have been upgraded while takes were waiting.
-        if !self.takes.is_empty() {
-            self.session.offer_lease_key(bus);
-        }
         self.wake_at(bus, bus.now);
     }
 
@@ -257,7 +248,6 @@ impl Disk {
     ) {
         self.timer = None;
         self.log_undecodable(bus);
-        self.session.key_offers().propose_record(bus, control);
         let is_coordinating = bus.is_first_shard() && bus.catalogue.has_storage();
         if is_coordinating {
             self.coordinator.update_view(bus, self.bytes_max);
@@ -267,13 +257,10 @@ impl Disk {
                 self.purge(bus, step);
             }
             for (id, key, operation) in self.settings_sync.step(bus, self.coordinator.overview().local.leadership) {
-                if operation.needs_version_11() {
-                    self.use_newest_format(bus);
-                }
-                self.write_newer(bus, key, operation, Write::Configure(id));
+                self.write(bus, key, operation, Write::Configure(id));
             }
             for (ticket, request, channels) in self.survey.step(bus, &self.coordinator.overview().local) {
-                self.use_newest_format(bus);
+                self.session.report_clock(bus);
                 self.query(bus, ticket, request, Query::Survey(channels));
             }
         }
@@ -324,11 +311,6 @@ impl Disk {
         if has_succeeded {
             self.on_control_change(bus);
         }
-    }
-
-    pub(in crate::broker) fn on_lease_key_unrecorded(&mut self, bus: &mut Bus) {
-        self.session.key_offers().on_record_failed();
-        self.wake_at(bus, bus.now + CHECK_INTERVAL);
     }
 
     /// Counts and logs a storage message that is dropped because it cannot be decoded.

@@ -8,7 +8,6 @@ use wrs_storage::protocol::{
 
 use crate::auth::account::digest;
 use crate::base::id::ChannelId;
-use crate::base::versions::{FORMAT_5_SINCE, UPDATES_SINCE};
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
 use crate::broker::history::request::TaskOptions;
@@ -31,7 +30,7 @@ pub(super) fn channel(bus: &Bus, id: ChannelId) -> Option<(ChannelKey, Settings)
             let report_as = features.dead_letters.is_some().then(|| id.bits());
             let narrow = || [lease_ms, backoff_ms].map(|millis| u32::try_from(millis).unwrap_or(u32::MAX));
             match (QueueOptions { group_limit: features.group_limit, report_as }) {
-                options if let Some(keep_ms) = limits.keep_ms().filter(|_| bus.all_support(FORMAT_5_SINCE)) => {
+                options if let Some(keep_ms) = limits.keep_ms() => {
                     let ([lease_ms, backoff_ms], limits) = (narrow(), features.lease_limits);
                     Kind::QueueWithKeep { lease_ms, attempts, backoff_ms, options, limits, keep_ms }
                 }
@@ -56,10 +55,10 @@ pub(super) fn configuration(bus: &Bus, id: ChannelId) -> Option<Operation> {
     may_differ.then_some(Operation::Configure { revision, settings })
 }
 
-/// The `maxStorage` of a channel's namespace, once every node can apply it.
+/// The `maxStorage` of a channel's namespace.
 pub(super) fn quota(bus: &Bus, id: ChannelId) -> Option<Quota> {
     let (namespace, limits) = bus.common.quotas.of(bus.catalogue, id)?;
-    let bytes_max = limits.storage.filter(|_| bus.all_support(UPDATES_SINCE))?;
+    let bytes_max = limits.storage?;
     Some(Quota { group: digest(namespace).get(), bytes_max })
 }
 
@@ -75,9 +74,7 @@ pub(super) fn append_quota(bus: &Bus, id: ChannelId, frames: &[u8]) -> Option<Qu
 /// Makes the error and the stack of a nack count towards the namespace's quota. Any other operation stays as it is.
 pub(super) fn with_quota(bus: &Bus, id: ChannelId, operation: Operation) -> Operation {
     match operation {
-        Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure }
-            if let Some(quota) = quota(bus, id).filter(|_| bus.all_support(FORMAT_5_SINCE)) =>
-        {
+        Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure } if let Some(quota) = quota(bus, id) => {
             Operation::NackWithin { lease, delay_ms, is_dead, error, failure, quota }
         }
         other => other,
@@ -149,11 +146,7 @@ pub(super) fn offer(
     let options = AppendOptions { quota: quota(bus, id), groups, ..AppendOptions::default() };
     let replacement = Replacement { options, strict: None, identity: identity(&batch.frames), offer: None };
     let append = append(batch, &batch.frames, settings, bus.millis(), 0);
-    if bus.all_support(FORMAT_5_SINCE) {
-        Operation::OfferRun(append, Box::new((offer, replacement)))
-    } else {
-        Operation::Replace(append, Box::new(Replacement { offer: Some(offer.run), ..replacement }))
-    }
+    Operation::OfferRun(append, Box::new((offer, replacement)))
 }
 
 /// `frames` are the batch's messages, without its keys.

@@ -4,21 +4,16 @@ use std::sync::Arc;
 
 use wrs_storage::protocol::{
     APPEND_BYTES_MAX, AppendOptions, ChannelKey, Input, Kind, MixedTasks, Operation, Refusal, Replacement, Request,
-    TakeDetails, TaskList, Written,
+    TakeDetails, Written,
 };
 
 use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations, records};
 use crate::base::id::ChannelId;
-use crate::base::versions::{
-    APPEND_OPTIONS_SINCE, CONTROLS_SINCE, FORMAT_5_SINCE, FORMAT_6_SINCE, RECORDS_SINCE, TASKS_SINCE,
-};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Tag;
-use crate::broker::history::event::StoreEvent;
 use crate::broker::history::request::{Read, TaskOptions};
-use crate::broker::history::stream_end::refusal;
 use crate::broker::history::{Batch, NumberedBatch};
-use crate::broker::store::{convert, finish_append};
+use crate::broker::store::convert;
 use crate::codec::batch_keys::BatchKeys;
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 use crate::peer_message::Ticket;
@@ -33,41 +28,10 @@ impl Disk {
         if matches!(purpose, Write::Append(_) | Write::Client(_)) && !self.session.has_room_for_write() {
             return self.finish_write(bus, purpose, Err(StorageError::Unavailable));
         }
-        if operation.configures_history() && bus.all_support(FORMAT_5_SINCE) {
-            // In earlier formats, a raised limit can delay all writes.
-            self.use_format_up_to(bus, FORMAT_5_SINCE);
-        }
-        if let Some(request) = self.session.key_offers().format_request(bus, &operation) {
-            self.session.notify(bus, request);
-            // The control log must record it.
-            self.wake_at(bus, bus.now);
-        }
         self.session.write(bus, channel, operation, purpose);
         if self.session.is_waiting() {
             self.wake_at(bus, bus.now + CHECK_INTERVAL);
         }
-    }
-
-    /// For an operation of protocol version 7 or later. The record of the lease key keeps out the older nodes that cannot apply it.
-    pub(super) fn write_newer(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: Write) {
-        let is_first = self.session.key_offers().on_operation(&operation);
-        self.session.offer_lease_key(bus);
-        self.wake_at(bus, if is_first { bus.now } else { bus.now + CHECK_INTERVAL });
-        self.write(bus, channel, operation, purpose);
-    }
-
-    /// Precedes each request about a work queue. A cluster that needs no newer storage format keeps its own, and can be rolled back.
-    pub(super) fn use_newest_format(&mut self, bus: &mut Bus) {
-        self.use_format_up_to(bus, FORMAT_6_SINCE);
-    }
-
-    fn use_format_up_to(&mut self, bus: &mut Bus, version_max: u8) {
-        if let Some(request) = self.session.key_offers().newer_format_request(bus, version_max) {
-            self.session.notify(bus, request);
-            // The control log must record it.
-            self.wake_at(bus, bus.now);
-        }
-        self.session.report_clock(bus);
     }
 
     /// `StoreEvent::Sizes` follows, unless the partition is unavailable.
@@ -103,7 +67,7 @@ impl Disk {
         let (keys, frames) = BatchKeys::split(&batch.frames);
         let mut append = operations::append(batch, frames, settings, bus.millis(), options.delay_ms);
         let terms = operations::mixed_terms(&append, &options);
-        if !options.traces.is_empty() && settings.is_queue() && bus.all_support(FORMAT_5_SINCE) {
+        if !options.traces.is_empty() && settings.is_queue() {
             operations::attach_traces(&mut append, &options.traces);
         }
         if append.messages.iter().map(|message| u64::from(message.size)).sum::<u64>() > APPEND_BYTES_MAX {
@@ -113,15 +77,8 @@ impl Disk {
             (operations::groups(bus, channel, frames, options.groups), operations::append_quota(bus, channel, frames));
         let feeds = operations::feeds(bus.catalogue, channel);
         let strict = keys.strict();
-        // An older node may have joined since the batch was made.
-        if strict.is_some() && !bus.all_support(RECORDS_SINCE)
-            || options.replaces && !bus.all_support(CONTROLS_SINCE)
-            || terms.is_some() && !bus.all_support(FORMAT_6_SINCE)
-        {
-            return finish_append(bus, pending, Err(StorageError::Unavailable));
-        }
         if settings.is_queue() {
-            self.use_newest_format(bus);
+            self.session.report_clock(bus);
         }
         if options.replaces || terms.is_some() {
             let groups = groups.unwrap_or_default();
@@ -133,46 +90,32 @@ impl Disk {
                     Operation::Replace(append, Box::new(Replacement { options, strict, identity, offer: None }))
                 }
             };
-            return self.write_newer(bus, key, operation, Write::Append(pending));
+            return self.write(bus, key, operation, Write::Append(pending));
         }
-        let has_options = !keys.is_empty() || feeds.is_some();
-        if has_options && bus.all_support(APPEND_OPTIONS_SINCE) {
-            let records = feeds.as_ref().and_then(|feeds| records::prepare(bus, &append, feeds));
-            let mut targets = records.iter().flat_map(|records| &records.targets);
-            if targets.any(|target| matches!(target.settings.kind, Kind::QueueWithKeep { .. })) {
-                self.use_newest_format(bus);
-            }
-            if !keys.is_empty() || records.is_some() {
-                let groups = groups.unwrap_or_default();
-                let options = AppendOptions { keys: keys.digests().collect(), quota, groups, feeds, records };
-                let operation = match strict {
-                    Some(strict) => Operation::AppendStrict(append, Arc::new((options, strict))),
-                    None => Operation::AppendWith(append, Box::new(options)),
-                };
-                return self.write_newer(bus, key, operation, Write::Append(pending));
-            }
-        } else if !keys.is_empty() {
-            return finish_append(bus, pending, Ok(refusal()));
+        let records = feeds.as_ref().and_then(|feeds| records::prepare(bus, &append, feeds));
+        let mut targets = records.iter().flat_map(|records| &records.targets);
+        if targets.any(|target| matches!(target.settings.kind, Kind::QueueWithKeep { .. })) {
+            self.session.report_clock(bus);
         }
-        let purpose = Write::Append(pending);
-        let operation = match (feeds, groups, quota, settings.kind) {
+        if !keys.is_empty() || records.is_some() {
+            let groups = groups.unwrap_or_default();
+            let options = AppendOptions { keys: keys.digests().collect(), quota, groups, feeds, records };
+            let operation = match strict {
+                Some(strict) => Operation::AppendStrict(append, Arc::new((options, strict))),
+                None => Operation::AppendWith(append, Box::new(options)),
+            };
+            return self.write(bus, key, operation, Write::Append(pending));
+        }
+        let operation = match (feeds, groups, quota) {
             (Some(feeds), ..) => Operation::AppendForFeeds(append, quota, feeds),
-            (None, Some(groups), ..) => Operation::AppendGrouped(append, quota, groups),
-            (None, None, Some(quota), _) => Operation::AppendWithin(append, quota),
-            (None, None, None, Kind::History { .. }) => {
-                return self.write(bus, key, Operation::Append(append), purpose);
-            }
-            // With a lease key, the partition stores tasks so that it finds them by their cursors.
-            (None, None, None, _) => Operation::Append(append),
+            (None, Some(groups), _) => Operation::AppendGrouped(append, quota, groups),
+            (None, None, Some(quota)) => Operation::AppendWithin(append, quota),
+            (None, None, None) => Operation::Append(append),
         };
-        self.write_newer(bus, key, operation, purpose);
+        self.write(bus, key, operation, Write::Append(pending));
     }
 
     pub(in crate::broker::store) fn query_held(&mut self, bus: &mut Bus, queue: ChannelId) {
-        // Older nodes have neither pauses nor webhooks on queues.
-        if !bus.all_support(TASKS_SINCE) {
-            return bus.report_store(StoreEvent::Awaited(queue, bus.now, false));
-        }
         let ticket = bus.next_ticket().0;
         let request = Request::DescribeQueues { ticket, channels: vec![key_of(bus, queue)] };
         self.query(bus, ticket, request, Query::Awaited(queue, bus.now));
@@ -180,7 +123,7 @@ impl Disk {
 
     /// Makes a channel refuse messages if it has never had one.
     pub(in crate::broker::store) fn close_if_empty(&mut self, bus: &mut Bus, ticket: Ticket, channel: ChannelId) {
-        self.write_newer(bus, key_of(bus, channel), Operation::CloseIfEmpty, Write::Close(ticket, channel));
+        self.write(bus, key_of(bus, channel), Operation::CloseIfEmpty, Write::Close(ticket, channel));
     }
 
     /// A read that persists is never refused, because nothing would repeat it.
@@ -188,12 +131,11 @@ impl Disk {
         let Some((channel, settings)) = operations::channel(bus, read.channel) else { return };
         let (ticket, purpose) = (read.ticket.0, Query::Page(read, channel, false));
         if settings.is_queue() {
-            self.use_newest_format(bus);
+            self.session.report_clock(bus);
         }
         let request = match settings.kind {
             Kind::History { .. } => Request::Read { ticket, channel, wanted: convert::wanted(read.wanted) },
-            _ if bus.all_support(TASKS_SINCE) => Request::DescribeQueues { ticket, channels: vec![channel] },
-            _ => Request::Describe { ticket, channel },
+            _ => Request::DescribeQueues { ticket, channels: vec![channel] },
         };
         match read.persists {
             true => self.query(bus, ticket, request, purpose),
@@ -219,32 +161,22 @@ impl Disk {
         };
         let ticket = bus.next_ticket().0;
         if settings.is_queue() {
-            self.use_newest_format(bus);
+            self.session.report_clock(bus);
         }
-        // Without format 5, the names of workers and the results are dropped, and there are no records.
-        let has_format_5 = self.session.key_offers().uses_format_5();
         let request = match request {
-            StorageRequest::Write(Operation::AckWithResult(lease, _)) if !has_format_5 => {
-                return self.write(bus, channel, Operation::Ack(lease), Write::Client(tag));
+            StorageRequest::Write(operation) => {
+                return self.write(bus, channel, operations::with_quota(bus, id, operation), Write::Client(tag));
             }
-            StorageRequest::ListTasks { list: TaskList::Finished, .. } if !has_format_5 => {
-                return self.respond(bus, tag, StorageResponse::Listed { tasks: Vec::new(), next: None });
-            }
-            StorageRequest::Write(operation) if operation.needs_lease_key() => {
-                return self.write_newer(bus, channel, operations::with_quota(bus, id, operation), Write::Client(tag));
-            }
-            StorageRequest::Write(operation) => return self.write(bus, channel, operation, Write::Client(tag)),
             StorageRequest::Pause => {
-                return self.write_newer(bus, channel, Operation::Pause(settings), Write::Client(tag));
+                return self.write(bus, channel, Operation::Pause(settings), Write::Client(tag));
             }
             StorageRequest::Offer { offer, group, frame } => {
                 let batch = Batch { from: bus.client(tag.key), key: None, frames: frame };
                 let operation = operations::offer(bus, id, settings, offer, group, &batch);
-                return self.write_newer(bus, channel, operation, Write::Client(tag));
+                return self.write(bus, channel, operation, Write::Client(tag));
             }
             StorageRequest::AckAndTake { acks, limit, lease_ms, details } => {
-                self.session.offer_lease_key(bus);
-                if has_format_5 && !details.is_empty() {
+                if !details.is_empty() {
                     Request::TakeWith { ticket, channel, limit, lease_ms, waits: false, acks: Some(acks), details }
                 } else {
                     Request::AckAndTake { ticket, channel, acks, limit, lease_ms }
@@ -252,15 +184,14 @@ impl Disk {
             }
             StorageRequest::Configure => {
                 return match operations::configuration(bus, id) {
-                    Some(operation) => self.write_newer(bus, channel, operation, Write::Client(tag)),
+                    Some(operation) => self.write(bus, channel, operation, Write::Client(tag)),
                     None => self.respond(bus, tag, StorageResponse::Written(Written::Done)),
                 };
             }
             StorageRequest::Sizes(channels) => sizes_request(bus, ticket, &channels),
             StorageRequest::Take { limit, lease_ms, waits, worker } => {
                 self.takes.insert((tag, ticket));
-                self.session.offer_lease_key(bus);
-                if has_format_5 && worker.is_some() {
+                if worker.is_some() {
                     let details = TakeDetails { worker, results: Vec::new() };
                     Request::TakeWith { ticket, channel, limit, lease_ms, waits, acks: None, details }
                 } else {
@@ -274,11 +205,8 @@ impl Disk {
                 Request::ListTasks { ticket, channel, list, after, limit }
             }
             StorageRequest::DescribeQueue => Request::DescribeQueues { ticket, channels: vec![channel] },
-            StorageRequest::GetTaskOrRecord(task) if has_format_5 => Request::GetTaskOrRecord { ticket, channel, task },
-            StorageRequest::GetTask(task) | StorageRequest::GetTaskOrRecord(task) => {
-                Request::GetTask { ticket, channel, task }
-            }
-            StorageRequest::ListDead { after, limit } => Request::ListDead { ticket, channel, after, limit },
+            StorageRequest::GetTaskOrRecord(task) => Request::GetTaskOrRecord { ticket, channel, task },
+            StorageRequest::GetTask(task) => Request::GetTask { ticket, channel, task },
         };
         self.try_query(bus, ticket, request, Query::Client(tag, channel));
     }

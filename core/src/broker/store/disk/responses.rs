@@ -224,10 +224,6 @@ impl Disk {
                 }
                 StoreEvent::Page(read.channel, page, None)
             }
-            (Query::Page(read, ..), Response::Described { description, .. }) => {
-                let stats = QueueStats { counts: description.counts, ..QueueStats::default() };
-                StoreEvent::Page(read.channel, Box::new(convert::empty_page(read.ticket, description.end)), Some(stats))
-            }
             (Query::Page(read, ..), Response::QueuesDescribed { queues, .. }) => match queues.first() {
                 Some(&(end, stats)) => {
                     StoreEvent::Page(read.channel, Box::new(convert::empty_page(read.ticket, end)), Some(stats))
@@ -271,9 +267,6 @@ impl Disk {
             }
             (Query::Client(tag, _), Response::LastRunStates { runs, .. }) => {
                 return self.respond(bus, tag, StorageResponse::LastRuns(runs));
-            }
-            (Query::Client(tag, _), Response::DeadLetters { letters, more, .. }) => {
-                return self.respond(bus, tag, StorageResponse::DeadLetters { letters, more });
             }
             (Query::Client(tag, _), Response::Sizes { sizes, .. }) => {
                 return self.respond(bus, tag, StorageResponse::Sizes(sizes));

@@ -8,9 +8,8 @@
 
 use std::time::Duration;
 
-use wrs_storage::protocol::{ChannelKey, Input, Leadership, Operation, Request, Response, ShardAddr, Write};
+use wrs_storage::protocol::{ChannelKey, Input, Leadership, LeaseKey, Operation, Request, Response, ShardAddr, Write};
 
-use super::lease_key::KeyOffers;
 use super::messages;
 use super::turns::Turns;
 use super::window::{Window, WriteSize};
@@ -18,7 +17,6 @@ use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::NodeSession;
 use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
-use crate::base::versions::BATCHES_SINCE;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 
 /// How long a request waits for a leader. An election takes less.
@@ -70,7 +68,6 @@ pub(super) struct Session<W, Q: Boxable> {
     queries: BoxedMap<u64, PendingQuery<Q>>,
     /// The cost of the responses for which the leader has no credit yet.
     uncredited: u64,
-    key_offers: KeyOffers,
     /// The last time that the current leader was told, in milliseconds since 1970, or 0.
     reported_clock: u64,
 }
@@ -87,7 +84,6 @@ impl<W, Q: Boxable> Default for Session<W, Q> {
             window: Window::default(),
             queries: BoxedMap::new(),
             uncredited: 0,
-            key_offers: KeyOffers::default(),
             reported_clock: 0,
         }
     }
@@ -128,8 +124,12 @@ impl<W, Q: Boxable> Session<W, Q> {
     pub(super) fn set_leader(&mut self, bus: &mut Bus, leader: Option<Leadership>) {
         self.leader = leader;
         self.uncredited = 0;
-        if let Some(request) = self.key_offers.on_new_leader() {
-            send(bus, leader, request);
+        if leader.is_some() {
+            // A new or old store lacks these, and every other request relies on them. The partition keeps the first key that it is offered.
+            let mut key = LeaseKey([0; 32]);
+            bus.env.random.fill(&mut key.0);
+            send(bus, leader, Request::OfferLeaseKey(key));
+            send(bus, leader, Request::UseFormat6);
         }
         self.reported_clock = 0;
         self.report_clock(bus);
@@ -142,16 +142,6 @@ impl<W, Q: Boxable> Session<W, Q> {
         self.send_unsent(bus);
         self.flush(bus);
 
-        let needs_key = self
-            .writes
-            .iter()
-            .map(|(_, write)| write)
-            .chain(self.unsent.iter())
-            .any(|write| write.operation.needs_lease_key());
-        if needs_key || self.queries.values().any(|query| query.request.is_take()) {
-            self.offer_lease_key(bus);
-        }
-
         // The previous leader may never respond to the pending queries.
         for query in self.queries.values_mut() {
             query.since = bus.now;
@@ -159,23 +149,13 @@ impl<W, Q: Boxable> Session<W, Q> {
         }
     }
 
-    pub(super) fn offer_lease_key(&mut self, bus: &mut Bus) {
-        if let Some(offer) = self.leader.and_then(|_| self.key_offers.next(bus)) {
-            self.notify(bus, offer);
-        }
-    }
-
     /// The partition has no clock of its own by which it could date leases and records.
     pub(super) fn report_clock(&mut self, bus: &mut Bus) {
         let millis = bus.millis();
-        if millis.abs_diff(self.reported_clock) >= CLOCK_REPORT_INTERVAL_MS && self.key_offers.uses_format_5() {
+        if millis.abs_diff(self.reported_clock) >= CLOCK_REPORT_INTERVAL_MS {
             self.reported_clock = millis;
             send(bus, self.leader, Request::ReportClock(millis));
         }
-    }
-
-    pub(super) fn key_offers(&mut self) -> &mut KeyOffers {
-        &mut self.key_offers
     }
 
     fn confirmed(&self) -> u64 {
@@ -255,7 +235,7 @@ impl<W, Q: Boxable> Session<W, Q> {
         let Some(leadership) = self.leader.filter(|_| self.last_flushed < self.last_write) else { return };
         let flushed = std::mem::replace(&mut self.last_flushed, self.last_write);
         let confirmed = self.confirmed();
-        let count_max = if bus.all_support(BATCHES_SINCE) { bus.scaled(BATCH_WRITES_MAX) } else { 1 };
+        let count_max = bus.scaled(BATCH_WRITES_MAX);
         let mut waiting = self.writes.iter_after(flushed).map(|(number, write)| (number, &**write));
         let copy = |(number, write): (u64, &PendingWrite<W>)| Write {
             number,

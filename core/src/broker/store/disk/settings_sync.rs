@@ -10,7 +10,6 @@ use wrs_storage::protocol::{ChannelKey, Leadership, Operation};
 
 use super::operations;
 use crate::base::id::ChannelId;
-use crate::base::versions::FORMAT_5_SINCE;
 use crate::broker::bus::Bus;
 
 /// The most writes without a result, and the most channels that one step examines.
@@ -24,8 +23,6 @@ pub(super) struct SettingsSync {
     /// Channels that have changed since, or whose write has failed.
     outdated: BTreeSet<ChannelId>,
     writes: usize,
-    /// Whether all nodes supported `keep` when the pass started.
-    supports_keep: bool,
 }
 
 impl SettingsSync {
@@ -55,9 +52,7 @@ impl SettingsSync {
         bus: &Bus,
         leadership: Option<Leadership>,
     ) -> Vec<(ChannelId, ChannelKey, Operation)> {
-        let supports_keep = bus.all_support(FORMAT_5_SINCE);
-        if leadership != self.leadership || supports_keep != self.supports_keep {
-            self.supports_keep = supports_keep;
+        if leadership != self.leadership {
             self.leadership = leadership;
             self.outdated = BTreeSet::new();
             self.restart();

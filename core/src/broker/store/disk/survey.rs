@@ -8,7 +8,6 @@ use wrs_storage::protocol::{ChannelKey, QueueCounts, QueueStats, Request, Respon
 use super::CHECK_INTERVAL;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::base::versions::TASKS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{BrokerEvent, QueueEvent};
 use crate::telemetry::metrics::QueueMetrics;
@@ -46,7 +45,7 @@ impl Survey {
             return requests;
         }
         self.next_step = bus.now + CHECK_INTERVAL / 2;
-        if local.leadership.is_none() || !bus.all_support(TASKS_SINCE) {
+        if local.leadership.is_none() {
             self.pass_after = None;
             self.largest = Vec::new();
             bus.metrics().set_queues(Vec::new());

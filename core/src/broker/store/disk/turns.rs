@@ -31,10 +31,6 @@ impl<T> Turns<T> {
         self.len == 0
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
-        self.channels.values().flatten().map(|(_, write)| write)
-    }
-
     fn turns(&mut self, size: WriteSize) -> &mut VecDeque<ChannelKey> {
         if size == WriteSize::Small { &mut self.small } else { &mut self.large }
     }

@@ -4,7 +4,6 @@ use super::Memory;
 use super::consumers::has_consumers;
 use crate::base::cursor::LogId;
 use crate::base::id::ChannelId;
-use crate::base::versions::RECORDS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::history::event::StoreEvent;
@@ -13,10 +12,9 @@ use crate::codec::frame;
 use crate::peer_message::records::RecordsPart;
 use crate::peer_message::{LinkMessage, Piece, Unicast};
 
-/// Sends what a released [`Piece`] has no field for. It precedes the first piece.
+/// Sends what a [`Piece`] has no field for. It precedes the first piece.
 fn send_records(bus: &mut Bus, to: ShardAddr, channel: ChannelId, keys: &Keys) {
-    let members = bus.members();
-    if members.node_of(to.0).and_then(|node| members.get(node)).is_some_and(|member| member.version >= RECORDS_SINCE) {
+    if bus.members().node_of(to.0).is_some() {
         for part in keys.export_records(bus.now, bus.list_max()) {
             bus.unicast(None, to, Unicast::Records(channel, bus.epoch(), Box::new(part)));
         }

@@ -9,7 +9,6 @@ use super::Memory;
 use crate::base::allowance::next_iteration;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::base::time::Time;
-use crate::base::versions::HANDOVER_SINCE;
 use crate::broker::bus::interface::{ControlRequest, ShardAddr};
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::{ReportedLogs, ShardReplication};
@@ -24,7 +23,6 @@ impl Memory {
     /// The epoch is open: the histories that have a log somewhere are started.
     pub(in crate::broker::store) fn on_epoch_opened(&mut self, bus: &mut Bus, logs: ReportedLogs) {
         self.shard = ShardReplication::new(bus.now, bus.epoch(), logs);
-        self.cluster.note_transfer(bus.now);
         self.start_next(bus);
         self.schedule(bus, bus.now);
     }
@@ -79,11 +77,6 @@ impl Memory {
         }
     }
 
-    /// Part of a log has passed through this shard.
-    pub(in crate::broker::store) fn record_transfer(&mut self, now: Time) {
-        self.cluster.note_transfer(now);
-    }
-
     /// On shard 0: whether all histories have been replicated at some time since this node became live.
     pub(in crate::broker::store) fn was_complete(&self) -> bool {
         self.cluster.was_complete()
@@ -114,21 +107,13 @@ impl Memory {
         if !bus.is_first_shard() || !self.cluster.is_node_done(epoch, bus.shards()) {
             return;
         }
-        let mut done_at = Some(bus.now);
-        if bus.config.protocol >= HANDOVER_SINCE {
-            for node in self.cluster.take_unnotified(own, bus.members()) {
-                bus.unicast(None, (node, FIRST_SHARD), HistoryNotice::NodeReplicated(epoch));
-            }
-            done_at = self.cluster.others_done_at(own, bus.members());
+        for node in self.cluster.take_unnotified(own, bus.members()) {
+            bus.unicast(None, (node, FIRST_SHARD), HistoryNotice::NodeReplicated(epoch));
         }
-        match done_at {
-            Some(at) if at <= bus.now => {
-                self.cluster.complete(epoch);
-                bus.request_control(ControlRequest::Replicated(epoch));
-                self.check_headroom(bus);
-            }
-            Some(at) => self.schedule(bus, at),
-            None => {}
+        if !self.cluster.is_complete(epoch) && self.cluster.are_others_done(own, bus.members()) {
+            self.cluster.complete(epoch);
+            bus.request_control(ControlRequest::Replicated(epoch));
+            self.check_headroom(bus);
         }
     }
 }

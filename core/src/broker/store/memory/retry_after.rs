@@ -8,7 +8,6 @@ use std::time::Duration;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::base::versions::STORAGE_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
 use crate::peer_message::{Unicast, WebhookWait};
@@ -72,9 +71,7 @@ impl RetryAfters {
 }
 
 fn send(bus: &mut Bus, to: ShardAddr, channel: ChannelId, hook: HookId, wait: RetryAfter) {
-    let members = bus.members();
-    let member = members.node_of(to.0).and_then(|node| members.get(node));
-    if wait.until <= bus.now || member.is_none_or(|member| member.version < STORAGE_SINCE) {
+    if wait.until <= bus.now || bus.members().node_of(to.0).is_none() {
         return;
     }
     let millis = u64::try_from(wait.until.since(bus.now).as_millis()).unwrap_or(u64::MAX);

@@ -1,7 +1,7 @@
 -- The format of a mark, and the histories that it leads through.
 --
 -- A mark has a history's creation id, the offset after which its messages wait, and the log id. If histories of this name were deleted
--- while messages waited, it continues with the bytes that those hold and an entry for each, oldest first. Older relays ignore that part.
+-- while messages waited, it continues with the bytes that those hold and an entry for each, oldest first.
 -- The feed copies the deleted histories and then the current one, so the records of a name stay in order.
 local MARK, DELETION = '>ddd', '>dddd'
 
@@ -34,7 +34,7 @@ local function deleted_key(key, creation)
   return string.format('%s:deleted:%.0f', key, creation)
 end
 
--- UNLINK frees a long list in the background, but 0.4.0 did not need that permission.
+-- UNLINK frees a long list in the background, but only feeds require that permission.
 local function remove_list(key)
   if redis.acl_check_cmd('UNLINK', key) then
     redis.call('UNLINK', key)

@@ -1,7 +1,6 @@
 //! Seeds the schedules' own rows from those in the queues. A schedule may have been moved, so this visits every channel, in steps.
 //!
-//! It starts with the first offer in format 5. A backup lacks its progress, so it is repeated after a restore: an older version may
-//! have added runs in between.
+//! It starts with the first offer in format 5. A backup of 0.10 or earlier lacks its progress, so it is repeated after such a restore.
 
 use serde::{Deserialize, Serialize};
 

@@ -70,7 +70,7 @@ impl NamedRow {
 
     fn put(&self, update: &mut Update, group: &str) -> Result<()> {
         update.put(&key(GroupId::of(group)), self)?;
-        // An older version that restores a backup continues from the queue's row.
+        // The queue's row is from format 4. Format 5 still writes and charges it, so every replica must.
         if update.map.get(&super::key(update.channel, group))?.is_none() {
             update.charged += SCHEDULE_CHARGE;
         }
