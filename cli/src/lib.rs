@@ -134,17 +134,6 @@ pub fn run_subcommand(command: Subcommand, arguments: &[String], config: &Config
     }
 }
 
-#[doc(hidden)]
-#[deprecated = "use `run_subcommand`"]
-pub use run_subcommand as run_extra;
-
-/// Like [`run_subcommand`], for the commands of the first release.
-#[doc(hidden)]
-#[deprecated = "use `run_subcommand`"]
-pub fn run(command: wrs_core::config::ClientCommand, arguments: &[String], config: &Config) -> ExitCode {
-    run_subcommand(command.into(), arguments, config, &Options::default())
-}
-
 async fn dispatch(
     command: Subcommand,
     arguments: &[String],

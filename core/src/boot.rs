@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::api::routes::Routes;
 use crate::base::text::shorten;
-use crate::compat::config::{Config, Options};
+use crate::config::{Config, Options};
 use crate::control_plane::Founders;
 use crate::effect::FileName;
 use crate::settings::{Listener, Rule, VERSION};
@@ -47,13 +47,13 @@ impl Boot {
             domain: config.domain.clone(),
             public_port,
             auth: config.auth.is_some(),
+            metrics_need_token: config.auth.as_ref().is_some_and(|auth| auth.rules.guards("GET", "/metrics")),
             exposed_without_auth: config.is_open(),
             browser_only: config.browser_only,
             readme_markdown: readme,
             version: VERSION,
         };
-        let metrics_need_token = config.auth.as_ref().is_some_and(|auth| auth.rules.guards("GET", "/metrics"));
-        let pages = Arc::new(Pages::with_metrics_access(&context, metrics_need_token));
+        let pages = Arc::new(Pages::new(&context));
         let node_port = config.node_port;
         Boot { config, pages, key, public_port, node_port, stored: None, founders: None }
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::base::id::{ConnId, DialId, ShardId};
 use crate::bridge;
-use crate::input::PeerMessage;
+use crate::peer_message::PeerMessage;
 use crate::peer_message::Ticket;
 use crate::redis;
 use crate::settings::NodeAddress;

@@ -9,13 +9,10 @@ use bytes::Bytes;
 use crate::base::id::{ConnId, DialId, ShardId};
 use crate::base::time::Time;
 use crate::boot::Boot;
-pub use crate::compat::carrier::PeerMessage;
-use crate::compat::catalogue::{self, Command};
-use crate::compat::config::{Config, Options};
-use crate::compat::event::Event;
+use crate::config::{Config, Options};
 use crate::effect::{Actions, Effect, Over, Store};
 use crate::input::Input;
-pub use crate::peer_message::Ticket;
+pub use crate::peer_message::{PeerMessage, Ticket};
 use crate::settings::NodeAddress;
 use crate::shard::Shard;
 use crate::telemetry::event::LogEvent;
@@ -23,8 +20,6 @@ pub use crate::telemetry::metrics::Usage;
 pub use crate::transport::http2::{Http2Event, Http2Limits};
 pub use crate::transport::raw::Accepted;
 use crate::users::Reload;
-/// The released name of [`UrlResponse`].
-pub use crate::webhook::UrlResponse as UrlAnswer;
 pub use crate::webhook::{CALL_TIMEOUT, CallId, UrlRequest, UrlResponse};
 
 /// The I/O that a host performs for one shard. No method may block. Calls about a socket that is gone are ignored.
@@ -52,12 +47,6 @@ pub trait Host {
     fn fail(&mut self, why: String);
     /// Logs an event. The default discards it.
     fn log(&mut self, _event: LogEvent) {}
-    /// Receives the log events of the first release. The default passes them to [`log`](Host::log), so a new host needs only that.
-    #[doc(hidden)]
-    #[deprecated = "implement only `log`"]
-    fn report(&mut self, event: Event) {
-        self.log(event.into());
-    }
     /// Measures the resource usage of the process, and reports `Measured`. It is called only for a shard that was created
     /// [`with_usage`](Shard::with_usage).
     fn measure(&mut self, _ticket: Ticket) {}
@@ -284,30 +273,10 @@ fn perform_each(actions: &mut Actions, host: &mut impl Host) {
             Effect::Engine(request) => host.engine(request),
             Effect::LoadKeys => host.load_keys(),
             Effect::Measure { ticket } => host.measure(ticket),
-            Effect::Log(event) => match Event::from_internal(event) {
-                #[expect(deprecated, reason = "released hosts expect these events there")]
-                Ok(event) => host.report(event),
-                Err(event) => host.log(event),
-            },
+            Effect::Log(event) => host.log(event),
             Effect::Fail { why } => host.fail(why),
             Effect::StopListening => host.stop_listening(),
             Effect::Stop => host.stop(),
         }
     }
-}
-
-/// Addresses an output of the partition (see [`Host::storage`]). Pass the message to that shard as [`Input::Peer`], with the
-/// shard itself as the peer.
-#[doc(hidden)]
-pub fn address_storage_output(output: &wrs_storage::protocol::Output) -> (ShardId, PeerMessage) {
-    let (shard, message) = crate::broker::store::address(output);
-    (shard, message.into())
-}
-
-/// For simulators: the commands that a message from shard 0 reports as applied, with their numbers in the log. The differences to
-/// a snapshot have the number 0.
-#[doc(hidden)]
-#[deprecated = "this is internal, and leaks the commands that it returns"]
-pub fn applied_commands(message: &PeerMessage) -> Vec<(u64, &Command)> {
-    catalogue::applied_commands(message).leak().iter().map(|(number, command)| (*number, command)).collect()
 }

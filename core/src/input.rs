@@ -6,13 +6,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use crate::base::id::{ConnId, DialId, ShardId};
-pub(crate) use crate::compat::carrier::PeerMessage;
-use crate::peer_message::Ticket;
+use crate::peer_message::{PeerMessage, Ticket};
 use crate::telemetry::metrics::Usage;
 use crate::webhook::{CallId, UrlResponse};
 
 /// Something that has happened.
 #[derive(Debug)]
+#[non_exhaustive]
 pub enum Input<'a> {
     /// A socket was accepted. The host chooses `conn`, and keeps it until it performs
     /// [`Effect::Close`](crate::effect::Effect::Close) or reports `Closed`.

@@ -102,16 +102,15 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_fields, reason = "the list applies only to the broker and the adapters")]
 
-// The host boundary. Only these modules may import `compat`.
+// The interface to a host.
 pub mod boot;
-mod compat;
+pub mod config;
 pub mod host;
 mod reexports;
 #[doc(hidden)]
 pub mod unstable;
 
-pub use compat::paths::*;
-pub use reexports::{access, action, config, event, id, shared, time, wire};
+pub use reexports::{access, action, event, id, shared, time, wire};
 
 // The internal modules.
 mod api;

@@ -2,7 +2,6 @@
 //! the input is split into reads, and an unauthenticated peer must receive nothing beyond the handshake.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -13,7 +12,7 @@ use wrs_core::time::Time;
 use wrs_core::unstable::codec::compact::put_number;
 use wrs_core::unstable::fuzzing::check_tagged;
 use wrs_core::unstable::id::{ChannelId, NodeId, NodeSession};
-use wrs_core::unstable::link::{Introduction, LinkEvent, PeerLinks, VERSION};
+use wrs_core::unstable::link::{Introduction, LinkEvent, PeerLinks, VERSION, peer_links};
 use wrs_core::unstable::peer_message::LinkMessage;
 use wrs_core::unstable::random::Random;
 
@@ -158,7 +157,7 @@ fn new_links(n: u64) -> PeerLinks {
         port: 4000,
         channels: false,
     };
-    PeerLinks::new(Arc::new(config), introduction, Random::from_key([n as u8; 32]))
+    peer_links(&config, introduction, Random::from_key([n as u8; 32]))
 }
 
 /// Opens the connection, and returns the first bytes that the node sends on it.

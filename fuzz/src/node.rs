@@ -252,7 +252,7 @@ impl Node {
 
     /// The sum of a counter over all shards.
     pub fn counter(&self, counter: Counter) -> u64 {
-        self.shards.iter().map(|shard| shard.metrics().counter(counter)).sum()
+        self.shards.iter().map(|shard| shard.metrics().counter_value(counter)).sum()
     }
 
     /// The number of shards.

@@ -19,13 +19,13 @@ pub fn run(data: &[u8]) {
     let Ok(Some(head)) = HeadScan::default().parse_head(data, &Limits::default()) else { return };
     let body = Bytes::copy_from_slice(&data[head.size..]);
     read_query(head.target.query(), &head);
-    if let Ok(posted) = Posted::read(&head.headers, body.clone()) {
+    if let Ok(posted) = Posted::read_for(false, &head.headers, body.clone()) {
         let messages: Vec<_> = posted.messages().collect();
         assert!((1..=MESSAGES_MAX.1).contains(&messages.len()));
         let bytes: usize = messages.iter().map(|(_, payload)| payload.len()).sum();
         assert!(bytes <= body.len(), "nothing is added");
     }
-    if let Ok(ask) = AskWorker::read(head.target.query(), &body) {
+    if let Ok(ask) = AskWorker::parse(head.target.query(), &body) {
         assert!(
             matches!(envelope::parse(&ask.question), Ok(Envelope::Request(_))),
             "{:?} is not a request",
@@ -38,7 +38,7 @@ pub fn run(data: &[u8]) {
 fn read_query(query: Query<'_>, head: &Head) {
     // `Last-Event-ID` always yields a start position, even if it is invalid, because browsers send it automatically.
     let is_in_header = head.headers.get("last-event-id").is_some_and(|value| !value.is_empty());
-    if let Ok(read) = ReadHistory::read(query, &head.headers) {
+    if let Ok(read) = ReadHistory::read_at(query, &head.headers, Duration::ZERO) {
         assert!((1..=MESSAGES_MAX.0).contains(&read.limit) && read.wait <= WAIT_MAX);
         if let Some(Since::Cursor(cursor)) = read.since {
             assert_eq!(Cursor::parse(&cursor.to_string()), Some(cursor));
@@ -46,5 +46,5 @@ fn read_query(query: Query<'_>, head: &Head) {
         assert!(!is_in_header || read.since.is_some_and(Since::is_a_place));
     }
     // Any result is acceptable here, as long as the parser does not panic.
-    let _ = StreamWishes::read(query);
+    let _ = StreamWishes::parse(query);
 }

@@ -18,7 +18,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use wrs_core::action::{Action, Actions, FileName, Over, Store};
+use wrs_core::action::{Actions, Effect, FileName, Over, Store};
 use wrs_core::boot::Boot;
 use wrs_core::config::{Config, NodeAddress, Secret, TlsPaths};
 use wrs_core::host::{Machine, Ticket, Usage};
@@ -113,7 +113,7 @@ pub enum Observed {
 #[derive(Debug)]
 pub struct MockShard {
     observed: Sender<Observed>,
-    actions: Receiver<Action>,
+    actions: Receiver<Effect>,
     next: Time,
 }
 
@@ -138,17 +138,11 @@ impl Machine for MockShard {
             Input::Timeout => {
                 self.next = now + POLL_INTERVAL;
                 for action in self.actions.try_iter() {
-                    out.emit(action.into());
+                    out.emit(action);
                 }
                 return;
             }
-            Input::AcceptPaused { .. }
-            | Input::AcceptResumed
-            | Input::Peer { .. }
-            | Input::Clock { .. }
-            | Input::Taken { .. }
-            | Input::UrlAnswered { .. }
-            | Input::Backlog { .. } => return,
+            _ => return,
         };
         // The test may have ended.
         let _ = self.observed.send(observed);
@@ -231,7 +225,7 @@ impl Drop for Scratch {
 
 /// A running node, and the channels to its mock shards.
 struct TestNode {
-    actions: Vec<Sender<Action>>,
+    actions: Vec<Sender<Effect>>,
     observed: Receiver<Observed>,
     /// Inputs that no expectation has matched yet.
     unmatched: VecDeque<Observed>,
@@ -272,7 +266,7 @@ impl TestNode {
         test_node
     }
 
-    fn perform(&self, action: Action) {
+    fn perform(&self, action: Effect) {
         self.actions[0].send(action).unwrap();
     }
 
@@ -323,13 +317,13 @@ impl TestNode {
     }
 
     fn send(&self, conn: ConnId, bytes: impl Into<Bytes>) {
-        self.perform(Action::Send { conn, bytes: bytes.into() });
+        self.perform(Effect::Send { conn, bytes: bytes.into() });
     }
 
     #[track_caller]
     fn dialed(&mut self, id: u64, port: u16, over: Over) -> ConnId {
         let address = NodeAddress { host: "localhost".to_owned(), port: Some(port) };
-        self.perform(Action::Dial { dial: DialId(id), address, over });
+        self.perform(Effect::Dial { dial: DialId(id), address, over });
         self.expect("a connection", |observed| match observed {
             Observed::Linked { conn, dial: Some(DialId(dial)), from } if *dial == id => {
                 assert_eq!(from.port(), port);
@@ -364,7 +358,7 @@ impl TestNode {
     /// Stops all shards and returns the node's result.
     fn close(mut self) -> Result<(), Failure> {
         for actions in &self.actions {
-            actions.send(Action::Stop).unwrap();
+            actions.send(Effect::Stop).unwrap();
         }
         join(self.thread.take().unwrap()).unwrap()
     }
@@ -374,7 +368,7 @@ impl Drop for TestNode {
     fn drop(&mut self) {
         if let Some(thread) = self.thread.take() {
             for actions in &self.actions {
-                drop(actions.send(Action::Stop));
+                drop(actions.send(Effect::Stop));
             }
             let ended = join(thread);
             assert!(thread::panicking() || matches!(ended, Some(Ok(()))), "{ended:?}");
@@ -450,7 +444,7 @@ pub fn nodes_with_the_same_certificate_connect_over_tls(serve: Serve) {
 pub fn paused_connection_loses_no_data(serve: Serve) {
     let (mut one, mut two) = start_pair(serve, &config());
     let (conn_one, conn_two) = link(&mut one, &mut two);
-    two.perform(Action::Pause { conn: conn_two });
+    two.perform(Effect::Pause { conn: conn_two });
     // Actions are performed in order, so receiving this proves that the pause is in effect.
     two.send(conn_two, "paused");
     one.read_bytes(conn_one, 6);
@@ -461,7 +455,7 @@ pub fn paused_connection_loses_no_data(serve: Serve) {
         _ => None,
     });
     assert!(unsent < LARGE_BYTES, "the socket buffers hold some of the bytes");
-    two.perform(Action::Resume { conn: conn_two });
+    two.perform(Effect::Resume { conn: conn_two });
     assert!(two.read_bytes(conn_two, LARGE_BYTES) == large);
     one.expect_exactly(Observed::Flushed { conn: conn_one, unsent: 0 });
 }
@@ -471,12 +465,12 @@ pub fn half_close_differs_from_close(serve: Serve) {
     let (mut one, mut two) = start_pair(serve, &config());
     let (conn_one, conn_two) = link(&mut one, &mut two);
     one.send(conn_one, "the last");
-    one.perform(Action::Finish { conn: conn_one });
+    one.perform(Effect::Finish { conn: conn_one });
     assert_eq!(two.read_bytes(conn_two, 8), b"the last");
     two.expect_exactly(Observed::Ended { conn: conn_two });
     two.send(conn_two, "still heard");
     assert_eq!(one.read_bytes(conn_one, 11), b"still heard");
-    two.perform(Action::Close { conn: conn_two });
+    two.perform(Effect::Close { conn: conn_two });
     one.expect_closed(conn_one);
 }
 
@@ -555,7 +549,7 @@ pub fn failed_dial_reports_the_reason(serve: Serve) {
         (3, "127.0.0.1", None, "port"),
     ] {
         let address = NodeAddress { host: host.to_owned(), port };
-        one.perform(Action::Dial { dial: DialId(id), address, over: Over::Link });
+        one.perform(Effect::Dial { dial: DialId(id), address, over: Over::Link });
         let reason = one.expect("a failure", |observed| match observed {
             Observed::DialFailed { dial, why } if *dial == DialId(id) => Some(why.clone()),
             _ => None,
@@ -568,7 +562,7 @@ pub fn failed_dial_reports_the_reason(serve: Serve) {
 pub fn host_names_are_resolved(serve: Serve) {
     let mut one = TestNode::open(serve, config());
     let mut resolve = |host: &str| {
-        one.perform(Action::Resolve { host: host.to_owned() });
+        one.perform(Effect::Resolve { host: host.to_owned() });
         one.expect("a lookup result", |observed| match observed {
             Observed::Resolved { host: name, addresses } if name == host => Some(addresses.clone()),
             _ => None,
@@ -598,7 +592,7 @@ pub fn cluster_port_binds_to_loopback_without_a_secret(serve: Serve) {
 #[allow(missing_docs, reason = "the name describes the test")]
 pub fn links_are_accepted_after_the_client_port_closes(serve: Serve) {
     let mut one = TestNode::open(serve, config());
-    one.perform(Action::StopListening);
+    one.perform(Effect::StopListening);
     let start = Instant::now();
     while TcpStream::connect(("127.0.0.1", one.port)).is_ok() {
         assert!(start.elapsed() < TIMEOUT, "clients are still accepted");
@@ -625,10 +619,10 @@ pub fn records_are_acknowledged_in_order_and_survive_a_restart(serve: Serve) {
     let mut one = TestNode::open(serve, config.clone());
     assert_eq!(one.stored, Some(Vec::new()));
     let identity = Store::Replace { file: node, bytes: Bytes::from_static(b"who it is"), record: Some(1) };
-    one.perform(Action::Store(identity));
+    one.perform(Effect::Store(identity));
     for record in 2..=RECORDS {
         let bytes = Bytes::copy_from_slice(&record.to_le_bytes());
-        one.perform(Action::Store(Store::Append { file: log, bytes, record: Some(record) }));
+        one.perform(Effect::Store(Store::Append { file: log, bytes, record: Some(record) }));
     }
     let mut last = 0;
     while last < RECORDS {
@@ -640,8 +634,8 @@ pub fn records_are_acknowledged_in_order_and_survive_a_restart(serve: Serve) {
         last = next;
     }
     // Writes without a record are also completed before the node exits.
-    one.perform(Action::Store(Store::Truncate { file: log, length: 16 }));
-    one.perform(Action::Store(Store::Append { file: log, bytes: Bytes::from_static(b"end"), record: None }));
+    one.perform(Effect::Store(Store::Truncate { file: log, length: 16 }));
+    one.perform(Effect::Store(Store::Append { file: log, bytes: Bytes::from_static(b"end"), record: None }));
     one.close().unwrap();
     let two = TestNode::open(serve, config);
     let expected = [&2u64.to_le_bytes()[..], &3u64.to_le_bytes(), b"end"].concat();
@@ -658,7 +652,7 @@ pub fn failed_write_is_reported_once_and_retried(serve: Serve) {
     for record in 1..=5 {
         let file = if record == 3 { blocked_file } else { FileName::Segment(1) };
         let bytes = Bytes::from_static(b"x");
-        one.perform(Action::Store(Store::Append { file, bytes, record: Some(record) }));
+        one.perform(Effect::Store(Store::Append { file, bytes, record: Some(record) }));
     }
     let why = one.expect("a refusal", |observed| match observed {
         Observed::StorePaused { why } => Some(why.clone()),
@@ -669,7 +663,7 @@ pub fn failed_write_is_reported_once_and_retried(serve: Serve) {
         _ => None,
     });
     assert!(why.contains(&blocked_file.to_string()), "{why}");
-    one.perform(Action::Resolve { host: "127.0.0.1".to_owned() });
+    one.perform(Effect::Resolve { host: "127.0.0.1".to_owned() });
     one.expect("a lookup result", |observed| matches!(observed, Observed::Resolved { .. }).then_some(()));
     let is_late =
         |observed: &Observed| matches!(observed, Observed::StorePaused { .. } | Observed::Persisted { record: 3.. });
@@ -685,7 +679,7 @@ pub fn failed_write_is_reported_once_and_retried(serve: Serve) {
 #[allow(missing_docs, reason = "the name describes the test")]
 pub fn node_reports_its_resource_usage(serve: Serve) {
     let mut one = TestNode::open(serve, config());
-    one.perform(Action::Measure { ticket: Ticket(7) });
+    one.perform(Effect::Measure { ticket: Ticket(7) });
     let usage = one.expect("a measurement", |observed| match observed {
         Observed::Measured { ticket: Ticket(7), usage } => Some(*usage),
         _ => None,
@@ -700,10 +694,10 @@ pub fn node_reports_its_resource_usage(serve: Serve) {
 #[allow(missing_docs, reason = "the name describes the test")]
 pub fn failure_is_returned_after_all_shards_stop(serve: Serve) {
     let mut one = TestNode::open(serve, config());
-    one.perform(Action::Fail { why: "the disk is gone".to_owned() });
-    one.perform(Action::Fail { why: "and so is all else".to_owned() });
+    one.perform(Effect::Fail { why: "the disk is gone".to_owned() });
+    one.perform(Effect::Fail { why: "and so is all else".to_owned() });
     // The node still performs actions after the failure.
-    one.perform(Action::Resolve { host: "127.0.0.1".to_owned() });
+    one.perform(Effect::Resolve { host: "127.0.0.1".to_owned() });
     one.expect("a lookup result", |observed| matches!(observed, Observed::Resolved { .. }).then_some(()));
     assert_eq!(one.close().unwrap_err().why(), "the disk is gone");
 }

@@ -19,7 +19,6 @@
 //!
 //! This crate is independent of the runtime, and leaves the meaning of connections and messages to `wrs-core`.
 
-mod compat;
 #[cfg(any(test, feature = "trial"))]
 pub mod conformance;
 pub mod net;
@@ -27,5 +26,3 @@ pub mod process;
 pub mod server;
 pub mod services;
 pub mod shard;
-
-pub use compat::paths::*;

@@ -178,8 +178,6 @@
 //! `tests/README.md` lists the regression tests for bugs that other Raft libraries have shipped.
 #![forbid(unsafe_code)]
 
-pub mod mutant;
-
 mod boot;
 mod codec;
 pub mod confchange;

@@ -11,6 +11,8 @@ pub mod mutants;
 #[path = "../mutants/core_names.rs"]
 pub mod mutation;
 pub mod patterns;
+#[path = "../mutants/raft_names.rs"]
+pub mod raft_mutation;
 pub mod raft_sim;
 pub mod real;
 pub mod reconnect_sim;

@@ -10,11 +10,12 @@ use std::time::Duration;
 use memory_disk::MemoryDisk;
 use serde_json::json;
 use wrs_core::config::{Config, HostFacts, Options};
-use wrs_core::host::{PeerMessage, address_storage_output};
+use wrs_core::host::PeerMessage;
 use wrs_core::id::ShardId;
 use wrs_core::shared::{Call, Link, Push, Reply, SessionId};
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::message::Kind;
+use wrs_core::unstable::peer_message::address_storage_output;
 use wrs_storage::partition::Partition;
 
 use super::node::{Conn, Failure, Node, SOME_DAY, masked, upgrade_request};

@@ -30,7 +30,7 @@ pub(crate) fn is_form(headers: &impl Fields) -> Result<bool, Problem> {
 }
 
 /// Parses the settings of a channel without a name, from the `texts` of the fields `names`.
-pub(crate) fn unnamed_settings(
+fn unnamed_settings(
     names: &[&'static str],
     texts: &[Option<String>],
     send_buffer_max: usize,
@@ -126,20 +126,37 @@ mod tests {
     use http::header::CONTENT_TYPE;
 
     use super::*;
-    use crate::compat::channel_view::CreateChannel;
     use crate::model::channel::Retention;
-    use crate::model::pattern::Routing as Pattern;
+    use crate::model::pattern::Pattern;
     use proptest::prelude::*;
 
+    /// The settings that these tests compare.
+    #[derive(Clone, Copy, PartialEq, Debug)]
+    struct CreateChannel {
+        pattern: Pattern,
+        client_limit: Option<u64>,
+        timeout_ms: Option<u64>,
+        history: Option<Retention>,
+    }
+
+    fn summary(channel: Channel) -> CreateChannel {
+        let (client_limit, timeout_ms) = (channel.client_limit, channel.timeout_ms);
+        CreateChannel { pattern: channel.pattern, client_limit, timeout_ms, history: channel.history }
+    }
+
+    fn post(headers: &HeaderMap, body: &[u8]) -> Result<CreateChannel, Problem> {
+        post_settings(headers, body, usize::MAX).map(summary)
+    }
+
     fn body(text: &str) -> Result<CreateChannel, String> {
-        CreateChannel::from_body(text.as_bytes()).map_err(|problem| {
+        post(&HeaderMap::new(), text.as_bytes()).map_err(|problem| {
             assert_eq!(problem.status.as_u16(), 400);
             problem.detail.into_owned()
         })
     }
 
     fn query(text: &str) -> Result<CreateChannel, String> {
-        CreateChannel::from_query(Query::new(text)).map_err(|problem| problem.detail.into_owned())
+        query_settings(Query::new(text), usize::MAX).map(summary).map_err(|problem| problem.detail.into_owned())
     }
 
     const ECHO: CreateChannel = CreateChannel {
@@ -228,7 +245,7 @@ mod tests {
     fn history_settings_are_read() {
         let kept = |history: &str| {
             let body = format!(r#"{{"pattern":"pub-sub","history":{history}}}"#);
-            CreateChannel::from_body(body.as_bytes())
+            post(&HeaderMap::new(), body.as_bytes())
                 .map(|create| create.history)
                 .map_err(|problem| problem.detail.into_owned())
         };
@@ -313,7 +330,7 @@ mod tests {
     fn a_form_is_read_if_the_content_type_says_so() {
         let read = |content_type: &'static str, body: &str| {
             let headers = HeaderMap::from_iter([(CONTENT_TYPE, http::HeaderValue::from_static(content_type))]);
-            CreateChannel::from_request(&headers, body.as_bytes()).map_err(|problem| problem.status.as_u16())
+            post(&headers, body.as_bytes()).map_err(|problem| problem.status.as_u16())
         };
         let limited = CreateChannel { client_limit: Some(3), ..ECHO };
         for (content_type, body) in [
@@ -331,7 +348,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_body_is_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let read = CreateChannel::from_body(&bytes);
+            let read = post(&HeaderMap::new(), &bytes);
             prop_assert!(read.is_ok() || read.is_err_and(|problem| problem.status.as_u16() == 400));
         }
 

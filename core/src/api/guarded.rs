@@ -17,19 +17,14 @@ const MESSAGE_RESOURCES: [&str; 5] = ["/messages", "/connect", "/events", "/stre
 
 impl Routes {
     /// Lists everything that a request does, as a method and a path. A rule that covers one entry covers the request, and the
-    /// list is empty if no rule applies. `path` must be normalized. Only the rows that `includes` accepts are considered.
-    pub(crate) fn operations<'r>(
-        self,
-        includes: impl Fn(&Row) -> bool,
-        method: &'r Method,
-        path: &'r str,
-    ) -> Vec<(&'r str, Cow<'r, str>)> {
+    /// list is empty if no rule applies. `path` must be normalized.
+    pub(crate) fn operations<'r>(self, method: &'r Method, path: &'r str) -> Vec<(&'r str, Cow<'r, str>)> {
         if self.pusher && is_pusher_path(path) {
             return Vec::new();
         }
         let path = ChannelId::respell(path, self.id_length).map_or(Cow::Borrowed(path), Cow::Owned);
         let rows = TABLE.iter().filter(|row| !matches!(row.guard, Guard::Own | Guard::AppKey));
-        let mut rows = rows.filter(|row| self.is_enabled(row) && includes(row));
+        let mut rows = rows.filter(|row| self.is_enabled(row));
         let implied = match rows.find_map(|row| Some((row, row.capture(&path)?))) {
             Some((Row { guard: Guard::Health, .. }, _)) => return Vec::new(),
             Some((&Row { guard: Guard::Performs(other, template), verb, .. }, [channel, second, ..]))
@@ -72,7 +67,7 @@ fn is_always_open(rules: &Rules, resource: &str) -> bool {
 fn is_covered(config: &Config, rules: &Rules, catalogue: &Catalogue, method: &Method, path: &str) -> bool {
     let (routes, id_length) = (Routes::of(config), config.id_length);
     let is_guarded = |method: &Method, path: &str| {
-        routes.operations(|_| true, method, path).iter().any(|(method, path)| rules.guards(method, path))
+        routes.operations(method, path).iter().any(|(method, path)| rules.guards(method, path))
     };
     if is_guarded(method, path) {
         return true;

@@ -243,7 +243,9 @@ mod tests {
     use crate::webhook::{KEY_BYTES, Key};
 
     fn read(body: &str) -> Result<WantedHook, String> {
-        WantedHook::read(&HeaderMap::new(), body.as_bytes()).map_err(|problem| problem.detail.into_owned())
+        WantedHook::read_at(&HeaderMap::new(), body.as_bytes(), Duration::ZERO, None)
+            .map(|read| read.0)
+            .map_err(|problem| problem.detail.into_owned())
     }
 
     #[test]

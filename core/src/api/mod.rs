@@ -68,7 +68,7 @@ pub use post::{AskWorker, POSTED_MAX, Posted};
 pub use problem::RETRY_AFTER;
 pub(crate) use problem::default_code;
 pub use pusher::{PusherCall, PusherOperation};
-pub(crate) use read::{EventFormat, since_at};
+pub(crate) use read::since_at;
 pub use read::{Excerpt, ReadHistory, StreamWishes, accepts, wants_events};
 pub use response::{Field, Rendering, Response, begin_list, put_list_begin, put_list_end};
 pub use routes::NODE_ID_DIGITS_MAX;

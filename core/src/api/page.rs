@@ -34,6 +34,7 @@ mod tests {
             domain: "relay.example".to_owned(),
             public_port: 8080,
             auth: false,
+            metrics_need_token: false,
             exposed_without_auth: false,
             browser_only: false,
             readme_markdown: readme,

@@ -62,7 +62,7 @@ impl Posted {
     /// Reads the body of `POST /channels/{id}/messages`. The content type selects the layout: `application/octet-stream` is one binary
     /// message, `application/x-ndjson` has one text message per line, and any other type is one text message. If the request `closes` the
     /// stream, an empty body has no messages.
-    pub(crate) fn read_for(closes: bool, headers: &impl Fields, body: Bytes) -> Result<Posted, Problem> {
+    pub fn read_for(closes: bool, headers: &impl Fields, body: Bytes) -> Result<Posted, Problem> {
         let content_type = headers.first(FieldName::ContentType).map(media_type).unwrap_or_default();
         let is = |wanted: &str| content_type.eq_ignore_ascii_case(wanted.as_bytes());
         let layout = match () {
@@ -165,7 +165,7 @@ pub struct AskWorker {
 
 impl AskWorker {
     /// Reads `POST /channels/{id}/requests`. Any body is wrapped in a request.
-    pub(crate) fn parse(query: Query<'_>, body: &[u8]) -> Result<AskWorker, Problem> {
+    pub fn parse(query: Query<'_>, body: &[u8]) -> Result<AskWorker, Problem> {
         let text =
             std::str::from_utf8(body).map_err(|_| Problem::bad_request("The request body is not valid UTF-8."))?;
         let replies = whole(query, "replies")?.unwrap_or(1).clamp(1, REPLIES_MAX);
@@ -315,7 +315,8 @@ mod tests {
 
     fn posted(content_type: &'static str, body: &'static [u8]) -> Result<Vec<(Kind, Vec<u8>)>, u16> {
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
-        let posted = Posted::read(&headers, Bytes::from_static(body)).map_err(|problem| problem.status.as_u16())?;
+        let posted =
+            Posted::read_for(false, &headers, Bytes::from_static(body)).map_err(|problem| problem.status.as_u16())?;
         Ok(posted.messages().map(|(kind, payload)| (kind, payload.to_vec())).collect())
     }
 

@@ -35,7 +35,7 @@ pub(crate) fn default_code(status: StatusCode) -> ErrorCode {
 
 /// Why a request is refused. The detail says what was wrong with the request, and never what a token should have been.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Problem {
+pub struct Problem {
     /// 400 or above.
     pub(crate) status: StatusCode,
     /// The explanation for the client's developer.
@@ -269,13 +269,8 @@ impl Problem {
     }
 
     /// Encodes the response.
-    pub(crate) fn answer(self) -> Response {
+    pub(crate) fn answer(mut self) -> Response {
         let code = self.code.map(ErrorCode::as_str);
-        self.into_response_with_code(code)
-    }
-
-    /// For the released `Problem`, which a host can give any code.
-    pub(crate) fn into_response_with_code(mut self, code: Option<&str>) -> Response {
         let mut body = BytesMut::with_capacity(160 + 2 * self.detail.len());
         body.extend_from_slice(b"{\"type\":\"about:blank\",\"title\":");
         put_json_text(&mut body, self.status.canonical_reason().unwrap_or("Error"));

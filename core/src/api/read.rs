@@ -12,6 +12,7 @@ use super::response::{put_json_text, put_message};
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::text;
 use crate::base::time::rfc_3339;
+use crate::codec::encoding::EventFormat;
 use crate::codec::http::{FieldName, Fields, Head, Query, ascii};
 use crate::codec::object;
 
@@ -41,7 +42,7 @@ pub struct ReadHistory {
 
 impl ReadHistory {
     /// `now` is the time since the Unix epoch, so that `since` can be a time.
-    pub(crate) fn read_at(query: Query<'_>, headers: &impl Fields, now: Duration) -> Result<Self, Problem> {
+    pub fn read_at(query: Query<'_>, headers: &impl Fields, now: Duration) -> Result<Self, Problem> {
         let cursor = |text: &str| if text.is_empty() { Some(None) } else { Cursor::parse(text).map(Some) };
         Ok(ReadHistory {
             since: since_at(query, headers, now)?,
@@ -87,32 +88,17 @@ pub fn accepts(head: &Head<impl Fields>, media_type: &str) -> bool {
 /// The parameters that select a stream's encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StreamWishes {
-    /// Whether each event is the JSON object of a poll, whatever the message contains.
-    pub json: bool,
+    /// The format of Server-Sent Events.
+    pub format: EventFormat,
     /// Whether heartbeats are sent as events.
     pub beats: bool,
 }
 
 impl StreamWishes {
-    pub(crate) fn parse(query: Query<'_>) -> Result<Self, Problem> {
-        let json = EventFormat::read(query)? == EventFormat::Json;
-        Ok(StreamWishes { json, beats: switch(query, "beat")?.unwrap_or(false) })
+    /// Reads the parameters of a stream.
+    pub fn parse(query: Query<'_>) -> Result<Self, Problem> {
+        Ok(StreamWishes { format: EventFormat::read(query)?, beats: switch(query, "beat")?.unwrap_or(false) })
     }
-}
-
-/// The parameter `format` of an event stream.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum EventFormat {
-    /// Text with a carriage return arrives unchanged, as a `wrs.json` event.
-    Plain,
-    /// Each event is the JSON object of a poll.
-    Json,
-    /// A message's name is the type of its event.
-    Named,
-    /// The default. Line ends are normalized, so that `onmessage` sees all text.
-    Text,
-    /// `Named` and `Text` together.
-    NamedText,
 }
 
 impl EventFormat {
@@ -268,7 +254,7 @@ mod tests {
 
     fn history(query: &str, last_event_id: &str) -> Result<ReadHistory, String> {
         let headers = HeaderMap::from_iter([("last-event-id".parse().unwrap(), last_event_id.parse().unwrap())]);
-        ReadHistory::read(Query::new(query), &headers).map_err(|problem| problem.detail.into_owned())
+        ReadHistory::read_at(Query::new(query), &headers, Duration::ZERO).map_err(|problem| problem.detail.into_owned())
     }
 
     #[test]

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     fn read(body: &str) -> Result<(bool, bool, Option<u64>), String> {
-        let read = CreateScopedToken::read(&HeaderMap::new(), body.as_bytes());
+        let read = CreateScopedToken::parse(&HeaderMap::new(), body.as_bytes());
         read.map(|scoped_token| (scoped_token.may.receive, scoped_token.may.send, scoped_token.ttl_ms)).map_err(
             |problem| {
                 assert_eq!(problem.status.as_u16(), 400);

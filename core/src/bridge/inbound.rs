@@ -13,8 +13,8 @@ use crate::base::time::Time;
 use crate::codec::frame;
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
-use crate::input::PeerMessage;
 use crate::peer_message::Message;
+use crate::peer_message::PeerMessage;
 use crate::peer_message::bridge::{BridgeMessage, weight};
 
 /// The weight of the batches that the shards have not credited yet. Beyond it the link stops reading.
@@ -100,7 +100,7 @@ impl Inbound {
     }
 
     pub(super) fn send(&mut self, shard: ShardId, message: BridgeMessage) {
-        self.for_shards.push((shard, Message::Bridge(message).into()));
+        self.for_shards.push((shard, PeerMessage(Message::Bridge(message))));
     }
 
     /// Closes all batches, and returns the messages for the shards in order.

@@ -16,7 +16,7 @@ use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::codec::frame::{self, OpCode};
-use crate::input::PeerMessage;
+use crate::peer_message::PeerMessage;
 use crate::peer_message::bridge::BridgeMessage;
 use crate::settings::{BridgeServer, BridgeSettings, Config};
 use crate::telemetry::event::LogEvent;

@@ -10,8 +10,8 @@ use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::codec::frame::{self, OpCode};
 use crate::codec::meta::MetaRef;
-use crate::input::PeerMessage;
 use crate::peer_message::Message;
+use crate::peer_message::PeerMessage;
 use crate::peer_message::bridge::{BridgeMessage, weight};
 use crate::settings::{Config, HostFacts, parse};
 
@@ -50,7 +50,7 @@ fn subscribed(urls: &str) -> Link {
 }
 
 fn for_owner(link: &mut Link) -> Vec<BridgeMessage> {
-    let decode = |(shard, message): (ShardId, PeerMessage)| match message.into() {
+    let decode = |(shard, message): (ShardId, PeerMessage)| match message.0 {
         Message::Bridge(message) => (shard == ShardId(1)).then_some(message),
         other => panic!("{other:?}"),
     };

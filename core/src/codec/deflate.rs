@@ -38,12 +38,6 @@ impl Window {
         if bits >= Self::MIN.0 && bits <= Self::MAX.0 { Some(Window(bits)) } else { None }
     }
 
-    /// An invalid window size, which `PresenceEncoding` uses to represent encodings that it has no variant for.
-    pub(super) const fn reserved(code: u8) -> Self {
-        assert!(code < Self::MIN.0 || code > Self::MAX.0);
-        Window(code)
-    }
-
     /// The logarithm, 9 to 15.
     pub const fn bits(self) -> u8 {
         self.0

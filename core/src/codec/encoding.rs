@@ -28,10 +28,19 @@ pub enum Encoding {
     Deflated(Window),
     /// Server frames whose payload is prefixed with the cursor and a newline.
     Numbered,
+    /// WebSocket text frames, each with a JSON object that names its channel.
+    Tagged,
     /// Server-Sent Events.
     Events {
-        /// Whether every event is a JSON object as in a poll response, regardless of its content.
-        json: bool,
+        /// What an event's type and data are.
+        format: EventFormat,
+        /// See [`Encoding::is_in_chunks`].
+        in_chunks: bool,
+    },
+    /// The control messages of a gRPC stream. Its adapter encodes the messages.
+    Grpc {
+        /// The kind of gRPC.
+        variant: Variant,
         /// See [`Encoding::is_in_chunks`].
         in_chunks: bool,
     },
@@ -49,73 +58,30 @@ pub enum Encoding {
     Held,
 }
 
-/// The encodings that [`Encoding`] has no variant for. It is released, so it carries them as `Deflated` with a reserved window.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Extended {
-    Tagged,
-    NamedEvents { in_chunks: bool },
-    TextEvents { is_named: bool, in_chunks: bool },
-    Grpc { variant: Variant, in_chunks: bool },
+/// How a message becomes a Server-Sent Event. The parameter `format` selects it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum EventFormat {
+    /// Text with a carriage return arrives unchanged, as a `wrs.json` event.
+    Plain,
+    /// Each event is the JSON object of a poll.
+    Json,
+    /// A message's name is the type of its event.
+    Named,
+    /// The default. Line ends are normalized, so that `onmessage` sees all text.
+    Text,
+    /// `Named` and `Text` together.
+    NamedText,
 }
 
-/// The first code of [`Extended::Grpc`], above those of real windows.
-const GRPC_CODES: u8 = 16;
-
 impl Encoding {
-    /// WebSocket text frames, each with a JSON object that names its channel.
-    pub(crate) const TAGGED: Encoding = Encoding::Deflated(Window::reserved(0));
-
-    /// Server-Sent Events whose type is the name of the message.
-    pub(crate) const fn named_events(in_chunks: bool) -> Encoding {
-        Encoding::Deflated(Window::reserved(1 + in_chunks as u8))
-    }
-
-    /// Server-Sent Events with normalized line ends, optionally with the name of the message as their type.
-    pub(crate) const fn text_events(is_named: bool, in_chunks: bool) -> Encoding {
-        Encoding::Deflated(Window::reserved(3 + 2 * is_named as u8 + in_chunks as u8))
-    }
-
-    /// The control messages of a gRPC stream. Its adapter encodes the messages.
-    pub(crate) const fn grpc(variant: Variant, in_chunks: bool) -> Encoding {
-        Encoding::Deflated(Window::reserved(GRPC_CODES + 2 * variant as u8 + in_chunks as u8))
-    }
-
     pub(crate) fn grpc_variant(self) -> Option<Variant> {
-        if let Extended::Grpc { variant, .. } = self.extended()? { Some(variant) } else { None }
-    }
-
-    #[inline]
-    fn extended(self) -> Option<Extended> {
-        let Encoding::Deflated(window) = self else { return None };
-        match window.bits() {
-            0 => Some(Extended::Tagged),
-            code @ (1 | 2) => Some(Extended::NamedEvents { in_chunks: code == 2 }),
-            code @ 3..=6 => Some(Extended::TextEvents { is_named: code >= 5, in_chunks: matches!(code, 4 | 6) }),
-            code => {
-                let code = code.checked_sub(GRPC_CODES)?;
-                let variant = *[Variant::Native, Variant::Web, Variant::WebText].get(usize::from(code / 2))?;
-                Some(Extended::Grpc { variant, in_chunks: code % 2 == 1 })
-            }
-        }
-    }
-
-    /// Returns the variant that has the same framing and control messages. Match on this instead of on the form itself.
-    #[inline]
-    pub(crate) fn base(self) -> Encoding {
-        match self.extended() {
-            None => self,
-            Some(Extended::Tagged) => Encoding::Frames,
-            Some(Extended::Grpc { in_chunks, .. }) => Encoding::Lines { in_chunks },
-            Some(Extended::NamedEvents { in_chunks } | Extended::TextEvents { in_chunks, .. }) => {
-                Encoding::Events { json: false, in_chunks }
-            }
-        }
+        if let Encoding::Grpc { variant, .. } = self { Some(variant) } else { None }
     }
 
     /// Returns whether messages name their channel, so that the encoder needs its label.
     #[inline]
     pub(crate) fn is_tagged(self) -> bool {
-        self == Encoding::TAGGED
+        self == Encoding::Tagged
     }
 
     /// Encodes a control message. Returns `None` if this encoding cannot distinguish one from data.
@@ -125,13 +91,13 @@ impl Encoding {
 
     /// Like [`Encoding::note`], with further fields.
     pub(crate) fn note_with(self, note: Note, retry: Option<u64>, fields: NoteFields) -> Option<Bytes> {
-        if matches!(self.base(), Encoding::Frames | Encoding::Deflated(_) | Encoding::Held) {
+        if matches!(self, Encoding::Frames | Encoding::Tagged | Encoding::Deflated(_) | Encoding::Held) {
             return None;
         }
         let mut encoded = BytesMut::with_capacity(96);
-        match self.base() {
+        match self {
             Encoding::Events { .. } => note.put_event_with(&mut encoded, retry, fields),
-            Encoding::Lines { .. } => note.put_line_with(&mut encoded, fields),
+            Encoding::Lines { .. } | Encoding::Grpc { .. } => note.put_line_with(&mut encoded, fields),
             Encoding::Quoted { .. } => note.put_quoted(&mut encoded),
             _ => note.put_frame_with(&mut encoded, fields),
         }
@@ -144,15 +110,19 @@ impl Encoding {
 
     /// Returns whether messages are streamed in an HTTP response body.
     pub fn is_stream(self) -> bool {
-        matches!(self.base(), Encoding::Events { .. } | Encoding::Lines { .. } | Encoding::Quoted { .. })
+        matches!(
+            self,
+            Encoding::Events { .. } | Encoding::Grpc { .. } | Encoding::Lines { .. } | Encoding::Quoted { .. }
+        )
     }
 
     /// Returns whether chunked transfer coding (RFC 9112 §7.1) is used. Many HTTP libraries buffer an unchunked body,
     /// but yield each chunk immediately.
     pub fn is_in_chunks(self) -> bool {
         matches!(
-            self.base(),
+            self,
             Encoding::Events { in_chunks: true, .. }
+                | Encoding::Grpc { in_chunks: true, .. }
                 | Encoding::Lines { in_chunks: true }
                 | Encoding::Quoted { in_chunks: true }
         )
@@ -280,7 +250,7 @@ impl Encoder {
         if encoding == Encoding::Frames {
             return meta::strip(batch);
         }
-        if let (Encoding::Deflated(window), None) = (encoding, encoding.extended()) {
+        if let Encoding::Deflated(window) = encoding {
             let (mut out, effort) = (BytesMut::with_capacity(batch.len()), Effort::of(recipients, batch.len()));
             for (opcode, payload) in frame::own(batch) {
                 self.deflate.encode_with(effort, &mut out, opcode, window, payload);
@@ -300,15 +270,20 @@ impl Encoder {
             for message in messages {
                 match encoding {
                     Encoding::Numbered => message.body.put_frame(out),
-                    Encoding::Events { json, .. } => message.put_event(out, json),
+                    Encoding::Events { format, .. } => match format {
+                        EventFormat::Plain | EventFormat::Json => message.put_event(out, format == EventFormat::Json),
+                        EventFormat::Named => message.put_named_event(out),
+                        EventFormat::Text | EventFormat::NamedText => {
+                            message.put_text_event(out, format == EventFormat::NamedText)
+                        }
+                    },
                     Encoding::Lines { .. } => message.put_line(out, None),
                     Encoding::Quoted { .. } => put_quoted(out, message.body.payload),
-                    Encoding::Deflated(_) => match encoding.extended() {
-                        Some(Extended::TextEvents { is_named, .. }) => message.put_text_event(out, is_named),
-                        // The only extended encoding that is left.
-                        _ => message.put_named_event(out),
-                    },
-                    Encoding::Frames | Encoding::Held => {}
+                    Encoding::Frames
+                    | Encoding::Deflated(_)
+                    | Encoding::Tagged
+                    | Encoding::Grpc { .. }
+                    | Encoding::Held => {}
                 }
             }
         })
@@ -425,7 +400,7 @@ mod tests {
             let mut events = batch.clone();
             Encoder::new().write(
                 &mut events,
-                Encoding::Events { json: false, in_chunks },
+                Encoding::Events { format: EventFormat::Plain, in_chunks },
                 Place::Kept { before, time: 1 },
             );
             String::from_utf8(events.to_vec()).unwrap()

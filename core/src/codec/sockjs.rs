@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::de::{self, Deserialize, Deserializer, SeqAccess, Visitor};
 
-use super::encoding::Encoding;
+use super::encoding::{Encoding, EventFormat};
 use super::frame::{self, OpCode};
 use super::json::put_string;
 
@@ -45,7 +45,7 @@ impl Receiver {
         match self {
             Receiver::Xhr | Receiver::Jsonp(_) => None,
             Receiver::XhrStreaming => Some(Encoding::Quoted { in_chunks }),
-            Receiver::EventSource => Some(Encoding::Events { json: false, in_chunks }),
+            Receiver::EventSource => Some(Encoding::Events { format: EventFormat::Plain, in_chunks }),
         }
     }
 

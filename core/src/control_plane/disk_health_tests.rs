@@ -4,9 +4,9 @@ use super::disk_tests::cluster_with_disks;
 use super::harness::{DiskMode, Sim, millis};
 use super::tests::{run_workload, seeds};
 use super::*;
-use crate::compat::event::Event;
 use crate::model::operator::DiskTrouble;
 use crate::model::operator::Done;
+use crate::telemetry::event::Event;
 
 /// How soon the other nodes must accept changes again. It covers detecting the hung disk, and evicting its node like a
 /// silent one.

@@ -28,12 +28,10 @@ pub(super) use disk::DiskMode;
 use super::codec::tests::{echo, newest};
 use super::*;
 use crate::base::id::{ChannelId, DialId};
-use crate::compat::catalogue::Catalogue;
-use crate::compat::catalogue::Command;
-use crate::compat::deed::{Deed, State};
-use crate::compat::event::Event;
+use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::Channel;
 use crate::model::operator::{Done, Refused};
+use crate::telemetry::event::Event;
 
 /// A simulated node: its control plane and the state of its shards.
 pub(super) struct SimNode {
@@ -365,8 +363,8 @@ impl Sim {
             self.last_ticket += 1;
             let (ticket, id) = (self.last_ticket, ChannelId::from_bits(self.random.bits128(), self.config.id_length));
             self.proposed.insert(ticket, id);
-            let command = Command::Create { id, channel: crate::compat::catalogue::Channel::of(channel).unwrap() };
-            peer.cluster.propose(now, ShardId(0), Ticket(ticket), command);
+            let command = Command::create(id, channel.clone());
+            peer.cluster.submit(now, ShardId(0), Ticket(ticket), command);
         }
         self.perform(n);
         self.last_ticket
@@ -377,7 +375,7 @@ impl Sim {
         let now = self.local_time(n);
         self.last_ticket += 1;
         let ticket = Ticket(self.last_ticket);
-        self.nodes.get_mut(&n).unwrap().cluster.propose(now, ShardId(0), ticket, Command::Reset);
+        self.nodes.get_mut(&n).unwrap().cluster.submit(now, ShardId(0), ticket, Command::Reset);
         self.perform(n);
     }
 
@@ -536,13 +534,7 @@ impl Sim {
 
     fn perform(&mut self, n: usize) {
         let mut relink = false;
-        let dropped = self.nodes[&n]
-            .cluster
-            .output
-            .iter()
-            .find(|directive| matches!(directive, super::Directive::Undecodable(_)));
-        assert!(dropped.is_none(), "node {n} reports {dropped:?}");
-        while let Some(directive) = self.nodes.get_mut(&n).unwrap().cluster.next_deed() {
+        while let Some(directive) = self.nodes.get_mut(&n).unwrap().cluster.next_directive() {
             relink |= self.execute(n, directive);
         }
         let now = self.now;
@@ -555,20 +547,20 @@ impl Sim {
         }
     }
 
-    fn execute(&mut self, n: usize, directive: Deed) -> bool {
-        if self.trace && !matches!(directive, Deed::Post { .. } | Deed::Lease(_)) {
+    fn execute(&mut self, n: usize, directive: Directive) -> bool {
+        if self.trace && !matches!(directive, Directive::Post { .. } | Directive::Lease(_)) {
             println!("{:?} node {n}: {directive:?}", self.now);
         }
         match directive {
-            Deed::Apply { number, command, own } => self.apply(n, number, command, own),
-            Deed::Settle { ticket, outcome, .. } => self.settle(n, ticket.0, outcome),
-            Deed::Post { life: session, bytes } => self.post(n, session, bytes),
-            Deed::Lease(until) => self.nodes.get_mut(&n).unwrap().lease = until,
-            Deed::Expect(list) => {
+            Directive::Apply { number, command, own } => self.apply(n, number, command, own),
+            Directive::Settle { ticket, outcome, .. } => self.settle(n, ticket.0, outcome),
+            Directive::Post { session, bytes } => self.post(n, session, bytes),
+            Directive::Lease(until) => self.nodes.get_mut(&n).unwrap().lease = until,
+            Directive::Expect(list) => {
                 self.nodes.get_mut(&n).unwrap().expected = list;
                 return true;
             }
-            Deed::Introduce(introduction) => {
+            Directive::Introduce(introduction) => {
                 if let Some(cluster) = introduction.cluster {
                     self.bootstrapped.entry(cluster).or_insert(n);
                 }
@@ -576,43 +568,44 @@ impl Sim {
                 self.nodes.get_mut(&n).unwrap().introduction = introduction;
                 return true;
             }
-            Deed::Life(_) | Deed::Disk(_) => {}
-            Deed::Out => {
+            Directive::NodeSession(_) | Directive::Confirmed(_) | Directive::Disk(_) => {}
+            Directive::Out => {
                 let now = self.local_time(n);
                 let peer = self.nodes.get_mut(&n).unwrap();
                 peer.ended_sessions += 1;
                 peer.closed_sessions += u64::from(!peer.has_stalled_shard);
                 peer.cluster.fallen(now, peer.closed_sessions);
             }
-            Deed::Answer { ticket, answer: result } => {
+            Directive::Response { ticket, result } => {
                 let twice = self.nodes.get_mut(&n).unwrap().responses.insert(ticket.0, result);
                 assert!(twice.is_none(), "duplicate response");
             }
-            Deed::Fail(why) => {
+            Directive::Fail(why) => {
                 let breaks = self.disks.get(&n).is_some_and(|disk| disk.mode == DiskMode::Breaks || disk.older);
                 assert!(breaks, "node {n} failed: {why}");
                 self.nodes.get_mut(&n).unwrap().failed = Some(why);
             }
-            Deed::Report(event) => self.nodes.get_mut(&n).unwrap().reports.push(event),
-            Deed::Left => self.nodes.get_mut(&n).unwrap().left = true,
-            Deed::HangUp(session) => {
+            Directive::Undecodable(what) => panic!("node {n} cannot decode {what:?}"),
+            Directive::Log(event) => self.nodes.get_mut(&n).unwrap().reports.push(event),
+            Directive::Left => self.nodes.get_mut(&n).unwrap().left = true,
+            Directive::HangUp(session) => {
                 let nodes = &self.nodes;
                 let of = |other: &usize| nodes.get(other).is_some_and(|peer| peer.introduction.life == session);
                 self.met.retain(|(a, b)| !((*a == n && of(b)) || (*b == n && of(a))));
                 return true;
             }
-            Deed::Meet { dial, address } => {
+            Directive::Meet { dial, address } => {
                 let delay = millis(1 + self.random.below(10));
                 self.send(delay, SimEvent::Met { node: n, dial, address });
             }
-            Deed::Resolve(host) => self.send(millis(5), SimEvent::Resolved { node: n, host }),
-            Deed::Probe => {
+            Directive::Resolve(host) => self.send(millis(5), SimEvent::Resolved { node: n, host }),
+            Directive::Probe => {
                 self.probes += 1;
                 self.send(millis(5), SimEvent::Probed { node: n });
             }
-            Deed::Slice => self.slice(n),
-            Deed::Restore(state) => self.restore(n, *state),
-            Deed::Store(store) => {
+            Directive::Slice => self.slice(n),
+            Directive::Restore(state) => self.restore(n, *state),
+            Directive::Store(store) => {
                 let disk = self.disks.entry(n).or_default();
                 disk.queue.push_back(store);
                 let delay = Duration::from_micros(300 + self.random.below(3_000));
@@ -676,7 +669,7 @@ impl Sim {
         let peer = self.nodes.get_mut(&n).unwrap();
         assert!(number > peer.number, "change numbers must increase");
         peer.number = number;
-        let outcome = peer.catalogue.apply(here, &command, |_, _| ());
+        let outcome = peer.catalogue.apply(here, number, &command).0;
         assert_ne!(outcome, Outcome::Taken, "a change is applied twice");
         peer.cluster.outcome(number, outcome);
         if peer.has_stalled_shard {
@@ -741,7 +734,7 @@ impl Sim {
 
     fn slice(&mut self, n: usize) {
         let peer = self.nodes.get_mut(&n).unwrap();
-        peer.cluster.slice(&peer.catalogue);
+        peer.cluster.write_slice(&peer.catalogue);
     }
 
     fn restore(&mut self, n: usize, state: State) {
@@ -750,10 +743,10 @@ impl Sim {
         peer.catalogue = Catalogue::new();
         for (id, channel) in state.channels {
             assert!(!self.rejected.contains(&id), "a rejected change was applied");
-            peer.catalogue.apply(here, &Command::Create { id, channel }, |_, _| ());
+            peer.catalogue.apply(here, 0, &Command::create(id, channel));
         }
-        for (channel, scoped_token) in state.passes {
-            peer.catalogue.apply(here, &Command::Admit { channel, pass: scoped_token, at: 0 }, |_, _| ());
+        for (channel, scoped_token) in state.scoped_tokens {
+            peer.catalogue.apply(here, 0, &Command::Admit { channel, scoped_token, at: 0 });
         }
         peer.applying.clear();
         peer.number = state.number;

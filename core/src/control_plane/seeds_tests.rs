@@ -32,7 +32,7 @@ fn with_two_addresses(seed: u64, count: usize, responds: bool) -> Sim {
 
 fn log_lines(sim: &Sim, n: usize, name: &str) -> Vec<String> {
     let reports = sim.nodes[&n].reports.iter().filter(|event| event.name() == name);
-    reports.map(|event| event.text(4).to_string()).collect()
+    reports.map(|event| crate::telemetry::event::LogEvent(event.clone()).text(4).to_string()).collect()
 }
 
 fn explanation(sim: &Sim, n: usize) -> String {

@@ -3,13 +3,14 @@
 use super::harness::{Sim, millis};
 use super::tests::run_workload;
 use super::*;
-use crate::compat::event::Event;
 use crate::model::operator::Refused;
+use crate::telemetry::event::Event;
 
 /// For each leader change that node `n` logged from index `from` on, returns whether there was a new leader.
 fn leaders(sim: &Sim, n: usize, from: usize) -> Vec<bool> {
     let leader = |event: &Event| match event {
-        Event::LeaderChanged { leader, .. } => Some(leader.is_some()),
+        Event::LeaderChanged { .. } => Some(true),
+        Event::LeaderLost { .. } => Some(false),
         _ => None,
     };
     sim.nodes[&n].reports[from..].iter().filter_map(leader).collect()

@@ -168,7 +168,7 @@ fn joining_needs_force_where_channels_or_a_cluster_would_be_lost() {
     sim.created.clear();
     sim.converge_within(millis(6_000));
     assert_eq!(sim.nodes[&b].responses[&ticket], Ok(Done::Joined));
-    assert!(sim.nodes[&b].catalogue.is_empty());
+    assert_eq!(sim.nodes[&b].catalogue.len(), 0);
     assert!(sim.nodes[&b].ended_sessions > 0, "its clients were closed");
     let c = sim.start();
     let ticket = join(&mut sim, b, c, false);

@@ -286,7 +286,7 @@ mod tests {
     use super::super::harness::{Sim, millis};
     use super::super::snapshot::tests::snapshot_of;
     use super::*;
-    use crate::compat::deed::Deed;
+    use crate::control_plane::Directive;
 
     /// One node of a three-node cluster, whose incoming messages the test controls.
     struct Fixture {
@@ -356,9 +356,9 @@ mod tests {
 
         fn sent_parts(&mut self) -> Vec<Sent> {
             let mut sent_parts = Vec::new();
-            while let Some(directive) = self.cluster().next_deed() {
+            while let Some(directive) = self.cluster().next_directive() {
                 match directive {
-                    Deed::Post { bytes, .. } => {
+                    Directive::Post { bytes, .. } => {
                         if let Some(ControlMessage::Part { part, .. }) = super::super::wire::decode(&bytes) {
                             sent_parts.push(match wrs_raft::wire::decode_part(&part).unwrap() {
                                 Part::Chunk { id, offset, .. } => Sent::Chunk(id, offset),
@@ -366,8 +366,8 @@ mod tests {
                             });
                         }
                     }
-                    Deed::Restore(_) => self.restored += 1,
-                    Deed::Fail(why) => panic!("{why}"),
+                    Directive::Restore(_) => self.restored += 1,
+                    Directive::Fail(why) => panic!("{why}"),
                     _ => {}
                 }
             }

@@ -26,8 +26,6 @@ pub(crate) enum BridgeMessage {
     PayloadMax(u64),
     /// From the link to shard 0.
     Metrics(LinkMetrics),
-    /// From a shard to itself: a message of the client with this serial number exceeded that size.
-    TooLarge(u64),
 }
 
 /// What a batch with these frames counts towards the link's window.

@@ -218,7 +218,7 @@ fn read_delta(reader: &mut Reader, before: &mut u64) -> Option<u64> {
 impl Part for Turns {
     fn fits(&self) -> bool {
         let Turns::Taken(taken) = self else { return true };
-        taken.turns().len().max(taken.shards().len()) <= LINK_LIST_MAX && taken.carried.is_none()
+        taken.turns().len().max(taken.shards().len()) <= LINK_LIST_MAX
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {

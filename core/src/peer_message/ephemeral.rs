@@ -115,6 +115,7 @@ mod tests {
 
     use super::*;
     use crate::base::id::{NodeSession, ShardId};
+    use crate::peer_message::field::Tagged;
 
     fn client() -> impl Strategy<Value = ClientId> {
         (any::<u64>(), any::<u16>(), 0u64..1 << 47).prop_map(|(node_session, shard, serial)| ClientId {
@@ -185,18 +186,18 @@ mod tests {
     proptest! {
         #[test]
         fn messages_round_trip(broadcast in broadcast(), unicast in unicast()) {
-            prop_assert_eq!(EphemeralBroadcast::decode(broadcast.encode()), Some(broadcast));
-            prop_assert_eq!(EphemeralUnicast::decode(unicast.encode()), Some(unicast));
+            prop_assert_eq!(EphemeralBroadcast::from_bytes(&broadcast.to_bytes()), Some(broadcast));
+            prop_assert_eq!(EphemeralUnicast::from_bytes(&unicast.to_bytes()), Some(unicast));
         }
 
         #[test]
         fn arbitrary_bytes_are_rejected_or_round_trip(kind in 0..20u8, rest in bytes()) {
             let bytes = Bytes::from([&[kind], &rest[..]].concat());
-            if let Some(broadcast) = EphemeralBroadcast::decode(bytes.clone()) {
-                prop_assert_eq!(EphemeralBroadcast::decode(broadcast.encode()), Some(broadcast));
+            if let Some(broadcast) = EphemeralBroadcast::from_bytes(&bytes) {
+                prop_assert_eq!(EphemeralBroadcast::from_bytes(&broadcast.to_bytes()), Some(broadcast));
             }
-            if let Some(unicast) = EphemeralUnicast::decode(bytes) {
-                prop_assert_eq!(EphemeralUnicast::decode(unicast.encode()), Some(unicast));
+            if let Some(unicast) = EphemeralUnicast::from_bytes(&bytes) {
+                prop_assert_eq!(EphemeralUnicast::from_bytes(&unicast.to_bytes()), Some(unicast));
             }
         }
     }

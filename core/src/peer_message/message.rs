@@ -9,12 +9,16 @@ use super::table::{Broadcast, Unicast};
 use super::{LinkMessage, NodeCommand};
 use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 
-/// A message from one shard to another.
+/// A message from one shard to another. It is opaque to the host that carries it.
+#[derive(Debug)]
+pub struct PeerMessage(pub(crate) Message);
+
+/// The content of a [`PeerMessage`].
 ///
-/// A new message that stays within a node is a new variant of [`Order`]. One that can cross nodes is a new row in `table`.
+/// A new message that stays within a node is a new variant of [`NodeCommand`]. One that can cross nodes is a new row in `table`.
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
-    /// The released messages that can cross nodes.
+    /// The messages of routing, histories and epochs, which can cross nodes.
     Link(LinkMessage),
     /// To one shard of any node.
     Unicast {
@@ -47,18 +51,6 @@ impl Message {
         }
     }
 
-    /// Returns whether the message is void once the node's session ends. Messages about the process, and those that always
-    /// need a response, are not.
-    pub(crate) fn ends_with_session(&self) -> bool {
-        match self {
-            Message::Link(link_message) => link_message.is_of_a_life(),
-            Message::Command(command) => command.ends_with_session(),
-            Message::Directory(message) => message.ends_with_session(),
-            Message::Unicast { .. } | Message::Broadcast { .. } => true,
-            _ => false,
-        }
-    }
-
     /// Converts the message for a link. Returns `None` if it cannot leave its node, or has a list that is too long.
     pub(crate) fn into_link_message(self) -> Option<LinkMessage> {
         match self {
@@ -67,6 +59,18 @@ impl Message {
             Message::Broadcast { channel, from, body } => Some(body.to_link_message(channel, from)),
             _ => None,
         }
+    }
+}
+
+impl PeerMessage {
+    #[inline]
+    pub(crate) fn new(message: impl Into<Message>) -> Self {
+        PeerMessage(message.into())
+    }
+
+    /// The bytes of clients' data in the message, with an overhead. A host can use it to limit the work of one iteration.
+    pub fn weight(&self) -> usize {
+        self.0.weight().unwrap_or(0)
     }
 }
 

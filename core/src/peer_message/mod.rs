@@ -22,7 +22,7 @@ pub(crate) mod engine;
 pub(crate) mod ephemeral;
 pub(crate) mod feeds;
 pub(crate) mod field;
-#[cfg(feature = "mutants")]
+#[cfg(feature = "instrumented")]
 pub(crate) mod fuzzing;
 mod history;
 mod history_codec;
@@ -50,13 +50,12 @@ pub(crate) mod watch;
 mod webhooks;
 pub(crate) mod wildcards;
 
-use std::sync::Arc;
-
 use crate::base::id::{NodeSession, ShardId};
 
 pub(crate) use field::LIST_MAX;
 pub(crate) use history::HistoryNotice;
 pub(crate) use message::Message;
+pub use message::PeerMessage;
 pub(crate) use table::{Broadcast, Unicast};
 pub(crate) use webhooks::WebhookWait;
 
@@ -81,15 +80,3 @@ pub enum PeerId {
 /// A request id, unique on the requesting shard. Exactly one response repeats it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Ticket(pub u64);
-
-/// A [`Message`] inside a released type. Only `compat/carrier.rs` uses this.
-#[derive(Clone, Debug)]
-pub(crate) struct Carried(pub(crate) Arc<Message>);
-
-impl PartialEq for Carried {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-}
-
-impl Eq for Carried {}

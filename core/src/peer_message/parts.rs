@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Carried, LogReport};
+use super::LogReport;
 use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::pattern::queue::Turn;
@@ -140,8 +140,6 @@ pub struct Taken {
     turns: Vec<(usize, u64, u64)>,
     /// The publisher's new queue position, if it was skipped.
     pub passed: Option<u64>,
-    /// Always `None` in real assignments.
-    pub(crate) carried: Option<Carried>,
 }
 
 impl Taken {
@@ -151,7 +149,7 @@ impl Taken {
         turns: Vec<(usize, u64, u64)>,
         passed: Option<u64>,
     ) -> Option<Self> {
-        turns.iter().all(|(at, ..)| *at < shards.len()).then_some(Taken { shards, turns, passed, carried: None })
+        turns.iter().all(|(at, ..)| *at < shards.len()).then_some(Taken { shards, turns, passed })
     }
 
     /// Appends an assignment.

@@ -69,9 +69,9 @@ impl Io<'_> {
     pub(super) fn client_details(&self, client: ClientInfo) -> Option<ClientDetails> {
         let conn = client.sender.conn;
         let state = self.transport.connection_state(conn)?;
-        let transport = match client.sender.form.base() {
+        let transport = match client.sender.form {
             _ if is_emulated(conn) => "sockjs",
-            _ if client.sender.form.grpc_variant().is_some() => "grpc",
+            Encoding::Grpc { .. } => "grpc",
             Encoding::Lines { .. } if state.is_stream => "ndjson",
             _ if state.is_stream => "sse",
             _ => "websocket",

@@ -19,7 +19,7 @@ use crate::transport::{ClientInfo, ClientOptions};
 
 pub(super) const ID: AdapterId = AdapterId(12);
 
-const ENCODING: Encoding = Encoding::grpc(Variant::Native, false);
+const ENCODING: Encoding = Encoding::Grpc { variant: Variant::Native, in_chunks: false };
 /// The memory of a call, whose number no client limit bounds.
 const CALL_BYTES: usize = 2 << 10;
 const REQUEST_BYTES_MAX: usize = 1 << 10;

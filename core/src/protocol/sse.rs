@@ -8,7 +8,7 @@ use super::io::{AdapterTimer, Io};
 use super::request::{HttpRequest, SHUTTING_DOWN};
 use super::streaming::{self, EventSource};
 use crate::api::problem::Problem;
-use crate::api::{EventFormat, Response, StreamWishes};
+use crate::api::{Response, StreamWishes};
 use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
@@ -48,18 +48,10 @@ impl Streams {
         grant: Grant,
         format: Format,
     ) -> Result<Option<Response>, Problem> {
-        let (StreamWishes { json, beats }, in_chunks) =
+        let (StreamWishes { format: events, beats }, in_chunks) =
             (StreamWishes::parse(request.query())?, request.allows_chunks());
         let (encoding, content_type) = match format {
-            Format::Events => {
-                let encoding = match EventFormat::read(request.query())? {
-                    EventFormat::Plain | EventFormat::Json => Encoding::Events { json, in_chunks },
-                    EventFormat::Named => Encoding::named_events(in_chunks),
-                    EventFormat::Text => Encoding::text_events(false, in_chunks),
-                    EventFormat::NamedText => Encoding::text_events(true, in_chunks),
-                };
-                (encoding, "text/event-stream")
-            }
+            Format::Events => (Encoding::Events { format: events, in_chunks }, "text/event-stream"),
             Format::Ndjson => (Encoding::Lines { in_chunks }, "application/x-ndjson"),
         };
         streaming::read_timing(io, request)?;
@@ -122,7 +114,7 @@ impl Adapter for Streams {
 
     fn on_stream_end(&mut self, io: &mut Io, conn: ConnId, _subscriber: Key, end: Cursor) {
         let Some(client) = io.transport.client(conn) else { return };
-        if matches!(client.sender.form.base(), Encoding::Events { .. }) {
+        if matches!(client.sender.form, Encoding::Events { .. }) {
             streaming::send_id(io, conn, client.sender.form, end);
         }
         self.close(io, client, CloseCode::STREAM_CLOSED, STREAM_CLOSED);

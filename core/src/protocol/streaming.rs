@@ -15,7 +15,7 @@ use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ClientId, ConnId};
 use crate::broker::bus::interface::Admitted;
 use crate::broker::bus::interface::Key;
-use crate::codec::encoding::Encoding;
+use crate::codec::encoding::{Encoding, EventFormat};
 use crate::codec::events::{Note, NoteFields};
 use crate::codec::frame::CloseCode;
 use crate::codec::grpc::{ACCEPT_ENCODING, Status, Variant};
@@ -64,10 +64,10 @@ pub(super) fn send_head(
     client: ClientId,
     start: Option<(Cursor, Resume)>,
 ) {
-    let content_type = match (encoding.grpc_variant(), encoding.base()) {
-        (Some(variant), _) => variant.content_type(),
-        (_, Encoding::Lines { .. }) => "application/x-ndjson; charset=utf-8",
-        (_, Encoding::Quoted { .. }) => "application/javascript; charset=utf-8",
+    let content_type = match encoding {
+        Encoding::Grpc { variant, .. } => variant.content_type(),
+        Encoding::Lines { .. } => "application/x-ndjson; charset=utf-8",
+        Encoding::Quoted { .. } => "application/javascript; charset=utf-8",
         _ => "text/event-stream; charset=utf-8",
     };
     let (mut bytes, date) = (BytesMut::new(), io.transport.date());
@@ -154,7 +154,7 @@ fn cursor_list(head: &RequestHead) -> Option<Box<str>> {
 
 /// Makes an `EventSource` reconnect later. After any status but 200 it would give up for good.
 pub(super) fn retry_later(io: &mut Io, stream: StreamId, client: EventSource) {
-    let encoding = Encoding::Events { json: false, in_chunks: !stream.framing().http_1_0 };
+    let encoding = Encoding::Events { format: EventFormat::Plain, in_chunks: !stream.framing().http_1_0 };
     io.broker.metrics_mut().answered(200);
     send_head(io, stream, encoding, io.broker.client(Key(0)), None);
     // Some libraries resume from the id of the last event, even if it is empty.

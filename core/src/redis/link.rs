@@ -22,8 +22,8 @@ use super::wire::scripts::{Call, Push, REVOCATIONS_TAG, Reply, Scripts};
 use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::base::random::Random;
 use crate::base::time::Time;
-use crate::input::PeerMessage;
 use crate::peer_message::Message;
+use crate::peer_message::PeerMessage;
 use crate::peer_message::engine::{BacklogMessage, EngineMessage};
 use crate::peer_message::relay::Recipients;
 use crate::peer_message::watch::WatchRequest;
@@ -245,7 +245,7 @@ impl Link {
     pub fn take_messages(&mut self) -> Vec<(ShardId, PeerMessage)> {
         self.take_outbox()
             .into_iter()
-            .map(|(shard, message)| (shard, Message::Engine(Box::new(message)).into()))
+            .map(|(shard, message)| (shard, PeerMessage(Message::Engine(Box::new(message)))))
             .collect()
     }
 

@@ -26,7 +26,7 @@ mod cleanup;
 mod connections;
 mod coordination;
 mod feeds;
-#[cfg(feature = "mutants")]
+#[cfg(feature = "instrumented")]
 pub(crate) mod fuzzing;
 mod health;
 mod histories;

@@ -5,7 +5,7 @@ use std::path::Path;
 use proptest::prelude::*;
 
 use super::variable::Variable;
-use super::{Config, HostFacts, Invocation, Mode, Subcommand, describe, load, table};
+use super::{Command, Config, HostFacts, Invocation, Subcommand, describe, load, table};
 
 const SECRET: &str = "s3cr3t-0123456789abcdef0123456789";
 const GUARDED: &str = "auth = true\nauth-resources = 'manage'\nauth-token = 's3cr3t'\n";
@@ -87,8 +87,11 @@ fn commands_take_the_file_on_either_side() {
         ("work --config wrs.toml a:b -- run --config other", Subcommand::Work, "a:b -- run --config other"),
         ("check --shards 2 --config wrs.toml", Subcommand::Check, ""),
     ] {
-        let Invocation { mode, config, .. } = start(args, &[], &files).unwrap();
-        assert_eq!((mode, config.api_port), (Mode::Run(command, rest.split_whitespace().map(Into::into).collect()), 9));
+        let Invocation { command: parsed, config, .. } = start(args, &[], &files).unwrap();
+        assert_eq!(
+            (parsed, config.api_port),
+            (Command::Client(command, rest.split_whitespace().map(Into::into).collect()), 9)
+        );
     }
     assert_refused(start("check wrs.toml", &[], &files), "put --config before the file");
     assert_refused(start("list --config", &[], &files), "--config requires a value");

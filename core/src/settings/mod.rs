@@ -46,20 +46,18 @@ pub use commands::Subcommand;
 pub(crate) use effective::describe;
 pub use error::ConfigError;
 pub(crate) use gateways::{DefaultNamespaces, Gateways, Tunnel};
-pub use help::{FIRST_MESSAGE, VERSION, help, help_of};
+pub use help::{FIRST_MESSAGE, VERSION, help_of};
 pub use jwt::KeySource;
 pub(crate) use jwt::{JWT_SECRET_BYTES_MIN, JwtSettings, NamespaceSource};
 pub use listener::Listener;
 pub(crate) use listener::{AxonSocket, Protocol};
-pub use listing::{Setting, settings};
-pub use open_files::{
-    CLIENTS_MAX_UNLIMITED, OPEN_FILES_FOR_VISITORS, OPEN_FILES_OF_NODE, OPEN_FILES_OF_SHARD, OPEN_FILES_SHARE_OF_REST,
-    ReservedFiles, clients_max_by_open_files,
-};
-pub(crate) use parse::{Invocation, Mode, load, load_test_server, parse};
+pub use listing::settings;
+pub use open_files::{OPEN_FILES_FOR_VISITORS, ReservedFiles, clients_max_by_open_files};
+pub use parse::Command;
+pub(crate) use parse::{Invocation, load, load_test_server, parse};
 pub use proxy::Proxy;
 pub use pusher_app::PusherApp;
-pub use rules::{RULE_REGEX_BYTES_MAX, RULE_REGEX_DEPTH_MAX, RULES_MAX, Rule, RuleError, Rules};
+pub use rules::{Rule, Rules};
 pub(crate) use schedules::ScheduleSource;
 pub use secret::Secret;
 pub(crate) use sources::Sources;

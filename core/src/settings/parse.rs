@@ -22,21 +22,24 @@ use crate::base::text::{self, is_same_name, shorten};
 
 /// What the command line asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Mode {
+pub enum Command {
+    /// Run a node. This is the default.
     Serve,
+    /// Print the help and exit.
     Help,
+    /// Print the version and exit.
     Version,
     /// Run a command with the arguments after its name.
-    Run(Subcommand, Vec<String>),
+    Client(Subcommand, Vec<String>),
 }
 
-impl Mode {
+impl Command {
     /// Whether it only prints text, which needs no configuration.
     fn prints_text(&self) -> bool {
         match self {
-            Mode::Help | Mode::Version => true,
-            Mode::Run(command, arguments) => !command.uses_settings() || asks_for_help(arguments),
-            Mode::Serve => false,
+            Command::Help | Command::Version => true,
+            Command::Client(command, arguments) => !command.uses_settings() || asks_for_help(arguments),
+            Command::Serve => false,
         }
     }
 }
@@ -48,8 +51,8 @@ fn asks_for_help(arguments: &[String]) -> bool {
 /// The result of parsing.
 #[derive(Clone, Debug)]
 pub(crate) struct Invocation {
-    pub(crate) mode: Mode,
-    /// The defaults if the mode only prints text.
+    pub(crate) command: Command,
+    /// The defaults if the command only prints text.
     pub(crate) config: Config,
     pub(crate) sources: Sources,
     /// Lines for the log.
@@ -73,16 +76,16 @@ pub(crate) fn load(
     read: ReadFile<'_>,
 ) -> Result<Invocation, ConfigError> {
     let mut flags = Texts::new();
-    let mode = read_args(texts_of(args)?, &mut flags)?;
+    let command = read_args(texts_of(args)?, &mut flags)?;
     let mut warnings = Vec::new();
-    if matches!(mode, Mode::Run(Subcommand::Init, _)) && !flags.is_empty() {
+    if matches!(command, Command::Client(Subcommand::Init, _)) && !flags.is_empty() {
         return Err(ConfigError::Conflict("init takes no settings. Run it first, and then edit wrs.toml.".to_owned()));
     }
-    if matches!(mode, Mode::Run(Subcommand::TestServer, _)) && !flags.is_empty() {
+    if matches!(command, Command::Client(Subcommand::TestServer, _)) && !flags.is_empty() {
         return Err(ConfigError::Conflict("test-server takes no settings. Put its own flags after it.".to_owned()));
     }
-    if mode.prints_text() {
-        return Ok(Invocation { mode, config: Config::default(), sources: Sources::default(), warnings });
+    if command.prints_text() {
+        return Ok(Invocation { command, config: Config::default(), sources: Sources::default(), warnings });
     }
     let environment: Environment = env.into_iter().collect();
     let variables = read_env(&environment, &mut warnings)?;
@@ -91,10 +94,10 @@ pub(crate) fn load(
         warnings.retain(|other| *other != warning);
     }
     let config = sources.config(&mut warnings)?;
-    if matches!(mode, Mode::Serve | Mode::Run(Subcommand::Check, _)) {
+    if matches!(command, Command::Serve | Command::Client(Subcommand::Check, _)) {
         check_exposure(&config).map_err(|Conflict(why)| ConfigError::Conflict(sources.explain(&why)))?;
     }
-    Ok(Invocation { mode, config, sources, warnings })
+    Ok(Invocation { command, config, sources, warnings })
 }
 
 /// Like [`load`], for `wrs test-server`. All settings come from `flags`, except for the namespaces and size limits of the
@@ -106,12 +109,12 @@ pub(crate) fn load_test_server(
     read: ReadFile<'_>,
 ) -> Result<Invocation, ConfigError> {
     let mut texts = Texts::new();
-    let mode = read_args(flags, &mut texts)?;
+    let command = read_args(flags, &mut texts)?;
     let mut warnings = Vec::new();
     let environment = Arc::new(env.into_iter().collect());
     let sources = Sources::read(texts, Texts::new(), environment, *host, Scope::TestServer, read, &mut warnings)?;
     let config = sources.config(&mut warnings)?;
-    Ok(Invocation { mode, config, sources, warnings })
+    Ok(Invocation { command, config, sources, warnings })
 }
 
 impl ConfigError {
@@ -150,10 +153,10 @@ fn texts_of(args: impl IntoIterator<Item = OsString>) -> Result<Vec<String>, Con
 }
 
 /// Reads flags into `texts` up to a client command, whose arguments are its own.
-fn read_args(args: Vec<String>, texts: &mut Texts) -> Result<Mode, ConfigError> {
+fn read_args(args: Vec<String>, texts: &mut Texts) -> Result<Command, ConfigError> {
     let mut args = args.into_iter().zip(1..).peekable();
     // `serve` or `check`, which take the settings' flags on either side.
-    let mut node_command: Option<Mode> = None;
+    let mut node_command: Option<Command> = None;
     let mut flag_before: Option<&Variable> = None;
     while let Some((arg, position)) = args.next() {
         match arg.as_str() {
@@ -161,11 +164,11 @@ fn read_args(args: Vec<String>, texts: &mut Texts) -> Result<Mode, ConfigError> 
             "" => {}
             "--help" | "-h" => {
                 return Ok(match node_command {
-                    Some(Mode::Run(command, _)) => Mode::Run(command, vec![arg]),
-                    _ => Mode::Help,
+                    Some(Command::Client(command, _)) => Command::Client(command, vec![arg]),
+                    _ => Command::Help,
                 });
             }
-            "--version" | "-V" => return Ok(Mode::Version),
+            "--version" | "-V" => return Ok(Command::Version),
             flag if flag.starts_with('-') => {
                 let (row, given) = read_flag(flag)?;
                 let takes_next = |(next, _): &(String, usize)| match row.is_switch() {
@@ -187,23 +190,23 @@ fn read_args(args: Vec<String>, texts: &mut Texts) -> Result<Mode, ConfigError> 
                 )));
             }
             name if node_command.is_some() => return Err(no_command(name, position, flag_before)),
-            name if is_same_name(name, "serve") => node_command = Some(Mode::Serve),
+            name if is_same_name(name, "serve") => node_command = Some(Command::Serve),
             name if is_same_name(name, "help") => {
                 return help_of(args.next().map(|(name, _)| name), position + 1);
             }
-            name if is_same_name(name, "version") => return Ok(Mode::Version),
+            name if is_same_name(name, "version") => return Ok(Command::Version),
             name => match Subcommand::named(name) {
-                Some(Subcommand::Check) => node_command = Some(Mode::Run(Subcommand::Check, Vec::new())),
+                Some(Subcommand::Check) => node_command = Some(Command::Client(Subcommand::Check, Vec::new())),
                 Some(command) if command.uses_settings() => {
-                    return Ok(Mode::Run(command, take_config(args.map(|(arg, _)| arg), texts)?));
+                    return Ok(Command::Client(command, take_config(args.map(|(arg, _)| arg), texts)?));
                 }
-                Some(command) => return Ok(Mode::Run(command, args.map(|(arg, _)| arg).collect())),
+                Some(command) => return Ok(Command::Client(command, args.map(|(arg, _)| arg).collect())),
                 None => return Err(no_command(name, position, flag_before)),
             },
         }
         flag_before = None;
     }
-    Ok(node_command.unwrap_or(Mode::Serve))
+    Ok(node_command.unwrap_or(Command::Serve))
 }
 
 /// Moves `--config` from a client command's arguments into `texts`, and returns the other arguments.
@@ -242,13 +245,13 @@ fn keep(texts: &mut Texts, row: &Variable, text: &str) {
 }
 
 /// `help`, or `help COMMAND`: the command itself knows.
-fn help_of(name: Option<String>, position: usize) -> Result<Mode, ConfigError> {
+fn help_of(name: Option<String>, position: usize) -> Result<Command, ConfigError> {
     match name.as_deref() {
-        None | Some("serve" | "help" | "version") => Ok(Mode::Help),
-        Some(flag) if flag.starts_with('-') => Ok(Mode::Help),
+        None | Some("serve" | "help" | "version") => Ok(Command::Help),
+        Some(flag) if flag.starts_with('-') => Ok(Command::Help),
         Some(name) => match Subcommand::named(name) {
-            Some(Subcommand::Settings) => Ok(Mode::Run(Subcommand::Settings, Vec::new())),
-            Some(command) => Ok(Mode::Run(command, vec!["--help".to_owned()])),
+            Some(Subcommand::Settings) => Ok(Command::Client(Subcommand::Settings, Vec::new())),
+            Some(command) => Ok(Command::Client(command, vec!["--help".to_owned()])),
             None => Err(unknown_command(name, position)),
         },
     }

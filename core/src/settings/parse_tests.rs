@@ -1,16 +1,15 @@
 use super::*;
 use crate::base::spelling::distance;
-use crate::compat::commands::{ClientCommand, Command};
-use crate::compat::config::{Config, Parsed};
+use crate::config::{Config, Options, Parsed};
 use crate::settings::{AddressBlock, LogFormat, NodeAddress, Origins, Secret};
 use proptest::prelude::*;
 use std::net::IpAddr;
 use std::time::Duration;
 
 fn run(args: &[&str], env: &[(&str, &str)]) -> Result<Parsed, ConfigError> {
-    let args = args.iter().map(|a| (*a).to_owned());
-    let env = env.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned()));
-    Config::parse(args, env, &HostFacts { parallelism: 4, open_files_limit: Some(10_000) })
+    let env = env.iter().map(|(name, value)| (name.into(), value.into()));
+    let host = HostFacts { parallelism: 4, open_files_limit: Some(10_000) };
+    Options::parse_os(args.iter().map(Into::into), env, &host).map(|(parsed, _)| parsed)
 }
 
 fn config(args: &[&str], env: &[(&str, &str)]) -> Config {
@@ -206,7 +205,7 @@ fn a_value_that_is_not_utf8_is_refused_by_name() {
     let latin = |text: &str| OsString::from_vec(text.chars().map(|letter| letter as u8).collect());
     let run = |args: &[&str], env: &[(&str, &str)]| {
         let env = env.iter().map(|(name, value)| (latin(name), latin(value)));
-        Config::parse_os(args.iter().map(|arg| latin(arg)), env, &HostFacts::default())
+        Options::parse_os(args.iter().map(|arg| latin(arg)), env, &HostFacts::default()).map(|(parsed, _)| parsed)
     };
     for (args, env, name) in [
         (&[][..], &[("WRS_AUTH", "true\u{e4}")][..], "WRS_AUTH is"),
@@ -280,15 +279,15 @@ fn commands_are_read_and_their_arguments_are_left_alone() {
     let command = |args: &[&str]| run(args, &[]).unwrap().command;
     assert_eq!(command(&["serve"]), Command::Serve);
     let rest = vec!["--pattern".to_owned(), "echo".to_owned(), "--help".to_owned()];
-    assert_eq!(command(&["create", "--pattern", "echo", "--help"]), Command::Client(ClientCommand::Create, rest));
-    for (expected, name, _) in ClientCommand::ALL {
+    assert_eq!(command(&["create", "--pattern", "echo", "--help"]), Command::Client(Subcommand::Create, rest));
+    for (expected, name, _) in Subcommand::TABLE.iter().copied() {
         assert_eq!(command(&[name]), Command::Client(expected, vec![]));
     }
     for (given, expected) in [
-        ("Sub", ClientCommand::Sub),
-        ("LIST", ClientCommand::List),
-        ("publish", ClientCommand::Pub),
-        ("subscribe", ClientCommand::Sub),
+        ("Sub", Subcommand::Sub),
+        ("LIST", Subcommand::List),
+        ("publish", Subcommand::Pub),
+        ("subscribe", Subcommand::Sub),
     ] {
         assert_eq!(command(&[given]), Command::Client(expected, vec![]));
     }
@@ -303,12 +302,12 @@ fn commands_are_read_and_their_arguments_are_left_alone() {
         assert_eq!(command(help), Command::Help, "{help:?}");
     }
     let broken = [("WRS_API_PORT", "rubbish")];
-    let completions = Command::Client(ClientCommand::Completions, vec!["bash".to_owned()]);
+    let completions = Command::Client(Subcommand::Completions, vec!["bash".to_owned()]);
     assert_eq!(run(&["completions", "bash"], &broken).unwrap().command, completions, "a text needs no configuration");
     assert_eq!(run(&["--help"], &broken).unwrap().command, Command::Help, "the environment may be broken");
     for help in [&["help", "sub"][..], &["sub", "--help"], &["help", "subscribe"]] {
         let asked = run(help, &broken).unwrap().command;
-        assert_eq!(asked, Command::Client(ClientCommand::Sub, vec!["--help".to_owned()]), "{help:?}");
+        assert_eq!(asked, Command::Client(Subcommand::Sub, vec!["--help".to_owned()]), "{help:?}");
     }
     assert_eq!(refusal(&["help", "sud"], &[]), r#"Unknown command "sud". Did you mean "sub"?"#);
 }
@@ -565,7 +564,8 @@ proptest! {
     ) {
         let rows: Vec<_> = table::rows().collect();
         let picked = picks.iter().map(|(row, text)| (row.get(&rows).name.to_owned(), text.clone()));
-        let outcome = Config::parse(args, env.into_iter().chain(picked), &HostFacts::default());
+        let env = env.into_iter().chain(picked).map(|(name, value)| (name.into(), value.into()));
+        let outcome = Options::parse_os(args.into_iter().map(Into::into), env, &HostFacts::default());
         if let Err(error) = outcome {
             prop_assert!(!error.to_string().contains('\n'));
         }

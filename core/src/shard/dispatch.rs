@@ -7,10 +7,10 @@ use crate::base::time::{Time, earlier};
 use crate::broker::Broker;
 use crate::broker::bus::interface::ControlRequest;
 use crate::effect::Effect;
-use crate::input::{Input, PeerMessage};
+use crate::input::Input;
 use crate::model::catalogue::Outcome;
 use crate::model::operator::Refused;
-use crate::peer_message::{LinkMessage, NodeCommand, PeerId};
+use crate::peer_message::{LinkMessage, Message, NodeCommand, PeerId, PeerMessage};
 use crate::protocol::Adapters;
 use crate::protocol::adapter::NodeEvent;
 use crate::protocol::io::{Io, Services};
@@ -42,11 +42,11 @@ impl Dispatcher<'_> {
                     self.on_link(Input::Received { conn, bytes });
                 }
             }
-            // Fan-out skips the conversion to `Message`, which would copy it twice.
-            Input::Peer { peer, message: PeerMessage::Mail(link_message @ LinkMessage::Publish { .. }) } => {
+            // Fan-out skips the general dispatch, which would copy the message twice.
+            Input::Peer { peer, message: PeerMessage(Message::Link(link_message @ LinkMessage::Publish { .. })) } => {
                 self.io.broker.on_link_message(&mut self.io.cx, PeerId::Shard(peer), link_message)
             }
-            Input::Peer { peer, message } => self.io.broker.on_message(&mut self.io.cx, peer, message.into()),
+            Input::Peer { peer, message } => self.io.broker.on_message(&mut self.io.cx, peer, message.0),
             other => self.handle_other(other),
         }
         self.finish_input();
@@ -103,7 +103,7 @@ impl Dispatcher<'_> {
             }
             Input::Drain => self.start_drain(),
             Input::Timeout => self.run_timers(),
-            Input::Peer { peer, message } => io.broker.on_message(&mut io.cx, peer, message.into()),
+            Input::Peer { peer, message } => io.broker.on_message(&mut io.cx, peer, message.0),
             Input::Received { .. }
             | Input::Flushed { .. }
             | Input::Ended { .. }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::shutdown::ABORTS_PER_ITERATION;
 use super::*;
 use crate::broker::bus::interface::ControlRequest;
-use crate::compat::config::Config;
+use crate::config::Config;
 use crate::effect::{Effect, FileName, Store};
 
 /// The changes in one step with the `list_chunk` of these tests.

@@ -123,7 +123,7 @@ impl Connections<'_> {
         let has_more_time = session.read_rate.outflow.is_proxied() && silence < interval.unwrap_or_default() * 5 / 2;
         let is_silent = client.lost(interval).is_some() && !has_more_time;
         let encoding = client.sender.form;
-        let has_tagged_beats = client.beats && encoding == Encoding::TAGGED;
+        let has_tagged_beats = client.beats && encoding == Encoding::Tagged;
         client.pinged = now;
         client.silent = true;
         if !is_silent {
@@ -159,7 +159,8 @@ impl Connections<'_> {
             return self.emit(TransportEvent::Close(session.conn, CloseCode::TOO_SLOW, ""));
         }
         let encoding = client.sender.form;
-        let is_visible = client.beats || matches!(encoding.base(), Encoding::Lines { .. } | Encoding::Quoted { .. });
+        let is_visible = client.beats
+            || matches!(encoding, Encoding::Grpc { .. } | Encoding::Lines { .. } | Encoding::Quoted { .. });
         let silent = || encoding.piece(SILENT_HEARTBEAT.len(), |out| out.extend_from_slice(SILENT_HEARTBEAT));
         self.send_on(session, is_visible.then(|| encoding.note(Note::Beat, None)).flatten().unwrap_or_else(silent));
     }

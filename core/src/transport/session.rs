@@ -784,17 +784,6 @@ mod tests {
     }
 
     #[test]
-    fn next_request_returns_all_headers_in_a_map() {
-        let mut session = Session::new(Time::ZERO, ConnId { index: 0, generation: 0 }, [127, 0, 0, 1].into());
-        let bytes = b"GET http://b/ HTTP/1.1\r\nHost: a\r\nX-Own: 1\r\n\r\n";
-        let (used, Step::Request(request)) = session.next_request(Time::ZERO, bytes, &Limits::default()) else {
-            panic!("no request")
-        };
-        assert_eq!((used, request.head.host()), (bytes.len(), "b"));
-        assert_eq!(request.head.headers["x-own"], "1");
-    }
-
-    #[test]
     fn keepalive_timeout_starts_when_the_response_is_written() {
         let (config, mut session) = responding();
         session.on_flushed(Time::from_millis(9_000), 0, &config);

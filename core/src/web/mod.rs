@@ -64,6 +64,8 @@ pub struct PageContext {
     pub public_port: u16,
     /// Whether the node requires an API token (`WRS_AUTH`). If so, the test client and the console show the sign-in form.
     pub auth: bool,
+    /// Whether `/metrics` needs the API token. If so, the landing page requests it only after the sign-in.
+    pub metrics_need_token: bool,
     /// Whether the node listens on a non-loopback address without `WRS_AUTH`. If so, the landing page shows a warning.
     pub exposed_without_auth: bool,
     /// Whether channels can be created and deleted from a browser's address bar (`WRS_BROWSER_ONLY`).
@@ -160,7 +162,6 @@ pub struct Pages(Arc<Assets>);
 #[derive(Debug)]
 struct Assets {
     context: PageContext,
-    metrics_need_token: bool,
     /// In the order of [`Page::ALL`].
     pages: [LazyAsset; Page::ALL.len()],
     docs_style: LazyAsset,
@@ -171,21 +172,8 @@ struct Assets {
 impl Pages {
     /// Prepares the pages. Called once, at start-up.
     pub fn new(context: &PageContext) -> Self {
-        Pages::with_metrics_access(context, false)
-    }
-
-    /// With `metrics_need_token`, the landing page requests `/metrics` only after the sign-in. The released `PageContext` cannot
-    /// get that field.
-    pub(crate) fn with_metrics_access(context: &PageContext, metrics_need_token: bool) -> Self {
         let (pages, docs_style, docs_script, screenshots) = Default::default();
-        let pages = Pages(Arc::new(Assets {
-            context: context.clone(),
-            metrics_need_token,
-            pages,
-            docs_style,
-            docs_script,
-            screenshots,
-        }));
+        let pages = Pages(Arc::new(Assets { context: context.clone(), pages, docs_style, docs_script, screenshots }));
         // A custom guide can be expensive to render, so render it now instead of blocking a shard later.
         if context.readme_markdown.is_some() {
             pages.gzip_of(pages.get(Page::Readme));
@@ -207,7 +195,7 @@ impl Pages {
     pub fn get(&self, page: Page) -> &Asset {
         let Assets { context, pages: [at_root, at_client, at_readme, at_docs, at_openapi, at_module], .. } = &*self.0;
         match page {
-            Page::Landing => at_root.get(|| landing(context, self.0.metrics_need_token)),
+            Page::Landing => at_root.get(|| landing(context)),
             Page::Client => at_client.get(|| client(context)),
             Page::Readme => at_readme.get(|| readme(context)),
             Page::Docs => at_docs.get(|| docs(context)),
@@ -233,7 +221,7 @@ fn sign_in(title: &str, purpose: &str) -> String {
     fill(include_str!("console/sign_in.html"), &[("title", title), ("purpose", purpose)])
 }
 
-fn landing(context: &PageContext, metrics_need_token: bool) -> Asset {
+fn landing(context: &PageContext) -> Asset {
     let (http, ws) = context.bases();
     let browser_only = if context.browser_only { include_str!("landing_browser_only.html") } else { "" };
     let (sign_in, sign_out) = match context.auth {
@@ -259,7 +247,7 @@ fn landing(context: &PageContext, metrics_need_token: bool) -> Asset {
             ("version", context.version),
             ("authorization", &creation),
             ("deletion", &deletion),
-            ("metrics access", if metrics_need_token { "token" } else { "public" }),
+            ("metrics access", if context.metrics_need_token { "token" } else { "public" }),
             (
                 "token note",
                 if context.auth { " On this server, first set WRS_AUTH_TOKEN to the API token." } else { "" },
@@ -502,6 +490,7 @@ mod tests {
             domain: "relay.example".to_owned(),
             public_port: 8080,
             auth: false,
+            metrics_need_token: false,
             exposed_without_auth: false,
             browser_only: false,
             readme_markdown: None,

@@ -10,9 +10,9 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use wrs_core::action::Over;
 use wrs_core::config::{Config, TlsPaths};
-use wrs_core::event::Event;
 use wrs_core::unstable::codec::pem;
 use wrs_core::unstable::codec::tls::{self, LinkTls, TlsError};
+use wrs_core::unstable::event::Event;
 use wrs_core::unstable::time::rfc_3339;
 use wrs_core::wire::line::Line;
 
@@ -74,14 +74,14 @@ impl Certificates {
         match Certificates::read(config) {
             Ok(certificates) => {
                 if let Some(why) = certificates.warning() {
-                    log.write(&Event::ConfigDoubtful { why });
+                    log.write(Event::ConfigDoubtful { why });
                 }
                 let applied = apply(certificates);
-                log.write(&Event::CertificatesRead);
+                log.write(Event::CertificatesRead);
                 Some(applied)
             }
             Err(why) => {
-                log.write(&Event::CertificatesRefused { why });
+                log.write(Event::CertificatesRefused { why });
                 None
             }
         }

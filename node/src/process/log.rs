@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use wrs_core::config::Config;
-use wrs_core::event::{Event, Level, LogEvent};
+use wrs_core::event::{Level, LogEvent};
+use wrs_core::unstable::event::Event;
 
 use crate::process::output::Output;
 
@@ -34,8 +35,9 @@ impl Log {
         let level = Arc::new(AtomicU8::new(if config.debug { Level::Debug } else { Level::Info } as u8));
         let config = Arc::new(Config { debug: true, ..Arc::unwrap_or_clone(config) });
         let marker_config = config.clone();
-        let dropped_marker =
-            move |lines| Event::LogLinesDropped { lines }.line(&marker_config, since_epoch()).unwrap_or_default();
+        let dropped_marker = move |lines| {
+            LogEvent::from(Event::LogLinesDropped { lines }).line(&marker_config, since_epoch()).unwrap_or_default()
+        };
         Ok(Log { config, level, output: Output::start("log", stream, dropped_marker)? })
     }
 
@@ -44,11 +46,8 @@ impl Log {
     }
 
     /// Writes one line, unless the event is below the log level.
-    pub fn write(&self, event: &Event) {
-        self.write_event(&event.clone().into());
-    }
-
-    pub(crate) fn write_event(&self, event: &LogEvent) {
+    pub fn write(&self, event: impl Into<LogEvent>) {
+        let event = event.into();
         if let Some(level) = event.new_level() {
             self.level.store(level as u8, Ordering::Relaxed);
         }

@@ -10,7 +10,8 @@ use wrs_client::TestServerRequest;
 use wrs_core::access;
 use wrs_core::boot::Boot;
 use wrs_core::config::{Command, Config, HostFacts, Listener, LogFormat, Options, Parsed, Subcommand};
-use wrs_core::event::{Event, LogEvent};
+use wrs_core::event::LogEvent;
+use wrs_core::unstable::event::Event;
 use wrs_core::unstable::settings::{
     VERSION, config_file, describe, explain, help_of, is_test_server, preview_schedules,
 };
@@ -59,18 +60,20 @@ pub fn main_with_options(
             Err(Failure::bad_configuration(wrs_client::usage_message(&error, &arguments)))
         }
         Ok((Parsed { command, config, warnings }, mut options)) => match command {
-            Command::Help | Command::Client(..) => match options.subcommand() {
-                Some((wrs_core::config::Subcommand::Restore, arguments)) => {
-                    return wrs_client::run_restore(arguments, &config, crate::services::restore::restore);
-                }
-                Some((Subcommand::TestServer, arguments)) => match TestServerRequest::parse(arguments) {
-                    Ok(request) => run_test_server(&request, &host, serve),
-                    Err(code) => return code,
-                },
-                Some((Subcommand::Check, [])) => print_check(&config, options, warnings),
-                Some((command, arguments)) => return wrs_client::run_subcommand(command, arguments, &config, &options),
-                None => print_line(&help_of(program)),
+            Command::Client(Subcommand::Restore, arguments) => {
+                return wrs_client::run_restore(&arguments, &config, crate::services::restore::restore);
+            }
+            Command::Client(Subcommand::TestServer, arguments) => match TestServerRequest::parse(&arguments) {
+                Ok(request) => run_test_server(&request, &host, serve),
+                Err(code) => return code,
             },
+            Command::Client(Subcommand::Check, arguments) if arguments.is_empty() => {
+                print_check(&config, options, warnings)
+            }
+            Command::Client(command, arguments) => {
+                return wrs_client::run_subcommand(command, &arguments, &config, &options);
+            }
+            Command::Help => print_line(&help_of(program)),
             Command::Version => print_line(&format!("{program} {VERSION}")),
             Command::Serve => prepare_options(&config, &mut options, warnings)
                 .and_then(|warnings| serve_and_flush(config, &options, &warnings, io::stdout(), serve)),
@@ -225,7 +228,7 @@ impl Node {
         if let Some(path) = &config.data_dir {
             // Log the path first, because a hung disk blocks the startup here.
             let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
-            log.write(&Event::DataDirectory { path: path.display().to_string() });
+            log.write(Event::DataDirectory { path: path.display().to_string() });
             // This precedes every write, so that the earlier version can still use a directory that is refused.
             startup_warnings.extend(check_migration(&path).map_err(Failure::cannot_run)?);
             let opened = Directory::open(&path).map_err(Failure::cannot_run)?;
@@ -237,7 +240,7 @@ impl Node {
             startup_warnings.extend(wrs_client::trust_warnings());
         }
         for why in warnings.iter().cloned().chain(startup_warnings.iter().map(|warning| explain(options, warning))) {
-            log.write(&Event::ConfigDoubtful { why });
+            log.write(Event::ConfigDoubtful { why });
         }
         let (control, listeners, listener_sockets) =
             (ControlResources { clients, links, directory }, Vec::new(), Vec::new());
@@ -329,12 +332,12 @@ impl Greeting {
         match self.format {
             Format::Text(text) => self.log.write_line(text),
             Format::Json(listening, client_limit) => {
-                self.log.write(&listening);
-                self.log.write_event(&client_limit);
+                self.log.write(listening);
+                self.log.write(client_limit);
             }
         }
-        for event in &self.listeners {
-            self.log.write_event(event);
+        for event in self.listeners {
+            self.log.write(event);
         }
     }
 }

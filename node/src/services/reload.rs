@@ -60,8 +60,8 @@ impl Reloader {
         if let Some(namespaces) = &reloaded.namespaces {
             (self.publish)(namespaces);
         }
-        for event in &reloaded.events {
-            self.log.write_event(event);
+        for event in reloaded.events {
+            self.log.write(event);
         }
         // With a configuration file, the namespaces were reloaded above, from the path that applies now.
         if let Some(path) = self.options.namespaces_path()
@@ -74,9 +74,9 @@ impl Reloader {
                 reload.for_authorize(self.options.has_authorize_secret()).for_engine(self.options.engine().is_some());
             (self.publish)(&reload);
             for warning in namespace_warnings(&self.options, &self.config, loaded.as_deref().unwrap_or_default()) {
-                self.log.write_event(&warning);
+                self.log.write(warning);
             }
-            self.log.write_event(&reload.event());
+            self.log.write(reload.event());
         }
     }
 
@@ -110,7 +110,7 @@ fn load_keys(source: &KeySource, causes: &Receiver<Cause>, log: &Log, publish: &
             let reload = Reload::keys(loaded.as_deref().map_err(String::clone), is_requested);
             publish(&reload);
             if !reload.is_ok() || cause == Cause::Signal || previous.as_ref() != Some(&loaded) {
-                log.write_event(&reload.event());
+                log.write(reload.event());
             }
             previous = Some(loaded);
         }

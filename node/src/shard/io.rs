@@ -332,7 +332,7 @@ impl<W: Watched> Host for ShardIo<W> {
     }
 
     fn log(&mut self, event: LogEvent) {
-        self.log.write_event(&event);
+        self.log.write(event);
     }
 
     fn measure(&mut self, ticket: Ticket) {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use wrs_core::host::address_storage_output;
+use wrs_core::unstable::peer_message::address_storage_output;
 use wrs_storage::protocol::Output;
 
 use crate::services::storage::{QueuedInput, StorageThread};

@@ -67,7 +67,7 @@ pub(crate) trait Map {
     }
 }
 
-#[cfg(any(test, feature = "mutants"))]
+#[cfg(any(test, feature = "instrumented"))]
 impl Map for std::collections::BTreeMap<Vec<u8>, Vec<u8>> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         Ok(Self::get(self, key).cloned())

@@ -23,7 +23,7 @@ mod checkpoint;
 mod context;
 mod disk;
 mod files;
-#[cfg(feature = "mutants")]
+#[cfg(feature = "instrumented")]
 pub mod fuzzing;
 mod incoming;
 #[cfg(test)]

@@ -107,7 +107,7 @@ fn exhaust_compare(arguments: &[String]) -> ExitCode {
 
 /// Prints a table of the Raft mutants that the exhaustive search catches.
 fn exhaust_mutants(arguments: &[String]) -> ExitCode {
-    use wrs_raft::mutant::{MUTANTS, switch_on};
+    use wrs_tests::raft_mutation::{MUTANTS, switch_on};
 
     wrs_tests::mutants::exit_unless_in_copy();
     let bounds = bounds(arguments, 2, 200_000);
@@ -136,7 +136,7 @@ fn exhaust_mutants(arguments: &[String]) -> ExitCode {
 fn mutants(arguments: &[String]) -> ExitCode {
     use std::sync::Mutex;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use wrs_raft::mutant::{MUTANTS, switch_on};
+    use wrs_tests::raft_mutation::{MUTANTS, switch_on};
 
     wrs_tests::mutants::exit_unless_in_copy();
     let (seeds, events) = (number(arguments.first(), 2_000), number(arguments.get(1), 20_000));
@@ -198,10 +198,10 @@ fn main() -> ExitCode {
         (Some("mutants"), _) => mutants(arguments.get(1..).unwrap_or_default()),
         (Some("replay"), Some(Ok(spec))) => {
             let trace = arguments.iter().any(|argument| argument == "trace");
-            for (mutant, _, _) in wrs_raft::mutant::MUTANTS {
+            for (mutant, _, _) in wrs_tests::raft_mutation::MUTANTS {
                 if arguments.iter().any(|argument| *argument == format!("{mutant:?}")) {
                     wrs_tests::mutants::exit_unless_in_copy();
-                    wrs_raft::mutant::switch_on(Some(*mutant));
+                    wrs_tests::raft_mutation::switch_on(Some(*mutant));
                 }
             }
             let outcome = RaftCluster.run(&spec, trace);

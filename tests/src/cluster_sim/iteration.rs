@@ -5,13 +5,13 @@
 
 use std::io::Read;
 
-use wrs_core::host::{PeerMessage, perform};
+use wrs_core::host::perform;
 use wrs_core::id::ShardId;
 use wrs_core::input::Input;
 use wrs_core::time::Time;
 use wrs_core::unstable::invariants::{last_change, live_sessions, must_be_read};
 use wrs_core::unstable::metrics::Gauge;
-use wrs_core::unstable::peer_message::{LinkMessage, Order};
+use wrs_core::unstable::peer_message::{Observed, observe};
 
 use super::model::{EndReason, Timestamp};
 use super::net::Chunk;
@@ -72,12 +72,16 @@ impl World {
         } else if timeouts.extend(local_time, last_change(&self.processes[slot][shard])) > CONSECUTIVE_TIMEOUTS_MAX {
             state.model.record_violation(format!("shard {shard} of node {slot} is in a busy loop of timeouts"));
         }
-        if let Input::Peer { peer, message: PeerMessage::Mail(LinkMessage::Credit { bytes }) } = &input {
-            state.record_credit(slot, shard, usize::from(peer.0), *bytes);
+        if let Input::Peer { peer, message } = &input
+            && let Observed::Credit(bytes) = observe(message)
+        {
+            state.record_credit(slot, shard, usize::from(peer.0), bytes);
         }
-        if let Input::Peer { message: PeerMessage::Order(Order::Lease(until)), .. } = &input {
+        if let Input::Peer { message, .. } = &input
+            && let Observed::Lease(until) = observe(message)
+        {
             let worker = &mut state.nodes[slot].workers[shard];
-            if worker.lease.replace(*until).is_some_and(|previous| previous <= local_time) {
+            if worker.lease.replace(until).is_some_and(|previous| previous <= local_time) {
                 worker.late_renewal_at = state.agenda.now();
             }
         }
@@ -259,7 +263,7 @@ impl World {
                 return;
             };
             let Some(message) = peer_queues[from].pop_front() else { return };
-            self.state.nodes[slot].workers[shard].queued_bytes[from] -= message.data().unwrap_or(0);
+            self.state.nodes[slot].workers[shard].queued_bytes[from] -= message.weight();
             self.handle_input(slot, shard, Input::Peer { peer: ShardId(from as u16), message });
             limit -= 1;
         }
@@ -341,7 +345,7 @@ impl World {
         let shard = all[shard_index];
         let max = all.iter().copied().max().unwrap_or_default();
         let node = all.iter().sum();
-        if shard > 0 || self.processes[slot][shard_index].metrics().gauge(Gauge::Unsent) > 0 {
+        if shard > 0 || self.processes[slot][shard_index].metrics().gauge_value(Gauge::Unsent) > 0 {
             if let Some(strict) = &mut self.state.model.strict {
                 strict.exceeded_max_unsent |= node > strict.config.unsent_bytes_max;
             }

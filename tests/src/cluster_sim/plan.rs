@@ -354,6 +354,7 @@ impl Plan {
                 domain: "127.0.0.1".to_owned(),
                 public_port: API_PORT,
                 auth: false,
+                metrics_need_token: false,
                 exposed_without_auth: false,
                 browser_only: false,
                 readme_markdown: None,

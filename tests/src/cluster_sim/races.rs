@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use wrs_core::host::PeerMessage;
 use wrs_core::unstable::pattern::Pattern;
-use wrs_core::unstable::peer_message::Order;
+use wrs_core::unstable::peer_message::{Observed, observe};
 
 use super::model::RequestKind;
 use super::plan::{Aim, Forming, Nemesis, Plan};
@@ -123,7 +123,7 @@ impl World {
 pub fn a_shard_opens_late(seed: u64) -> Result<(), String> {
     let (mut world, newcomer) = (cluster(seed, 3), 3);
     world.start(newcomer);
-    let is_seal = |message: &PeerMessage| matches!(message, PeerMessage::Order(Order::Sealed(..)));
+    let is_seal = |message: &PeerMessage| observe(message) == Observed::Sealed;
     let has_sealed = world
         .run_until(TIMEOUT, |world| world.state.nodes[newcomer].workers[0].peer_queues[SIBLING].iter().any(is_seal));
     world.require(has_sealed, "a new node did not seal an epoch")?;

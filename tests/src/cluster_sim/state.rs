@@ -6,17 +6,16 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use bytes::Bytes;
 use wrs_core::action::{Over, Store};
 use wrs_core::config::NodeAddress;
-use wrs_core::event::Event as CoreEvent;
 use wrs_core::event::LogEvent;
 use wrs_core::host::{CallId, Host, PeerMessage, UrlRequest, UrlResponse};
 use wrs_core::id::{ConnId, DialId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::time::Time;
-use wrs_core::unstable::catalogue::{Command, applied_commands};
 use wrs_core::unstable::codec::deflate::Inflate;
+use wrs_core::unstable::event::{Event as CoreEvent, fields_of};
 use wrs_core::unstable::id::{ChannelId, NodeSession};
 use wrs_core::unstable::members::NodeChange;
-use wrs_core::unstable::peer_message::Order;
+use wrs_core::unstable::peer_message::{Change, Observed, applied_changes, observe};
 use wrs_core::wire::backlog::{Backlog, Held};
 
 use super::bursts::Burst;
@@ -574,16 +573,16 @@ impl SimHost<'_> {
 
     /// Invariant: each shard applies a channel's creation once. Changes that come from a snapshot have the number 0, and may
     /// repeat one.
-    fn check_applied(&mut self, log_index: u64, to: usize, command: &Command) {
+    fn check_applied(&mut self, log_index: u64, to: usize, change: &Change) {
         let pid = self.state.nodes[self.slot].pid;
         let slot = self.slot;
         let key = |id: &ChannelId| (slot, pid, to, id.bits());
-        if let (Command::Create { id, .. }, true) = (command, log_index > 0)
+        if let (Change::Create(id), true) = (change, log_index > 0)
             && !self.state.model.applied_creations.insert(key(id))
         {
             self.state.model.record_violation(format!("node {} applied the creation of {id:?} twice", self.slot));
         }
-        if let (Command::Delete { id, .. }, 0) = (command, log_index) {
+        if let (Change::Delete(id), 0) = (change, log_index) {
             self.state.model.applied_creations.remove(&key(id));
         }
     }
@@ -591,10 +590,10 @@ impl SimHost<'_> {
     /// Records the sessions and leases that shard 0 passes to a sibling. Those of a node with one shard cannot be observed.
     fn record_lease(&mut self, message: &PeerMessage) {
         let node = &mut self.state.nodes[self.slot];
-        match (message, node.session) {
-            (PeerMessage::Order(Order::Life(session)), _) => node.session = Some(*session),
-            (PeerMessage::Order(Order::Lease(until)), Some(session)) if *until < Time::MAX => {
-                let end = if *until == Time::ZERO { 0 } else { node.clock.true_at(until.as_nanos()) };
+        match (observe(message), node.session) {
+            (Observed::Session(session), _) => node.session = Some(session),
+            (Observed::Lease(until), Some(session)) if until < Time::MAX => {
+                let end = if until == Time::ZERO { 0 } else { node.clock.true_at(until.as_nanos()) };
                 self.state.model.lease_ends.insert(session, end);
             }
             _ => {}
@@ -694,21 +693,21 @@ impl Host for SimHost<'_> {
                 self.slot
             ));
         }
-        for (log_index, command) in applied_commands(&message) {
-            self.check_applied(log_index, to, &command);
-            match command {
-                Command::Node(NodeChange::Gone { life: session, closed: false }) => self.check_eviction(session),
-                Command::Node(NodeChange::Closed(session)) => {
+        for (log_index, change) in applied_changes(&message) {
+            self.check_applied(log_index, to, &change);
+            match change {
+                Change::Node(NodeChange::Gone { life: session, closed: false }) => self.check_eviction(session),
+                Change::Node(NodeChange::Closed(session)) => {
                     self.state.model.closed_at.entry(session).or_insert(self.state.agenda.now());
                 }
                 _ => {}
             }
-            if matches!(command, Command::Node(_)) {
+            if matches!(change, Change::Node(_)) {
                 self.state.start_burst();
             }
         }
         self.record_lease(&message);
-        let bytes = message.data().unwrap_or(0);
+        let bytes = message.weight();
         let window = self.state.plan.config.peer_window_bytes;
         let workers = &mut self.state.nodes[self.slot].workers;
         workers[from].uncredited_bytes[to] += bytes;
@@ -781,12 +780,8 @@ impl Host for SimHost<'_> {
                 event.text(4)
             ));
         }
-    }
-
-    fn report(&mut self, event: CoreEvent) {
         self.print_trace(|| event.text(4).to_string());
-        self.log(event.clone().into());
-        match event {
+        match *fields_of(&event) {
             CoreEvent::ChannelDeleted { channel, timed_out: true } => {
                 self.state.model.record_expiry(&channel.display(4).to_string());
             }
@@ -796,7 +791,7 @@ impl Host for SimHost<'_> {
                 self.state.model.ended_sessions.insert(format!("{:016x}", session.0));
                 self.state.start_burst();
             }
-            CoreEvent::LeaderChanged { .. } => self.state.start_burst(),
+            CoreEvent::LeaderChanged { .. } | CoreEvent::LeaderLost { .. } => self.state.start_burst(),
             CoreEvent::ClusterEntered { .. } => self.state.cluster_joins += 1,
             CoreEvent::LinkUp { .. } => {
                 self.state.start_burst();

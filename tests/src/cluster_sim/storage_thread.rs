@@ -2,7 +2,7 @@
 //!
 //! The disk keeps every write when its node is killed. Power loss is covered by the simulator in `wrs-storage`.
 
-use wrs_core::host::address_storage_output;
+use wrs_core::unstable::peer_message::address_storage_output;
 use wrs_storage::partition::Partition;
 use wrs_storage::protocol::{self, Input, Output, Status};
 

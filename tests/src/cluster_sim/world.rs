@@ -163,7 +163,7 @@ impl World {
         boot.stored = node.directory.as_ref().map(DataDirectory::stored);
         self.state.print_trace(|| format!("node {slot} starts"));
         let siblings = boot.for_sibling();
-        self.client_memory[slot] = ClientMemory::new(ClientMemory::default_limit(&boot.config));
+        self.client_memory[slot] = ClientMemory::new(wrs_core::config::Options::default().client_memory(&boot.config));
         self.processes[slot].clear();
         for shard_index in 0..count {
             let boot = if shard_index == 0 { boot.clone() } else { siblings.clone() };

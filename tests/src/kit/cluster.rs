@@ -22,7 +22,7 @@ use wrs_core::unstable::control_plane::Founders;
 use wrs_core::unstable::id::NodeId;
 use wrs_core::unstable::members::Member;
 use wrs_core::unstable::metrics::Counter;
-use wrs_core::unstable::peer_message::Order;
+use wrs_core::unstable::peer_message::{Observed, observe};
 use wrs_core::unstable::settings::PROTOCOL;
 
 use super::client::{Piece, Response, Stream, frame, upgrade};
@@ -162,7 +162,7 @@ impl Cluster {
             .nodes
             .iter()
             .flat_map(|shards| shards.iter())
-            .map(|shard| shard.metrics().counter(Counter::PeerMessages));
+            .map(|shard| shard.metrics().counter_value(Counter::PeerMessages));
         sent.sum::<u64>() - self.lease_messages
     }
 
@@ -374,7 +374,7 @@ impl Cluster {
                 }
                 Effect::Forward { peer, message } => {
                     // Each renewal is acknowledged.
-                    self.lease_messages += 2 * u64::from(matches!(message, PeerMessage::Order(Order::Lease(_))));
+                    self.lease_messages += 2 * u64::from(matches!(observe(&message), Observed::Lease(_)));
                     self.events.push_back(((at.0, peer.0.into()), Event::Peer(ShardId(at.1 as u16), message)));
                 }
                 Effect::Dial { dial, address: to, over: Over::Link } => {

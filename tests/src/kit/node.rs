@@ -7,15 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use wrs_core::access::Reload;
-use wrs_core::action::{Action, Actions};
+use wrs_core::action::{Actions, Effect};
 use wrs_core::boot::Boot;
 use wrs_core::bridge;
 use wrs_core::client_memory::ClientMemory;
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::event::Level;
-use wrs_core::host::{
-    Accepted, CallId, Http2Event, Machine, PeerMessage, UrlRequest, UrlResponse, address_storage_output,
-};
+use wrs_core::host::{Accepted, CallId, Http2Event, Machine, PeerMessage, UrlRequest, UrlResponse};
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::shard::Shard;
@@ -23,6 +21,7 @@ use wrs_core::shared;
 use wrs_core::time::Time;
 use wrs_core::unstable::codec::deflate::Inflate;
 use wrs_core::unstable::invariants::must_be_read;
+use wrs_core::unstable::peer_message::address_storage_output;
 use wrs_storage::partition::Partition;
 use wrs_storage::protocol;
 
@@ -484,33 +483,11 @@ impl Node {
         self.perform(shard, actions);
     }
 
-    #[expect(deprecated, reason = "this is how released hosts get their actions")]
     fn perform(&mut self, shard: usize, mut actions: Actions) {
         let known_lines = self.lines.len();
-        for event in actions.drain_log() {
-            self.key_requests += usize::from(event.name() == "jwt-keys-requested");
-            self.log.push(event.name());
-            if event.level() > Level::Debug {
-                self.lines.push(event.text(4).to_string());
-            }
-        }
-        self.storage_inputs.extend(
-            actions.drain_storage().map(|input| protocol::decode(&input).unwrap()).collect::<Vec<protocol::Input>>(),
-        );
-        self.dials.extend(actions.drain_connects().map(|(attempt, to)| Dial {
-            shard,
-            attempt,
-            address: to.to_string(),
-        }));
-        self.bridge_commands.extend(actions.drain_bridge());
-        self.engine_requests.extend(actions.drain_engine());
-        for (stream, trailers) in actions.drain_trailers() {
-            let lines = trailers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap()));
-            self.sockets[stream.index as usize].trailers = lines.collect();
-        }
-        for action in actions.drain() {
-            match action {
-                Action::Send { conn, bytes } => {
+        for effect in actions.drain_effects() {
+            match effect {
+                Effect::Send { conn, bytes } => {
                     let socket = &mut self.sockets[conn.index as usize];
                     socket.received.extend_from_slice(&bytes);
                     socket.unread = socket.unread.map(|unread| unread + bytes.len());
@@ -523,21 +500,32 @@ impl Node {
                         self.pings.push((self.conn(conn.index as usize), bytes.slice(2..)));
                     }
                 }
-                Action::Finish { conn } => {
+                Effect::Finish { conn } => {
                     let socket = &mut self.sockets[conn.index as usize];
                     socket.is_finished = true;
                     socket.needs_flush = true;
                 }
-                Action::Truncate { conn } => self.sockets[conn.index as usize].is_truncated = true,
-                Action::Close { conn } => self.sockets[conn.index as usize].is_closed = true,
-                Action::Pause { conn } => _ = self.paused.insert(conn.index as usize),
-                Action::Resume { conn } => _ = self.paused.remove(&(conn.index as usize)),
-                Action::Forward { peer, message } => self.shards.forward(shard, peer, message),
-                Action::CallUrl { call, request } => self.calls.push_back(Call { shard, id: call, request: *request }),
-                Action::HangUp { call } => self.calls.retain(|other| (other.shard, other.id) != (shard, call)),
-                Action::StopListening => self.is_listening = false,
-                Action::Stop => self.stopped += 1,
-                Action::Report(event) => {
+                Effect::Truncate { conn } => self.sockets[conn.index as usize].is_truncated = true,
+                Effect::Close { conn } => self.sockets[conn.index as usize].is_closed = true,
+                Effect::Pause { conn } => _ = self.paused.insert(conn.index as usize),
+                Effect::Resume { conn } => _ = self.paused.remove(&(conn.index as usize)),
+                Effect::Forward { peer, message } => self.shards.forward(shard, peer, message),
+                Effect::CallUrl { call, request } => self.calls.push_back(Call { shard, id: call, request: *request }),
+                Effect::HangUp { call } => self.calls.retain(|other| (other.shard, other.id) != (shard, call)),
+                Effect::StopListening => self.is_listening = false,
+                Effect::Stop => self.stopped += 1,
+                Effect::Storage(input) => self.storage_inputs.push(protocol::decode(&input).unwrap()),
+                Effect::Connect { attempt, address, .. } => {
+                    self.dials.push_back(Dial { shard, attempt, address: address.to_string() });
+                }
+                Effect::Bridge(command) => self.bridge_commands.push(command),
+                Effect::Engine(request) => self.engine_requests.push(request),
+                Effect::Trailers { conn, trailers } => {
+                    let lines = trailers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap()));
+                    self.sockets[conn.index as usize].trailers = lines.collect();
+                }
+                Effect::LoadKeys => self.key_requests += 1,
+                Effect::Log(event) => {
                     self.log.push(event.name());
                     self.lines.extend((event.level() > Level::Debug).then(|| event.text(4).to_string()));
                 }

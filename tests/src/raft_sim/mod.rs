@@ -26,10 +26,10 @@
 //! | `memory` | Nodes that keep their state only in memory |
 //! | `exhaust` | An exhaustive search of the states of a three-node cluster |
 
-/// Whether the given mutant of the driver or the application is enabled. See `wrs_raft::mutant`.
+/// Whether the given mutant of the driver or the application is enabled. See `crate::raft_mutation`.
 macro_rules! fault {
     ($name:ident) => {
-        wrs_raft::mutant::is_on(wrs_raft::mutant::Mutant::$name)
+        crate::raft_mutation::is_on(crate::raft_mutation::Mutant::$name)
     };
 }
 

@@ -35,7 +35,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use wrs_core::action::Action;
+use wrs_core::action::Effect;
 use wrs_core::boot::Boot;
 use wrs_core::config::Config;
 use wrs_core::id::ConnId;
@@ -113,11 +113,10 @@ impl Runner {
         }
     }
 
-    #[expect(deprecated, reason = "transcripts record what a released host sees")]
     fn handle(&mut self, here: usize, input: Input<'_>) {
         let mut actions = self.shards.handle(here, self.now, input);
-        for action in actions.drain() {
-            self.perform(here, action);
+        for effect in actions.drain_effects() {
+            self.perform(here, effect);
         }
     }
 
@@ -126,45 +125,46 @@ impl Runner {
         self.conns.iter().find(is).map(|(name, _)| name.clone()).unwrap_or("?".to_owned())
     }
 
-    fn perform(&mut self, here: usize, action: Action) {
-        let line = match action {
-            Action::Send { conn, bytes } => {
+    fn perform(&mut self, here: usize, effect: Effect) {
+        let line = match effect {
+            Effect::Send { conn, bytes } => {
                 let name = self.name_of(here, conn);
                 return self.show_sent(&name, &bytes);
             }
-            Action::Truncate { conn } => format!("{}: drop what is queued", self.name_of(here, conn)),
-            Action::Finish { conn } => {
+            Effect::Truncate { conn } => format!("{}: drop what is queued", self.name_of(here, conn)),
+            Effect::Finish { conn } => {
                 let name = self.name_of(here, conn);
                 self.conns.get_mut(&name).unwrap().dirty = true;
                 format!("{name}: end")
             }
-            Action::Close { conn } => {
+            Effect::Close { conn } => {
                 let name = self.name_of(here, conn);
                 self.open.remove(&name);
                 format!("{name}: closed")
             }
-            Action::Pause { conn } => format!("{}: pause", self.name_of(here, conn)),
-            Action::Resume { .. } => return,
-            Action::Forward { peer, message } => {
+            Effect::Pause { conn } => format!("{}: pause", self.name_of(here, conn)),
+            Effect::Resume { .. } => return,
+            Effect::Forward { peer, message } => {
                 if self.held {
                     let text = format!("{message:?}");
-                    // The message's name follows the outer variant in the `Debug` output.
-                    let name = text.split([' ', '(', ')']).nth(1).unwrap_or_default();
+                    // The message's name follows the type and the outer variant in the `Debug` output.
+                    let name = text.split([' ', '(', ')']).nth(2).unwrap_or_default();
                     writeln!(self.out, "shard {here} to {}: {name}", peer.0).unwrap();
                 }
                 self.shards.forward(here, peer, message);
                 return;
             }
-            Action::Dial { address, .. } => format!("dial {address}"),
-            Action::Resolve { host } => format!("resolve {host}"),
-            Action::CallUrl { call, request } => format!("{call:?}: call {}:{}", request.host, request.port),
-            Action::HangUp { call } => format!("{call:?}: hang up"),
-            Action::Store(store) => format!("store {store:?}"),
-            Action::Fail { why } => format!("fail: {why}"),
-            Action::Report(event) => format!("log: {}", event.text(4)),
-            Action::Measure { ticket } => format!("measure for {ticket:?}"),
-            Action::StopListening => format!("shard {here}: accepts no more"),
-            Action::Stop => format!("shard {here}: stopped"),
+            Effect::Dial { address, .. } => format!("dial {address}"),
+            Effect::Resolve { host } => format!("resolve {host}"),
+            Effect::CallUrl { call, request } => format!("{call:?}: call {}:{}", request.host, request.port),
+            Effect::HangUp { call } => format!("{call:?}: hang up"),
+            Effect::Store(store) => format!("store {store:?}"),
+            Effect::Fail { why } => format!("fail: {why}"),
+            Effect::Log(event) => format!("log: {}", event.text(4)),
+            Effect::Measure { ticket } => format!("measure for {ticket:?}"),
+            Effect::StopListening => format!("shard {here}: accepts no more"),
+            Effect::Stop => format!("shard {here}: stopped"),
+            other => format!("{other:?}"),
         };
         let line = self.named(&line);
         writeln!(self.out, "{line}").unwrap();

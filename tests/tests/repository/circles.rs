@@ -15,8 +15,6 @@ const CRATES: [&str; 10] =
     ["benches", "cli", "core", "fuzz", "node", "raft", "runtime-glommio", "runtime-smol", "storage", "tests"];
 /// Modules whose submodules all implement one type, the simulator's `World`, and so may import each other.
 const ONE_MACHINE: [&str; 2] = ["tests::cluster_sim", "tests::raft_sim"];
-/// Exempt from the check: its conversions import all layers, and only the host boundary imports it.
-const COMPAT: &str = "core::compat";
 
 /// The path of a module, such as `core::broker::store`.
 type Name = String;
@@ -124,7 +122,7 @@ impl Sources {
             }
         }
         let mut imports = BTreeMap::new();
-        for name in self.0.keys().filter(|name| !is_inside(name, COMPAT)) {
+        for name in self.0.keys() {
             for (path, _) in self.paths(name).into_iter().filter(|(_, again)| !*again) {
                 let Some((mut of, item)) = self.walk(name, &path) else { continue };
                 while let Some(further) = exported.get(&(of.clone(), item.clone())).filter(|further| **further != of) {

@@ -107,8 +107,8 @@ fn no_layer_of_the_broker_imports_a_higher_one() {
     }
 }
 
-/// The modules that convert between released types and the internal ones.
-const BOUNDARY: [&str; 7] = ["boot.rs", "compat", "reexports.rs", "host.rs", "input.rs", "lib.rs", "unstable.rs"];
+/// The modules that make up the interface to a host.
+const BOUNDARY: [&str; 7] = ["boot.rs", "config", "reexports.rs", "host.rs", "input.rs", "lib.rs", "unstable"];
 
 /// The first segment of each path that starts with `crate::`.
 fn crate_modules(code: &str) -> impl Iterator<Item = &str> {
@@ -117,13 +117,13 @@ fn crate_modules(code: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn only_the_host_boundary_imports_compat() {
+fn internal_code_imports_no_public_selection() {
     let core = sources(".");
-    // The crate root also re-exports the released paths, so internal code may use only the modules that it declares.
+    // The crate root also re-exports the public modules, so internal code may use only the modules that it declares.
     let declared =
         core.get("./lib.rs").unwrap().lines().filter_map(|line| line.split_once("mod ")?.1.strip_suffix(';'));
-    let allowed: Vec<&str> = declared.filter(|name| !["compat", "reexports", "unstable"].contains(name)).collect();
-    assert!(allowed.contains(&"broker") && crate_modules("use crate::compat::X;").eq(["compat"]));
+    let allowed: Vec<&str> = declared.filter(|name| !["config", "reexports", "unstable"].contains(name)).collect();
+    assert!(allowed.contains(&"broker") && crate_modules("use crate::config::X;").eq(["config"]));
     let mut found = Vec::new();
     for (path, text) in &core {
         if !is_test(path) && !path.ends_with("/harness.rs") && !BOUNDARY.contains(&path.split('/').nth(1).unwrap()) {

@@ -50,7 +50,7 @@ fn pruning_does_not_change_the_results_of_the_search() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn the_search_detects_mutants() {
-    use wrs_raft::mutant::{Mutant, switch_on};
+    use wrs_tests::raft_mutation::{Mutant, switch_on};
     for mutant in [
         Mutant::VotesTwice,
         Mutant::VotesForShorterLogs,

@@ -4,6 +4,8 @@
 //! that its rules are checked against at startup. A test compares them with the OpenAPI document.
 
 mod params;
+#[cfg(test)]
+mod request_tests;
 mod row;
 mod table;
 #[cfg(test)]
@@ -63,20 +65,19 @@ impl Routes {
         target: &'p Target,
     ) -> Result<(Route<'p>, Checks), Problem> {
         let name = PathName::of(catalogue, target.path());
-        self.find(|_| true, method, target, name).unwrap_or_else(|| Err(self.explain_put(method, target.path(), name)))
+        self.find(method, target, name).unwrap_or_else(|| Err(self.explain_put(method, target.path(), name)))
     }
 
-    /// Searches the enabled rows that `includes` accepts. Returns `None` if none of them has the path.
+    /// Searches the enabled rows. Returns `None` if none of them has the path.
     #[inline]
-    pub(crate) fn find<'p>(
+    fn find<'p>(
         self,
-        includes: impl Fn(&Row) -> bool,
         method: &Method,
         target: &'p Target,
         name: PathName,
     ) -> Option<Result<(Route<'p>, Checks), Problem>> {
         if let Some(verb) = Verb::of(method) {
-            for row in TABLE.iter().filter(|row| row.verb == verb && includes(row)) {
+            for row in TABLE.iter().filter(|row| row.verb == verb) {
                 // Pusher's routes do not support HEAD.
                 if let Some(route) = self.parse(row, target, name)
                     && (row.guard != Guard::AppKey || method != Method::HEAD)
@@ -85,7 +86,7 @@ impl Routes {
                 }
             }
         }
-        self.find_other_methods(includes, method, target, name)
+        self.find_other_methods(method, target, name)
     }
 
     /// Returns `None` if the row is disabled or does not have the path.
@@ -103,14 +104,13 @@ impl Routes {
     #[cold]
     fn find_other_methods(
         self,
-        includes: impl Fn(&Row) -> bool,
         method: &Method,
         target: &Target,
         name: PathName,
     ) -> Option<Result<(Route<'static>, Checks), Problem>> {
         // `OPTIONS *` and `CONNECT` are about the server as a whole.
         let mut found = (target.path() == Target::ASTERISK).then_some((Allow::ALL, true));
-        for row in TABLE.iter().filter(|row| includes(row) && self.parse(row, target, name).is_some()) {
+        for row in TABLE.iter().filter(|row| self.parse(row, target, name).is_some()) {
             found = Some((found.unwrap_or_default().0.with(row.verb.as_str()), row.checks.meters_body));
         }
         let (allow, meters_body) = found?;
@@ -133,7 +133,7 @@ impl Routes {
 
     /// The error for a path without a route. It names the cause if that is a setting or the channel.
     #[cold]
-    pub(crate) fn explain_missing(self, path: &str, name: PathName) -> Problem {
+    fn explain_missing(self, path: &str, name: PathName) -> Problem {
         let mut disabled = TABLE.iter().filter(|row| !self.is_enabled(row) && row.guard != Guard::Health);
         let is_malformed = |channel| name == PathName::None && ChannelId::parse(channel, self.id_length).is_none();
         match disabled.find(|row| row.capture(path).is_some()).and_then(|row| row.feature) {

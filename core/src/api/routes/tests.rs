@@ -20,7 +20,7 @@ fn with_route<T>(routes: Routes, request: &str, check: impl FnOnce(Result<Route<
         Some((channel, _)) if channel.contains(':') => PathName::Unresolved,
         _ => PathName::None,
     };
-    let found = routes.find(|_| true, &method, &target, name);
+    let found = routes.find(&method, &target, name);
     check(found.unwrap_or_else(|| Err(routes.explain_put(&method, target.path(), name))).map(|(route, _)| route))
 }
 

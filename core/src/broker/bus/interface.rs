@@ -67,7 +67,7 @@ pub(crate) struct Tag {
     pub(crate) key: Key,
 }
 
-/// Stands in for a connection where the router's released types require one. No host allocates it.
+/// The connection of all clients that have none. The router pauses them together under this id, which no host allocates.
 pub(in crate::broker) const NO_CONNECTION: ConnId = ConnId { index: u32::MAX, generation: u32::MAX };
 
 /// Where the messages of a client go.

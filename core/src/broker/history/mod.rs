@@ -42,10 +42,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub(crate) use budget::Budget;
 pub(crate) use keys::Keys;
-pub use log::{HistoryLog, Origin, Run};
+pub use log::{HistoryLog, Origin};
 pub(super) use outgoing::NumberedBatch;
 pub use outgoing::{Batch, Outgoing};
-pub use primary::{Numbered, PrimaryState, Repeat, Stage};
+pub use primary::{Numbered, PrimaryState, Stage};
 pub use reading::{CatchUpState, CatchingUp, Reading};
 pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication};
 use usage::{Footprint, Usage, Victim};

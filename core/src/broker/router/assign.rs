@@ -219,11 +219,11 @@ mod tests {
     use crate::broker::router::table::Receiver;
     use crate::codec::encoding::Encoding;
     use crate::codec::frame::OpCode;
-    use crate::input::PeerMessage;
     use crate::model::channel::{Channel, Properties};
     use crate::model::pattern::Pattern;
     use crate::model::pattern::queue::Turn;
     use crate::peer_message::AssignedMessage;
+    use crate::peer_message::{Message, PeerMessage};
     use crate::settings::Config;
 
     fn channel() -> ChannelId {
@@ -361,7 +361,7 @@ mod tests {
             let header = BatchHeader { channel: channel(), from: client(3), slot: first.table.find(channel()) };
             first.distribute(header, &taken, &batch.freeze(), 3, &mut out);
             for action in out.drain_effects() {
-                if let Effect::Forward { message: PeerMessage::Mail(LinkMessage::Deliver { from, to, parcel: assigned, .. }), peer } = action {
+                if let Effect::Forward { message: PeerMessage(Message::Link(LinkMessage::Deliver { from, to, parcel: assigned, .. })), peer } = action {
                     let mut other = shard(peer.0, &clients);
                     other.deliver((channel(), from), assigned.epoch, (to, assigned.handed), &assigned.frames, &mut sends);
                 } else {

@@ -17,8 +17,6 @@ use crate::effect::Actions;
 use crate::model::catalogue::{Catalogue, Entry};
 use crate::model::pattern::Pattern;
 use crate::model::refusal::{PublishError, SizeLimit};
-use crate::peer_message::Message;
-use crate::peer_message::bridge::BridgeMessage;
 use crate::users::namespaces::Namespaces;
 
 /// The serial number of the publisher of the messages that arrive through the bridge. No client has it.
@@ -133,8 +131,7 @@ impl Router {
         for message in frame::ranges(&frames).filter_map(|range| frames.get(range)) {
             match frame::own(message).all(|(_, payload)| exports.fits(payload)) {
                 true => accepted.extend_from_slice(message),
-                // `Router::refused` has a released type, which cannot express this reason.
-                false => self.inbox.push_back(Message::Bridge(BridgeMessage::TooLarge(sender.client.serial))),
+                false => self.refused.push((sender.client, exports.too_large())),
             }
         }
         (!accepted.is_empty()).then(|| accepted.freeze())

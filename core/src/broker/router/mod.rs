@@ -55,7 +55,7 @@ use crate::model::pattern::envelope::{self, Envelope};
 use crate::model::refusal::PublishError;
 use crate::model::wildcard_table::WildcardTable;
 use crate::peer_message::wildcards::WildcardCommand;
-use crate::peer_message::{AssignmentRule, LinkMessage, Message, NodeCommand, PeerId, Taken};
+use crate::peer_message::{AssignmentRule, LinkMessage, Message, NodeCommand, PeerId, PeerMessage, Taken};
 use crate::settings::Config;
 use crate::telemetry::metrics::{Counter, Metrics};
 
@@ -705,7 +705,7 @@ impl Router {
         self.metrics.increase(Counter::PeerMessages, 1);
         self.metrics.increase(Counter::PeerBytes, data.map_or(0, |bytes| bytes as u64));
         match peer {
-            PeerId::Shard(peer) => out.emit(Effect::Forward { peer, message: message.into() }),
+            PeerId::Shard(peer) => out.emit(Effect::Forward { peer, message: PeerMessage::new(message) }),
             PeerId::Node(node_session) => self.outbox.push_back((node_session, message)),
         }
         if let (true, Some(conn)) = (full, source)

@@ -6,7 +6,7 @@ use super::Router;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::router::table::SlotIndex;
 use crate::effect::{Actions, Effect};
-use crate::peer_message::{Broadcast, Message, PeerId};
+use crate::peer_message::{Broadcast, Message, PeerId, PeerMessage};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 
@@ -42,7 +42,7 @@ impl Router {
         }
         let weight = message.weight();
         self.metrics.increase(Counter::PeerMessages, 1);
-        out.emit(Effect::Forward { peer: shard, message: message.into() });
+        out.emit(Effect::Forward { peer: shard, message: PeerMessage(message) });
         if let Some(weight) = weight {
             self.charge(PeerId::Shard(shard), weight, source, out);
         }

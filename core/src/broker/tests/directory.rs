@@ -65,7 +65,7 @@ fn the_last_subscriber_leaves_no_entry_although_others_are_subscribed() {
     else {
         panic!("the subscription is not admitted");
     };
-    let sink = Sink::Direct { conn: conn(1), encoding: Encoding::TAGGED };
+    let sink = Sink::Direct { conn: conn(1), encoding: Encoding::Tagged };
     let (sender, _) = rig.call(|broker, cx| broker.activate(cx, ADAPTER, admitted, sink));
     rig.call(|broker, cx| broker.remove_subscription(cx, &sender));
     assert_eq!(entries(&rig), 0);

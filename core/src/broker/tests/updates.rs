@@ -79,7 +79,7 @@ impl Pair {
         let mut versions = 0;
         for action in self.first_shard.out.drain_effects() {
             if let Effect::Forward { message, .. } = action {
-                let message = Message::from(message);
+                let message = message.0;
                 versions += usize::from(matches!(message, Message::Command(NodeCommand::Catalogue(..))));
                 self.sibling.call(|broker, cx| broker.on_message(cx, ShardId(0), message));
             }

@@ -76,7 +76,7 @@ impl Node {
         for effect in rig.out.drain_effects() {
             match effect {
                 Effect::Forward { peer, message } => {
-                    self.inboxes[usize::from(peer.0)].push_back((ShardId(shard as u16), message.into()))
+                    self.inboxes[usize::from(peer.0)].push_back((ShardId(shard as u16), message.0))
                 }
                 Effect::Send { conn, .. } => self.written.push(conn),
                 _ => {}

@@ -152,9 +152,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::codec::encoding::EventFormat;
     use crate::protocol::multiplex::fixtures::cursor;
 
-    const EVENTS: Encoding = Encoding::Events { json: false, in_chunks: false };
+    const EVENTS: Encoding = Encoding::Events { format: EventFormat::Plain, in_chunks: false };
 
     fn piece(text: &str, offset: Option<u64>) -> Piece {
         Piece { bytes: text.to_owned().into(), cursor: offset.map(cursor) }
@@ -197,7 +198,12 @@ mod tests {
     #[test]
     fn a_large_message_is_not_copied_per_reader() {
         let large = [piece(&"a".repeat(1 << 10), Some(184))];
-        let parts = positions().write(Encoding::Events { json: false, in_chunks: true }, true, Some(Key(1)), &large);
+        let parts = positions().write(
+            Encoding::Events { format: EventFormat::Plain, in_chunks: true },
+            true,
+            Some(Key(1)),
+            &large,
+        );
         assert!(parts.iter().any(|part| part.as_ptr() == large[0].bytes.as_ptr()));
     }
 

@@ -15,7 +15,7 @@ use crate::base::id::ShardId;
 use crate::boot::Boot;
 use crate::client_memory::ClientMemory;
 use crate::codec::frame;
-use crate::compat::config::Config;
+use crate::config::Config;
 use crate::effect::{Actions, Effect};
 use crate::input::Input;
 use crate::protocol::Adapters;

@@ -11,10 +11,10 @@ use crate::base::id::{ConnId, ShardId};
 use crate::base::time::Time;
 use crate::boot::Boot;
 use crate::broker::consumers::webhooks::RECHECK_AFTER;
-use crate::compat::config::Config;
+use crate::config::Config;
 use crate::effect::{Actions, Effect};
 use crate::input::Input;
-use crate::peer_message::{LinkMessage, NodeCommand};
+use crate::peer_message::{LinkMessage, NodeCommand, PeerMessage};
 use crate::shard::Shard;
 use crate::webhook::UrlResponse;
 
@@ -123,7 +123,10 @@ fn a_late_acknowledgement_of_the_replica_neither_ends_a_request_nor_prolongs_it(
     let (channel, hook, _) = broker.catalogue().hooks().all().next().unwrap();
     let (to, epoch) = (broker.addr(), broker.members().epoch());
     for lease in [node.now, Time::MAX] {
-        for message in [NodeCommand::Lease(lease).into(), LinkMessage::Marked { to, channel, epoch, hook }.into()] {
+        for message in [
+            PeerMessage::new(NodeCommand::Lease(lease)),
+            PeerMessage::new(LinkMessage::Marked { to, channel, epoch, hook }),
+        ] {
             node.shard.handle(node.now, Input::Peer { peer: to.1, message }, &mut Actions::new());
         }
         node.wait(2 * RECHECK_AFTER.as_millis() as u64);

@@ -26,7 +26,7 @@ pub(super) type EachField<'a> = dyn FnMut(&'static str, Field<'_>) -> fmt::Resul
 
 /// A field that is written without quotes or escapes, so it must not come from a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Plain(pub(crate) String);
+pub struct Plain(pub(crate) String);
 
 /// A type that the field of an event can have.
 pub(super) trait AsField {

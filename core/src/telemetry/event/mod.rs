@@ -3,6 +3,8 @@
 mod field;
 mod format;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -14,7 +16,7 @@ use crate::telemetry::metrics::Limit;
 
 pub(crate) use field::Plain;
 use format::{Json, Text};
-pub(crate) use table::Event;
+pub use table::Event;
 
 /// The severity of an event.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -41,6 +43,12 @@ impl Level {
 /// A log event, as [`Host::log`](crate::host::Host::log) receives it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogEvent(pub(crate) Event);
+
+impl From<Event> for LogEvent {
+    fn from(event: Event) -> Self {
+        LogEvent(event)
+    }
+}
 
 impl LogEvent {
     /// The event's severity.
@@ -98,31 +106,5 @@ impl LimitLog {
     pub(crate) fn record(&mut self, now: Time, limit: Limit) -> Option<Event> {
         let times = self.silent.get_mut(limit as usize)?.record(now)?;
         Some(Event::LimitReached { limit, times })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_event_is_printed_as_text_and_as_json() {
-        let event = LogEvent(Event::HistoryMemoryLow { used: 9, limit: 10, nodes: 3 });
-        let line = |format| event.format(format, 4, Duration::ZERO);
-        assert_eq!(line(LogFormat::Text), "1970-01-01T00:00:00.000Z warn history-memory-low used=9 limit=10 nodes=3");
-        assert_eq!(
-            line(LogFormat::Json),
-            r#"{"time":"1970-01-01T00:00:00.000Z","level":"warn","event":"history-memory-low","used":9,"limit":10,"nodes":3}"#
-        );
-    }
-
-    #[test]
-    fn a_limit_that_is_hit_continuously_is_logged_every_ten_seconds() {
-        let mut log = LimitLog::new();
-        let lines: Vec<String> = (0..15)
-            .filter_map(|second| log.record(Time::from_millis(second * 1_000), Limit::ClientMemory))
-            .map(|event| LogEvent(event).text(4).to_string())
-            .collect();
-        assert_eq!(lines, [1, 10].map(|times| format!("warn limit-reached limit=\"WRS_CLIENT_MEMORY\" times={times}")));
     }
 }

@@ -17,7 +17,8 @@ macro_rules! events {
     ($($(#[$doc:meta])* $level:ident $name:literal $variant:ident $({ $($field:ident: $type:ty),* })?)*) => {
         /// Something that an operator may want to know.
         #[derive(Clone, PartialEq, Eq, Debug)]
-        pub(crate) enum Event {
+        #[allow(missing_docs, reason = "each row describes its fields")]
+        pub enum Event {
             $($(#[$doc])* $variant $({ $($field: $type),* })?,)*
         }
 

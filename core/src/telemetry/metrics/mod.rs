@@ -15,7 +15,7 @@ use crate::model::pattern::Routing;
 
 pub(crate) use queues::QueueMetrics;
 use table::{COUNTERS, GAUGES, LIMITS, Series};
-pub(crate) use table::{Counter, Gauge, Limit};
+pub use table::{Counter, Gauge, Limit};
 pub use usage::Usage;
 
 /// The `Content-Type` of [`Metrics::write`]: Prometheus text exposition format 0.0.4.
@@ -113,11 +113,13 @@ impl Metrics {
         self.queues = queues;
     }
 
-    pub(crate) fn counter_value(&self, counter: Counter) -> u64 {
+    /// The value of a counter.
+    pub fn counter_value(&self, counter: Counter) -> u64 {
         self.counters.get(counter as usize).copied().unwrap_or_default()
     }
 
-    pub(crate) fn gauge_value(&self, gauge: Gauge) -> u64 {
+    /// The value of a gauge.
+    pub fn gauge_value(&self, gauge: Gauge) -> u64 {
         self.gauges.get(gauge as usize).copied().unwrap_or_default()
     }
 

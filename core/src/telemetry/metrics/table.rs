@@ -5,7 +5,8 @@ macro_rules! table {
     ($(#[$doc:meta])* $name:ident, $rows:ident: $row:ty { $($variant:ident => $value:expr,)* }) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub(crate) enum $name { $($variant,)* }
+        #[allow(missing_docs, reason = "each row has a help text")]
+        pub enum $name { $($variant,)* }
 
         pub(super) const $rows: &[$row] = &[$($value,)*];
     };

@@ -181,8 +181,8 @@ impl Driver {
         if !messages.is_empty() {
             (self.sink)(messages);
         }
-        for event in &link.take_log(now) {
-            self.log.write_event(event);
+        for event in link.take_log(now) {
+            self.log.write(event);
         }
     }
 }

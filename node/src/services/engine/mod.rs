@@ -77,8 +77,8 @@ fn exchange(link: &mut Link, inbox: &Inbox, sink: &Sink, log: &Log) -> Option<()
     if !messages.is_empty() {
         sink(messages);
     }
-    for event in &link.take_log(now) {
-        log.write_event(event);
+    for event in link.take_log(now) {
+        log.write(event);
     }
     (is_stopping && !link.has_writes()).then_some(())
 }

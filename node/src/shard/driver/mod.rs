@@ -174,7 +174,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             && let Ok(envelope) = self.inbox.try_recv()
         {
             if let Envelope::Peer(_, message) = &envelope {
-                bytes += message.data().unwrap_or(0);
+                bytes += message.weight();
             }
             self.handle_envelope(now, envelope);
             write(self);

@@ -13,7 +13,7 @@ mod block;
 mod cache;
 mod changes;
 mod filter;
-#[cfg(feature = "mutants")]
+#[cfg(feature = "instrumented")]
 pub(super) mod fuzzing;
 mod layers;
 mod legacy;

@@ -196,7 +196,7 @@ impl World {
 
     fn check_gauges(&mut self) {
         for (shard_index, shard) in self.processes[0].iter().enumerate() {
-            let read_gauge = |gauge| shard.metrics().gauge(gauge) as usize;
+            let read_gauge = |gauge| shard.metrics().gauge_value(gauge) as usize;
             // Count all accepted sockets, because the node also connects to itself when it polls its domain.
             let accepted = || {
                 self.state.nodes[0].workers[shard_index]

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_core::host::address_storage_output;
 use wrs_core::unstable::id::ClientId;
-use wrs_core::unstable::peer_message::LinkMessage;
+use wrs_core::unstable::peer_message::address_storage_output;
+use wrs_core::unstable::peer_message::{LinkMessage, from_link};
 use wrs_storage::protocol::{Output, Status};
 use wrs_tests::kit::node::Conn;
 
@@ -142,7 +142,7 @@ fn undecodable_messages_are_counted_and_logged() {
     let client = ClientId::parse(app.frames(&mut socket)[0]["client"].as_str().unwrap()).unwrap();
     let to = (client.life, shard);
     for note in [&b"\x71\x0a"[..], b"\x71\x0a\x1d"] {
-        app.node.send_to_shard(shard, LinkMessage::Word { to, from: to, note: note.into() }.into());
+        app.node.send_to_shard(shard, from_link(LinkMessage::Word { to, from: to, note: note.into() }));
     }
     let metrics = app.request("GET", "/metrics", API_TOKEN, "", "").body;
     assert!(String::from_utf8_lossy(&metrics).contains("\nwrs_storage_undecodable_total 3\n"));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use wrs_core::id::ShardId;
 use wrs_core::unstable::id::{ChannelId, ClientId};
-use wrs_core::unstable::peer_message::LinkMessage;
+use wrs_core::unstable::peer_message::{LinkMessage, from_link};
 use wrs_tests::kit::node::Node;
 
 const METRICS: &[u8] = b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -18,7 +18,7 @@ fn sender() -> ClientId {
 
 fn send_unicast(node: &mut Node, payload: &'static [u8]) {
     let from = (sender().life, ShardId(0));
-    node.send_to_shard(ShardId(0), LinkMessage::Word { to: from, from, note: payload.into() }.into());
+    node.send_to_shard(ShardId(0), from_link(LinkMessage::Word { to: from, from, note: payload.into() }));
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn undecodable_messages_are_counted_and_logged_at_a_limited_rate() {
     }
     node.advance(Duration::from_secs(10));
     let (channel, note) = (ChannelId::from_bits(1, 4), b"\x40"[..].into());
-    node.send_to_shard(ShardId(0), LinkMessage::Whisper { channel, from: sender(), note }.into());
+    node.send_to_shard(ShardId(0), from_link(LinkMessage::Whisper { channel, from: sender(), note }));
 
     let lines: Vec<_> = node.lines.iter().filter(|line| line.contains("message-")).collect();
     let expected = [

@@ -14,7 +14,7 @@ use wrs_core::host::Machine;
 use wrs_core::id::{ConnId, ShardId};
 use wrs_core::input::Input;
 use wrs_core::time::Time;
-use wrs_core::unstable::peer_message::Order;
+use wrs_core::unstable::peer_message::first_eviction;
 use wrs_tests::kit::client;
 use wrs_tests::kit::shards::Shards;
 
@@ -192,7 +192,7 @@ impl Node {
 
     /// Notifies a shard that the cluster has evicted the node.
     pub fn evict(&mut self, shard: usize) {
-        self.handle(shard, Input::Peer { peer: ShardId(0), message: Order::Out(1).into() });
+        self.handle(shard, Input::Peer { peer: ShardId(0), message: first_eviction() });
     }
 
     pub fn drain(&mut self) {

@@ -1,6 +1,6 @@
 //! The transports, and a check that none is missing.
 
-use wrs_core::unstable::api::{PusherCall, PusherOperation, ROUTES};
+use wrs_core::unstable::api::{PusherCall, PusherOperation};
 
 use super::world::World;
 
@@ -151,8 +151,7 @@ const OTHER_ROUTES: &[&str] = &[
 
 #[test]
 fn every_route_is_a_transport_of_the_table_or_carries_no_messages() {
-    let mut routes: Vec<(String, String)> =
-        ROUTES.iter().map(|route| (route.method.into(), route.path.into())).collect();
+    let mut routes = Vec::new();
     let response = World::new(Post, &["WRS_HOOKS=true", "WRS_BROWSER_ONLY=true"]).manage("GET", "/openapi.json", "");
     let document: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
     for (path, item) in document["paths"].as_object().unwrap() {

@@ -35,12 +35,6 @@ pub(in crate::broker) fn on_message(bus: &mut Bus, imports: &mut Imports, messag
             metrics.increase(Counter::BridgeReceived, received);
             metrics.increase(Counter::BridgeDropped, dropped);
         }
-        BridgeMessage::TooLarge(serial) => {
-            if let Some(exports) = &bus.router.exports {
-                let error = exports.too_large();
-                bus.refuse(bus.client(Key(serial)), error);
-            }
-        }
     }
 }
 

@@ -48,7 +48,7 @@ struct Grpc {
 
 impl Behavior for Grpc {
     fn encoding(&self, in_chunks: bool) -> Encoding {
-        Encoding::grpc(self.variant, in_chunks && !self.is_join)
+        Encoding::Grpc { variant: self.variant, in_chunks: in_chunks && !self.is_join }
     }
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use crate::codec::encoding::Encoding;
+use crate::codec::encoding::{Encoding, EventFormat};
 use crate::codec::frame::CloseCode;
 use crate::codec::object::{Label, Message};
 use crate::model::name::ChannelName;
@@ -24,7 +24,7 @@ struct Sse;
 
 impl Behavior for Sse {
     fn encoding(&self, in_chunks: bool) -> Encoding {
-        Encoding::Events { json: false, in_chunks }
+        Encoding::Events { format: EventFormat::Plain, in_chunks }
     }
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {

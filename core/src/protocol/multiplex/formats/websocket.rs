@@ -38,7 +38,7 @@ fn put_receipt(out: &mut BytesMut, id: &str, cursor: Option<Cursor>, clients: u6
 
 impl Behavior for WebSocket {
     fn encoding(&self, _: bool) -> Encoding {
-        Encoding::TAGGED
+        Encoding::Tagged
     }
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {

@@ -7,6 +7,7 @@ use super::*;
 use crate::base::id::{ClientId, NodeSession};
 use crate::model::presence::Member;
 use crate::peer_message::LinkMessage;
+use crate::peer_message::{PeerMessage, field::Tagged};
 
 const ROOM: &str = "presence-room";
 const SECOND: Duration = Duration::from_secs(1);
@@ -217,8 +218,12 @@ fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
     // Ten of its users are on the surviving node too.
     let members: Vec<_> = (10..2_520).map(member).collect();
     for part in members.chunks(codec::LIST_MAX) {
-        let note = EphemeralUnicast::Who(0, channel_id(&app(), ROOM), true, part.to_vec()).encode();
-        let message = LinkMessage::Word { to: node.shards[0].layers().1.addr(), from: (dead, ShardId(0)), note }.into();
+        let note = EphemeralUnicast::Who(0, channel_id(&app(), ROOM), true, part.to_vec()).to_bytes();
+        let message = PeerMessage::new(LinkMessage::Word {
+            to: node.shards[0].layers().1.addr(),
+            from: (dead, ShardId(0)),
+            note,
+        });
         node.shards[0].handle(node.now, Input::Peer { peer: ShardId(0), message }, &mut Actions::new());
     }
     for (conn, members) in &mut clients {

@@ -1,5 +1,10 @@
-//! A host holds the internal configuration in two parts. [`Config`] has the settings of the first releases as public fields, and
-//! [`Options`] has the rest.
+//! The settings. Use the defaults, or parse flags and variables with [`Options::parse_os`].
+//!
+//! [`Config`] has the basic settings as public fields. [`Options`] has those that need further work from the host, and they
+//! apply only if the host passes them to its shards.
+
+pub(crate) mod file;
+pub(crate) mod users;
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -7,11 +12,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::commands::{ClientCommand, Command};
-use crate::settings::{
-    self as internal, AddressBlock, Auth, BridgeSettings, ConfigError, HostFacts, Invocation, KeySource, Listener,
-    LogFormat, Mode, NodeAddress, Origins, Proxy, PusherApp, Secret, Sources, Subcommand, TlsPaths,
+use crate::bridge;
+use crate::settings::{self as internal, Invocation, Sources};
+pub use crate::settings::{
+    AddressBlock, Auth, BridgeServer, BridgeSettings, BridgeSystem, Command, ConfigError, HostFacts, KeySource,
+    Listener, LogFormat, NodeAddress, Origin, Origins, Proxy, PusherApp, Rules, Secret, Subcommand, TlsPaths,
 };
+use crate::telemetry::event::{Level, LogEvent};
 
 /// Defines [`Config`] and both conversions.
 macro_rules! config {
@@ -185,31 +192,6 @@ impl Config {
         self.merge(internal::Config::default())
     }
 
-    /// Like [`Config::parse_os`], for text.
-    ///
-    /// # Errors
-    /// The same as [`Options::parse_os`].
-    pub fn parse(
-        args: impl IntoIterator<Item = String>,
-        env: impl IntoIterator<Item = (String, String)>,
-        host: &HostFacts,
-    ) -> Result<Parsed, ConfigError> {
-        let env = env.into_iter().map(|(name, value)| (name.into(), value.into()));
-        Config::parse_os(args.into_iter().map(OsString::from), env, host)
-    }
-
-    /// Like [`Options::parse_os`], but discards the options.
-    ///
-    /// # Errors
-    /// The same as [`Options::parse_os`].
-    pub fn parse_os(
-        args: impl IntoIterator<Item = OsString>,
-        env: impl IntoIterator<Item = (OsString, OsString)>,
-        host: &HostFacts,
-    ) -> Result<Parsed, ConfigError> {
-        Options::parse_os(args, env, host).map(|(parsed, _)| parsed)
-    }
-
     /// The bytes of a response that a client must read within `keepalive_timeout`.
     pub fn answer_bytes_min(&self) -> usize {
         self.to_internal().answer_bytes_min()
@@ -223,11 +205,6 @@ impl Config {
     /// Whether anyone who can reach this machine may use the API.
     pub fn is_open(&self) -> bool {
         self.to_internal().is_open()
-    }
-
-    /// The address of the cluster port.
-    pub fn node_bind(&self) -> IpAddr {
-        self.to_internal().node_bind()
     }
 }
 
@@ -247,7 +224,6 @@ pub struct Parsed {
 pub struct Options {
     /// The host's [`Config`] overrides its fields.
     config: Box<internal::Config>,
-    command: Option<(Subcommand, Vec<String>)>,
     sources: Arc<Sources>,
 }
 
@@ -281,36 +257,14 @@ impl Options {
         internal::load(args, env, host, &read).map(Options::split)
     }
 
-    pub(super) fn split(Invocation { mode, config, sources, warnings }: Invocation) -> (Parsed, Options) {
-        let parsed =
-            Parsed { command: Command::from_internal(&mode), config: Config::from_internal(config.clone()), warnings };
-        let command = if let Mode::Run(command, arguments) = mode { Some((command, arguments)) } else { None };
-        (parsed, Options { config: Box::new(config), command, sources: Arc::new(sources) })
-    }
-
-    pub(super) fn sources(&self) -> &Sources {
-        &self.sources
-    }
-
-    pub(super) fn internal_config(&self) -> &internal::Config {
-        &self.config
+    fn split(Invocation { command, config, sources, warnings }: Invocation) -> (Parsed, Options) {
+        let parsed = Parsed { command, config: Config::from_internal(config.clone()), warnings };
+        (parsed, Options { config: Box::new(config), sources: Arc::new(sources) })
     }
 
     /// Returns the whole configuration.
     pub(crate) fn to_internal(&self, config: &Config) -> internal::Config {
         config.merge((*self.config).clone())
-    }
-
-    /// Returns the client command and its arguments, if the command line has one. It overrides [`Parsed::command`].
-    pub fn subcommand(&self) -> Option<(Subcommand, &[String])> {
-        self.command.as_ref().map(|(command, arguments)| (*command, arguments.as_slice()))
-    }
-
-    /// Like [`Options::subcommand`], for the commands that are no [`ClientCommand`].
-    #[doc(hidden)]
-    #[deprecated = "use `subcommand`"]
-    pub fn command(&self) -> Option<(Subcommand, &[String])> {
-        self.subcommand().filter(|(command, _)| ClientCommand::from_internal(*command).is_none())
     }
 
     /// Returns `WRS_CLIENT_MEMORY` in bytes, or its default for this configuration.
@@ -360,30 +314,18 @@ impl Options {
     }
 }
 
-/// Checks the settings for users and namespaces, and loads the files that they name into `options`. Returns warnings for
-/// the log. Call it before [`Shard::with_options`](crate::shard::Shard::with_options).
-///
-/// `read` returns a file's content. It may stop one byte after the limit that it is given.
-///
-/// # Errors
-/// Why the node must not start, in one line.
-pub fn prepare(
-    options: &mut Options,
-    config: &Config,
-    read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
-) -> Result<Vec<String>, String> {
-    *options.config = options.to_internal(config);
-    let explain = |message: String| options.sources.explain(&message);
-    crate::users::prepare(&mut options.config, read)
-        .map(|warnings| warnings.into_iter().map(explain).collect())
-        .map_err(explain)
+impl LogEvent {
+    /// The event as one log line in the configured format, or `None` if its level is not logged.
+    /// `since_epoch` is the wall-clock time.
+    pub fn line(&self, config: &Config, since_epoch: Duration) -> Option<String> {
+        let is_logged = config.debug || self.level() != Level::Debug;
+        is_logged.then(|| self.format(config.log_format, config.id_length, since_epoch))
+    }
 }
 
-/// Returns an HS256 token that a node with these options accepts. `now` is the time since 1970, and `claims` is a JSON object
-/// whose fields are added to the token's own or replace them.
-///
-/// # Errors
-/// There is no secret, `claims` is not an object, or the node would refuse the token.
-pub fn sign(options: &Options, user: &str, now: Duration, ttl: Duration, claims: &str) -> Result<String, String> {
-    crate::users::sign(&options.config, user, now, ttl, claims)
+impl bridge::Link {
+    /// Creates the link of a node with this configuration.
+    pub fn new(settings: &BridgeSettings, config: &Config) -> Self {
+        bridge::Link::with_config(settings, &config.to_internal())
+    }
 }

@@ -11,10 +11,10 @@ macro_rules! export {
 
 export! {
     admission = auth::admission;
+    api = api;
     backup = backup;
     control_plane = control_plane;
     cursor = base::cursor;
-    link = link;
     members = model::members;
     owner = broker::router::owner;
     pattern = model::pattern;
@@ -26,15 +26,11 @@ export! {
     webhook = webhook;
 }
 
-pub mod api {
-    pub use crate::api::*;
-    pub use crate::compat::routes::ROUTES;
-}
-
 pub mod catalogue {
     use crate::base::id::ChannelId;
     use crate::base::time::Time;
-    pub use crate::compat::catalogue::{Command, Outcome, Removal, Retention, applied_commands};
+    pub use crate::model::catalogue::{Outcome, Removal};
+    pub use crate::model::channel::Retention;
     use crate::model::{catalogue, channel::Channel, pattern::Pattern};
 
     /// The internal catalogue, for benchmarks.
@@ -49,6 +45,17 @@ pub mod catalogue {
         pub fn delete(&mut self, id: ChannelId) -> Outcome {
             self.0.apply(Time::ZERO, 0, &catalogue::Command::Delete { id, why: Removal::Deleted }).0
         }
+    }
+}
+
+pub mod link {
+    use crate::base::random::Random;
+    use crate::config::Config;
+    pub use crate::link::*;
+
+    /// Creates a node's links.
+    pub fn peer_links(config: &Config, introduction: Introduction, random: Random) -> PeerLinks {
+        PeerLinks::with_config(config.to_internal().into(), introduction, random)
     }
 }
 
@@ -81,7 +88,7 @@ pub mod errors {
     pub use crate::base::error_code::{ERROR_CODES, ErrorDescription};
 }
 
-#[cfg(feature = "mutants")]
+#[cfg(feature = "instrumented")]
 pub mod fuzzing {
     pub use crate::peer_message::fuzzing::check_tagged;
     pub use crate::redis::fuzzing::check_reply;
@@ -109,12 +116,17 @@ pub mod invariants {
 }
 
 pub mod metrics {
-    pub use crate::compat::metrics::{Counter, Gauge};
-    pub use crate::telemetry::metrics::Metrics;
+    pub use crate::telemetry::metrics::{Counter, Gauge, Metrics};
 }
 
-// These modules name their items, to leave out those in the signature of a public trait. cargo-semver-checks would consider the
-// trait sealed if a hidden path led to one of them.
+pub mod event {
+    pub use crate::telemetry::event::Event;
+
+    /// The fields of a log event.
+    pub fn fields_of(event: &crate::telemetry::event::LogEvent) -> &Event {
+        &event.0
+    }
+}
 
 pub mod codec {
     pub use crate::codec::{compact, deflate, frame, message, pem, tls};
@@ -128,13 +140,10 @@ pub mod id {
     pub use crate::base::id::{ChannelId, ClientId, NodeId, NodeSession};
 }
 
-pub mod peer_message {
-    pub use crate::compat::order::Order;
-    pub use crate::peer_message::LinkMessage;
-}
+pub mod peer_message;
 
 pub mod settings {
-    pub use crate::compat::config_file::{
+    pub use crate::config::file::{
         Reloaded, config_file, describe, explain, is_test_server, load_test_server, namespace_warnings,
         namespaces_json, preview_schedules, reload, size_limits_toml,
     };

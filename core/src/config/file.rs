@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
-use super::config::{Config, Options, Parsed};
+use super::{Config, Options, Parsed};
 use crate::settings::{self as internal, BridgeSettings, ConfigError, HostFacts};
 use crate::telemetry::event::{Event, LogEvent};
 use crate::users::schedules::Schedules;
@@ -12,12 +12,12 @@ use crate::users::{self, Reload};
 
 /// Returns the path of the configuration file.
 pub fn config_file(options: &Options) -> Option<&Path> {
-    options.sources().file()
+    options.sources.file()
 }
 
 /// Returns a table of the effective settings and their sources, without secrets.
 pub fn describe(options: &Options, config: &Config) -> String {
-    internal::describe(options.sources(), &options.to_internal(config))
+    internal::describe(&options.sources, &options.to_internal(config))
 }
 
 /// Lists the next runs of each schedule, after an empty line. `now` is the time since the Unix epoch.
@@ -27,7 +27,7 @@ pub fn preview_schedules(options: &Options, config: &Config, now: Duration) -> S
 
 /// Adds the line of the configuration file to a message about a setting, and replaces variables with the keys or flags in use.
 pub fn explain(options: &Options, message: &str) -> String {
-    options.sources().explain(message)
+    options.sources.explain(message)
 }
 
 /// Like [`Options::load`], for `wrs test-server`. It takes only the namespaces and size limits from the file, and no setting from `env`.
@@ -45,17 +45,17 @@ pub fn load_test_server(
 
 /// Returns whether the options came from [`load_test_server`].
 pub fn is_test_server(options: &Options) -> bool {
-    options.internal_config().is_test_server
+    options.config.is_test_server
 }
 
 /// Returns the size limits that are set, as lines of a configuration file.
 pub fn size_limits_toml(options: &Options) -> String {
-    options.sources().size_limits_toml()
+    options.sources.size_limits_toml()
 }
 
 /// Returns the namespaces as JSON, once [`prepare`](crate::access::prepare) has loaded them.
 pub fn namespaces_json(options: &Options) -> Option<&str> {
-    options.internal_config().namespaces.json.as_deref()
+    options.config.namespaces.json.as_deref()
 }
 
 /// Returns the warnings about the file of `WRS_NAMESPACES`, when a node without a configuration file loads it again.
@@ -76,7 +76,7 @@ pub struct Reloaded {
 
 /// Reads the configuration file and the secret files of a running node again. `options` and `config` are those that it started with.
 pub fn reload(options: &Options, config: &Config, read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>) -> Reloaded {
-    if !options.sources().has_files() {
+    if !options.sources.has_files() {
         return Reloaded::default();
     }
     try_reload(options, options.to_internal(config), &read).unwrap_or_else(|reason| Reloaded {
@@ -91,8 +91,8 @@ fn try_reload(
     read: &impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
 ) -> Result<Reloaded, String> {
     let mut warnings = Vec::new();
-    let (sources, mut new) = options.sources().reread(read, &mut warnings).map_err(|error| error.to_string())?;
-    let keys = options.sources().needing_restart(&sources).join(", ");
+    let (sources, mut new) = options.sources.reread(read, &mut warnings).map_err(|error| error.to_string())?;
+    let keys = options.sources.needing_restart(&sources).join(", ");
     let mut reloaded = Reloaded::default();
     if let Some(path) = sources.file() {
         let more = users::prepare(&mut new, read).map_err(|why| sources.explain(&why))?;
