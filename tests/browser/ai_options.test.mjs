@@ -13,7 +13,7 @@ const PHOTO_BYTES = 1_000_000;
 const PHOTO = { type: 'file', mediaType: 'image/jpeg', url: `data:image/jpeg;base64,${'x'.repeat(PHOTO_BYTES)}` };
 
 const servers = { 6: await importServer(6), 7: await importServer(7) };
-const released = await importReleasedChat('0.6');
+const released = await importReleasedChat();
 
 const prompt = (text) => ({ id: text, role: 'user', parts: [{ type: 'text', text }] });
 const withOptions = (more) => ({ createTransport: (client, options) => chatTransport(client, { ...options, ...more }) });
@@ -251,7 +251,7 @@ describe('the options for an application', { concurrency: true }, () => {
     assert.equal(await change([]), 0);
   });
 
-  test('pages and routes of version 0.6 work with the current ones', async (t) => {
+  test('pages and routes of the last release work with the current ones', async (t) => {
     const app = new RecordingApplication(t, 7);
     const routes = [app.route, released.chatRoute(app.options)];
     app.tool.resolve('sunny');
@@ -276,7 +276,7 @@ describe('the options for an application', { concurrency: true }, () => {
       const working = worker.chatRoute(app.options).work({ stop: controller.signal });
       t.after(() => controller.abort() ?? working);
       await app.agree([], ANSWERED);
-      assert.deepEqual(app.turns.map(({ context }) => context), [worker === released ? undefined : {}]);
+      assert.deepEqual(app.turns.map(({ context }) => context), [{}]);
     });
   }
 });

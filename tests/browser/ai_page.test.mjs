@@ -8,12 +8,10 @@ import { UNSENT_PROMPTS_MAX } from '../../clients/js/ai/unsent.js';
 import { PACKAGES, runAgent } from './agent.mjs';
 import { ANSWERED, DURING_TOOL, deferred, lines, show, soon } from './ai_application.mjs';
 import { RouteApplication } from './ai_route_application.mjs';
-import { importReleasedChat, importReleasedTransport } from './chat_packages.mjs';
+import { importReleasedChat } from './chat_packages.mjs';
 
 const { Response } = globalThis;
-const released = await importReleasedChat('0.6');
-const version07 = await importReleasedChat('0.7');
-const transportOf05 = await importReleasedTransport();
+const released = await importReleasedChat();
 
 const prompt = (text) => ({ id: text, role: 'user', parts: [{ type: 'text', text }] });
 const callOf = (message) => message.parts.find(({ toolCallId }) => toolCallId);
@@ -209,13 +207,12 @@ describe('a page', { concurrency: 4 }, () => {
     const unsentIds = ['a'];
     const statuses = [
       await post([{ ...prompt('a'), role: 'system' }], { unsentIds }), await post([{ ...prompt('a'), role: 'assistant' }], { unsentIds }),
-      await post([{ ...prompt('a'), parts: [{}] }], { unsentIds }), await post([], { unsentIds: ['last'] }), await post([], { heldIds: 'a' }),
-      await post([], { droppedIds: 'a' }), await post([], { defaultFields: 1 }),
+      await post([{ ...prompt('a'), parts: [{}] }], { unsentIds }), await post([], { unsentIds: ['last'] }), await post([], { droppedIds: 'a' }), await post([], { defaultFields: 1 }),
       await post([prompt('a')], { unsentIds: Array(UNSENT_PROMPTS_MAX + 1).fill('a') }),
       await post([prompt('a'), prompt('b'), prompt('a')], { unsentIds: ['a', 'a'] }),
     ];
     await Promise.all(app.background);
-    assert.deepEqual([statuses, lines(app.conversation.messages)], [[...Array(8).fill(400), 200], ['a', 'last', 'Fine.']]);
+    assert.deepEqual([statuses, lines(app.conversation.messages)], [[...Array(7).fill(400), 200], ['a', 'last', 'Fine.']]);
   });
 
   test('does not get a saved system message, and cannot remove it', async (t) => {
@@ -249,10 +246,10 @@ describe('a page', { concurrency: 4 }, () => {
   const RECOVERIES = [
     ['keeps', {}, {}, 'assistant', false, ['bad', 'Fine.', 'Added.']],
     ['removes', {}, {}, 'assistant', true, ['Added.']],
-    ['of version 0.7 keeps', {}, { createTransport: version07.chatTransport }, 'user', false, ['bad', 'Fine.', 'Added.']],
-    ['of version 0.7 removes', {}, { createTransport: version07.chatTransport }, 'assistant', true, ['Added.']],
-    ['with the route of version 0.7 keeps', { server: version07 }, {}, 'assistant', false, ['bad', 'Fine.', 'Added.']],
-    ['with the route of version 0.7 removes', { server: version07 }, {}, 'assistant', true, ['Added.']],
+    ['of the last release keeps', {}, { createTransport: released.chatTransport }, 'user', false, ['bad', 'Fine.', 'Added.']],
+    ['of the last release removes', {}, { createTransport: released.chatTransport }, 'assistant', true, ['Added.']],
+    ['with the route of the last release keeps', { server: released }, {}, 'assistant', false, ['bad', 'Fine.', 'Added.']],
+    ['with the route of the last release removes', { server: released }, {}, 'assistant', true, ['Added.']],
   ];
   for (const [name, routeOptions, tabOptions, role, removes, kept] of RECOVERIES) {
     test(`${name} a failed turn, and does not lose a message that the application has added after it`, async (t) => {
@@ -261,22 +258,11 @@ describe('a page', { concurrency: 4 }, () => {
       if (removes) tab.chat.messages = tab.chat.messages.slice(0, 2);
       append(app, role);
       await app.reloaded();
-      if (!tabOptions.createTransport) await show([tab], 'error', ['good', 'Fine.', ...kept]);
+      await show([tab], 'error', ['good', 'Fine.', ...kept]);
       await tab.chat.sendMessage({ text: 'next' });
       await app.agree([tab], ['good', 'Fine.', ...kept, 'next', 'Fine.']);
     });
   }
-
-  test('of version 0.7 retries a failed turn without losing the added message that it hides', async (t) => {
-    const app = new RouteApplication(t, 7, { run: answerOrFail });
-    const tab = await openAfterFailure(app, { createTransport: version07.chatTransport });
-    append(app);
-    await app.reloaded();
-    await tab.chat.regenerate();
-    assert.deepEqual(lines(app.conversation.messages), ['good', 'Fine.', 'Added.', 'bad', 'Fine.']);
-    await tab.chat.sendMessage({ text: 'edited', messageId: tab.chat.messages[0].id });
-    await app.agree([tab], ['edited', 'Fine.']);
-  });
 
   test("is told that a late or a continued answer is the failed turn's own", () => {
     const answer = { ...prompt('answer'), role: 'assistant' };
@@ -300,17 +286,14 @@ describe('a page', { concurrency: 4 }, () => {
   });
 
   const PAIRS = {
-    'of version 0.7 works with the route': [{}, () => ({ createTransport: version07.chatTransport }), 'output-available'],
-    'works with the route of version 0.7': [{ server: version07 }, () => ({}), 'output-available'],
-    'of version 0.5 works with the route': [{}, (app) => ({ createTransport: transportOf05, sync: `conversations:${app.user}` }), 'output-available'],
-    'of version 0.6 works with the route': [{}, () => ({ createTransport: released.chatTransport }), 'output-error'],
-    'works with the route of version 0.6': [{ server: released }, () => ({}), 'output-error'],
+    'of the last release works with the route': [{}, { createTransport: released.chatTransport }],
+    'works with the route of the last release': [{ server: released }, {}],
   };
-  for (const [name, [routeOptions, tabOptionsOf, unsentResult]] of Object.entries(PAIRS)) {
+  for (const [name, [routeOptions, tabOptions]] of Object.entries(PAIRS)) {
     test(name, async (t) => {
       const run = (turn) => (lines(turn.messages).at(-1) === 'bad' ? answerOrFail(turn) : runAgent(7, turn, { toolResult: app.tool.promise }));
       const app = new RouteApplication(t, 7, { ...routeOptions, run });
-      const tabs = await app.openTabs(1, tabOptionsOf(app));
+      const tabs = await app.openTabs(1, tabOptions);
       const [{ chat, transport }] = tabs;
       await chat.sendMessage({ text: 'locate me' });
       await chat.addToolOutput({ toolCallId: callOf(chat.lastMessage).toolCallId, output: 'Oslo' });
@@ -318,7 +301,7 @@ describe('a page', { concurrency: 4 }, () => {
       chat.sendMessage({ text: 'weather Oslo' });
       await soon(() => lines(chat.messages).slice(-2), DURING_TOOL);
       await transport.stop('a chat');
-      const before = ['locate me', `Let me check. [${unsentResult}]`, 'bad', 'Fine.'];
+      const before = ['locate me', 'Let me check. [output-available]', 'bad', 'Fine.'];
       await app.agree(tabs, [...before, 'weather Oslo', 'Let me check. [output-error]']);
       app.tool.resolve('sunny');
       await chat.regenerate();

@@ -3,16 +3,15 @@
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Relay } from '../../clients/js/backend/index.js';
-import { PACKAGES, runAgent } from './agent.mjs';
-import { ANSWERED, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
+import { PACKAGES } from './agent.mjs';
+import { ANSWERED, Application, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
 import { RouteApplication } from './ai_route_application.mjs';
-import { importReleasedChat, importReleasedRoute, importReleasedTransport } from './chat_packages.mjs';
+import { importReleasedChat } from './chat_packages.mjs';
 import { freePort } from './ports.mjs';
 import { describeOnTransports } from './transports.mjs';
 import { sign } from './users.mjs';
 
-const releasedTransport = await importReleasedTransport();
-const releasedRoute = await importReleasedRoute();
+const released = await importReleasedChat();
 
 const STOPPED = 'Let me check. [output-error]';
 const prompt = (text) => ({ id: text.slice(0, 20), role: 'user', parts: [{ type: 'text', text }] });
@@ -64,28 +63,14 @@ for (const version of Object.keys(PACKAGES)) {
 
     test('a stale approval changes nothing', (t) => approveTwice(new RouteApplication(t, version)));
 
-    test('a stale approval from the released transport changes nothing', (t) => {
-      const app = new RouteApplication(t, version);
-      return approveTwice(app, { createTransport: releasedTransport, sync: `conversations:${app.user}` });
-    });
+    test('a stale approval from the released transport changes nothing', (t) => approveTwice(new RouteApplication(t, version), { createTransport: released.chatTransport }));
 
-    test('a stale approval is not posted to the released route', (t) => {
-      const app = new RouteApplication(t, version);
-      app.syncOptions = `conversations:${app.user}`;
-      app.route = releasedRoute({
-        relay,
-        currentUser: () => app.user,
-        table: { get: () => app.conversation, set: (key, value) => app.store.save(app.user, 'a chat', value, app.store.load(app.user, 'a chat')?.version ?? null) },
-        runAgent: async (messages, signal, onFinish) => (await runAgent(version, { messages, signal }, { toolResult: app.tool.promise }))
-          .toUIMessageStream({ originalMessages: messages, generateMessageId: () => crypto.randomUUID(), onFinish }),
-      });
-      return approveTwice(app);
-    });
+    test("a stale approval is not posted to an application's own route", (t) => approveTwice(new Application(t, version)));
 
     test('Stop and new prompts close open calls, so that the model accepts the conversation', async (t) => {
       const app = new RouteApplication(t, version);
       app.tool.resolve('sunny');
-      const tabs = [await app.openTab(), await app.openTab({ createTransport: releasedTransport, sync: `conversations:${app.user}` })];
+      const tabs = [await app.openTab(), await app.openTab({ createTransport: released.chatTransport })];
       const sending = tabs[0].chat.sendMessage({ text: 'deaf Oslo' });
       await show(tabs, 'streaming', ['deaf Oslo', DURING_TOOL[1]]);
       await Promise.all([tabs[1].transport.stop('a chat'), sending.then(() => tabs[0].chat.sendMessage({ text: 'locate me, book Oslo' }))]);
@@ -123,7 +108,7 @@ for (const version of Object.keys(PACKAGES)) {
           await app.tool.promise;
         },
       });
-      const tabs = [await app.openTab({ onToolCall: assert.fail }), await app.openTab({ createTransport: releasedTransport, sync: `conversations:${app.user}` })];
+      const tabs = [await app.openTab({ onToolCall: assert.fail }), await app.openTab({ createTransport: released.chatTransport })];
       tabs[0].chat.sendMessage({ text: 'draw' });
       await show(tabs, 'streaming', ['draw', '[input-streaming] …']);
       app.tool.resolve();
@@ -217,7 +202,7 @@ describe('chatRoute', { concurrency: true }, () => {
     assert.deepEqual([lines(app.conversation.messages), input, output], [['book Oslo', ANSWERED[1]], { city: 'Oslo' }, 'booked']);
   });
 
-  test('completes a released row whose stopped answer was never saved', async (t) => {
+  test('completes a row of version 0.5 whose stopped answer was never saved', async (t) => {
     const app = new RouteApplication(t, 7);
     const stream = `stream:${app.user}:old`;
     const events = [{ type: 'start', messageId: 'a' }, { type: 'text-start', id: 'a' }, { type: 'text-delta', id: 'a', delta: 'Let me' }];
@@ -298,7 +283,7 @@ describe('chatRoute', { concurrency: true }, () => {
 
   for (const name of ['current', 'released']) {
     test(`the ${name} route ends a turn whose cancelled task has a record`, async (t) => {
-      const app = new RouteApplication(t, 7, { hasQueue: true, server: name === 'released' ? await importReleasedChat('0.6') : undefined });
+      const app = new RouteApplication(t, 7, { hasQueue: true, server: name === 'released' ? released : undefined });
       await relay.request('PUT', `/channels/${app.queue}`, { queue: { keep: '1h' } });
       await app.post(prompt('weather Oslo'));
       await Promise.all(app.background);

@@ -6,17 +6,13 @@ import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writ
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
-import { transform } from 'esbuild';
 import { PACKAGES } from './agent.mjs';
 import { ROOT } from './installed.mjs';
 
-// The release whose guide had a route to copy.
-const RELEASE = '6f57215';
-const ROUTE_RELEASES = { 0.6: '4a74399', 0.7: 'ecce06d', 0.8: 'cf99715', 0.9: 'de18165', '0.10': '7de11ec' };
+const LAST_RELEASE = readFileSync(join(ROOT, 'tests/released/RELEASES'), 'utf8').trim().split('\n').at(-1);
 
 const parent = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
 process.on('exit', () => rmSync(parent, { recursive: true }));
-const git = (...args) => execFileSync('git', args, { cwd: ROOT });
 
 /** Imports `wrs-client/ai/server`. Each edit has a file, its text, and the replacement. `sdk` is the package that it imports as `ai`. */
 export function importServer(version, edits = [], sdk = PACKAGES[version].ai) {
@@ -37,24 +33,12 @@ export function importServer(version, edits = [], sdk = PACKAGES[version].ai) {
 /** For programs outside this folder, which cannot resolve its packages. */
 export const importSdk = (version) => import(PACKAGES[version].ai);
 
-export async function importReleasedTransport() {
+/** Imports the transport and the route of the last release. */
+export async function importReleasedChat() {
   const folder = mkdtempSync(join(parent, 'released-'));
-  execFileSync('tar', ['-x', '-C', folder], { input: git('archive', `${RELEASE}:clients/js`, 'ai', 'package.json') });
-  return (await import(pathToFileURL(join(folder, 'ai/index.js')))).chatTransport;
-}
-
-/** Imports the transport and the route of a release with `chatRoute`. */
-export async function importReleasedChat(release) {
-  const folder = mkdtempSync(join(parent, 'released-'));
-  execFileSync('tar', ['-x', '-C', folder], { input: git('archive', `${ROUTE_RELEASES[release]}:clients/js`, 'ai', 'backend', 'src', 'package.json') });
+  const input = execFileSync('git', ['archive', `${LAST_RELEASE}:clients/js`, 'ai', 'backend', 'src', 'package.json'], { cwd: ROOT });
+  execFileSync('tar', ['-x', '-C', folder], { input });
   mkdirSync(join(folder, 'node_modules'));
   symlinkSync(join(ROOT, 'tests/browser/node_modules/ai'), join(folder, 'node_modules/ai'));
   return { ...await import(pathToFileURL(join(folder, 'ai/index.js'))), ...await import(pathToFileURL(join(folder, 'ai/server/index.js'))) };
-}
-
-/** Returns a function that creates the route of the released guide from `{ relay, currentUser, runAgent, table }`. */
-export async function importReleasedRoute() {
-  const [, sample] = /api\/chat\/route\.ts\n([^]*?)```/.exec(git('show', `${RELEASE}:docs/guide-stream.md`).toString());
-  const { code } = await transform(sample.replace(/^(import|const table) .*|^export /gm, ''), { loader: 'ts' });
-  return new Function('{ relay, currentUser, runAgent, table }', `${code}\nreturn { GET, POST, DELETE };`);
 }

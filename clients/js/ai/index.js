@@ -62,11 +62,9 @@ export function chatTransport(client, options = {}) {
     const hasResponses = answer && unsent.mayRepeat(answer) && mayHaveResponses(answer, sync?.loadedMessages ?? []);
     const responses = hasResponses ? [{ ...answer, parts: answer.parts.filter(isToolCall) }] : [];
     const droppedIds = sync?.droppedIds(messages);
-    // A route of version 0.7 removes whatever `heldIds` lacks, so it gets them only if the page has dropped something.
-    const heldIds = droppedIds?.length ? messages.map(({ id }) => id) : undefined;
     return {
       messages: [...responses, ...repeatedPromptsOf(request), ...messages.slice(-1)],
-      wrs: { ...tabStateOf(request, sync), droppedIds, heldIds },
+      wrs: { ...tabStateOf(request, sync), droppedIds },
     };
   }
 

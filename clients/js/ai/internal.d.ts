@@ -1,4 +1,4 @@
-// What the transport and `chatRoute` exchange in the field `wrs`, and what the route saves. Version 0.5 neither sends nor reads that field.
+// What the transport and `chatRoute` exchange in the field `wrs`, and what the route saves.
 import type { UIMessage } from 'ai';
 
 /** What a tab says about itself in a POST. */
@@ -9,8 +9,6 @@ export interface TabState {
   seen?: string;
   /** The messages that the chat has shown, and no longer holds. A request removes no others. */
   droppedIds?: string[];
-  /** The messages that the chat holds. Version 0.7 has this instead of `droppedIds`. */
-  heldIds?: string[];
   /** The fields of the body that are only defaults of a tab that has watched another tab's answer. */
   defaultFields?: string[];
   /** The posted messages before the last one that are prompts whose own requests have failed. */
@@ -47,7 +45,7 @@ export interface Post {
   unsent: UIMessage[];
   isRegeneration: boolean;
   messageId: unknown;
-  tab: TabState | undefined;
+  tab: TabState;
   body: Record<string, unknown>;
 }
 
@@ -57,7 +55,7 @@ export interface Turn {
   firstId: string;
   attempt: number;
   body: Record<string, unknown>;
-  /** The result of `beforeTurn`. A turn that an older route has saved lacks this field and the next. */
+  /** The result of `beforeTurn`. A row of version 0.6 or earlier lacks this field and the next. */
   context?: object;
   /** The id of the answer, unless the turn continues a saved one. */
   messageId?: string;
@@ -73,7 +71,7 @@ export interface Ending {
   isComplete: boolean;
   /** A turn that is incomplete without an error was stopped. */
   error: string | null;
-  /** In a row, the turn's own prompt and answer. The application can add other messages. Routes before version 0.8 do not save this. */
+  /** In a row, the turn's own prompt and answer. The application can add other messages. A row of version 0.7 or earlier lacks this. */
   messageIds?: string[];
 }
 
@@ -93,6 +91,6 @@ export interface State {
   failedIds: string[];
   /** The body of the turn that has ended last. A continuation inherits it. */
   lastBody: Record<string, unknown>;
-  /** Only the route of version 0.5 sets this. */
+  /** Only a row of version 0.5 has this. */
   isStopped?: boolean;
 }

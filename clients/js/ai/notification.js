@@ -5,5 +5,5 @@
 /** A message with this name carries the id of the chat that has changed. */
 export const CHANGE_NAME = 'chat-changed';
 
-/** Any other message, such as one from the application or an older route, can concern every chat. @param {Message<unknown>} message @param {string} chatId */
+/** Any other message, such as one from the application, can concern every chat. @param {Message<unknown>} message @param {string} chatId */
 export const mayConcern = ({ name, data }, chatId) => name !== CHANGE_NAME || data === chatId;

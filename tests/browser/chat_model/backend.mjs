@@ -67,7 +67,7 @@ export class Backend {
       return { status: response.status, text };
     };
     return Promise.race([this.#crashed, this.#io(respond).catch((error) => {
-      if (!this.#world.product.releasedRoute && !(error instanceof DatabaseError)) this.#world.checks.fail('no-exception', error.stack);
+      if (!(error instanceof DatabaseError)) this.#world.checks.fail('no-exception', error.stack);
       return { status: 500, text: '' };
     })]);
   }
@@ -89,24 +89,12 @@ export class Backend {
     const { product, database, options, random } = this.#world;
     const load = (user, id) => database.load(user, id);
     const save = (user, id, value, version) => database.save(user, id, value, version, cause);
-    if (product.releasedRoute) return this.#releasedRoute(cause, save);
     const slowly = (operation) => (...args) => this.#io(async () => {
       await sleep(random.pick([0.002, 0.002, 0.02, 0.1]));
       return operation(...args);
     });
     const run = (turn) => this.#answer(turn);
     return product.chatRoute({ ...options, relay: this.#relay, user: () => cause.user, store: { load: slowly(load), save: slowly(save) }, run });
-  }
-
-  #releasedRoute({ user, post }, save) {
-    const { product: { releasedRoute, ai }, store } = this.#world;
-    const table = { get: () => store.load(user, 'main')?.value, set: (key, value) => save(user, 'main', value, store.load(user, 'main')?.version ?? null) };
-    const runAgent = (messages, signal, onFinish) => ai.createUIMessageStream({
-      originalMessages: messages,
-      onFinish,
-      execute: ({ writer }) => writer.merge(globalThis.ReadableStream.from(this.#answer({ messages, signal, user, body: post }))),
-    });
-    return releasedRoute({ relay: this.#relay, currentUser: () => user, runAgent, table });
   }
 
   /** Yields the chunks of `streamText`, which is too slow for this test. A prompt names its tool, and a tool that has started ignores its signal. */

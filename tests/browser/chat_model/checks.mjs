@@ -136,12 +136,9 @@ export class Checks {
     const isEdit = post && (post.trigger === 'regenerate-message' || (post.messageId && post.messages.at(-1).role === 'user'));
     for (const old of before.messages) {
       const kept = after.messages.find(({ id }) => id === old.id);
-      // Permitted by docs/root/CHANGELOG.md#080-cf99715: the edits of pages before 0.8 can delete an added message.
-      // Permitted by docs/root/CHANGELOG.md#060-4a74399: the edits of pages of 0.5 are not checked.
-      const isTrusted = isEdit && (cause.release === '0.5' || (['0.6', '0.7'].includes(cause.release) && old.id.startsWith('note')));
       if (kept && textOf(kept).startsWith(textOf(old))) this.#checkCalls(old, kept);
       // Permitted by docs/conversations.md#guarantees: an edit or the removal of a failed turn removes messages that its tab has shown.
-      else this.#expect(isTrusted || ((isEdit || this.#isRecovery(before, old, cause)) && cause.shown.has(old.id)), 'nothing-lost', `"${textOf(old)}" was removed`);
+      else this.#expect((isEdit || this.#isRecovery(before, old, cause)) && cause.shown.has(old.id), 'nothing-lost', `"${textOf(old)}" was removed`);
     }
     if (post && !isEdit) this.#checkStart(before.messages.at(-1), post.messages.at(-1));
     this.#trackPrompts(before, after);

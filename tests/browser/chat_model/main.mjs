@@ -8,18 +8,16 @@ import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { Random } from '../../interop/model/random.mjs';
 import { NAMESPACES, PACKAGES } from '../agent.mjs';
-import { importReleasedChat, importReleasedRoute, importReleasedTransport, importServer } from '../chat_packages.mjs';
+import { importReleasedChat, importServer } from '../chat_packages.mjs';
 import { startNode } from '../node_of_wrs.mjs';
 import { SETTINGS } from '../users.mjs';
 
 /** Faults that the test must notice, each as a violation of `rule`. */
 const MUTANTS = {
-  'released-route': { rule: 'nothing-lost' },
   'no-version-check': { rule: 'nothing-lost', edits: [['memory-store.js', '(rows.get(key)?.version ?? null) !== version', 'false']] },
   'no-claim': { rule: 'run-once', edits: [['conversation.js', 'isClaimed: true', 'isClaimed: false']] },
   'no-seen-check': { rule: 'nothing-lost', edits: [['state.js', 'tab.seen === revision', 'true']] },
   'no-dropped-check': { rule: 'nothing-lost', edits: [['state.js', 'losesUnseen || ', '']] },
-  'no-own-check': { rule: 'nothing-lost', edits: [['state.js', '.filter(({ id }) => failedIds.includes(id))', '']] },
   'no-user-check': { rule: 'same-user', edits: [['index.js', 'expectedUser !== user', 'false']] },
   'no-deadline': { rule: 'wait-ends', edits: [['inspect.js', 'Date.now() - SILENCE_MS_MAX', '0']] },
   'no-rebuild': { rule: 'partial-is-kept', edits: [['inspect.js', 'draft.add(chunk)', '']] },
@@ -37,9 +35,7 @@ process.on('exit', () => {
   rmSync(dataDir, { recursive: true, maxRetries: 5 });
 });
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
-const releasedTransports = { 0.5: await importReleasedTransport() };
-for (const release of ['0.6', '0.7', '0.8', '0.9', '0.10']) releasedTransports[release] = (await importReleasedChat(release)).chatTransport;
-const releasedRoute = await importReleasedRoute();
+const { chatTransport: releasedTransport } = await importReleasedChat();
 // These modules replace the timers, which the server's start still needs.
 const { simulate } = await import('./clock.mjs');
 const { World } = await import('./world.mjs');
@@ -51,8 +47,7 @@ const loadProducts = (mutant) => Promise.all(Object.entries(PACKAGES).map(async 
   ...await importServer(version, MUTANTS[mutant]?.edits),
   ai: await import(names.ai),
   Chat: (await import(names.react)).Chat,
-  releasedTransports,
-  releasedRoute: mutant === 'released-route' && releasedRoute,
+  releasedTransport,
 })));
 
 function runSeed(products, seed) {

@@ -25,7 +25,7 @@ export class Tab {
   mishap = null;
 
   constructor(world, name, user, isReleased, { mayResumeTools = true } = {}) {
-    const { origin, random, product: { Chat, ai }, releasedTransport, checks, tokens } = world;
+    const { origin, random, product: { Chat, ai, releasedTransport }, checks, tokens } = world;
     this.#world = world;
     Object.assign(this, { name, user, isReleased });
     this.line = new Line(origin, { transport: random.pick(['websocket', 'sse']) });
@@ -47,11 +47,6 @@ export class Tab {
       checks.onShow(this);
     });
     this.#unsync = this.#transport.sync(this.chat, isReleased ? `conversations:${user}` : { onPendingToolCall: mayResumeTools ? random.pick([onToolCall, undefined]) : undefined });
-  }
-
-  /** Versions before 0.7 cannot remove a failed turn. */
-  get canRecover() {
-    return !this.isReleased || !['0.5', '0.6'].includes(this.#world.release);
   }
 
   get isBusy() {
@@ -116,7 +111,7 @@ export class Tab {
 
   async #exchange(url, method, body) {
     const world = this.#world;
-    const cause = { user: this.user, release: this.isReleased ? world.release : null, shown: new Set(this.#shown), held: body && new Set(this.chat.messages.map(({ id }) => id)) };
+    const cause = { user: this.user, shown: new Set(this.#shown), held: body && new Set(this.chat.messages.map(({ id }) => id)) };
     const lag = () => sleep(0.005 + this.lagSeconds * world.random.fraction());
     const deliver = () => world.pickBackend().handle(url, method, { ...cause, post: body && { ...JSON.parse(body), request: world.nextNumber() } });
     const mishap = body && this.mishap;

@@ -16,7 +16,6 @@ const TOOLS = ['talk', 'talk', 'mail', 'draw', 'locate', 'locate', 'locate', 'bo
 const TAB_STEPS = ['ask', 'ask', 'ask', 'ask', 'race', 'approve', 'approve', 'edit', 'stop', 'reload', 'offline', 'cut', 'lag', 'mishap', 'login'];
 const WRITER_STEPS = ['append', 'fail'];
 const FAULTS = ['crash', 'crash', 'freeze', 'outage', 'expire', 'redeliver'];
-const RELEASES = ['0.7', '0.7', '0.6', '0.5', '0.8', '0.6', '0.9', '0.5', '0.10'];
 const WAIT_SECONDS_MAX = 45;
 // A slow tool, or the backoff of a load or a connection, can follow a wait.
 const HEALING_SECONDS_MAX = 120;
@@ -44,22 +43,20 @@ export class World {
     const plan = this.#plan = new Random(seed);
     this.#seed = seed;
     Object.assign(this, { origin, product, random: new Random(-seed - 2), store: product.memoryStore() });
-    this.options = { queue: plan.chance(0.5) && !product.releasedRoute ? `jobs:answers${this.#name}` : undefined, retry: plan.chance(0.25), maxChunkBytes: 1000 };
+    this.options = { queue: plan.chance(0.5) ? `jobs:answers${this.#name}` : undefined, retry: plan.chance(0.25), maxChunkBytes: 1000 };
     // An application's hook widens the gap between a request's load and its save.
     if (seed % 3 === 1) this.options.beforeTurn = ({ body }) => sleep(this.random.pick([0.002, 0.3])).then(() => ({ request: body.request }));
-    this.release = product.releasedRoute ? '0.5' : RELEASES[seed % RELEASES.length];
-    this.releasedTransport = product.releasedTransports[this.release];
     this.checks = new Checks((text) => this.log(text), this.options.retry);
     // The database has a generator of its own too, and is faulty in two of five seeds.
-    this.database = new Database(this, [0, 2].includes(seed % 5) && !product.releasedRoute ? new Random(seed + 1e9) : null);
+    this.database = new Database(this, [0, 2].includes(seed % 5) ? new Random(seed + 1e9) : null);
     this.server = new ServerTime(origin, (stream, chunks) => {
       this.#excusedAt.set(stream.split(':')[1], performance.now());
       this.checks.onAppend(stream, chunks);
     });
     this.tokens = Object.fromEntries(this.#users.map((user) => [user, sign(user)]));
     this.#backends = [new Backend(this), new Backend(this)];
-    this.#tabs = [false, false, plan.chance(['0.5', '0.6'].includes(this.release) ? 0.3 : 0.6)].map((isReleased, index) => new Tab(this, `tab${index}`, this.#users[0], isReleased || Boolean(product.releasedRoute)));
-    this.log(JSON.stringify({ ...this.options, release: this.release, released: this.#tabs.map(({ isReleased }) => isReleased) }));
+    this.#tabs = [false, false, plan.chance(0.6)].map((isReleased, index) => new Tab(this, `tab${index}`, this.#users[0], isReleased));
+    this.log(JSON.stringify({ ...this.options, released: this.#tabs.map(({ isReleased }) => isReleased) }));
   }
 
   log(text) {
@@ -80,7 +77,7 @@ export class World {
     // In every fifth seed, only the database fails, so that each loss is the route's fault.
     const faults = this.#plan.chance(0.3) || this.#seed % 5 === 0 ? [] : FAULTS;
     // In two of three seeds, the application adds messages to the row.
-    const hasWriter = this.#seed % 3 !== 2 && !this.product.releasedRoute;
+    const hasWriter = this.#seed % 3 !== 2;
     const kinds = [...TAB_STEPS, ...faults, ...hasWriter ? WRITER_STEPS : []];
     this.#watchWaits();
     await sleep(this.#plan.pick([0, 0.5, 0.5]));
@@ -114,7 +111,7 @@ export class World {
     ask: (tab, random) => {
       if (tab.isBusy && !tab.chat.queueEnabled) return;
       const tool = random.chance(0.04) ? 'slow' : random.pick(TOOLS);
-      if (tab.chat.error && tab.canRecover && random.chance(0.4)) tab.removeLastTurn();
+      if (tab.chat.error && random.chance(0.4)) tab.removeLastTurn();
       tab.ask(this.database.pickTool(tool));
     },
     race: (tab, random) => this.#tabs.forEach((each) => this.#steps.ask(each, random)),
@@ -214,7 +211,7 @@ export class World {
     await sleep(WAIT_SECONDS_MAX);
   }
 
-  /** Only the revision protects against the outdated edit of an older page, which random steps rarely produce. */
+  /** Random steps rarely produce an edit from a tab that has missed a turn. */
   async #editAfterMissedTurn() {
     this.log('STEP outdated edit');
     await sleep(2);

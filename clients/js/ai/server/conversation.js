@@ -90,7 +90,7 @@ export class Conversation {
   async start(post, request) {
     const { state: checked, isChecked } = await this.#loadChecked(REQUIRED_MS_MAX);
     if (!isChecked) throw new Refusal('unavailable');
-    const replacesTurn = isRunning(checked) && checked.stream === post.tab?.abandoned && !isContinuation(post);
+    const replacesTurn = isRunning(checked) && checked.stream === post.tab.abandoned && !isContinuation(post);
     const loaded = replacesTurn ? await this.#stopTurn(checked) : checked;
     const body = bodyOf(loaded, post);
     const context = await this.#askApplication(loaded, { ...post, body }, request);
@@ -104,13 +104,6 @@ export class Conversation {
     );
     await this.#dispatch(started);
     return { stream: started.stream, wrs: { revision: isTabCurrent ? started.revision : undefined } };
-  }
-
-  /** Returns an empty, stopped stream. Nothing else makes the transport of version 0.5 load without showing an error. */
-  async dismiss() {
-    const stream = this.#streamOf(randomId(16));
-    await this.#require(`close ${stream}`, closeAs(this.#settings.relay, stream, STOPPED));
-    return { stream };
   }
 
   /** @param {boolean} isTabBusy A tab stays busy after a turn while one of its tools runs, and may then start the next turn. */

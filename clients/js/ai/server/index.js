@@ -37,7 +37,7 @@ export function chatRoute(options) {
         return new Conversation(settings, background, user, checkId(id));
       });
     } catch (error) {
-      if (error instanceof Refusal) return error.toResponse(false);
+      if (error instanceof Refusal) return error.toResponse();
       throw error;
     } finally {
       // Hosts accept this call only during a request, so one promise covers the work that starts later too.
@@ -55,14 +55,8 @@ export function chatRoute(options) {
 
     POST: handler(async (request, open) => {
       const post = await readPost(request, REQUEST_SIZE_FACTOR * settings.maxBytes);
-      const conversation = open(post.id, post.tab?.user);
-      try {
-        const started = await conversation.start(post, request);
-        return started instanceof Response ? started : Response.json(started);
-      } catch (error) {
-        if (post.tab || !(error instanceof Refusal)) throw error;
-        return error.code === 'superseded' ? Response.json(await conversation.dismiss()) : error.toResponse(true);
-      }
+      const started = await open(post.id, post.tab.user).start(post, request);
+      return started instanceof Response ? started : Response.json(started);
     }),
 
     DELETE: handler(async ({ url }, open) => {

@@ -65,7 +65,7 @@ async function readClosed(relay, stream) {
 /** Returns the answer in a closed stream, and how it has ended. @param {Relay} relay @param {string} stream @param {UIMessage[]} input */
 export async function rebuild(relay, stream, input) {
   const messages = await readClosed(relay, stream);
-  // A job of version 0.5 can have written several attempts.
+  // The stream in a row of version 0.5 can have several attempts.
   const lastWriter = messages.findLast(({ writer }) => writer)?.writer;
   const written = messages.filter(({ writer }) => writer && writer === lastWriter);
   const usable = written.filter(({ index }, position) => index === position);

@@ -33,7 +33,7 @@ export class Draft {
 
   /** @param {UIMessageChunk} chunk */
   add(chunk) {
-    // A route of version 0.5 can start another message instead of continuing the last one.
+    // The stream in a row of version 0.5 can start another message instead of continuing the last one.
     if (chunk.type === 'start' && chunk.messageId && chunk.messageId !== this.continuedId) this.#continued = undefined;
     if (/** @type {string} */ (chunk.type) === 'reset-step') this.#dataChunks.clear();
     if ('data' in chunk && (chunk.transient || this.#replaceData(chunk))) return;

@@ -1,4 +1,4 @@
-// Replaces a chunk that is too large for a stream. Only transient data is split, because transports before version 0.8 drop the fragments.
+// Replaces a chunk that is too large for a stream. Only transient data is split, because a page loads the rest from the row.
 import { warn } from '../../backend/http.js';
 import { OMITTED } from '../omitted-outputs.js';
 

@@ -18,11 +18,7 @@ export class Refusal extends Error {
     this.code = code;
   }
 
-  /** @param {boolean} asText The transport of version 0.5 shows the body to the user. */
-  toResponse(asText) {
-    const init = { status: REFUSALS[this.code][0] };
-    return asText
-      ? new Response(this.message, init)
-      : Response.json({ wrs: { code: this.code, message: this.message } }, init);
+  toResponse() {
+    return Response.json({ wrs: { code: this.code, message: this.message } }, { status: REFUSALS[this.code][0] });
   }
 }

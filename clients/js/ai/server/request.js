@@ -69,18 +69,13 @@ export async function readPost(request, bytesMax) {
   }
   checkId(message.id);
   const tab = isObject(wrs)
-    ? {
-        ...wrs,
-        heldIds: checkIds(wrs.heldIds),
-        droppedIds: checkIds(wrs.droppedIds),
-        defaultFields: checkIds(wrs.defaultFields),
-      }
-    : undefined;
+    ? { ...wrs, droppedIds: checkIds(wrs.droppedIds), defaultFields: checkIds(wrs.defaultFields) }
+    : {};
   /** @type {any[]} */
   const earlier = messages.slice(0, -1).filter((/** @type {any} */ each) => each?.id !== message.id);
   const answer = earlier.findLast((each) => each?.role === 'assistant');
   const previousAnswer = answer && (await isValid(answer)) ? answer : undefined;
-  const unsent = await readUnsent(earlier, checkIds(tab?.unsentIds));
+  const unsent = await readUnsent(earlier, checkIds(tab.unsentIds));
   return {
     id: checkId(id),
     message,

@@ -57,7 +57,7 @@ export const isContinuation = ({ message, isRegeneration }) => message.role === 
 /** Only the tab that has started an answer knows its body, and any tab can continue it. @param {State} state @param {Post} post */
 export function bodyOf({ turn, lastBody }, post) {
   if (!isContinuation(post)) return post.body;
-  const defaults = new Set(post.tab?.defaultFields);
+  const defaults = new Set(post.tab.defaultFields);
   const overrides = Object.entries(post.body).filter(([name]) => !defaults.has(name));
   return { ...post.body, ...(turn?.body ?? lastBody), ...Object.fromEntries(overrides) };
 }
@@ -67,7 +67,7 @@ const afterStop = (revision) => `${revision}/stopped`;
 
 /** A Stop between turns adds no message, so a tab need not have seen it. @param {State} state @param {Post} post */
 export function hasShownAll({ revision }, { tab }) {
-  return tab?.seen !== undefined && (tab.seen === revision || afterStop(tab.seen) === revision);
+  return tab.seen !== undefined && (tab.seen === revision || afterStop(tab.seen) === revision);
 }
 
 /** Returns the conversation with a tab's message, ready for a turn. Throws a `Refusal` otherwise. @param {State} state @param {Post} post @returns {State} */
@@ -78,22 +78,11 @@ export function accept(state, post) {
   return { ...next, failedIds: [...failedIdsOf(state), ...unsentIds].slice(-FAILED_IDS_MAX), lastBody: {} };
 }
 
-/** @param {State} state @param {Post} post */
-function removedBy(state, { tab: { droppedIds, heldIds } = {} }) {
-  const [messages, failedIds] = [visibleMessagesOf(state), failedIdsOf(state)];
-  if (droppedIds || !heldIds) return removedByPage(messages, failedIds, droppedIds ?? []);
-  // A page of version 0.7 names what it holds, so it also lacks the messages that it has never shown.
-  const held = new Set(heldIds);
-  return removedByPage(
-    messages,
-    failedIds,
-    messages.map(({ id }) => id).filter((id) => !held.has(id)),
-  ).filter(({ id }) => failedIds.includes(id));
-}
-
 /** @param {State} state @param {Post} post @returns {State} */
 function withoutRemovedTurns(state, post) {
-  const removed = hasShownAll(state, post) ? removedBy(state, post) : [];
+  const removed = hasShownAll(state, post)
+    ? removedByPage(visibleMessagesOf(state), failedIdsOf(state), post.tab.droppedIds ?? [])
+    : [];
   if (!removed.length) return state;
   // A late writer must not bring a removed answer back.
   const affectedIds = state.messages.slice(Math.max(0, state.messages.indexOf(removed[0]) - 1)).map(({ id }) => id);
@@ -138,17 +127,9 @@ function acceptPrompt(state, post) {
   };
 }
 
-/** A tab that does not say what it has seen is trusted, as in version 0.5. @param {State} state @param {Post} post */
+/** A chat without `sync` cannot say what it has seen, and is trusted. @param {State} state @param {Post} post */
 function isOutdated(state, post) {
-  return post.tab?.seen !== undefined && !hasShownAll(state, post);
-}
-
-/** A page of version 0.7 hides what the application has added after a failed turn, so its retry must keep that. @param {State} state @param {Post} post @param {UIMessage[]} replaced */
-function hiddenAmong({ ending }, { tab }, replaced) {
-  const failedIds = tab?.heldIds && !tab.droppedIds && ending?.error ? ending.messageIds : undefined;
-  return failedIds?.[0] === replaced[0].id
-    ? replaced.filter(({ id, role }) => role === 'assistant' && !failedIds.includes(id))
-    : [];
+  return post.tab.seen !== undefined && !hasShownAll(state, post);
 }
 
 /** @param {State} state @param {Post} post @param {number} index @returns {State} */
@@ -156,7 +137,7 @@ function acceptEdit(state, post, index) {
   const replaced = state.messages.slice(index);
   const losesNothing = isDeepStrictEqual(replaced, [post.message]);
   // The revision stays when the application adds a message.
-  const dropped = post.tab?.droppedIds && new Set(post.tab.droppedIds);
+  const dropped = post.tab.droppedIds && new Set(post.tab.droppedIds);
   const losesUnseen = dropped && replaced.slice(1).some(({ id, role }) => role !== 'system' && !dropped.has(id));
   if (losesUnseen || (isOutdated(state, post) && !losesNothing)) throw new Refusal('outdated');
   const message = post.message.role === 'user' && replaced[0].role === 'user' ? post.message : replaced[0];
@@ -164,7 +145,7 @@ function acceptEdit(state, post, index) {
   const removedIds = replaced.filter(({ id, role }) => role === 'user' && id !== message.id).map(({ id }) => id);
   return {
     ...state,
-    messages: [...kept, ...hiddenAmong(state, post, replaced), message].map(closeParts),
+    messages: [...kept, message].map(closeParts),
     rebuilt: state.rebuilt.filter(({ lastId }) => message.role === 'user' && kept.some(({ id }) => id === lastId)),
     removedIds: [...state.removedIds, ...removedIds].slice(-REMOVED_IDS_MAX),
   };
@@ -185,7 +166,7 @@ function mayContinue(state, post) {
   const last = state.messages.at(-1);
   if (!hasSameProgress(last, post.message) || last?.parts.filter(isToolCall).some(isOpen)) return false;
   // After an incomplete turn, only `seen` tells this request from a repetition of the one that started that turn.
-  return state.ending?.isComplete !== false || post.tab?.seen === state.revision;
+  return state.ending?.isComplete !== false || post.tab.seen === state.revision;
 }
 
 /** @param {State} state @param {string} stream @param {Turn} turn @returns {State} */
