@@ -226,7 +226,7 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await page.getByText('This queue is paused.').waitFor();
     await relay.publish('jobs:mail', 'joe');
     await soon(counts, ['1', '0', '0', '0', '2']);
-    for (let count = 0; count < 2; count++) await page.waitForResponse(/\/dead\?/);
+    for (let count = 0; count < 2; count++) await page.waitForResponse(/\/tasks\?state=dead/);
     assert.ok(await stack.isVisible(), 'a refresh leaves the stack open');
     await showsOnlyText();
 
@@ -352,10 +352,7 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await page.getByRole('link', { name: 'jobs:stuck' }).click();
     await page.getByText('this queue has no workers').waitFor();
 
-    const unknown = { paused: null, waitingWorkers: null, totals: null };
-    fields = () => unknown;
-    await page.getByText('once all nodes are upgraded').waitFor();
-    fields = () => ({ ...unknown, ready: null, delayed: null, blocked: null, leased: null, dead: null, oldestReadyAge: null });
+    fields = () => ({ paused: null, waitingWorkers: null, totals: null, ready: null, delayed: null, blocked: null, leased: null, dead: null, oldestReadyAge: null });
     await page.getByText('The storage is unavailable').waitFor();
     assert.deepEqual(new Set([await fact('Workers'), ...await totals(), ...await legend('Tasks per second'), ...await legend('Backlog')]), new Set('–'));
     assert.ok(!await page.getByRole('button', { name: 'Pause' }).isVisible());

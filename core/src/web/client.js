@@ -386,7 +386,7 @@ session.onSessionChange(() => {
 });
 // The landing page leads here to show all ways side by side.
 if (location.hash === '#ways') place('history').checked = true;
-// Earlier versions saved the API token if it was used to join.
+// A channel that 0.10 has saved can have the API token as its token.
 if (session.apiToken()) forgetToken(session.apiToken());
 showKept();
 place('forget-all').onclick = () => { keep([]); place('join-id').focus(); };

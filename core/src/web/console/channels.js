@@ -27,13 +27,13 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
  * @property {boolean} [closed]
  * @property {{ channels: string[], events: string[] }} [feed]
  * @property {{ lease: number, attempts: number, groupLimit?: number, concurrency?: number, rate?: string, deadLetters?: string, keep?: number }} [queue]
- * @property {number | null} [ready] Like the next five, only on a work queue, and null while its store is unavailable.
+ * @property {number | null} [ready] Like all that follow, only on a work queue, and null while its store is unavailable.
  * @property {number | null} [delayed]
  * @property {number | null} [leased]
  * @property {number | null} [dead]
  * @property {number | null} [blocked]
  * @property {number | null} [oldestReadyAge]
- * @property {boolean | null} [paused] Like the next four, also null while a node runs an older version.
+ * @property {boolean | null} [paused]
  * @property {number | null} [waitingWorkers]
  * @property {number | null} [stalledFor]
  * @property {number | null} [failingFor]

@@ -140,8 +140,7 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
           onError(error);
           throw error;
         });
-        // A node of version 0.4.0 ignores the group, and would change the tasks of all groups.
-        all.hidden = response.data.length === 0 || response.group !== group;
+        all.hidden = response.data.length === 0;
         next = response.next ?? undefined;
         return { data: response.data, isCut: next !== undefined };
       },

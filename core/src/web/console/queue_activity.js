@@ -20,7 +20,6 @@ const TOTALS = [['added', 'Added in total'], ['succeeded', 'Succeeded'], ['faile
 /** @param {Channel} queue */
 function warning(queue) {
   if (typeof queue.ready !== 'number') return 'The storage is unavailable, so the state of this queue is unknown.';
-  if (!queue.totals) return 'Workers, totals and Pause are available once all nodes are upgraded.';
   if (queue.paused) return 'This queue is paused. It accepts tasks, but workers get none until you resume it.';
   if (isUnattended(queue)) return 'Tasks are ready, but this queue has no workers.';
   if (isStalled(queue)) return `Tasks are ready, but none has started or succeeded for ${duration(queue.stalledFor ?? 0)}. A leased task may have hung.`;

@@ -30,7 +30,7 @@ export const queueProblems = (signal) => attentionCard(signal, {
     found: queues.filter((queue) => urgency(queue) || queue.dead),
     unknown: queues.filter(({ paused }) => typeof paused !== 'boolean').length,
   }),
-  whyUnknown: 'the storage is unavailable or a node runs an older version',
+  whyUnknown: 'the storage is unavailable',
   order: (a, b) => urgency(b) - urgency(a) || (b.dead ?? 0) - (a.dead ?? 0),
   key: ({ id }) => id,
   columns: [

@@ -10,7 +10,7 @@ async function signIn(event) {
   const input = /** @type {HTMLInputElement} */ (byId('api-token'));
   const token = input.value.trim();
   byId('sign-in-error').textContent = '';
-  // This route needs the API token whatever the access rules say. During a rolling upgrade it returns 503 after that check.
+  // This route needs the API token whatever the access rules say. It can return 503 only after that check.
   const error = await request('log-level', { token }).then(() => null, (error) => error);
   if (error && !hasStatus(error, 503)) {
     // A header cannot carry other characters, so the request was not even sent.

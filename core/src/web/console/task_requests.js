@@ -75,14 +75,12 @@ export async function requestTasks(resource, options) {
  * @param {string} state
  * @param {import('./api.js').RequestOptions['query']} query
  * @param {AbortSignal} [signal]
- * @returns {Promise<{ data: Task[], group?: string, next?: string | null }>}
+ * @returns {Promise<{ data: Task[], next?: string | null }>}
  */
 export async function findTasks(id, state, query, signal) {
-  // Dead letters have a route of their own, which also works while a node runs an older version.
-  const [resource, filter] = state === 'dead' ? ['dead', {}] : ['tasks', { state }];
   for (;;) {
     /** @type {Awaited<ReturnType<typeof findTasks>>} */
-    const page = await requestTasks(path('channels', id, resource), { query: { ...filter, ...query }, signal });
+    const page = await requestTasks(path('channels', id, 'tasks'), { query: { state, ...query }, signal });
     if (page.data.length > 0 || !page.next) return page;
     query = { ...query, after: page.next };
   }
