@@ -145,7 +145,7 @@ export interface PublishOptions {
   group?: string;
   /**
    * On a work queue: replaces the last task of `group`, if that was also added with `replace` and has never been leased. It needs the right
-   * to manage the queue. If an older server adds the task without replacing, the call rejects with the status 501.
+   * to manage the queue. If the channel publishes the message and ignores `replace`, the call rejects with the status 501.
    */
   replace?: boolean;
   /** A channel token or a scoped token. */
@@ -160,7 +160,7 @@ export interface Receipt {
   readonly cursor: string | null;
   /** The number of clients of the channel. */
   readonly clients: number;
-  /** The group of a task. It is missing if the channel or an older server has ignored it. */
+  /** The group of a task. It is missing if the channel has ignored it. */
   readonly group?: string;
 }
 

@@ -19,18 +19,17 @@ let copies = 0;
  * Gives each attempt the next step of `script`, which is `LOSE`, a refusal or a function that returns one, and then stores everything.
  * Returns a new copy of the client, and the attempts with their `key` and `resent`.
  */
-async function network(t, transport, script, { isStrict = true } = {}) {
+async function network(t, transport, script) {
   const attempts = [];
-  const keysFor = (url) => (isStrict && new URL(url).searchParams.get('keys')) || undefined;
   const respond = ({ key, resent }) => {
     attempts.push({ key, resent });
     const step = script.shift() ?? {};
     return typeof step === 'function' ? step() : step;
   };
   globalThis.WebSocket = class {
-    constructor(url) {
+    constructor() {
       if (transport === 'http') throw new Error('blocked');
-      this.#receive(transport === 'join' ? '!open {"cursor":"a-0"}' : JSON.stringify({ event: 'hello', user: null, keys: keysFor(url) }));
+      this.#receive(transport === 'join' ? '!open {"cursor":"a-0"}' : JSON.stringify({ event: 'hello', user: null }));
     }
 
     send(text) {
@@ -55,18 +54,17 @@ async function network(t, transport, script, { isStrict = true } = {}) {
     if (isLost) throw new TypeError('fetch failed');
     if (code) return Response.json({ code, message: 'No.' }, { status, headers: { 'Content-Type': 'application/problem+json' } });
     if (status) return Response.json({}, { status });
-    return success(transport === 'join' ? { data: { cursor: 'a-1', keys: keysFor(url) } } : { keys: keysFor(url), data: steps.map(() => ({ cursor: 'a-1' })) });
+    return success(transport === 'join' ? { data: { cursor: 'a-1' } } : { data: steps.map(() => ({ cursor: 'a-1' })) });
   });
   // This shortens the backoff.
   t.mock.method(Math, 'random', () => 0.01);
-  const warn = t.mock.method(console, 'warn', () => {});
   const client = await import(`data:text/javascript,${encodeURIComponent(`${CLIENT}//# sourceURL=wrs-${copies++}.js`)}`);
-  return { client, attempts, warnings: () => warn.mock.callCount() };
+  return { client, attempts };
 }
 
 /** Opens the channel `a`, which has a history. `publish` resolves to the error, or to nothing. */
-async function open(t, transport, ...options) {
-  const { client, ...rest } = await network(t, transport, ...options);
+async function open(t, transport, script) {
+  const { client, ...rest } = await network(t, transport, script);
   if (transport !== 'join') {
     const relay = client.connect(ORIGIN);
     t.after(() => relay.close());
@@ -120,10 +118,10 @@ for (const transport of ['websocket', 'http', 'join']) {
 
     test('only the attempts after an uncertain one are resent, with the same key', async (t) => {
       const full = { status: 503, code: 'storage-full' };
-      const { publish, attempts, warnings } = await open(t, transport, [full, LOSE, full]);
+      const { publish, attempts } = await open(t, transport, [full, LOSE, full]);
       assert.equal(await publish('text'), undefined);
       assert.deepEqual(attempts.map(({ resent }) => Number.isInteger(resent)), [false, false, true, true]);
-      assert.deepEqual([new Set(attempts.map(({ key }) => key)).size, warnings()], [1, 0]);
+      assert.equal(new Set(attempts.map(({ key }) => key)).size, 1);
     });
 
     test('an error is uncertain if any attempt may have been stored', async (t) => {
@@ -154,13 +152,6 @@ for (const transport of ['websocket', 'http', 'join']) {
       const { publish, attempts } = await open(t, transport, [loseAfter(120), loseAfter(121)]);
       assert.equal((await publish('text')).isUncertain, true);
       assert.deepEqual(attempts.map(({ resent }) => resent >= 120_000), [false, true]);
-    });
-
-    test('resending to a server without strict keys warns once', async (t) => {
-      const { publish, warnings } = await open(t, transport, [{}, LOSE, {}, LOSE], { isStrict: false });
-      const counts = [];
-      for (const text of 'abc') counts.push([await publish(text), warnings()]);
-      assert.deepEqual(counts, [[undefined, 0], [undefined, 1], [undefined, 1]]);
     });
 
     if (transport === 'join') {

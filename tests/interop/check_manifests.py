@@ -24,9 +24,6 @@ from processes import (
 
 MANIFESTS = pathlib.Path("deploy/kubernetes")
 OVERLAYS = sorted(str(path.parent.relative_to(ROOT)) for path in (ROOT / MANIFESTS).rglob("kustomization.yaml"))
-RELEASES = (ROOT / "tests/released/RELEASES").read_text().split()
-# Before this release the volumes were smaller, and Kubernetes cannot change those of a StatefulSet.
-OLDEST_UPGRADABLE = "09994aa"
 
 
 class Refused(Exception):
@@ -127,10 +124,9 @@ def test_the_manifests_are_valid(kubectl, overlay):
     apply(kubectl, build(ROOT / overlay))
 
 
-@pytest.mark.parametrize("commit", [OLDEST_UPGRADABLE, RELEASES[-1]])
 @pytest.mark.parametrize("overlay", [".", "base", "shared"])
-def test_the_manifests_apply_over_released_ones_without_scaling(kubectl, commit, overlay):
-    replicas = apply(kubectl, build(released("extract-released", commit) / MANIFESTS / overlay))
+def test_the_manifests_apply_over_released_ones_without_scaling(kubectl, overlay):
+    replicas = apply(kubectl, build(released("extract-released") / MANIFESTS / overlay))
     assert apply(kubectl, build(ROOT / MANIFESTS / overlay)) == replicas
 
 

@@ -36,15 +36,9 @@ def unshared(*options: str) -> list[str]:
     return command
 
 
-def recent_releases(oldest: str = "12afee6") -> list[str]:
-    """The last release, whose server CI builds. With WRS_TEST_NIGHTLY, all since `oldest` (default: the first with streams)."""
-    commits = (ROOT / "tests/released/RELEASES").read_text().split()
-    return commits[commits.index(oldest) if os.environ.get("WRS_TEST_NIGHTLY") else -1 :]
-
-
-def released(script: str, commit: str = "") -> str:
-    """Runs `build-released` or `extract-released`, and returns the path of a release's server or source (default: the last)."""
-    done = subprocess.run([ROOT / "scripts" / script, commit], stdout=subprocess.PIPE, text=True, check=False)
+def released(script: str) -> str:
+    """Runs `build-released` or `extract-released`, and returns the path of the last release's server or source."""
+    done = subprocess.run([ROOT / "scripts" / script], stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode == 3:
         pytest.skip("This clone does not have the released commit.")
     done.check_returncode()

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from processes import Process, installed, recent_releases, released
+from processes import Process, installed, released
 
 DRIVER = str(Path(__file__).parent / "model/main.mjs")
 # A seed that does not settle takes two minutes to fail, and one more to shrink.
@@ -55,21 +55,16 @@ def test_the_guarantees_reach_the_application(stack: ExitStack, binary: str) -> 
     # A change to the plans must not leave these seeds without a kind of operation or fault.
     operations = ["publish", "write", "stop", "kill", "job", "retry-dead-letters", "pause", "user changed", "live"]
     faults = ["drop-request", "drop-response", "delay-request", "hang", "cut", "restart", "rollback", "exhaust", "drain"]
-    faults += ["acks with drop-response", "acks with draining-node", "acks with older-node"]
+    faults += ["acks with drop-response", "acks with draining-node", "acks with drop-acks"]
     outcomes = ["resent", "stream done", "job returned", "view with gap", "acks confirmed", "acks ignored"]
     assert [name for name in operations + faults + outcomes if not counts[name]] == []
 
 
-def test_each_side_keeps_the_released_guarantees_with_the_released_other_side(stack: ExitStack, binary: str) -> None:
+def test_each_side_keeps_the_guarantees_with_the_released_other_side(stack: ExitStack, binary: str) -> None:
     pairs = [
-        # This release promises less than the later ones.
-        ["--released", "clients", "--clients", f"{released('extract-released', '12afee6')}/clients", "--server", binary],
+        ["--clients", f"{released('extract-released')}/clients", "--server", binary],
+        ["--server", released("build-released"), *BACKLOG_SEEDS],
     ]
-    for commit in recent_releases("ecce06d"):
-        pairs.append(["--clients", f"{released('extract-released', commit)}/clients", "--server", binary])
-        pairs.append(["--server", released("build-released", commit), *BACKLOG_SEEDS])
-    if "12afee6" in recent_releases():
-        pairs.append(["--released", "server", "--server", released("build-released", "12afee6")])
     require_passed(run_drivers(stack, [pair + RELEASED_SEEDS for pair in pairs]))
 
 

@@ -11,7 +11,7 @@ import sysconfig
 
 import pytest
 from durable_node import API_TOKEN, DurableNode
-from processes import PATIENCE, Process, released
+from processes import PATIENCE, Process
 from test_docs import examples
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -75,11 +75,6 @@ def project(built: pathlib.Path, tmp_path_factory: pytest.TempPathFactory) -> pa
 @pytest.mark.parametrize("file", sorted(path.name for path in TESTS.glob("*.test.mjs")))
 def test_the_sources(binary: str, file: str) -> None:
     run(TESTS, "node", "--test", file, WRS_BIN=os.path.abspath(binary))
-
-
-@pytest.mark.nightly
-def test_jobs_on_this_server_and_on_one_without_acks(binary: str) -> None:
-    run(TESTS, "node", "--test", "jobs.test.mjs", WRS_BIN=os.path.abspath(binary), WRS_RELEASED_BIN=released("build-released", "6f57215"))
 
 
 def test_the_tests_are_not_packed(project: pathlib.Path) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from durable_node import API_TOKEN, DurableNode
-from processes import PATIENCE, ROOT, Process, recent_releases, released
+from processes import PATIENCE, ROOT, Process, released
 from test_docs import examples
 from worker_trials import NAMESPACES, WORKERS, Trial
 from wrs_client import Relay
@@ -27,7 +27,7 @@ each_kind = pytest.mark.parametrize("kind", [kind for kind in WORKERS if kind !=
 
 @pytest.fixture(scope="module", name="node")
 def node_fixture(request: pytest.FixtureRequest, binary: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[DurableNode]:
-    """Its parameter is `current`, `small bodies`, or the commit of a release."""
+    """Its parameter is `current`, `small bodies`, or `released`."""
     folder = tmp_path_factory.mktemp("node")
     with ExitStack() as stack:
         match getattr(request, "param", "current"):
@@ -35,8 +35,8 @@ def node_fixture(request: pytest.FixtureRequest, binary: str, tmp_path_factory: 
                 yield DurableNode(stack, binary, folder, KEPT)
             case "small bodies":
                 yield DurableNode(stack, binary, folder, KEPT, WRS_MAX_BODY_SIZE="1KiB")
-            case commit:
-                yield DurableNode(stack, released("build-released", commit), folder, NAMESPACES)
+            case "released":
+                yield DurableNode(stack, released("build-released"), folder, NAMESPACES)
 
 
 @pytest.fixture
@@ -97,7 +97,7 @@ def test_a_refused_result_is_omitted_and_the_others_are_stored(trial: Trial) -> 
 
 
 @pytest.mark.parametrize("kind", ["threads", "node"])
-@pytest.mark.parametrize("node", ["current", *recent_releases()], indirect=True)
+@pytest.mark.parametrize("node", ["current", "released"], indirect=True)
 def test_a_released_server_or_a_queue_without_keep_causes_one_warning(trial: Trial, caplog: pytest.LogCaptureFixture) -> None:
     relay = trial.stack.enter_context(Relay(trial.node.url, API_TOKEN))
     cursor = str(relay.publish(trial.queue, "return set", traceparent=TRACE["traceparent"], tracestate=TRACE["tracestate"]).cursor)
@@ -108,7 +108,7 @@ def test_a_released_server_or_a_queue_without_keep_causes_one_warning(trial: Tri
     assert (relay.task(trial.queue, cursor), caplog.messages) == (None, [])
 
 
-@pytest.mark.parametrize("node", ["current", *recent_releases()], indirect=True)
+@pytest.mark.parametrize("node", ["current", "released"], indirect=True)
 def test_node_js_publishes_a_trace_to_current_and_released_servers_without_warnings(stack: ExitStack, node: DurableNode) -> None:
     script = f"""
         import {{ Relay }} from '{ROOT}/clients/js/backend/index.js';

@@ -11,9 +11,8 @@ from contextlib import ExitStack
 from functools import partial
 
 import httpx
-import pytest
 from feed_readers import Endpoint, Reader, start_programs
-from processes import PATIENCE, ROOT, Broker, eventually, recent_releases, released
+from processes import PATIENCE, ROOT, Broker, eventually, released
 from shared_relays import API_TOKEN, Relay, cli
 from test_shared_failover import Cluster, await_reply, read_until, start_server
 
@@ -191,16 +190,12 @@ def test_a_failover_and_a_moved_slot_of_a_cluster_repeat_only_what_was_in_flight
     check_only_messages_in_flight_repeat(application, binary, [first, second, replica], [partial(promote, replica), move_slots])
 
 
-@pytest.mark.parametrize("release", recent_releases())
-def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack, binary: str, tmp_path: pathlib.Path, release: str) -> None:
-    has_generations = release != "12afee6"
+def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
     primary, replica = start_with_replica(stack, tmp_path)
-    programs = [binary, released("build-released", release)]
+    programs = [binary, released("build-released")]
     urls = add_documented_user([primary, replica])
     new, old = (Relay(stack, program, urls, **SETTINGS) for program in programs)
     application = Application([new, old], "feed:app", ["room:1", "room:2"])
-    if not has_generations:
-        new.logged("engine-old-relay")
     on_new, on_old = (start_programs(relay, binary, "follow", "feed:app", "all") for relay in (new, old))
     readers = [application.endpoint, *on_new, *on_old]
     application.fill(100)
@@ -213,16 +208,14 @@ def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack
         for source in application.sources:
             first_copies = dict.fromkeys(record.data for record in reader.records if record.source == source)
             assert list(first_copies) == new.stored(source) == old.stored(source), reader.name
-    # A relay without generations translates no cursor, so its readers start again.
     for follower in on_old:
         copies = [record.data for record in follower.records].count(application.confirmed[0])
-        assert copies == 1 if has_generations else copies >= 2, follower.name
+        assert copies == 1, follower.name
     assert not [line for line in new.lines + old.lines if "malformed" in line or "feed-bypassed" in line]
 
 
-@pytest.mark.parametrize("release", recent_releases("ecce06d"))
-def test_released_relays_run_beside_new_ones_in_a_changing_cluster(stack: ExitStack, binary: str, tmp_path: pathlib.Path, release: str) -> None:
-    programs = [binary, released("build-released", release)]
+def test_released_relays_run_beside_new_ones_in_a_changing_cluster(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    programs = [binary, released("build-released")]
     cluster = Cluster(stack, tmp_path)
     first, _, replica = cluster.nodes
     urls = add_documented_user(cluster.nodes)

@@ -1,4 +1,4 @@
-"""Every stream writer with every reader, from this checkout and from recent releases, on their servers."""
+"""Every stream writer with every reader, from this checkout and from the last release, on their servers."""
 
 import contextlib
 import json
@@ -7,11 +7,10 @@ import sys
 
 import pytest
 from durable_node import API_TOKEN, DurableNode
-from processes import PATIENCE, Process, eventually, recent_releases, released
+from processes import PATIENCE, Process, eventually, released
 from wrs_client import Relay
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-RELEASES = recent_releases()
 STREAMS = {"stream": {"pattern": "pub-sub", "durable": True, "closable": True}}
 
 # Both writers fail in their first run, and finish in a second one that has the same attempt, as after a `Release`.
@@ -22,8 +21,7 @@ url, token, channel = sys.argv[1:]
 for fails in (True, False):
     with contextlib.suppress(ZeroDivisionError), Relay(url, token).stream(channel, task=Task(kind="message", attempt=1)) as out:
         out.write("Hello ")
-        if hasattr(out, "event"):
-            out.event({"tool": "search"})
+        out.event({"tool": "search"})
         out.result = 1 / (not fails)
         out.write("world")
 """
@@ -34,7 +32,7 @@ const { Relay } = await import(`${clients}/js/backend/index.js`);
 for (const fails of [true, false]) {
   await new Relay(url, token).stream(channel, (out) => {
     out.write('Hello ');
-    out.event?.({ tool: 'search' });
+    out.event({ tool: 'search' });
     if (fails) throw new Error('first run');
     out.write('world');
     return 1;
@@ -85,10 +83,10 @@ def run(stack: contextlib.ExitStack, command: list[str], **settings: str) -> Pro
     return process
 
 
-@pytest.mark.parametrize("server", ["current", *RELEASES])
+@pytest.mark.parametrize("server", ["current", "released"])
 def test_released_and_current_packages_read_each_others_streams(stack: contextlib.ExitStack, binary: str, tmp_path: pathlib.Path, server: str) -> None:
-    versions = {"current": f"{ROOT}/clients"} | {commit: f"{released('extract-released', commit)}/clients" for commit in RELEASES}
-    node = DurableNode(stack, binary if server == "current" else released("build-released", server), tmp_path, STREAMS)
+    versions = {"current": f"{ROOT}/clients", "released": f"{released('extract-released')}/clients"}
+    node = DurableNode(stack, binary if server == "current" else released("build-released"), tmp_path, STREAMS)
     node_js = ["node", "--input-type=module", "-e"]
     for version, clients in versions.items():
         run(stack, [sys.executable, "-Bc", PYTHON_WRITER, node.url, API_TOKEN, f"stream:{version}:python"], PYTHONPATH=f"{clients}/python")
@@ -103,17 +101,14 @@ def test_released_and_current_packages_read_each_others_streams(stack: contextli
         for channel in written:
             view = views[channel]
             assert (view["status"], view["text"], view["result"]) == ("done", "Hello world", 1), (version, channel)
-            # That release has no events.
-            if version != "12afee6":
-                assert view["events"] == ([{"position": 6, "data": {"tool": "search"}}] if "12afee6" not in channel else [])
+            assert view["events"] == [{"position": 6, "data": {"tool": "search"}}], (version, channel)
 
 
 @pytest.mark.parametrize("language", ["python", "node"])
-@pytest.mark.parametrize("commit", ["6f57215", "4a74399"])
 def test_a_released_worker_ends_the_stream_of_a_cancelled_task_that_has_a_record(
-    stack: contextlib.ExitStack, binary: str, tmp_path: pathlib.Path, commit: str, language: str
+    stack: contextlib.ExitStack, binary: str, tmp_path: pathlib.Path, language: str
 ) -> None:
-    clients = f"{released('extract-released', commit)}/clients"
+    clients = f"{released('extract-released')}/clients"
     node = DurableNode(stack, binary, tmp_path, STREAMS | {"jobs": {"pattern": "work-queue", "queue": {"keep": "1h"}}})
     cursor = node.call("POST", "/channels/jobs:kept/messages", data="stream:kept")["cursor"]
     command = [sys.executable, "-Bc", PYTHON_WORKER] if language == "python" else ["node", "--input-type=module", "-e", NODE_WORKER, clients]

@@ -29,8 +29,6 @@ const COPIES_MAX = 16;
 const ENVELOPE_BYTES = KEY_LENGTH_MAX + '{,"key":"","channels":},'.length;
 // A channel's id does not show its store, so it gets a request of its own. Beyond this many in one iteration, ids share to save sockets.
 const SEPARATE_REQUESTS_MAX = 32;
-// A server without `replace` adds the task anyway, with this warning.
-const REPLACE_IGNORED = 'The field "messages[].replace" is unknown';
 
 /** The start of a channel's name up to its first colon, or `''` for an id. @param {string} channel */
 const namespaceOf = (channel) => /^[^:]*:/.exec(channel)?.[0] ?? '';
@@ -198,10 +196,7 @@ export class Batcher {
         // A retry goes alone, because its `resent` would apply to the whole request.
         await (isFirst ? this.#share(pending, size) : this.#send([pending]));
       }
-      if (pending.some(({ isPending }) => isPending)) {
-        abandonOvertaken(pending);
-        if (size > SMALL_BODY_BYTES) releaseFinished(deliveries);
-      }
+      if (size > SMALL_BODY_BYTES && pending.some(({ isPending }) => isPending)) releaseFinished(deliveries);
     };
     try {
       // A full queue accepts a large batch bit by bit, so the time for its retries counts from its last progress.
@@ -258,14 +253,7 @@ export class Batcher {
       // The response explains only its first failure.
       const explained = response.data.findIndex((/** @type {any} */ { status }) => status >= 300);
       for (const [index, delivery] of deliveries.entries()) {
-        delivery.record(
-          readResult(
-            delivery,
-            response.data[index],
-            index === explained ? response.message : undefined,
-            response.warnings,
-          ),
-        );
+        delivery.record(readResult(delivery, response.data[index], index === explained ? response.message : undefined));
       }
     } catch (caught) {
       const error = relayError(caught);
@@ -349,20 +337,8 @@ function heldBack(scope, { message, status, code, retryAfter }) {
   );
 }
 
-/**
- * A server before 0.7 publishes the later messages of a group after a temporary failure. A retry would then reverse their order, or
- * replace a newer task. @param {ChannelDelivery[]} deliveries
- */
-function abandonOvertaken(deliveries) {
-  const published = new Set();
-  for (const delivery of [...deliveries].reverse()) {
-    if (!(delivery.outcome instanceof RelayError)) published.add(delivery.lane);
-    else if (delivery.lane && published.has(delivery.lane)) delivery.abandon();
-  }
-}
-
-/** @param {ChannelDelivery} delivery @param {any} result @param {string} [explanation] @param {string[]} [warnings] */
-function readResult({ channel, message: { group, replace } }, result, explanation, warnings) {
+/** @param {ChannelDelivery} delivery @param {any} result @param {string} [explanation] */
+function readResult({ channel, message: { group, replace } }, result, explanation) {
   const { status, code, retryAfter, cursor = null, clients = 0 } = result;
   if (status >= 300) {
     return new RelayError(
@@ -372,15 +348,15 @@ function readResult({ channel, message: { group, replace } }, result, explanatio
       retryAfter,
     );
   }
-  if (replace && (result.group === undefined || warnings?.some((warning) => warning.startsWith(REPLACE_IGNORED)))) {
+  if (replace && result.group === undefined) {
     const error = new RelayError(
-      `The message was published, but ${channel} has ignored "replace". That needs a work queue, a group and a server of version 0.6 or later.`,
+      `The message was published, but ${channel} has ignored "replace". That needs a work queue and a group.`,
       501,
     );
     return Object.assign(error, { isUncertain: true });
   }
   if ((group || group === 0) && result.group !== String(group)) {
-    warn(`${channel} has ignored the group. It is not a work queue, or the server has no groups.`);
+    warn(`${channel} has ignored the group. It is not a work queue.`);
   }
   return { cursor, clients };
 }

@@ -1,15 +1,12 @@
 // Resends a message so that a history or a queue stores it once, or the caller learns that its outcome is unknown.
 import { now } from './clock.js';
-import { RelayError, warn } from './http.js';
+import { RelayError } from './http.js';
 
 /** @import { Http } from './http.js' */
 /** @import { Publisher } from './keys.js' */
 
 // The server remembers a key for five minutes. The last minute is the margin for a request in transit.
 const RESEND_MS_MAX = 4 * 60_000;
-
-/** The clients that have warned about their server. @type {WeakSet<Http>} */
-const warned = new WeakSet();
 
 /** Both clocks, because the monotonic one stops while the machine sleeps, and the other can be set back. */
 const readClocks = () => ({ monotonic: now(), wall: Date.now() });
@@ -27,7 +24,6 @@ export class Delivery {
   #attemptedAt;
   /** The start of the first attempt that may have stored the message. @type {Instant | undefined} */
   #uncertainSince;
-  #isAbandoned = false;
 
   /** The result or the error so far. */
   get outcome() {
@@ -42,15 +38,8 @@ export class Delivery {
   get isPending() {
     if (!(this.#outcome instanceof RelayError)) return this.#outcome === undefined;
     return (
-      !this.#isAbandoned &&
-      this.#outcome.isTemporary &&
-      !(this.#uncertainSince && millisecondsSince(this.#uncertainSince) > RESEND_MS_MAX)
+      this.#outcome.isTemporary && !(this.#uncertainSince && millisecondsSince(this.#uncertainSince) > RESEND_MS_MAX)
     );
-  }
-
-  /** Makes the error so far final. */
-  abandon() {
-    this.#isAbandoned = true;
   }
 
   /** Starts an attempt, and returns its `resent`, or -1 if it has none. */
@@ -82,19 +71,12 @@ export class Delivery {
  * Makes one attempt at `deliveries`, and returns the body of the response.
  * @param {Http} http @param {string} path @param {unknown} body @param {Delivery<any>[]} deliveries @param {{ key?: string, inLoop?: boolean }} [options]
  */
-export async function sendAttempt(http, path, body, deliveries, options) {
+export function sendAttempt(http, path, body, deliveries, options) {
   const resent = Math.max(...deliveries.map((delivery) => delivery.begin()));
-  const response = await http.send('POST', `${path}?keys=strict${resent < 0 ? '' : `&resent=${resent}`}`, body, {
+  return http.send('POST', `${path}?keys=strict${resent < 0 ? '' : `&resent=${resent}`}`, body, {
     ...options,
     needs: 'data',
   });
-  if (resent >= 0 && (response.keys ?? response.data?.keys) !== 'strict' && !warned.has(http)) {
-    warned.add(http);
-    warn(
-      'A message was resent to a server without strict keys, so a busy channel may have stored it twice. Upgrade all nodes.',
-    );
-  }
-  return response;
 }
 
 /**

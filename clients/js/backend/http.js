@@ -28,9 +28,6 @@ const BACKOFF_SECONDS_MIN = 0.1;
 const BACKOFF_SECONDS_MAX = 5;
 // A loop retries every few seconds, and a worker has one for each lease.
 const REPEAT_WARNING_MS = 60_000;
-// An older server warns about the options that this client adds, which the application cannot change.
-const OWN_OPTION_WARNING =
-  /^The (parameter "(keys|resent)"|field "(acks|stack|messages\[\]\.trace(parent|state))") is unknown/;
 
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
 export const checkName = (/** @type {unknown} */ text) => checkSegment(text, BadName);
@@ -190,7 +187,7 @@ export class Http {
     }
     this.#uploadRate.onResponse(size, (now() - startedAt) / 1000);
     for (const warning of result?.warnings ?? []) {
-      if (!OWN_OPTION_WARNING.test(warning) && !expected?.test(warning)) warn(`${method} ${path}: ${warning}`);
+      if (!expected?.test(warning)) warn(`${method} ${path}: ${warning}`);
     }
     return result;
   }

@@ -127,13 +127,7 @@ export class Relay {
   /** @param {string} name @param {string[]} channels */
   async createFeed(name, channels, { events = ['message'], ...settings } = {}) {
     const body = { pattern: 'pub-sub', durable: true, ...settings, feed: { channels, events } };
-    const response = await this.#http.request('PUT', channelPath(name), body, { needs: 'data' });
-    if (!response.data.feed) {
-      throw new RelayError(
-        `This server has no feeds, so ${name} is an ordinary channel. Delete it, and upgrade the server.`,
-        501,
-      );
-    }
+    await this.#http.request('PUT', channelPath(name), body, { needs: 'data' });
   }
 
   /** @param {string} name @param {FollowOptions} options */

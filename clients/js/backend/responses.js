@@ -62,7 +62,7 @@ export function refusal(exchange, body, method, url) {
   const problem = parseJson(body);
   const [message, code] = [asText(problem?.message), asText(problem?.code)];
   const retryAfter = Number(exchange.header('retry-after')) || 0;
-  // Every release sends both, but not always a `code`. The JSON of a gateway often has one of the two.
+  // wrs sends both, but not always a `code`. The JSON of a gateway often has one of the two.
   if (message && exchange.header('content-type')?.startsWith('application/problem+json')) {
     return new RelayError(message, status, code, retryAfter);
   }

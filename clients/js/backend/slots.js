@@ -18,11 +18,10 @@ const WAIT = '2s';
 // The time between two polls that must not wait at the server.
 const SHORT_POLL_SECONDS = 0.25;
 const LEASES_MAX = 1000;
-// How long acks use their own route after a node has ignored or refused `acks`. By then it may have been upgraded.
+// How long acks use their own route after a batch was refused or got no results. Further batches would only add requests.
 const SEPARATE_ACKS_MS = 10_000;
-// An older server, or a queue without `keep`, would repeat these in every response. The worker warns once if results are not stored.
-const EXPECTED_WARNING =
-  /^(The field "(worker|results?(Omitted)?)" is unknown|A result was not stored, because the queue)/;
+// A queue without `keep` would repeat this in every response. The worker warns once if results are not stored.
+const EXPECTED_WARNING = /^A result was not stored, because the queue/;
 
 export class Slots {
   #http;
@@ -189,7 +188,7 @@ export class Slots {
         this.#path,
         batchBody(batch, { limit, for: duration(seconds), worker: this.#name }),
       );
-      // An older node ignores `acks`, and still responds with 200 and new tasks.
+      // Only its result confirms an ack. An application's mock of this route may return none.
       if (acks?.length === batch.length) unconfirmed = batch.filter((_, index) => acks[index].type !== 'ok');
       else this.#separateAcksUntil = now() + SEPARATE_ACKS_MS;
       this.#startAll(data, seconds, keep);
@@ -215,7 +214,7 @@ export class Slots {
   #startAll(tasks, leaseSeconds, keep) {
     if (this.#expectsRecords && tasks.length && !keep) {
       this.#expectsRecords = false;
-      warn(`${this.#queue} stores no results. Set "queue.keep" in its settings, and upgrade all nodes.`);
+      warn(`${this.#queue} stores no results. Set "queue.keep" in its settings.`);
     }
     for (const task of tasks) this.#start(task, leaseSeconds);
   }

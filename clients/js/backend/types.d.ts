@@ -114,7 +114,7 @@ export interface PublishOptions {
   group?: string | number;
   /**
    * Replaces the last task of `group`, if that was also added with `replace`, has the same `name` and `user`, and has never been leased.
-   * If an older server adds the task without replacing, the call rejects with the status 501.
+   * If the channel publishes the message and ignores `replace`, the call rejects with the status 501.
    */
   replace?: boolean;
   /** With `tracestate`, a W3C trace context for the worker of a task. It replaces the one that `instrument` adds. */

@@ -65,8 +65,6 @@ export type Stamp<Content> = (message: Outgoing<Content>) => { key: string; rese
 export interface Publisher<Content> {
   /** HTTP requests can overtake each other, and the server cannot tell which subscriber has sent them. */
   isHttp: boolean;
-  /** Set if the server's greeting says that it has strict keys. Over HTTP, each result has this field instead. */
-  keys?: string;
   /** How many messages may await their results. */
   maxInFlight(isRetrying: boolean): number;
   /**

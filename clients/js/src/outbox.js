@@ -48,8 +48,6 @@ export const newSequencer = () => ({
 export const isPublished = ({ result }) => result && !isFailure(result);
 
 let lastPipeline = 0;
-/** @type {boolean | undefined} */
-let hasWarned;
 
 /** @template Content */
 export class Outbox {
@@ -110,7 +108,7 @@ export class Outbox {
     /** @type {Outgoing<Content>[]} */
     const inFlight = [];
     for (let mayContinue = true; ; mayContinue = !publisher.isHttp) {
-      this.#settlePublished(inFlight, publisher);
+      this.#settlePublished(inFlight);
       if (
         mayContinue &&
         publisher === this.#owner.publisher() &&
@@ -125,18 +123,14 @@ export class Outbox {
     }
   }
 
-  /** Removes the leading messages that have a receipt. @param {Outgoing<Content>[]} inFlight @param {Publisher<Content>} publisher */
-  #settlePublished(inFlight, publisher) {
+  /** Removes the leading messages that have a receipt. @param {Outgoing<Content>[]} inFlight */
+  #settlePublished(inFlight) {
     if (!inFlight.length || !isPublished(inFlight[0])) return;
     this.#failures = 0;
     this.#lastReceiptAt = Date.now();
     this.#batchMax *= 2;
     while (inFlight.length && isPublished(inFlight[0])) {
-      const { settle, result = {}, isUncertain } = /** @type {Outgoing<Content>} */ (inFlight.shift());
-      if (isUncertain && !result.keys && !publisher.keys && !hasWarned) {
-        hasWarned = true;
-        console.warn('Upgrade wrs for safe retries.');
-      }
+      const { settle, result = {} } = /** @type {Outgoing<Content>} */ (inFlight.shift());
       settle(result);
     }
   }
@@ -156,14 +150,7 @@ export class Outbox {
     const stamp = (message) => {
       message.sequence ??= sequencer.next++;
       const key = (message.key ??= `~${sequencer.id}.${message.sequence}.${all[0].sequence}`);
-      // On a WebSocket, an older server would report the field as an error.
-      return {
-        key,
-        resent:
-          message.isUncertain && (publisher.isHttp || publisher.keys)
-            ? now - /** @type {number} */ (message.sentAt)
-            : undefined,
-      };
+      return { key, resent: message.isUncertain ? now - /** @type {number} */ (message.sentAt) : undefined };
     };
     const results = candidates.length ? publisher.publish(candidates, stamp, pipeline) : [];
     return this.#queue.splice(0, results.length).map((message, index) => {

@@ -1,4 +1,4 @@
-// A program that was written against version 0.5, under the mocks, interceptors and tracers that see `fetch`. Each runs in a process of its own.
+// A program under the mocks, interceptors and tracers that see `fetch`. Each runs in a process of its own.
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -26,7 +26,7 @@ const program = (setup) => `
   }, { stop: stop.signal });
   console.log(JSON.stringify({ cursor, data, seen }));`;
 
-// These mocks do not know the request for the queue's settings, which version 0.5 did not make.
+// These mocks do not know the request for the queue's settings.
 const MSW = `
   import { http } from 'msw';
   import { setupServer } from 'msw/node';
@@ -58,7 +58,7 @@ const ENV_PROXY = `
   import { EnvHttpProxyAgent, setGlobalDispatcher } from 'undici';
   setGlobalDispatcher(new EnvHttpProxyAgent());`;
 
-describe('a program of version 0.5', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () => {
+describe('a program', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () => {
   let server;
   let proxied = 0;
   const proxy = net.createServer((socket) => {

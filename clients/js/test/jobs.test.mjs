@@ -1,4 +1,4 @@
-// The requests of the npm package's worker, and the operations on queues. WRS_BIN is the server, and WRS_RELEASED_BIN the release 6f57215.
+// The requests of the npm package's worker, and the operations on queues. WRS_BIN is the server.
 
 import assert from 'node:assert/strict';
 import { after, before, describe, mock, test } from 'node:test';
@@ -66,7 +66,7 @@ function onPublishers(title, server, check) {
   }
 }
 
-describe('with the current server', { timeout: 2 * PATIENCE_MS }, () => {
+describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
   let server;
   before(async () => {
     server = await startServer();
@@ -230,44 +230,3 @@ describe('with the current server', { timeout: 2 * PATIENCE_MS }, () => {
     },
   );
 });
-
-describe(
-  'with a server of version 0.5',
-  { timeout: 2 * PATIENCE_MS, skip: !process.env.WRS_RELEASED_BIN && 'WRS_RELEASED_BIN is not set' },
-  () => {
-    let server;
-    before(async () => {
-      process.env.WRS_BIN = process.env.WRS_RELEASED_BIN;
-      server = await startServer();
-    });
-    after(() => server.stop());
-
-    test('each task runs once, without warnings about acks or stacks', async (t) => {
-      const [{ name, drain, separateAcks }, seen] = [await openQueue(t, server, 20), []];
-      await drain(({ data }) => {
-        if (seen.push(data) === 10) throw new Nack('no', { dead: true });
-      }, 4);
-      assert.deepEqual([seen.length, separateAcks(), warnings(name)], [20, 19, []]);
-    });
-
-    test('a stop acknowledges the last task, and a pause is refused', async (t) => {
-      const [{ name, relay, get }, stop] = [await openQueue(t, server, 2), new AbortController()];
-      await relay.work(name, () => stop.abort(), { stop: stop.signal });
-      assert.deepEqual(await get().then(({ ready, leased }) => [ready, leased]), [1, 0]);
-      await assert.rejects(relay.pause(name), { status: 404 });
-    });
-
-    onPublishers(
-      'an ignored replace is an error',
-      () => server,
-      async ({ get }, publish) => {
-        // A WebSocket gets only eight warnings.
-        for (let count = 0; count < 10; count += 1) {
-          await assert.rejects(publish('a', { group: '7', replace: true }), { status: 501, isUncertain: true });
-        }
-        await publish('b', { group: '7' });
-        assert.equal((await get()).blocked, 10);
-      },
-    );
-  },
-);

@@ -6,14 +6,14 @@ import { Relay } from 'wrs-client/backend';
 
 const NODES = ['http://wrs.invalid', 'http://other.invalid'];
 const mocked = (respond) => new Relay(NODES, 'token', { fetch: async (request) => respond(request) });
-const olderServer = () =>
+const withoutCode = () =>
   Response.json(
     { message: 'No such channel.' },
     { status: 404, headers: { 'Content-Type': 'application/problem+json' } },
   );
 
 test('a channel is gone without a complete error', async () => {
-  for (const respond of [olderServer, () => Response.json({ code: 'no-channel' }, { status: 404 })]) {
+  for (const respond of [withoutCode, () => Response.json({ code: 'no-channel' }, { status: 404 })]) {
     assert.equal(await mocked(respond).deleteChannel('room:a'), false);
   }
 });
@@ -34,9 +34,9 @@ test('the success of a proxy confirms nothing', async () => {
 });
 
 test('the 404 of wrs ends a loop also without a code', async () => {
-  await assert.rejects(mocked(olderServer).follow('room:a').next(), /No such channel/);
+  await assert.rejects(mocked(withoutCode).follow('room:a').next(), /No such channel/);
   const stop = new AbortController().signal;
-  await assert.rejects(mocked(olderServer).work('jobs:a', assert.fail, { stop }), /No such channel/);
+  await assert.rejects(mocked(withoutCode).work('jobs:a', assert.fail, { stop }), /No such channel/);
 });
 
 test('a feed loads its occupancy from the next node after a foreign 404', async (t) => {

@@ -21,16 +21,13 @@ const refuse = (status, code) => (response) =>
     .writeHead(status, { 'Content-Type': 'application/problem+json' })
     .end(JSON.stringify({ message: 'No.', code }));
 const page = (status) => (response) => response.writeHead(status).end('<html>');
-const results =
-  (result, fields = { keys: 'strict' }) =>
-  (response, messages) =>
-    response.end(
-      JSON.stringify({
-        message: 'No.',
-        ...fields,
-        data: messages.flatMap(({ channels }) => channels.map(() => result)),
-      }),
-    );
+const results = (result) => (response, messages) =>
+  response.end(
+    JSON.stringify({
+      message: 'No.',
+      data: messages.flatMap(({ channels }) => channels.map(() => result)),
+    }),
+  );
 const store = results({ status: 200, cursor: 'a-1' });
 
 async function listen(t, handler) {
@@ -417,25 +414,6 @@ test('a channel that is retried holds up no other channel of its request, and ke
   assert.deepEqual([requests[0].keys.length, stored], [2, ['a', 'b', 'first', 'second']]);
 });
 
-test('a message that a later one of its group has overtaken is not retried', async (t) => {
-  const full = { status: 429, code: 'queue-full' };
-  const overtake = (response) =>
-    response.end(JSON.stringify({ data: [full, full, full, { status: 200, group: '7' }, { status: 200 }, full] }));
-  const { relay, requests } = await scripted(t, [overtake]);
-  t.mock.method(console, 'warn', () => {});
-  const settled = await Promise.allSettled(
-    [7, 'other', undefined, '7', undefined, 7].map((group) => relay.publish('jobs:a', '', { group })),
-  );
-  assert.deepEqual(
-    settled.map(({ reason }) => reason?.code),
-    ['queue-full', ...Array(5).fill(undefined)],
-  );
-  assert.deepEqual(
-    requests[1].keys,
-    [1, 2, 5].map((index) => requests[0].keys[index]),
-  );
-});
-
 for (const [retryFor, wanted] of [
   [30, ['other', 'first', 'second']],
   [0, ['other']],
@@ -541,16 +519,4 @@ test('resending ends after four minutes, also if the machine has slept', async (
     requests.map(({ query }) => query.resent >= 120_000),
     [false, true],
   );
-});
-
-test('resending to a server without strict keys warns once', async (t) => {
-  const warn = t.mock.method(console, 'warn', () => {});
-  const released = results(
-    { status: 200, cursor: 'a-1' },
-    { warnings: ['The parameter "keys" is unknown and was ignored.'] },
-  );
-  const { relay } = await scripted(t, [released, lose, released, lose, released]);
-  const counts = [];
-  for (const text of 'abc') counts.push(await relay.publish('a', text).then(() => warn.mock.callCount()));
-  assert.deepEqual(counts, [0, 1, 1]);
 });

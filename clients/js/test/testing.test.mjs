@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
-import { chmod, mkdtemp, readdir, rm, writeFile } from 'node:fs/promises';
+import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { describe, test } from 'node:test';
@@ -113,7 +113,6 @@ describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () 
   test('a mistake is reported with the log and the line', async (t) => {
     const folder = await folderWith(t, {
       'field.toml': 'auth = true\n\n[namespaces.a]\nhistroy = true\n',
-      old: '#!/bin/sh\n[ "$1" = --version ] || exit 2\necho wrs 0.4.0\n',
     });
     await assert.rejects(
       startServer({ config: join(folder, 'field.toml') }),
@@ -124,11 +123,6 @@ describe('wrs-client/testing', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () 
     await assert.rejects(
       runWithServer('await startServer();', { WRS_BIN: join(folder, 'wrs') }),
       /Cannot run .*Install the package wrs-server-/,
-    );
-    await chmod(join(folder, 'old'), 0o700);
-    await assert.rejects(
-      runWithServer('await startServer();', { WRS_BIN: join(folder, 'old') }),
-      /requires wrs 0\.5\.0 or later, but .* is 0\.4\.0/,
     );
   });
 

@@ -1,11 +1,10 @@
 // The entry point `wrs-client/testing`: runs `wrs test-server` for tests and development. types.d.ts documents it.
-import { execFile, spawn } from 'node:child_process';
+import { spawn } from 'node:child_process';
 import { rm } from 'node:fs/promises';
 import { createRequire } from 'node:module';
 import { basename, resolve } from 'node:path';
 import { createInterface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
-import { promisify } from 'node:util';
 import { startTimer } from '../backend/clock.js';
 import { Relay, signToken } from '../backend/index.js';
 
@@ -17,8 +16,6 @@ const START_TIMEOUT_MS = 90000;
 const LOG_CHARS_MAX = 64 * 1024;
 const PACKAGE = `wrs-server-${process.platform}-${process.arch}`;
 const COMMAND = process.platform === 'win32' ? 'wrs.exe' : 'wrs';
-// The versions that have no `test-server`.
-const OLD_VERSION = / (0\.[0-4]\.\d+)/;
 
 function findBinary() {
   const { WRS_BIN } = process.env;
@@ -40,20 +37,8 @@ function cannotRun(binary, error) {
   return new Error(`Cannot run ${binary}. ${advice}`, { cause: error });
 }
 
-/** Returns an error if the binary is too old. @param {string} binary */
-async function checkVersion(binary) {
-  const { stdout } = await promisify(execFile)(binary, ['--version'], { timeout: START_TIMEOUT_MS }).catch(() => ({
-    stdout: '',
-  }));
-  const version = OLD_VERSION.exec(stdout)?.[1];
-  return version === undefined
-    ? undefined
-    : new Error(`The test server requires wrs 0.5.0 or later, but ${binary} is ${version}.`);
-}
-
 /** A running `wrs test-server`. It ends with this process at the latest, because that closes its standard input. */
 class ServerProcess {
-  #binary;
   #child;
   #log = '';
   /** Resolves with the reason once the process has ended. @type {Promise<Error>} */
@@ -61,7 +46,6 @@ class ServerProcess {
 
   /** @param {string} binary @param {string[]} flags */
   constructor(binary, flags) {
-    this.#binary = binary;
     // In its own process group, it survives Ctrl-C for long enough to delete its directory.
     this.#child = spawn(binary, ['test-server', ...flags], { detached: process.platform !== 'win32' });
     this.#child.stderr.setEncoding('utf8').on('data', (text) => {
@@ -94,7 +78,7 @@ class ServerProcess {
       );
     } catch (error) {
       await this.kill();
-      throw (await checkVersion(this.#binary)) ?? error;
+      throw error;
     } finally {
       cancelTimeout();
     }

@@ -16,7 +16,7 @@ def problem(status, **fields):
 @pytest.mark.parametrize(
     "response",
     [problem(404, message="No such channel."), httpx.Response(404, json={"code": "no-channel"})],
-    ids=["an older server", "a mock"],
+    ids=["without a code", "a mock"],
 )
 def test_a_channel_is_gone_without_a_complete_error(response):
     with respx.mock:

@@ -218,20 +218,6 @@ def test_resending_ends_after_four_minutes_also_if_the_machine_has_slept(
     )
 
 
-def test_resending_to_a_server_without_strict_keys_warns_once(
-    server: Scripted, publish: Callable[..., Any], caplog: pytest.LogCaptureFixture
-) -> None:
-    def released(_channels: list[str]) -> tuple[int, Any]:
-        return 200, {"data": [{"status": 200}], "warnings": ['The parameter "keys" is unknown and was ignored.']}
-
-    server.script = [released, lose, released, lose, released]
-    counts = []
-    for text in "abc":
-        publish("a", text)
-        counts.append(len(caplog.messages))
-    assert counts == [0, 1, 1]
-
-
 class Outage:
     """A network and its clock. `state_of` gets a node's name and the seconds so far. Each request first waits `slot_seconds`."""
 

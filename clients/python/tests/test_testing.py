@@ -11,7 +11,7 @@ from support import (
     PATIENCE,
     eventually,
 )
-from wrs_client.testing import Server, ServerError
+from wrs_client.testing import Server
 
 # The forked child lives until the test closes its input. Nothing refers to the server, so it must also survive a collection.
 KILLED_WITH_A_CHILD = """
@@ -47,14 +47,3 @@ def test_the_variables_of_a_namespace_are_expanded(
         for text in ("first", "second"):
             server.relay.publish("room:1", text)
         assert [message.data for message in server.relay.history("room:1")] == ["second"]
-
-
-def test_an_older_server_gets_an_error_with_the_required_version(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    old = tmp_path / "wrs"
-    old.write_text('#!/bin/sh\n[ "$1" = --version ] || exit 2\necho wrs 0.4.0\n')
-    old.chmod(0o700)
-    monkeypatch.setenv("WRS_BIN", str(old))
-    with pytest.raises(ServerError, match=r"requires wrs 0\.5\.0 or later, but .* is 0\.4\.0"):
-        Server().start()

@@ -77,7 +77,7 @@ class Client:
         returns a list of receipts, or raises a `RelayError` whose `failed` has the channels that remain.
 
         With `replace`, the task takes the place of the last one of its `group`, if that was also added with `replace`, has the same `name`
-        and `user`, and has never been leased. If the server has ignored `replace` and added the task anyway, the error has the status 501.
+        and `user`, and has never been leased. If the channel publishes the message and ignores `replace`, the error has the status 501.
 
         `traceparent` and `tracestate` reach the worker of a task. They replace the trace context that `instrument` adds.
         """
@@ -136,11 +136,7 @@ class Client:
     ) -> None:
         """Creates a feed unless it exists. It is a durable history, unless `settings` say otherwise."""
         body = {"pattern": "pub-sub", "durable": True, **settings, "feed": {"channels": channels, "events": events}}
-        response = await self._http.request("PUT", channel_path(name), body, needs="data")
-        if "feed" not in response["data"]:
-            raise RelayError(
-                f"This server has no feeds, so {name} is an ordinary channel. Delete it, and upgrade the server.", 501
-            )
+        await self._http.request("PUT", channel_path(name), body, needs="data")
 
     async def occupancy(self, feed: str) -> Occupancy:
         """Loads the occupied sources of a feed."""

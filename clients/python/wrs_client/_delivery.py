@@ -3,20 +3,16 @@
 import contextlib
 import math
 import time
-import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from ._errors import RelayError
-from ._http import Http, log
+from ._http import Http
 from ._keys import Publisher
 
 # The server remembers a key for five minutes. The last minute is the margin for a request in transit.
 RESEND_SECONDS_MAX = 4 * 60
-
-# The clients that have warned about their server.
-_warned: "weakref.WeakSet[Http]" = weakref.WeakSet()
 
 
 @dataclass(frozen=True)
@@ -86,18 +82,7 @@ async def send_attempt(
         ages = [age for delivery in deliveries if (age := delivery.begin()) is not None]
         return f"?keys=strict&resent={max(ages)}" if ages else "?keys=strict"
 
-    response = await http.send("POST", path, body, key=key, query=query, needs="data", in_loop=in_loop)
-    if any(delivery.is_resent for delivery in deliveries) and not _is_strict(response) and http not in _warned:
-        _warned.add(http)
-        log.warning(
-            "A message was resent to a server without strict keys, so a busy channel may have stored it twice. Upgrade all nodes."
-        )
-    return response
-
-
-def _is_strict(response: dict[str, Any]) -> bool:
-    data = response.get("data")
-    return (data if isinstance(data, dict) else response).get("keys") == "strict"
+    return await http.send("POST", path, body, key=key, query=query, needs="data", in_loop=in_loop)
 
 
 async def retry_pending(

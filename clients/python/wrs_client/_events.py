@@ -9,7 +9,7 @@ from typing import Any, Literal
 from ._cancellation import Cancellation
 
 FEED_PREFIX = "wrs.feed."
-# Tasks that were pickled by earlier versions refer to this name.
+# Stored pickles of tasks can refer to this name.
 _Cancelled = Cancellation
 
 Occupancy = dict[str, dict[str, Any]]

@@ -29,14 +29,6 @@ RESPONSE_SECONDS = 15
 CONNECT_SECONDS = 5
 BACKOFF_SECONDS_MIN = 0.1
 BACKOFF_SECONDS_MAX = 5.0
-# An older server warns about the parameters and fields that this client adds, which the application cannot change.
-OWN_WARNINGS = (
-    *(f'The parameter "{name}" is unknown' for name in ("keys", "resent")),
-    *(
-        f'The field "{name}" is unknown'
-        for name in ("acks", "stack", "messages[].traceparent", "messages[].tracestate")
-    ),
-)
 
 log = logging.getLogger("wrs_client")
 T = TypeVar("T")
@@ -103,7 +95,7 @@ class Http:
         self._current = 0
         self._upload_rate = UploadRate()
         self._foreign_log = ForeignLog()
-        self._own_warnings: tuple[str, ...] = OWN_WARNINGS
+        self._expected_warnings: tuple[str, ...] = ()
         self._headers = {
             "User-Agent": "wrs-client-python",
             **({"Authorization": f"Bearer {token.strip()}"} if token else {}),
@@ -121,9 +113,9 @@ class Http:
         return other
 
     def ignoring(self, warnings: tuple[str, ...]) -> "Http":
-        """A copy that does not log the warnings with these beginnings either."""
+        """A copy that does not log the warnings with these beginnings."""
         other = copy.copy(self)
-        other._own_warnings += warnings
+        other._expected_warnings = warnings
         return other
 
     async def send(
@@ -173,7 +165,7 @@ class Http:
                 raise
         self._upload_rate.on_response(size, time.monotonic() - started_at)
         for warning in result.get("warnings", []) if isinstance(result, dict) else []:
-            if not warning.startswith(self._own_warnings):
+            if not warning.startswith(self._expected_warnings):
                 log.warning("%s %s: %s", method, path, warning)
         return result
 

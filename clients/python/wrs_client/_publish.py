@@ -10,7 +10,6 @@ from ._errors import RelayError
 from ._http import Http, duration, log, present, to_json
 
 CHANNELS_PER_REQUEST = 1000
-REPLACE_UNKNOWN = 'The field "messages[].replace" is unknown'
 
 
 @dataclass(frozen=True)
@@ -135,13 +134,11 @@ async def _send(http: Http, channels: dict[str, Delivery], message: dict[str, An
             results.append(RelayError(text, result["status"], result.get("code"), result.get("retryAfter", 0)))
             continue
         has_ignored_group = "group" in message and result.get("group") != message["group"]
-        if "replace" in message and (
-            has_ignored_group or any(warning.startswith(REPLACE_UNKNOWN) for warning in response.get("warnings", ()))
-        ):
-            text = f"{channel} has accepted the message, but has ignored `replace`. It is not a work queue, or the server needs an upgrade."
+        if "replace" in message and has_ignored_group:
+            text = f"{channel} has accepted the message, but has ignored `replace`. It is not a work queue."
             results.append(RelayError(text, 501, is_uncertain=True))
             continue
         if has_ignored_group:
-            log.warning("%s has ignored the group. It is not a work queue, or the server has no groups.", channel)
+            log.warning("%s has ignored the group. It is not a work queue.", channel)
         results.append(Receipt(result.get("cursor"), result.get("clients", 0)))
     return results

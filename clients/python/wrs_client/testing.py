@@ -3,7 +3,6 @@
 import base64
 import json
 import os
-import re
 import secrets
 import shutil
 import subprocess
@@ -22,8 +21,6 @@ __all__ = ["Server", "ServerError"]
 
 # Longer than the server's own limit, whose error is more precise.
 START_SECONDS = 90
-# The versions that have no `test-server`.
-OLD_VERSION = re.compile(r" (0\.[0-4]\.\d+)")
 
 
 class ServerError(RuntimeError):
@@ -122,7 +119,6 @@ class _Process:
     """A running `wrs test-server`. It ends with this process at the latest, because that closes its standard input."""
 
     def __init__(self, binary: str, flags: list[str], variables: dict[str, str]) -> None:
-        self._binary = binary
         self._final_log = ""
         # The server shares the file's offset. In append mode, a read cannot make it overwrite anything.
         self._log_file = tempfile.TemporaryFile("a+b", buffering=0)  # noqa: SIM115
@@ -168,7 +164,6 @@ class _Process:
         finally:
             timer.cancel()
         self._close()
-        _check_version(self._binary)
         cause = (
             f"is not ready after {START_SECONDS} seconds"
             if time.monotonic() >= deadline
@@ -201,17 +196,6 @@ def _close_inherited_inputs() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_close_inherited_inputs)
-
-
-def _check_version(binary: str) -> None:
-    try:
-        printed = subprocess.run(
-            [binary, "--version"], stdin=subprocess.DEVNULL, capture_output=True, timeout=START_SECONDS, check=False
-        ).stdout
-    except (OSError, subprocess.TimeoutExpired):
-        return
-    if version := OLD_VERSION.search(printed.decode(errors="replace")):
-        raise ServerError(f"The test server requires wrs 0.5.0 or later, but {binary} is {version[1]}.")
 
 
 def _find_binary() -> str:

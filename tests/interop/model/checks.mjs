@@ -17,16 +17,14 @@ const isComplete = ({ ledger }, channel) => !ledger.hasLostData && !isShort(chan
 
 /** A message is stored once, or fails as uncertain. A history that was lost may store it again, because that has lost the first copy too. */
 function* checkPublishes(record) {
-  const { ledger, features, publishes, isExhausted } = record;
+  const { ledger, publishes } = record;
   for (const { channel, data, key, user, result } of publishes) {
     const copies = ledger.messages(channel).filter((message) => message.data === data);
     const cursors = new Set(copies.map(({ cursor }) => cursor));
     if (result?.cursor) cursors.add(result.cursor);
     // Permitted by docs/durability.md#what-survives-a-restart: a lost history has lost the first copy and its key, so a retry is stored again.
     const epochs = new Set([...cursors].map((cursor) => splitCursor(cursor).epoch));
-    // Permitted by docs/publish.md#retry-safely: without numbered keys, a channel remembers only its last 10,000.
-    const mayRepeat = isExhausted && !features.has('records') && channel === record.names.log;
-    if (epochs.size < cursors.size && !mayRepeat) yield violation('stored-once', `${data} is stored more than once.`, [...cursors]);
+    if (epochs.size < cursors.size) yield violation('stored-once', `${data} is stored more than once.`, [...cursors]);
     if (user !== null && copies.some((message) => Number(message.user.slice('user'.length)) > user)) {
       yield violation('same-user', `${data} of user${user} is stored as a later user's.`, copies);
     }
@@ -64,9 +62,7 @@ function* checkPublishOrder({ publishes, ledger }) {
 
 /** A subscriber gets each message after its start once and in order, or a gap. A gap has a cause. */
 function* checkDeliveries(record, name, { channel, since }, { events, openedAt }) {
-  const { ledger, publishes, features } = record;
-  // Permitted by docs/root/CHANGELOG.md#050-6f57215: the hooks of 12afee6 do not report each gap.
-  const seesGaps = name === 'join' || features.has('views');
+  const { ledger, publishes } = record;
   const highest = new Map();
   let previous = null;
   let gaps = [];
@@ -81,15 +77,14 @@ function* checkDeliveries(record, name, { channel, since }, { events, openedAt }
     if (stored ? stored.data !== event.data : isComplete(record, channel)) yield violation('delivered-as-stored', `${name} has got another message than the stored one.`, [event, stored]);
     if (number <= highest.get(epoch)) yield violation('delivered-once', `${name} has got ${event.cursor} again or out of order.`, events);
     highest.set(epoch, number);
-    const mayHideGap = !seesGaps && !isComplete(record, channel);
     // Permitted by docs/history.md#detect-missed-messages: a reset does not count the missed messages.
-    if (previous && !gaps.includes(null) && !mayHideGap) {
+    if (previous && !gaps.includes(null)) {
       const reported = gaps.reduce((sum, lost) => sum + lost, 0);
       if (epoch !== previous.epoch || number - previous.number - 1 !== reported) {
         yield violation('delivered-or-gap', `The gaps of ${name} do not match what it has missed before ${event.cursor}.`, events);
       }
     }
-    if (!previous && !gaps.length && !mayHideGap) {
+    if (!previous && !gaps.length) {
       const isAfterStart = ({ tick }) => (since === 'all' && isComplete(record, channel)) || (openedAt !== null && tick > openedAt);
       // Permitted by docs/publish.md#retry-safely: a call that repeats a key gets the receipt of the first one.
       const isRepeat = ({ key, tick }) => key && publishes.some((other) => other.key === key && other.tick < tick);
@@ -115,7 +110,7 @@ function* checkSubscribers(record) {
 
 /** After healing, a view has reached the end of its history, and its snapshot shows what its callbacks have reported. */
 function* checkViewsCaughtUp(record) {
-  const { ledger, joined, names, features, page } = record;
+  const { ledger, joined, names, page } = record;
   const hasLast = (events, channel) => events.at(-1)?.cursor === ledger.latest(channel).messages.at(-1).cursor;
   if (joined && !hasLast(joined.events, names.room)) yield violation('caught-up', 'join lacks the last message.', joined.events);
   for (const [id, { channel, keep, owner, session: { events }, view }] of viewsOf(record, 'channel')) {
@@ -126,8 +121,6 @@ function* checkViewsCaughtUp(record) {
       continue;
     }
     if (!hasLast(events, channel)) yield violation('caught-up', `${id} lacks the last message.`, { events, status: view.get().status });
-    // Permitted by docs/root/CHANGELOG.md#050-6f57215: 12afee6 has no views.
-    if (!features.has('views')) continue;
     const sinceGap = events.slice(events.findLastIndex(({ isGap }) => isGap) + 1).map(({ cursor }) => cursor).slice(-keep);
     // Permitted by docs/views.md#messages: a view without `since` also shows messages that it has copied from another one.
     if (shown.length > keep || !isDeepStrictEqual(shown.slice(-sinceGap.length), sinceGap)) yield violation('snapshot', `${id} shows other messages than it has got.`, { shown, events });
@@ -143,14 +136,12 @@ function outputOfRun({ writes, jobs }, channel, run) {
 
 /** `done` shows exactly one writer's text and events. Until then, a view shows the start of one writer's output, or says that it is incomplete. */
 function* checkStreamViews(record) {
-  const { features, stoppedStreams, ledger } = record;
+  const { stoppedStreams } = record;
   for (const [id, { channel, snapshots }] of viewsOf(record, 'stream')) {
-    // Permitted by docs/streams.md#messages: without `index`, as in 12afee6, a reader can miss a loss.
-    if (!features.has('reruns') && ledger.hasLostData) continue;
     for (const [index, snapshot] of snapshots.entries()) {
       const { status, text, events = [], result, attempt } = snapshot;
       // Permitted by docs/views.md#login-and-logout: a change of the user clears all views.
-      const previous = features.has('events') && record.page.user === 0 && snapshots[index - 1];
+      const previous = record.page.user === 0 && snapshots[index - 1];
       if (previous && !(text.startsWith(previous.text) && events.length >= previous.events.length) && attempt <= previous.attempt) {
         yield violation('attempt-rises', `${id} has replaced its output within one attempt.`, [previous, snapshot]);
       }
@@ -207,7 +198,7 @@ function* checkWriters(record) {
 
 /** A job is added once, and is acknowledged only if its block has returned or a user has stopped it. */
 function* checkJobs(record) {
-  const { jobs, jobRuns, stoppedStreams, isQueueDrained, workerErrors, features, ledger } = record;
+  const { jobs, jobRuns, stoppedStreams, isQueueDrained, workerErrors, ledger } = record;
   for (const { worker, error } of workerErrors) yield violation('worker-error', `${worker} has ended with`, error);
   for (const { id, channel, result } of jobs) {
     const runs = jobRuns.filter(({ job }) => job === id);
@@ -217,8 +208,6 @@ function* checkJobs(record) {
     if (tasks.size && result?.error && !result.error.isUncertain) yield violation('certain-failure', `${id} was added, but has failed with`, result.error);
     // Permitted by docs/streams.md#write-from-a-task: the task of a stopped stream is acknowledged.
     if (!isQueueDrained || !tasks.size || stoppedStreams.has(channel)) continue;
-    // Permitted by docs/root/CHANGELOG.md#050-6f57215: the writers of 12afee6 take a failed or reset stream for Stop.
-    if (!features.has('reruns') && (ledger.hasLostData || endOf(record, channel)?.end === 'failed')) continue;
     if (!runs.some(({ hasReturned }) => hasReturned)) yield violation('job-runs', `${id} has left the queue, but no block has returned.`, runs);
     // Permitted by docs/closing.md#close-a-stream: a history that is lost is open again.
     if (!ledger.hasLostData && !ledger.latest(channel).isClosed) yield violation('job-ends-stream', `${id} has left the queue, but its stream is open.`, runs);

@@ -143,7 +143,7 @@ export class Line {
     this.#faults.splice(this.#faults.indexOf(fault), 1);
     this.#owner.note(fault.kind, `${request.method} ${request.url} ${request.text}`);
     if (fault.of === 'acks') this.#owner.note(`acks with ${fault.kind}`, '');
-    if (fault.kind === 'older-node') {
+    if (fault.kind === 'drop-acks') {
       request.text = JSON.stringify({ ...JSON.parse(request.text), acks: undefined });
       return false;
     }

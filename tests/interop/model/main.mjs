@@ -11,14 +11,12 @@ import { Python } from './python_backend.mjs';
 import { Scenario } from './scenario.mjs';
 import { Servers } from './servers.mjs';
 import { shrink } from './shrink.mjs';
-import { featuresOf, loadClients } from './sides.mjs';
+import { loadClients } from './sides.mjs';
 
 const USAGE = `usage: node tests/interop/model/main.mjs [OPTION...] SEED|FIRST..END...
 
   --server FILE      the server (default: WRS_BIN, or target/debug/wrs)
   --clients DIR      the packages (default: clients)
-  --released SIDE    "clients" or "server" is the release 12afee6, so check only what that guarantees
-  --features LIST    check these features instead, separated by commas (see sides.mjs)
   --mutant NAME      break the product first: ${Object.keys(MUTANTS).join(', ')}
   --plan FILE        run the plan that a failure has printed, instead of seeds
   --heal SECONDS     the time for catching up after the faults (default: 120)
@@ -42,8 +40,6 @@ const { values: options, positionals } = parseArgs({
   options: {
     server: { type: 'string', default: BINARY },
     clients: { type: 'string', default: fileURLToPath(new URL('../../../clients', import.meta.url)) },
-    released: { type: 'string' },
-    features: { type: 'string' },
     mutant: { type: 'string' },
     plan: { type: 'string' },
     heal: { type: 'string', default: '120' },
@@ -60,8 +56,7 @@ function parseSeeds(text) {
 }
 
 const seeds = positionals.flatMap(parseSeeds);
-const isValid = (seeds.length > 0) !== Boolean(options.plan) && !seeds.includes(NaN)
-  && [undefined, 'clients', 'server'].includes(options.released) && [undefined, ...Object.keys(MUTANTS)].includes(options.mutant);
+const isValid = (seeds.length > 0) !== Boolean(options.plan) && !seeds.includes(NaN) && [undefined, ...Object.keys(MUTANTS)].includes(options.mutant);
 if (options.help || !isValid) {
   console.error(USAGE);
   process.exit(options.help ? 0 : 2);
@@ -91,8 +86,7 @@ function countOutcomes({ publishes, jobRuns, page }) {
 }
 
 const { directory, tamper } = applyMutant(options.mutant, options.clients);
-const features = options.features === undefined ? featuresOf(options.released) : new Set(options.features.split(','));
-const world = { servers: null, clients: await loadClients(directory), python: new Python(directory), features, note, warnings: [], tamper };
+const world = { servers: null, clients: await loadClients(directory), python: new Python(directory), note, warnings: [], tamper };
 let runs = 0;
 
 async function run(plan, healMsMax) {
@@ -129,7 +123,7 @@ process.on('uncaughtException', (error) => crashes.push({ rule: 'no-crash', deta
 // The handlers for `exit` end the servers.
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
 
-const plans = options.plan ? [[options.plan, JSON.parse(readFileSync(options.plan, 'utf8'))]] : seeds.map((seed) => [`seed ${seed}`, planOf(seed, features)]);
+const plans = options.plan ? [[options.plan, JSON.parse(readFileSync(options.plan, 'utf8'))]] : seeds.map((seed) => [`seed ${seed}`, planOf(seed)]);
 let passed = 0;
 let status = 1;
 try {

@@ -12,11 +12,6 @@ function tokenOf(signToken, user, channels) {
   return signToken(JWT_SECRET, user, { receive: channels, send: channels, claims: { iat, exp: iat + TOKEN_SECONDS } });
 }
 
-/** The wrs.js of 12afee6 has no `isUncertain`, and reports an unknown outcome with the status 0. */
-function describePageError({ name, message, status, code, isUncertain = !status }) {
-  return describeError({ name, message, status, code, isUncertain });
-}
-
 /** A view, and what it has shown. */
 class Observed {
   /** The messages and gaps, as one list for each user. */
@@ -103,7 +98,7 @@ export class Page {
     return this.#toldUser === (this.#isLoggedOut ? null : this.#user);
   }
 
-  /** Without a WebSocket and without channels, a released client or server does not name the user. */
+  /** A client can be open without a user, as after a logout. */
   get isConnectedAsUser() {
     return this.knowsUser && this.isOpen && [null, `user${this.#user}`].includes(this.#client.get().user);
   }
@@ -123,7 +118,7 @@ export class Page {
   }
 
   publish({ channel, data }) {
-    return this.#client.channel(channel).publish(data).then(({ cursor }) => ({ cursor }), describePageError);
+    return this.#client.channel(channel).publish(data).then(({ cursor }) => ({ cursor }), describeError);
   }
 
   /** @param {{ channel: string, since?: string | number, keep: number, owner?: number }} fields Only `owner` may read an inbox. */
@@ -191,7 +186,7 @@ export class JoinedPage {
     this.#channel.onmessage = ({ cursor, data }) => this.events.push({ cursor, data });
     this.#channel.ongap = ({ lost }) => this.events.push({ isGap: true, lost });
     this.#channel.onerror = ({ message, code, data, isUncertain }) => {
-      for (const each of data ?? []) this.#errors.set(each, describePageError({ message, status: code, isUncertain }));
+      for (const each of data ?? []) this.#errors.set(each, describeError({ message, status: code, isUncertain }));
     };
   }
 

@@ -19,13 +19,11 @@ const SYNC = { do: 'sync' };
 class Planner {
   #random;
   #store;
-  #features;
   #lastId = 0;
 
-  constructor(random, store, features) {
+  constructor(random, store) {
     this.#random = random;
     this.#store = store;
-    this.#features = features;
   }
 
   steps() {
@@ -41,7 +39,7 @@ class Planner {
     }
     // Exhausting the records takes ten times as long as the rest of a seed.
     if (random.chance(0.04)) steps.push(...this.#exhaustion());
-    if (random.chance(0.1) && this.#features.has('reruns')) steps.push(...this.#backlog());
+    if (random.chance(0.1)) steps.push(...this.#backlog());
     return steps;
   }
 
@@ -106,8 +104,7 @@ class Planner {
   #interruption(view) {
     const offline = [[{ do: 'offline', on: 'page' }], [{ do: 'online', on: 'page' }]];
     const paused = [[{ do: 'pause', view }], [{ do: 'resume', view }]];
-    const choices = [offline, offline, [[{ do: 'cut', on: 'page' }], []], [[this.#fault('page', 1)], []], [[], [{ do: 'refresh' }]]];
-    if (this.#features.has('views')) choices.push(paused, paused, paused);
+    const choices = [offline, offline, [[{ do: 'cut', on: 'page' }], []], [[this.#fault('page', 1)], []], [[], [{ do: 'refresh' }]], paused, paused, paused];
     return this.#random.chance(0.08) ? [[], [this.#serverFault()]] : this.#random.pick(choices);
   }
 
@@ -119,14 +116,13 @@ class Planner {
     const first = newView();
     const rounds = random.list(1, 3, () => {
       const [begin, end] = this.#interruption(first.view);
-      const others = this.#maybe(this.#features.has('views') ? 0.3 : 0, newView());
+      const others = this.#maybe(0.3, newView());
       return [...begin, publish(), ...this.#maybe(0.8, SYNC), ...others, ...end, ...this.#maybe(0.7, SYNC)];
     });
     return [...this.#maybe(0.5, publish()), first, SYNC, publish(), ...this.#maybe(0.8, SYNC), ...rounds.flat()];
   }
 
   #logIn() {
-    if (!this.#features.has('users')) return this.#views();
     const random = this.#random;
     const logIn = { do: 'log-in', logsOut: random.chance(0.3), refreshes: random.chance(0.6) };
     const publish = this.#publish('room', random.integer(1, 3), 'page');
@@ -137,8 +133,7 @@ class Planner {
   }
 
   #parts() {
-    const event = this.#features.has('events') ? 'event' : 'text';
-    const kinds = ['text', 'text', 'text', 'text', 'long', event, event, event];
+    const kinds = ['text', 'text', 'text', 'text', 'long', 'event', 'event', 'event'];
     return this.#random.list(2, 7, () => [this.#random.pick(kinds), ...this.#maybe(0.8, this.#random.pick([0.3, 0.6, 1.5]))]).flat();
   }
 
@@ -159,13 +154,13 @@ class Planner {
     const writer = () => {
       const run = this.#newId('w');
       const write = { do: 'write', by: random.pick(BACKENDS), run, stream, parts: this.#parts(), fails: random.chance(0.15) };
-      if (this.#features.has('reruns') && random.chance(0.25)) write.lastAttempt = random.chance(0.5);
+      if (random.chance(0.25)) write.lastAttempt = random.chance(0.5);
       const events = [{ do: 'kill', on: run }, { do: 'kill', on: run }, { do: 'stop', stream }];
       if (this.#store === 'redis') events.push({ do: 'checkpoint' });
       return [...random.list(0, 3, () => this.#fault(run, 4, events)), write];
     };
     const [read, interruption] = this.#reader(stream);
-    const rerun = this.#maybe(this.#features.has('reruns') ? 0.5 : 0, ...this.#maybe(0.7, SYNC), ...writer());
+    const rerun = this.#maybe(0.5, ...this.#maybe(0.7, SYNC), ...writer());
     return [...read, ...this.#maybe(0.05, { do: 'stop', stream }), ...writer(), ...interruption, ...rerun, SYNC];
   }
 
@@ -175,7 +170,7 @@ class Planner {
     const worker = this.#newId('k');
     const by = random.pick(BACKENDS);
     // Two failures make a dead letter.
-    const failures = random.pick(this.#features.has('reruns') ? [0, 1, 2] : [0, 1]);
+    const failures = random.pick([0, 1, 2]);
     const [read, interruption] = this.#reader(stream);
     return [
       ...read,
@@ -195,8 +190,8 @@ class Planner {
     const worker = this.#newId('k');
     const newJob = () => ({ do: 'job', by: 'node', job: this.#newId('j'), stream: this.#newStream(), parts: ['text', ...this.#maybe(0.5, 0.6)], failures: Number(random.chance(0.1)) });
     const jobs = Array.from({ length: BACKLOG_JOBS }, newJob);
-    // After an older node, a worker sends no `acks` for a while, so that fault is the last.
-    const kinds = ['drop-response', 'draining-node', random.pick(FAULTS), 'older-node'];
+    // After a response without their results, a worker sends no `acks` for a while, so that fault is the last.
+    const kinds = ['drop-response', 'draining-node', random.pick(FAULTS), 'drop-acks'];
     return [
       ...jobs,
       SYNC,
@@ -208,7 +203,6 @@ class Planner {
   }
 
   #liveData() {
-    if (!this.#features.has('live')) return this.#views();
     const random = this.#random;
     const view = this.#newId('v');
     const table = random.pick(['long', 'short', 'plain']);
@@ -222,9 +216,9 @@ class Planner {
   }
 }
 
-/** @param {number} seed @param {Set<string>} features What the clients can be asked to do. See sides.mjs. */
-export function planOf(seed, features) {
+/** @param {number} seed */
+export function planOf(seed) {
   const random = new Random(seed);
   const store = STORES[seed % STORES.length];
-  return { store, transport: random.chance(0.7) ? 'websocket' : 'sse', steps: new Planner(random, store, features).steps() };
+  return { store, transport: random.chance(0.7) ? 'websocket' : 'sse', steps: new Planner(random, store).steps() };
 }

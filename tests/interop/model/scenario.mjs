@@ -63,13 +63,12 @@ export class Scenario {
   /** What the checks look at. */
   #record;
 
-  /** @param {{ servers: import('./servers.mjs').Servers, clients: object, python: object, features: Set<string>, note: Function, warnings: string[], tamper?: Function }} world */
+  /** @param {{ servers: import('./servers.mjs').Servers, clients: object, python: object, note: Function, warnings: string[], tamper?: Function }} world */
   constructor(world, plan) {
     this.#world = world;
     this.#plan = plan;
     this.#names = namesOf(plan.store);
     this.#record = {
-      features: world.features,
       names: this.#names,
       ledger: new Ledger(world.servers),
       publishes: [],
@@ -81,7 +80,6 @@ export class Scenario {
       warnings: world.warnings,
       stoppedStreams: new Set(),
       streams: new Set(),
-      isExhausted: false,
       isQueueDrained: false,
       page: null,
       joined: null,
@@ -130,7 +128,6 @@ export class Scenario {
     exhaust: () => this.#onServer(async () => {
       // Permitted by docs/spec/clients.md#numbered-keys: a first attempt is stored again if it arrives after its retry was evicted.
       await Promise.all([...this.#lines.values()].map((line) => line.deliverLate()));
-      this.#record.isExhausted = true;
       await this.#world.servers.exhaustRecords(this.#names.log);
     }),
 
@@ -147,7 +144,7 @@ export class Scenario {
 
     view: async ({ view, channel, since, keep }) => {
       const page = await this.#client('page');
-      if (this.#mayAddView(this.#names[channel])) page.addChannelView(view, { channel: this.#use(this.#names[channel]), since, keep });
+      page.addChannelView(view, { channel: this.#use(this.#names[channel]), since, keep });
     },
     'view-inbox': async ({ view }) => {
       const page = await this.#client('page');
@@ -376,7 +373,7 @@ export class Scenario {
     // A reader that comes after the end must see the same as one that was there.
     for (const channel of this.#record.streams) {
       const reader = await this.#client('page');
-      if (this.#mayAddView(channel)) reader.addStreamView(`late-${channel}`, channel);
+      reader.addStreamView(`late-${channel}`, channel);
     }
     await ledger.read([...this.#channels]);
     let violations;
@@ -403,11 +400,6 @@ export class Scenario {
     if (joined) viewed.push(this.#names.room);
     await this.#client('node');
     return [...channels, ...[...new Set(viewed)].map((channel) => ['node', channel])];
-  }
-
-  /** In the release 12afee6, the hooks on one channel share a view. */
-  #mayAddView(channel) {
-    return this.#world.features.has('views') || ![...this.#record.page.views.values()].some((observed) => observed.channel === channel);
   }
 
   async #tearDown() {

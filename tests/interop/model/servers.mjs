@@ -36,7 +36,7 @@ function namespaces() {
     all[`${store}-long`] = { pattern: 'pub-sub', history: long, closable: true, timeout: '1h', ...settings };
     all[`${store}-short`] = { pattern: 'pub-sub', history: short, closable: true, timeout: '1h', ...settings };
   }
-  // Pages publish bursts as users. Released servers refuse -1.
+  // Pages publish bursts as users. The last release refuses -1.
   for (const namespace of Object.values(all)) namespace.maxMessageRate = 1_000_000;
   return all;
 }

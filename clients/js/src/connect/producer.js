@@ -61,8 +61,7 @@ export class Producer {
         replace: replace || undefined,
       };
       const result = await this.#enqueue(channel, { content, size, deadline, key });
-      // An older server adds the task anyway, and only warns.
-      if (replace && (!result.group || /replace" is unknown/.test(result.warnings))) {
+      if (replace && !result.group) {
         throw errorOf({ message: 'Published, but "replace" was ignored.', status: 501 }, true);
       }
       return { cursor: result.cursor, clients: result.clients, ...(result.group && { group: result.group }) };

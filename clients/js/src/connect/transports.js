@@ -59,8 +59,6 @@ const webSocket = abortable(
       let largestId = 0;
       let largestSize = 0;
       let lastError = '';
-      // The server sends only a few warnings per connection, so each later receipt needs them too.
-      let warnings = '';
       /** @type {Multiplexer['send']} */
       const send = (operation, onResult) => {
         const text = JSON.stringify({ ...operation, id: ++lastId });
@@ -83,9 +81,8 @@ const webSocket = abortable(
         const fields = JSON.parse(data);
         const { event = '', id } = fields;
         const onResult = pending.get(id);
-        if (event === 'warning') warnings += fields.message;
         if (pending.delete(id)) {
-          onResult?.({ warnings, ...fields });
+          onResult?.(fields);
         } else if (event === 'hello') {
           emit('open', { ...fields, isHttp: false, maxInFlight, send, publish, token, requested: new Set() });
         }
@@ -144,12 +141,7 @@ const httpOperations = (endpoint, auth, emit, client) => ({
     results.catch((error) => client || isRefusal(error.status ?? 0) || emit('close', { reason: error.message }));
     return messages.map((_, index) =>
       results
-        .then(({ message, data, keys, warnings }) => ({
-          message: data[index].code && message,
-          keys,
-          warnings,
-          ...data[index],
-        }))
+        .then(({ message, data }) => ({ message: data[index].code && message, ...data[index] }))
         .catch(({ message, status, code }) => ({
           message,
           status,
@@ -210,7 +202,7 @@ const eventStream = abortable(async (endpoint, { auth, subscriptions }, emit, si
   } catch (error) {
     const { isOwn, isFinal, status = 0, code = '' } = /** @type {Failure} */ (error);
     if (TOKEN_ERRORS.includes(code)) throw error;
-    // The token is not a JWT, the server is older, or a proxy blocks event streams.
+    // The token is not a JWT, or a proxy blocks event streams.
     if (!requested.length && (isRefusal(status) || code === UNREACHABLE)) return openWithoutStream();
     // With 409, a namespace does not allow a wildcard.
     if (!isFinal && !(isOwn && status === 409)) throw error;

@@ -98,10 +98,10 @@ export class Sender {
   async #post(batch, stamp) {
     const { link, inbox, echoes } = this.#owner;
     try {
-      const { cursor, keys } = await batch.post(/** @type {Endpoint} */ (link.active?.endpoint), stamp);
+      const { cursor } = await batch.post(/** @type {Endpoint} */ (link.active?.endpoint), stamp);
       if (inbox.position) echoes?.confirm(cursor, batch.messages.length);
       link.resetBackoff();
-      return { keys };
+      return {};
     } catch (error) {
       const { status = 0, code, message, isFinal } = /** @type {Failure} */ (error);
       if (isFinal && (status === 401 || status === 404)) {

@@ -23,7 +23,7 @@ ACKS_MAX = 250
 RESULTS_BYTES_MAX = 40 * 1024
 # An ack that has waited this long for a batch is sent singly, so that no lease expires behind a silent connection.
 ACK_WAIT_SECONDS_MAX = 0.5
-# After a node has ignored or refused a batch, further batches would only add requests. It may be upgraded or replaced later.
+# After a batch was refused or got no results, further batches would only add requests.
 UNBATCHED_SECONDS = 10
 FALLBACK_LEASE_SECONDS = 30
 # The time between requests for tasks while they may not wait.
@@ -157,9 +157,7 @@ class Fetcher:
                     self._paused_until = time.monotonic() + RECHECK_SECONDS
                 if self._expects_records and result.messages and not result.keeps_records:
                     self._expects_records = False
-                    log.warning(
-                        '%s stores no results. Set "queue.keep" in its settings, and upgrade all nodes.', self._queue
-                    )
+                    log.warning('%s stores no results. Set "queue.keep" in its settings.', self._queue)
                 self._listener.on_leased(result, self.lease_seconds)
             elif isinstance(result, RelayError) and result.is_temporary:
                 warn_of_retry(f"Cannot lease from {self._queue}", result)

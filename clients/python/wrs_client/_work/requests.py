@@ -14,11 +14,8 @@ from .outcome import ACK_WITHOUT_RESULT, Outcome
 WAIT = "2s"
 # The worker can do without the queue's setting, so it does not wait for it as long as for other responses.
 SETTING_SECONDS = 5
-# An older server, or a queue without `keep`, would repeat these in every response. The fetcher warns once if results are not stored.
-EXPECTED_WARNINGS = (
-    *(f'The field "{name}" is unknown' for name in ("worker", "result", "results", "resultOmitted", "resultsOmitted")),
-    "A result was not stored, because the queue",
-)
+# A queue without `keep` would repeat this in every response. The fetcher warns once if results are not stored.
+EXPECTED_WARNINGS = ("A result was not stored, because the queue",)
 
 
 class Leased(NamedTuple):
@@ -27,7 +24,7 @@ class Leased(NamedTuple):
     messages: list[dict[str, Any]]
     received_at: float
     confirmed: list[bool] | None
-    """Whether each ack was confirmed, or `None` if the server has ignored or refused them all."""
+    """Whether each ack was confirmed, or `None` if the request was refused or its response lacks their results."""
     keeps_records: bool = False
 
 
@@ -60,7 +57,7 @@ class Requests:
         return float(response["data"]["queue"]["lease"] / 1000)
 
     def lease(self, limit: int, seconds: float, acks: dict[str, Outcome], may_wait: bool) -> Leased:
-        """A request with acks has no `wait`, because a server that ignores the acks would obey it."""
+        """A request with acks has no `wait`, so that their results arrive at once."""
         # The name is not in the query, which would no longer match an application's mock of this route.
         body: dict[str, Any] = (
             {"limit": limit, "for": duration(seconds), "worker": self._worker} if limit else {"limit": 0}
@@ -76,7 +73,7 @@ class Requests:
         except RelayError as error:
             if error.is_temporary or not acks:
                 raise
-            # An older server refuses a limit of 0. If the refusal concerns leasing, the next request without acks gets it too.
+            # The acks are repeated singly. If the refusal concerns leasing, the next request without acks gets it too.
             return Leased([], time.monotonic(), None)
         results = response.get("acks") or ()
         confirmed = [result.get("type") == "ok" for result in results] if len(results) == len(acks) else None
