@@ -61,6 +61,19 @@ for (const version of Object.keys(PACKAGES)) {
       await app.agree([stale, other], ANSWERED);
     });
 
+    test('an edit needs a tab that has shown the continuation of an answer', async (t) => {
+      const app = new RouteApplication(t, version);
+      const [stale, other] = await app.openTabs(2);
+      await other.chat.sendMessage({ text: 'locate me' });
+      await app.agree([stale, other], ['locate me', DURING_TOOL[1]]);
+      stale.unsync();
+      await other.chat.addToolOutput({ toolCallId: callOf(other.chat.lastMessage).toolCallId, output: 'Oslo' });
+      await other.chat.sendMessage();
+      stale.sync();
+      await stale.chat.regenerate();
+      assert.deepEqual([stale.chat.error?.code, lines(app.conversation.messages)], ['outdated', ['locate me', ANSWERED[1]]]);
+    });
+
     test('a stale approval changes nothing', (t) => approveTwice(new RouteApplication(t, version)));
 
     test('a stale approval from the released transport changes nothing', (t) => approveTwice(new RouteApplication(t, version), { createTransport: released.chatTransport }));
@@ -177,6 +190,13 @@ describe('chatRoute', { concurrency: true }, () => {
       new RouteApplication(t, 7, { user: () => null }).post(prompt('a')),
     ]);
     assert.deepEqual([responses.map(({ status }) => status), app.turns, app.conversation.messages], [[400, 400, 400, 400, 400, 413, 413, 401], [], []]);
+  });
+
+  test('refuses a repeated prompt as JSON, also without the field wrs', async (t) => {
+    const app = new RouteApplication(t, 7);
+    await app.post(prompt('locate me'), { wrs: undefined });
+    const response = await app.post(prompt('locate me'), { wrs: undefined });
+    assert.deepEqual([response.status, (await response.json()).wrs.code], [409, 'superseded']);
   });
 
   test('explains wrong options and stores', async (t) => {

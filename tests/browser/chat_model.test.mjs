@@ -10,7 +10,7 @@ const MAIN = fileURLToPath(new URL('chat_model/main.mjs', import.meta.url));
 const RUN_MS_MAX = 15 * 60_000;
 // The first seed that notices each mutant. The server's timing can change a run, so later seeds are tried if that one does not.
 const MUTANTS = {
-  'no-version-check': 9, 'no-claim': 2, 'no-seen-check': 6, 'no-dropped-check': 49, 'no-user-check': 3,
+  'no-version-check': 9, 'no-claim': 2, 'no-dropped-check': 49, 'no-user-check': 3,
   'no-deadline': 13, 'no-rebuild': 0, 'no-save-retry': 35, 'no-replacement': 22, 'no-reduction': 5, 'no-watchdog': 8,
 };
 const SEEDS_PER_MUTANT = 200;

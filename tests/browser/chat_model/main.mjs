@@ -16,7 +16,6 @@ import { SETTINGS } from '../users.mjs';
 const MUTANTS = {
   'no-version-check': { rule: 'nothing-lost', edits: [['memory-store.js', '(rows.get(key)?.version ?? null) !== version', 'false']] },
   'no-claim': { rule: 'run-once', edits: [['conversation.js', 'isClaimed: true', 'isClaimed: false']] },
-  'no-seen-check': { rule: 'nothing-lost', edits: [['state.js', 'tab.seen === revision', 'true']] },
   'no-dropped-check': { rule: 'nothing-lost', edits: [['state.js', 'losesUnseen || ', '']] },
   'no-user-check': { rule: 'same-user', edits: [['index.js', 'expectedUser !== user', 'false']] },
   'no-deadline': { rule: 'wait-ends', edits: [['inspect.js', 'Date.now() - SILENCE_MS_MAX', '0']] },
