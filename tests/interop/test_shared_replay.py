@@ -11,7 +11,6 @@ from contextlib import ExitStack
 from functools import partial
 
 import httpx
-import pytest
 from feed_readers import Endpoint, Reader, start_programs
 from processes import PATIENCE, ROOT, Broker, eventually, released
 from shared_relays import API_TOKEN, Relay, cli

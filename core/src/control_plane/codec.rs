@@ -384,12 +384,17 @@ pub(super) mod tests {
     }
 
     /// A channel that version 1 of the protocol cannot read.
-    pub(in crate::control_plane) fn newest() -> Channel {
+    pub(in crate::control_plane) fn with_history() -> Channel {
         Channel::from(Properties {
             pattern: Pattern::PubSub,
             history: Some(Retention::default()),
             ..Properties::clone(&echo())
         })
+    }
+
+    pub(in crate::control_plane) fn conversion(id: ChannelId) -> Command {
+        let storage = Some(Arc::new(Storage { key: 7, ..Storage::default() }));
+        Command::Convert { old: id, id, channel: Properties { storage, ..Properties::clone(&with_history()) }.into() }
     }
 
     pub(in crate::control_plane) fn channel() -> impl Strategy<Value = Channel> {
@@ -485,7 +490,7 @@ pub(super) mod tests {
                     send_buffer: Some(8_192),
                     closable,
                     storage,
-                    ..Properties::clone(&newest())
+                    ..Properties::clone(&with_history())
                 }
                 .into()
             };
@@ -519,7 +524,11 @@ pub(super) mod tests {
                 changes_features: false,
                 id,
                 base: 2,
-                channel: Channel::from(Properties { revision: 3, closable: true, ..Properties::clone(&newest()) }),
+                channel: Channel::from(Properties {
+                    revision: 3,
+                    closable: true,
+                    ..Properties::clone(&with_history())
+                }),
             },
             Command::Create {
                 id,
@@ -573,9 +582,9 @@ pub(super) mod tests {
     fn a_change_that_some_member_cannot_read_is_not_proposed() {
         let logged = Logged { from: None, command: Command::Reset };
         assert_eq!(encode(&logged, 0), Err(UnsupportedChange { since: 1 }));
-        let command = Command::create(ChannelId::from_bits(1, 16), newest());
+        let command = Command::create(ChannelId::from_bits(1, 16), with_history());
         let logged = Logged { from: None, command };
-        let since = newest().since();
+        let since = with_history().since();
         assert_eq!(encode(&logged, since - 1), Err(UnsupportedChange { since }));
         assert_eq!(encode(&logged, VERSION).map(|bytes| bytes[0]), Ok(since));
     }

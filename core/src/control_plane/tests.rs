@@ -168,7 +168,7 @@ fn joining_needs_force_where_channels_or_a_cluster_would_be_lost() {
     sim.created.clear();
     sim.converge_within(millis(6_000));
     assert_eq!(sim.nodes[&b].responses[&ticket], Ok(Done::Joined));
-    assert!(sim.nodes[&b].catalogue.is_empty());
+    assert_eq!(sim.nodes[&b].catalogue.len(), 0);
     assert!(sim.nodes[&b].ended_sessions > 0, "its clients were closed");
     let c = sim.start();
     let ticket = join(&mut sim, b, c, false);
@@ -256,16 +256,16 @@ fn a_creation_waits_for_a_leaving_leaders_successor() {
             for n in (0..3).filter(|n| *n != leaving) {
                 changes_between_leaders += usize::from(sim.nodes[&n].cluster.leader.is_none());
                 // A leader that is not ready takes only the second kind.
-                changes.push((n, sim.create_newer(n)));
-                changes.push((n, sim.create(n)));
+                changes.push((n, sim.propose_newer(n), Outcome::Absent));
+                changes.push((n, sim.create(n), Outcome::Created));
             }
             sim.run_for(millis(1));
             assert!(sim.now.since(begin) < millis(4_000), "seed {seed}: {}", sim.describe());
         }
         sim.kill(leaving);
         sim.run_for(millis(1_000));
-        for (n, ticket) in changes {
-            assert_eq!(sim.outcome_of(n, ticket), Some(Outcome::Created), "seed {seed}");
+        for (n, ticket, outcome) in changes {
+            assert_eq!(sim.outcome_of(n, ticket), Some(outcome), "seed {seed}");
         }
     }
     assert!(changes_between_leaders > 0);
@@ -289,7 +289,7 @@ fn a_stalled_node_asks_for_its_eviction_unless_it_may_have_the_only_copy() {
         let mut sim = Sim::of(0, 5);
         sim.converge_within(millis(4_000));
         // A node hands nothing over unless the log may have histories.
-        sim.create_newer(0);
+        sim.create_with_history(0);
         sim.run_for(millis(500));
         let epoch = sim.nodes[&0].cluster.members().epoch();
         for n in 0..5 {

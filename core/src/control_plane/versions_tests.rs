@@ -6,7 +6,7 @@ use super::tests::{join, run_workload, seeds};
 use super::*;
 use crate::model::operator::{Done, JoinRefusal, Refused};
 
-/// The version of a node that has not been upgraded, and so cannot read the newest channels.
+/// The version of a node that has not been upgraded, and so cannot read the newest changes.
 const OLD: u8 = VERSION_MIN;
 
 /// Upgrades node `n`. It returns as the same node if it has a data directory, and otherwise as a new one.
@@ -23,10 +23,10 @@ fn upgrade(sim: &mut Sim, n: usize, kept: bool) {
     sim.run_for(millis(1_500));
 }
 
-fn create_newer_everywhere(sim: &mut Sim) -> Vec<Option<Outcome>> {
+fn propose_newer_everywhere(sim: &mut Sim) -> Vec<Option<Outcome>> {
     let nodes: Vec<usize> = sim.nodes.keys().copied().collect();
     let newer = nodes.iter().copied().filter(|n| sim.nodes[n].cluster.config.protocol > OLD);
-    let asked: Vec<(usize, u64)> = newer.collect::<Vec<_>>().into_iter().map(|n| (n, sim.create_newer(n))).collect();
+    let asked: Vec<(usize, u64)> = newer.collect::<Vec<_>>().into_iter().map(|n| (n, sim.propose_newer(n))).collect();
     sim.run_for(millis(100));
     asked.into_iter().map(|(n, ticket)| sim.outcome_of(n, ticket)).collect()
 }
@@ -47,20 +47,20 @@ fn newer_changes_are_rejected_until_all_members_are_upgraded() {
         for n in 0..3 {
             run_workload(&mut sim, millis(300));
             assert!(
-                create_newer_everywhere(&mut sim).iter().all(|outcome| *outcome == Some(Outcome::TooNew)),
+                propose_newer_everywhere(&mut sim).iter().all(|outcome| *outcome == Some(Outcome::TooNew)),
                 "seed {seed}"
             );
             upgrade(&mut sim, n, kept);
         }
-        assert_eq!(create_newer_everywhere(&mut sim), [Some(Outcome::Created); 3], "seed {seed}, kept {kept}");
+        assert_eq!(propose_newer_everywhere(&mut sim), [Some(Outcome::Absent); 3], "seed {seed}, kept {kept}");
         sim.check_nothing_lost();
     }
 }
 
-/// An older node requests to join while channels that it cannot read are being created.
+/// An older node requests to join while changes that it cannot read are being proposed.
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn an_older_node_and_a_newer_channel_are_never_both_accepted() {
+fn an_older_node_and_a_newer_change_are_never_both_accepted() {
     let (mut let_in, mut refused) = (0, 0);
     // Fewer seeds do not reach both outcomes.
     for seed in 0..seeds(24).max(24) {
@@ -80,18 +80,18 @@ fn an_older_node_and_a_newer_channel_are_never_both_accepted() {
         for _ in 0..20 {
             let n = sim.random.below(3) as usize;
             sim.create(n);
-            asked.push((n, sim.create_newer(n)));
+            asked.push((n, sim.propose_newer(n)));
             sim.run_for(Duration::from_micros(300));
         }
         sim.run_for(millis(12_000));
-        let created = asked.iter().filter(|(n, ticket)| sim.outcome_of(*n, *ticket) == Some(Outcome::Created)).count();
+        let applied = asked.iter().filter(|(n, ticket)| sim.outcome_of(*n, *ticket) == Some(Outcome::Absent)).count();
         match &sim.nodes[&older].responses[&ticket] {
             Ok(Done::Joined) => {
-                assert_eq!(created, 0, "seed {seed}");
+                assert_eq!(applied, 0, "seed {seed}");
                 let_in += 1;
             }
             Err(Refused::NotAccepted(JoinRefusal::Version)) => {
-                assert!(created > 0, "seed {seed}");
+                assert!(applied > 0, "seed {seed}");
                 refused += 1;
             }
             other => panic!("seed {seed}: {other:?}"),
@@ -102,7 +102,7 @@ fn an_older_node_and_a_newer_channel_are_never_both_accepted() {
     assert!(let_in > 2 && refused > 2, "{let_in} {refused}");
 }
 
-/// A deleted channel is still in the log, and a snapshot records the version that the log required.
+/// A change that has left no trace is still in the log, and a snapshot records the version that the log required.
 #[test]
 fn a_log_that_once_had_a_newer_entry_rejects_older_nodes() {
     for kept in [false, true] {
@@ -115,12 +115,9 @@ fn a_log_that_once_had_a_newer_entry_rejects_older_nodes() {
             sim.add(0, None)
         }
         sim.converge_within(millis(4_000));
-        let ticket = sim.create_newer(0);
+        let ticket = sim.propose_newer(0);
         sim.run_for(millis(50));
-        assert_eq!(sim.outcome_of(0, ticket), Some(Outcome::Created));
-        sim.reset(0);
-        // Permitted by docs/manage.md#delete-channels: a reset deletes all channels.
-        sim.created.clear();
+        assert_eq!(sim.outcome_of(0, ticket), Some(Outcome::Absent));
         for _ in 0..30 {
             sim.create(0);
             sim.run_for(millis(20));
@@ -159,4 +156,25 @@ fn a_removed_node_limits_the_version_while_it_receives_the_log() {
     assert_eq!(cluster.newest_to_append(newer).0, OLD);
     cluster.departed.clear();
     assert_eq!(cluster.newest_to_append(newer).0, OLD, "its version is unknown");
+}
+
+/// The stored version of a dead member stays what it was, however often the others are upgraded.
+#[test]
+fn a_member_from_before_the_oldest_version_prevents_only_the_newest_changes() {
+    let mut sim = Sim::new(5);
+    sim.config.protocol = VERSION;
+    sim.start_preconfigured(3);
+    sim.converge_within(millis(4_000));
+    sim.run_for(millis(2_500));
+    let leader = sim.leader().unwrap();
+    let node = sim.nodes[&((leader + 1) % 3)].cluster.node();
+    sim.kill((leader + 1) % 3);
+    let members = &mut sim.nodes.get_mut(&leader).unwrap().cluster.members;
+    let member = Member { version: 1, ..members.get(node).unwrap().clone() };
+    members.apply(&NodeChange::Join { node, member });
+    assert!(members.all_support(OLD) && !members.all_support(VERSION));
+
+    let tickets = [sim.create_with_history(leader), sim.propose_newer(leader)];
+    sim.run_for(millis(8_000));
+    assert_eq!(tickets.map(|ticket| sim.outcome_of(leader, ticket)), [Some(Outcome::Created), Some(Outcome::TooNew)]);
 }

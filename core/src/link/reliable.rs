@@ -279,7 +279,7 @@ mod tests {
     fn outbox(sizes: &[usize]) -> Outbox {
         let mut outbox = Outbox::default();
         for (number, bytes) in (1..).zip(sizes) {
-            assert!(outbox.put(Time::ZERO, &message(number, *bytes), 1, 1 << 20));
+            assert!(outbox.put(Time::ZERO, &message(number, *bytes), 1 << 20));
         }
         outbox
     }
@@ -297,7 +297,7 @@ mod tests {
         let mut got = Vec::new();
         while let Some((kind, body)) = frames.next(1 << 20).unwrap() {
             assert_eq!(kind, RELIABLE);
-            if let Some(LinkMessage::Publish { from, .. }) = inbox.take(Time::ZERO, body, 1).unwrap() {
+            if let Some(LinkMessage::Publish { from, .. }) = inbox.take(Time::ZERO, body).unwrap() {
                 got.push(from.serial);
             }
         }
@@ -342,10 +342,10 @@ mod tests {
         let mut inbox = Inbox::default();
         assert_eq!(inbox.start(0), Err(LinkFault::Miscounted));
         assert_eq!(inbox.start(2), Err(LinkFault::Miscounted), "message 1 is skipped");
-        assert_eq!(inbox.take(Time::ZERO, Bytes::new(), 1).err(), Some(LinkFault::OutOfTurn));
+        assert_eq!(inbox.take(Time::ZERO, Bytes::new()).err(), Some(LinkFault::OutOfTurn));
         assert_eq!(inbox.start(1), Ok(()));
         assert_eq!(inbox.start(1), Err(LinkFault::OutOfTurn));
-        assert_eq!(inbox.take(Time::ZERO, Bytes::new(), 1).err(), Some(LinkFault::Malformed));
+        assert_eq!(inbox.take(Time::ZERO, Bytes::new()).err(), Some(LinkFault::Malformed));
     }
 
     #[test]
@@ -361,7 +361,7 @@ mod tests {
     #[test]
     fn an_oversized_message_is_not_queued() {
         let mut outbox = Outbox::default();
-        assert!(!outbox.put(Time::ZERO, &message(1, 1_000), 1, 1_000));
+        assert!(!outbox.put(Time::ZERO, &message(1, 1_000), 1_000));
         assert!(!outbox.is_waiting() && outbox.unacknowledged() == 0);
         assert_eq!(outbox.resume(0), Ok(1));
     }
@@ -386,11 +386,11 @@ mod tests {
         message(1, 0).encode(now, &mut body).unwrap();
         body.put_bytes(0, ACK_BYTES / 2);
         let body = body.freeze();
-        inbox.take(now, body.clone(), 1).unwrap();
+        inbox.take(now, body.clone()).unwrap();
         assert!(inbox.has_unacked() && !inbox.is_ack_due(now));
         inbox.ack_at = Some(now);
         assert!(inbox.is_ack_due(now));
-        inbox.take(now, body, 1).unwrap();
+        inbox.take(now, body).unwrap();
         inbox.ack_at = None;
         assert!(inbox.is_ack_due(now));
         assert_eq!(inbox.acknowledge(), 2);

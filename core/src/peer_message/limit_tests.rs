@@ -25,7 +25,6 @@ use crate::model::feed::FeedKey;
 use crate::model::occupancy::{Occupant, Row};
 use crate::model::presence::{Attendee, Member};
 use crate::model::presence_state::{MemberId, State};
-use crate::settings::PROTOCOL;
 use crate::webhook::{ConsumerOffset, HookId};
 
 const NOW: Time = Time::from_millis(1_000);
@@ -203,7 +202,7 @@ fn over_link(link_message: &LinkMessage) -> Option<LinkMessage> {
         out.extend_from_slice(piece);
     }
     let arrived = LinkMessage::decode(out.freeze(), NOW);
-    assert!(arrived.is_some(), "the decoder refuses a message of kind {:?} that was encoded", link_message.kind());
+    assert!(arrived.is_some(), "the decoder refuses a message of kind {:?} that was encoded", link_message.tag());
     arrived
 }
 

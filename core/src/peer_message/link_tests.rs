@@ -24,7 +24,6 @@ use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::codec::frame::OpCode;
 use crate::codec::meta::MetaRef;
-use crate::control_plane::VERSION;
 use crate::model::feed::FeedKey;
 use crate::model::occupancy::{Occupant, Row};
 use crate::model::presence::{Attendee, Member};

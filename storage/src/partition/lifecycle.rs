@@ -7,7 +7,7 @@ use super::files;
 use super::incoming::IncomingCopy;
 use super::peer::{Chunk, Holding, Inventory, PeerMessage, Report};
 use super::readiness::Readiness;
-use super::recovery::{DISCARD_HINT, RECOVERY_TERM, Recovery};
+use super::recovery::{DISCARD_HINT, Recovery};
 use super::replica::Replica;
 use super::store::{self, Check};
 use crate::machine::StoreError;
@@ -179,11 +179,6 @@ impl Lifecycle {
         match (message, &mut self.state) {
             (PeerMessage::Raft(message), State::Open(replica)) => replica.on_raft_message(cx, &message),
             (PeerMessage::Probe { term, checkpoint }, _) => self.on_probe(cx, session, term, checkpoint)?,
-            (PeerMessage::Report { term: RECOVERY_TERM, report }, _) => {
-                if let Some(recovery) = &mut self.recovery {
-                    recovery.on_report(&report);
-                }
-            }
             (PeerMessage::Inventory { node, inventory }, _) => {
                 if let Some(recovery) = &mut self.recovery {
                     recovery.on_inventory(node, inventory);

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use super::context::Context;
-use super::peer::{Holding, Inventory, PeerMessage, Report};
+use super::peer::{Inventory, PeerMessage};
 use super::replica::Replica;
 use crate::protocol::Founding;
 
 /// The term of a probe that does not come from a leader.
-pub(super) const RECOVERY_TERM: u64 = 0;
+const RECOVERY_TERM: u64 = 0;
 /// How long live members get to respond. One without a replica reads its store first.
 const POLL_MS: u64 = 10_000;
 
@@ -49,16 +49,6 @@ impl Recovery {
         if let Stage::Polling { responses, .. } = &mut self.stage {
             responses.entry(node).or_default().get_or_insert(inventory);
         }
-    }
-
-    /// A report follows the inventory. Version 0.3.0 sends only the report, which does not tell damaged files from none.
-    pub(super) fn on_report(&mut self, report: &Report) {
-        let inventory = match report.holding {
-            Holding::Replica { last, incarnation, .. } => Inventory::Data { last, open: Some(incarnation) },
-            Holding::Nothing { .. } => Inventory::Unusable,
-            Holding::Unknown => Inventory::Unknown,
-        };
-        self.on_inventory(report.node, inventory);
     }
 
     /// When the poll ends. `None` afterwards.

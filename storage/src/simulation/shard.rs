@@ -166,8 +166,10 @@ impl Shard {
             self.requests.push(Request::UseFormat4);
         }
         // Before format 5, a raised limit would show removed messages again.
-        if matches!(write.operation, Operation::Configure { settings: Settings { kind: Kind::History { .. }, .. }, .. })
-        {
+        if matches!(
+            write.operation,
+            Operation::Configure { settings: Settings { kind: crate::protocol::Kind::History { .. }, .. }, .. }
+        ) {
             self.requests.push(Request::UseFormat5);
         }
         self.requests.push(Request::Write(write.clone()));

@@ -28,6 +28,7 @@
 //! | `durable`, `storage_thread` | Durable histories and work queues, and each node's part of the partition |
 //! | `driven`, `servers` | A cluster whose clients and endpoints are those of another simulation |
 //! | `version_race` | A race between the join of an older node and a change that it could not read |
+//! | `unsendable` | A message that is too large for its link |
 //! | `evictions` | Which faults lead to an eviction, and when |
 //! | `races` | Staged races around the start or the eviction of a node |
 
@@ -70,6 +71,7 @@ pub(crate) mod servers;
 pub mod single_node;
 pub mod state;
 mod storage_thread;
+pub mod unsendable;
 pub mod version_race;
 pub mod webhook_expiry;
 mod webhooks;

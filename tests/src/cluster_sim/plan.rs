@@ -93,6 +93,8 @@ pub struct Aim {
     pub upgrade: bool,
     /// Whether new nodes support only the oldest protocol version.
     pub straggler: bool,
+    /// Whether the first node accepts messages that are too large for the links of the others.
+    pub uneven_limits: bool,
     /// Whether all nodes have disks, and disk faults are the most frequent kind (`WRS_SIM_DISKS`).
     pub disks: bool,
 }
@@ -311,6 +313,9 @@ impl Plan {
     pub fn config_of(&self, slot: usize) -> Config {
         let mut config = self.config.clone();
         config.shards = self.shards[slot];
+        if self.aim.uneven_limits && slot == 0 {
+            config.message_bytes_max = super::unsendable::LARGE_BYTES;
+        }
         config.node_port = NODE_PORT;
         config.node_address = Some(Plan::address(slot));
         config.data_dir = (!self.memory).then(|| PathBuf::from("data"));
@@ -352,6 +357,7 @@ impl Plan {
                 domain: "127.0.0.1".to_owned(),
                 public_port: API_PORT,
                 auth: false,
+                metrics_need_token: false,
                 exposed_without_auth: false,
                 browser_only: false,
                 readme_markdown: None,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Receiver, Runtime, Ws, attempt, scenario, until, view};
+use wrs_tests::real::{API_TOKEN, Cluster, Receiver, Runtime, Ws, attempt, scenario, until};
 
 use crate::durable::{await_voters, with_disks};
 

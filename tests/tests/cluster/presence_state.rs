@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 use wrs_tests::kit::jwt;
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Received, Runtime, Ws, scenario, until, view};
+use wrs_tests::real::{API_TOKEN, Cluster, Ws, scenario};
 
 use crate::catalogue::Dirs;
 

@@ -5,10 +5,10 @@ use std::thread;
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, attempt, exit_of, scenario, until};
+use wrs_tests::real::{API_TOKEN, Cluster, Scratch, Server, attempt, scenario, until};
 
 use crate::backup::{back_up, restore};
-use crate::catalogue::{Dirs, dir};
+use crate::catalogue::dir;
 use crate::durable::{await_voters, storage_leader, with_disks};
 
 pub const SETTINGS: [&str; 4] = [

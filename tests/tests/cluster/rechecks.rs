@@ -1,6 +1,6 @@
 //! Rights from the backend, and their rechecks, in a cluster.
 
-use wrs_tests::real::{API_TOKEN, Backend, Cluster, Kind, Runtime, scenario, view};
+use wrs_tests::real::{Backend, Cluster, scenario};
 
 #[test]
 fn a_recheck_removes_a_user_on_every_node() {

@@ -2,12 +2,12 @@
 #![cfg(target_os = "linux")]
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, ShiftedClock, exit_of, scenario, until};
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, ShiftedClock, scenario, until};
 
 use crate::backup::{back_up, restore};
 use crate::catalogue::{Dirs, dir};
 use crate::durable::await_voters;
-use crate::queue_controls::{SETTINGS, call, queue, target};
+use crate::queue_controls::{SETTINGS, queue, target};
 
 /// In seconds since 1970. Hour 0 is 08:00 in UTC.
 fn hour(number: u64) -> u64 {

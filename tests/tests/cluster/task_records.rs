@@ -1,12 +1,11 @@
 //! The records of tasks on three nodes, in backups, and beside nodes of version 0.6.
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Scratch, Server, scenario, until};
+use wrs_tests::real::{API_TOKEN, Runtime, Scratch, Server, scenario, until};
 
 use crate::backup::{back_up, restore};
-use crate::catalogue::{Dirs, dir};
 use crate::durable::{await_voters, storage_leader, with_disks};
-use crate::queue_controls::{SETTINGS, call, queue, target};
+use crate::queue_controls::{SETTINGS, call, target};
 
 const PARENT: &str = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
 const KEEP: &str = r#"{"queue":{"keep":"1d","lease":"1h"}}"#;

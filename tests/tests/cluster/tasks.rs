@@ -5,11 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{
-    API_TOKEN, Channel, Cluster, Kind, Receiver, Runtime, Scratch, Server, attempt, exit_of, scenario, until,
-};
+use wrs_tests::real::{API_TOKEN, Channel, Receiver, Server, attempt, scenario, until};
 
-use crate::catalogue::{Dirs, dir};
 use crate::durable::{DURABLE, await_voters, storage_leader, texts, with_disks};
 
 const SETTINGS: [&str; 5] = [

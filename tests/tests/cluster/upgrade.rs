@@ -8,9 +8,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use wrs_tests::real::{
-    Channel, Cluster, Kind, Received, Receiver, Response, Runtime, Scratch, Server, attempt, scenario, until, view,
-};
+use wrs_tests::real::{Channel, Cluster, Kind, Received, Runtime, Scratch, Server, attempt, scenario, until};
 
 use crate::load::{Creator, DEFAULT_TIMES, Load, ids};
 use crate::upgrade_durable::DurableTraffic;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
 use serde_json::Value;
-use wrs_tests::real::{Channel, Cluster, Server, attempt, until, view};
+use wrs_tests::real::{Channel, Cluster, Server, attempt, until};
 
 use crate::durable::{await_voters, texts};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Kind, Runtime, Server, Ws, scenario};
+use wrs_tests::real::{API_TOKEN, Server, Ws, scenario};
 
 use crate::catalogue::Dirs;
 

@@ -195,3 +195,8 @@ fn invariants_hold_for_every_seed() {
     let seeds: Vec<u64> = replay::seeds(QUICK, LONG).collect();
     replay::run_all("cluster_simulation", &seeds, REPLAY_INTERVAL, EVENTS_MIN, cluster_sim::run);
 }
+
+#[test]
+fn messages_that_a_link_cannot_carry_return_their_credit() {
+    cluster_sim::unsendable::run(0).unwrap();
+}

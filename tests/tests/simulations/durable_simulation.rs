@@ -53,14 +53,6 @@ fn saturated_links_evict_no_node_and_depose_no_leader() {
     });
 }
 
-/// Shows that the load does saturate the links: in protocol version 6, heartbeats queue behind all other traffic.
-#[test]
-#[ignore = "long: scripts/test-long"]
-fn saturated_links_make_nodes_unready_in_protocol_version_6() {
-    let seen = saturation::saturate(0, 6, true).unwrap();
-    assert!(seen.unready > 0, "{seen:?}");
-}
-
 #[test]
 fn a_staged_failure_loses_no_use_and_refuses_nothing_that_was_sent() {
     replay::run_in_parallel(&replay::seeds(0..SCENARIOS, 0..5 * SCENARIOS), staged::run);

@@ -38,7 +38,7 @@ impl Sim {
         let twice = self.nodes.get_mut(&n).unwrap().outcomes.insert(ticket, outcome);
         assert!(twice.is_none(), "duplicate outcome");
         let Some(id) = self.proposed.get(&ticket).copied() else {
-            return assert_eq!(outcome, Outcome::Emptied, "only creations and resets are proposed");
+            return assert_eq!(outcome, Outcome::Emptied, "only creations, conversions and resets are proposed");
         };
         match outcome {
             Outcome::Created => {
@@ -50,7 +50,7 @@ impl Sim {
                     assert!(!holds || peer.catalogue.get(id).is_some(), "confirmed before node {other} applied it");
                 }
             }
-            Outcome::NoLeader | Outcome::TooNew => {
+            Outcome::NoLeader | Outcome::TooNew | Outcome::Absent => {
                 self.rejected.insert(id);
                 assert!(
                     self.nodes.values().all(|peer| peer.catalogue.get(id).is_none()),

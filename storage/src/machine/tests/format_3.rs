@@ -8,7 +8,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng};
 
 use super::cases::{CHANNEL, Store};
 use super::replicas::Replicas;
-use super::{HISTORY, QUEUE, Rows, fails_with, messages, wanted};
+use super::{HISTORY, Rows, fails_with, messages, wanted};
 use crate::machine::idempotency::KEY_CHARGE;
 use crate::machine::{Command, Export, StoreError};
 use crate::mutants::Mutant;

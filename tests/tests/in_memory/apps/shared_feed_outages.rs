@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use wrs_tests::kit::node::START;
-use wrs_tests::shared_sim::server::Server;
 
 use super::relays::{Kind, Relays, on_each_engine};
 

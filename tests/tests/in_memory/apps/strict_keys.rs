@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use wrs_tests::kit::client::frame;
-use wrs_tests::kit::node::START;
 
 use super::app::{API_TOKEN, App, Socket, body};
-use super::relays::{Kind, Relays};
 use super::stores::{Store, on_stores};
 
 const ALL_STORES: [Store; 3] = [Store::Memory, Store::Disk, Store::Redis];
