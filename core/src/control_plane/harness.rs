@@ -372,14 +372,6 @@ impl Sim {
         self.last_ticket
     }
 
-    /// Deletes every channel.
-    pub(super) fn reset(&mut self, n: usize) {
-        let now = self.local_time(n);
-        self.last_ticket += 1;
-        let ticket = Ticket(self.last_ticket);
-        self.nodes.get_mut(&n).unwrap().cluster.submit(now, ShardId(0), ticket, Command::Reset);
-        self.perform(n);
-    }
 
     pub(super) fn outcome_of(&self, n: usize, ticket: u64) -> Option<Outcome> {
         self.nodes.get(&n).and_then(|peer| peer.outcomes.get(&ticket).copied())

@@ -37,9 +37,7 @@ impl Sim {
     pub(super) fn settle(&mut self, n: usize, ticket: u64, outcome: Outcome) {
         let twice = self.nodes.get_mut(&n).unwrap().outcomes.insert(ticket, outcome);
         assert!(twice.is_none(), "duplicate outcome");
-        let Some(id) = self.proposed.get(&ticket).copied() else {
-            return assert_eq!(outcome, Outcome::Emptied, "only creations, conversions and resets are proposed");
-        };
+        let id = self.proposed[&ticket];
         match outcome {
             Outcome::Created => {
                 self.created.insert(id);
