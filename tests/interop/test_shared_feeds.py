@@ -7,7 +7,7 @@ import urllib.request
 from contextlib import ExitStack
 
 import pytest
-from processes import PATIENCE, Broker, Process, eventually, installed
+from processes import PATIENCE, Broker, Process, eventually
 from shared_relays import API_TOKEN, OK, Relay, cli
 from test_shared_failover import Cluster
 

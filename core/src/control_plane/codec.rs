@@ -383,7 +383,6 @@ pub(super) mod tests {
         Channel::from(Properties { token: TokenHash::of("x"), ..Properties::new(Pattern::Echo) })
     }
 
-    /// A channel that version 1 of the protocol cannot read.
     pub(in crate::control_plane) fn with_history() -> Channel {
         Channel::from(Properties {
             pattern: Pattern::PubSub,

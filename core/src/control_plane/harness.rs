@@ -372,7 +372,6 @@ impl Sim {
         self.last_ticket
     }
 
-
     pub(super) fn outcome_of(&self, n: usize, ticket: u64) -> Option<Outcome> {
         self.nodes.get(&n).and_then(|peer| peer.outcomes.get(&ticket).copied())
     }
@@ -650,11 +649,12 @@ impl Sim {
             let has_clients = |peer: &SimNode| peer.cluster.life() == *session && !peer.cluster.lease.is_lost();
             assert!(!self.nodes.values().any(has_clients), "a session was closed before its node noticed");
         }
-        if let Command::Create { id, .. } = &command {
+        if let Command::Create { id, .. } | Command::Convert { id, .. } = &command {
             assert!(!self.rejected.contains(id), "a rejected change was applied");
         }
         if let Some((_, ticket)) = own {
-            let id = if let Command::Create { id, .. } = &command { Some(id) } else { None };
+            let id =
+                if let Command::Create { id, .. } | Command::Convert { id, .. } = &command { Some(id) } else { None };
             assert_eq!(self.proposed.get(&ticket.0), id, "the ticket belongs to another change");
         }
         let (now, delay) = (self.now, Duration::from_micros(self.random.below(3_000)));

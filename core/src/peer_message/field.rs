@@ -13,10 +13,9 @@ use crate::codec::compact::{Reader, put_wide};
 use crate::model::presence::{Attendee, Member};
 use crate::model::presence_state::{MemberId, State};
 
-/// The maximum number of entries in one list of a unicast or broadcast. Longer lists are split over several messages. It cannot
-/// grow, because nodes up to 0.4.0 drop a message with more.
+/// The maximum number of entries in one list of a unicast or broadcast. Longer lists are split over several messages.
 pub const LIST_MAX: usize = 256;
-/// The most entries that are accepted in such a list, because 0.4.0 sends this many.
+/// The most entries that are accepted in such a list. It bounds the memory for decoding one.
 pub(super) const RECEIVED_LIST_MAX: usize = 16_384;
 
 /// What a message with a payload counts towards a flow control window in addition to it, in bytes.

@@ -28,9 +28,6 @@ use crate::model::presence_state::{MemberId, State};
 use crate::webhook::{ConsumerOffset, HookId};
 
 const NOW: Time = Time::from_millis(1_000);
-/// The most entries that 0.4.0 reads in a unicast, and the most that it writes.
-const READ_BY_0_4_0: usize = 256;
-const WRITTEN_BY_0_4_0: usize = 16_384;
 
 /// The values from which entries are built.
 #[derive(Clone, Copy, Debug)]
@@ -213,10 +210,10 @@ fn check_lists(values: Values, length: usize) {
         assert_eq!(message.encoded_len(), bytes.len(), "{which}");
         let arrived = message.to_link_message(address, address).map(|message| over_link(&message).unwrap());
         let expected =
-            (length <= READ_BY_0_4_0).then(|| LinkMessage::Word { to: address, from: address, note: bytes.clone() });
+            (length <= LIST_MAX).then(|| LinkMessage::Word { to: address, from: address, note: bytes.clone() });
         assert!(arrived == expected, "{which}");
         let decoded = Unicast::from_bytes(&bytes);
-        assert_eq!(decoded.is_some(), length <= WRITTEN_BY_0_4_0, "{which}");
+        assert_eq!(decoded.is_some(), length <= RECEIVED_LIST_MAX, "{which}");
         assert!(decoded.as_ref().is_none_or(|decoded| decoded.to_bytes() == bytes), "{which}");
         assert!(length > LIST_MAX || format!("{decoded:?}") == format!("{:?}", Some(message)), "{which}");
     }
@@ -277,7 +274,7 @@ fn these_tests_cover_every_unicast_with_a_list_and_no_broadcast_has_one() {
         if what.starts_with("broadcast") {
             assert!(Broadcast::is_known(&bytes), "{what}");
             assert_eq!(Broadcast::from_bytes(&bytes).unwrap().size().longest_list, None, "{what}");
-        } else if !what.contains("version") {
+        } else if !what.starts_with("link ") {
             assert!(Unicast::is_known(&bytes), "{what}");
             let message = Unicast::from_bytes(&bytes).unwrap();
             recorded.extend(message.size().longest_list.map(|_| name(&message)));

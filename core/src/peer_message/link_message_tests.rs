@@ -221,7 +221,7 @@ fn a_delivery_encodes_only_the_frames_for_its_shard() {
     assert_eq!((got, frames.len()), (vec![(0, b'a'), (2, b'c')], 6));
 }
 
-/// Links speak version 1 with nodes of the first release, so the bytes of its messages never change.
+/// Nodes of different releases share a cluster, so the bytes of a message never change.
 #[test]
 fn every_message_has_the_bytes_of_the_first_release() {
     let client = ClientId { life: NodeSession(0x1122_3344_5566_7788), shard: ShardId(300), serial: 9 };

@@ -173,7 +173,7 @@ fn messages_keep_their_bytes() {
     for (name, message) in link_message() {
         let bytes = encode(&message).unwrap();
         assert_eq!(LinkMessage::decode(bytes.clone(), NOW), Some(message));
-        samples.push((name.to_owned(), bytes));
+        samples.push((format!("link {name}"), bytes));
     }
     check(samples, |bytes| encode(&LinkMessage::decode(bytes, NOW)?));
 }

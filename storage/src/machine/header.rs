@@ -166,7 +166,7 @@ impl Content {
                 *old = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..*old };
                 old.extra.options.report_as = extra.options.report_as;
                 old.controls.throttle.set_limits(controls.throttle.limits());
-                // A node that has not seen the last upgrade yet sends the same revision without `keep`.
+                // An entry from the upgrade to format 5 can have the same revision without `keep`.
                 if is_new_revision || tracking.keep_ms > 0 {
                     old.tracking.keep_ms = tracking.keep_ms;
                 }

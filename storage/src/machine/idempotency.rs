@@ -116,7 +116,7 @@ impl KeyWindow {
 
     /// Returns a lower bound for the age of any key that has been evicted early.
     ///
-    /// Nothing is stored for that, because older replicas must have the same rows. Only a full window evicts a key early, and it stays
+    /// Nothing is stored for that, because a replay must produce the same rows in every version. Only a full window evicts a key early, and it stays
     /// full until its oldest key expires. The evicted keys are older than that one.
     pub(super) fn evicted_age_ms(&self, update: &Update) -> Result<Option<u64>> {
         let first_logged = update.key_log.sequences().start;

@@ -7,7 +7,7 @@ pub const PAGE_MESSAGES: u64 = 1_024;
 /// The size of the largest page, in ordinary pages. It fits into one frame of a link between nodes.
 pub const PAGE_SCALE_MAX: u64 = 16;
 
-/// The limits of one page. Released requests have a single number for them: its lower half counts messages, and its upper half
+/// The limits of one page. Requests have a single number for them: its lower half counts messages, and its upper half
 /// is a cap on bytes, or 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageLimit {

@@ -396,7 +396,7 @@ impl HistoryLog {
 
     /// Builds the response to the page request `ticket` from the messages up to `committed`.
     pub fn page(&self, ticket: Ticket, wanted: &Wanted, committed: u64, now: Time) -> Page {
-        // For released callers, the limit only counts messages. It neither caps nor scales the bytes.
+        // This limit only counts messages. It neither caps nor scales the bytes.
         let wanted = Wanted { limit: wanted.limit.min(u32::MAX.into()), ..*wanted };
         self.page_within(PAGE_BYTES, ticket, &wanted, committed, now)
     }

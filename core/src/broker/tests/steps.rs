@@ -445,19 +445,13 @@ fn subscribers_that_arrive_between_epochs_get_their_first_pages_in_turns_on_a_qu
 }
 
 #[test]
-fn a_wake_up_crosses_a_link_of_protocol_12() {
+fn a_wake_up_crosses_a_link() {
     let mut rig = Rig::new(2);
     let channel = rig.create(Pattern::PubSub, None, HISTORY).channel();
     rig.receive(OTHER, LinkMessage::Interest { channel });
-    let mut wake = |version| {
-        let member = Member { version, ..rig.broker.members().get(NodeId(2)).unwrap().clone() };
-        rig.change(Command::Node(NodeChange::Join { node: NodeId(2), member }));
-        rig.broker.outbox().clear();
-        rig.command(NodeCommand::FirstBatch(channel));
-        rig.broker.outbox().pop_front()
-    };
-    assert_eq!(wake(11), None);
-    let ((_, message), mut bytes) = (wake(12).unwrap(), bytes::BytesMut::new());
+    rig.broker.outbox().clear();
+    rig.command(NodeCommand::FirstBatch(channel));
+    let ((_, message), mut bytes) = (rig.broker.outbox().pop_front().unwrap(), bytes::BytesMut::new());
     assert_eq!(message.encode(Time::ZERO, &mut bytes).unwrap().bytes(), 0);
     assert_eq!(LinkMessage::decode(bytes.freeze(), Time::ZERO), Some(message));
 }

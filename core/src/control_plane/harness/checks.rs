@@ -48,7 +48,11 @@ impl Sim {
                     assert!(!holds || peer.catalogue.get(id).is_some(), "confirmed before node {other} applied it");
                 }
             }
-            Outcome::NoLeader | Outcome::TooNew | Outcome::Absent => {
+            // A conversion was applied, and has found no channel.
+            Outcome::Absent => {
+                assert!(self.nodes[&n].catalogue.get(id).is_none(), "a failed conversion has made a channel")
+            }
+            Outcome::NoLeader | Outcome::TooNew => {
                 self.rejected.insert(id);
                 assert!(
                     self.nodes.values().all(|peer| peer.catalogue.get(id).is_none()),

@@ -1,6 +1,6 @@
 -- Renews or removes a node's lease, and evicts the nodes that have not renewed theirs.
--- A node's field is "RENEWED vVERSION [nohooks] [rDIGEST [lLIMITS]] JOINED", or the negative time of its stop. Version 8 has only the two
--- times, and ignores what is between them. Times are the engine's, in milliseconds. The digest is that of the node's retention limits.
+-- A node's field is "RENEWED vVERSION [nohooks] [rDIGEST [lLIMITS]] JOINED", or the negative time of its stop. A field without a version
+-- counts as version 8. Times are the engine's, in milliseconds. The digest is that of the node's retention limits.
 -- The limits are stored only while digests differ, and by one node for each digest (`relay_limits.rs`).
 -- The empty field is "SINCE REPLICATION_ID": absence counts once a whole lease has passed since then.
 -- Returns when the node has joined, whether absence counts, the replication

@@ -97,18 +97,14 @@ fn a_full_store_refuses_messages_until_a_channel_is_deleted() {
     assert_eq!(stored(&mut app).len(), 1);
 }
 
-/// That format shows in the size of a history, because it deletes 32 messages at a time.
+/// That shows in the size of a history, because the first formats delete single messages, and the later ones 32 at a time.
 #[test]
-fn the_first_key_switches_the_store_to_format_3() {
+fn a_store_switches_its_format_before_the_first_write() {
     let namespaces = json!({"log": {"pattern": "pub-sub", "durable": true, "history": {"size": 3}}});
     let mut app = App::start(&namespaces, &["WRS_DATA_DIR=data"]);
-    for (channel, key, stored) in [("a", "", 3), ("b", "Idempotency-Key: k\r\n", 8), ("c", "", 8)] {
-        let headers = format!("Content-Type: application/x-ndjson\r\n{key}");
-        let target = format!("/channels/log:{channel}");
-        let response = app.request("POST", &format!("{target}/messages"), API_TOKEN, &headers, &"x\n".repeat(40));
-        assert_eq!(response.status, 200);
-        assert_eq!(app.manage("GET", &target, "")["stored"]["messages"], stored, "{channel}");
-    }
+    let headers = "Content-Type: application/x-ndjson\r\n";
+    assert_eq!(app.request("POST", "/channels/log:a/messages", API_TOKEN, headers, &"x\n".repeat(40)).status, 200);
+    assert_eq!(app.manage("GET", "/channels/log:a", "")["stored"]["messages"], 8);
 }
 
 #[test]

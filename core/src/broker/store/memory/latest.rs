@@ -22,7 +22,6 @@ impl Memory {
         let mut bytes = 0;
         let is_ready = bus.router.may_decide(bus.now) && bus.router.has_room_toward(from);
         for channel in channels {
-            // 0.4.0 asks about more channels than it can read values for.
             if !is_ready || bytes >= STEP_BYTES || values.len() == LIST_MAX {
                 again.push(channel);
                 continue;

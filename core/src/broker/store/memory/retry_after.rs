@@ -1,6 +1,6 @@
 //! The waits that webhook endpoints have asked for with `Retry-After`.
 //!
-//! They are stored and moved with a log, like the webhooks' offsets, so that a new primary keeps them. The released `ConsumerOffset` has no
+//! They are stored and moved with a log, like the webhooks' offsets, so that a new primary keeps them. The encoding of `ConsumerOffset` has no
 //! field for them, so they have a message of their own.
 
 use std::time::Duration;
