@@ -1,6 +1,6 @@
 //! Runs a shard's async tasks on a `LocalExecutor`, between the iterations of its event loop.
 //!
-//! The tasks handle signals and reload certificates. The executor has no wait of its own: a task that becomes ready
+//! The only task handles signals. The executor has no wait of its own: a task that becomes ready
 //! wakes the shard's poller.
 
 use std::future::Future;
