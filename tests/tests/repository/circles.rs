@@ -36,7 +36,8 @@ impl Sources {
             let text = sources.0.get(parent)?;
             Some(["mod", "pub(crate) mod"].iter().any(|start| text.contains(&format!("#[cfg(test)]\n{start} {own};"))))
         };
-        let tests: Vec<Name> = sources.0.keys().filter(|name| is_test(name) == Some(true)).cloned().collect();
+        let tests = sources.0.keys().filter(|name| name.ends_with("_tests") || is_test(name) == Some(true));
+        let tests: Vec<Name> = tests.cloned().collect();
         sources.0.retain(|name, _| !tests.iter().any(|test| is_inside(name, test)));
         sources
     }
