@@ -147,7 +147,7 @@ pub mod settings {
 }
 
 pub mod time {
-    pub use crate::base::time::{earlier, http_date, rfc_3339};
+    pub use crate::base::time::{earlier, rfc_3339};
 }
 
 pub use crate::effect::StorageInput;

@@ -199,7 +199,7 @@ pub(crate) const TIME: &str = "a time such as 2026-01-31T12:00:00Z";
 
 /// Parses an RFC 3339 time into the time since the Unix epoch.
 pub(crate) fn parse_rfc_3339(text: &str) -> Option<Duration> {
-    // `humantime` reads only UTC, so the offset is applied here.
+    // `humantime` reads only UTC, so the offset is applied here. `jiff` refuses valid times, such as the last day of 9999.
     let utc = |time: &str| humantime::parse_rfc3339(&format!("{time}Z")).ok()?.duration_since(UNIX_EPOCH).ok();
     let text = Some(text).filter(|text| text.is_ascii())?.to_ascii_uppercase();
     if let Some(time) = text.strip_suffix('Z') {

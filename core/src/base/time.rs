@@ -8,6 +8,8 @@ use std::num::NonZeroU64;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+use jiff::Timestamp;
+
 /// A point in monotonic time, in nanoseconds since an origin that is fixed for one process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(
@@ -83,56 +85,9 @@ impl fmt::Debug for Time {
     }
 }
 
-/// Formats a Unix time as RFC 3339, in UTC with milliseconds.
+/// Formats a Unix time as RFC 3339, in UTC with milliseconds. It saturates in the year 9999.
 pub fn rfc_3339(since_epoch: Duration) -> String {
-    let Civil { year, month, day, hour, minute, second, .. } = Civil::of(since_epoch);
-    let millis = since_epoch.subsec_millis();
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
-}
-
-/// Formats a Unix time as an HTTP date (RFC 9110 section 5.6.7), such as `Sun, 06 Nov 1994 08:49:37 GMT`.
-pub fn http_date(since_epoch: Duration) -> String {
-    // The first of January 1970 was a Thursday.
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let Civil { days, year, month, day, hour, minute, second } = Civil::of(since_epoch);
-    let weekday = DAYS.get((days % 7) as usize).copied().unwrap_or_default();
-    let month = MONTHS.get(month.wrapping_sub(1) as usize).copied().unwrap_or_default();
-    format!("{weekday}, {day:02} {month} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
-}
-
-/// A calendar date and time in UTC.
-struct Civil {
-    /// Whole days since 1970-01-01.
-    days: u64,
-    year: u64,
-    month: u64,
-    day: u64,
-    hour: u64,
-    minute: u64,
-    second: u64,
-}
-
-impl Civil {
-    /// Uses Hinnant's `civil_from_days` from "chrono-compatible low-level date algorithms".
-    fn of(since_epoch: Duration) -> Self {
-        let (days, second) = (since_epoch.as_secs() / 86_400, since_epoch.as_secs() % 86_400);
-        let z = days + 719_468;
-        let (era, of_era) = (z / 146_097, z % 146_097);
-        let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-        let day_of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let shifted = (5 * day_of_year + 2) / 153;
-        let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-        Civil {
-            days,
-            year: year_of_era + era * 400 + u64::from(month <= 2),
-            month,
-            day: day_of_year - (153 * shifted + 2) / 5 + 1,
-            hour: second / 3600,
-            minute: second / 60 % 60,
-            second: second % 60,
-        }
-    }
+    format!("{:.3}", Timestamp::UNIX_EPOCH.checked_add(since_epoch).unwrap_or(Timestamp::MAX))
 }
 
 #[cfg(test)]
@@ -154,15 +109,8 @@ mod tests {
         assert_eq!(at(0, 0), "1970-01-01T00:00:00.000Z");
         assert_eq!(at(951_782_400, 7), "2000-02-29T00:00:00.007Z");
         assert_eq!(at(1_795_240_799, 999), "2026-11-21T05:59:59.999Z");
-    }
-
-    #[test]
-    fn formats_http_dates() {
-        let at = |seconds: u64| http_date(Duration::from_secs(seconds));
-        assert_eq!(at(0), "Thu, 01 Jan 1970 00:00:00 GMT");
-        assert_eq!(at(784_111_777), "Sun, 06 Nov 1994 08:49:37 GMT");
-        assert_eq!(at(951_782_400), "Tue, 29 Feb 2000 00:00:00 GMT");
-        assert_eq!(at(1_798_761_599), "Thu, 31 Dec 2026 23:59:59 GMT");
+        assert_eq!(rfc_3339(Duration::from_nanos(999_999_999)), "1970-01-01T00:00:00.999Z");
+        assert!(rfc_3339(Duration::MAX).starts_with("9999-12-"));
     }
 
     #[test]

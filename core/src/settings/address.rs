@@ -4,53 +4,36 @@
 //! header or a log line as it stands.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr};
+
+use ipnet::IpNet;
 
 /// The longest host name that DNS can carry, in bytes (RFC 1035 section 2.3.4).
 const HOST_BYTES_MAX: usize = 253;
 
 /// A block of addresses, `10.0.0.0/8`, or a single one, `10.0.0.1`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct AddressBlock {
-    network: IpAddr,
-    prefix_bits: u8,
-}
+pub struct AddressBlock(IpNet);
 
 impl AddressBlock {
     /// Reads `address` or `address/bits`; `None` for any other shape. Bits beyond the prefix are ignored.
     pub fn parse(text: &str) -> Option<Self> {
-        let (address, bits) = match text.split_once('/') {
-            Some((address, bits)) => (address, Some(bits)),
-            None => (text, None),
+        // The parser of `ipnet` requires a prefix, and reads the ambiguous `010` as a decimal number.
+        let block = match text.split_once('/') {
+            Some((_, bits)) if bits.starts_with('+') => return None,
+            Some((address, bits)) => IpNet::new(address.parse().ok()?, bits.parse().ok()?).ok()?,
+            None => IpNet::from(text.parse::<IpAddr>().ok()?),
         };
-        let network = address.parse::<IpAddr>().ok()?;
-        let widest = if network.is_ipv4() { 32 } else { 128 };
-        let prefix_bits = match bits {
-            Some(bits) if bits.bytes().all(|b| b.is_ascii_digit()) => bits.parse::<u8>().ok()?,
-            Some(_) => return None,
-            None => widest,
-        };
-        (prefix_bits <= widest).then_some(AddressBlock { network, prefix_bits })
+        let network = block.addr().to_canonical();
+        // An IPv4 block that is written as IPv6 has 96 more bits in front.
+        let extra_bits = if network == block.addr() { 0 } else { 96 };
+        IpNet::new(network, block.prefix_len().saturating_sub(extra_bits)).ok().map(AddressBlock)
     }
 
     /// Whether `address` lies in the block. An IPv4 address written as IPv6 (`::ffff:10.0.0.1`, as a dual-stack
     /// listener reports it) counts as the IPv4 address.
     pub fn contains(&self, address: IpAddr) -> bool {
-        match (self.network.to_canonical(), address.to_canonical()) {
-            (IpAddr::V4(network), IpAddr::V4(address)) => {
-                // A block that was itself written as IPv6 has 96 more bits in front.
-                let bits = if self.network.is_ipv4() { self.prefix_bits } else { self.prefix_bits.saturating_sub(96) };
-                let shift = 32 - u32::from(bits.min(32));
-                let cut = |ip: Ipv4Addr| u32::from(ip).checked_shr(shift).unwrap_or(0);
-                cut(network) == cut(address)
-            }
-            (IpAddr::V6(network), IpAddr::V6(address)) => {
-                let shift = 128 - u32::from(self.prefix_bits.min(128));
-                let cut = |ip: Ipv6Addr| u128::from(ip).checked_shr(shift).unwrap_or(0);
-                cut(network) == cut(address)
-            }
-            _ => false,
-        }
+        self.0.contains(&address.to_canonical())
     }
 }
 
@@ -65,6 +48,8 @@ pub struct NodeAddress {
 
 impl NodeAddress {
     /// Reads an address; `None` for any other shape. A port is 1 to 65535.
+    ///
+    /// The host is not normalized, as a URL parser would do, because a stored address must read back unchanged.
     pub fn parse(text: &str) -> Option<Self> {
         let (host, rest) = match text.strip_prefix('[') {
             Some(inner) => {
@@ -205,7 +190,9 @@ mod tests {
 
     #[test]
     fn an_invalid_block_is_refused() {
-        for bad in ["", "10.0.0.0/33", "::/129", "10.0.0/8", "10.0.0.0/", "10.0.0.0/+8", "host", "10.0.0.0/8/8"] {
+        for bad in
+            ["", "10.0.0.0/33", "::/129", "10.0.0/8", "010.0.0.0/8", "10.0.0.0/", "10.0.0.0/+8", "host", "10.0.0.0/8/8"]
+        {
             assert_eq!(AddressBlock::parse(bad), None, "{bad}");
         }
     }

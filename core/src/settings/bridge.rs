@@ -53,7 +53,7 @@ pub struct BridgeServer {
 }
 
 impl BridgeServer {
-    /// Reads `scheme://[[user:]password@]host[:port]`.
+    /// Reads `scheme://[[user:]password@]host[:port]`. Unlike the `url` crate, it accepts `/` and `#` in a password.
     fn read(text: &str, redis_port: u16) -> Option<(BridgeSystem, Self)> {
         let (scheme, rest) = text.split_once("://")?;
         let scheme = scheme.to_ascii_lowercase();

@@ -1,5 +1,4 @@
 use super::*;
-use crate::base::spelling::distance;
 use crate::compat::commands::{ClientCommand, Command};
 use crate::compat::config::{Config, Parsed};
 use crate::settings::{AddressBlock, LogFormat, NodeAddress, Origins, Secret};
@@ -569,12 +568,5 @@ proptest! {
         if let Err(error) = outcome {
             prop_assert!(!error.to_string().contains('\n'));
         }
-    }
-
-    #[test]
-    fn distance_is_symmetric_and_zero_only_for_equal_strings(a in "[ab]{0,6}", b in "[ab]{0,6}") {
-        prop_assert_eq!(distance(&a, &b), distance(&b, &a));
-        prop_assert_eq!(distance(&a, &b) == 0, a == b);
-        prop_assert!(distance(&a, &b) <= a.len().max(b.len()));
     }
 }

@@ -17,7 +17,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::time::http_date;
 
     #[test]
     fn seconds_and_dates_are_understood() {
@@ -36,7 +35,7 @@ mod tests {
         #[test]
         fn every_formatted_date_is_parsed(seconds in 0..250_000_000_000u64) {
             let time = Duration::from_secs(seconds);
-            prop_assert_eq!(retry_after(&http_date(time), 0), Some(time));
+            prop_assert_eq!(retry_after(&httpdate::fmt_http_date(UNIX_EPOCH + time), 0), Some(time));
         }
     }
 }

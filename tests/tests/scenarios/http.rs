@@ -3,7 +3,6 @@
 use std::io::Write;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use wrs_core::unstable::time::http_date;
 use wrs_tests::real::{Http, Server, scenario, scenario_with_example_host};
 
 const ECHO: &str = r#"{"pattern":"echo"}"#;
@@ -150,7 +149,9 @@ fn every_response_has_a_date_header() {
             server.raw("not http\r\n\r\n"),
             server.ask(&channel.path(""), &[]),
         ];
-        let between: Vec<String> = (before..=second()).map(|second| http_date(Duration::from_secs(second))).collect();
+        let between: Vec<String> = (before..=second())
+            .map(|second| httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(second)))
+            .collect();
         for response in responses {
             let date = response.header("Date").unwrap_or_else(|| panic!("{response:?}"));
             assert!(between.iter().any(|second| second == date), "{date} is none of {between:?}");

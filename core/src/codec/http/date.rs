@@ -3,15 +3,16 @@
 //! This module reads no clock. The host supplies the time, and the header line is formatted once per update, so that a response
 //! only copies it. As the RFC requires, the header is omitted while the time is unknown.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::{BufMut, BytesMut};
 
 use super::ResponseFraming;
-use crate::base::time::http_date;
 
 /// The length of `Date: Sun, 06 Nov 1994 08:49:37 GMT` plus CRLF.
 const LINE_BYTES: usize = 37;
+/// The Unix time from which `httpdate` panics.
+const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 
 /// A preformatted `Date` header.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -23,7 +24,10 @@ impl Date {
 
     /// Formats a Unix time. The result is unknown if the year has more than four digits.
     pub fn at(since_epoch: Duration) -> Date {
-        Date(format!("Date: {}\r\n", http_date(since_epoch)).into_bytes().try_into().ok())
+        if since_epoch >= YEAR_10000 {
+            return Date::UNKNOWN;
+        }
+        Date(format!("Date: {}\r\n", httpdate::fmt_http_date(UNIX_EPOCH + since_epoch)).into_bytes().try_into().ok())
     }
 
     /// The header line, which is empty if the time is unknown.
