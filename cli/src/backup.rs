@@ -76,9 +76,6 @@ async fn request(node: &Node) -> Result<Opened, Failure> {
         let refusal = response.whole().await.map_err(|why| node.unreachable(&why))?;
         match refusal.status {
             503 if start.elapsed() < POST_RETRY_TIMEOUT => _ = smol::Timer::after(POST_RETRY_INTERVAL).await,
-            404 if refusal.is_of_node() => {
-                return Err(Failure::refused(format!("{node} does not offer backups; it may run an older version")));
-            }
             _ => return Err(refusal.refusal()),
         }
     }

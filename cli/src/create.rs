@@ -60,10 +60,6 @@ fn history(arguments: &Arguments) -> Result<Option<Value>, Failure> {
     Ok((arguments.has("--history") || !given.is_empty()).then_some(Value::Object(given)))
 }
 
-/// The settings that an older server ignores, and their flags.
-const CONFIRMED_SETTINGS: [(&str, &str); 3] =
-    [("closable", "--closable"), ("durable", "--durable"), ("presenceState", "--presence-state")];
-
 /// Reads `--queue`. The node checks the values.
 fn queue(arguments: &Arguments) -> Result<Option<Value>, Failure> {
     let Some(text) = arguments.text("--queue") else { return Ok(None) };
@@ -87,33 +83,6 @@ fn feed(arguments: &Arguments) -> Result<Option<Value>, Failure> {
         (Some(_), _) if !arguments.has("--name") => Err(Failure::usage("--feed requires --name")),
         (Some(channels), events) => Ok(Some(json!({"channels": channels, "events": events}))),
     }
-}
-
-/// Fails if the node has ignored a setting, and deletes the channel if this command has created it.
-async fn check_settings(
-    arguments: &Arguments,
-    node: &Node,
-    response: &Value,
-    channel: &Channel,
-) -> Result<(), Failure> {
-    let is_set = |field| {
-        response.get("data").and_then(|data| data.get(field)).is_some_and(|value| *value == true || value.is_object())
-    };
-    // A feed with shared sources is stored in the engine, and the response warns of that.
-    let is_applied = |field| is_set(field) || field == "durable" && is_set("shared");
-    let ignored = CONFIRMED_SETTINGS
-        .into_iter()
-        .chain([("feed", "--feed")])
-        .find(|(field, flag)| arguments.has(flag) && !is_applied(*field));
-    let Some((_, flag)) = ignored else { return Ok(()) };
-    let is_deleted = !channel.token.is_empty()
-        && node
-            .ask("DELETE", &format!("/channels/{}", channel.id), None)
-            .await
-            .is_ok_and(|response| response.json().is_ok());
-    let outcome =
-        if is_deleted { "no channel was created".to_owned() } else { format!("channel {} lacks it", channel.id) };
-    Err(Failure::refused(format!("the node does not support {flag} and must be upgraded; {outcome}")))
 }
 
 /// Reads the flags for the settings that `update` can change later.
@@ -150,7 +119,7 @@ fn all_settings(arguments: &mut Arguments) -> Result<Map<String, Value>, Failure
     wanted.insert("pattern".to_owned(), Value::from(pattern));
     wanted.extend(presence_flag(arguments).map(|_| ("presence".to_owned(), true.into())));
     wanted.extend(feed(arguments)?.map(|feed| ("feed".to_owned(), feed)));
-    for (field, flag) in CONFIRMED_SETTINGS {
+    for (field, flag) in [("closable", "--closable"), ("durable", "--durable"), ("presenceState", "--presence-state")] {
         wanted.extend(arguments.has(flag).then(|| (field.to_owned(), true.into())));
     }
     Ok(wanted)
@@ -169,7 +138,6 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
     };
     let response = node.ask(method, &path, Some(&Value::Object(wanted).to_string())).await?.success()?;
     let channel = Channel::created(&response)?;
-    check_settings(&arguments, &node, &response, &channel).await?;
     let line = match arguments.has("--json") {
         true => response.to_string(),
         false if channel.token.is_empty() => channel.id,

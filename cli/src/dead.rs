@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::http::field_text;
 use crate::stdio::{Input, Output};
-use crate::tasks::{RESPONSE_TIMEOUT, STEPS_TIMEOUT, check_group_support, group_filter, list, request};
+use crate::tasks::{RESPONSE_TIMEOUT, STEPS_TIMEOUT, group_filter, list, send};
 
 /// The grammar of `dead`.
 pub const GRAMMAR: Grammar = Grammar {
@@ -42,7 +42,6 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let group = group_filter(&arguments, cursor.as_deref())?;
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
-    check_group_support(&node, &channel, &group).await?;
     let as_json = arguments.has("--json");
     let Some(cursor) = cursor else {
         let columns = ["cursor", "reason", "attempts", "data"];
@@ -50,7 +49,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     };
     let timeout = if cursor == "all" { STEPS_TIMEOUT } else { RESPONSE_TIMEOUT };
     let path = format!("dead/{cursor}/{action}?{group}");
-    let response = request(&node, &channel, "POST", path.trim_end_matches(['?', '&']), timeout).await?;
+    let response = send(&node, &channel, "POST", path.trim_end_matches(['?', '&']), timeout).await?.success()?;
     let data = response.get("data").unwrap_or(&Value::Null);
     Output::new().last(if as_json { data.to_string() } else { field_text(data, "count") }.as_bytes()).await
 }

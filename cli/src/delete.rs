@@ -22,7 +22,7 @@ pub const GRAMMAR: Grammar = Grammar {
 pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let (node, id) = Channel::take_id(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
-    // During an upgrade, a relay of the previous release erases nothing without the parameter.
+    // A relay of 0.10 erases a shared channel only with this parameter.
     let response = node.ask("DELETE", &format!("/channels/{id}?everywhere=true"), None).await?.success()?;
     Output::new().last(field_text(&response, "message").as_bytes()).await
 }

@@ -138,7 +138,7 @@ impl Backoff {
 /// A work queue on a node.
 pub struct Queue<'a> {
     credentials: Credentials<'a>,
-    /// This worker's name, encoded for a query. Older nodes ignore it there without a warning.
+    /// This worker's name, encoded for a query.
     worker: String,
     /// The length of new leases, once it is known.
     period: Cell<Option<Duration>>,
@@ -316,21 +316,15 @@ impl<'a> Queue<'a> {
 
     /// Acks, nacks or releases a task.
     pub async fn settle(&self, task: &Task, outcome: Outcome) -> Result<(), Failure> {
-        if outcome == Outcome::Released {
-            // One try only: nodes before 0.4.0 have no releases, and get a nack instead.
-            let response = self.try_post(&format!("/{}/release", task.lease), "", RESPONSE_TIMEOUT).await;
-            if response.is_some_and(|response| response.json().is_ok()) {
-                return Ok(());
-            }
-        }
         let (action, body) = match &outcome {
             Outcome::Done => ("ack", String::new()),
             Outcome::Failed(error) => ("nack", serde_json::json!({ "error": error }).to_string()),
-            Outcome::Abandoned | Outcome::Released => ("nack?delay=0", String::new()),
+            Outcome::Abandoned => ("nack?delay=0", String::new()),
+            Outcome::Released => ("release", String::new()),
         };
         let response = self.post(&format!("/{}/{action}", task.lease), &body).await;
-        // The attempt has already failed, because its lease has expired or because this is a repeated nack.
-        let has_failed = outcome != Outcome::Done && response.status == 409 && response.is_of_node();
-        if has_failed { Ok(()) } else { response.success().map(drop) }
+        // The attempt has already ended, because its lease has expired or because the request was repeated.
+        let has_ended = outcome != Outcome::Done && response.status == 409 && response.is_of_node();
+        if has_ended { Ok(()) } else { response.success().map(drop) }
     }
 }

@@ -47,7 +47,7 @@ impl TaskOptions {
         self.delay.iter().map(|delay| format!("delay={delay}")).chain(group).chain(replace).collect()
     }
 
-    /// An older node can ignore these options. The receipt then does not repeat the group, and warns of the delay.
+    /// A channel that is not a work queue ignores these options. The receipt then does not repeat the group, and warns of the delay.
     fn check(&self, receipt: &Response) -> Result<(), Failure> {
         if self.is_empty() {
             return Ok(());
@@ -55,12 +55,12 @@ impl TaskOptions {
         let body: Value = serde_json::from_slice(&receipt.body).unwrap_or_default();
         let mut warnings =
             body.get("warnings").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
-        let ignored = match body.pointer("/data/group") {
-            _ if warnings.any(|warning| warning.contains("\"delay\" was ignored")) => "--delay",
-            _ if self.group.is_none() => return Ok(()),
-            None => "--group",
-            Some(_) if self.replaces && body.pointer("/data/replace").is_none() => "--replace",
-            Some(_) => return Ok(()),
+        let ignored = if warnings.any(|warning| warning.contains("\"delay\" was ignored")) {
+            "--delay"
+        } else if self.group.is_some() && body.pointer("/data/group").is_none() {
+            "--group"
+        } else {
+            return Ok(());
         };
         Err(Failure::refused(format!(
             "the node has ignored {ignored}, so the first messages were published without it"

@@ -71,7 +71,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
         return Err(Failure::usage("--replace requires --group, as in --group document-7 --replace"));
     }
     let key = idempotency_key(&arguments)?;
-    // An older node ignores these flags on other channels.
+    // Other channels would ignore these flags, and publish the messages at once.
     if !task.is_empty() && node.is_work_queue(&channel).await == Some(false) {
         let flag = if task.delay.is_some() { "--delay" } else { "--group" };
         return Err(Failure::refused(format!("{flag} requires a work queue, and {} is not one", channel.id)));

@@ -84,7 +84,6 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     };
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
-    check_group_support(&node, &channel, &group).await?;
     let as_json = arguments.has("--json");
     if action == "list" {
         let mut columns = vec!["cursor", "state", "attempts", "group", "error", "data"];
@@ -130,30 +129,8 @@ pub fn group_filter(arguments: &Arguments, cursor: Option<&str>) -> Result<Strin
     }
 }
 
-/// Version 0.4.0 ignores the filter, and would change the tasks of all groups. Later versions repeat it in a list.
-pub async fn check_group_support(node: &Node, channel: &Channel, filter: &str) -> Result<(), Failure> {
-    if filter.is_empty() {
-        return Ok(());
-    }
-    let page = request(node, channel, "GET", &format!("tasks?{filter}state=blocked&limit=1"), RESPONSE_TIMEOUT).await?;
-    match page.get("group") {
-        Some(_) => Ok(()),
-        None => Err(Failure::refused(format!("{node} runs an older version without --group; nothing was changed"))),
-    }
-}
-
 /// Sends a request to a path below the channel.
-pub async fn request(
-    node: &Node,
-    channel: &Channel,
-    method: &str,
-    rest: &str,
-    timeout: Duration,
-) -> Result<Value, Failure> {
-    send(node, channel, method, rest, timeout).await?.success()
-}
-
-async fn send(
+pub async fn send(
     node: &Node,
     channel: &Channel,
     method: &str,

@@ -1,12 +1,9 @@
 //! `wrs close`, and what the other commands do with a closed stream.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
-
 use serde_json::{Value, json};
 
 use super::hooks::receiver;
-use super::{Node, PATIENCE, Running, wrs};
+use super::{Node, PATIENCE};
 
 fn closable(node: &Node) -> [String; 2] {
     let line = node.run(&["create", "pub-sub", "--history", "--closable"]).done();
@@ -65,29 +62,4 @@ fn create_passes_the_queue_settings_on() {
     assert!(node.run(&["create", "work-queue", "--queue", "leash=1s"]).failed(2).contains("--queue"));
     assert!(node.run(&["create", "work-queue", "--queue", "lease=1m,attempts=-1"]).failed(1).contains("WRS_DATA_DIR"));
     assert!(node.run(&["create", "pub-sub", "--durable"]).failed(1).contains("WRS_DATA_DIR"));
-}
-
-#[test]
-fn create_deletes_a_channel_whose_settings_an_older_server_has_ignored() {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    let created = json!({"message": "", "token": "85E997E815B3C6DA", "data": {"id": "D679-05F5"}}).to_string();
-    let server = std::thread::spawn(move || {
-        ["201 Created", "200 OK"].map(|status| {
-            let (mut reader, mut head) = (BufReader::new(listener.accept().unwrap().0), String::new());
-            while !head.ends_with("\r\n\r\n") {
-                assert!(reader.read_line(&mut head).unwrap() > 0, "{head}");
-            }
-            let length = head.split_once("Content-Length: ").map_or("0", |(_, rest)| rest.lines().next().unwrap());
-            reader.read_exact(&mut vec![0; length.parse().unwrap()]).unwrap();
-            write!(reader.get_mut(), "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{created}", created.len())
-                .unwrap();
-            head.lines().next().unwrap().to_owned()
-        })
-    });
-    let mut command = wrs(&[]);
-    command.args(["create", "pub-sub", "--durable", "--url", &url]);
-    let error = Running::start(command).finish().failed(1);
-    assert!(error.contains("does not support --durable") && error.contains("no channel was created"), "{error}");
-    assert_eq!(crate::process::join(server), ["POST /channels HTTP/1.1", "DELETE /channels/D679-05F5 HTTP/1.1"]);
 }
