@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
-use wrs_core::config::Config;
+use wrs_core::config::{Config, NodeAddress};
 
 /// The first segment of a channel's path, in both spellings.
 pub const CHANNELS: [&str; 2] = ["channels", "channel"];
@@ -66,27 +66,12 @@ impl BaseUrl {
             _ => return Err("the scheme is not supported"),
         };
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        let (host, port) = match authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            Some((host, port)) if host.parse::<Ipv6Addr>().is_ok() => (host, port.strip_prefix(':')),
-            Some(_) => return Err("the IPv6 address is invalid"),
-            None => match authority.split_once(':') {
-                Some((host, port)) => (host, Some(port)),
-                None => (authority, None),
-            },
-        };
-        let of_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte);
-        if host.is_empty() || !host.bytes().all(of_name) {
-            return Err("the host is missing or invalid");
-        }
-        let port = match port {
-            Some(port) => port.parse().ok().filter(|port| *port != 0).ok_or("the port is invalid")?,
-            None if tls => 443,
-            None => 80,
-        };
+        let NodeAddress { host, port } = NodeAddress::parse(authority).ok_or("the host or port is invalid")?;
+        let port = port.unwrap_or(if tls { 443 } else { 80 });
         if !path.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("the path contains an invalid character");
         }
-        Ok((BaseUrl { tls, host: host.to_owned(), port, base: String::new() }, path))
+        Ok((BaseUrl { tls, host, port, base: String::new() }, path))
     }
 
     /// Whether both URLs refer to the same node. `localhost` and all loopback addresses count as one host.
@@ -124,6 +109,7 @@ mod tests {
             ("HTTPS://relay.example.org/", "https://relay.example.org:443"),
             ("https://[::1]:8443", "https://[::1]:8443"),
             ("http://10.0.0.1:8080", "http://10.0.0.1:8080"),
+            ("http://123456789012:8080", "http://123456789012:8080"),
             ("wss://relay.example.org", "https://relay.example.org:443"),
             ("https://example.org/relay/", "https://example.org:443/relay"),
         ] {
@@ -138,6 +124,7 @@ mod tests {
             "ftp://h",
             "http://",
             "http://:80",
+            "http:///relay",
             "http://h:0",
             "http://h:99999",
             "http://h:",

@@ -7,11 +7,14 @@ use std::time::Instant;
 
 use serde_json::Value;
 use smol::io::{AsyncReadExt, AsyncWriteExt};
+use ureq_proto::BodyMode;
+use ureq_proto::client::state::{RecvBody, RecvResponse};
+use ureq_proto::client::{self, RecvResponseResult, SendRequestResult};
+use ureq_proto::http::{Request, header};
 
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::framing::{Body, take_full_head};
-use crate::limits::{BODY_BYTES_MAX, REQUEST_TIMEOUT, STREAM_LINE_BYTES_MAX};
+use crate::limits::{BODY_BYTES_MAX, HEAD_BYTES_MAX, REQUEST_TIMEOUT, STREAM_LINE_BYTES_MAX};
 use crate::node::{Node, within};
 use crate::response::Response;
 use crate::stderr::printable;
@@ -55,8 +58,8 @@ pub struct Opened {
     /// The response without its body.
     head: Response,
     stream: Stream,
-    /// The state of the body's decoder.
-    body: Body,
+    /// The body's decoder, or `None` if the response has no body.
+    body: Option<client::Call<RecvBody>>,
     /// Received bytes that have not been decoded yet.
     received: Vec<u8>,
     /// Decoded body bytes.
@@ -129,17 +132,31 @@ impl Node {
         let (received, content) = (Vec::new(), Vec::new());
         let is_anonymous = auth.is_none() && call.channel.is_none_or(|channel| channel.token.is_empty());
         let head = Response { url: format!("{self}{}", call.path), is_anonymous, ..Response::default() };
-        let mut opened = Opened { head, stream, body: Body::UntilEnd, received, content, taken: 0, ended: false };
-        loop {
-            if !opened.read().await.map_err(unreachable)? {
-                return Err(self.unreachable(&"the connection closed before a response arrived"));
+        let mut opened = Opened { head, stream, body: None, received, content, taken: 0, ended: false };
+        let mut decoder = call_awaiting_response().ok_or_else(|| Failure::refused("cannot start the HTTP client"))?;
+        let head = loop {
+            // An informational response is consumed without a result.
+            let (used, head) =
+                decoder.try_response(&opened.received, false).map_err(|error| self.invalid_http(&error.to_string()))?;
+            opened.received.drain(..used);
+            match head {
+                Some(head) => break head,
+                None if used > 0 => {}
+                None if opened.received.len() > HEAD_BYTES_MAX => {
+                    return Err(self.invalid_http("the headers are too long"));
+                }
+                None if opened.read().await.map_err(unreachable)? => {}
+                None => return Err(self.unreachable(&"the connection closed before a response arrived")),
             }
-            if let Some(head) = take_full_head(&mut opened.received).map_err(|why| self.invalid_http(why))? {
-                let (status, location, body) = (head.status, head.location, head.body);
-                let content_type = head.content_type.unwrap_or_default();
-                return Ok(Opened { head: Response { status, content_type, location, ..opened.head }, body, ..opened });
-            }
+        };
+        let text = |name| head.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+        opened.head.status = head.status().as_u16();
+        opened.head.content_type = text(header::CONTENT_TYPE).unwrap_or_default();
+        opened.head.location = text(header::LOCATION);
+        if let Some(RecvResponseResult::RecvBody(body)) = decoder.proceed() {
+            opened.body = Some(body);
         }
+        Ok(opened)
     }
 
     fn invalid_http(&self, why: &str) -> Failure {
@@ -171,6 +188,17 @@ impl Node {
     }
 }
 
+/// Returns a decoder for the response to a request that the caller has encoded itself. `ureq-proto` decodes a response only after it has
+/// written a request. A placeholder will do, because only the responses to `HEAD` and `CONNECT` are framed differently.
+pub fn call_awaiting_response() -> Option<client::Call<RecvResponse>> {
+    let mut call = client::Call::new(Request::get("http://localhost/").body(()).ok()?).ok()?.proceed();
+    call.write(&mut [0; 128]).ok()?;
+    match call.proceed().ok()?? {
+        SendRequestResult::RecvResponse(call) => Some(call),
+        SendRequestResult::Await100(_) | SendRequestResult::SendBody(_) => None,
+    }
+}
+
 impl Opened {
     /// The response without its body.
     pub(crate) fn head(&self) -> &Response {
@@ -189,17 +217,25 @@ impl Opened {
     /// Discards the consumed content and decodes more of the body. Returns false at the end of the body.
     async fn more(&mut self) -> Result<bool, String> {
         self.content.drain(..std::mem::take(&mut self.taken));
-        let before = self.content.len();
-        loop {
-            self.body.take(&mut self.received, &mut self.content)?;
-            match self.body {
-                _ if self.content.len() > before => return Ok(true),
-                Body::ENDED => return Ok(false),
-                Body::UntilEnd if self.ended => return Ok(false),
-                _ if self.ended => return Err("the connection closed in the middle of the response".to_owned()),
-                _ => self.read().await.map_err(|error| error.to_string())?,
+        while let Some(body) = &mut self.body {
+            let mut decoded = vec![0; self.received.len()];
+            let (used, written) = body.read(&self.received, &mut decoded).map_err(|error| error.to_string())?;
+            self.received.drain(..used);
+            self.content.extend_from_slice(decoded.get(..written).unwrap_or_default());
+            let is_complete = match body.body_mode() {
+                BodyMode::CloseDelimited => self.ended,
+                _ => body.can_proceed() || body.is_ended_chunked(),
             };
+            if written > 0 || is_complete {
+                return Ok(written > 0);
+            } else if self.ended {
+                return Err("the connection closed in the middle of the response".to_owned());
+            } else if self.received.len() > HEAD_BYTES_MAX {
+                return Err("a chunk header is too long".to_owned());
+            }
+            self.read().await.map_err(|error| error.to_string())?;
         }
+        Ok(false)
     }
 
     /// Reads the rest of the response.
@@ -248,6 +284,72 @@ impl Opened {
                 let line = std::mem::take(&mut self.content);
                 return Ok((!line.is_empty()).then_some(line));
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
+    use wrs_core::config::Config;
+
+    use super::*;
+    use crate::arguments::Read;
+    use crate::grammar::Grammar;
+
+    /// Sends a request to a server that writes `text` in pieces of the given size, and then closes the connection.
+    fn receive(text: &str, piece: usize) -> Result<(u16, String), Failure> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("--url=http://{}", listener.local_addr().unwrap());
+        let Ok(Read::Arguments(arguments)) = Grammar::PLAIN.read(&[url]) else { panic!() };
+        let node = Node::of(&arguments, &Config::default()).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let (mut tcp, _) = listener.accept().unwrap();
+                tcp.set_nodelay(true).unwrap();
+                BufReader::new(&tcp).lines().find(|line| line.as_ref().unwrap().is_empty());
+                // The client may have refused the response already.
+                let _ = text.as_bytes().chunks(piece).try_for_each(|piece| tcp.write_all(piece));
+            });
+            let response = smol::block_on(node.ask("GET", "/", None))?;
+            Ok((response.status, String::from_utf8(response.body).unwrap()))
+        })
+    }
+
+    #[test]
+    fn a_response_is_complete_only_with_its_last_byte() {
+        for text in [
+            "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello",
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n3\r\nhel\r\n2;x=y\r\nlo\r\n0\r\n",
+            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello",
+        ] {
+            for piece in [1, 7, text.len()] {
+                assert_eq!(receive(text, piece), Ok((200, "hello".to_owned())), "{piece}: {text}");
+            }
+            for end in 1..text.len() {
+                assert!(receive(&text[..end], end).is_err(), "{end} of {text}");
+            }
+        }
+        assert_eq!(receive("HTTP/1.0 503 No\r\n\r\nwait", 3), Ok((503, "wait".to_owned())));
+        assert_eq!(receive("HTTP/1.1 204 Nothing\r\n\r\n", 99), Ok((204, String::new())));
+    }
+
+    #[test]
+    fn oversized_and_malformed_responses_are_refused() {
+        let (chunked, long) = ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n", "y".repeat(2 * HEAD_BYTES_MAX));
+        for (text, why) in [
+            ("SSH-2.0-x\r\n\r\n", "invalid HTTP"),
+            ("HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n", "content-length"),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 99999999999999999999999\r\n\r\n", "content-length"),
+            (&format!("{chunked}x\r\n"), "chunk"),
+            (&format!("{chunked}2\r\nabc\r\n"), "chunk"),
+            (&format!("HTTP/1.1 200 OK\r\nX: {long}"), "too long"),
+            (&format!("{chunked}1;{long}"), "too long"),
+        ] {
+            let failure = format!("{:?}", receive(text, text.len()).unwrap_err());
+            assert!(failure.contains(why), "{text:.80}: {failure}");
         }
     }
 }

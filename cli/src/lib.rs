@@ -54,7 +54,6 @@ mod echo;
 mod failure;
 mod file;
 mod follow;
-mod framing;
 mod grammar;
 mod happy_eyeballs;
 mod help;
@@ -112,9 +111,10 @@ use crate::stdio::Output;
 
 #[doc(hidden)]
 pub use crate::advice::usage_message;
-pub use crate::framing::{Body, take_head};
 #[doc(hidden)]
 pub use crate::happy_eyeballs::first_connected;
+#[doc(hidden)]
+pub use crate::http::call_awaiting_response;
 pub use crate::program::{command_line, name_program, program};
 #[doc(hidden)]
 pub use crate::restore::{RestoreRequest, run_restore};

@@ -28,10 +28,8 @@ pub const CHANNELS_PER_PAGE: usize = 1000;
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// The maximum size of the JSON that describes a channel on standard input.
 pub const CHANNEL_JSON_BYTES_MAX: usize = 64 << 10;
-/// The maximum size of an HTTP response head.
+/// The maximum size of an HTTP response head, or of the framing between two chunks.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of headers in an HTTP response.
-pub const HEAD_FIELDS_MAX: usize = 64;
 /// The maximum size of a buffered HTTP response body, after chunked decoding.
 pub const BODY_BYTES_MAX: usize = 16 << 20;
 /// The maximum length of a line in a streamed response. It fits the largest message with every character escaped.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use async_tungstenite::tungstenite::Message;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use smol::Timer;
 
@@ -31,9 +32,7 @@ pub struct TaskOptions {
 
 /// The query parameter for a group of tasks.
 pub(crate) fn group_parameter(group: &str) -> String {
-    let escape =
-        |byte: u8| if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    format!("group={}", group.bytes().map(escape).collect::<String>())
+    format!("group={}", utf8_percent_encode(group, NON_ALPHANUMERIC))
 }
 
 impl TaskOptions {

@@ -1,9 +1,10 @@
 //! Decodes an HTTP response with `ureq-proto`. This module does no I/O.
 
 use ureq_proto::client::state::{RecvBody, RecvResponse};
-use ureq_proto::client::{Call, MAX_RESPONSE_HEADERS, RecvBodyResult, RecvResponseResult, SendRequestResult};
-use ureq_proto::http::{Request, header};
+use ureq_proto::client::{Call, MAX_RESPONSE_HEADERS, RecvBodyResult, RecvResponseResult};
+use ureq_proto::http::header;
 use ureq_proto::{BodyMode, Error};
+use wrs_client::call_awaiting_response;
 use wrs_core::host::UrlResponse;
 use wrs_core::unstable::webhook::RESPONSE_BYTES_MAX;
 
@@ -167,17 +168,6 @@ fn unfold(mut input: &mut [u8]) {
             _ => {}
         }
         input = rest;
-    }
-}
-
-/// The core encodes the requests, but the library decodes a response only after it has written a request itself. A placeholder will do,
-/// because the responses to `GET` and `POST` are framed alike.
-fn call_awaiting_response() -> Option<Call<RecvResponse>> {
-    let mut call = Call::new(Request::get("http://localhost/").body(()).ok()?).ok()?.proceed();
-    call.write(&mut [0; 128]).ok()?;
-    match call.proceed().ok()?? {
-        SendRequestResult::RecvResponse(call) => Some(call),
-        SendRequestResult::Await100(_) | SendRequestResult::SendBody(_) => None,
     }
 }
 
