@@ -24,7 +24,7 @@ const SHOWN_CHARS_MAX: usize = 40;
 
 /// The result of parsing a command line.
 #[derive(Debug)]
-pub enum Read {
+pub(crate) enum Read {
     /// Print this help text and exit.
     Help(String),
     /// Run the command with these arguments.
@@ -33,7 +33,7 @@ pub enum Read {
 
 /// The positional arguments and flags of a command.
 #[derive(Clone, Debug)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     positionals: std::vec::IntoIter<String>,
     /// The number of trailing positional arguments that came after `--`. Among these, `-` is an ordinary value.
     literal: usize,
@@ -47,7 +47,7 @@ impl Grammar {
     ///
     /// # Errors
     /// [`Failure::Usage`] if the arguments do not match the grammar.
-    pub fn read(&self, arguments: &[String]) -> Result<Read, Failure> {
+    pub(crate) fn read(&self, arguments: &[String]) -> Result<Read, Failure> {
         let mut positionals = Vec::new();
         let mut flags = BTreeMap::new();
         let mut literal = 0;
@@ -120,55 +120,55 @@ fn is_flag(argument: &str) -> bool {
 
 impl Arguments {
     /// Records that the command was given a configuration file.
-    pub fn note_config_file(&mut self) {
+    pub(crate) fn note_config_file(&mut self) {
         self.has_config_file = true;
     }
 
     /// Whether [`Arguments::note_config_file`] was called.
-    pub fn has_config_file(&self) -> bool {
+    pub(crate) fn has_config_file(&self) -> bool {
         self.has_config_file
     }
 
     /// Takes the next positional argument.
-    pub fn next(&mut self) -> Option<String> {
+    pub(crate) fn next(&mut self) -> Option<String> {
         self.positionals.next()
     }
 
     /// Takes the last argument that is not a flag.
-    pub fn take_last(&mut self) -> Option<String> {
+    pub(crate) fn take_last(&mut self) -> Option<String> {
         self.literal = self.literal.saturating_sub(1);
         self.positionals.next_back()
     }
 
     /// Takes the arguments after `--`.
-    pub fn take_literal(&mut self) -> Vec<String> {
+    pub(crate) fn take_literal(&mut self) -> Vec<String> {
         let mut literal: Vec<_> = self.positionals.by_ref().rev().take(std::mem::take(&mut self.literal)).collect();
         literal.reverse();
         literal
     }
 
     /// The argument that [`Arguments::next`] would take.
-    pub fn peek(&self) -> Option<&str> {
+    pub(crate) fn peek(&self) -> Option<&str> {
         self.positionals.as_slice().first().map(String::as_str)
     }
 
     /// The remaining arguments that are not flags.
-    pub fn rest(&self) -> &[String] {
+    pub(crate) fn rest(&self) -> &[String] {
         self.positionals.as_slice()
     }
 
     /// Whether `--` comes directly before the next argument.
-    pub fn is_at_dashes(&self) -> bool {
+    pub(crate) fn is_at_dashes(&self) -> bool {
         self.remaining() == self.literal
     }
 
     /// Whether the next argument means standard input, which is a `-` that does not come after `--`.
-    pub fn next_is_input(&self) -> bool {
+    pub(crate) fn next_is_input(&self) -> bool {
         self.remaining() > self.literal && self.positionals.as_slice().first().is_some_and(|next| next == "-")
     }
 
     /// The number of remaining positional arguments.
-    pub fn remaining(&self) -> usize {
+    pub(crate) fn remaining(&self) -> usize {
         self.positionals.len()
     }
 
@@ -176,17 +176,17 @@ impl Arguments {
     ///
     /// # Errors
     /// [`Failure::Usage`] if any remain.
-    pub fn done(&self) -> Result<(), Failure> {
+    pub(crate) fn done(&self) -> Result<(), Failure> {
         if self.remaining() == 0 { Ok(()) } else { Err(Failure::usage("too many arguments; see --help")) }
     }
 
     /// Whether a flag was given.
-    pub fn has(&self, flag: &str) -> bool {
+    pub(crate) fn has(&self, flag: &str) -> bool {
         self.flags.contains_key(flag)
     }
 
     /// A flag's last value, verbatim. Use this for payloads, in which whitespace and quotes are significant.
-    pub fn data(&self, flag: &str) -> Option<&str> {
+    pub(crate) fn data(&self, flag: &str) -> Option<&str> {
         self.all(flag).last().map(String::as_str)
     }
 
@@ -196,13 +196,13 @@ impl Arguments {
     }
 
     /// A flag's last value without surrounding whitespace and quotes. An empty value is treated as absent.
-    pub fn text(&self, flag: &str) -> Option<&str> {
+    pub(crate) fn text(&self, flag: &str) -> Option<&str> {
         self.data(flag).map(text::value).filter(|value| !value.is_empty())
     }
 
     /// Builds the error for an invalid value, where `right` describes what is expected. It shows the value, so the flag must not
     /// be secret.
-    pub fn wrong(&self, flag: &str, right: &str) -> Failure {
+    pub(crate) fn wrong(&self, flag: &str, right: &str) -> Failure {
         let shown: String = self.text(flag).unwrap_or_default().chars().take(SHOWN_CHARS_MAX).collect();
         Failure::usage(format!("invalid value {shown:?} for {flag}: expected {right}"))
     }
@@ -211,7 +211,7 @@ impl Arguments {
     ///
     /// # Errors
     /// [`Failure::Usage`] if the value is malformed or out of range.
-    pub fn number<N: FromStr + PartialOrd + std::fmt::Display>(
+    pub(crate) fn number<N: FromStr + PartialOrd + std::fmt::Display>(
         &self,
         flag: &str,
         allowed: RangeInclusive<N>,
@@ -229,7 +229,7 @@ impl Arguments {
     ///
     /// # Errors
     /// [`Failure::Usage`] if the value is malformed or out of range.
-    pub fn duration(&self, flag: &str, allowed: RangeInclusive<u64>) -> Result<Option<Duration>, Failure> {
+    pub(crate) fn duration(&self, flag: &str, allowed: RangeInclusive<u64>) -> Result<Option<Duration>, Failure> {
         self.parse_duration(flag, duration::millis, allowed)
     }
 
@@ -246,7 +246,7 @@ impl Arguments {
     ///
     /// # Errors
     /// [`Failure::Usage`] if the value is malformed or out of range.
-    pub fn millis(&self, flag: &str, allowed: RangeInclusive<u64>) -> Result<Option<Duration>, Failure> {
+    pub(crate) fn millis(&self, flag: &str, allowed: RangeInclusive<u64>) -> Result<Option<Duration>, Failure> {
         self.parse_duration(flag, duration::wait_millis, allowed)
     }
 
@@ -268,7 +268,7 @@ impl Arguments {
     ///
     /// # Errors
     /// [`Failure::Usage`] if the value is malformed or out of range.
-    pub fn size(&self, flag: &str, allowed: RangeInclusive<usize>) -> Result<Option<usize>, Failure> {
+    pub(crate) fn size(&self, flag: &str, allowed: RangeInclusive<usize>) -> Result<Option<usize>, Failure> {
         let Some(text) = self.text(flag) else { return Ok(None) };
         match text::size(text).and_then(|size| usize::try_from(size).ok()) {
             Some(size) if allowed.contains(&size) => Ok(Some(size)),

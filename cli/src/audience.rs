@@ -12,12 +12,12 @@ use crate::node::Node;
 ///
 /// Messages reach only connected clients, and in a script `wrs sub … &` takes a moment to connect. There is no wait for a channel
 /// that stores its messages or echoes them.
-pub async fn wait_for_receiver(node: &Node, channel: &Channel, own: u64) -> bool {
+pub(crate) async fn wait_for_receiver(node: &Node, channel: &Channel, own: u64) -> bool {
     let came = async {
         loop {
             // If the channel cannot be inspected, assume that it has a receiver.
-            let Some(shown) = node.shown(channel).await else { return true };
-            if has_receiver(&shown, own) {
+            let Some(description) = node.describe_channel(channel).await else { return true };
+            if has_receiver(&description, own) {
                 return true;
             }
             Timer::after(AUDIENCE_POLL_INTERVAL).await;
@@ -31,11 +31,11 @@ pub async fn wait_for_receiver(node: &Node, channel: &Channel, own: u64) -> bool
 }
 
 /// Whether a message on this channel would be received, now or later. `own` is the number of the sender's connections.
-fn has_receiver(shown: &Value, own: u64) -> bool {
-    let comes_back = pattern_in(shown).is_some_and(|pattern| pattern.rules().messages.to() == To::Sender);
-    let is_kept =
-        ["/data/history", "/data/queue"].iter().any(|field| shown.pointer(field).is_some_and(Value::is_object));
-    comes_back || is_kept || shown.pointer("/data/clients").and_then(Value::as_u64) != Some(own)
+fn has_receiver(description: &Value, own: u64) -> bool {
+    let comes_back = pattern_in(description).is_some_and(|pattern| pattern.rules().messages.to() == To::Sender);
+    let is_stored =
+        ["/data/history", "/data/queue"].iter().any(|field| description.pointer(field).is_some_and(Value::is_object));
+    comes_back || is_stored || description.pointer("/data/clients").and_then(Value::as_u64) != Some(own)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::stderr::{note, printable};
 use crate::stdio::Output;
 
 /// The file name that stands for standard input or output.
-pub const STANDARD_STREAM: &str = "-";
+pub(crate) const STANDARD_STREAM: &str = "-";
 const READ_BYTES: usize = 1 << 20;
 /// A download is synced in parts of this size, because a long sync would delay the writes of a node on the same disk.
 const UNSYNCED_BYTES_MAX: usize = 8 << 20;
@@ -27,7 +27,7 @@ const UNSYNCED_BYTES_MAX: usize = 8 << 20;
 const LINKS_MAX: usize = 40;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "backup [--check] FILE",
     about: "Saves the channels, tokens, webhooks, revocations and durable data of a running node's cluster, with \
             everything that was confirmed before it began. It needs the API token. FILE contains secrets, and \
@@ -38,7 +38,7 @@ pub const GRAMMAR: Grammar = Grammar {
     ..Grammar::PLAIN
 };
 
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let name = arguments.next().unwrap_or_default();
     if arguments.has("--check") {
         let (_, description) = smol::unblock(move || read(&name, |_| Ok(()))).await.map_err(Failure::refused)?;
@@ -97,7 +97,10 @@ async fn download(node: &Node, mut write: impl FnMut(&[u8]) -> Result<(), Failur
 }
 
 /// Reads and verifies the backup with this file name. Returns its catalogue and a description.
-pub fn read(name: &str, mut on_rows: impl FnMut(&[u8]) -> Result<(), String>) -> Result<(Contents, String), String> {
+pub(crate) fn read(
+    name: &str,
+    mut on_rows: impl FnMut(&[u8]) -> Result<(), String>,
+) -> Result<(Contents, String), String> {
     let mut read = || {
         let mut source: Box<dyn Read> = match name {
             STANDARD_STREAM => Box::new(io::stdin()),

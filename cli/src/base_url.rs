@@ -6,19 +6,19 @@ use std::net::{IpAddr, Ipv6Addr};
 use wrs_core::config::{Config, NodeAddress};
 
 /// The first segment of a channel's path, in both spellings.
-pub const CHANNELS: [&str; 2] = ["channels", "channel"];
+pub(crate) const CHANNELS: [&str; 2] = ["channels", "channel"];
 
 /// A node's base URL: scheme, host, port and path prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BaseUrl {
+pub(crate) struct BaseUrl {
     /// Whether the node uses TLS.
-    pub tls: bool,
+    pub(crate) tls: bool,
     /// A host name or an IP address. An IPv6 address has no brackets.
-    pub host: String,
+    pub(crate) host: String,
     /// The port of its API.
-    pub port: u16,
+    pub(crate) port: u16,
     /// The path prefix under which a proxy serves the node, such as `/relay`, or an empty string.
-    pub base: String,
+    pub(crate) base: String,
 }
 
 impl fmt::Display for BaseUrl {
@@ -29,7 +29,7 @@ impl fmt::Display for BaseUrl {
 
 impl BaseUrl {
     /// The URL at which a node with this configuration is reachable from its own machine.
-    pub fn of(config: &Config) -> BaseUrl {
+    pub(crate) fn of(config: &Config) -> BaseUrl {
         let host = match config.bind {
             // Use IPv4 loopback even for `::`, because containers often lack IPv6.
             address if address.is_unspecified() => "127.0.0.1".to_owned(),
@@ -42,7 +42,7 @@ impl BaseUrl {
     ///
     /// # Errors
     /// A description of what is malformed.
-    pub fn parse(url: &str) -> Result<BaseUrl, &'static str> {
+    pub(crate) fn parse(url: &str) -> Result<BaseUrl, &'static str> {
         if url.contains(['?', '#']) {
             return Err("it has a query or a fragment");
         }
@@ -58,7 +58,7 @@ impl BaseUrl {
     ///
     /// # Errors
     /// A description of what is malformed.
-    pub fn split(url: &str) -> Result<(BaseUrl, &str), &'static str> {
+    pub(crate) fn split(url: &str) -> Result<(BaseUrl, &str), &'static str> {
         let (scheme, rest) = url.split_once("://").ok_or("the scheme is missing")?;
         let tls = match scheme.to_ascii_lowercase().as_str() {
             "http" | "ws" => false,
@@ -75,7 +75,7 @@ impl BaseUrl {
     }
 
     /// Whether both URLs refer to the same node. `localhost` and all loopback addresses count as one host.
-    pub fn is_same_node(&self, other: &BaseUrl) -> bool {
+    pub(crate) fn is_same_node(&self, other: &BaseUrl) -> bool {
         let is_here = |base_url: &BaseUrl| {
             base_url.host.eq_ignore_ascii_case("localhost")
                 || base_url.host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
@@ -85,12 +85,12 @@ impl BaseUrl {
     }
 
     /// Replaces the path prefix.
-    pub fn below(self, path: &str) -> BaseUrl {
+    pub(crate) fn below(self, path: &str) -> BaseUrl {
         BaseUrl { base: path.trim_end_matches('/').to_owned(), ..self }
     }
 
     /// The host and port, formatted for a URL or a `Host` header.
-    pub fn authority(&self) -> String {
+    pub(crate) fn authority(&self) -> String {
         match self.host.parse::<Ipv6Addr>() {
             Ok(address) => format!("[{address}]:{}", self.port),
             Err(_) => format!("{}:{}", self.host, self.port),

@@ -26,18 +26,18 @@ const NOT_FOR_WILDCARDS: &str = "CHANNEL is a wildcard, which only the command s
 
 /// A channel and the token that grants access to it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Channel {
+pub(crate) struct Channel {
     /// The channel's id or name.
-    pub id: String,
+    pub(crate) id: String,
     /// The token, which is a valid HTTP header value. It may be empty for a named channel.
-    pub token: String,
+    pub(crate) token: String,
     /// Connection options from the channel's URL, such as `echo=false`.
-    pub options: Vec<String>,
+    pub(crate) options: Vec<String>,
 }
 
 /// The arguments of a command after its channel. The token after a name is optional, so it can be confused with them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Follows {
+pub(crate) enum Follows {
     Nothing,
     /// Exactly one argument.
     Operand,
@@ -53,7 +53,7 @@ impl fmt::Debug for Channel {
 
 impl Channel {
     /// Takes a channel from the next arguments, and returns it with its node.
-    pub async fn take(
+    pub(crate) async fn take(
         arguments: &mut Arguments,
         input: &mut Input,
         config: &Config,
@@ -62,7 +62,7 @@ impl Channel {
     }
 
     /// Like [`Channel::take`], for a command with further arguments.
-    pub async fn take_before(
+    pub(crate) async fn take_before(
         follows: Follows,
         arguments: &mut Arguments,
         input: &mut Input,
@@ -73,7 +73,7 @@ impl Channel {
     }
 
     /// Like [`Channel::take_before`], and also accepts a pattern such as `device:*`.
-    pub async fn take_or_wildcard(
+    pub(crate) async fn take_or_wildcard(
         follows: Follows,
         arguments: &mut Arguments,
         input: &mut Input,
@@ -93,7 +93,7 @@ impl Channel {
     }
 
     /// Takes a channel for a command that needs only its id. A token after the id is ignored, so the output of `create` is accepted.
-    pub async fn take_id(
+    pub(crate) async fn take_id(
         arguments: &mut Arguments,
         input: &mut Input,
         config: &Config,
@@ -109,7 +109,7 @@ impl Channel {
     }
 
     /// Whether this is a wildcard that matches many channels.
-    pub fn is_wildcard(&self) -> bool {
+    pub(crate) fn is_wildcard(&self) -> bool {
         is_wildcard(&self.id)
     }
 
@@ -133,7 +133,7 @@ impl Channel {
     }
 
     /// Extracts the channel from the response to a request that created it.
-    pub fn created(response: &Value) -> Result<Channel, Failure> {
+    pub(crate) fn created(response: &Value) -> Result<Channel, Failure> {
         let id = response.pointer("/data/name").or_else(|| response.pointer("/data/id"));
         let id = id.and_then(Value::as_str).unwrap_or_default();
         let channel = Channel::new(id, response.get("token").and_then(Value::as_str));
@@ -145,7 +145,7 @@ impl Channel {
 struct Given {
     parsed: ChannelArgument,
     from_input: bool,
-    /// Whether only its form suggests that the argument after a name is the token.
+    /// Whether only its format suggests that the argument after a name is the token.
     is_token_guessed: bool,
 }
 
@@ -218,7 +218,7 @@ fn token_in(argument: String) -> Result<String, Failure> {
 }
 
 /// Whether a text has the characters of a channel name. The node checks the rest.
-pub fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     text.contains(':') && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":_-.@|=+~".contains(&byte))
 }
 
@@ -248,16 +248,16 @@ fn check_id(id: &str) -> Result<(), Failure> {
     }
 }
 
-/// Whether a text has the form of a JWT, or of a channel token with `digits` digits. A decimal number has neither.
+/// Whether a text has the format of a JWT, or of a channel token with `digits` digits. A decimal number has neither.
 fn has_token_format(token: &str, digits: usize) -> bool {
     let is_hex = token.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
     token.starts_with("eyJ") && token.split('.').count() == 3
         || is_hex && token.len() == digits && token.contains(char::is_alphabetic)
 }
 
-/// The pattern in the response to `GET /channels/{id}`, if this version knows it.
-pub(crate) fn pattern_in(shown: &Value) -> Option<Pattern> {
-    shown.pointer("/data/pattern").and_then(Value::as_str).and_then(Pattern::parse)
+/// The pattern in the response to `GET /channels/{id}`. A newer node may have unknown ones.
+pub(crate) fn pattern_in(description: &Value) -> Option<Pattern> {
+    description.pointer("/data/pattern").and_then(Value::as_str).and_then(Pattern::parse)
 }
 
 impl Node {
@@ -299,33 +299,36 @@ impl Node {
     }
 
     /// Returns the channel's pattern, or `None` if the channel cannot be inspected or its pattern is unknown to this version.
-    pub async fn pattern_of(&self, channel: &Channel) -> Option<Pattern> {
-        pattern_in(&self.shown(channel).await?)
+    pub(crate) async fn pattern_of(&self, channel: &Channel) -> Option<Pattern> {
+        pattern_in(&self.describe_channel(channel).await?)
     }
 
     /// Whether a channel has a history or is a work queue. Returns false if it cannot be inspected.
-    pub async fn stores_messages(&self, channel: &Channel) -> bool {
-        let has = |shown: &Value, field| shown.pointer(field).is_some_and(Value::is_object);
-        self.shown(channel).await.is_some_and(|shown| has(&shown, "/data/history") || has(&shown, "/data/queue"))
+    pub(crate) async fn stores_messages(&self, channel: &Channel) -> bool {
+        let has = |description: &Value, field| description.pointer(field).is_some_and(Value::is_object);
+        self.describe_channel(channel)
+            .await
+            .is_some_and(|description| has(&description, "/data/history") || has(&description, "/data/queue"))
     }
 
     /// Whether a channel is a work queue, or `None` if it cannot be inspected.
-    pub async fn is_work_queue(&self, channel: &Channel) -> Option<bool> {
-        let shown = within(LOOKUP_TIMEOUT, "the request", async { Ok(self.shown(channel).await) }).await;
-        Some(shown.ok()??.pointer("/data/queue").is_some())
+    pub(crate) async fn is_work_queue(&self, channel: &Channel) -> Option<bool> {
+        let description =
+            within(LOOKUP_TIMEOUT, "the request", async { Ok(self.describe_channel(channel).await) }).await;
+        Some(description.ok()??.pointer("/data/queue").is_some())
     }
 
     /// Runs `work` on a temporary channel, and deletes the channel whether or not `work` succeeds.
-    pub async fn with_channel<T, F>(&self, pattern: &str, work: impl FnOnce(Channel) -> F) -> Result<T, Failure>
+    pub(crate) async fn with_channel<T, F>(&self, pattern: &str, work: impl FnOnce(Channel) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Failure>>,
     {
         let wanted = json!({"pattern": pattern, "timeout": TEMPORARY_TIMEOUT_MS}).to_string();
-        let channel = Channel::created(&self.ask("POST", "/channels", Some(&wanted)).await?.success()?)?;
+        let channel = Channel::created(&self.request("POST", "/channels", Some(&wanted)).await?.success()?)?;
         let path = format!("/channels/{}", channel.id);
         let id = channel.id.clone();
         let result = work(channel).await;
-        let deleted = self.ask("DELETE", &path, None).await.and_then(|response| response.success());
+        let deleted = self.request("DELETE", &path, None).await.and_then(|response| response.success());
         if deleted.is_err() {
             remark(&format!(
                 "could not delete channel {id}; it expires {TEMPORARY_TIMEOUT_MS} ms after its last message"

@@ -10,17 +10,17 @@ use crate::base_url::{BaseUrl, CHANNELS};
 
 /// The parts of a channel argument, not yet validated.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct ChannelArgument {
+pub(crate) struct ChannelArgument {
     /// The channel's id or name.
-    pub id: String,
+    pub(crate) id: String,
     /// The channel's token.
-    pub token: Option<String>,
+    pub(crate) token: Option<String>,
     /// The base URL of the channel's node.
-    pub base_url: Option<BaseUrl>,
+    pub(crate) base_url: Option<BaseUrl>,
     /// The API token for this node.
-    pub auth: Option<String>,
+    pub(crate) auth: Option<String>,
     /// Connection options, such as `echo=false`.
-    pub options: Vec<String>,
+    pub(crate) options: Vec<String>,
 }
 
 impl ChannelArgument {
@@ -28,7 +28,7 @@ impl ChannelArgument {
     ///
     /// # Errors
     /// A description of what is malformed.
-    pub fn read(given: &str) -> Result<ChannelArgument, String> {
+    pub(crate) fn read(given: &str) -> Result<ChannelArgument, String> {
         let given = text::value(given);
         if given.starts_with('{') {
             return ChannelArgument::in_json(given);
@@ -50,7 +50,7 @@ impl ChannelArgument {
     ///
     /// # Errors
     /// A description of what is malformed.
-    pub fn first_in(text: &str) -> Result<ChannelArgument, String> {
+    pub(crate) fn first_in(text: &str) -> Result<ChannelArgument, String> {
         let text = text::trim(text);
         let line = text.lines().next().unwrap_or_default();
         match text.starts_with('{') {
@@ -108,7 +108,7 @@ impl ChannelArgument {
 }
 
 /// Whether the text is an incomplete JSON object, such as the first lines of `jq`'s output.
-pub fn is_unfinished(text: &str) -> bool {
+pub(crate) fn is_unfinished(text: &str) -> bool {
     text.trim_start().starts_with('{')
         && serde_json::from_str::<serde::de::IgnoredAny>(text).is_err_and(|error| error.is_eof())
 }

@@ -10,7 +10,7 @@ use crate::post;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `close`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "close CHANNEL [--message TEXT] [--json]",
     about: "Ends the stream of a channel that was created with --closable. Subscribers are disconnected with close \
             code 4410 after the last message, and further messages are refused. The history stays readable. Closing \
@@ -24,7 +24,7 @@ pub const GRAMMAR: Grammar = Grammar {
 };
 
 /// Closes a channel's stream.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
     let receipt = post::close(&node, &channel, arguments.data("--message").unwrap_or_default()).await?;

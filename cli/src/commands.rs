@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Returns the grammar of a command.
-pub fn grammar(command: Subcommand) -> Grammar {
+pub(crate) fn grammar(command: Subcommand) -> Grammar {
     match command {
         Subcommand::Create => create::GRAMMAR,
         Subcommand::Update => crate::update::GRAMMAR,
@@ -48,7 +48,7 @@ pub fn grammar(command: Subcommand) -> Grammar {
 }
 
 /// Every command, in the order of `--help`.
-pub fn table() -> Vec<Command> {
+pub(crate) fn table() -> Vec<Command> {
     let row = |&(command, name, meaning): &(Subcommand, _, _)| Command {
         name,
         alias: command.alias(),

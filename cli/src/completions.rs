@@ -13,7 +13,7 @@ use crate::program::program;
 use crate::stdio::Output;
 
 /// The grammar of `completions`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "completions bash|zsh|fish",
     about: "Prints a shell script that completes commands, flags and their values. To enable it in every new \
             shell:\n\n\
@@ -66,7 +66,7 @@ struct CommandCompletions {
 }
 
 /// Prints the completion script for a shell. The shell may be given as a path, as in `$SHELL`.
-pub async fn run(mut arguments: Arguments, commands: &[Command]) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, commands: &[Command]) -> Result<(), Failure> {
     let given = arguments.next().unwrap_or_default();
     let shell = given.rsplit('/').next().unwrap_or_default();
     let shells = [("bash", bash as fn(&str, &[CommandCompletions]) -> String), ("zsh", zsh), ("fish", fish)];

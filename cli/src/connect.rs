@@ -20,7 +20,7 @@ use crate::stderr::remark;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `connect`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "connect CHANNEL [--no-close | --wait MS] [--no-echo] [--count N] [--binary hex|base64|raw] [--json]",
     about: "Publishes each line of standard input and prints each message from the channel, like websocat. After \
             the input ends, it exits once no message has arrived for half a second. With --no-close it runs until \
@@ -48,7 +48,7 @@ enum ClosePolicy {
 }
 
 /// Publishes lines and prints messages until the connection ends.
-pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrupt) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrupt) -> Result<(), Failure> {
     let format = OutputFormat::of(&arguments)?;
     let count = arguments.number("--count", 1..=u64::MAX)?;
     let wait = arguments.millis("--wait", 0..=86_400_000)?;

@@ -78,7 +78,7 @@ pub(crate) async fn run(arguments: Arguments, node: Node) -> Result<(), Failure>
     let titles = ["client", "transport", "address", "user", "age", "unsent", "skipped", "channels"];
     let mut header = (!is_json).then(|| line(&titles.map(str::to_owned)));
     loop {
-        let response = node.ask("GET", &path, None).await?.success()?;
+        let response = node.request("GET", &path, None).await?.success()?;
         let Some(rows) = response.get("data").and_then(Value::as_array) else {
             return Err(Failure::refused("the response contains no connection list: is this a wrs node?"));
         };

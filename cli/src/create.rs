@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::stdio::Output;
 
 /// The grammar of `create`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "create PATTERN [--name NAME] [--history] [--timeout TIME] [--json]",
     about: "Creates a channel and prints ID TOKEN (or NAME TOKEN) for the other commands. PATTERN is \
             {{patterns: or}}.",
@@ -86,7 +86,7 @@ fn feed(arguments: &Arguments) -> Result<Option<Value>, Failure> {
 }
 
 /// Reads the flags for the settings that `update` can change later.
-pub fn changeable_settings(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
+pub(crate) fn changeable_settings(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
     let mut wanted = Map::new();
     if let Some(limit) = arguments.number("--client-limit", -1..=LARGEST)? {
         wanted.insert("clientLimit".to_owned(), Value::from(limit));
@@ -126,7 +126,7 @@ fn all_settings(arguments: &mut Arguments) -> Result<Map<String, Value>, Failure
 }
 
 /// Creates a channel.
-pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
     let wanted = all_settings(&mut arguments)?;
     let (method, path) = match arguments.text("--name") {
         Some(name) if is_name(name) => ("PUT", format!("/channels/{name}")),
@@ -136,7 +136,7 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
             None => ("POST", "/channels".to_owned()),
         },
     };
-    let response = node.ask(method, &path, Some(&Value::Object(wanted).to_string())).await?.success()?;
+    let response = node.request(method, &path, Some(&Value::Object(wanted).to_string())).await?.success()?;
     let channel = Channel::created(&response)?;
     let line = match arguments.has("--json") {
         true => response.to_string(),

@@ -15,10 +15,10 @@ use crate::stderr::remark;
 use crate::stdio::Input;
 
 /// A channel and its node, each with its token.
-pub type Target = Rc<(Node, Channel)>;
+pub(crate) type Target = Rc<(Node, Channel)>;
 
 /// The current [`Target`] of a command.
-pub struct Credentials<'a> {
+pub(crate) struct Credentials<'a> {
     current: RefCell<Target>,
     /// The arguments before the channel was taken from them, if they can be read again.
     source: Option<Arguments>,
@@ -27,18 +27,18 @@ pub struct Credentials<'a> {
 
 impl<'a> Credentials<'a> {
     /// Takes the channel from the arguments.
-    pub async fn take(arguments: &mut Arguments, config: &'a Config) -> Result<Credentials<'a>, Failure> {
+    pub(crate) async fn take(arguments: &mut Arguments, config: &'a Config) -> Result<Credentials<'a>, Failure> {
         let source = Some(arguments.clone()).filter(can_be_reread);
         let current = RefCell::new(Rc::new(Channel::take(arguments, &mut Input::new(), config).await?));
         Ok(Credentials { current, source, config })
     }
 
-    pub fn current(&self) -> Target {
+    pub(crate) fn current(&self) -> Target {
         self.current.borrow().clone()
     }
 
     /// Reads the token files again. Returns whether the current tokens differ from the `refused` ones.
-    pub async fn renew(&self, refused: &Target) -> bool {
+    pub(crate) async fn renew(&self, refused: &Target) -> bool {
         if let Some(mut arguments) = self.source.clone()
             && let Ok(renewed) = Channel::take(&mut arguments, &mut Input::new(), self.config).await.map(Rc::new)
             // The leases that the command holds belong to the first channel.

@@ -13,7 +13,7 @@ use crate::stdio::{Input, Output};
 use crate::tasks::{RESPONSE_TIMEOUT, STEPS_TIMEOUT, group_filter, list, send};
 
 /// The grammar of `dead`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "dead list CHANNEL | retry CHANNEL CURSOR | discard CHANNEL CURSOR [--group NAME]",
     about: "Manages the dead letters of a work queue: the tasks that have used up their attempts. list prints each \
             one's cursor, reason, attempts and data. retry makes a task ready again, and discard deletes it. Both \
@@ -29,7 +29,7 @@ pub const GRAMMAR: Grammar = Grammar {
 };
 
 /// Lists, retries or discards dead letters.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let action = arguments.next().unwrap_or_default().to_ascii_lowercase();
     let cursor = match action.as_str() {
         "list" => None,

@@ -10,7 +10,7 @@ use crate::http::field_text;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `delete`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "delete CHANNEL",
     about: "Deletes a channel with its messages, and disconnects its clients with close code 4404. The channel token is not required.",
     flags: &[flag("--everywhere", "", "no effect: a shared channel is always erased on all relays")],
@@ -19,10 +19,10 @@ pub const GRAMMAR: Grammar = Grammar {
 };
 
 /// Deletes a channel.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let (node, id) = Channel::take_id(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
     // A relay of 0.10 erases a shared channel only with this parameter.
-    let response = node.ask("DELETE", &format!("/channels/{id}?everywhere=true"), None).await?.success()?;
+    let response = node.request("DELETE", &format!("/channels/{id}?everywhere=true"), None).await?.success()?;
     Output::new().last(field_text(&response, "message").as_bytes()).await
 }

@@ -20,7 +20,7 @@ use crate::socket::{End, Part, Received, Socket, close, meanwhile, receive};
 use crate::stdio::{Input, Output};
 
 /// The grammar of `echo`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "echo [CHANNEL] [--count N] [--size BYTES] [--interval MS] [--timeout MS] [--json]",
     about: "Measures round-trip time, like ping. Uses a temporary echo channel, or CHANNEL, which must deliver a \
             client's own messages back to it. Exits with 1 if a message is lost.",
@@ -48,13 +48,13 @@ struct Plan {
 }
 
 /// The results so far.
-struct Tally {
+struct Counts {
     sent: u64,
     round_trips: Histogram<u64>,
 }
 
 /// Measures round trips.
-pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrupt) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrupt) -> Result<(), Failure> {
     let millis =
         |flag, default| arguments.millis(flag, 0..=86_400_000).map(|ms| ms.unwrap_or(Duration::from_millis(default)));
     let plan = Plan {
@@ -76,22 +76,22 @@ pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrup
 async fn measure(node: &Node, channel: Channel, plan: &Plan, interrupt: &Interrupt) -> Result<(), Failure> {
     let mut output = Output::new();
     let mut socket = interrupt.unless(node.join(&channel, Part::Whole)).await?;
-    let mut tally = Tally { sent: 0, round_trips: latency::histogram()? };
+    let mut counts = Counts { sent: 0, round_trips: latency::histogram()? };
     let interrupted = async {
         interrupt.raised().await;
         Ok(())
     };
-    let ended = smol::future::or(trips(&mut socket, &mut output, plan, &mut tally), interrupted).await;
-    tally.print(&mut output, plan).await?;
+    let ended = smol::future::or(trips(&mut socket, &mut output, plan, &mut counts), interrupted).await;
+    counts.print(&mut output, plan).await?;
     ended?;
     close(socket).await?;
-    match tally.lost() {
+    match counts.lost() {
         0 => Ok(()),
-        lost => Err(Failure::refused(format!("{lost} of {} messages did not come back", tally.sent))),
+        lost => Err(Failure::refused(format!("{lost} of {} messages did not come back", counts.sent))),
     }
 }
 
-async fn trips(socket: &mut Socket, output: &mut Output, plan: &Plan, tally: &mut Tally) -> Result<(), Failure> {
+async fn trips(socket: &mut Socket, output: &mut Output, plan: &Plan, counts: &mut Counts) -> Result<(), Failure> {
     let mut message = vec![0; plan.size];
     // A random nonce distinguishes our messages from those of other clients on the channel.
     let random = message.get_mut(..FIELD_BYTES).unwrap_or_default();
@@ -108,11 +108,11 @@ async fn trips(socket: &mut Socket, output: &mut Output, plan: &Plan, tally: &mu
         socket.send(Message::Binary(ours.clone())).await.map_err(|error| Failure::from(End::from(error)))?;
         let back = trip(socket, &ours, plan.timeout).await?;
         // Count the message only now, so that one in flight at Ctrl-C is not reported as lost.
-        tally.sent += 1;
+        counts.sent += 1;
         let line = match back {
             true => {
                 let time = start.elapsed();
-                latency::record(&mut tally.round_trips, time);
+                latency::record(&mut counts.round_trips, time);
                 format!("{} bytes: seq={number} time={} ms", plan.size, milliseconds(time.as_nanos()))
             }
             false => format!("seq={number} did not come back within {} ms", plan.timeout.as_millis()),
@@ -149,7 +149,7 @@ async fn trip(socket: &mut Socket, ours: &Bytes, timeout: Duration) -> Result<bo
     smol::future::or(back, late).await
 }
 
-impl Tally {
+impl Counts {
     fn lost(&self) -> u64 {
         self.sent.saturating_sub(self.round_trips.len())
     }

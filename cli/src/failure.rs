@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use crate::stderr::remark;
 
 /// The conventional exit code after Ctrl-C: 128 plus SIGINT.
-pub const INTERRUPTED: u8 = 130;
+pub(crate) const INTERRUPTED: u8 = 130;
 
 /// The reason why a command ended early. The messages never contain a token.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The command line is invalid.
     Usage(String),
     /// The node refused the request, is unreachable or closed the connection. The message is a single line.
@@ -24,7 +24,7 @@ pub enum Failure {
 
 impl Failure {
     /// Prints the error to standard error and returns the exit code.
-    pub fn tell(self) -> ExitCode {
+    pub(crate) fn report(self) -> ExitCode {
         match self {
             Failure::Usage(why) => {
                 remark(&why);
@@ -44,12 +44,12 @@ impl Failure {
     }
 
     /// Creates an error that was caused by the node or the network.
-    pub fn refused(why: impl Into<String>) -> Failure {
+    pub(crate) fn refused(why: impl Into<String>) -> Failure {
         Failure::Refused(why.into())
     }
 
     /// Marks a refusal as specific to WebSockets, so that a plain HTTP request may still succeed.
-    pub fn barred(self) -> Failure {
+    pub(crate) fn barred(self) -> Failure {
         match self {
             Failure::Refused(why) => Failure::Barred(why),
             other => other,
@@ -57,7 +57,7 @@ impl Failure {
     }
 
     /// Creates an error for an invalid command line.
-    pub fn usage(why: impl Into<String>) -> Failure {
+    pub(crate) fn usage(why: impl Into<String>) -> Failure {
         Failure::Usage(why.into())
     }
 }

@@ -9,7 +9,7 @@ use wrs_core::unstable::text;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the path if the argument has the form `@FILE`.
-pub fn path_in(argument: &str) -> Option<&str> {
+pub(crate) fn path_in(argument: &str) -> Option<&str> {
     argument.strip_prefix('@').filter(|path| !path.is_empty())
 }
 
@@ -17,7 +17,7 @@ pub fn path_in(argument: &str) -> Option<&str> {
 ///
 /// # Errors
 /// A message if the file is unreadable, too large or not text.
-pub fn read(path: &str) -> Result<String, String> {
+pub(crate) fn read(path: &str) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| error.to_string())?;

@@ -30,14 +30,14 @@ const WILDCARD_GAP: &str = "gap: messages may be missing";
 
 /// One line of the response: a message, or a control event if `event` is set.
 #[derive(Deserialize)]
-pub struct Line<'a> {
+pub(crate) struct Line<'a> {
     #[serde(borrow, default)]
     event: Option<Cow<'a, str>>,
     #[serde(borrow, default)]
     channel: Option<Cow<'a, str>>,
     /// The cursor from which to resume after this line.
     #[serde(borrow, default)]
-    pub cursor: Option<Cow<'a, str>>,
+    pub(crate) cursor: Option<Cow<'a, str>>,
     #[serde(rename = "type", borrow, default)]
     kind: Option<Cow<'a, str>>,
     #[serde(borrow, default)]
@@ -59,7 +59,7 @@ pub struct Line<'a> {
 
 impl Line<'_> {
     /// Decodes the message, or returns `None` if the line has no valid one.
-    pub fn message(&self) -> Option<Received> {
+    pub(crate) fn message(&self) -> Option<Received> {
         let data = self.data.as_deref()?;
         match self.kind.as_deref()? {
             "text" => Some(Received::Text(data.into())),
@@ -70,7 +70,7 @@ impl Line<'_> {
 }
 
 /// Reports a gap on standard error. `None` means that the number of lost messages is unknown.
-pub fn report_gap(lost: Option<u64>) {
+pub(crate) fn report_gap(lost: Option<u64>) {
     match lost {
         Some(0) => {}
         Some(1) => remark("gap: 1 message is no longer in the history"),
@@ -79,8 +79,8 @@ pub fn report_gap(lost: Option<u64>) {
     }
 }
 
-/// Reports that the oldest messages were evicted, to a reader that asked for the whole history.
-pub fn report_evicted(evicted: u64) {
+/// Reports that the oldest messages were evicted, to a reader that requested the whole history.
+pub(crate) fn report_evicted(evicted: u64) {
     remark(&format!("older messages that were already evicted: {evicted}"));
 }
 
@@ -108,7 +108,7 @@ enum Refusal {
 }
 
 /// A subscription to a channel over a streaming HTTP response.
-pub struct Follower<'a> {
+pub(crate) struct Follower<'a> {
     node: &'a Node,
     channel: &'a Channel,
     /// The position to resume from: initially the user's, and then the last cursor received. `None` disables reconnects.
@@ -121,7 +121,11 @@ impl<'a> Follower<'a> {
     ///
     /// # Errors
     /// Fails if the node is unreachable or refuses the request.
-    pub async fn begin(node: &'a Node, channel: &'a Channel, since: Option<String>) -> Result<Follower<'a>, Failure> {
+    pub(crate) async fn begin(
+        node: &'a Node,
+        channel: &'a Channel,
+        since: Option<String>,
+    ) -> Result<Follower<'a>, Failure> {
         let start = Instant::now();
         loop {
             match open(node, channel, since.as_deref()).await {
@@ -136,7 +140,7 @@ impl<'a> Follower<'a> {
     }
 
     /// The position from which a later command can resume, if there is one.
-    pub fn cursor(&self) -> Option<&str> {
+    pub(crate) fn cursor(&self) -> Option<&str> {
         self.since.as_deref().filter(|_| !self.channel.is_wildcard())
     }
 

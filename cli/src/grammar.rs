@@ -4,45 +4,45 @@ use std::ops::RangeInclusive;
 
 /// A flag of a command.
 #[derive(Clone, Copy, Debug)]
-pub struct Flag {
+pub(crate) struct Flag {
     /// The short form, such as `-h`, or an empty string.
-    pub short: &'static str,
+    pub(crate) short: &'static str,
     /// The long form, including its two dashes.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// The placeholder for the value in the help. It is empty for a switch.
-    pub value: &'static str,
+    pub(crate) value: &'static str,
     /// The valid values as `this|that`, or an empty string if they are not a fixed set.
-    pub choices: &'static str,
+    pub(crate) choices: &'static str,
     /// A one-line description for the help.
-    pub meaning: &'static str,
+    pub(crate) meaning: &'static str,
     /// Whether the help lists the flag. The man page always does.
-    pub is_listed: bool,
+    pub(crate) is_listed: bool,
 }
 
 /// Declares a flag. An empty `value` makes it a switch.
-pub const fn flag(name: &'static str, value: &'static str, meaning: &'static str) -> Flag {
+pub(crate) const fn flag(name: &'static str, value: &'static str, meaning: &'static str) -> Flag {
     Flag { short: "", name, value, choices: "", meaning, is_listed: true }
 }
 
 impl Flag {
     /// Adds a short form.
-    pub const fn or(self, short: &'static str) -> Flag {
+    pub(crate) const fn or(self, short: &'static str) -> Flag {
         Flag { short, ..self }
     }
 
     /// Omits the flag from the help's list of flags.
-    pub const fn unlisted(self) -> Flag {
+    pub(crate) const fn unlisted(self) -> Flag {
         Flag { is_listed: false, ..self }
     }
 
     /// Declares the valid values, separated by `|`.
-    pub const fn one_of(self, choices: &'static str) -> Flag {
+    pub(crate) const fn one_of(self, choices: &'static str) -> Flag {
         Flag { choices, ..self }
     }
 }
 
 /// The settings parser takes this flag out of a command's arguments. It is here for the help and the completions.
-pub const CONFIG: Flag = flag("--config", "FILE", "configuration file (default: WRS_CONFIG)");
+pub(crate) const CONFIG: Flag = flag("--config", "FILE", "configuration file (default: WRS_CONFIG)");
 
 /// The flags of every command that connects to a node.
 const OF_NODE: [Flag; 5] = [
@@ -59,28 +59,28 @@ const HELP: Flag = flag("--help", "", "print this help").or("-h");
 /// A command's arguments and description. Lists of patterns in its texts are written as
 /// [placeholders](wrs_core::unstable::pattern::words).
 #[derive(Clone, Debug)]
-pub struct Grammar {
+pub(crate) struct Grammar {
     /// The text after `usage: wrs `.
-    pub usage: &'static str,
+    pub(crate) usage: &'static str,
     /// The description, with paragraphs separated by blank lines. An indented paragraph is an example.
-    pub about: &'static str,
+    pub(crate) about: &'static str,
     /// The flags that are specific to this command.
-    pub flags: &'static [Flag],
+    pub(crate) flags: &'static [Flag],
     /// The allowed number of positional arguments.
-    pub positionals: RangeInclusive<usize>,
+    pub(crate) positionals: RangeInclusive<usize>,
     /// The valid values of the first positional argument as `this|that`, if they are a fixed set.
-    pub choices: &'static str,
+    pub(crate) choices: &'static str,
     /// Whether the command connects to a node.
-    pub needs_node: bool,
+    pub(crate) needs_node: bool,
 }
 
 impl Grammar {
     /// A command without arguments. Other grammars take their defaults from it.
-    pub const PLAIN: Grammar =
+    pub(crate) const PLAIN: Grammar =
         Grammar { usage: "", about: "", flags: &[], positionals: 0..=0, choices: "", needs_node: true };
 
     /// The command's own flags, followed by the common ones.
-    pub fn flags(&self) -> impl Iterator<Item = &Flag> {
+    pub(crate) fn flags(&self) -> impl Iterator<Item = &Flag> {
         let of_node = if self.needs_node { &OF_NODE[..] } else { &[] };
         self.flags.iter().chain(of_node).chain(std::iter::once(&HELP))
     }
@@ -88,20 +88,20 @@ impl Grammar {
 
 /// A command as a row of the [table](crate::commands::table).
 #[derive(Clone, Debug)]
-pub struct Command {
+pub(crate) struct Command {
     /// The name on the command line.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// A second name for the same command.
-    pub alias: Option<&'static str>,
+    pub(crate) alias: Option<&'static str>,
     /// A short description for lists of commands.
-    pub meaning: &'static str,
+    pub(crate) meaning: &'static str,
     /// The command's arguments and flags.
-    pub grammar: Grammar,
+    pub(crate) grammar: Grammar,
 }
 
 impl Command {
     /// The command's name, then its alias if it has one.
-    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &'static str> {
         std::iter::once(self.name).chain(self.alias)
     }
 }

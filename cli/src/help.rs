@@ -18,7 +18,7 @@ const CHANNEL: &str = "CHANNEL is ID TOKEN as printed by create, the channel's U
                      may be a JWT, or omitted.";
 
 /// Returns the help text of a command.
-pub fn help(grammar: &Grammar, program: &str) -> String {
+pub(crate) fn help(grammar: &Grammar, program: &str) -> String {
     let mut out = String::new();
     wrap(&mut out, &format!("usage: {program} {}", words::fill(grammar.usage, "")), "           ");
     for paragraph in paragraphs(grammar, program) {
@@ -37,14 +37,14 @@ pub fn help(grammar: &Grammar, program: &str) -> String {
 }
 
 /// Returns the paragraphs of a command's description. An indented paragraph is an example.
-pub fn paragraphs(grammar: &Grammar, program: &str) -> Vec<String> {
+pub(crate) fn paragraphs(grammar: &Grammar, program: &str) -> Vec<String> {
     let about = in_own_name(&words::fill(grammar.about, ""), program);
     let channel = grammar.usage.contains("CHANNEL").then(|| CHANNEL.to_owned());
     about.split("\n\n").map(str::to_owned).chain(channel).collect()
 }
 
 /// Formats a flag for the help, as in `-n, --no-close` or `--count N`.
-pub fn name_and_value(flag: &Flag) -> String {
+pub(crate) fn name_and_value(flag: &Flag) -> String {
     let short = if flag.short.is_empty() { String::new() } else { format!("{}, ", flag.short) };
     let space = if flag.value.is_empty() { "" } else { " " };
     format!("{short}{}{space}{}", flag.name, flag.value)

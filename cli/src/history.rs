@@ -18,7 +18,7 @@ use crate::stdio::{Input, Output};
 use crate::subscribe::{SINCE, since};
 
 /// The grammar of `history`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "history CHANNEL [--since WHERE] [--limit N] [--binary hex|base64|raw] [--json]",
     about: "Prints the messages in a channel's history, oldest first. If messages after the given cursor, or \
             with --since all, are no longer stored, reports how many on standard error. --json includes each message's cursor and timestamp.",
@@ -42,7 +42,7 @@ struct Page<'a> {
 
 /// Prints a history, oldest message first. Pages are fetched from the newest backwards, so that messages published in the
 /// meantime do not affect the result. All selected messages are therefore held in memory before they are printed.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let format = OutputFormat::of(&arguments)?;
     let limit = arguments.number("--limit", 1..=u64::MAX)?.unwrap_or(u64::MAX);
     let mut since = since(&arguments)?.unwrap_or_else(|| "all".to_owned());

@@ -16,7 +16,7 @@ use crate::stdio::{Input, Output};
 use crate::subscribe::{SINCE, since};
 
 /// The grammar of `hook`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "hook add CHANNEL URL | list CHANNEL | remove|replay CHANNEL HOOK",
     about: "Manages webhooks. add verifies the URL, then prints the id (HOOK) and secret.",
     flags: &[
@@ -41,7 +41,7 @@ const BATCH_MAX: u64 = 1_000;
 const DELAY_MS_MAX: u64 = 60_000;
 
 /// Adds, lists, removes or replays webhooks.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let action = arguments.next().unwrap_or_default().to_ascii_lowercase();
     let since = since(&arguments)?;
     let size = arguments.number("--batch", 1..=BATCH_MAX)?;
@@ -80,7 +80,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
             return Err(Failure::usage(right));
         }
     };
-    let response = ask(&node, &channel, method, &path, body.as_deref()).await?.success()?;
+    let response = request(&node, &channel, method, &path, body.as_deref()).await?.success()?;
     let text = match action.as_str() {
         _ if arguments.has("--json") => response.to_string(),
         "add" => format!("{} {}", field_text(&response, "id"), field_text(&response, "secret")),
@@ -122,7 +122,7 @@ fn options(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
     Ok(options)
 }
 
-async fn ask(
+async fn request(
     node: &Node,
     channel: &Channel,
     method: &str,
@@ -147,7 +147,7 @@ fn id(text: &str) -> Result<&str, Failure> {
 /// Formats webhooks as a table.
 fn describe(hooks: &[Value]) -> String {
     let titles = ["hook", "state", "lag", "last", "url"].map(str::to_owned);
-    let row = |hook: &Value| ["id", "state", "lag", "lastStatus", "url"].map(|member| field_text(hook, member));
+    let row = |hook: &Value| ["id", "state", "lag", "lastStatus", "url"].map(|field| field_text(hook, field));
     let rows = std::iter::once(titles).chain(hooks.iter().map(row));
     let lines = rows.map(|[id, state, lag, last, url]| format!("{id:<16}  {state:<8}  {lag:>7}  {last:>4}  {url}"));
     lines.collect::<Vec<_>>().join("\n")

@@ -29,8 +29,8 @@ pub(crate) const BYTES: &str = "application/octet-stream";
 pub(crate) const LINES: &str = "application/x-ndjson";
 
 /// Formats a JSON field for a terminal. A missing or null field is shown as `-`.
-pub fn field_text(object: &Value, member: &str) -> String {
-    match object.get(member) {
+pub(crate) fn field_text(object: &Value, field: &str) -> String {
+    match object.get(field) {
         None | Some(Value::Null) => "-".to_owned(),
         Some(Value::String(text)) => printable(text).into_owned(),
         Some(other) => other.to_string(),
@@ -39,22 +39,22 @@ pub fn field_text(object: &Value, member: &str) -> String {
 
 /// An HTTP request to a node.
 #[derive(Clone, Copy, Debug)]
-pub struct Call<'a> {
+pub(crate) struct Call<'a> {
     /// The HTTP method.
-    pub method: &'a str,
+    pub(crate) method: &'a str,
     /// The path and query, relative to the node's base URL.
-    pub path: &'a str,
+    pub(crate) path: &'a str,
     /// The channel whose token authorizes the request.
-    pub channel: Option<&'a Channel>,
+    pub(crate) channel: Option<&'a Channel>,
     /// The content type and the body.
-    pub body: Option<(&'a str, &'a [u8])>,
+    pub(crate) body: Option<(&'a str, &'a [u8])>,
     /// The idempotency key, by which the node recognizes a retry.
-    pub key: Option<&'a str>,
+    pub(crate) key: Option<&'a str>,
 }
 
 /// A response whose head has been read and whose body is still arriving.
 #[derive(Debug)]
-pub struct Opened {
+pub(crate) struct Opened {
     /// The response without its body.
     head: Response,
     stream: Stream,
@@ -72,31 +72,31 @@ pub struct Opened {
 
 impl Node {
     /// The response to `GET /channels/{id}`, if it succeeds. A named channel requires its token for that.
-    pub async fn shown(&self, channel: &Channel) -> Option<Value> {
+    pub(crate) async fn describe_channel(&self, channel: &Channel) -> Option<Value> {
         let path = format!("/channels/{}", channel.id);
         let call = Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None };
         within(REQUEST_TIMEOUT, &format!("the request to {self}"), self.call(call)).await.ok()?.success().ok()
     }
 
     /// Sends `GET /channels/{id}` with the channel's token alone.
-    pub async fn check_token(&self, channel: &Channel) -> Result<Response, Failure> {
+    pub(crate) async fn check_token(&self, channel: &Channel) -> Result<Response, Failure> {
         let path = format!("/channels/{}", channel.id);
         self.read(Call { method: "GET", path: &path, channel: Some(channel), body: None, key: None }, None).await
     }
 
     /// Sends a request with an optional JSON body, and waits up to [`REQUEST_TIMEOUT`] for the response.
-    pub async fn ask(&self, method: &str, path: &str, body: Option<&str>) -> Result<Response, Failure> {
+    pub(crate) async fn request(&self, method: &str, path: &str, body: Option<&str>) -> Result<Response, Failure> {
         within(REQUEST_TIMEOUT, &format!("the request to {self}"), self.exchange(method, path, body)).await
     }
 
-    /// Like `ask`, but the caller must apply a timeout.
-    pub async fn exchange(&self, method: &str, path: &str, body: Option<&str>) -> Result<Response, Failure> {
+    /// Like `request`, but the caller must apply a timeout.
+    pub(crate) async fn exchange(&self, method: &str, path: &str, body: Option<&str>) -> Result<Response, Failure> {
         let body = body.map(|body| ("application/json", body.as_bytes()));
         self.call(Call { method, path, channel: None, body, key: None }).await
     }
 
     /// Sends a request that changes nothing, and retries it while the node is unavailable. Each attempt has [`REQUEST_TIMEOUT`].
-    pub async fn read(&self, call: Call<'_>, auth: Option<&str>) -> Result<Response, Failure> {
+    pub(crate) async fn read(&self, call: Call<'_>, auth: Option<&str>) -> Result<Response, Failure> {
         let start = Instant::now();
         loop {
             let response = within(REQUEST_TIMEOUT, &format!("the request to {self}"), self.call_as(call, auth)).await?;
@@ -107,7 +107,7 @@ impl Node {
     }
 
     /// Sends a request and reads the whole response. The caller must apply a timeout.
-    pub async fn call(&self, call: Call<'_>) -> Result<Response, Failure> {
+    pub(crate) async fn call(&self, call: Call<'_>) -> Result<Response, Failure> {
         self.call_as(call, self.auth()).await
     }
 
@@ -117,7 +117,7 @@ impl Node {
     }
 
     /// Sends a request and returns once the response head has arrived. The caller must apply a timeout.
-    pub async fn begin(&self, call: Call<'_>) -> Result<Opened, Failure> {
+    pub(crate) async fn begin(&self, call: Call<'_>) -> Result<Opened, Failure> {
         self.begin_as(call, self.auth()).await
     }
 
@@ -242,7 +242,7 @@ impl Opened {
     ///
     /// # Errors
     /// Fails if the connection breaks, or the body is malformed or too large.
-    pub async fn whole(mut self) -> Result<Response, String> {
+    pub(crate) async fn whole(mut self) -> Result<Response, String> {
         while self.more().await? {
             if self.content.len() > BODY_BYTES_MAX {
                 return Err("the response body is too large".to_owned());
@@ -255,7 +255,7 @@ impl Opened {
     ///
     /// # Errors
     /// Fails if the connection breaks or the body is malformed.
-    pub async fn part(&mut self) -> Result<Option<&[u8]>, String> {
+    pub(crate) async fn part(&mut self) -> Result<Option<&[u8]>, String> {
         let has_more = self.more().await?;
         self.taken = self.content.len();
         Ok(has_more.then_some(&self.content))
@@ -265,7 +265,7 @@ impl Opened {
     ///
     /// # Errors
     /// Fails if the connection breaks, the body is malformed or the line is too long.
-    pub async fn line(&mut self) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) async fn line(&mut self) -> Result<Option<Vec<u8>>, String> {
         let mut looked_at = self.taken;
         loop {
             let rest = self.content.get(looked_at..).unwrap_or_default();
@@ -313,7 +313,7 @@ mod tests {
                 // The client may have refused the response already.
                 let _ = text.as_bytes().chunks(piece).try_for_each(|piece| tcp.write_all(piece));
             });
-            let response = smol::block_on(node.ask("GET", "/", None))?;
+            let response = smol::block_on(node.request("GET", "/", None))?;
             Ok((response.status, String::from_utf8(response.body).unwrap()))
         })
     }

@@ -20,16 +20,16 @@ use crate::stderr::printable;
 use crate::stdio::Output;
 
 /// `--count`: how many messages are printed.
-pub const COUNT: Flag = flag("--count", "N", "exit after N messages");
+pub(crate) const COUNT: Flag = flag("--count", "N", "exit after N messages");
 /// `--binary`: how bytes are printed.
-pub const BINARY: Flag =
+pub(crate) const BINARY: Flag =
     flag("--binary", "FORM", "print messages as hex, base64, or raw (no newline)").one_of("hex|base64|raw");
 /// `--json`: each message as an object.
-pub const JSON: Flag = flag("--json", "", "print {\"type\":\"text\"|\"binary\",\"data\":…}; binary is base64");
+pub(crate) const JSON: Flag = flag("--json", "", "print {\"type\":\"text\"|\"binary\",\"data\":…}; binary is base64");
 
 /// The output format for messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OutputFormat {
+pub(crate) enum OutputFormat {
     /// Text unchanged, and binary messages in hexadecimal.
     Hex,
     /// Text unchanged, and binary messages in Base64.
@@ -45,7 +45,7 @@ impl OutputFormat {
     ///
     /// # Errors
     /// [`Failure::Usage`] for an unknown format.
-    pub fn of(arguments: &Arguments) -> Result<OutputFormat, Failure> {
+    pub(crate) fn of(arguments: &Arguments) -> Result<OutputFormat, Failure> {
         if arguments.has("--json") {
             return Ok(OutputFormat::Json);
         }
@@ -56,7 +56,7 @@ impl OutputFormat {
     }
 
     /// Writes a message to the buffer. Call [`Output::flush`] afterwards.
-    pub async fn put(self, output: &mut Output, delivered: &DeliveredMessage) -> Result<(), Failure> {
+    pub(crate) async fn put(self, output: &mut Output, delivered: &DeliveredMessage) -> Result<(), Failure> {
         if let (Some(whole), OutputFormat::Json) = (&delivered.whole, self) {
             return output.foreign_line(whole).await;
         }
@@ -82,7 +82,7 @@ impl OutputFormat {
 }
 
 /// A source of messages: a WebSocket or an HTTP stream.
-pub trait Incoming {
+pub(crate) trait Incoming {
     /// The next message.
     ///
     /// # Errors
@@ -92,13 +92,13 @@ pub trait Incoming {
 
 /// A delivered message and its metadata.
 #[derive(Debug)]
-pub struct DeliveredMessage {
+pub(crate) struct DeliveredMessage {
     /// The message.
-    pub message: Received,
+    pub(crate) message: Received,
     /// The node's JSON object for the message, with its cursor and time. If present, `--json` prints it unchanged.
-    pub whole: Option<String>,
+    pub(crate) whole: Option<String>,
     /// The message's own channel, if the subscription is a wildcard.
-    pub channel: Option<String>,
+    pub(crate) channel: Option<String>,
 }
 
 impl<S: Stream<Item = Result<Message, Error>> + Unpin> Incoming for S {
@@ -108,18 +108,18 @@ impl<S: Stream<Item = Result<Message, Error>> + Unpin> Incoming for S {
 }
 
 /// Tracks how long no message has arrived. Time spent printing a message does not count, however slow the reader is.
-pub struct Quiet {
+pub(crate) struct Quiet {
     since: Cell<Option<Instant>>,
 }
 
 impl Quiet {
     /// Starts the idle time now.
-    pub fn new() -> Quiet {
+    pub(crate) fn new() -> Quiet {
         Quiet { since: Cell::new(Some(Instant::now())) }
     }
 
     /// Waits until no message has arrived for `time`, counting from this call at the earliest.
-    pub async fn lasts(&self, time: Duration) {
+    pub(crate) async fn lasts(&self, time: Duration) {
         let start = Instant::now();
         loop {
             let wait = match self.since.get().map(|since| since.max(start).elapsed()) {
@@ -138,7 +138,7 @@ impl Quiet {
 ///
 /// # Errors
 /// Fails if standard output cannot be written.
-pub async fn print(
+pub(crate) async fn print(
     incoming: &mut impl Incoming,
     output: &mut Output,
     format: OutputFormat,

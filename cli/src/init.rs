@@ -29,7 +29,7 @@ const IGNORED_DATA: &str = "/data/";
 const SECRET_BYTES: usize = 32;
 
 /// The grammar of `init`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "init [DIRECTORY]",
     about: "Writes the configuration file wrs.toml, and a random API token and JWT secret in secrets/. The file enables \
             authentication, a data directory, limits, and namespaces for rooms, users, streams and jobs. DIRECTORY \
@@ -48,7 +48,7 @@ struct NewFile {
 }
 
 /// Writes the files, and prints the next commands.
-pub async fn run(mut arguments: Arguments) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments) -> Result<(), Failure> {
     let directory = PathBuf::from(arguments.next().unwrap_or_default());
     if directory.extension().is_some_and(|extension| extension == "toml") {
         return Err(Failure::usage("init takes a directory, and writes wrs.toml into it"));

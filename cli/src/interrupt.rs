@@ -14,7 +14,7 @@ const REPEAT_WINDOW: Duration = Duration::from_millis(500);
 
 /// A latch that a signal sets. It is a channel that carries no messages and is closed by the signal, which wakes all waiters.
 #[derive(Clone, Debug)]
-pub struct Interrupt {
+pub(crate) struct Interrupt {
     closes: Receiver<()>,
     /// Keeps the channel open if no signal handler could be installed. Ctrl-C then has its default effect.
     _deaf: Option<Sender<()>>,
@@ -22,13 +22,13 @@ pub struct Interrupt {
 
 impl Interrupt {
     /// Installs the signal handlers.
-    pub fn install() -> Self {
+    pub(crate) fn install() -> Self {
         let [first] = Interrupt::install_each();
         first
     }
 
     /// One interrupt for each of the next signals. The signal after those ends the process.
-    pub fn install_each<const N: usize>() -> [Self; N] {
+    pub(crate) fn install_each<const N: usize>() -> [Self; N] {
         #[cfg(unix)]
         let wanted = [Signal::Int, Signal::Term];
         #[cfg(not(unix))]
@@ -53,7 +53,7 @@ impl Interrupt {
 
     /// Also raises this interrupt when the terminal closes, unless SIGHUP is ignored, as under `nohup`.
     #[cfg(unix)]
-    pub fn add_hangup(&self) {
+    pub(crate) fn add_hangup(&self) {
         use std::os::unix::process::ExitStatusExt;
 
         // Safe Rust cannot read the disposition of a signal, but a child inherits it.
@@ -65,7 +65,7 @@ impl Interrupt {
 
     /// Also raises this interrupt at `signal`. That signal never ends the process.
     #[cfg(unix)]
-    pub fn add_signal(&self, signal: Signal) {
+    pub(crate) fn add_signal(&self, signal: Signal) {
         let (Ok(mut signals), interrupt) = (Signals::new([signal]), self.clone()) else { return };
         let install = async move {
             while signals.next().await.is_some() {
@@ -76,17 +76,17 @@ impl Interrupt {
     }
 
     /// Raises the interrupt without a signal.
-    pub fn raise(&self) {
+    pub(crate) fn raise(&self) {
         self.closes.close();
     }
 
     /// Whether the interrupt has been raised.
-    pub fn is_raised(&self) -> bool {
+    pub(crate) fn is_raised(&self) -> bool {
         self.closes.is_closed()
     }
 
     /// Waits for the interrupt. Returns immediately if it has already been raised.
-    pub async fn raised(&self) {
+    pub(crate) async fn raised(&self) {
         // Nothing is ever sent, so this returns only when the channel closes.
         let _ = self.closes.recv().await;
     }
@@ -95,7 +95,7 @@ impl Interrupt {
     ///
     /// # Errors
     /// The error of `work`, or [`Failure::Interrupted`].
-    pub async fn unless<T>(&self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    pub(crate) async fn unless<T>(&self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let unfinished = async {
             self.raised().await;
             Err(Failure::Interrupted)

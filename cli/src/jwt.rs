@@ -15,7 +15,7 @@ use crate::stdio::Output;
 const TTL_DEFAULT: Duration = Duration::from_secs(3_600);
 
 /// The grammar of `jwt`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "jwt USER [--receive PATTERNS] [--send PATTERNS] [--ttl TIME]",
     about: "Signs a token for USER with WRS_JWT_SECRET and prints it, for development. It also uses WRS_JWT_ISSUER, \
             WRS_JWT_AUDIENCE and WRS_JWT_USER if they are set. Without --receive and --send, the namespaces' \
@@ -35,7 +35,7 @@ pub const GRAMMAR: Grammar = Grammar {
 };
 
 /// Prints a signed token.
-pub async fn run(mut arguments: Arguments, options: &Options) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, options: &Options) -> Result<(), Failure> {
     let user = arguments.next().unwrap_or_default();
     let ttl = arguments.duration("--ttl", 1_000..=1 << 53)?.unwrap_or(TTL_DEFAULT);
     let mut claims: Map<String, Value> = serde_json::from_str(arguments.text("--claims").unwrap_or("{}"))

@@ -39,14 +39,14 @@ const HOST_BYTES_MAX: usize = 53;
 
 /// A leased task.
 #[derive(Debug, Deserialize)]
-pub struct Task {
-    pub cursor: String,
-    pub attempt: u64,
-    pub user: Option<String>,
-    pub name: Option<String>,
-    pub group: Option<String>,
-    pub traceparent: Option<String>,
-    pub tracestate: Option<String>,
+pub(crate) struct Task {
+    pub(crate) cursor: String,
+    pub(crate) attempt: u64,
+    pub(crate) user: Option<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) group: Option<String>,
+    pub(crate) traceparent: Option<String>,
+    pub(crate) tracestate: Option<String>,
     lease: String,
     #[serde(default, rename = "leaseLost")]
     lease_lost: bool,
@@ -60,16 +60,16 @@ pub struct Task {
 
 impl Task {
     /// Names this attempt in messages.
-    pub fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         format!("task {} (attempt {})", self.cursor, self.attempt)
     }
 
     /// Whether this task may be what kills its workers, for example by exceeding the memory limit of their containers.
-    pub fn is_suspect(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         self.lease_lost && self.attempt >= SUSPECT_ATTEMPT_MIN
     }
 
-    pub fn payload(&self) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn payload(&self) -> Result<Vec<u8>, Failure> {
         match self.kind.as_str() {
             "binary" => STANDARD.decode(&self.data).map_err(|_| invalid_response()),
             _ => Ok(self.data.clone().into_bytes()),
@@ -93,7 +93,7 @@ fn invalid_response() -> Failure {
 
 /// How an attempt has ended.
 #[derive(PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Done,
     /// The command failed with this error message.
     Failed(String),
@@ -104,7 +104,7 @@ pub enum Outcome {
 }
 
 /// Why a worker no longer has a task.
-pub enum Loss {
+pub(crate) enum Loss {
     /// The node reported that the lease or its queue is gone.
     Reported,
     /// No extension has succeeded for the length of the lease.
@@ -136,7 +136,7 @@ impl Backoff {
 }
 
 /// A work queue on a node.
-pub struct Queue<'a> {
+pub(crate) struct Queue<'a> {
     credentials: Credentials<'a>,
     /// This worker's name, encoded for a query.
     worker: String,
@@ -145,7 +145,7 @@ pub struct Queue<'a> {
     outage: Cell<Outage>,
     /// Whether wrs has ever responded. Until then, a success that is not from wrs means that the URL is wrong.
     has_reached_node: Cell<bool>,
-    /// Whether the last request for a task got none. Only the holder of `poller` then asks.
+    /// Whether the last request for a task got none. Only the holder of `poller` then polls.
     is_empty: Cell<bool>,
     poller: Mutex<()>,
     /// Held for reading from the request for a task until that task is returned or postponed.
@@ -156,7 +156,7 @@ pub struct Queue<'a> {
 
 impl<'a> Queue<'a> {
     /// `period` replaces the queue's `lease`.
-    pub fn new(credentials: Credentials<'a>, period: Option<Duration>) -> Self {
+    pub(crate) fn new(credentials: Credentials<'a>, period: Option<Duration>) -> Self {
         let (outage, has_reached_node, is_empty, poller, leasing, has_suspect) = Default::default();
         let worker = utf8_percent_encode(&worker_name(), NON_ALPHANUMERIC).to_string();
         Queue {
@@ -222,8 +222,9 @@ impl<'a> Queue<'a> {
     async fn period(&self) -> Duration {
         if self.period.get().is_none() {
             let (node, channel) = &*self.credentials.current();
-            let shown = node.shown(channel).await;
-            let millis = shown.and_then(|shown| shown.pointer("/data/queue/lease").and_then(Value::as_u64));
+            let description = node.describe_channel(channel).await;
+            let millis =
+                description.and_then(|description| description.pointer("/data/queue/lease").and_then(Value::as_u64));
             self.period.set(self.period.get().or(millis.map(Duration::from_millis)));
         }
         self.period.get().unwrap_or(LEASE_FALLBACK)
@@ -232,14 +233,14 @@ impl<'a> Queue<'a> {
     /// Waits for a task. After `stop` it sends no further request, but still returns the task of one that is under way.
     ///
     /// It returns one suspect at a time, so pass each task to `finish`.
-    pub async fn lease(&self, stop: &Interrupt) -> Result<Task, Failure> {
+    pub(crate) async fn lease(&self, stop: &Interrupt) -> Result<Task, Failure> {
         #[derive(Deserialize)]
         struct Tasks {
             data: Vec<Task>,
         }
         let mut backoff = Backoff::default();
         loop {
-            let _turn = Some(self.poller.lock().await).filter(|_| self.is_empty.get());
+            let _poller = Some(self.poller.lock().await).filter(|_| self.is_empty.get());
             let period = stop.unless(async { Ok(self.period().await) }).await?;
             let _leasing = stop.unless(async { Ok(self.leasing.read().await) }).await?;
             if stop.is_raised() {
@@ -262,15 +263,15 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Ends the turn of a task from `lease`.
-    pub fn finish(&self, task: &Task) {
+    /// Marks a task from `lease` as finished, so that the next suspect may run.
+    pub(crate) fn finish(&self, task: &Task) {
         if task.is_suspect() {
             self.has_suspect.set(false);
         }
     }
 
     /// Waits for the requests for tasks that are under way, and holds back new ones until the result is dropped.
-    pub async fn pause_leasing(&self) -> RwLockWriteGuard<'_, ()> {
+    pub(crate) async fn pause_leasing(&self) -> RwLockWriteGuard<'_, ()> {
         self.leasing.write().await
     }
 
@@ -283,7 +284,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Extends a lease until it is lost. A worker that cannot reach the node notices that by its own clock.
-    pub async fn keep(&self, task: &Task) -> Loss {
+    pub(crate) async fn keep(&self, task: &Task) -> Loss {
         let deadline = Cell::new(Instant::now() + task.period);
         let expire = async {
             while Instant::now() < deadline.get() {
@@ -315,7 +316,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Acks, nacks or releases a task.
-    pub async fn settle(&self, task: &Task, outcome: Outcome) -> Result<(), Failure> {
+    pub(crate) async fn settle(&self, task: &Task, outcome: Outcome) -> Result<(), Failure> {
         let (action, body) = match &outcome {
             Outcome::Done => ("ack", String::new()),
             Outcome::Failed(error) => ("nack", serde_json::json!({ "error": error }).to_string()),

@@ -130,7 +130,7 @@ pub use crate::test_server::TestServerRequest;
 pub fn run_subcommand(command: Subcommand, arguments: &[String], config: &Config, options: &Options) -> ExitCode {
     match smol::block_on(dispatch(command, arguments, config, options)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.tell(),
+        Err(failure) => failure.report(),
     }
 }
 

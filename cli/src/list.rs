@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::stdio::Output;
 
 /// The grammar of `list`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "list [--json]",
     about: "Lists the cluster's channels, sorted by id, with their pattern, connected clients, client limit and \
             time left until they expire if idle. A paused queue is marked. Tokens are not shown, because the node \
@@ -24,13 +24,13 @@ pub const GRAMMAR: Grammar = Grammar {
 const TITLES: [&str; 5] = ["channel", "pattern", "clients", "limit", "time left"];
 
 /// Lists the channels page by page, so that only one page is in memory at a time.
-pub async fn run(arguments: Arguments, node: Node) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Arguments, node: Node) -> Result<(), Failure> {
     let mut output = Output::new();
     let mut columns: Option<Columns> = None;
     let mut after = String::new();
     loop {
         let path = format!("/channels?limit={CHANNELS_PER_PAGE}{after}");
-        let response = node.ask("GET", &path, None).await?.success()?;
+        let response = node.request("GET", &path, None).await?.success()?;
         let Some(channels) = response.get("data").and_then(Value::as_array) else {
             return Err(Failure::refused("the response contains no channel list: is this a wrs node?"));
         };

@@ -12,7 +12,7 @@ use crate::program::{in_own_name, program};
 use crate::stdio::Output;
 
 /// The grammar of `man`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "man",
     about: "Prints the manual page. To read it or install it:\n\n\
             \x20 wrs man | man -l -\n\
@@ -39,7 +39,7 @@ const EXIT_CODES: [(&str, &str); 4] = [
 ];
 
 /// Prints the manual page.
-pub async fn run(commands: &[Command]) -> Result<(), Failure> {
+pub(crate) async fn run(commands: &[Command]) -> Result<(), Failure> {
     Output::new().last(page(program(), commands).trim_end().as_bytes()).await
 }
 

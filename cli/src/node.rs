@@ -24,7 +24,7 @@ use crate::stream::Stream;
 use crate::trust::Trust;
 
 /// Everything that is needed to connect to a node.
-pub struct Node {
+pub(crate) struct Node {
     base_url: BaseUrl,
     tls: Option<TlsConnector>,
     /// The API token, which is a valid HTTP header value.
@@ -50,7 +50,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Failure::Usage`] for an invalid URL, token or certificate file.
-    pub fn of(arguments: &Arguments, config: &Config) -> Result<Node, Failure> {
+    pub(crate) fn of(arguments: &Arguments, config: &Config) -> Result<Node, Failure> {
         Node::holding(&ChannelArgument::default(), arguments, config)
     }
 
@@ -58,14 +58,14 @@ impl Node {
     ///
     /// # Errors
     /// [`Failure::Usage`] as for [`Node::of`].
-    pub fn holding(channel: &ChannelArgument, arguments: &Arguments, config: &Config) -> Result<Node, Failure> {
+    pub(crate) fn holding(channel: &ChannelArgument, arguments: &Arguments, config: &Config) -> Result<Node, Failure> {
         let own = BaseUrl::of(config);
         let bad = |why| Failure::usage(format!("--url must be http://HOST[:PORT] or https://HOST[:PORT], but {why}"));
-        let asked = arguments.text("--url").map(BaseUrl::parse).transpose().map_err(bad)?;
+        let explicit = arguments.text("--url").map(BaseUrl::parse).transpose().map_err(bad)?;
         // A channel's URL may come from anyone, so the configured API token must not be sent to a different host that it names.
         let is_foreign =
-            asked.is_none() && channel.base_url.as_ref().is_some_and(|base_url| !base_url.is_same_node(&own));
-        let given = asked.or_else(|| channel.base_url.clone());
+            explicit.is_none() && channel.base_url.as_ref().is_some_and(|base_url| !base_url.is_same_node(&own));
+        let given = explicit.or_else(|| channel.base_url.clone());
         let trust = match arguments.text("--ca") {
             _ if arguments.has("--insecure") => Trust::Anyone,
             Some(path) => Trust::File(path),
@@ -90,22 +90,22 @@ impl Node {
     }
 
     /// The host and port, formatted for a URL or a `Host` header.
-    pub fn authority(&self) -> String {
+    pub(crate) fn authority(&self) -> String {
         self.base_url.authority()
     }
 
     /// The path prefix of the node's API.
-    pub fn base(&self) -> &str {
+    pub(crate) fn base(&self) -> &str {
         &self.base_url.base
     }
 
     /// The API token.
-    pub fn auth(&self) -> Option<&str> {
+    pub(crate) fn auth(&self) -> Option<&str> {
         self.auth.as_deref()
     }
 
     /// Opens a connection, within [`CONNECT_TIMEOUT`].
-    pub async fn dial(&self) -> Result<Stream, Failure> {
+    pub(crate) async fn dial(&self) -> Result<Stream, Failure> {
         let advice =
             if self.is_default { "; for a server at another address, pass --config FILE or --url" } else { "" };
         let dial = async { self.open().await.map_err(|error| self.unreachable(&format_args!("{error}{advice}"))) };
@@ -130,13 +130,13 @@ impl Node {
     }
 
     /// Builds the error for a connection that failed or broke.
-    pub fn unreachable(&self, why: &dyn fmt::Display) -> Failure {
+    pub(crate) fn unreachable(&self, why: &dyn fmt::Display) -> Failure {
         Failure::refused(format!("cannot reach {self}: {why}"))
     }
 }
 
 /// Runs `work` with a timeout. `what` names the operation in the error message.
-pub async fn within<T>(
+pub(crate) async fn within<T>(
     limit: Duration,
     what: &str,
     work: impl Future<Output = Result<T, Failure>>,
@@ -167,7 +167,7 @@ fn is_jwt(token: &str) -> bool {
 }
 
 /// Whether a token consists of visible ASCII, so that it can be sent in an HTTP header.
-pub fn is_field_value(token: &str) -> bool {
+pub(crate) fn is_field_value(token: &str) -> bool {
     token.bytes().all(|byte| byte.is_ascii_graphic())
 }
 

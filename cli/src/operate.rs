@@ -21,7 +21,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// The grammar of `health`.
-pub const HEALTH: Grammar = Grammar {
+pub(crate) const HEALTH: Grammar = Grammar {
     usage: "health [--live]",
     about: "Checks whether a node is ready for traffic. Exits with 0 if it is, and with 1 if it is not ready or \
             cannot be reached.",
@@ -30,7 +30,7 @@ pub const HEALTH: Grammar = Grammar {
 };
 
 /// The grammar of `cluster`.
-pub const CLUSTER: Grammar = Grammar {
+pub(crate) const CLUSTER: Grammar = Grammar {
     usage: "cluster [join HOST:PORT [--force] | can-stop [ID...] | remove ID | recover | recover-storage \
             [--discard-data]] [--json]",
     about: "Shows the cluster's nodes and the status of the queried node. join adds that node to the cluster that \
@@ -49,27 +49,27 @@ pub const CLUSTER: Grammar = Grammar {
 };
 
 /// The grammar of `reset`.
-pub const RESET: Grammar = Grammar {
+pub(crate) const RESET: Grammar = Grammar {
     usage: "reset --yes",
     about: "Deletes all channels and disconnects their clients.",
     flags: &[flag("--yes", "", "confirm that all channels should be deleted")],
     ..Grammar::PLAIN
 };
 
-/// Asks whether a node is ready.
-pub async fn health(arguments: &Arguments, node: Node) -> Result<(), Failure> {
+/// Checks whether a node is ready.
+pub(crate) async fn health(arguments: &Arguments, node: Node) -> Result<(), Failure> {
     let (path, good) = if arguments.has("--live") { ("/healthz", "is alive") } else { ("/readyz", "is ready") };
-    node.ask("GET", path, None).await?.success()?;
+    node.request("GET", path, None).await?.success()?;
     Output::new().last(format!("{node} {good}").as_bytes()).await
 }
 
 /// Shows or changes the cluster.
-pub async fn cluster(arguments: &mut Arguments, node: Node) -> Result<(), Failure> {
+pub(crate) async fn cluster(arguments: &mut Arguments, node: Node) -> Result<(), Failure> {
     let action = arguments.next().map(|action| action.to_ascii_lowercase());
     let rest: Vec<String> = std::iter::from_fn(|| arguments.next()).collect();
     let option = |flag, query| if arguments.has(flag) { query } else { "" };
     let response = match (action.as_deref(), &rest[..]) {
-        (None, _) => node.ask("GET", "/cluster", None).await?,
+        (None, _) => node.request("GET", "/cluster", None).await?,
         (Some("join"), [address]) => {
             let path = format!("/cluster/join/{}{}", path_segment(address)?, option("--force", "?force=true"));
             change(&node, "POST", &path).await?
@@ -77,7 +77,7 @@ pub async fn cluster(arguments: &mut Arguments, node: Node) -> Result<(), Failur
         (Some("can-stop"), ids) => {
             let ids = ids.iter().map(|id| Ok(format!("node={}", path_segment(id)?)));
             let query = ids.collect::<Result<Vec<_>, Failure>>()?.join("&");
-            node.ask("GET", format!("/cluster/can-stop?{query}").trim_end_matches('?'), None).await?
+            node.request("GET", format!("/cluster/can-stop?{query}").trim_end_matches('?'), None).await?
         }
         (Some("remove"), [id]) => smol::future::or(remove(&node, path_segment(id)?), show_progress(&node)).await?,
         (Some("recover"), []) => change(&node, "POST", "/cluster/recover").await?,
@@ -121,7 +121,9 @@ async fn show_progress<T>(node: &Node) -> T {
     let mut shown = String::new();
     loop {
         smol::Timer::after(PROGRESS_INTERVAL).await;
-        let Ok(Ok(body)) = node.ask("GET", "/cluster", None).await.map(|response| response.success()) else { continue };
+        let Ok(Ok(body)) = node.request("GET", "/cluster", None).await.map(|response| response.success()) else {
+            continue;
+        };
         let Some(storage) = body.pointer("/data/storage") else { continue };
         let replicas = elements(storage, "replicas").map(describe_replica).collect::<Vec<_>>().join("; ");
         if replicas != shown {
@@ -132,11 +134,11 @@ async fn show_progress<T>(node: &Node) -> T {
 }
 
 /// Deletes every channel.
-pub async fn reset(arguments: &Arguments, node: Node) -> Result<(), Failure> {
+pub(crate) async fn reset(arguments: &Arguments, node: Node) -> Result<(), Failure> {
     if !arguments.has("--yes") {
         return Err(Failure::usage("reset deletes all channels in the cluster; add --yes to confirm"));
     }
-    let response = node.ask("DELETE", "/reset", None).await?.success()?;
+    let response = node.request("DELETE", "/reset", None).await?.success()?;
     Output::new().last(field_text(&response, "message").as_bytes()).await
 }
 
@@ -153,7 +155,7 @@ fn path_segment(text: &str) -> Result<&str, Failure> {
 fn describe(cluster: &Value) -> String {
     let mut rows = vec![["node", "role", "live", "applied", "link", "address"].map(str::to_owned)];
     rows.extend(elements(cluster, "nodes").map(|node| {
-        let [id, role, applied, address] = ["id", "role", "applied", "address"].map(|member| field_text(node, member));
+        let [id, role, applied, address] = ["id", "role", "applied", "address"].map(|field| field_text(node, field));
         let live = if node.get("live") == Some(&Value::Bool(true)) { "yes" } else { "no" };
         let link = link_to(cluster, &id);
         [id, role, live.to_owned(), applied, link, address]
@@ -167,9 +169,9 @@ fn describe(cluster: &Value) -> String {
         // Writing to a String cannot fail.
         let _ = writeln!(out, "{id:<a$}  {role:<b$}  {live:<c$}  {applied:>d$}  {link:<e$}  {address}");
     }
-    let members = cluster.as_object().into_iter().flatten();
-    for (member, _) in members.filter(|(name, _)| !["nodes", "links", "settings", "storage"].contains(&name.as_str())) {
-        let _ = write!(out, "\n{:<9} {}", printable(member), field_text(cluster, member));
+    let fields = cluster.as_object().into_iter().flatten();
+    for (field, _) in fields.filter(|(name, _)| !["nodes", "links", "settings", "storage"].contains(&name.as_str())) {
+        let _ = write!(out, "\n{:<9} {}", printable(field), field_text(cluster, field));
     }
     for settings in elements(cluster, "settings") {
         let differs: Vec<_> = elements(settings, "differs").filter_map(Value::as_str).map(printable).collect();
@@ -216,8 +218,8 @@ fn link_to(cluster: &Value, id: &str) -> String {
     }
 }
 
-fn elements<'a>(of: &'a Value, member: &str) -> impl Iterator<Item = &'a Value> {
-    of.get(member).and_then(Value::as_array).into_iter().flatten()
+fn elements<'a>(of: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
+    of.get(field).and_then(Value::as_array).into_iter().flatten()
 }
 
 #[cfg(test)]

@@ -17,13 +17,13 @@ use crate::stream::Stream;
 
 /// How input is turned into messages.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Shape {
+pub(crate) struct Shape {
     /// Send binary messages instead of text.
-    pub binary: bool,
+    pub(crate) binary: bool,
     /// Send all of standard input as one message, instead of one message per line.
-    pub whole: bool,
+    pub(crate) whole: bool,
     /// Skip the blank lines of text on standard input.
-    pub skips_blank_lines: bool,
+    pub(crate) skips_blank_lines: bool,
 }
 
 /// Whether a message is text that has only whitespace.
@@ -32,7 +32,7 @@ pub(crate) fn is_blank(message: &Message) -> bool {
 }
 
 /// A source of messages to publish.
-pub struct Source {
+pub(crate) struct Source {
     arguments: Arguments,
     input: Input,
     /// Whether messages come from standard input now.
@@ -74,7 +74,7 @@ impl Backlog {
 
 impl Source {
     /// Takes messages from the remaining arguments, or from standard input if there are none.
-    pub fn new(arguments: Arguments, input: Input, shape: Shape) -> Source {
+    pub(crate) fn new(arguments: Arguments, input: Input, shape: Shape) -> Source {
         let reads = arguments.remaining() == 0;
         Source { arguments, input, reads, shape, taken: 0 }
     }
@@ -83,7 +83,7 @@ impl Source {
     ///
     /// # Errors
     /// The connection ended, or a message cannot be read.
-    pub async fn send(mut self, sender: &mut WebSocketSender<Stream>) -> Result<(), Failure> {
+    pub(crate) async fn send(mut self, sender: &mut WebSocketSender<Stream>) -> Result<(), Failure> {
         let broken = |error| Failure::from(End::from(error));
         loop {
             let idle = async {
@@ -101,14 +101,14 @@ impl Source {
     pub(crate) async fn read_ahead<T>(self, publish: impl AsyncFnOnce(&mut Backlog) -> T) -> T {
         let (to, read) = bounded(MESSAGES_WAITING_MAX);
         let reading = async {
-            self.hand_over(to).await;
+            self.forward(to).await;
             smol::future::pending().await
         };
         smol::future::or(publish(&mut Backlog { returned: VecDeque::new(), read }), reading).await
     }
 
     /// Forwards all messages to `to`, and stops after the first error.
-    async fn hand_over(mut self, to: Sender<Result<Message, Failure>>) {
+    async fn forward(mut self, to: Sender<Result<Message, Failure>>) {
         while let Some(next) = self.next().await.transpose() {
             let failed = next.is_err();
             // The receiver is gone if publishing has failed.

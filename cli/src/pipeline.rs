@@ -1,7 +1,7 @@
 //! Publishes the jobs of a `push-pull` channel on `/connect`, without waiting for each receipt.
 //!
 //! A channel's own WebSocket has no receipts. HTTP requests have them, but each costs a round trip, and `max-message-rate` cannot
-//! pace a batch. On `/connect` the node paces and confirms each job. All jobs have the same `pipeline` number, so the node
+//! window a batch. On `/connect` the node paces and confirms each job. All jobs have the same `pipeline` number, so the node
 //! publishes none after one that it has refused. The exception is a refusal for its size, which [`Window`] accounts for.
 
 use std::collections::BTreeMap;
@@ -55,7 +55,7 @@ pub(crate) async fn send(node: &Node, channel: &Channel, backlog: &mut Backlog) 
         let socket = match node.open_multiplexed(channel).await {
             Ok(socket) => socket,
             Err(_) if !has_connected => return Ok(Sent::Partly),
-            // The node is restarting. HTTP would lose the pace for all remaining jobs.
+            // The node is restarting. HTTP would lose the window for all remaining jobs.
             Err(_) if refused_since.get_or_insert_with(Instant::now).elapsed() < POST_RETRY_TIMEOUT => {
                 Timer::after(POST_RETRY_INTERVAL).await;
                 continue;

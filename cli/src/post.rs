@@ -23,11 +23,11 @@ const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The parameters of a request that adds tasks.
 #[derive(Default)]
-pub struct TaskOptions {
+pub(crate) struct TaskOptions {
     /// How long they wait before they are ready.
-    pub delay: Option<String>,
-    pub group: Option<String>,
-    pub replaces: bool,
+    pub(crate) delay: Option<String>,
+    pub(crate) group: Option<String>,
+    pub(crate) replaces: bool,
 }
 
 /// The query parameter for a group of tasks.
@@ -36,7 +36,7 @@ pub(crate) fn group_parameter(group: &str) -> String {
 }
 
 impl TaskOptions {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.delay.is_none() && self.group.is_none()
     }
 
@@ -71,7 +71,7 @@ impl TaskOptions {
 /// message gets its own request, and its receipt is printed. With a `key`, there must be only one message.
 ///
 /// Blank messages are skipped on a queue. `is_queue` is `None` if the channel could not be inspected, as before its first use.
-pub async fn send(
+pub(crate) async fn send(
     node: &Node,
     channel: &Channel,
     messages: &mut Backlog,
@@ -132,7 +132,7 @@ pub async fn send(
 }
 
 /// Closes a channel's stream after an optional last message. Returns the receipt.
-pub async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Value, Failure> {
+pub(crate) async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Value, Failure> {
     let mut poster = Poster::new(node, channel, TaskOptions::default()).await;
     let receipt = poster.post_to("close", (TEXT, message.as_bytes())).await?.json()?;
     Ok(receipt.get("data").cloned().unwrap_or_default())
@@ -245,7 +245,7 @@ fn message_body(message: &Message) -> (&'static str, &[u8]) {
 ///
 /// # Errors
 /// Fails if the channel has no responder, or the node is unreachable or refuses the request.
-pub async fn ask(
+pub(crate) async fn request(
     node: &Node,
     channel: &Channel,
     request: &str,

@@ -16,7 +16,7 @@ pub fn program() -> &'static str {
 }
 
 /// Replaces `wrs` in a text such as `wrs COMMAND` with the program's name.
-pub fn in_own_name(text: &str, program: &str) -> String {
+pub(crate) fn in_own_name(text: &str, program: &str) -> String {
     text.replace("wrs ", &format!("{program} "))
 }
 

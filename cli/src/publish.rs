@@ -26,13 +26,13 @@ use crate::stdio::Input;
 use crate::stream::Stream;
 
 /// `--http`: use plain HTTP instead of a WebSocket.
-pub const HTTP: Flag = flag("--http", "", "use HTTP requests instead of a WebSocket");
+pub(crate) const HTTP: Flag = flag("--http", "", "use HTTP requests instead of a WebSocket");
 
 /// The longest delay of a task: 30 days.
 const DELAY_MS_MAX: u64 = 30 * 86_400_000;
 
 /// The grammar of `pub`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "pub CHANNEL [MESSAGE… | -] [--binary] [--whole] [--http] [--json]",
     about: "Publishes each MESSAGE, or else each line of standard input, and exits once all are accepted. Arguments \
             after -- are messages. Waits up to two seconds for a subscriber, then warns. Uses HTTP if WebSockets are \
@@ -52,7 +52,7 @@ pub const GRAMMAR: Grammar = Grammar {
 };
 
 /// Publishes the messages from the arguments or standard input.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let (binary, whole) = (arguments.has("--binary"), arguments.has("--whole"));
     let mut input = Input::new();
     let (node, channel) = Channel::take_before(Follows::Messages, &mut arguments, &mut input, config).await?;
@@ -95,10 +95,10 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let source = Source::new(arguments, input, Shape { binary, whole, skips_blank_lines });
     let over_http = async |backlog: &mut _| post::send(&node, &channel, backlog, receipts, task, key, is_queue).await;
     let Some((socket, _)) = joined else { return source.read_ahead(over_http).await };
-    let shown = node.shown(&channel).await;
-    let pattern = shown.as_ref().and_then(pattern_in);
-    match &shown {
-        Some(shown) if needs_receipts(shown) => {
+    let description = node.describe_channel(&channel).await;
+    let pattern = description.as_ref().and_then(pattern_in);
+    match &description {
+        Some(description) if needs_receipts(description) => {
             // The node may have closed it already.
             let _ = close(socket).await;
             let publish = async |backlog: &mut _| {
@@ -120,7 +120,8 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     // An error message comes from the relay only in patterns with requests. Elsewhere it is just another client's message. If the
     // pattern is unknown, report the error rather than risk hiding it.
     let expects_errors = pattern.is_none_or(Pattern::has_requests);
-    let has_quotas = shown.as_ref().and_then(|shown| shown.pointer("/data/name")).is_some_and(Value::is_string);
+    let has_quotas =
+        description.as_ref().and_then(|description| description.pointer("/data/name")).is_some_and(Value::is_string);
     let (sender, mut receiver) = socket.split();
     let mut error_text = None;
     let mut refused = 0_u64;
@@ -155,10 +156,10 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     error_text.map_or(Ok(()), |error_text| Err(Failure::refused(error_text)))
 }
 
-/// Whether a channel can refuse a message in a way that a WebSocket publisher cannot recognize. `shown` is its description.
-fn needs_receipts(shown: &Value) -> bool {
-    let has = |field: &str| !matches!(shown.pointer(field), None | Some(Value::Null | Value::Bool(false)));
-    match pattern_in(shown) {
+/// Whether a channel can refuse a message in a way that a WebSocket publisher cannot recognize.
+fn needs_receipts(description: &Value) -> bool {
+    let has = |field: &str| !matches!(description.pointer(field), None | Some(Value::Null | Value::Bool(false)));
+    match pattern_in(description) {
         // The relay's errors are unambiguous here, and a POST would accept only replies.
         Some(pattern) if pattern.has_requests() => false,
         // A job without a worker is returned as an ordinary message, and the closing handshake can overtake it.

@@ -19,7 +19,7 @@ use crate::stderr::remark;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `reply`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "reply CHANNEL [--data DATA | --pipe] [--count N]",
     about: "Replies to each request on a {{patterns with requests: or}} channel, by default with the request's own \
             data. Runs until Ctrl-C (exit code 0) or until the node closes the connection (exit code 1). With \
@@ -49,7 +49,7 @@ struct Responder {
 }
 
 /// Replies to requests until the command is stopped.
-pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrupt) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrupt) -> Result<(), Failure> {
     let count = arguments.number("--count", 1..=u64::MAX)?;
     let mut input = Input::new();
     let (node, channel) = Channel::take(&mut arguments, &mut input, config).await?;
@@ -119,7 +119,7 @@ impl Responder {
         Ok(())
     }
 
-    /// Writes a request to the pipe and reads its reply. The socket is read in the meantime, so that pings are answered.
+    /// Writes a request to the pipe and reads its reply. The socket is read in the meantime, so that pings get a response.
     async fn through(
         &mut self,
         pipe: &mut (Output, Input),

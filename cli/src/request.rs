@@ -20,7 +20,7 @@ use crate::stderr::remark;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `req`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "req CHANNEL [DATA] [--replies N] [--timeout MS] [--http] [--json]",
     about: "Sends DATA, or each line of standard input, as a request on a {{patterns with requests: or}} channel \
             and prints the data of the reply. DATA is JSON or plain text. A complete {\"type\":\"request\",…} \
@@ -44,7 +44,7 @@ struct Wanted {
 }
 
 /// Sends requests.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let wanted = Wanted {
         replies: arguments.number("--replies", 1..=1_000_000)?.unwrap_or(1),
         timeout: arguments.millis("--timeout", 1..=86_400_000)?.unwrap_or(Duration::from_secs(10)),
@@ -97,7 +97,7 @@ impl Transport<'_> {
             Transport::Requests(node, channel) => {
                 let Wanted { replies, timeout, .. } = *wanted;
                 let timeout = timeout.min(REPLY_TIMEOUT_MAX);
-                let got = post::ask(node, channel, &request.text, replies, timeout).await?;
+                let got = post::request(node, channel, &request.text, replies, timeout).await?;
                 for reply in &got {
                     show(output, reply, wanted).await?;
                 }

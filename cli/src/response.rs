@@ -1,4 +1,4 @@
-//! Interprets an HTTP response, and tells those of wrs from those of a proxy.
+//! Interprets an HTTP response, and distinguishes those of wrs from those of a proxy.
 //!
 //! A proxy sends its own responses with any status, such as a 404 while wrs restarts, or an empty 200 for an unknown host. So a
 //! status means what the API says only if the body or the content type is also that of wrs.

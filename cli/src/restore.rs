@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::stdio::Output;
 
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "restore FILE|DIR --data-dir DIR [--disable-hooks]",
     about: "Creates a data directory from a backup, or from a copy of a stopped node's data directory. With - as FILE, \
             it reads standard input. A node that starts on the result is a new cluster of one node, whose \
@@ -26,7 +26,7 @@ pub const GRAMMAR: Grammar = Grammar {
     ..Grammar::PLAIN
 };
 
-/// What `wrs restore` was asked to do.
+/// The arguments of `wrs restore`.
 #[derive(Debug)]
 pub struct RestoreRequest {
     source: String,
@@ -82,6 +82,6 @@ pub fn run_restore(
     };
     match run().and_then(|text| smol::block_on(Output::new().last(text.as_bytes()))) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.tell(),
+        Err(failure) => failure.report(),
     }
 }

@@ -15,41 +15,41 @@ use crate::socket::Received;
 
 /// A message in a pattern with requests. `data` and `id` are preserved verbatim.
 #[derive(Serialize, Deserialize, Clone, Debug)]
-pub struct Envelope<'a> {
+pub(crate) struct Envelope<'a> {
     /// `request`, `reply`, or `error` from the relay itself.
     #[serde(rename = "type", borrow)]
-    pub kind: Cow<'a, str>,
+    pub(crate) kind: Cow<'a, str>,
     /// The client that sent the request.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<Cow<'a, str>>,
+    pub(crate) origin: Option<Cow<'a, str>>,
     /// The requester's id for the request.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    pub id: Option<&'a RawValue>,
+    pub(crate) id: Option<&'a RawValue>,
     /// The payload.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    pub data: Option<&'a RawValue>,
+    pub(crate) data: Option<&'a RawValue>,
     /// The code of an error.
     #[serde(borrow, default, skip_serializing)]
-    pub code: Option<Cow<'a, str>>,
+    pub(crate) code: Option<Cow<'a, str>>,
     /// The description of an error.
     #[serde(borrow, default, skip_serializing)]
-    pub message: Option<Cow<'a, str>>,
+    pub(crate) message: Option<Cow<'a, str>>,
 }
 
 impl<'a> Envelope<'a> {
     /// Parses a message. Returns `None` if it is not an envelope.
-    pub fn read(message: &'a [u8]) -> Option<Envelope<'a>> {
+    pub(crate) fn read(message: &'a [u8]) -> Option<Envelope<'a>> {
         serde_json::from_slice(message).ok()
     }
 
     /// Builds the reply to this request.
-    pub fn reply(&self, data: Option<&RawValue>) -> String {
+    pub(crate) fn reply(&self, data: Option<&RawValue>) -> String {
         let reply = Envelope { kind: "reply".into(), data, origin: self.origin.clone(), ..self.clone() };
         serde_json::to_string(&reply).unwrap_or_default()
     }
 
     /// Describes the error, if this is an error message.
-    pub fn error_text(&self) -> Option<String> {
+    pub(crate) fn error_text(&self) -> Option<String> {
         let code = self.code.as_ref().filter(|_| self.kind == "error")?;
         Some(format!("the node returned the error {code}: {}", self.message.as_deref().unwrap_or_default()))
     }
@@ -73,16 +73,16 @@ pub(crate) fn is_quota_error(message: &Received) -> bool {
 
 /// An encoded request, and the id that its replies carry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Request {
+pub(crate) struct Request {
     /// The message.
-    pub text: String,
+    pub(crate) text: String,
     /// `None` if the user supplied the whole envelope, including any id.
-    pub id: Option<u64>,
+    pub(crate) id: Option<u64>,
 }
 
 impl Request {
     /// Wraps `data` in a request. A complete request is left unchanged, and data that is not JSON becomes a JSON string.
-    pub fn new(data: &str, id: u64) -> Request {
+    pub(crate) fn new(data: &str, id: u64) -> Request {
         let data = text::unmarked(data);
         if Envelope::read(data.as_bytes()).is_some_and(|envelope| envelope.kind == "request") {
             return Request { text: data.to_owned(), id: None };
@@ -92,7 +92,7 @@ impl Request {
     }
 
     /// Whether a reply belongs to this request. The ids are compared only if both have one.
-    pub fn matches_reply(&self, reply: &Envelope<'_>) -> bool {
+    pub(crate) fn matches_reply(&self, reply: &Envelope<'_>) -> bool {
         match (self.id, reply.id) {
             (Some(ours), Some(theirs)) => theirs.get() == ours.to_string(),
             _ => true,
@@ -101,13 +101,13 @@ impl Request {
 }
 
 /// The warning for a channel whose pattern has no requests.
-pub fn no_requests(id: &str, pattern: Pattern) -> String {
+pub(crate) fn no_requests(id: &str, pattern: Pattern) -> String {
     let instead = words::fill("use connect or pub, or create a {{patterns with requests: or}} channel", "");
     format!("channel {id} uses the {} pattern, which does not support requests: {instead}", pattern.as_str())
 }
 
 /// Returns valid JSON verbatim, and encodes anything else as a JSON string.
-pub fn json_or_text(data: &str) -> Box<RawValue> {
+pub(crate) fn json_or_text(data: &str) -> Box<RawValue> {
     let json = RawValue::from_string(text::trim(data).to_owned());
     json.or_else(|_| serde_json::value::to_raw_value(text::unmarked(data)))
         .unwrap_or_else(|_| RawValue::NULL.to_owned())

@@ -7,7 +7,7 @@ use crate::grammar::{CONFIG, Grammar};
 use crate::stdio::Output;
 
 /// The grammar of `settings`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "settings",
     about: "Lists every setting with its variable, its flags and its default.",
     needs_node: false,
@@ -15,7 +15,7 @@ pub const GRAMMAR: Grammar = Grammar {
 };
 
 /// The grammar of `check`.
-pub const CHECK: Grammar = Grammar {
+pub(crate) const CHECK: Grammar = Grammar {
     usage: "check [--config FILE] [FLAGS]",
     about: "Validates the settings, namespaces, key files and certificates that a node would start with, and prints each \
             value with its source. Secrets are hidden. It opens no port and writes no file. It takes the flags of a \
@@ -26,6 +26,6 @@ pub const CHECK: Grammar = Grammar {
 };
 
 /// Prints the list.
-pub async fn run() -> Result<(), Failure> {
+pub(crate) async fn run() -> Result<(), Failure> {
     Output::new().last(settings_help().trim_end().as_bytes()).await
 }

@@ -27,11 +27,11 @@ const WRITE_BYTES: usize = 64 << 10;
 const STREAM_CLOSED: u16 = 4410;
 
 /// A connection to a channel.
-pub type Socket = WebSocketStream<Stream>;
+pub(crate) type Socket = WebSocketStream<Stream>;
 
 /// A client's role on a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
+pub(crate) enum Part {
     /// The client sends and receives, subject to the channel's connection options.
     Whole,
     /// The client receives neither its own messages nor work from other clients.
@@ -40,7 +40,7 @@ pub enum Part {
 
 /// A received data message.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Received {
+pub(crate) enum Received {
     /// A text message.
     Text(Utf8Bytes),
     /// A binary message.
@@ -49,7 +49,7 @@ pub enum Received {
 
 /// How a connection ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum End {
+pub(crate) enum End {
     /// The node closed it with a code and a reason.
     Closed(u16, String),
     /// The connection broke without a close code.
@@ -60,12 +60,12 @@ pub enum End {
 
 impl End {
     /// Whether the connection was closed normally, with code 1000.
-    pub fn is_normal(&self) -> bool {
+    pub(crate) fn is_normal(&self) -> bool {
         matches!(self, End::Closed(1000, _))
     }
 
     /// Whether a subscriber has succeeded: the connection ended normally, or the stream is complete.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.is_normal() || matches!(self, End::Closed(STREAM_CLOSED, _))
     }
 }
@@ -73,7 +73,7 @@ impl End {
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // This code has several causes, and only the reason tells them apart.
+            // This code has several causes, and only the reason distinguishes them.
             End::Closed(1012, reason) if !reason.is_empty() => {
                 write!(f, "the node closed the connection with 1012: {reason}")
             }
@@ -135,12 +135,12 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the node is unreachable or refuses the client, and with [`Failure::Barred`] if WebSockets are blocked.
-    pub async fn join(&self, channel: &Channel, part: Part) -> Result<Socket, Failure> {
+    pub(crate) async fn join(&self, channel: &Channel, part: Part) -> Result<Socket, Failure> {
         self.enter(channel, part).await.map(|(socket, _)| socket)
     }
 
     /// Like `join`, and also returns whether the node counts the connection as a client. It does not if the token is send-only.
-    pub async fn enter(&self, channel: &Channel, part: Part) -> Result<(Socket, bool), Failure> {
+    pub(crate) async fn enter(&self, channel: &Channel, part: Part) -> Result<(Socket, bool), Failure> {
         let query = match part {
             Part::Whole => channel.options.join("&"),
             Part::Sender => "echo=false&pull=false".to_owned(),
@@ -247,11 +247,11 @@ fn refusal(response: &Response) -> Failure {
     if matches!(status, 401 | 404 | 429) { failure } else { failure.barred() }
 }
 
-/// Receives the next data message, and answers pings while it waits.
+/// Receives the next data message, and responds to pings while it waits.
 ///
 /// # Errors
 /// The connection ended.
-pub async fn receive(
+pub(crate) async fn receive(
     socket: &mut (impl MessageStream<Item = Result<Message, Error>> + Unpin),
 ) -> Result<Received, End> {
     while let Some(message) = socket.next().await {
@@ -273,11 +273,11 @@ pub async fn receive(
     Err(End::Broken("no close code was received".to_owned()))
 }
 
-/// Runs `work` while reading and discarding messages, so that pings are answered.
+/// Runs `work` while reading and discarding messages, so that pings get a response.
 ///
 /// # Errors
 /// Fails if `work` fails or the connection ends.
-pub async fn meanwhile<T>(
+pub(crate) async fn meanwhile<T>(
     socket: &mut (impl MessageStream<Item = Result<Message, Error>> + Unpin),
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
@@ -290,7 +290,7 @@ pub async fn meanwhile<T>(
 }
 
 /// A close frame with code 1000.
-pub fn normal_close() -> Message {
+pub(crate) fn normal_close() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: Utf8Bytes::default() }))
 }
 
@@ -298,7 +298,7 @@ pub fn normal_close() -> Message {
 ///
 /// # Errors
 /// Fails if the connection ends abnormally, or the node does not respond within [`CONNECT_TIMEOUT`].
-pub async fn close(socket: Socket) -> Result<(), Failure> {
+pub(crate) async fn close(socket: Socket) -> Result<(), Failure> {
     close_with(socket, drop).await
 }
 

@@ -7,18 +7,18 @@ use crate::invisible::reveal;
 use crate::program::program;
 
 /// Prints a line on standard error, with control characters and invisible ones escaped.
-pub fn note(text: &str) {
+pub(crate) fn note(text: &str) {
     // There is nowhere to report that standard error is closed.
     let _ = writeln!(io::stderr(), "{}", reveal(&printable(text)));
 }
 
 /// Like `note`, prefixed with the program's name, because several programs in a script may share standard error.
-pub fn remark(text: &str) {
+pub(crate) fn remark(text: &str) {
     note(&format!("{}: {text}", program()));
 }
 
 /// Escapes control characters other than tabs, so that untrusted text cannot send commands to a terminal.
-pub fn printable(text: &str) -> Cow<'_, str> {
+pub(crate) fn printable(text: &str) -> Cow<'_, str> {
     let harmless = |c: char| !c.is_control() || c == '\t';
     if text.chars().all(harmless) {
         return Cow::Borrowed(text);

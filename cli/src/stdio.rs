@@ -20,26 +20,26 @@ const READ_BYTES: usize = 64 << 10;
 
 /// Standard output.
 #[derive(Debug)]
-pub struct Output {
+pub(crate) struct Output {
     pipe: Unblock<Stdout>,
     /// Whether the output is a terminal.
-    pub terminal: bool,
+    pub(crate) terminal: bool,
 }
 
 impl Output {
     /// The standard output of this program.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let pipe = Unblock::with_capacity(OUTPUT_BYTES_MAX, io::stdout());
         Output { pipe, terminal: io::stdout().is_terminal() }
     }
 
     /// Writes bytes to the buffer. Call [`Output::flush`] afterwards.
-    pub async fn put(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(crate) async fn put(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.pipe.write_all(bytes).await.map_err(cannot_write)
     }
 
     /// Writes a line to the buffer, and on a terminal escapes its invisible characters. Call [`Output::flush`] afterwards.
-    pub async fn line(&mut self, text: &[u8]) -> Result<(), Failure> {
+    pub(crate) async fn line(&mut self, text: &[u8]) -> Result<(), Failure> {
         match self.terminal {
             true => self.put(reveal(&String::from_utf8_lossy(text)).as_bytes()).await?,
             false => self.put(text).await?,
@@ -48,18 +48,18 @@ impl Output {
     }
 
     /// Writes a line of untrusted text. Control characters are escaped only if the output is a terminal.
-    pub async fn foreign_line(&mut self, text: &str) -> Result<(), Failure> {
+    pub(crate) async fn foreign_line(&mut self, text: &str) -> Result<(), Failure> {
         let text = if self.terminal { printable(text) } else { Cow::Borrowed(text) };
         self.line(text.as_bytes()).await
     }
 
     /// Waits until everything has been written.
-    pub async fn flush(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn flush(&mut self) -> Result<(), Failure> {
         self.pipe.flush().await.map_err(cannot_write)
     }
 
     /// Writes a final line and flushes.
-    pub async fn last(mut self, text: &[u8]) -> Result<(), Failure> {
+    pub(crate) async fn last(mut self, text: &[u8]) -> Result<(), Failure> {
         self.line(text).await?;
         self.flush().await
     }
@@ -73,7 +73,7 @@ fn cannot_write(error: io::Error) -> Failure {
 }
 
 /// Standard input.
-pub struct Input {
+pub(crate) struct Input {
     pipe: Unblock<Stdin>,
     /// Buffered input.
     read: Vec<u8>,
@@ -88,7 +88,7 @@ pub struct Input {
 
 impl Input {
     /// The standard input of this program. It is not read until input is requested.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Input { pipe: Unblock::new(io::stdin()), read: Vec::new(), taken: 0, fresh: true, utf16: None, ended: false }
     }
 
@@ -97,7 +97,7 @@ impl Input {
     ///
     /// # Errors
     /// Fails for a line longer than [`MESSAGE_BYTES_MAX`], invalid or unmarked UTF-16, or an I/O error.
-    pub async fn line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+    pub(crate) async fn line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         let is_first = self.fresh;
         if is_first {
             self.read_mark().await?;
@@ -135,7 +135,7 @@ impl Input {
     ///
     /// # Errors
     /// As for [`Input::line`].
-    pub async fn whole_line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+    pub(crate) async fn whole_line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         self.fresh = false;
         let mut looked_at = self.taken;
         loop {
@@ -158,7 +158,7 @@ impl Input {
     ///
     /// # Errors
     /// Fails for more than [`MESSAGE_BYTES_MAX`], or an I/O error.
-    pub async fn rest(&mut self) -> Result<Vec<u8>, Failure> {
+    pub(crate) async fn rest(&mut self) -> Result<Vec<u8>, Failure> {
         while self.more().await? {}
         Ok(std::mem::take(&mut self.read))
     }
@@ -183,7 +183,7 @@ impl Input {
 }
 
 /// Refuses text in which every second byte is zero. That is valid UTF-8, but was meant as UTF-16 or UTF-32.
-pub fn refuse_unmarked(text: &[u8]) -> Result<(), Failure> {
+pub(crate) fn refuse_unmarked(text: &[u8]) -> Result<(), Failure> {
     let is_zero_from = |start| text.iter().skip(start).step_by(2).all(|byte| *byte == 0);
     match text.len() >= 4 && (is_zero_from(0) || is_zero_from(1)) {
         true => Err(Failure::refused(

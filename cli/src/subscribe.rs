@@ -18,10 +18,10 @@ use crate::stderr::remark;
 use crate::stdio::{Input, Output};
 
 /// `--since`: the position in a history at which to start reading.
-pub const SINCE: Flag = flag("--since", "WHERE", "start after a cursor, or: now, all, -5 (last five), 10m");
+pub(crate) const SINCE: Flag = flag("--since", "WHERE", "start after a cursor, or: now, all, -5 (last five), 10m");
 
 /// The grammar of `sub`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "sub CHANNEL [--since WHERE] [--count N] [--binary hex|base64|raw] [--json]",
     about: "Subscribes to a channel and prints each message on its own line. Runs until Ctrl-C or the end of a \
             closed stream (exit code 0), or until the node closes the connection (exit code 1). With --since, starts from the \
@@ -37,7 +37,7 @@ pub const GRAMMAR: Grammar = Grammar {
 ///
 /// # Errors
 /// [`Failure::Usage`] if the value is not a valid position.
-pub fn since(arguments: &Arguments) -> Result<Option<String>, Failure> {
+pub(crate) fn since(arguments: &Arguments) -> Result<Option<String>, Failure> {
     let Some(given) = arguments.text("--since") else { return Ok(None) };
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     Since::parse_at(given, now).map_err(|allowed| Failure::usage(format!("--since must be {allowed}")))?;
@@ -46,7 +46,7 @@ pub fn since(arguments: &Arguments) -> Result<Option<String>, Failure> {
 }
 
 /// Prints messages.
-pub async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrupt) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config, interrupt: &Interrupt) -> Result<(), Failure> {
     let format = OutputFormat::of(&arguments)?;
     let count = arguments.number("--count", 1..=u64::MAX)?;
     let since = since(&arguments)?;

@@ -22,7 +22,7 @@ use crate::stderr::printable;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `tasks`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "tasks list|pause|resume CHANNEL | show|run|cancel CHANNEL CURSOR [--state STATE]",
     about: "Manages a work queue. list prints each task's cursor, state, attempts, group, error and data, and if it \
             is leased or finished its worker, times and result. show prints one as JSON. cancel deletes one, or with \
@@ -41,16 +41,16 @@ pub const GRAMMAR: Grammar = Grammar {
 };
 
 /// The node itself responds with 504 after 10 s.
-pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Changing all tasks, or searching for those of a group, takes many such steps.
-pub const STEPS_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const STEPS_TIMEOUT: Duration = Duration::from_secs(600);
 const PAGE_SIZE: u64 = 1_000;
 const STATES: [&str; 6] = ["ready", "delayed", "leased", "blocked", "dead", "finished"];
 /// The name of the column that is computed from `startedAt`.
 const RUNNING_TIME: &str = "running time";
 
 /// Runs one of the actions.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let action = arguments.next().unwrap_or_default().to_ascii_lowercase();
     let known = |given: &str| STATES.into_iter().find(|state| state.eq_ignore_ascii_case(given));
     let wrong = || arguments.wrong("--state", "ready, delayed, leased, blocked, dead or finished");
@@ -116,7 +116,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
 }
 
 /// Returns the parameter for `--group` and an ampersand, or nothing without the flag.
-pub fn group_filter(arguments: &Arguments, cursor: Option<&str>) -> Result<String, Failure> {
+pub(crate) fn group_filter(arguments: &Arguments, cursor: Option<&str>) -> Result<String, Failure> {
     match arguments.text("--group") {
         // An unset variable in a script must not select all groups.
         None if arguments.has("--group") => Err(Failure::usage("--group is empty")),
@@ -130,7 +130,7 @@ pub fn group_filter(arguments: &Arguments, cursor: Option<&str>) -> Result<Strin
 }
 
 /// Sends a request to a path below the channel.
-pub async fn send(
+pub(crate) async fn send(
     node: &Node,
     channel: &Channel,
     method: &str,
@@ -183,7 +183,7 @@ fn row(task: &Value, verbatim: &Verbatim, columns: &[&str]) -> String {
 }
 
 /// Prints up to `limit` entries of a list, as JSON unless there are `columns`. `rest` ends where a parameter can follow.
-pub async fn list(
+pub(crate) async fn list(
     node: &Node,
     channel: &Channel,
     rest: &str,

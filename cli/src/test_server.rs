@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::stdio::Output;
 
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "test-server [--config FILE] [--dir DIR] [--port-api PORT]",
     about: "Starts a server for tests, on loopback and with new secrets and a temporary directory. It takes only the \
             namespaces and size limits from FILE, and no setting from the environment. When it is ready, it prints one \
@@ -23,7 +23,7 @@ pub const GRAMMAR: Grammar = Grammar {
     ..Grammar::PLAIN
 };
 
-/// What `wrs test-server` was asked to do.
+/// The arguments of `wrs test-server`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct TestServerRequest {
@@ -44,17 +44,17 @@ impl TestServerRequest {
     /// # Errors
     /// The exit code, after the help or a usage error has been printed.
     pub fn parse(arguments: &[String]) -> Result<Self, ExitCode> {
-        let arguments = match GRAMMAR.read(arguments).map_err(Failure::tell)? {
+        let arguments = match GRAMMAR.read(arguments).map_err(Failure::report)? {
             Read::Arguments(arguments) => arguments,
             Read::Help(text) => {
-                smol::block_on(Output::new().last(text.as_bytes())).map_err(Failure::tell)?;
+                smol::block_on(Output::new().last(text.as_bytes())).map_err(Failure::report)?;
                 return Err(ExitCode::SUCCESS);
             }
         };
         Ok(TestServerRequest {
             config: arguments.text("--config").map(str::to_owned),
             directory: arguments.text("--dir").map(str::to_owned),
-            port: arguments.number("--port-api", 0..=u16::MAX).map_err(Failure::tell)?,
+            port: arguments.number("--port-api", 0..=u16::MAX).map_err(Failure::report)?,
         })
     }
 }

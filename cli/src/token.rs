@@ -13,7 +13,7 @@ use crate::node::within;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `token`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "token CHANNEL [--may receive|send [--ttl TIME] | --revoke ID]",
     about: "With --may, creates a scoped token, such as a receive-only one, and prints ID TOKEN like create does. \
             Without flags, lists the ids of the channel's scoped tokens. --revoke revokes a token and disconnects \
@@ -29,7 +29,7 @@ pub const GRAMMAR: Grammar = Grammar {
 };
 
 /// Creates, lists or revokes tokens of a channel.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
     let tokens = format!("/channels/{}/tokens", channel.id);

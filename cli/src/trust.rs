@@ -17,7 +17,7 @@ use crate::stderr::remark;
 
 /// Which certificates to trust.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Trust<'a> {
+pub(crate) enum Trust<'a> {
     /// The system's root certificates, or Mozilla's if it has none.
     Machine,
     /// Only the certificates in this file, either as authorities or as the node's own certificate.
@@ -31,7 +31,7 @@ impl Trust<'_> {
     ///
     /// # Errors
     /// [`Failure::Usage`] for a file that cannot be read or holds no certificate.
-    pub fn connector(self) -> Result<TlsConnector, Failure> {
+    pub(crate) fn connector(self) -> Result<TlsConnector, Failure> {
         let provider = wrs_core::unstable::codec::tls::provider();
         let (roots, listed) = self.certificates()?;
         let chain = match self {

@@ -18,7 +18,7 @@ use crate::stderr::note;
 use crate::stdio::{Input, Output};
 
 /// The grammar of `update`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "update (CHANNEL [TOKEN] | --namespace NAME) [--timeout TIME] [...]",
     about: "Changes a channel's settings, and keeps its data and clients.",
     flags: &[
@@ -64,7 +64,7 @@ impl Loss {
 
 /// The progress of `--namespace`.
 #[derive(Default)]
-struct Tally {
+struct Counts {
     updated: u64,
     recreated: Loss,
     /// The ids of the recreated channels, which later pages may list.
@@ -75,7 +75,7 @@ struct Tally {
     recreatable: Loss,
 }
 
-impl Tally {
+impl Counts {
     /// Counts the response to the update of a listed channel.
     fn add(&mut self, channel: &Value, response: &Response) -> Result<(), Failure> {
         match (response.status, response.success()) {
@@ -111,15 +111,16 @@ impl Tally {
 }
 
 /// Updates every channel of a namespace. One that cannot be updated does not stop the others.
-async fn update_channels(node: &Node, namespace: &str, body: &str, tally: &mut Tally) -> Result<(), Failure> {
+async fn update_channels(node: &Node, namespace: &str, body: &str, counts: &mut Counts) -> Result<(), Failure> {
     let (prefix, mut after) = (format!("{namespace}:"), String::new());
     loop {
-        let page = node.ask("GET", &format!("/channels?limit={CHANNELS_PER_PAGE}{after}"), None).await?.success()?;
+        let page =
+            node.request("GET", &format!("/channels?limit={CHANNELS_PER_PAGE}{after}"), None).await?.success()?;
         let channels = page.get("data").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
         for channel in channels.iter().filter(|channel| field_text(channel, "name").starts_with(&prefix)) {
             let id = field_text(channel, "id");
-            if !tally.new_ids.remove(&id) {
-                tally.add(channel, &node.ask("PATCH", &format!("/channels/{id}"), Some(body)).await?)?;
+            if !counts.new_ids.remove(&id) {
+                counts.add(channel, &node.request("PATCH", &format!("/channels/{id}"), Some(body)).await?)?;
             }
         }
         match channels.last() {
@@ -130,25 +131,25 @@ async fn update_channels(node: &Node, namespace: &str, body: &str, tally: &mut T
 }
 
 async fn update_namespace(node: &Node, namespace: &str, body: &str, recreates: bool) -> Result<(), Failure> {
-    let mut tally = Tally::default();
-    let result = update_channels(node, namespace, body, &mut tally).await;
-    let summary = tally.summary(namespace);
-    if result.is_err() && tally.updated + tally.recreated.channels > 0 {
+    let mut counts = Counts::default();
+    let result = update_channels(node, namespace, body, &mut counts).await;
+    let summary = counts.summary(namespace);
+    if result.is_err() && counts.updated + counts.recreated.channels > 0 {
         note(&summary);
     }
     result?;
-    let Some(first) = &tally.first_failure else { return Output::new().last(summary.as_bytes()).await };
-    let advice = match tally.recreatable.channels {
+    let Some(first) = &counts.first_failure else { return Output::new().last(summary.as_bytes()).await };
+    let advice = match counts.recreatable.channels {
         count if count > 0 && !recreates => {
-            format!(" With --recreate, {count} would be replaced, and lose {}.", tally.recreatable.describe())
+            format!(" With --recreate, {count} would be replaced, and lose {}.", counts.recreatable.describe())
         }
         _ => String::new(),
     };
-    Err(Failure::refused(format!("{summary}, not updated: {}, such as {first}{advice}", tally.failed)))
+    Err(Failure::refused(format!("{summary}, not updated: {}, such as {first}{advice}", counts.failed)))
 }
 
 /// Changes the settings of one channel or of a namespace's channels.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let mut wanted = changeable_settings(&arguments)?;
     let recreates = arguments.has("--recreate");
     if let Some(namespace) = arguments.text("--namespace").map(str::to_owned) {

@@ -21,7 +21,7 @@ use crate::process_group::{ProcessGroup, Stderr};
 use crate::stderr::remark;
 
 /// The grammar of `work`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "work CHANNEL [--concurrency N] [--count N] -- COMMAND [ARGUMENT…]",
     about: "Runs COMMAND for each task of a work queue, with the task on standard input and TASK_ID, TASK_ATTEMPT, \
             TASK_NAME, TASK_USER and TASK_GROUP in its environment. Exit code 0 acks the task, and any other nacks \
@@ -84,7 +84,7 @@ struct Worker<'a> {
 }
 
 /// Processes tasks until the worker is stopped.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let concurrency = arguments.number("--concurrency", 1..=CONCURRENCY_MAX)?.unwrap_or(1);
     let count = arguments.number("--count", 1..=u64::MAX)?.unwrap_or(u64::MAX);
     let period = arguments.duration("--lease", 1_000..=12 * 3_600_000)?;

@@ -13,33 +13,33 @@ const LONGEST_NS: u64 = 60_000_000_000;
 const DIGITS: u8 = 3;
 
 /// Creates an empty histogram.
-pub fn histogram() -> Result<Histogram<u64>, Failure> {
+pub(crate) fn histogram() -> Result<Histogram<u64>, Failure> {
     Histogram::new_with_bounds(1, LONGEST_NS, DIGITS)
         .map_err(|error| Failure::refused(format!("cannot create the latency histogram: {error}")))
 }
 
 /// Records one latency.
-pub fn record(times: &mut Histogram<u64>, time: Duration) {
+pub(crate) fn record(times: &mut Histogram<u64>, time: Duration) {
     times.saturating_record(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).min(LONGEST_NS));
 }
 
 /// Formats nanoseconds as milliseconds with three decimals.
-pub fn milliseconds(nanos: impl TryInto<u64>) -> String {
+pub(crate) fn milliseconds(nanos: impl TryInto<u64>) -> String {
     format!("{:.3}", nanos.try_into().unwrap_or(u64::MAX) as f64 / 1e6)
 }
 
 /// Formats the minimum, the given quantiles and the maximum, as in `min 0.1  p50 0.2  max 0.3 ms`.
-pub fn text(times: &Histogram<u64>, quantiles: &[(&str, f64)]) -> String {
+pub(crate) fn text(times: &Histogram<u64>, quantiles: &[(&str, f64)]) -> String {
     let shown: Vec<String> =
         values(times, quantiles).into_iter().map(|(name, nanos)| format!("{name} {}", milliseconds(nanos))).collect();
     format!("{} ms", shown.join("  "))
 }
 
 /// Returns the minimum, the given quantiles and the maximum as a JSON object. The values are `null` if the histogram is empty.
-pub fn json(times: &Histogram<u64>, quantiles: &[(&str, f64)]) -> Value {
+pub(crate) fn json(times: &Histogram<u64>, quantiles: &[(&str, f64)]) -> Value {
     let value = |nanos: u64| if times.is_empty() { Value::Null } else { Value::from(nanos as f64 / 1e6) };
-    let members = values(times, quantiles).into_iter().map(|(name, nanos)| (name.to_owned(), value(nanos)));
-    Value::Object(Map::from_iter(members))
+    let fields = values(times, quantiles).into_iter().map(|(name, nanos)| (name.to_owned(), value(nanos)));
+    Value::Object(Map::from_iter(fields))
 }
 
 fn values<'n>(times: &Histogram<u64>, quantiles: &[(&'n str, f64)]) -> Vec<(&'n str, u64)> {

@@ -10,7 +10,7 @@ use futures_util::SinkExt;
 use smol::Timer;
 
 use super::Plan;
-use super::board::{Board, Lane, Stamp};
+use super::board::{Board, Header, Lane};
 use crate::socket::{End, Received, receive};
 use crate::stream::Stream;
 
@@ -20,7 +20,7 @@ const STALL: Duration = Duration::from_secs(1);
 const BURST_MAX: u64 = 256;
 
 /// A publisher's window and rate limit.
-struct Pace<'p> {
+struct PublishWindow<'p> {
     plan: &'p Plan,
     index: usize,
     /// Messages sent.
@@ -29,7 +29,7 @@ struct Pace<'p> {
     given_up: u64,
 }
 
-impl Pace<'_> {
+impl PublishWindow<'_> {
     /// How many messages the window has room for.
     fn room(&self, arrived: u64) -> u64 {
         let outstanding = self.sent.saturating_sub(arrived.max(self.given_up));
@@ -38,21 +38,21 @@ impl Pace<'_> {
 
     /// When a message is due, relative to the start, or `None` without a rate limit. Publishers share the rate round-robin.
     fn due(&self, number: u64) -> Option<Duration> {
-        let turn = (number - 1) as f64 * f64::from(self.plan.publishers) + self.index as f64;
-        (self.plan.rate > 0.0).then(|| Duration::try_from_secs_f64(turn / self.plan.rate).unwrap_or(Duration::MAX))
+        let position = (number - 1) as f64 * f64::from(self.plan.publishers) + self.index as f64;
+        (self.plan.rate > 0.0).then(|| Duration::try_from_secs_f64(position / self.plan.rate).unwrap_or(Duration::MAX))
     }
 }
 
 /// Publishes until the benchmark stops or the connection ends. Returns the sender, so that the caller can close the connection.
-pub async fn publish(
+pub(crate) async fn publish(
     board: Arc<Board>,
     index: usize,
     mut sender: WebSocketSender<Stream>,
     plan: Plan,
 ) -> WebSocketSender<Stream> {
-    let mut pace = Pace { plan: &plan, index, sent: 0, given_up: 0 };
+    let mut window = PublishWindow { plan: &plan, index, sent: 0, given_up: 0 };
     if let Some(lane) = board.lanes.get(index)
-        && let Err(end) = send(&board, lane, &mut pace, &mut sender).await
+        && let Err(end) = send(&board, lane, &mut window, &mut sender).await
     {
         board.fail(end.into());
     }
@@ -62,20 +62,20 @@ pub async fn publish(
 async fn send(
     board: &Board,
     lane: &Lane,
-    pace: &mut Pace<'_>,
+    window: &mut PublishWindow<'_>,
     sender: &mut WebSocketSender<Stream>,
 ) -> Result<(), End> {
-    let mut message = vec![0; pace.plan.size];
+    let mut message = vec![0; window.plan.size];
     let mut waiting_since: Option<(Instant, u64)> = None;
     while !board.is_stopping() {
         let arrived = board.arrived(lane);
-        let room = pace.room(arrived);
+        let room = window.room(arrived);
         if room == 0 {
             let (since, seen) = *waiting_since.get_or_insert((Instant::now(), arrived));
             if seen != arrived {
                 waiting_since = None;
             } else if since.elapsed() >= STALL {
-                pace.given_up = pace.sent;
+                window.given_up = window.sent;
             } else {
                 wait(lane, STALL).await;
             }
@@ -85,20 +85,20 @@ async fn send(
         let mut burst = 0;
         while burst < room.min(BURST_MAX) {
             let now = board.epoch.elapsed();
-            let at = match pace.due(pace.sent + 1) {
+            let at = match window.due(window.sent + 1) {
                 Some(due) if due > now => break,
                 due => due.unwrap_or(now),
             };
-            pace.sent += 1;
+            window.sent += 1;
             burst += 1;
-            Stamp { publisher: pace.index as u32, number: pace.sent, at }.write(&mut message);
+            Header { publisher: window.index as u32, number: window.sent, at }.write(&mut message);
             // Count the message before sending it, so that deliveries never exceed the expected number.
-            lane.sent.store(pace.sent, Relaxed);
+            lane.sent.store(window.sent, Relaxed);
             SinkExt::feed(sender, Message::Binary(Bytes::copy_from_slice(&message))).await?;
         }
         if burst > 0 {
             SinkExt::flush(sender).await?;
-        } else if let Some(due) = pace.due(pace.sent + 1) {
+        } else if let Some(due) = window.due(window.sent + 1) {
             wait(lane, due.saturating_sub(board.epoch.elapsed())).await;
         }
     }
@@ -115,22 +115,22 @@ async fn wait(lane: &Lane, limit: Duration) {
 
 /// Receives until the connection ends, and checks that each publisher's sequence numbers increase. Every pattern preserves the
 /// order of one publisher's messages.
-pub async fn listen(board: Arc<Board>, index: usize, mut receiver: WebSocketReceiver<Stream>) {
+pub(crate) async fn listen(board: Arc<Board>, index: usize, mut receiver: WebSocketReceiver<Stream>) {
     let mut last = vec![0; board.lanes.len()];
     loop {
         let message = match receive(&mut receiver).await {
             Ok(message) => message,
             Err(end) => return board.fail(end.into()),
         };
-        let stamp = match &message {
-            Received::Binary(bytes) => Stamp::read(bytes),
+        let header = match &message {
+            Received::Binary(bytes) => Header::read(bytes),
             Received::Text(_) => None,
         };
-        let seen = stamp.and_then(|stamp| last.get_mut(stamp.publisher as usize));
-        match (stamp, seen) {
-            (Some(stamp), Some(seen)) if stamp.number > *seen => {
-                *seen = stamp.number;
-                board.deliver(index, stamp);
+        let seen = header.and_then(|header| last.get_mut(header.publisher as usize));
+        match (header, seen) {
+            (Some(header), Some(seen)) if header.number > *seen => {
+                *seen = header.number;
+                board.deliver(index, header);
             }
             _ => board.misplace(),
         }
@@ -151,20 +151,21 @@ mod tests {
     #[test]
     fn a_window_opens_as_messages_arrive_or_count_as_lost() {
         let plan = plan(4, 0.0);
-        let mut pace = Pace { plan: &plan, index: 0, sent: 10, given_up: 0 };
-        assert_eq!([pace.room(6), pace.room(8), pace.room(10), pace.room(11)], [0, 2, 4, 4]);
-        pace.given_up = 10;
-        assert_eq!(pace.room(6), 4);
+        let mut window = PublishWindow { plan: &plan, index: 0, sent: 10, given_up: 0 };
+        assert_eq!([window.room(6), window.room(8), window.room(10), window.room(11)], [0, 2, 4, 4]);
+        window.given_up = 10;
+        assert_eq!(window.room(6), 4);
     }
 
     #[test]
-    fn publishers_take_turns_at_the_rate() {
+    fn publishers_share_the_rate_round_robin() {
         let plan = plan(4, 1000.0);
-        let due = |index, number| Pace { plan: &plan, index, sent: 0, given_up: 0 }.due(number);
+        let due = |index, number| PublishWindow { plan: &plan, index, sent: 0, given_up: 0 }.due(number);
         let ms = |ms| Some(Duration::from_millis(ms));
         assert_eq!([due(0, 1), due(1, 1), due(0, 2), due(1, 2)], [ms(0), ms(1), ms(2), ms(3)]);
         assert_eq!(
-            Pace { plan: &super::super::Plan { rate: 0.0, ..plan.clone() }, index: 0, sent: 0, given_up: 0 }.due(1),
+            PublishWindow { plan: &super::super::Plan { rate: 0.0, ..plan.clone() }, index: 0, sent: 0, given_up: 0 }
+                .due(1),
             None
         );
     }

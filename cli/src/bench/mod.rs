@@ -6,7 +6,7 @@
 //! where a stalled relay hides the delay of the messages that it held up.
 
 mod board;
-pub mod latency;
+pub(crate) mod latency;
 mod load;
 mod report;
 
@@ -32,11 +32,11 @@ use crate::stderr::note;
 use crate::stdio::Output;
 use crate::stream::Stream;
 
-use board::{Board, STAMP_BYTES};
+use board::{Board, HEADER_BYTES};
 use report::{Counts, Report};
 
 /// The grammar of `bench`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "bench [--pattern PATTERN] [--publishers P] [--subscribers S] [FLAGS]",
     about: "Measures throughput, latency and loss on a temporary channel. In pub-sub, each message is delivered to \
             the subscribers and the other publishers, and every delivery counts. In push-pull it goes to one \
@@ -67,7 +67,7 @@ const SUBSCRIBERS_MAX: u32 = 20_000;
 
 /// The parameters of a benchmark.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// Never a work queue or a pattern with requests.
     pattern: Pattern,
     publishers: u32,
@@ -97,7 +97,7 @@ impl Plan {
             pattern,
             publishers: arguments.number("--publishers", 1..=PUBLISHERS_MAX)?.unwrap_or(publishers),
             subscribers: arguments.number("--subscribers", 0..=SUBSCRIBERS_MAX)?.unwrap_or(subscribers),
-            size: arguments.size("--size", STAMP_BYTES..=MESSAGE_BYTES_MAX)?.unwrap_or(64),
+            size: arguments.size("--size", HEADER_BYTES..=MESSAGE_BYTES_MAX)?.unwrap_or(64),
             window: arguments.number("--window", 1..=1_000_000)?.unwrap_or(32),
             rate: arguments.number("--rate", 0.0..=1e9)?.unwrap_or(0.0),
             seconds: arguments
@@ -133,7 +133,7 @@ fn reach(pattern: Pattern) -> To {
 }
 
 /// Runs the benchmark.
-pub async fn run(arguments: Arguments, node: Node, interrupt: &Interrupt) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: Arguments, node: Node, interrupt: &Interrupt) -> Result<(), Failure> {
     let plan = Plan::read(&arguments)?;
     node.with_channel(plan.pattern.as_str(), |channel| measure(&node, channel, &plan, interrupt)).await
 }

@@ -16,7 +16,7 @@ const QUANTILES: [(&str, f64); 3] = [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.99
 
 /// A snapshot of the counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Counts {
+pub(crate) struct Counts {
     at: Duration,
     sent: u64,
     delivered: u64,
@@ -24,12 +24,12 @@ pub struct Counts {
 
 impl Counts {
     /// Takes a snapshot.
-    pub fn take(board: &Board) -> Counts {
+    pub(crate) fn take(board: &Board) -> Counts {
         Counts { at: board.epoch.elapsed(), sent: board.sent(), delivered: board.delivered() }
     }
 
     /// Formats a progress line with the rates since the snapshot `before`.
-    pub fn progress(&self, before: &Counts, board: &Board) -> String {
+    pub(crate) fn progress(&self, before: &Counts, board: &Board) -> String {
         let span = self.at.saturating_sub(before.at);
         let (sent, delivered) =
             (per_second(self.sent - before.sent, span), per_second(self.delivered - before.delivered, span));
@@ -44,27 +44,27 @@ impl Counts {
 
 /// The results of a benchmark.
 #[derive(Debug)]
-pub struct Report<'r> {
+pub(crate) struct Report<'r> {
     /// The benchmark's parameters.
-    pub plan: &'r Plan,
+    pub(crate) plan: &'r Plan,
     /// The counters at the time when publishing stopped. Rates are computed from these.
-    pub counts: Counts,
+    pub(crate) counts: Counts,
     /// The total number of messages sent.
-    pub sent: u64,
+    pub(crate) sent: u64,
     /// The total number of deliveries, including those after publishing stopped.
-    pub delivered: u64,
+    pub(crate) delivered: u64,
     /// The source of the latencies and the remaining counters.
-    pub board: &'r Board,
+    pub(crate) board: &'r Board,
 }
 
 impl Report<'_> {
     /// The number of expected deliveries that did not occur.
-    pub fn lost(&self) -> u64 {
+    pub(crate) fn lost(&self) -> u64 {
         self.board.expected().saturating_sub(self.delivered)
     }
 
     /// Prints the results as a table or as JSON.
-    pub async fn print(&self, output: Output) -> Result<(), Failure> {
+    pub(crate) async fn print(&self, output: Output) -> Result<(), Failure> {
         let text = if self.plan.json { self.json()? } else { self.table()? };
         output.last(text.as_bytes()).await
     }
