@@ -1,9 +1,9 @@
 //! `wrs completions`: generates completion scripts for bash, zsh and fish.
 
-use std::fmt::Write;
-
+use clap::{Arg, ArgAction, ValueHint};
+use clap_complete::Shell;
 use wrs_core::unstable::pattern::words;
-use wrs_core::unstable::settings::settings;
+use wrs_core::unstable::settings::{VERSION, settings};
 use wrs_core::unstable::text::is_same_name;
 
 use crate::arguments::Arguments;
@@ -26,254 +26,85 @@ pub(crate) const GRAMMAR: Grammar = Grammar {
     ..Grammar::PLAIN
 };
 
-/// The kind of value that a flag takes.
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum Value {
-    /// The flag is a switch.
-    None,
-    /// Free text, which cannot be completed.
-    Any,
-    /// A file path.
-    File,
-    /// One of a fixed set of choices.
-    One(Vec<String>),
-}
-
-impl Value {
-    fn of(placeholder: &str, choices: &str) -> Value {
-        match placeholder {
-            "" => Value::None,
-            "FILE" | "PATH" => Value::File,
-            _ if !choices.is_empty() => Value::One(split(choices)),
-            _ => Value::Any,
-        }
-    }
-}
-
-/// A flag to complete, with all of its spellings.
-struct FlagCompletion {
-    names: Vec<String>,
-    value: Value,
-    meaning: String,
-}
-
-/// The completions after one command. An empty `command` stands for the top level.
-struct CommandCompletions {
-    command: &'static str,
-    /// The positional words, each with its description.
-    words: Vec<(String, String)>,
-    flags: Vec<FlagCompletion>,
-}
-
 /// Prints the completion script for a shell. The shell may be given as a path, as in `$SHELL`.
 pub(crate) async fn run(mut arguments: Arguments, commands: &[Command]) -> Result<(), Failure> {
     let given = arguments.next().unwrap_or_default();
     let shell = given.rsplit('/').next().unwrap_or_default();
-    let shells = [("bash", bash as fn(&str, &[CommandCompletions]) -> String), ("zsh", zsh), ("fish", fish)];
+    let shells = [("bash", Shell::Bash), ("zsh", Shell::Zsh), ("fish", Shell::Fish)];
     let known = shells.into_iter().find(|(name, _)| is_same_name(name, shell));
-    let (_, write) = known.ok_or_else(|| Failure::usage("completions are only available for bash, zsh and fish"))?;
-    Output::new().last(write(program(), &all_completions(commands)).trim_end().as_bytes()).await
+    let (_, shell) = known.ok_or_else(|| Failure::usage("completions are only available for bash, zsh and fish"))?;
+    Output::new().last(script(shell, program(), commands).trim_end().as_bytes()).await
+}
+
+fn script(shell: Shell, program: &str, commands: &[Command]) -> String {
+    // The script for bash would complete nothing after a command if the generator saw a hyphen in the program's name.
+    let identifier = program.replace('-', "_");
+    let topics = commands.iter().map(named);
+    let mut root = clap::Command::new(&identifier)
+        .version(VERSION)
+        .disable_help_subcommand(true)
+        .args(node_flags())
+        .subcommands(commands.iter().map(subcommand))
+        .subcommand(clap::Command::new("serve").about("start a server node").args(node_flags()))
+        .subcommand(clap::Command::new("help").about("print the help for a command").subcommands(topics))
+        .subcommand(clap::Command::new("version").about("print the version"));
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut root, &identifier, &mut script);
+    String::from_utf8_lossy(&script).replace(&identifier, program)
+}
+
+fn named(command: &Command) -> clap::Command {
+    clap::Command::new(command.name).visible_aliases(command.alias).about(command.meaning)
+}
+
+fn subcommand(command: &Command) -> clap::Command {
+    let flags = command.grammar.flags().flat_map(|flag| {
+        let names = [flag.short, flag.name].into_iter().filter(|name| !name.is_empty());
+        names.map(|name| arg(name, flag.value, flag.choices).help(words::fill(flag.meaning, "")).global(true))
+    });
+    let with_flags = named(command).disable_help_flag(true).args(flags);
+    // The script for zsh completes no flag after an argument that takes several values.
+    let files = || ["1", "2", "3", "4"].map(|position| Arg::new(position).value_hint(ValueHint::FilePath));
+    match command.grammar.choices {
+        "" => with_flags.args(files()),
+        // The script for fish completes subcommands, but not the values of a positional argument.
+        choices => {
+            with_flags.subcommands(split(choices).into_iter().map(|word| clap::Command::new(word).args(files())))
+        }
+    }
+}
+
+/// The flags of a node's settings.
+fn node_flags() -> impl Iterator<Item = Arg> {
+    settings().flat_map(|setting| {
+        let (placeholder, meaning) = (setting.placeholder, first_sentence(setting.meaning));
+        // A placeholder such as `a|b` lists all valid values.
+        let choices = if placeholder.contains('|') { placeholder } else { "" };
+        setting.flags.into_iter().map(move |name| arg(&name, placeholder, choices).help(meaning))
+    })
+}
+
+/// One spelling of a flag. It is not declared as an alias, because the script for fish would complete nothing after it.
+fn arg(name: &str, placeholder: &str, choices: &str) -> Arg {
+    let arg = match name.strip_prefix("--") {
+        Some(long) => Arg::new(name.to_owned()).long(long.to_owned()),
+        None => Arg::new(name.to_owned()).short(name.chars().nth(1)),
+    };
+    match placeholder {
+        "" => arg.action(ArgAction::SetTrue),
+        "FILE" | "PATH" | "DIR" => arg.value_hint(ValueHint::FilePath),
+        _ if !choices.is_empty() => arg.value_parser(split(choices)),
+        _ => arg.value_hint(ValueHint::Other),
+    }
 }
 
 fn split(choices: &str) -> Vec<String> {
-    words::fill(choices, "").split('|').filter(|word| !word.is_empty()).map(str::to_owned).collect()
-}
-
-fn all_completions(commands: &[Command]) -> Vec<CommandCompletions> {
-    let named = |(name, meaning): (&str, &str)| (name.to_owned(), meaning.to_owned());
-    let spellings = || commands.iter().flat_map(|command| command.names().map(move |name| (name, command)));
-    let names: Vec<(String, String)> = spellings().map(|(name, command)| named((name, command.meaning))).collect();
-    let others =
-        [("serve", "start a server node"), ("help", "print the help for a command"), ("version", "print the version")];
-    let mut all_completions = vec![
-        CommandCompletions {
-            command: "",
-            words: names.iter().cloned().chain(others.map(named)).collect(),
-            flags: of_node(),
-        },
-        CommandCompletions { command: "serve", words: Vec::new(), flags: of_node() },
-        CommandCompletions { command: "help", words: names, flags: Vec::new() },
-    ];
-    all_completions.extend(spellings().map(|(name, Command { grammar, .. })| {
-        let flags = grammar.flags().map(|flag| FlagCompletion {
-            names: [flag.short, flag.name].into_iter().filter(|name| !name.is_empty()).map(str::to_owned).collect(),
-            value: Value::of(flag.value, flag.choices),
-            meaning: words::fill(flag.meaning, ""),
-        });
-        let words = split(grammar.choices).into_iter().map(|word| (word, String::new())).collect();
-        CommandCompletions { command: name, words, flags: flags.collect() }
-    }));
-    all_completions
-}
-
-/// The flags of a node: its settings, `--help` and `--version`.
-fn of_node() -> Vec<FlagCompletion> {
-    let setting = settings().map(|setting| FlagCompletion {
-        names: setting.flags,
-        // A placeholder such as `a|b` lists all valid values.
-        value: Value::of(setting.placeholder, if setting.placeholder.contains('|') { setting.placeholder } else { "" }),
-        meaning: first_sentence(setting.meaning).to_owned(),
-    });
-    let text = |short: &str, long: &str, meaning: &str| FlagCompletion {
-        names: vec![short.to_owned(), long.to_owned()],
-        value: Value::None,
-        meaning: meaning.to_owned(),
-    };
-    setting.chain([text("-h", "--help", "print the help"), text("-V", "--version", "print the version")]).collect()
+    words::fill(choices, "").split('|').map(str::to_owned).collect()
 }
 
 /// The part of a description that fits into a completion menu.
 fn first_sentence(text: &str) -> &str {
     text.split_once(". ").map_or(text, |(first, _)| first).trim_end_matches('.')
-}
-
-/// The name of the shell function that completes `program`.
-fn function(program: &str) -> String {
-    format!("_{}", program.replace('-', "_"))
-}
-
-/// A `case` pattern that matches any command: `create|list|…`.
-fn any_command(all_completions: &[CommandCompletions]) -> String {
-    let names: Vec<&str> =
-        all_completions.iter().map(|completions| completions.command).filter(|name| !name.is_empty()).collect();
-    names.join("|")
-}
-
-/// A `case` pattern that matches this command with this flag before the cursor.
-fn case_pattern(completions: &CommandCompletions, flag: &FlagCompletion) -> String {
-    flag.names.iter().map(|name| format!("\"{} {name}\"", completions.command)).collect::<Vec<_>>().join("|")
-}
-
-/// Quotes text for a POSIX shell.
-fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "'\\''"))
-}
-
-fn bash(program: &str, all_completions: &[CommandCompletions]) -> String {
-    let function = function(program);
-    let mut values = String::new();
-    let mut offers = String::new();
-    // Writing to a String cannot fail.
-    for completions in all_completions {
-        for flag in &completions.flags {
-            let _ = match &flag.value {
-                Value::None => continue,
-                Value::One(choices) => {
-                    writeln!(
-                        values,
-                        "        {}) words={} ;;",
-                        case_pattern(completions, flag),
-                        quoted(&choices.join(" "))
-                    )
-                }
-                // Without candidates, bash falls back to completing file names.
-                Value::Any | Value::File => writeln!(values, "        {}) return ;;", case_pattern(completions, flag)),
-            };
-        }
-        let words = completions.words.iter().map(|(word, _)| word);
-        let words: Vec<&str> =
-            words.chain(completions.flags.iter().flat_map(|flag| &flag.names)).map(String::as_str).collect();
-        let _ = writeln!(offers, "            \"{}\") words={} ;;", completions.command, quoted(&words.join(" ")));
-    }
-    format!(
-        "# Completions of {program} for bash.\n\
-         {function}() {{\n    \
-         local word=\"${{COMP_WORDS[COMP_CWORD]}}\" before=\"${{COMP_WORDS[COMP_CWORD-1]}}\" command=\"\" words=\"\" i\n    \
-         for ((i = 1; i < COMP_CWORD; i++)); do\n        \
-         case \"${{COMP_WORDS[i]}}\" in\n            \
-         {commands}) command=\"${{COMP_WORDS[i]}}\"; break ;;\n        \
-         esac\n    done\n    \
-         COMPREPLY=()\n    \
-         case \"$command $before\" in\n{values}        \
-         *)\n        case \"$command\" in\n{offers}        esac ;;\n    \
-         esac\n    \
-         COMPREPLY=($(compgen -W \"$words\" -- \"$word\"))\n}}\n\
-         complete -o default -F {function} {program}\n",
-        commands = any_command(all_completions),
-    )
-}
-
-/// Formats a word and its description as an entry for zsh's `_describe`.
-fn item(word: &str, meaning: &str) -> String {
-    let colon = if meaning.is_empty() { "" } else { ":" };
-    format!("\n                {}", quoted(&format!("{word}{colon}{meaning}")))
-}
-
-fn zsh(program: &str, all_completions: &[CommandCompletions]) -> String {
-    let function = function(program);
-    let mut values = String::new();
-    let mut offers = String::new();
-    for completions in all_completions {
-        for flag in &completions.flags {
-            let pattern = case_pattern(completions, flag);
-            let _ = match &flag.value {
-                Value::None => continue,
-                Value::One(choices) => {
-                    writeln!(values, "        {pattern}) compadd -- {}; return ;;", choices.join(" "))
-                }
-                Value::File => writeln!(values, "        {pattern}) _files; return ;;"),
-                Value::Any => writeln!(values, "        {pattern}) return ;;"),
-            };
-        }
-        let words: String = completions.words.iter().map(|(word, meaning)| item(word, meaning)).collect();
-        let of_flag =
-            |flag: &FlagCompletion| flag.names.iter().map(|name| item(name, &flag.meaning)).collect::<String>();
-        let flags: String = completions.flags.iter().map(of_flag).collect();
-        let _ = writeln!(
-            offers,
-            "        \"{}\")\n            found=({words})\n            flags=({flags}) ;;",
-            completions.command
-        );
-    }
-    format!(
-        "#compdef {program}\n\
-         # Completions of {program} for zsh.\n\
-         {function}() {{\n    \
-         local command=\"\" i\n    \
-         local -a found flags\n    \
-         for ((i = 2; i < CURRENT; i++)); do\n        \
-         case \"${{words[i]}}\" in\n            \
-         {commands}) command=\"${{words[i]}}\"; break ;;\n        \
-         esac\n    done\n    \
-         case \"$command ${{words[CURRENT-1]}}\" in\n{values}    esac\n    \
-         case \"$command\" in\n{offers}    esac\n    \
-         if [[ \"${{words[CURRENT]}}\" == -* ]]; then _describe -o flag flags; return; fi\n    \
-         if (( $#found )); then _describe word found; else _files; fi\n}}\n\
-         # The file is either a function of the completion system's or sourced behind compinit.\n\
-         if [[ \"${{funcstack[1]}}\" == \"{function}\" ]]; then {function} \"$@\"; else compdef {function} {program}; fi\n",
-        commands = any_command(all_completions),
-    )
-}
-
-fn fish(program: &str, all_completions: &[CommandCompletions]) -> String {
-    let quoted = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
-    let mut out = format!("# Completions of {program} for fish.\ncomplete -c {program} -f\n");
-    for completions in all_completions {
-        let when = match completions.command {
-            "" => "__fish_use_subcommand".to_owned(),
-            name => quoted(&format!("__fish_seen_subcommand_from {name}")),
-        };
-        for (word, meaning) in &completions.words {
-            let _ = writeln!(out, "complete -c {program} -n {when} -a {word} -d {}", quoted(meaning));
-        }
-        for flag in &completions.flags {
-            let _ = write!(out, "complete -c {program} -n {when}");
-            for name in &flag.names {
-                let _ = match name.strip_prefix("--") {
-                    Some(long) => write!(out, " -l {long}"),
-                    None => write!(out, " -s {}", name.trim_start_matches('-')),
-                };
-            }
-            let _ = match &flag.value {
-                Value::None => Ok(()),
-                Value::Any => write!(out, " -x"),
-                Value::File => write!(out, " -r -F"),
-                Value::One(choices) => write!(out, " -x -a {}", quoted(&choices.join(" "))),
-            };
-            let _ = writeln!(out, " -d {}", quoted(&flag.meaning));
-        }
-    }
-    out
 }
 
 #[cfg(test)]
@@ -283,9 +114,8 @@ mod tests {
 
     #[test]
     fn every_command_and_flag_is_offered_to_every_shell() {
-        let all_completions = all_completions(&table());
-        for write in [bash, zsh, fish] {
-            let script = write("wrs-glommio", &all_completions);
+        for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+            let script = script(shell, "wrs-glommio", &table());
             for Command { name, grammar, .. } in table() {
                 assert!(script.contains(name), "{name}: {script}");
                 for flag in grammar.flags() {
@@ -297,27 +127,8 @@ mod tests {
     }
 
     #[test]
-    fn an_alias_completes_like_its_command() {
-        let all_completions = all_completions(&table());
-        let flags = |command| {
-            let completions = all_completions.iter().find(|completions| completions.command == command).unwrap();
-            completions.flags.iter().map(|flag| &flag.names).collect::<Vec<_>>()
-        };
-        for (alias, name) in [("publish", "pub"), ("subscribe", "sub")] {
-            assert!(all_completions[0].words.iter().any(|(word, _)| word == alias), "{alias}");
-            assert_eq!(flags(alias), flags(name));
-        }
-        assert!(flags("").iter().any(|names| names.iter().any(|name| name == "--port")));
-    }
-
-    #[test]
     fn a_setting_is_offered_with_its_first_sentence() {
         assert_eq!(first_sentence("Listens on 0.0.0.0 or ::. More."), "Listens on 0.0.0.0 or ::");
         assert_eq!(first_sentence("One sentence."), "One sentence");
-    }
-
-    #[test]
-    fn quotes_in_descriptions_are_escaped() {
-        assert_eq!(quoted("the node's"), "'the node'\\''s'");
     }
 }

@@ -98,10 +98,3 @@ pub(crate) struct Command {
     /// The command's arguments and flags.
     pub(crate) grammar: Grammar,
 }
-
-impl Command {
-    /// The command's name, then its alias if it has one.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &'static str> {
-        std::iter::once(self.name).chain(self.alias)
-    }
-}

@@ -50,17 +50,17 @@ fn a_soft_limit_on_locked_memory_is_raised() {
 
 #[test]
 fn commands_that_need_no_ring_work_without_one_and_use_the_programs_name() {
-    for (arguments, start) in [
-        ("--version", "wrs-glommio "),
-        ("--help", "wrs-glommio "),
-        ("help sub", "usage: wrs-glommio sub "),
-        ("completions bash", "# Completions of wrs-glommio "),
-    ] {
+    for (arguments, start) in
+        [("--version", "wrs-glommio "), ("--help", "wrs-glommio "), ("help sub", "usage: wrs-glommio sub ")]
+    {
         let output = in_shell(&format!("ulimit -l 0 && exec \"$0\" {arguments}"));
         assert!(output.status.success());
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(text.starts_with(start) && !text.contains("wrs create"), "{text}");
     }
+    let complete = "COMP_WORDS=(wrs-glommio sub --si) COMP_CWORD=2; _wrs-glommio wrs-glommio --si sub; echo $COMPREPLY";
+    let completed = in_shell(&format!("ulimit -l 0 && (\"$0\" completions bash && echo '{complete}') | bash --norc"));
+    assert_eq!(String::from_utf8(completed.stdout).unwrap(), "--since\n");
     let refused = in_shell("exec \"$0\" sub x");
     assert!(String::from_utf8(refused.stderr).unwrap().starts_with("wrs-glommio: "));
 }

@@ -33,28 +33,33 @@ fn read_by(program: &[&str], script: &str) -> String {
 fn bash_completes_commands_flags_and_values() {
     let script = printed(&["completions", "bash"]);
     let try_all = r#"
-        complete -p wrs
-        try() { COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _wrs; echo "${COMPREPLY[*]}"; }
+        complete -p wrs | grep -o -- '-F .*'
+        compopt() { :; } # It works only in an interactive completion.
+        try() { COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _wrs wrs "${@: -1}" "${@: -2:1}"; echo "${COMPREPLY[*]}"; }
         try wrs cr
         try wrs create pu
         try wrs --port-api 80 sub --co
         try wrs sub x --binary ""
         try wrs bench --pattern ""
         try wrs cluster j
-        try wrs sub --ca ""
+        try wrs sub --ca Cargo.t
+        try wrs subscribe --co
+        try wrs create pub-sub --na
         try wrs serve --data-d
         try wrs help cl
     "#;
     let out = read_by(&["bash", "--norc"], &format!("{script}\n{try_all}"));
     let expected = [
-        "complete -o default -F _wrs wrs",
+        "-F _wrs wrs",
         "create",
         "pub-sub push-pull",
         "--count --config",
         "hex base64 raw",
         "pub-sub push-pull echo",
         "join",
-        "",
+        "Cargo.toml",
+        "--count --config",
+        "--name",
         "--data-dir",
         "close cluster",
     ];
@@ -74,10 +79,10 @@ fn zsh_loads_its_completions() {
 #[ignore = "needs fish: scripts/test-long"]
 fn fish_completes_commands_and_values() {
     let script = printed(&["completions", "fish"]);
-    let tries = "complete -C 'wrs cr'\ncomplete -C 'wrs sub --binary '\n";
+    let tries = "complete -C 'wrs cr'\ncomplete -C 'wrs --port-api 80 sub --binary '\ncomplete -C 'wrs cluster j'\n";
     let out = read_by(&["fish", "--no-config"], &format!("{script}\n{tries}"));
     let words: Vec<&str> = out.lines().filter_map(|line| line.split('\t').next()).collect();
-    assert_eq!(words, ["create", "base64", "hex", "raw"], "{out}");
+    assert_eq!(words, ["create", "base64", "hex", "raw", "join"], "{out}");
 }
 
 #[test]
