@@ -10,10 +10,10 @@ use crate::failure::Failure;
 use crate::grammar::{Grammar, flag};
 use crate::http::field_text;
 use crate::stdio::{Input, Output};
-use crate::tasks::{RESPONSE_TIMEOUT, STEPS_TIMEOUT, check_group_support, group_filter, list, request};
+use crate::tasks::{RESPONSE_TIMEOUT, STEPS_TIMEOUT, group_filter, list, send};
 
 /// The grammar of `dead`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "dead list CHANNEL | retry CHANNEL CURSOR | discard CHANNEL CURSOR [--group NAME]",
     about: "Manages the dead letters of a work queue: the tasks that have used up their attempts. list prints each \
             one's cursor, reason, attempts and data. retry makes a task ready again, and discard deletes it. Both \
@@ -29,7 +29,7 @@ pub const GRAMMAR: Grammar = Grammar {
 };
 
 /// Lists, retries or discards dead letters.
-pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let action = arguments.next().unwrap_or_default().to_ascii_lowercase();
     let cursor = match action.as_str() {
         "list" => None,
@@ -42,7 +42,6 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     let group = group_filter(&arguments, cursor.as_deref())?;
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
-    check_group_support(&node, &channel, &group).await?;
     let as_json = arguments.has("--json");
     let Some(cursor) = cursor else {
         let columns = ["cursor", "reason", "attempts", "data"];
@@ -50,7 +49,7 @@ pub async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failur
     };
     let timeout = if cursor == "all" { STEPS_TIMEOUT } else { RESPONSE_TIMEOUT };
     let path = format!("dead/{cursor}/{action}?{group}");
-    let response = request(&node, &channel, "POST", path.trim_end_matches(['?', '&']), timeout).await?;
+    let response = send(&node, &channel, "POST", path.trim_end_matches(['?', '&']), timeout).await?.success()?;
     let data = response.get("data").unwrap_or(&Value::Null);
     Output::new().last(if as_json { data.to_string() } else { field_text(data, "count") }.as_bytes()).await
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use async_tungstenite::tungstenite::Message;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use smol::Timer;
 
@@ -22,22 +23,20 @@ const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The parameters of a request that adds tasks.
 #[derive(Default)]
-pub struct TaskOptions {
+pub(crate) struct TaskOptions {
     /// How long they wait before they are ready.
-    pub delay: Option<String>,
-    pub group: Option<String>,
-    pub replaces: bool,
+    pub(crate) delay: Option<String>,
+    pub(crate) group: Option<String>,
+    pub(crate) replaces: bool,
 }
 
 /// The query parameter for a group of tasks.
 pub(crate) fn group_parameter(group: &str) -> String {
-    let escape =
-        |byte: u8| if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    format!("group={}", group.bytes().map(escape).collect::<String>())
+    format!("group={}", utf8_percent_encode(group, NON_ALPHANUMERIC))
 }
 
 impl TaskOptions {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.delay.is_none() && self.group.is_none()
     }
 
@@ -47,7 +46,7 @@ impl TaskOptions {
         self.delay.iter().map(|delay| format!("delay={delay}")).chain(group).chain(replace).collect()
     }
 
-    /// An older node can ignore these options. The receipt then does not repeat the group, and warns of the delay.
+    /// A channel that is not a work queue ignores these options. The receipt then does not repeat the group, and warns of the delay.
     fn check(&self, receipt: &Response) -> Result<(), Failure> {
         if self.is_empty() {
             return Ok(());
@@ -55,12 +54,12 @@ impl TaskOptions {
         let body: Value = serde_json::from_slice(&receipt.body).unwrap_or_default();
         let mut warnings =
             body.get("warnings").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
-        let ignored = match body.pointer("/data/group") {
-            _ if warnings.any(|warning| warning.contains("\"delay\" was ignored")) => "--delay",
-            _ if self.group.is_none() => return Ok(()),
-            None => "--group",
-            Some(_) if self.replaces && body.pointer("/data/replace").is_none() => "--replace",
-            Some(_) => return Ok(()),
+        let ignored = if warnings.any(|warning| warning.contains("\"delay\" was ignored")) {
+            "--delay"
+        } else if self.group.is_some() && body.pointer("/data/group").is_none() {
+            "--group"
+        } else {
+            return Ok(());
         };
         Err(Failure::refused(format!(
             "the node has ignored {ignored}, so the first messages were published without it"
@@ -72,7 +71,7 @@ impl TaskOptions {
 /// message gets its own request, and its receipt is printed. With a `key`, there must be only one message.
 ///
 /// Blank messages are skipped on a queue. `is_queue` is `None` if the channel could not be inspected, as before its first use.
-pub async fn send(
+pub(crate) async fn send(
     node: &Node,
     channel: &Channel,
     messages: &mut Backlog,
@@ -133,7 +132,7 @@ pub async fn send(
 }
 
 /// Closes a channel's stream after an optional last message. Returns the receipt.
-pub async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Value, Failure> {
+pub(crate) async fn close(node: &Node, channel: &Channel, message: &str) -> Result<Value, Failure> {
     let mut poster = Poster::new(node, channel, TaskOptions::default()).await;
     let receipt = poster.post_to("close", (TEXT, message.as_bytes())).await?.json()?;
     Ok(receipt.get("data").cloned().unwrap_or_default())
@@ -246,7 +245,7 @@ fn message_body(message: &Message) -> (&'static str, &[u8]) {
 ///
 /// # Errors
 /// Fails if the channel has no responder, or the node is unreachable or refuses the request.
-pub async fn ask(
+pub(crate) async fn request(
     node: &Node,
     channel: &Channel,
     request: &str,
