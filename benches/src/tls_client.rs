@@ -13,7 +13,7 @@ use wrs_core::unstable::codec::tls::provider;
 ///
 /// # Errors
 /// Fails if the provider lacks the default protocol versions, which is not the case for ring.
-pub fn trusting_anyone() -> io::Result<Arc<ClientConfig>> {
+pub(crate) fn trusting_anyone() -> io::Result<Arc<ClientConfig>> {
     with_provider(Arc::unwrap_or_clone(provider())).map(Arc::new)
 }
 

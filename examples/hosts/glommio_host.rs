@@ -49,7 +49,7 @@ mod linux {
         }
     }
 
-    pub fn main() -> Result<(), Box<dyn Error>> {
+    pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         let settings = Settings::from_process()?;
         LocalExecutorBuilder::default().preempt_timer(PREEMPT_TIMER).make()?.run(async {
             let listener = TcpListener::bind(settings.address())?;

@@ -23,7 +23,7 @@ const TOKEN_BYTES_MAX: usize = 4_096;
 const HEADERS: [&str; 3] = ["eyJhbGciOiJSUzI1NiJ9", "eyJhbGciOiJFUzI1NiJ9", "eyJhbGciOiJFZERTQSJ9"];
 
 /// The first byte selects what the rest is: `t` a token, `c` claims to sign, `k` a key set, anything else a namespace file.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let [kind, input @ ..] = data else { return };
     let (boot, options) = setup();
     let mut server = Server { node: Node::with_boot(boot, options), connections: 0 };

@@ -5,7 +5,7 @@ use wrs_core::id::ConnId;
 use crate::gateway::{CLIENT, JSON_PORT, Run};
 
 /// The first byte selects the read size, and the second the socket type. The rest is what the client sends.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     Run::check(data, |run, input| {
         let [socket, input @ ..] = input else { return };
         let socket = usize::from(*socket) % 6;

@@ -15,7 +15,7 @@ const ROWS: u8 = 3;
 
 /// The first byte selects the read size. If it is odd, the rest is the file. Otherwise the rest is the kind and the payload of
 /// each record, which get valid checksums.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let [how, rest @ ..] = data else { return };
     let file = if how & 1 == 1 { rest.to_vec() } else { sealed(Input::new(rest)) };
     let results = [usize::MAX, usize::from(how >> 1) + 1].map(|step| read(&file, step));

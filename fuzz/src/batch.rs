@@ -9,7 +9,7 @@ const CHANNELS: [&str; 3] =
     [r#"{"pattern":"pub-sub","history":{"size":1000}}"#, r#"{"pattern":"push-pull"}"#, r#"{"pattern":"req-repl"}"#];
 
 /// The input is the body. In it, `$0` to `$2` stand for the ids of three channels, and `$T0` to `$T2` for their tokens.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let mut node = Node::new(2);
     let channels = CHANNELS.map(|settings| node.create(settings).unwrap());
     let mut body = data[..data.len().min(8_192)].to_vec();

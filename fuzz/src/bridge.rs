@@ -46,7 +46,7 @@ impl Bridged {
 }
 
 /// The input is the line `WRS_BRIDGE`, lines of the form `name: value`, an empty line and a payload.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let end = data.windows(2).position(|pair| pair == b"\n\n").unwrap_or(data.len());
     let (head, payload) = (String::from_utf8_lossy(&data[..end]), data.get(end + 2..).unwrap_or_default());
     let (urls, headers) = head.split_once('\n').unwrap_or((&head, ""));

@@ -8,7 +8,7 @@ use wrs_core::unstable::codec::message::{Input, Item, Limits, Reader};
 const LIMITS: Limits = Limits { message_bytes_max: 300 };
 
 /// The first byte of `data` selects compression and the read size. The rest is what the client sends.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let Some((&how, stream)) = data.split_first() else { return };
     let (compression, step) = (how & 1 != 0, usize::from(how >> 1) + 1);
     let whole = read(stream, stream.len().max(1), compression);

@@ -6,7 +6,7 @@ use wrs_core::unstable::codec::http::{Body, HeadScan, HttpFault, Limits};
 const LIMITS: Limits = Limits { header_bytes_max: 400, body_bytes_max: 100 };
 
 /// The first byte of `data` selects the read size. The rest is what the client sends.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let Some((&how, stream)) = data.split_first() else { return };
     let whole = read(stream, stream.len().max(1));
     assert_eq!(read(stream, usize::from(how) + 1), whole, "the result depends on the read size");

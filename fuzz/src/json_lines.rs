@@ -3,7 +3,7 @@
 use crate::gateway::{CLIENT, JSON_PORT, Run};
 
 /// The first byte selects the read size. The client sends the rest, and then half-closes its connection.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     Run::check(data, |run, input| {
         run.node.accept(0, CLIENT, JSON_PORT);
         run.send(CLIENT, input);

@@ -7,7 +7,7 @@ use wrs_core::wire::line::Line;
 
 /// Each pair of bytes is one step. The first selects the operation and a unit of up to 128 bytes, and the second is the amount
 /// in that unit. These sizes reach both chunks that are written on their own and full write buffers.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let (mut line, mut scratch) = (Line::plain(), Vec::new());
     let (mut written, mut expected, mut serial) = (Vec::<u8>::new(), Vec::<u8>::new(), 0u8);
     for step in data.chunks_exact(2).take(400) {

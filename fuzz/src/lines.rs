@@ -12,7 +12,7 @@ const SHARDS: u16 = 2;
 const ECHO: &str = r#"{"pattern":"echo"}"#;
 
 /// The first byte chooses the size of the reads, and the second the shard. The rest is what the client sends.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let [read_size, shard, input @ ..] = data else { return };
     let (step, here) = (1 + usize::from(*read_size), usize::from(*shard) % usize::from(SHARDS));
     let input = &input[..input.len().min(8_192)];

@@ -26,7 +26,7 @@ const LATEST: Time = Time::from_nanos(u64::MAX - 2);
 const HELLO_BYTES_MAX: usize = 200;
 
 /// The first byte of `data` selects the kind of input and the read size. The rest is what the peer sends.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let Some((&how, stream)) = data.split_first() else { return };
     let step = usize::from(how >> 2) + 1;
     match how & 3 {

@@ -9,7 +9,7 @@ use crate::input::Input;
 
 /// The first two bytes are the index before the segment, and the last record that is known to be durable. Each record then has
 /// one byte, whose highest bit spoils its checksum, and its body.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let (mut input, header) = (Input::new(data), Segment::default());
     let (base, durable, mut file) = (input.byte(), input.byte(), header.encode().to_vec());
     while !input.is_empty() {

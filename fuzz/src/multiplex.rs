@@ -31,7 +31,7 @@ const CHANNELS: [&str; 5] = [
 /// | other | the line is sent as a frame, from that byte on |
 ///
 /// `$0` to `$4` stand for the ids of the channels, and `%0` to `%4` for their tokens.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let [read_size, input @ ..] = data else { return };
     let (step, mut node) = (1 + usize::from(*read_size), Node::new(SHARDS));
     let channels = CHANNELS.map(|settings| node.create(settings).unwrap());

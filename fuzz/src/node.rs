@@ -22,10 +22,10 @@ use wrs_tests::kit::shards::Shards;
 /// The most inputs that one run may cause. Reaching it indicates an infinite loop.
 const INPUTS_MAX: u32 = 100_000;
 /// The size of the largest message.
-pub const MESSAGE_BYTES_MAX: usize = 300;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 300;
 
 /// The shards of a node, the messages between them, and their simulated connections.
-pub struct Node {
+pub(crate) struct Node {
     shards: Shards,
     /// The simulated time.
     pub now: Time,
@@ -74,17 +74,17 @@ fn boot(shards: u16) -> Boot {
 
 impl Node {
     /// Creates a node with 1 to 3 shards.
-    pub fn new(shards: u16) -> Node {
+    pub(crate) fn new(shards: u16) -> Node {
         Node::with_options(shards, &Options::default())
     }
 
     /// Creates a node with the given options, such as listeners.
-    pub fn with_options(shards: u16, options: &Options) -> Node {
+    pub(crate) fn with_options(shards: u16, options: &Options) -> Node {
         Node::with_boot(&boot(shards), options)
     }
 
     /// Creates a node with its own configuration, instead of the small limits that most targets use.
-    pub fn with_boot(boot: &Boot, options: &Options) -> Node {
+    pub(crate) fn with_boot(boot: &Boot, options: &Options) -> Node {
         Node {
             shards: Shards::new(boot, |shard| shard.with_options(options)),
             now: Time::from_millis(1),
@@ -101,7 +101,7 @@ impl Node {
     }
 
     /// Passes one input to a shard. Its messages to other shards stay queued until `rest`.
-    pub fn handle(&mut self, here: usize, input: Input<'_>) {
+    pub(crate) fn handle(&mut self, here: usize, input: Input<'_>) {
         self.inputs += 1;
         assert!(self.inputs < INPUTS_MAX, "the node does not become idle");
         let mut actions = self.shards.handle(here, self.now, input);
@@ -143,13 +143,13 @@ impl Node {
     }
 
     /// Accepts a connection on the HTTP port.
-    pub fn open(&mut self, here: usize, conn: ConnId) {
+    pub(crate) fn open(&mut self, here: usize, conn: ConnId) {
         self.open.insert((here, conn));
         self.handle(here, Input::Opened { conn, from: IpAddr::from([127, 0, 0, 1]) });
     }
 
     /// Accepts a connection on a port of `WRS_LISTEN`.
-    pub fn accept(&mut self, here: usize, conn: ConnId, listener: usize) {
+    pub(crate) fn accept(&mut self, here: usize, conn: ConnId, listener: usize) {
         self.open.insert((here, conn));
         let mut actions = Actions::new();
         self.shards[here].accepted(self.now, Accepted::new(conn, IpAddr::from([127, 0, 0, 1]), listener), &mut actions);
@@ -159,14 +159,14 @@ impl Node {
     }
 
     /// Queues bytes from a client. `rest` delivers them, unless the connection is paused.
-    pub fn receive(&mut self, here: usize, conn: ConnId, bytes: &[u8]) {
+    pub(crate) fn receive(&mut self, here: usize, conn: ConnId, bytes: &[u8]) {
         if self.open.contains(&(here, conn)) {
             self.waiting.entry((here, conn)).or_default().extend_from_slice(bytes);
         }
     }
 
     /// Disconnects a client if `gone` is set, and otherwise half-closes its connection.
-    pub fn end(&mut self, here: usize, conn: ConnId, gone: bool) {
+    pub(crate) fn end(&mut self, here: usize, conn: ConnId, gone: bool) {
         if !self.open.contains(&(here, conn)) {
             return;
         }
@@ -179,12 +179,12 @@ impl Node {
     }
 
     /// Makes a client stop reading. Everything sent to it, including earlier bytes, counts as unsent.
-    pub fn clog(&mut self, here: usize, conn: ConnId) {
+    pub(crate) fn clog(&mut self, here: usize, conn: ConnId) {
         self.stuck.insert((here, conn), 0);
     }
 
     /// Lets a stalled client read `bytes` more. Once it has caught up, it reads normally again.
-    pub fn drip(&mut self, here: usize, conn: ConnId, bytes: usize) {
+    pub(crate) fn drip(&mut self, here: usize, conn: ConnId, bytes: usize) {
         let at = (here, conn);
         let Some(taken) = self.stuck.get_mut(&at) else { return };
         *taken += bytes;
@@ -197,7 +197,7 @@ impl Node {
     }
 
     /// Runs the node until it is idle, without advancing time. Client input arrives in reads of `step` bytes.
-    pub fn rest(&mut self, step: usize) {
+    pub(crate) fn rest(&mut self, step: usize) {
         loop {
             if let Some((here, input)) = self.shards.next_message() {
                 self.handle(here, input);
@@ -226,7 +226,7 @@ impl Node {
     }
 
     /// Advances time, and fires each deadline on the way.
-    pub fn wait(&mut self, time: Duration, step: usize) {
+    pub(crate) fn wait(&mut self, time: Duration, step: usize) {
         let until = self.now + time;
         loop {
             self.rest(step);
@@ -240,7 +240,7 @@ impl Node {
     }
 
     /// Passes new keys or namespaces to every shard.
-    pub fn reload(&mut self, reload: &Reload) {
+    pub(crate) fn reload(&mut self, reload: &Reload) {
         for here in 0..self.shards() {
             let mut actions = Actions::new();
             self.shards[here].reload(self.now, reload.clone(), &mut actions);
@@ -251,17 +251,17 @@ impl Node {
     }
 
     /// The sum of a counter over all shards.
-    pub fn counter(&self, counter: Counter) -> u64 {
+    pub(crate) fn counter(&self, counter: Counter) -> u64 {
         self.shards.iter().map(|shard| shard.metrics().counter_value(counter)).sum()
     }
 
     /// The number of shards.
-    pub fn shards(&self) -> usize {
+    pub(crate) fn shards(&self) -> usize {
         self.shards.len()
     }
 
     /// Drains the node, and checks that it stops within the drain timeout and leaves no connection open.
-    pub fn stop(&mut self, step: usize) {
+    pub(crate) fn stop(&mut self, step: usize) {
         for here in 0..self.shards() {
             self.handle(here, Input::Drain);
         }
@@ -271,7 +271,7 @@ impl Node {
     }
 
     /// Creates a channel and returns its id and token, or `None` if the request is refused.
-    pub fn create(&mut self, body: &str) -> Option<(String, String)> {
+    pub(crate) fn create(&mut self, body: &str) -> Option<(String, String)> {
         let conn = ConnId { index: 1_000, generation: 0 };
         self.open(0, conn);
         let head = "POST /channels HTTP/1.1\r\nHost: a\r\nConnection: close\r\n";
@@ -289,17 +289,17 @@ impl Node {
 }
 
 /// A WebSocket handshake for a channel, with additional header lines in `fields`.
-pub fn handshake(id: &str, token: &str, fields: &str) -> Vec<u8> {
+pub(crate) fn handshake(id: &str, token: &str, fields: &str) -> Vec<u8> {
     upgrade(&format!("/channels/{id}/connect?token={token}"), fields)
 }
 
 /// A WebSocket handshake with further header lines.
-pub fn upgrade(target: &str, fields: &str) -> Vec<u8> {
+pub(crate) fn upgrade(target: &str, fields: &str) -> Vec<u8> {
     client::upgrade(target, fields).into_bytes()
 }
 
 /// A client's text frame.
-pub fn text_frame(text: &[u8]) -> Vec<u8> {
+pub(crate) fn text_frame(text: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     client::frame(&mut bytes, 0x81, text, [0; 4]);
     bytes

@@ -29,7 +29,7 @@ type Event = BTreeMap<String, Box<RawValue>>;
 
 /// The first byte selects the read size. In each following line, the first byte selects the client, and the rest is sent as a frame.
 /// `$` stands for the signature that the line needs.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let [read_size, input @ ..] = data else { return };
     for event in &exchange(input, 1 + usize::from(*read_size))[STRANGER] {
         let (name, channel) = (text(event, "event").unwrap(), text(event, "channel").unwrap_or_default());

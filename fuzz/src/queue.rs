@@ -90,7 +90,7 @@ impl World {
 /// | other | the line is sent as a frame, from that byte on |
 ///
 /// `$0` to `$9` stand for leases that any client has received.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let node = Node::start(&["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h"]);
     let mut world = World {
         node,

@@ -11,7 +11,7 @@ use wrs_raft::{
 };
 
 /// The first byte of `data` selects one of the three kinds of input. The rest is that input.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let Some((which, rest)) = data.split_first() else { return };
     match which % 3 {
         0 => wire(rest),

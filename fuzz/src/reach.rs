@@ -15,7 +15,7 @@ const MESSAGES_MAX: (u64, usize) = (1_000, 4_096);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// `data` is a request: its head, an empty line, and its body.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let Ok(Some(head)) = HeadScan::default().parse_head(data, &Limits::default()) else { return };
     let body = Bytes::copy_from_slice(&data[head.size..]);
     read_query(head.target.query(), &head);

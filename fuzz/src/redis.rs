@@ -10,7 +10,7 @@ use crate::input::Input;
 const DEPTH_MAX: usize = 5;
 
 /// The input is one [`reply`].
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     check_reply(&reply(&mut Input::new(data), 0));
 }
 

@@ -118,7 +118,7 @@ type Relays<'a> = Fleet<Tampering<'a>>;
 
 /// The first byte selects the kind of engine. Each step then has a byte for its action and its relay, the number of values that
 /// pass unchanged, and the change of the next one. The first step starts a relay.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     statuses(data);
 }
 

@@ -12,7 +12,7 @@ const CONN: ConnId = ConnId { index: 0, generation: 0 };
 
 /// The first byte of `data` selects whether the input is raw HTTP or the frames of a WebSocket, and for a WebSocket the
 /// channel's pattern and compression. The second byte selects the read size. The rest is what the client sends.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let [how, step, stream @ ..] = data else { return };
     let whole = response(*how, stream, usize::MAX);
     let cut = response(*how, stream, usize::from(*step) + 1);

@@ -13,7 +13,7 @@ const STEPS_MAX: usize = 200;
 
 /// The first byte selects the number of shards and the read size. Each step then has one byte for the operation and one for the
 /// client or the argument. Some operations consume further bytes.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     let Some((&how, mut rest)) = data.split_first() else { return };
     let mut node = Node::new(u16::from(how % 3) + 1);
     let step = [1, 7, 4_096][usize::from(how / 3 % 3)];

@@ -4,7 +4,7 @@ use crate::gateway::{CLIENT, Run};
 use crate::node::{text_frame, upgrade};
 
 /// The first byte selects the read size. Each following line is sent as a frame.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     Run::check(data, |run, input| {
         run.node.open(0, CLIENT);
         let request = run.fill(&upgrade("/socketcluster/?token=%0", ""));

@@ -4,7 +4,7 @@ use crate::gateway::{CLIENT, Run};
 use crate::node::{text_frame, upgrade};
 
 /// The first byte of each line chooses how the rest is sent: `x` by `xhr_send`, `j` by `jsonp_send`, and any other in a WebSocket.
-pub fn run(data: &[u8]) {
+pub(crate) fn run(data: &[u8]) {
     Run::check(data, |run, input| {
         let target = |session, resource| format!("/channels/$0/sockjs/0/{session}/{resource}?token=%0");
         run.node.open(0, CLIENT);

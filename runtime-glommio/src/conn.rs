@@ -11,10 +11,10 @@ use crate::listen::{ListenerId, Listening};
 use crate::ring::{BUFFER, EventKind, Ring, Watched};
 
 /// A connection of a shard.
-pub type Conn = wrs_node::shard::conn::Conn<RingSocket>;
+pub(crate) type Conn = wrs_node::shard::conn::Conn<RingSocket>;
 
 /// What an event on a socket means for the shard.
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// Bytes arrived.
     Bytes,
     /// Bytes arrived during a pause and were buffered.
@@ -31,7 +31,7 @@ pub enum Outcome {
 
 /// A socket on the ring, and the input that arrived before a pause took effect. That is at most what the shard's
 /// receive buffers hold.
-pub struct RingSocket {
+pub(crate) struct RingSocket {
     watched: Watched,
     /// The input that was buffered during a pause. It is `None` rather than empty.
     #[expect(clippy::box_collection, reason = "every socket has this field, but few use it")]
@@ -75,7 +75,7 @@ impl watch::Watched for RingSocket {
 }
 
 /// Updates a connection for an event. `bytes` is the input that came with it.
-pub fn on_event(conn: &mut Conn, kind: EventKind, bytes: &[u8]) -> Outcome {
+pub(crate) fn on_event(conn: &mut Conn, kind: EventKind, bytes: &[u8]) -> Outcome {
     conn.watched.watched.on_event(kind);
     if (1..BUFFER).contains(&bytes.len()) {
         conn.watched.watched.caught_up();
@@ -106,7 +106,7 @@ pub fn on_event(conn: &mut Conn, kind: EventKind, bytes: &[u8]) -> Outcome {
 
 /// Takes up to `count` bytes of the input that was buffered during a pause. Returns nothing if there is none or reading
 /// is still paused. Receiving resumes once the buffer is empty.
-pub fn take_kept(conn: &mut Conn, count: usize) -> Vec<u8> {
+pub(crate) fn take_kept(conn: &mut Conn, count: usize) -> Vec<u8> {
     if !conn.is_reading() {
         return Vec::new();
     }

@@ -25,7 +25,7 @@ const FULL_WAIT_MIN: usize = 16;
 const EVENTS_MAX: usize = 1024;
 
 /// A shard's driver, and the ring and buffers that its loop uses.
-pub struct EventLoop<M> {
+pub(crate) struct EventLoop<M> {
     driver: Driver<M>,
     ring: Ring,
     buffers: Buffers,
@@ -34,12 +34,12 @@ pub struct EventLoop<M> {
 
 impl<M: Machine> EventLoop<M> {
     /// Creates the loop for a shard that waits in `ring` and receives into `buffers`.
-    pub fn new(driver: Driver<M>, ring: Ring, buffers: Buffers) -> Self {
+    pub(crate) fn new(driver: Driver<M>, ring: Ring, buffers: Buffers) -> Self {
         EventLoop { driver, writes: Writes::new(ring.clone()), ring, buffers }
     }
 
     /// Runs until all shards have drained. Returns the reason if the node has failed.
-    pub fn run(mut self) -> io::Result<Option<String>> {
+    pub(crate) fn run(mut self) -> io::Result<Option<String>> {
         let (mut events, mut now) = (Vec::new(), clock::now());
         while !self.driver.hands.all_stopped() {
             self.ring.wait(&mut events, now, self.driver.wait_deadline(now))?;

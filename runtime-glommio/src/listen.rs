@@ -17,7 +17,7 @@ const FIRST_LISTENER: usize = 2;
 
 /// Identifies a listening socket.
 #[derive(Clone, Copy)]
-pub enum ListenerId {
+pub(crate) enum ListenerId {
     /// The API port or the cluster port.
     Main(Port),
     /// A socket of `WRS_LISTEN`, by index.
@@ -25,7 +25,7 @@ pub enum ListenerId {
 }
 
 /// Returns the listener that has a pending connection, or `None` if the event belongs to a connection.
-pub fn listener(event: &Event) -> Option<ListenerId> {
+pub(crate) fn listener(event: &Event) -> Option<ListenerId> {
     matches!(event.kind, EventKind::Acceptable).then(|| match event.key() {
         CLIENTS => ListenerId::Main(Port::Clients),
         LINKS => ListenerId::Main(Port::Links),
@@ -34,7 +34,7 @@ pub fn listener(event: &Event) -> Option<ListenerId> {
 }
 
 /// A registered listening socket.
-pub struct Listening {
+pub(crate) struct Listening {
     ring: Ring,
     socket: Socket,
     key: usize,
@@ -42,7 +42,7 @@ pub struct Listening {
 
 impl Listening {
     /// Registers a listening socket for its first connection.
-    pub fn new(ring: Ring, socket: Socket, id: ListenerId) -> io::Result<Self> {
+    pub(crate) fn new(ring: Ring, socket: Socket, id: ListenerId) -> io::Result<Self> {
         let key = match id {
             ListenerId::Main(Port::Clients) => CLIENTS,
             ListenerId::Main(Port::Links) => LINKS,

@@ -13,13 +13,13 @@ const LOCKED_BYTES_MIN: u64 = 512 << 10;
 const ALTERNATIVE: &str = "use the wrs binary (smol runtime), which takes the same options: cargo run --release";
 
 /// Returns a one-line error if the server cannot run on this system.
-pub fn check() -> Result<(), String> {
+pub(crate) fn check() -> Result<(), String> {
     raise_locked_memory()?;
     ring::probe().map_err(|error| format!("{}; {ALTERNATIVE}", reason(&error)))
 }
 
 /// Returns the message for when one of `shards` shards could not be created.
-pub fn start_error(shards: usize, error: &io::Error) -> String {
+pub(crate) fn start_error(shards: usize, error: &io::Error) -> String {
     format!("cannot start {shards} shards: {}; lower WRS_SHARDS, or {ALTERNATIVE}", reason(error))
 }
 

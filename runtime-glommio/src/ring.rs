@@ -43,7 +43,7 @@ use wrs_node::net::tcp;
 use wrs_node::shard::timer::Timer;
 use wrs_node::shard::waker::EventFdWaker;
 
-pub use buffers::{BUFFER, Buffers, FilledBuffer};
+pub(crate) use buffers::{BUFFER, Buffers, FilledBuffer};
 
 /// The longest wait, as a safeguard against a lost wakeup.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ fn user_data(id: ConnId, request: u8) -> u64 {
 }
 
 /// An event on a socket.
-pub struct Event {
+pub(crate) struct Event {
     user_data: u64,
     /// What has happened.
     pub kind: EventKind,
@@ -85,19 +85,19 @@ pub struct Event {
 
 impl Event {
     /// Returns the socket's index in the slab, or a listener's key.
-    pub fn key(&self) -> usize {
+    pub(crate) fn key(&self) -> usize {
         (self.user_data >> 32) as usize
     }
 
     /// Whether the event is for this socket, and not for an earlier one in the same slot.
-    pub fn is_for(&self, id: ConnId) -> bool {
+    pub(crate) fn is_for(&self, id: ConnId) -> bool {
         self.user_data >> 8 == user_data(id, 0) >> 8
     }
 }
 
 /// The kinds of socket events.
 #[derive(Clone, Copy)]
-pub enum EventKind {
+pub(crate) enum EventKind {
     /// Bytes have arrived.
     Received {
         /// Whether the receive request is still armed.
@@ -120,7 +120,7 @@ pub enum EventKind {
 
 /// A write to one socket.
 #[derive(Clone, Copy)]
-pub struct Write<'a> {
+pub(crate) struct Write<'a> {
     /// The socket.
     pub socket: &'a Socket,
     /// The bytes.
@@ -153,7 +153,7 @@ struct Inner {
 
 /// The ring of one shard, shared by its sockets.
 #[derive(Clone)]
-pub struct Ring(Rc<Inner>);
+pub(crate) struct Ring(Rc<Inner>);
 
 /// Creates the ring. Its flags require Linux 6.1.
 fn build() -> io::Result<IoUring> {
@@ -167,14 +167,14 @@ fn build() -> io::Result<IoUring> {
 
 /// Checks that the system supports a shard's ring by creating one, so that the error is the one that a shard would get.
 /// This leaks one page and some untouched address space.
-pub fn probe() -> io::Result<()> {
+pub(crate) fn probe() -> io::Result<()> {
     Ring::new(EventFdWaker::new()?).map(drop)
 }
 
 impl Ring {
     /// Creates the ring and the buffers of the shard that `waker` wakes. Call it on the shard's thread, which is the
     /// only one that may use the ring.
-    pub fn new(waker: Arc<EventFdWaker>) -> io::Result<(Self, Buffers)> {
+    pub(crate) fn new(waker: Arc<EventFdWaker>) -> io::Result<(Self, Buffers)> {
         let uring = build()?;
         let buffers = Buffers::new(&uring)?;
         let ring = Ring(Rc::new(Inner {
@@ -190,7 +190,7 @@ impl Ring {
     }
 
     /// Registers a socket, initially for reading.
-    pub fn watch(&self, socket: Socket, id: ConnId) -> io::Result<Watched> {
+    pub(crate) fn watch(&self, socket: Socket, id: ConnId) -> io::Result<Watched> {
         let (receive, wait, socket) = (ReceiveState::Idle, EpollState::Unregistered, ManuallyDrop::new(socket));
         let mut watched = Watched { ring: self.clone(), socket, id, receive, wait, is_throttled: false };
         watched.want(true, false)?;
@@ -198,7 +198,7 @@ impl Ring {
     }
 
     /// Requests one event with `key` when a connection is pending. Closing the socket ends the registration.
-    pub fn await_connection(&self, listening: &Socket, key: usize) -> io::Result<()> {
+    pub(crate) fn await_connection(&self, listening: &Socket, key: usize) -> io::Result<()> {
         let data = EventData::new_u64((key as u64) << 32 | u64::from(LISTEN));
         let wanted = EventFlags::IN | EventFlags::ONESHOT;
         match epoll::modify(&self.0.epoll_fd, listening, data, wanted) {
@@ -210,7 +210,7 @@ impl Ring {
 
     /// Waits for an event or a wakeup, but no longer than `until` or [`WAIT_MAX`] after `now`. If `until` is `None`, it
     /// does not block. The contents of `events` are replaced.
-    pub fn wait(&self, events: &mut Vec<Event>, now: Time, until: Option<Time>) -> io::Result<()> {
+    pub(crate) fn wait(&self, events: &mut Vec<Event>, now: Time, until: Option<Time>) -> io::Result<()> {
         events.clear();
         events.append(&mut self.0.early_events.borrow_mut());
         match until {
@@ -298,7 +298,7 @@ impl Ring {
     }
 
     /// Attempts all writes with one system call, and returns how many bytes each socket has accepted.
-    pub fn write(&self, writes: &[Write<'_>]) -> Vec<usize> {
+    pub(crate) fn write(&self, writes: &[Write<'_>]) -> Vec<usize> {
         let mut written_bytes = vec![0; writes.len()];
         let mut in_flight = 0;
         for (index, write) in writes.iter().enumerate().filter(|(_, write)| !write.bytes.is_empty()) {
@@ -413,7 +413,7 @@ enum EpollState {
 }
 
 /// A socket and its requests in the ring.
-pub struct Watched {
+pub(crate) struct Watched {
     ring: Ring,
     /// The socket may outlive this struct: see [`Ring::close_after_submit`].
     socket: ManuallyDrop<Socket>,
@@ -427,12 +427,12 @@ pub struct Watched {
 
 impl Watched {
     /// Returns the socket.
-    pub fn socket(&self) -> &Socket {
+    pub(crate) fn socket(&self) -> &Socket {
         &self.socket
     }
 
     /// Updates the state for an event. Call [`Watched::want`] afterwards.
-    pub fn on_event(&mut self, kind: EventKind) {
+    pub(crate) fn on_event(&mut self, kind: EventKind) {
         match kind {
             EventKind::Ended | EventKind::Stopped | EventKind::Closed | EventKind::Received { more: false } => {
                 self.receive = ReceiveState::Idle
@@ -443,13 +443,13 @@ impl Watched {
     }
 
     /// Records that a read has emptied the kernel's buffer.
-    pub fn caught_up(&mut self) {
+    pub(crate) fn caught_up(&mut self) {
         self.is_throttled = false;
     }
 
     /// Sets the interest in reading and writing. A cancelled receive is only armed again by a call after its last
     /// completion.
-    pub fn want(&mut self, read: bool, write: bool) -> io::Result<()> {
+    pub(crate) fn want(&mut self, read: bool, write: bool) -> io::Result<()> {
         match (self.receive, read) {
             (ReceiveState::Idle, true) => {
                 let socket = Fd(self.socket.as_raw_fd());

@@ -37,7 +37,7 @@ const RING_DEPTH: usize = 32;
 const PREEMPT_INTERVAL: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Runs a node until it has drained.
-pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
+pub(crate) fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
     probe::check().map_err(Failure::bad_configuration)?;
     let (node, make_shard) = prepare_node(config, options, warnings, log)?;
     let signals = signals::register().map_err(Failure::cannot("cannot install signal handlers"))?;
@@ -51,7 +51,7 @@ pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -
 }
 
 /// The wakers and inboxes of shards that have not started yet.
-pub struct Shards {
+pub(crate) struct Shards {
     wakers: Vec<Arc<EventFdWaker>>,
     mesh: Mesh,
     inboxes: Vec<Receiver<Envelope>>,
@@ -59,7 +59,7 @@ pub struct Shards {
 
 impl Shards {
     /// Creates the wakers and queues.
-    pub fn prepare(config: &Config) -> io::Result<Self> {
+    pub(crate) fn prepare(config: &Config) -> io::Result<Self> {
         let wakers: Vec<Arc<EventFdWaker>> =
             (0..config.shards.max(1)).map(|_| EventFdWaker::new()).collect::<io::Result<_>>()?;
         let (mesh, inboxes) = Mesh::new(wakers.iter().map(|waker| waker.clone() as Arc<dyn mesh::ShardWaker>));
@@ -68,7 +68,7 @@ impl Shards {
 
     /// Starts one thread per shard. Returns when all have acquired their system resources, or with the first error.
     /// `make` creates each shard's state machine.
-    pub fn start<M: Machine>(
+    pub(crate) fn start<M: Machine>(
         self,
         node: Node,
         make: impl Fn(ShardId, Boot) -> M + Clone + Send + 'static,
@@ -95,7 +95,7 @@ impl Shards {
 }
 
 /// Shards that have acquired their resources and wait for [`Running::join`].
-pub struct Running {
+pub(crate) struct Running {
     threads: Vec<JoinHandle<Result<(), Failure>>>,
     /// Dropping these releases the shards. They wait so that the startup message precedes their log lines.
     release: Vec<Sender<Infallible>>,
@@ -103,7 +103,7 @@ pub struct Running {
 
 impl Running {
     /// Releases the shards, and waits until all have drained.
-    pub fn join(self) -> Result<(), Failure> {
+    pub(crate) fn join(self) -> Result<(), Failure> {
         drop(self.release);
         threads::join(self.threads)
     }

@@ -8,12 +8,12 @@ use wrs_node::server::signals::SignalHandler;
 
 /// Starts capturing signals. Call it before the startup message is written, because its reader may send a signal right
 /// away.
-pub fn register() -> io::Result<Signals> {
+pub(crate) fn register() -> io::Result<Signals> {
     Signals::new([SIGTERM, SIGINT, SIGHUP])
 }
 
 /// Starts the thread that handles signals. It runs until the process exits.
-pub fn spawn_handler(mut signals: Signals, mut handler: SignalHandler) -> io::Result<()> {
+pub(crate) fn spawn_handler(mut signals: Signals, mut handler: SignalHandler) -> io::Result<()> {
     let run = move || {
         for signal in signals.forever() {
             match signal {

@@ -16,10 +16,10 @@ const BYTES_PER_CALL: usize = 128 << 10;
 const BATCH_SOCKETS_MIN: usize = 4;
 
 /// The driver for sockets on a ring.
-pub type Driver<M> = wrs_node::shard::driver::Driver<M, Ring>;
+pub(crate) type Driver<M> = wrs_node::shard::driver::Driver<M, Ring>;
 
 /// Batches the writes of one shard.
-pub struct Writes {
+pub(crate) struct Writes {
     ring: Ring,
     /// The sockets that are being written. It is empty between calls, and kept to reuse its allocation.
     writing: Vec<ConnId>,
@@ -29,12 +29,12 @@ pub struct Writes {
 
 impl Writes {
     /// Creates a writer that uses the shard's ring.
-    pub fn new(ring: Ring) -> Self {
+    pub(crate) fn new(ring: Ring) -> Self {
         Writes { ring, writing: Vec::new(), scratches: vec![Vec::new(); WRITES_PER_CALL] }
     }
 
     /// Writes the full sockets before the end of the iteration, if there are enough for a batch.
-    pub fn write_full<M: Machine>(&mut self, driver: &mut Driver<M>, now: Time) {
+    pub(crate) fn write_full<M: Machine>(&mut self, driver: &mut Driver<M>, now: Time) {
         if driver.hands.outbox.full() >= BATCH_SOCKETS_MIN {
             driver.take_full(&mut self.writing);
             self.write(driver, now);
@@ -42,7 +42,7 @@ impl Writes {
     }
 
     /// Writes the sockets that are due at the end of an iteration that had `inputs` inputs.
-    pub fn write_due<M: Machine>(&mut self, driver: &mut Driver<M>, now: Time, inputs: usize) {
+    pub(crate) fn write_due<M: Machine>(&mut self, driver: &mut Driver<M>, now: Time, inputs: usize) {
         driver.take_due(inputs, &mut self.writing);
         self.write(driver, now);
     }

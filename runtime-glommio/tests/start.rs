@@ -4,6 +4,7 @@
 
 #[allow(dead_code, reason = "these tests use only some of the helpers")]
 #[path = "../../tests/src/real/process.rs"]
+#[expect(unreachable_pub, reason = "the file is a public module of wrs-tests")]
 mod process;
 
 use std::process::{Command, Output};

@@ -28,7 +28,7 @@ const POLLS_MAX: usize = 16;
 type Driver<M> = wrs_node::shard::driver::Driver<M, Poll>;
 
 /// A shard's driver, and the poller and buffers that its loop uses.
-pub struct EventLoop<M> {
+pub(crate) struct EventLoop<M> {
     driver: Driver<M>,
     poll: Poll,
     tasks: Tasks,
@@ -39,13 +39,13 @@ pub struct EventLoop<M> {
 
 impl<M: Machine> EventLoop<M> {
     /// Creates the loop for a shard that waits in `poll`.
-    pub fn new(driver: Driver<M>, poll: Poll, tasks: Tasks) -> Self {
+    pub(crate) fn new(driver: Driver<M>, poll: Poll, tasks: Tasks) -> Self {
         let buffer = vec![0; driver.read_buffer()];
         EventLoop { driver, poll, tasks, buffer, writing: Vec::new() }
     }
 
     /// Runs until all shards have drained. Returns the reason if the node has failed.
-    pub fn run(mut self) -> io::Result<Option<String>> {
+    pub(crate) fn run(mut self) -> io::Result<Option<String>> {
         let (mut events, mut now) = (Events::default(), clock::now());
         while !self.driver.hands.all_stopped() {
             self.poll.wait(&mut events, self.driver.wait_deadline(now))?;

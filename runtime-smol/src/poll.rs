@@ -18,7 +18,7 @@ use wrs_core::id::ConnId;
 use wrs_node::net::listen::Port;
 use wrs_node::net::watch;
 
-pub use system::{Events, Poll, Watched};
+pub(crate) use system::{Events, Poll, Watched};
 
 /// The keys of the listening sockets. The keys of connections start at 0.
 const CLIENTS: usize = usize::MAX - 1;
@@ -27,12 +27,12 @@ const LINKS: usize = usize::MAX - 2;
 const FIRST_LISTENER: usize = usize::MAX - 4 - Listener::COUNT_MAX;
 
 /// The index in `WRS_LISTEN` that a key stands for, if any.
-pub fn listener(key: usize) -> Option<usize> {
+pub(crate) fn listener(key: usize) -> Option<usize> {
     key.checked_sub(FIRST_LISTENER).filter(|index| *index < Listener::COUNT_MAX)
 }
 
 /// Returns the port that a key stands for, if it is the API port or the cluster port.
-pub fn port(key: usize) -> Option<Port> {
+pub(crate) fn port(key: usize) -> Option<Port> {
     match key {
         CLIENTS => Some(Port::Clients),
         LINKS => Some(Port::Links),
@@ -42,7 +42,7 @@ pub fn port(key: usize) -> Option<Port> {
 
 /// A socket that is ready.
 #[derive(Clone, Copy)]
-pub struct Ready {
+pub(crate) struct Ready {
     /// The key under which it was registered.
     pub key: usize,
     /// Whether there is something to read or to accept.

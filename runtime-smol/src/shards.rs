@@ -26,7 +26,7 @@ use crate::signals;
 use crate::tasks::Tasks;
 
 /// Runs a node until it has drained.
-pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
+pub(crate) fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -> Result<(), Failure> {
     let (node, make_shard) = prepare_node(config, options, warnings, log)?;
     let signals = signals::register().map_err(Failure::cannot("cannot install signal handlers"))?;
     let shards = Shards::prepare(&node.boot.config).map_err(Failure::cannot("cannot poll sockets"))?;
@@ -36,7 +36,7 @@ pub fn serve(config: Config, options: &Options, warnings: &[String], log: Log) -
 }
 
 /// The pollers and inboxes of shards that have not started yet.
-pub struct Shards {
+pub(crate) struct Shards {
     polls: Vec<Poll>,
     mesh: Mesh,
     inboxes: Vec<Receiver<Envelope>>,
@@ -44,14 +44,14 @@ pub struct Shards {
 
 impl Shards {
     /// Creates the pollers and queues.
-    pub fn prepare(config: &Config) -> io::Result<Self> {
+    pub(crate) fn prepare(config: &Config) -> io::Result<Self> {
         let polls: Vec<Poll> = (0..config.shards.max(1)).map(|_| Poll::new()).collect::<io::Result<_>>()?;
         let (mesh, inboxes) = Mesh::new(polls.iter().map(|poll| Arc::new(poll.clone()) as Arc<dyn ShardWaker>));
         Ok(Shards { polls, mesh, inboxes })
     }
 
     /// Runs one thread per shard until all have drained. `make` creates each shard's state machine.
-    pub fn run<M: Machine>(
+    pub(crate) fn run<M: Machine>(
         self,
         node: Node,
         mut signals: Option<(Signals, SignalHandler)>,

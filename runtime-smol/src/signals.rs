@@ -9,7 +9,7 @@ use wrs_node::server::signals::SignalHandler;
 
 /// Starts capturing signals. Call it before the startup message is written, because its reader may send a signal right
 /// away.
-pub fn register() -> io::Result<Signals> {
+pub(crate) fn register() -> io::Result<Signals> {
     #[cfg(unix)]
     let wanted = [Signal::Term, Signal::Int, Signal::Hup];
     #[cfg(not(unix))]
@@ -18,7 +18,7 @@ pub fn register() -> io::Result<Signals> {
 }
 
 /// Starts the task that handles signals, on the executor of shard 0.
-pub fn spawn_handler(mut signals: Signals, executor: &LocalExecutor<'static>, mut handler: SignalHandler) {
+pub(crate) fn spawn_handler(mut signals: Signals, executor: &LocalExecutor<'static>, mut handler: SignalHandler) {
     let task = async move {
         while let Some(Ok(signal)) = signals.next().await {
             // The handler blocks on files or on the log's reader, which the shard must not do.

@@ -32,7 +32,7 @@ impl Wake for TaskWaker {
 }
 
 /// The tasks of one shard.
-pub struct Tasks {
+pub(crate) struct Tasks {
     task_waker: Arc<TaskWaker>,
     waker: Waker,
     run: Pin<Box<dyn Future<Output = ()>>>,
@@ -40,7 +40,7 @@ pub struct Tasks {
 
 impl Tasks {
     /// Creates the tasks of a shard that waits in `poll`.
-    pub fn new(executor: Rc<LocalExecutor<'static>>, poll: &Poll) -> Self {
+    pub(crate) fn new(executor: Rc<LocalExecutor<'static>>, poll: &Poll) -> Self {
         let task_waker = Arc::new(TaskWaker { poll: poll.clone(), is_woken: AtomicBool::new(true) });
         let waker = Waker::from(task_waker.clone());
         let run = Box::pin(async move { executor.run(std::future::pending::<()>()).await });
@@ -50,7 +50,7 @@ impl Tasks {
     }
 
     /// Runs the tasks that have become ready since the last call.
-    pub fn run_ready(&mut self) {
+    pub(crate) fn run_ready(&mut self) {
         if self.task_waker.is_woken.load(Ordering::Acquire) && self.task_waker.is_woken.swap(false, Ordering::AcqRel) {
             // The future never completes. Polling it runs the ready tasks.
             let _ = self.run.as_mut().poll(&mut Context::from_waker(&self.waker));

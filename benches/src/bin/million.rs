@@ -37,7 +37,7 @@ mod linux {
         "memory-mb",
     ];
 
-    pub fn measure() -> Result<bool, String> {
+    pub(crate) fn measure() -> Result<bool, String> {
         let arguments = Arguments::parse(std::env::args().skip(1), &[&SHARED[..], &["baseline", "json"]].concat())?;
         let (plan, is_json) = (plan(&arguments)?, arguments.get_or("json", false)?);
         // The baseline runs first, because this process does not return all of its memory after its own run.

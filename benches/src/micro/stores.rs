@@ -2,6 +2,7 @@
 
 #[allow(clippy::unwrap_used, clippy::indexing_slicing, dead_code)]
 #[path = "../../../tests/src/memory_disk.rs"]
+#[expect(unreachable_pub, reason = "the file is a public module of wrs-tests")]
 mod memory_disk;
 
 use std::io::Write;

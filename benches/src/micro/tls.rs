@@ -19,7 +19,7 @@ const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP256_SHA256;
 const ROUND_TRIPS: usize = 4;
 
 /// Returns the server's end of an established TLS connection.
-pub fn open_line() -> Result<Line, Failure> {
+pub(crate) fn open_line() -> Result<Line, Failure> {
     let mut line = Line::encrypted(server()?).map_err(|error| error.to_string())?;
     let name = ServerName::try_from("localhost").map_err(|error| error.to_string())?;
     let config = tls_client::trusting_anyone().map_err(|error| error.to_string())?;

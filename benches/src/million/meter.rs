@@ -23,13 +23,13 @@ pub enum Clock {
 }
 
 /// The CPU time of this thread so far.
-pub fn thread_cpu() -> Nanos {
+pub(crate) fn thread_cpu() -> Nanos {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec.unsigned_abs() * SECOND + time.tv_nsec.unsigned_abs()
 }
 
 /// A stopwatch for CPU time. Reading the CPU clock is a system call that costs more than many calls of the core, so it is avoided.
-pub struct Meter {
+pub(crate) struct Meter {
     clock: Clock,
     lap_start: Instant,
     /// The last reading of the CPU clock.
@@ -39,12 +39,12 @@ pub struct Meter {
 }
 
 impl Meter {
-    pub fn new(clock: Clock) -> Self {
+    pub(crate) fn new(clock: Clock) -> Self {
         Meter { clock, cpu: thread_cpu(), lap_start: Instant::now(), short_laps: 0 }
     }
 
     /// Returns the cost of `work`, and its result.
-    pub fn measure<T>(&mut self, work: impl FnOnce() -> T) -> (Nanos, T) {
+    pub(crate) fn measure<T>(&mut self, work: impl FnOnce() -> T) -> (Nanos, T) {
         if self.clock == Clock::Fixed {
             return (FIXED_COST, work());
         }

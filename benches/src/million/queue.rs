@@ -9,7 +9,7 @@ use super::time::{NEVER, Nanos};
 const IDLE_CAPACITY: usize = 4_096;
 
 /// Yields its items by time. Items with the same time keep their order.
-pub struct Queue<T> {
+pub(crate) struct Queue<T> {
     entries: BinaryHeap<Entry<T>>,
     pushed: u64,
 }
@@ -27,18 +27,18 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    pub fn push(&mut self, at: Nanos, item: T) {
+    pub(crate) fn push(&mut self, at: Nanos, item: T) {
         self.pushed += 1;
         self.entries.push(Entry { key: Reverse((at, self.pushed)), item });
     }
 
     /// The time of the first item, or [`NEVER`].
-    pub fn next_at(&self) -> Nanos {
+    pub(crate) fn next_at(&self) -> Nanos {
         self.entries.peek().map_or(NEVER, |first| first.key.0.0)
     }
 
     /// Removes the first item if it is due.
-    pub fn pop(&mut self, now: Nanos) -> Option<T> {
+    pub(crate) fn pop(&mut self, now: Nanos) -> Option<T> {
         if self.next_at() > now {
             return None;
         }

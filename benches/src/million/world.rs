@@ -16,9 +16,9 @@ const BUSY: Nanos = TICK * 3 / 4;
 /// The least real time between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a wait may take, in addition to the time that its phase plans for.
-pub const PATIENCE: Nanos = 120 * SECOND;
+pub(crate) const PATIENCE: Nanos = 120 * SECOND;
 
-pub struct World<'a> {
+pub(crate) struct World<'a> {
     pub plan: &'a Plan,
     pub servers: Servers,
     pub clients: Clients,
@@ -35,7 +35,7 @@ pub struct World<'a> {
 }
 
 impl<'a> World<'a> {
-    pub fn new(plan: &'a Plan, progress: &'a mut dyn FnMut(&str)) -> Self {
+    pub(crate) fn new(plan: &'a Plan, progress: &'a mut dyn FnMut(&str)) -> Self {
         World {
             plan,
             servers: Servers::new(plan),
@@ -50,35 +50,35 @@ impl<'a> World<'a> {
         }
     }
 
-    pub fn now(&self) -> Nanos {
+    pub(crate) fn now(&self) -> Nanos {
         self.now
     }
 
-    pub fn set_label(&mut self, label: String) {
+    pub(crate) fn set_label(&mut self, label: String) {
         self.label = label;
     }
 
     /// For how long no shard has been busy.
-    pub fn calm_for(&self) -> Nanos {
+    pub(crate) fn calm_for(&self) -> Nanos {
         self.now - self.busy_at
     }
 
     /// Takes the usage of each shard since the last call.
-    pub fn take_usage(&mut self) -> Vec<Usage> {
+    pub(crate) fn take_usage(&mut self) -> Vec<Usage> {
         self.usage.iter_mut().map(std::mem::take).collect()
     }
 
     /// The resident memory of the process, without the simulated disks.
-    pub fn memory(&self) -> Result<u64, String> {
+    pub(crate) fn memory(&self) -> Result<u64, String> {
         Ok(resident_memory()?.saturating_sub(self.servers.disk_bytes()))
     }
 
-    pub fn run_for(&mut self, duration: Nanos) -> Result<(), String> {
+    pub(crate) fn run_for(&mut self, duration: Nanos) -> Result<(), String> {
         self.run_until(duration, |_| false).map(drop)
     }
 
     /// Runs until a condition holds, and fails if that takes longer than `limit`.
-    pub fn wait_until(
+    pub(crate) fn wait_until(
         &mut self,
         what: &str,
         limit: Nanos,
@@ -92,7 +92,11 @@ impl<'a> World<'a> {
     }
 
     /// Runs until a condition holds at the end of a tick, but at most for `limit`. Returns whether it holds.
-    pub fn run_until(&mut self, limit: Nanos, mut is_met: impl FnMut(&mut Self) -> bool) -> Result<bool, String> {
+    pub(crate) fn run_until(
+        &mut self,
+        limit: Nanos,
+        mut is_met: impl FnMut(&mut Self) -> bool,
+    ) -> Result<bool, String> {
         let end = self.now + limit;
         while !is_met(self) {
             if self.now >= end {
@@ -104,7 +108,7 @@ impl<'a> World<'a> {
     }
 
     /// Runs for one tick. `observe` gets the start time of each iteration, after that iteration.
-    pub fn tick(&mut self, mut observe: impl FnMut(Nanos, &Servers)) -> Result<(), String> {
+    pub(crate) fn tick(&mut self, mut observe: impl FnMut(Nanos, &Servers)) -> Result<(), String> {
         let end = self.now + TICK;
         loop {
             self.clients.receive(&mut self.servers);
@@ -150,14 +154,14 @@ impl<'a> World<'a> {
     }
 
     /// Sends an operator's GET, and returns the status and the body of its response.
-    pub fn get(&mut self, node: usize, path: &str) -> Result<(u16, String), String> {
+    pub(crate) fn get(&mut self, node: usize, path: &str) -> Result<(u16, String), String> {
         self.clients.inspect(&mut self.servers, self.now, node, path);
         self.wait_until(&format!("{path} responds"), PATIENCE, |world| world.clients.inspected().is_some())?;
         Ok(self.clients.inspected().cloned().unwrap_or_default())
     }
 
     /// Reads a gauge from a node's `/metrics`.
-    pub fn gauge(&mut self, node: usize, name: &str) -> Result<u64, String> {
+    pub(crate) fn gauge(&mut self, node: usize, name: &str) -> Result<u64, String> {
         let (status, text) = self.get(node, "/metrics")?;
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
         value.ok_or_else(|| format!("/metrics has responded with {status}, and without {name}"))

@@ -2,12 +2,12 @@
 
 /// A set of methods, displayed as the value of an `Allow` header.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Allow(u8);
+pub(crate) struct Allow(u8);
 
 impl Allow {
     const NAMES: [&'static str; 7] = ["GET", "HEAD", "POST", "DELETE", "OPTIONS", "PUT", "PATCH"];
     /// The response to `OPTIONS *`. It lacks `PUT` and `PATCH`, which depend on the path or the node's settings.
-    pub const ALL: Allow = Allow(0b1_1111);
+    pub(crate) const ALL: Allow = Allow(0b1_1111);
 
     /// Adds a route's method. `GET` includes `HEAD`, and every method includes `OPTIONS`.
     pub(crate) fn with(self, method: &str) -> Allow {

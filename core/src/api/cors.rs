@@ -9,7 +9,7 @@ const EXPOSED: &str = "Location, Retry-After, WRS-Client-Id, WRS-Cursor, WRS-Res
 
 /// Which origins may read a response.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Cors {
+pub(crate) enum Cors {
     /// No CORS headers are sent.
     Silent,
     /// Every origin may read it.
@@ -22,7 +22,7 @@ pub enum Cors {
 
 impl Cors {
     /// Writes the headers.
-    pub fn put<'o>(&self, head: ResponseHead<'o>) -> ResponseHead<'o> {
+    pub(crate) fn put<'o>(&self, head: ResponseHead<'o>) -> ResponseHead<'o> {
         const ALLOW_ORIGIN: &str = "Access-Control-Allow-Origin";
         const EXPOSE: &str = "Access-Control-Expose-Headers";
         match self {

@@ -20,9 +20,7 @@ pub(super) const PATCH_FIELDS: [&str; Scope::Named.count() + 4] =
     Scope::Named.fields(&["feed", "inherit", "recreate", "auth"]);
 
 /// The maximum timeout in milliseconds, and the maximum client limit. It is the largest integer that JSON carries exactly.
-pub const MILLIS_OR_CLIENTS_MAX: u64 = settings::NUMBER_MAX;
-/// The default timeout in milliseconds, which is one day.
-pub const TIMEOUT_MS_DEFAULT: u64 = settings::TIMEOUT_MS_DEFAULT;
+pub(crate) const MILLIS_OR_CLIENTS_MAX: u64 = settings::NUMBER_MAX;
 
 pub(crate) fn is_form(headers: &impl Fields) -> Result<bool, Problem> {
     check_content_type(headers)?;
@@ -162,7 +160,7 @@ mod tests {
     const ECHO: CreateChannel = CreateChannel {
         pattern: Pattern::Echo,
         client_limit: None,
-        timeout_ms: Some(TIMEOUT_MS_DEFAULT),
+        timeout_ms: Some(settings::TIMEOUT_MS_DEFAULT),
         history: None,
     };
 

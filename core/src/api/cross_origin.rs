@@ -52,7 +52,7 @@ pub(crate) fn cors_for(head: &Head<impl Fields>, origins: &Origins, routes: Rout
 }
 
 /// Whether an origin is allowed. The request's own host always is, so that the node's pages work.
-pub fn is_let_in(origin: &str, head: &Head<impl Fields>, origins: &Origins) -> bool {
+pub(crate) fn is_let_in(origin: &str, head: &Head<impl Fields>, origins: &Origins) -> bool {
     origins.allows(origin) || !is_foreign(origin, head.host())
 }
 
@@ -74,7 +74,7 @@ fn is_change(method: &Method, path: &str, routes: Routes) -> bool {
 }
 
 /// Whether a request is a CORS preflight, which never requires a token.
-pub fn is_preflight(head: &Head<impl Fields>) -> bool {
+pub(crate) fn is_preflight(head: &Head<impl Fields>) -> bool {
     head.method == Method::OPTIONS
         && head.headers.has(FieldName::Origin)
         && head.headers.has(FieldName::AccessControlRequestMethod)
@@ -82,13 +82,13 @@ pub fn is_preflight(head: &Head<impl Fields>) -> bool {
 
 /// The method by which a request is routed. Load balancers such as HAProxy (`option httpchk /readyz`) check health with
 /// `OPTIONS` by default, and accept any 2xx. So `OPTIONS` on a health check counts as `GET`, unless it is a preflight.
-pub fn effective_method(head: &Head<impl Fields>) -> &Method {
+pub(crate) fn effective_method(head: &Head<impl Fields>) -> &Method {
     let asks_state = head.method == Method::OPTIONS && !is_preflight(head) && is_health_check(head.target.path());
     if asks_state { &Method::GET } else { &head.method }
 }
 
 /// The 204 response to `OPTIONS`. It has `Allow`, and the CORS permissions if the request is a preflight.
-pub fn options(allow: Allow, head: &Head<impl Fields>, cors: &Cors) -> Response {
+pub(crate) fn options(allow: Allow, head: &Head<impl Fields>, cors: &Cors) -> Response {
     let allow = allow.to_string();
     let mut fields: Vec<Field> = Vec::new();
     if is_preflight(head) && cors.lets_in() {

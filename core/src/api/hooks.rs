@@ -27,7 +27,7 @@ pub(super) const BATCH_FIELDS: [&str; 2] = ["size", "delay"];
 
 /// An operation on the webhooks of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum HookCall {
+pub(crate) enum HookCall {
     /// `POST /channels/{id}/hooks`.
     Create,
     /// `GET /channels/{id}/hooks`.
@@ -44,7 +44,7 @@ pub enum HookCall {
 
 /// The requested settings of a webhook. A missing one is left unchanged.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct WantedHook {
+pub(crate) struct WantedHook {
     /// The URL to deliver to.
     pub url: Option<Url>,
     /// The position that a new webhook starts at.
@@ -122,7 +122,7 @@ fn read_batch(text: &str, current: Option<Batch>) -> Result<Option<Batch>, Probl
 
 /// A webhook's delivery state, as the channel's primary reports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// All messages up to this cursor are delivered. For a work queue, its offset is the number of requests in flight.
     pub at: Cursor,
     /// The number of stored messages that are not delivered yet, or `None` if the primary has not reported it.
@@ -138,7 +138,7 @@ pub struct Progress {
 /// The webhook object. It never contains the secret.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct HookView {
+pub(crate) struct HookView {
     id: String,
     url: String,
     batch: Option<BatchView>,
@@ -203,7 +203,7 @@ impl HookView {
 
 impl Response {
     /// The response for a created or changed webhook. A secret is shown only once, when it is new.
-    pub fn hook(status: StatusCode, text: &str, id: HookId, secret: Option<&str>, shown: &HookView) -> Response {
+    pub(crate) fn hook(status: StatusCode, text: &str, id: HookId, secret: Option<&str>, shown: &HookView) -> Response {
         let mut body = BytesMut::with_capacity(512);
         put_message(&mut body, text);
         body.put_slice(b",\"id\":");

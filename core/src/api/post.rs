@@ -20,7 +20,7 @@ use crate::model::pattern::envelope::{self, Envelope, Malformed};
 use crate::model::refusal::PublishError;
 
 /// The maximum number of messages in one request.
-pub const POSTED_MAX: usize = 4_096;
+pub(crate) const POSTED_MAX: usize = 4_096;
 /// How long a request waits for its reply by default.
 const WAIT_DEFAULT: Duration = Duration::from_secs(20);
 /// The maximum time that a request may wait for its reply.
@@ -255,18 +255,14 @@ impl Receipts {
 
 impl Response {
     /// The response of an echo channel, which is the message itself.
-    pub fn echoed(posted: &Posted) -> Response {
+    pub(crate) fn echoed(posted: &Posted) -> Response {
         let (content_type, body) = posted.as_sent();
         Response::uncached(content_type, body)
     }
 
-    /// 200 with a receipt: the last message's cursor if there is a history, and the number of clients.
-    pub fn receipt(cursor: Option<Cursor>, clients: u64) -> Response {
-        Response::receipt_with_keys(cursor, clients, false)
-    }
-
-    /// Like [`Response::receipt`], and says whether the server has applied `keys=strict`.
-    pub(crate) fn receipt_with_keys(cursor: Option<Cursor>, clients: u64, has_strict_keys: bool) -> Response {
+    /// 200 with a receipt: the last message's cursor if there is a history, the number of clients, and whether the server has
+    /// applied `keys=strict`.
+    pub(crate) fn receipt(cursor: Option<Cursor>, clients: u64, has_strict_keys: bool) -> Response {
         let mut body = BytesMut::new();
         put_receipt(&mut body, cursor, clients, has_strict_keys);
         Response::json(StatusCode::OK, body)
@@ -289,12 +285,12 @@ impl Response {
     }
 
     /// A worker's reply, byte for byte.
-    pub fn reply(reply: &Bytes) -> Response {
+    pub(crate) fn reply(reply: &Bytes) -> Response {
         Response::uncached("application/json; charset=utf-8", reply.clone())
     }
 
     /// Several replies, one per line.
-    pub fn replies(replies: &[Bytes]) -> Response {
+    pub(crate) fn replies(replies: &[Bytes]) -> Response {
         let mut body = BytesMut::with_capacity(replies.iter().map(|reply| reply.len() + 1).sum());
         for reply in replies {
             put_compact(&mut body, reply);

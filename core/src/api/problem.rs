@@ -16,7 +16,7 @@ use crate::model::refusal::PublishError;
 use crate::model::storage::StorageError;
 
 /// The `Retry-After` value in seconds when a limit is reached or the cluster has no leader.
-pub const RETRY_AFTER: u64 = 1;
+pub(crate) const RETRY_AFTER: u64 = 1;
 
 /// The code for a problem that has none, in protocols whose errors always have one.
 pub(crate) fn default_code(status: StatusCode) -> ErrorCode {
@@ -87,11 +87,6 @@ impl Problem {
     #[must_use]
     pub(crate) fn public(self) -> Self {
         Problem { is_detail_fixed: true, ..self }
-    }
-
-    /// Turns this problem into a plain 404, and keeps its explanation.
-    pub(crate) fn without_route(self) -> Self {
-        Problem { status: StatusCode::NOT_FOUND, code: None, ..self }
     }
 
     /// Adds a response header.

@@ -72,14 +72,14 @@ pub(crate) fn since_at(query: Query<'_>, headers: &impl Fields, now: Duration) -
 }
 
 /// Whether a request comes from a browser's `EventSource`, which never reconnects after a status other than 200.
-pub fn wants_events(head: &Head<impl Fields>) -> bool {
+pub(crate) fn wants_events(head: &Head<impl Fields>) -> bool {
     let path = head.target.path();
     let is_named = path.ends_with("/events") || (path.ends_with("/messages") && accepts(head, "text/event-stream"));
     is_named && head.method == http::Method::GET
 }
 
 /// Whether `Accept` names a media type.
-pub fn accepts(head: &Head<impl Fields>, media_type: &str) -> bool {
+pub(crate) fn accepts(head: &Head<impl Fields>, media_type: &str) -> bool {
     let lists = head.headers.all(FieldName::Accept).filter_map(ascii);
     let mut types = lists.flat_map(|list| list.split(',')).map(|entry| entry.split(';').next().unwrap_or_default());
     head.method != http::Method::POST && types.any(|entry| entry.trim().eq_ignore_ascii_case(media_type))
@@ -119,7 +119,7 @@ impl EventFormat {
 
 /// Describes the messages in a response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Excerpt {
+pub(crate) struct Excerpt {
     /// The cursor before the first message.
     pub before: Cursor,
     /// The cursor to resume from.
@@ -137,7 +137,7 @@ pub struct Excerpt {
 impl Response {
     /// 200 with the messages of each batch and its time. If there are more than [`Excerpt::limit`], the last ones are left
     /// out.
-    pub fn messages<'m>(excerpt: &Excerpt, runs: impl Iterator<Item = (u64, &'m [u8])>) -> Response {
+    pub(crate) fn messages<'m>(excerpt: &Excerpt, runs: impl Iterator<Item = (u64, &'m [u8])>) -> Response {
         let Excerpt { before, next, resume, limit, more, newest } = *excerpt;
         let mut messages: Vec<_> = object::stored_messages(before, runs).collect();
         if newest {
@@ -230,7 +230,7 @@ impl Response {
 
 impl Response {
     /// 200 with messages of a channel without a history. It has no cursor to resume from.
-    pub fn passing(time: u64, frames: &[u8]) -> Response {
+    pub(crate) fn passing(time: u64, frames: &[u8]) -> Response {
         let mut body = BytesMut::with_capacity(128 + frames.len());
         put_message(&mut body, "Success: the messages.");
         body.put_slice(b",\"data\":[");

@@ -9,7 +9,6 @@ use serde::Serialize;
 use super::Cors;
 use crate::codec::http::{BodyStream, Dated, FieldName, Fields, ResponseFraming, ResponseHead, ascii};
 use crate::codec::json::put_string;
-use crate::model::operator::ClusterView;
 use crate::web::Asset;
 
 /// The content type of JSON responses.
@@ -24,11 +23,11 @@ const HEAD_BYTES: usize = 400;
 const SHARED_BODY_MIN: usize = 16 << 10;
 
 /// A header's name and value.
-pub type Field = (&'static str, Cow<'static, str>);
+pub(crate) type Field = (&'static str, Cow<'static, str>);
 
 /// A response, without the headers that depend on the request and its origin.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Response {
+pub(crate) struct Response {
     /// The status.
     pub status: StatusCode,
     /// The body's type; `None` for no body.
@@ -41,12 +40,12 @@ pub struct Response {
 
 impl Response {
     /// 200 with a body of this content type.
-    pub fn body(content_type: &'static str, body: Bytes) -> Response {
+    pub(crate) fn body(content_type: &'static str, body: Bytes) -> Response {
         Response { status: StatusCode::OK, content_type: Some(content_type), fields: Vec::new(), body }
     }
 
     /// 200 with a page or a file, or 304 if the request names its `ETag`.
-    pub fn asset(asset: &Asset, headers: &impl Fields) -> Response {
+    pub(crate) fn asset(asset: &Asset, headers: &impl Fields) -> Response {
         let mut response = Response::from(asset);
         let known = headers.all(FieldName::IfNoneMatch).filter_map(ascii);
         // A proxy that compresses the body makes the tag weak (RFC 9110 §8.8.3).
@@ -60,7 +59,7 @@ impl Response {
     }
 
     /// 200 `{"message"}`.
-    pub fn message(text: &str) -> Response {
+    pub(crate) fn message(text: &str) -> Response {
         let mut body = BytesMut::with_capacity(16 + text.len());
         put_message(&mut body, text);
         body.put_u8(b'}');
@@ -68,7 +67,7 @@ impl Response {
     }
 
     /// 200 `{"message","data"}`, or 500 if the data cannot be serialized.
-    pub fn data(text: &str, data: &impl Serialize) -> Response {
+    pub(crate) fn data(text: &str, data: &impl Serialize) -> Response {
         let mut body = BytesMut::with_capacity(256);
         put_message(&mut body, text);
         body.put_slice(b",\"data\":");
@@ -92,11 +91,6 @@ impl Response {
         Response::json(StatusCode::OK, writer.into_inner())
     }
 
-    /// 200 for `GET /cluster`.
-    pub fn cluster(cluster: &ClusterView) -> Response {
-        Response::data("Success: the cluster.", cluster)
-    }
-
     /// 200 with a body that must not be cached.
     pub(crate) fn uncached(content_type: &'static str, body: Bytes) -> Response {
         Response { fields: vec![NO_STORE], ..Response::body(content_type, body) }
@@ -107,7 +101,7 @@ impl Response {
     }
 
     /// Writes the response.
-    pub fn encode<'d>(&self, framing: impl Into<Dated<'d>>, cors: &Cors, out: &mut BytesMut) {
+    pub(crate) fn encode<'d>(&self, framing: impl Into<Dated<'d>>, cors: &Cors, out: &mut BytesMut) {
         out.reserve(HEAD_BYTES + self.body.len());
         self.put(framing.into(), cors, out);
     }
@@ -168,7 +162,7 @@ impl From<&Asset> for Response {
 
 /// The node's settings that appear in a channel object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Rendering {
+pub(crate) struct Rendering {
     /// Digits in one group of an id (`WRS_ID_LENGTH`).
     pub id_length: usize,
     /// The port that clients connect to (`WRS_PUBLIC_API_PORT`).
@@ -177,20 +171,20 @@ pub struct Rendering {
 
 /// Begins the response to `GET /channels`, whose body is produced as the client reads it. Call [`put_list_begin`], then
 /// `put_list_channel` for each channel, and then [`put_list_end`]. Pass each piece through [`BodyStream::piece`].
-pub fn begin_list<'d>(framing: impl Into<Dated<'d>>, cors: &Cors, out: &mut BytesMut) -> BodyStream {
+pub(crate) fn begin_list<'d>(framing: impl Into<Dated<'d>>, cors: &Cors, out: &mut BytesMut) -> BodyStream {
     let head = cors.put(ResponseHead::begin(out, framing, StatusCode::OK));
     let (name, value) = NO_STORE;
     head.header(name, &value).header("Content-Type", JSON).stream()
 }
 
 /// Writes the text before the first channel.
-pub fn put_list_begin(out: &mut BytesMut) {
+pub(crate) fn put_list_begin(out: &mut BytesMut) {
     put_message(out, "Success: the channels.");
     out.put_slice(b",\"data\":[");
 }
 
 /// Writes the text after the last channel.
-pub fn put_list_end(out: &mut BytesMut) {
+pub(crate) fn put_list_end(out: &mut BytesMut) {
     out.put_slice(b"]}");
 }
 
@@ -210,14 +204,14 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    use crate::model::operator::NodeView;
+    use crate::model::operator::{ClusterView, NodeView};
 
     #[test]
     fn a_cluster_view_is_serialized() {
         let node = NodeView { id: "1".into(), address: None, role: "leader", live: true, version: 1, applied: Some(7) };
         let (id, leader) = ("1".to_owned(), Some("1".to_owned()));
         let cluster = ClusterView { id, role: "leader", term: 1, leader, nodes: vec![node], ..ClusterView::default() };
-        let body: Value = serde_json::from_slice(&Response::cluster(&cluster).body).unwrap();
+        let body: Value = serde_json::from_slice(&Response::data("", &cluster).body).unwrap();
         let wanted = json!({"id": "1", "cluster": null, "role": "leader", "term": 1, "leader": "1", "epoch": 0,
             "committed": 0, "applied": 0, "ready": false, "disk": null, "reason": null, "version": 0, "apart": null, "links": [],
             "nodes": [{"id": "1", "address": null, "role": "leader", "live": true, "version": 1, "applied": 7}]});

@@ -19,7 +19,7 @@ pub(super) const MEMBERS: [&str; 3] = ["may", "ttl", "auth"];
 
 /// The requested settings of a scoped token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CreateScopedToken {
+pub(crate) struct CreateScopedToken {
     /// The token's permissions.
     pub may: Permissions,
     /// The token's lifetime in milliseconds, at least 1. With `None` it lasts as long as the channel.
@@ -93,7 +93,7 @@ impl TokenObject {
 
 impl Response {
     /// 201 for a new token. No other response contains its secret. `millis` is the current time since 1970.
-    pub fn pass_created(scoped_token: &ScopedToken, token: &str, location: String, millis: u64) -> Response {
+    pub(crate) fn pass_created(scoped_token: &ScopedToken, token: &str, location: String, millis: u64) -> Response {
         let mut quoted = BytesMut::new();
         put_json_text(&mut quoted, token);
         let quoted = String::from_utf8_lossy(&quoted);
@@ -105,7 +105,7 @@ impl Response {
     }
 
     /// 200 with the scoped tokens of a channel.
-    pub fn passes<'p>(tokens: impl Iterator<Item = &'p ScopedToken>, millis: u64) -> Response {
+    pub(crate) fn passes<'p>(tokens: impl Iterator<Item = &'p ScopedToken>, millis: u64) -> Response {
         let shown: Vec<TokenObject> = tokens
             .filter(|scoped_token| !scoped_token.is_over(millis))
             .map(|scoped_token| TokenObject::of(scoped_token, millis))

@@ -3,11 +3,11 @@
 pub(crate) mod account;
 pub(crate) mod account_counts;
 pub(crate) mod account_queue;
-pub mod admission;
+pub(crate) mod admission;
 pub(crate) mod backend_response;
 pub(crate) mod channel_pattern;
 pub(crate) mod grant;
 pub(crate) mod identity;
 pub(crate) mod pattern_map;
 pub(crate) mod pattern_set;
-pub mod tokens;
+pub(crate) mod tokens;

@@ -11,11 +11,11 @@ use crate::base::id::ChannelId;
 use crate::base::shared_map::SharedMap;
 
 /// The maximum number of scoped tokens per channel.
-pub const SCOPED_TOKENS_MAX: usize = 1_000;
+pub(crate) const SCOPED_TOKENS_MAX: usize = 1_000;
 
 /// The permissions of a token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Permissions {
+pub(crate) struct Permissions {
     /// Permission to receive messages.
     pub receive: bool,
     /// Permission to publish messages.
@@ -24,15 +24,15 @@ pub struct Permissions {
 
 impl Permissions {
     /// The permissions of a channel's own token.
-    pub const ALL: Permissions = Permissions { receive: true, send: true };
+    pub(crate) const ALL: Permissions = Permissions { receive: true, send: true };
 
     /// Returns whether these permissions include all of `other`.
-    pub fn includes(self, other: Permissions) -> bool {
+    pub(crate) fn includes(self, other: Permissions) -> bool {
         self.receive >= other.receive && self.send >= other.send
     }
 
     /// Returns the names of the permissions.
-    pub fn words(self) -> Vec<&'static str> {
+    pub(crate) fn words(self) -> Vec<&'static str> {
         let words = [("receive", self.receive), ("send", self.send)];
         words.into_iter().filter(|(_, is_granted)| *is_granted).map(|(word, _)| word).collect()
     }
@@ -40,18 +40,16 @@ impl Permissions {
 
 /// The restriction of a client that lacks full access to its channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Only {
+pub(crate) enum Only {
     /// The client can only receive.
     Receives,
     /// The client can only publish.
     Sends,
-    /// The client sends commands to the node itself, as Pusher clients do.
-    Commands,
 }
 
 impl Permissions {
     /// Returns the restriction, or `None` for full access.
-    pub fn only(self) -> Option<Only> {
+    pub(crate) fn only(self) -> Option<Only> {
         match self {
             Permissions { receive: true, send: true } => None,
             Permissions { receive: true, .. } => Some(Only::Receives),
@@ -62,11 +60,11 @@ impl Permissions {
 
 /// The public id of a scoped token, shown as 16 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct ScopedTokenId(pub u64);
+pub(crate) struct ScopedTokenId(pub u64);
 
 impl ScopedTokenId {
     /// Parses the [`Display`](fmt::Display) format, ignoring case.
-    pub fn parse(text: &str) -> Option<ScopedTokenId> {
+    pub(crate) fn parse(text: &str) -> Option<ScopedTokenId> {
         let fits = text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
         fits.then(|| u64::from_str_radix(text, 16).ok().map(ScopedTokenId)).flatten()
     }
@@ -80,7 +78,7 @@ impl fmt::Display for ScopedTokenId {
 
 /// A scoped token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ScopedToken {
+pub(crate) struct ScopedToken {
     /// The token's public id.
     pub id: ScopedTokenId,
     /// The SHA-256 hash of the token.
@@ -94,45 +92,45 @@ pub struct ScopedToken {
 
 impl ScopedToken {
     /// Returns whether the token has expired at the given Unix time in milliseconds.
-    pub fn is_over(&self, millis: u64) -> bool {
+    pub(crate) fn is_over(&self, millis: u64) -> bool {
         self.until.is_some_and(|until| until <= millis)
     }
 }
 
 /// The channel has reached [`SCOPED_TOKENS_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Full;
+pub(crate) struct Full;
 
 /// The scoped tokens of all channels. A channel without any uses no memory.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct ScopedTokens {
+pub(crate) struct ScopedTokens {
     tokens: SharedMap<(ChannelId, ScopedTokenId), ScopedToken>,
 }
 
 impl ScopedTokens {
     /// Iterates over a channel's tokens in id order.
-    pub fn of(&self, channel: ChannelId) -> impl Iterator<Item = &ScopedToken> {
+    pub(crate) fn of(&self, channel: ChannelId) -> impl Iterator<Item = &ScopedToken> {
         let tokens = self.tokens.iter_from(Bound::Included(&(channel, ScopedTokenId(0))));
         tokens.map_while(move |((other, _), token)| (*other == channel).then_some(token))
     }
 
     /// Looks up a token.
-    pub fn get(&self, channel: ChannelId, id: ScopedTokenId) -> Option<&ScopedToken> {
+    pub(crate) fn get(&self, channel: ChannelId, id: ScopedTokenId) -> Option<&ScopedToken> {
         self.tokens.get(&(channel, id))
     }
 
     /// Iterates over all tokens, ordered by channel and id.
-    pub fn iter(&self) -> impl Iterator<Item = (ChannelId, &ScopedToken)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ChannelId, &ScopedToken)> {
         self.tokens.iter().map(|((channel, _), token)| (*channel, token))
     }
 
     /// Returns the total number of tokens.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.tokens.len()
     }
 
     /// Adds a token, after removing the channel's tokens that have expired at `millis`.
-    pub fn add(&mut self, channel: ChannelId, token: ScopedToken, millis: u64) -> Result<(), Full> {
+    pub(crate) fn add(&mut self, channel: ChannelId, token: ScopedToken, millis: u64) -> Result<(), Full> {
         if self.remove_if(channel, |token| token.is_over(millis)) >= SCOPED_TOKENS_MAX {
             return Err(Full);
         }
@@ -141,7 +139,7 @@ impl ScopedTokens {
     }
 
     /// Removes a token. Returns whether it existed.
-    pub fn remove(&mut self, channel: ChannelId, id: ScopedTokenId) -> bool {
+    pub(crate) fn remove(&mut self, channel: ChannelId, id: ScopedTokenId) -> bool {
         self.tokens.remove(&(channel, id)).is_some()
     }
 
@@ -154,7 +152,7 @@ impl ScopedTokens {
 
     /// Removes the tokens of a deleted channel.
     #[inline]
-    pub fn forget(&mut self, channel: ChannelId) {
+    pub(crate) fn forget(&mut self, channel: ChannelId) {
         if !self.tokens.is_empty() {
             self.remove_if(channel, |_| true);
         }

@@ -11,8 +11,9 @@ use std::fmt;
 use bytes::Bytes;
 use wrs_storage::protocol::{ChannelKey, Founding};
 
+pub(crate) use file::Header;
 pub(crate) use file::Writer;
-pub use file::{Header, MAGIC, Reader};
+pub use file::{MAGIC, Reader};
 
 use crate::base::id::NodeId;
 use crate::base::random::Random;

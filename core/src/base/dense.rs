@@ -14,7 +14,7 @@ type Block<K, V> = Vec<(K, V)>;
 
 /// A compact ordered map.
 #[derive(Debug)]
-pub struct DenseMap<K, V> {
+pub(crate) struct DenseMap<K, V> {
     /// The block with the lowest keys, which is the only one in most maps. Empty only if the map is.
     first: Block<K, V>,
     /// The other blocks, indexed by their lower bounds. None is empty.
@@ -30,12 +30,12 @@ impl<K, V> Default for DenseMap<K, V> {
 
 impl<K: Ord + Copy, V> DenseMap<K, V> {
     /// Returns the number of entries.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Returns whether the map is empty.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
@@ -47,31 +47,31 @@ impl<K: Ord + Copy, V> DenseMap<K, V> {
     }
 
     /// Returns the value of a key.
-    pub fn get(&self, key: &K) -> Option<&V> {
+    pub(crate) fn get(&self, key: &K) -> Option<&V> {
         let later = if self.later.is_empty() { None } else { self.later.range(..=key).next_back() };
         let block = later.map_or(&self.first, |(_, block)| block);
         block.get(find(block, key).ok()?).map(|(_, value)| value)
     }
 
     /// Returns a mutable reference to the value of a key.
-    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let (_, block) = self.block_mut(key);
         let at = find(block, key).ok()?;
         block.get_mut(at).map(|(_, value)| value)
     }
 
     /// Returns whether the map contains a key.
-    pub fn contains_key(&self, key: &K) -> bool {
+    pub(crate) fn contains_key(&self, key: &K) -> bool {
         self.get(key).is_some()
     }
 
     /// Returns the lowest key.
-    pub fn first_key(&self) -> Option<&K> {
+    pub(crate) fn first_key(&self) -> Option<&K> {
         self.first.first().map(|(key, _)| key)
     }
 
     /// Inserts a value and returns the previous one, if any.
-    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let (_, block) = self.block_mut(&key);
         match find(block, &key) {
             Ok(at) => return block.get_mut(at).map(|(_, old)| std::mem::replace(old, value)),
@@ -88,7 +88,7 @@ impl<K: Ord + Copy, V> DenseMap<K, V> {
     }
 
     /// Removes a key and returns its value.
-    pub fn remove(&mut self, key: &K) -> Option<V> {
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         let (from, block) = self.block_mut(key);
         let (_, value) = block.remove(find(block, key).ok()?);
         if block.len() < block.capacity() / 8 {
@@ -110,7 +110,7 @@ impl<K: Ord + Copy, V> DenseMap<K, V> {
     }
 
     /// Iterates over the entries in key order.
-    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.blocks().flatten().map(|(key, value)| (key, value))
     }
 
@@ -123,7 +123,7 @@ impl<K: Ord + Copy, V> DenseMap<K, V> {
     }
 
     /// Iterates over the keys in order.
-    pub fn keys(&self) -> impl Iterator<Item = &K> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
         self.iter().map(|(key, _)| key)
     }
 }

@@ -41,7 +41,7 @@ impl DurationError {
 ///
 /// # Errors
 /// The text is ambiguous, malformed or negative.
-pub fn parse(text: &str) -> Result<Duration, DurationError> {
+pub(crate) fn parse(text: &str) -> Result<Duration, DurationError> {
     let text = text::value(text);
     // The packages send one of these with most requests.
     let short = |unit, duration: fn(u64) -> Duration| text.strip_suffix(unit)?.parse().ok().map(duration);

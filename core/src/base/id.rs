@@ -89,7 +89,7 @@ impl fmt::Debug for ChannelId {
 pub struct ShardId(pub u16);
 
 /// Shard 0, which has the control plane and the links to other nodes.
-pub const FIRST_SHARD: ShardId = ShardId(0);
+pub(crate) const FIRST_SHARD: ShardId = ShardId(0);
 
 /// A node's id in Raft. It is never 0, and is either random or loaded from the data directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -12,7 +12,7 @@ use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 /// Windows editors and shells write this at the start of a text.
 const BYTE_ORDER_MARK: char = '\u{FEFF}';
 /// The maximum number of characters of a value that an error message quotes.
-pub const SHOWN_CHARS_MAX: usize = 60;
+pub(crate) const SHOWN_CHARS_MAX: usize = 60;
 
 /// The input is not valid text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -121,7 +121,7 @@ pub(crate) fn split(text: &str, delimiter: u8) -> impl Iterator<Item = &str> + C
 }
 
 /// Truncates `text` to [`SHOWN_CHARS_MAX`] characters for an error message.
-pub fn shorten(text: &str) -> String {
+pub(crate) fn shorten(text: &str) -> String {
     match text.char_indices().nth(SHOWN_CHARS_MAX) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
         None => text.to_owned(),

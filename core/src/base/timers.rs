@@ -8,19 +8,19 @@ use crate::base::time::Time;
 
 /// Timers ordered by deadline, then by key.
 #[derive(Debug)]
-pub struct Timers<K> {
+pub(crate) struct Timers<K> {
     waiting: DenseMap<(Time, K), ()>,
 }
 
 impl<K: Ord + Copy> Timers<K> {
     /// Creates an empty set.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Timers { waiting: DenseMap::default() }
     }
 
     /// Moves the timer of `key` from the deadline in `slot` to `at`, and updates `slot`. `None` cancels the timer.
     #[inline]
-    pub fn set(&mut self, slot: &mut Option<Time>, key: K, at: Option<Time>) {
+    pub(crate) fn set(&mut self, slot: &mut Option<Time>, key: K, at: Option<Time>) {
         if *slot == at {
             return;
         }
@@ -34,17 +34,17 @@ impl<K: Ord + Copy> Timers<K> {
     }
 
     /// Returns the earliest deadline.
-    pub fn first(&self) -> Option<Time> {
+    pub(crate) fn first(&self) -> Option<Time> {
         self.waiting.first_key().map(|(at, _)| *at)
     }
 
     /// Iterates over the keys that are due at `now`.
-    pub fn due(&self, now: Time) -> impl Iterator<Item = K> {
+    pub(crate) fn due(&self, now: Time) -> impl Iterator<Item = K> {
         self.waiting.keys().take_while(move |(at, _)| *at <= now).map(|(_, key)| *key)
     }
 
     /// Removes one timer that is due at `now`. The caller must then clear its slot.
-    pub fn pop_due(&mut self, now: Time) -> Option<K> {
+    pub(crate) fn pop_due(&mut self, now: Time) -> Option<K> {
         let first = *self.waiting.first_key()?;
         if first.0 > now {
             return None;

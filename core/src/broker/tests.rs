@@ -58,7 +58,7 @@ pub(super) struct Rig {
 /// For the adapters' tests.
 impl Broker {
     pub(crate) fn entries(&self) -> impl Iterator<Item = &ChannelEntry> {
-        self.shared.router.table.locals()
+        self.shared.router.table.entries()
     }
 
     pub(crate) fn remove_members_of(&mut self, cx: &mut Cx, node: NodeSession) {

@@ -9,8 +9,6 @@ use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
 
 /// The exclusive upper bound of the serial numbers of clients and requests, so that they fit the text form of a [`ClientId`].
 const SERIAL_END: u64 = 1 << 48;
-/// The maximum size of an encoded `u64`.
-pub const NUMBER_BYTES_MAX: usize = 10;
 
 /// Appends a `u64` as a varint.
 #[inline]

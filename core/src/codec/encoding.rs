@@ -21,7 +21,7 @@ use crate::codec::object::{self, Label};
 
 /// A subscriber's encoding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     /// WebSocket server frames (RFC 6455), the native format of a batch.
     Frames,
     /// Server frames compressed with this window (RFC 7692).
@@ -85,7 +85,7 @@ impl Encoding {
     }
 
     /// Encodes a control message. Returns `None` if this encoding cannot distinguish one from data.
-    pub fn note(self, note: Note, retry: Option<u64>) -> Option<Bytes> {
+    pub(crate) fn note(self, note: Note, retry: Option<u64>) -> Option<Bytes> {
         self.note_with(note, retry, NoteFields::default())
     }
 
@@ -96,10 +96,10 @@ impl Encoding {
         }
         let mut encoded = BytesMut::with_capacity(96);
         match self {
-            Encoding::Events { .. } => note.put_event_with(&mut encoded, retry, fields),
-            Encoding::Lines { .. } | Encoding::Grpc { .. } => note.put_line_with(&mut encoded, fields),
+            Encoding::Events { .. } => note.put_event(&mut encoded, retry, fields),
+            Encoding::Lines { .. } | Encoding::Grpc { .. } => note.put_line(&mut encoded, fields),
             Encoding::Quoted { .. } => note.put_quoted(&mut encoded),
-            _ => note.put_frame_with(&mut encoded, fields),
+            _ => note.put_frame(&mut encoded, fields),
         }
         if let Some(variant) = self.grpc_variant() {
             let line = encoded.split();
@@ -109,7 +109,7 @@ impl Encoding {
     }
 
     /// Returns whether messages are streamed in an HTTP response body.
-    pub fn is_stream(self) -> bool {
+    pub(crate) fn is_stream(self) -> bool {
         matches!(
             self,
             Encoding::Events { .. } | Encoding::Grpc { .. } | Encoding::Lines { .. } | Encoding::Quoted { .. }
@@ -118,7 +118,7 @@ impl Encoding {
 
     /// Returns whether chunked transfer coding (RFC 9112 §7.1) is used. Many HTTP libraries buffer an unchunked body,
     /// but yield each chunk immediately.
-    pub fn is_in_chunks(self) -> bool {
+    pub(crate) fn is_in_chunks(self) -> bool {
         matches!(
             self,
             Encoding::Events { in_chunks: true, .. }
@@ -129,7 +129,7 @@ impl Encoding {
     }
 
     /// Returns the output of `write`, as a chunk if this encoding is chunked. `bytes` is a capacity hint.
-    pub fn piece(self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    pub(crate) fn piece(self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
         let mut out = BytesMut::with_capacity(bytes);
         if self.is_in_chunks() {
             put_chunk(&mut out, write)
@@ -142,7 +142,7 @@ impl Encoding {
 
 /// A batch's position in its channel's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Place {
+pub(crate) enum Place {
     /// The channel has no history. Messages are stamped with the current time.
     Passing,
     /// The batch is stored in the history.
@@ -156,7 +156,7 @@ pub enum Place {
 
 /// The batch encoder. Each shard has only one, because a compressor is large.
 #[derive(Default)]
-pub struct Encoder {
+pub(crate) struct Encoder {
     /// The current time.
     pub now: Time,
     /// A monotonic time and the Unix time it corresponds to.
@@ -168,17 +168,17 @@ pub struct Encoder {
 
 impl Encoder {
     /// Creates an encoder.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
     /// Sets the current Unix time.
-    pub fn set_clock(&mut self, since_epoch: Duration) {
+    pub(crate) fn set_clock(&mut self, since_epoch: Duration) {
         self.clock = (self.now, since_epoch);
     }
 
     /// Returns the current Unix time in milliseconds, or 0 if the clock was never set.
-    pub fn millis(&self) -> u64 {
+    pub(crate) fn millis(&self) -> u64 {
         let (set_at, since_epoch) = self.clock;
         if since_epoch.is_zero() {
             return 0;
@@ -186,30 +186,18 @@ impl Encoder {
         u64::try_from((since_epoch + self.now.since(set_at)).as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Re-encodes a batch in place for one subscriber.
+    /// Re-encodes a batch in place for one subscriber. The tagged encoding needs the channel.
     #[inline]
-    pub fn write(&mut self, batch: &mut Bytes, encoding: Encoding, place: Place) {
-        self.write_for(None, batch, encoding, place);
-    }
-
-    /// Like [`Encoder::write`]. The tagged encoding needs the channel.
-    #[inline]
-    pub(crate) fn write_for(
-        &mut self,
-        channel: Option<&ChannelId>,
-        batch: &mut Bytes,
-        encoding: Encoding,
-        place: Place,
-    ) {
+    pub(crate) fn write(&mut self, channel: Option<&ChannelId>, batch: &mut Bytes, encoding: Encoding, place: Place) {
         if encoding != Encoding::Frames || frame::is_annotated(batch) {
             *batch = self.encode(channel, batch, encoding, place, 1);
         }
     }
 
-    /// Like [`Encoder::write_for`], for a batch without a cursor that was held since `millis`.
+    /// Like [`Encoder::write`], for a batch without a cursor that was held since `millis`.
     pub(crate) fn write_delayed(&mut self, channel: &ChannelId, batch: &mut Bytes, encoding: Encoding, millis: u64) {
         let clock = std::mem::replace(&mut self.clock, (self.now, Duration::from_millis(millis)));
-        self.write_for(Some(channel), batch, encoding, Place::Passing);
+        self.write(Some(channel), batch, encoding, Place::Passing);
         self.clock = clock;
     }
 
@@ -289,14 +277,10 @@ impl Encoder {
         })
     }
 
-    /// Prepares a batch for encoding for many subscribers.
-    pub fn copies<'a>(&'a mut self, batch: &'a Bytes, place: Place) -> Copies<'a> {
-        self.copies_for(None, batch, place, 1)
-    }
-
-    /// Like [`Encoder::copies`]. The tagged encoding needs the channel, and the number of `recipients` sets the compression level.
+    /// Prepares a batch for encoding for many subscribers. The tagged encoding needs the channel, and the number of
+    /// `recipients` sets the compression level.
     #[inline]
-    pub(crate) fn copies_for<'a>(
+    pub(crate) fn copies<'a>(
         &'a mut self,
         channel: Option<&'a ChannelId>,
         batch: &'a Bytes,
@@ -332,7 +316,7 @@ fn encode_tagged<'m>(
 }
 
 /// A cache of one batch in each encoding requested so far.
-pub struct Copies<'a> {
+pub(crate) struct Copies<'a> {
     encoder: &'a mut Encoder,
     channel: Option<&'a ChannelId>,
     batch: &'a Bytes,
@@ -347,7 +331,7 @@ pub struct Copies<'a> {
 impl Copies<'_> {
     /// Returns the batch in an encoding. Subscribers with the same encoding share the bytes.
     #[inline]
-    pub fn get(&mut self, encoding: Encoding) -> Bytes {
+    pub(crate) fn get(&mut self, encoding: Encoding) -> Bytes {
         match &self.first {
             Some((first, encoded)) if *first == encoding => encoded.clone(),
             _ if encoding == Encoding::Frames && !frame::is_annotated(self.batch) => self.batch.clone(),
@@ -377,7 +361,7 @@ mod tests {
         }
         let batch = batch.freeze();
         let mut encoder = Encoder::new();
-        let mut copies = encoder.copies(&batch, Place::Passing);
+        let mut copies = encoder.copies(None, &batch, Place::Passing, 1);
         let (small, large) = (Encoding::Deflated(Window::MIN), Encoding::Deflated(Window::MAX));
         assert_eq!(copies.get(Encoding::Frames).as_ptr(), batch.as_ptr());
         assert_eq!(copies.get(small).as_ptr(), copies.get(small).as_ptr());
@@ -385,7 +369,7 @@ mod tests {
         let shared = copies.get(large);
         assert!(shared.len() < batch.len() / 4);
         let mut own = batch;
-        encoder.write(&mut own, large, Place::Passing);
+        encoder.write(None, &mut own, large, Place::Passing);
         assert_eq!(own, shared);
     }
     #[test]
@@ -399,6 +383,7 @@ mod tests {
         let encoded = |in_chunks| {
             let mut events = batch.clone();
             Encoder::new().write(
+                None,
                 &mut events,
                 Encoding::Events { format: EventFormat::Plain, in_chunks },
                 Place::Kept { before, time: 1 },

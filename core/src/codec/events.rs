@@ -16,7 +16,7 @@ use crate::base::cursor::{Cursor, LOG_ID_CHARS, Resume};
 
 /// A message to deliver, with its cursor and time.
 #[derive(Clone, Copy, Debug)]
-pub struct DeliveredMessage<'m> {
+pub(crate) struct DeliveredMessage<'m> {
     /// The cursor from which to resume after this message, or `None` if the channel has no history.
     pub cursor: Option<Cursor>,
     /// When the message was published, in milliseconds since the Unix epoch.
@@ -28,7 +28,7 @@ pub struct DeliveredMessage<'m> {
 }
 
 /// Appends a text message as a SockJS frame: an array with one string.
-pub fn put_quoted(out: &mut BytesMut, text: &[u8]) {
+pub(crate) fn put_quoted(out: &mut BytesMut, text: &[u8]) {
     out.extend_from_slice(b"a[");
     put_string(out, &String::from_utf8_lossy(text));
     out.extend_from_slice(b"]\n");
@@ -36,7 +36,7 @@ pub fn put_quoted(out: &mut BytesMut, text: &[u8]) {
 
 /// A control event that a subscriber receives in addition to messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Note {
+pub(crate) enum Note {
     /// The first event: the cursor before the first message that follows, and whether the subscription resumed without a gap.
     Open(Option<Cursor>, Resume),
     /// Messages were lost. It has the cursor after which delivery continues, and the number of lost messages if that is known.
@@ -90,12 +90,7 @@ impl Note {
     }
 
     /// Appends this as a Server-Sent Event. `retry` sets how many milliseconds a browser waits before it reconnects.
-    pub fn put_event(self, out: &mut BytesMut, retry: Option<u64>) {
-        self.put_event_with(out, retry, NoteFields::default());
-    }
-
-    /// Like [`Note::put_event`], with further fields.
-    pub(super) fn put_event_with(self, out: &mut BytesMut, retry: Option<u64>, fields: NoteFields) {
+    pub(super) fn put_event(self, out: &mut BytesMut, retry: Option<u64>, fields: NoteFields) {
         if let Some(retry) = retry {
             put(out, format_args!("retry: {retry}\n"));
         }
@@ -109,18 +104,14 @@ impl Note {
     }
 
     /// Appends this as a JSON line, such as `{"event":"gap","lost":3}`.
-    pub fn put_line(self, out: &mut BytesMut) {
-        self.put_line_with(out, NoteFields::default());
-    }
-
-    pub(super) fn put_line_with(self, out: &mut BytesMut, fields: NoteFields) {
+    pub(super) fn put_line(self, out: &mut BytesMut, fields: NoteFields) {
         put(out, format_args!("{{\"event\":\"{}\"", self.name()));
         self.put_members(out, true, fields);
         out.extend_from_slice(b"}\n");
     }
 
     /// Appends the equivalent SockJS frame, if there is one.
-    pub fn put_quoted(self, out: &mut BytesMut) {
+    pub(crate) fn put_quoted(self, out: &mut BytesMut) {
         match self {
             Note::Beat => out.extend_from_slice(b"h\n"),
             // For a normal close, the caller has already sent the reason.
@@ -130,11 +121,7 @@ impl Note {
     }
 
     /// Appends this as a text frame for a WebSocket with cursor-prefixed messages, such as `!gap {"lost":3}`.
-    pub fn put_frame(self, out: &mut BytesMut) {
-        self.put_frame_with(out, NoteFields::default());
-    }
-
-    pub(super) fn put_frame_with(self, out: &mut BytesMut, fields: NoteFields) {
+    pub(super) fn put_frame(self, out: &mut BytesMut, fields: NoteFields) {
         let mut text = BytesMut::with_capacity(96);
         put(&mut text, format_args!("!{} ", self.name()));
         self.put_object(&mut text, true, fields);
@@ -154,19 +141,14 @@ impl Note {
 }
 
 impl DeliveredMessage<'_> {
-    /// Appends the message as a Server-Sent Event. `as_json` forces the JSON object of a poll response, whatever the payload is.
-    pub fn put_event(&self, out: &mut BytesMut, as_json: bool) {
-        self.put_event_with(out, as_json, |out| self.put_line(out));
-    }
-
     /// Returns whether an event stream would change the text.
     pub(super) fn needs_json(&self) -> bool {
         self.opcode != OpCode::Binary && self.payload.contains(&b'\r')
     }
 
-    /// Like [`DeliveredMessage::put_event`]. `put_line` writes the object of a `wrs.json` event.
+    /// Appends the message as a Server-Sent Event. `as_json` forces the object of a `wrs.json` event, which `put_line` writes.
     #[inline]
-    pub(super) fn put_event_with(&self, out: &mut BytesMut, as_json: bool, put_line: impl FnOnce(&mut BytesMut)) {
+    pub(super) fn put_event(&self, out: &mut BytesMut, as_json: bool, put_line: impl FnOnce(&mut BytesMut)) {
         let DeliveredMessage { payload, .. } = *self;
         let is_binary = self.opcode == OpCode::Binary;
         let as_json = as_json || self.needs_json();
@@ -202,16 +184,8 @@ impl DeliveredMessage<'_> {
         out.put_u8(b'\n');
     }
 
-    /// Appends the message as a JSON line.
-    pub fn put_line(&self, out: &mut BytesMut) {
-        let start = out.len();
-        self.put_object(out);
-        escape_line_separators(out, start);
-        out.put_u8(b'\n');
-    }
-
     /// Appends the message as a WebSocket frame whose payload is prefixed with the cursor and a newline.
-    pub fn put_frame(&self, out: &mut BytesMut) {
+    pub(crate) fn put_frame(&self, out: &mut BytesMut) {
         let mut head = Letters::default();
         if let Some(cursor) = self.cursor {
             let written = write!(head, "{cursor}");
@@ -223,13 +197,6 @@ impl DeliveredMessage<'_> {
         out.extend_from_slice(head.bytes.get(..head.length).unwrap_or_default());
         out.put_u8(b'\n');
         out.extend_from_slice(self.payload);
-    }
-
-    /// Appends the JSON object `{"cursor","time","type","data"}`.
-    pub fn put_object(&self, out: &mut BytesMut) {
-        out.put_u8(b'{');
-        self.put_members(out);
-        out.put_u8(b'}');
     }
 
     /// Appends the fields of that object, without the braces.
@@ -340,6 +307,15 @@ mod tests {
 
     use super::*;
     use crate::base::cursor::LogId;
+    use crate::codec::meta::MetaRef;
+    use crate::codec::object::Message;
+
+    const NO_FIELDS: NoteFields = NoteFields { evicted: 0, translated: None };
+
+    /// A message without a name or other metadata.
+    fn plain(body: DeliveredMessage<'_>) -> Message<'_> {
+        Message { body, meta: MetaRef::default(), source: &[] }
+    }
 
     fn cursor(offset: u64) -> Option<Cursor> {
         Some(Cursor { edition: LogId::of_bits(0), offset })
@@ -350,8 +326,8 @@ mod tests {
         let payload = "a\u{2028}€\u{85}\u{2029}©\u{b}".as_bytes();
         let delivered = DeliveredMessage { cursor: None, time: 0, opcode: OpCode::Text, payload };
         let (mut line, mut event) = (BytesMut::from("\u{2028}"), BytesMut::new());
-        delivered.put_line(&mut line);
-        delivered.put_event(&mut event, true);
+        plain(delivered).put_line(&mut line, None);
+        plain(delivered).put_event(&mut event, true);
         let json = r#"{"cursor":null,"time":0,"type":"text","data":"a\u2028€\u0085\u2029©\u000b"}"#;
         assert_eq!(line, format!("\u{2028}{json}\n"), "earlier output is unchanged");
         assert_eq!(event, format!("event: wrs.json\ndata: {json}\n\n"));
@@ -381,12 +357,12 @@ mod tests {
                  {\"cursor\":\"00000000-7\",\"time\":5,\"type\":\"text\",\"data\":\"a\\rb\"}\n\n",
             ),
         ] {
-            assert_eq!(text(|out| delivered(opcode, payload).put_event(out, false)), wanted);
+            assert_eq!(text(|out| plain(delivered(opcode, payload)).put_event(out, false)), wanted);
         }
         let passing = DeliveredMessage { cursor: None, ..delivered(OpCode::Text, b"x") };
-        assert_eq!(text(|out| passing.put_event(out, false)), "data: x\n\n");
+        assert_eq!(text(|out| plain(passing).put_event(out, false)), "data: x\n\n");
         assert_eq!(
-            text(|out| passing.put_line(out)),
+            text(|out| plain(passing).put_line(out, None)),
             "{\"cursor\":null,\"time\":5,\"type\":\"text\",\"data\":\"x\"}\n"
         );
     }
@@ -395,22 +371,25 @@ mod tests {
     fn notes_have_the_same_content_in_every_encoding() {
         let open = Note::Open(cursor(3), Resume::Gap(None));
         assert_eq!(
-            text(|out| open.put_event(out, Some(3412))),
+            text(|out| open.put_event(out, Some(3412), NO_FIELDS)),
             "retry: 3412\nevent: wrs.open\nid: 00000000-3\ndata: {\"resume\":\"gap\",\"lost\":null}\n\n"
         );
         assert_eq!(
-            text(|out| open.put_line(out)),
+            text(|out| open.put_line(out, NO_FIELDS)),
             "{\"event\":\"open\",\"cursor\":\"00000000-3\",\"resume\":\"gap\",\"lost\":null}\n"
         );
-        assert_eq!(text(|out| Note::Beat.put_line(out)), "{\"event\":\"beat\"}\n");
-        assert_eq!(text(|out| Note::Beat.put_event(out, None)), "event: wrs.beat\ndata: {}\n\n");
-        assert_eq!(text(|out| Note::Close(1001).put_event(out, None)), "event: wrs.close\ndata: {\"code\":1001}\n\n");
+        assert_eq!(text(|out| Note::Beat.put_line(out, NO_FIELDS)), "{\"event\":\"beat\"}\n");
+        assert_eq!(text(|out| Note::Beat.put_event(out, None, NO_FIELDS)), "event: wrs.beat\ndata: {}\n\n");
+        assert_eq!(
+            text(|out| Note::Close(1001).put_event(out, None, NO_FIELDS)),
+            "event: wrs.close\ndata: {\"code\":1001}\n\n"
+        );
         for (note, wanted) in [
             (Note::Gap(cursor(9), Some(4)), "!gap {\"lost\":4}"),
             (Note::Open(None, Resume::New), "!open {\"cursor\":null,\"resume\":\"new\",\"lost\":0}"),
         ] {
             let mut frame = BytesMut::new();
-            note.put_frame(&mut frame);
+            note.put_frame(&mut frame, NO_FIELDS);
             assert_eq!(frame::own(&frame).collect::<Vec<_>>(), [(OpCode::Text, wanted.as_bytes())]);
         }
     }
@@ -449,7 +428,7 @@ mod tests {
         ) {
             let mut out = BytesMut::new();
             for text in &texts {
-                delivered(OpCode::Text, text.as_bytes()).put_event(&mut out, as_json);
+                plain(delivered(OpCode::Text, text.as_bytes())).put_event(&mut out, as_json);
             }
             let events = read(&out);
             prop_assert_eq!(events.len(), texts.len());

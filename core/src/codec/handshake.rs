@@ -18,21 +18,21 @@ use super::http::{FieldName, Fields, ascii, is_token_byte};
 use crate::base::text::split;
 
 /// The supported protocol version, which a 426 response names in `Sec-WebSocket-Version`.
-pub const VERSION: &str = "13";
+pub(crate) const VERSION: &str = "13";
 
 /// The error for a request without an upgrade. The client may well have asked for one, because proxies drop these headers unless
 /// they are configured to forward them.
-pub const NO_UPGRADE: &str = "This is a WebSocket endpoint. Connect with ws:// or wss://. A proxy must forward the Upgrade and Connection headers.";
+pub(crate) const NO_UPGRADE: &str = "This is a WebSocket endpoint. Connect with ws:// or wss://. A proxy must forward the Upgrade and Connection headers.";
 
 /// The error for an HTTP/1.0 request. Usually a proxy has downgraded it, as nginx does by default.
-pub const OLD_HTTP: &str = "The request uses HTTP/1.0, which cannot be upgraded. The proxy must forward it as \
+pub(crate) const OLD_HTTP: &str = "The request uses HTTP/1.0, which cannot be upgraded. The proxy must forward it as \
     HTTP/1.1 (nginx: proxy_http_version 1.1), with the Upgrade and Connection headers.";
 
 /// The prefix of a subprotocol that carries a channel's token.
-pub const CHANNEL_TOKEN_PREFIX: &str = "wrs.token.";
+pub(crate) const CHANNEL_TOKEN_PREFIX: &str = "wrs.token.";
 
 /// The prefix of a subprotocol that carries the API token.
-pub const API_TOKEN_PREFIX: &str = "wrs.auth.";
+pub(crate) const API_TOKEN_PREFIX: &str = "wrs.auth.";
 
 /// The text that every key is hashed with (RFC 6455 section 1.3).
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -53,7 +53,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// The result of reading a handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome<'h> {
+pub(crate) enum Outcome<'h> {
     /// The request does not ask for a WebSocket: 426.
     NotUpgrade,
     /// The request uses HTTP/1.0, which cannot be upgraded: 426, see [`OLD_HTTP`].
@@ -68,7 +68,7 @@ pub enum Outcome<'h> {
 
 /// What a valid handshake asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Upgrade<'h> {
+pub(crate) struct Upgrade<'h> {
     /// The value of `Sec-WebSocket-Accept`.
     pub accept: [u8; 28],
     /// The offered subprotocols in the client's order, including those that carry credentials. Each is a valid HTTP token.
@@ -79,7 +79,7 @@ pub struct Upgrade<'h> {
 
 /// The negotiated compression parameters (RFC 7692 section 7.1). Context takeover is always disabled in both directions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DeflateParameters {
+pub(crate) struct DeflateParameters {
     /// The window that this server's messages are compressed with.
     pub window: Window,
     /// Whether the client requested that window, in which case the response must confirm it (section 7.1.2.1).
@@ -87,7 +87,7 @@ pub struct DeflateParameters {
 }
 
 /// Parses a handshake. `compression` says whether permessage-deflate is enabled (`WRS_DEFLATE`).
-pub fn parse<'h>(method: &Method, version: Version, headers: &'h impl Fields, compression: bool) -> Outcome<'h> {
+pub(crate) fn parse<'h>(method: &Method, version: Version, headers: &'h impl Fields, compression: bool) -> Outcome<'h> {
     // RFC 9110 section 7.8.
     if version < Version::HTTP_11 {
         return Outcome::OldHttp;
@@ -129,7 +129,7 @@ fn upgrade(headers: &impl Fields, compression: bool) -> Result<Upgrade<'_>, &'st
 }
 
 /// The value of `Sec-WebSocket-Accept` for a value of `Sec-WebSocket-Key` (RFC 6455 section 4.2.2).
-pub fn accept_key(key: &[u8]) -> [u8; 28] {
+pub(crate) fn accept_key(key: &[u8]) -> [u8; 28] {
     let digest = Sha1::new().chain_update(key).chain_update(KEY_SUFFIX).finalize();
     let mut accept = [0; 28];
     let digits = BASE64.encode_slice(digest, &mut accept);
@@ -138,23 +138,23 @@ pub fn accept_key(key: &[u8]) -> [u8; 28] {
 }
 
 /// The subprotocols that a request offers, in order. The handshake need not be valid.
-pub fn subprotocols(headers: &impl Fields) -> impl Iterator<Item = &str> {
+pub(crate) fn subprotocols(headers: &impl Fields) -> impl Iterator<Item = &str> {
     headers.all(FieldName::SecWebSocketProtocol).filter_map(ascii).flat_map(elements)
 }
 
 /// The channel tokens that a request offers as subprotocols. The handshake need not be valid.
-pub fn channel_tokens(headers: &impl Fields) -> impl Iterator<Item = &str> {
+pub(crate) fn channel_tokens(headers: &impl Fields) -> impl Iterator<Item = &str> {
     subprotocols(headers).filter_map(|entry| entry.strip_prefix(CHANNEL_TOKEN_PREFIX))
 }
 
 /// The API tokens that a request offers as subprotocols. The handshake need not be valid.
-pub fn api_tokens(headers: &impl Fields) -> impl Iterator<Item = &str> {
+pub(crate) fn api_tokens(headers: &impl Fields) -> impl Iterator<Item = &str> {
     subprotocols(headers).filter_map(|entry| entry.strip_prefix(API_TOKEN_PREFIX))
 }
 
 /// Chooses the subprotocol to confirm: the first that carries no credential, else the first channel token, else the first entry.
 /// One must be confirmed, because a browser fails the connection if none of its offers is.
-pub fn choose_subprotocol<'h>(offered: &[&'h str]) -> Option<&'h str> {
+pub(crate) fn choose_subprotocol<'h>(offered: &[&'h str]) -> Option<&'h str> {
     let is_channel_token = |entry: &&str| entry.starts_with(CHANNEL_TOKEN_PREFIX);
     let of_application = |entry: &&str| !is_channel_token(entry) && !entry.starts_with(API_TOKEN_PREFIX);
     let mut entries = offered.iter().copied();
@@ -162,7 +162,7 @@ pub fn choose_subprotocol<'h>(offered: &[&'h str]) -> Option<&'h str> {
 }
 
 /// Appends the complete head of the 101 response. `protocol` must be one that the client offered in [`Upgrade`].
-pub fn encode_response(
+pub(crate) fn encode_response(
     out: &mut BytesMut,
     accept: &[u8; 28],
     protocol: Option<&str>,

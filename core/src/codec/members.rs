@@ -51,7 +51,7 @@ impl std::error::Error for BodyFault {}
 
 /// Returns the values of the named fields as text, with `None` for each that is missing, `null` or empty. An empty body counts as
 /// an empty object. If `may_be_form` is set, the body may be a form instead.
-pub fn read<const N: usize>(
+pub(crate) fn read<const N: usize>(
     body: &[u8],
     may_be_form: bool,
     names: [&'static str; N],
@@ -185,7 +185,7 @@ impl<'de, F: FnMut(&str, &str)> Visitor<'de> for EachMember<F> {
 }
 
 /// Like [`read`], for the fields of a form, or the parameters of a query.
-pub fn of_fields<const N: usize>(
+pub(crate) fn of_fields<const N: usize>(
     fields: Query<'_>,
     names: [&'static str; N],
 ) -> Result<[Option<String>; N], BodyFault> {

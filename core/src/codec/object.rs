@@ -133,7 +133,7 @@ impl<'m> Message<'m> {
     /// Appends an event. Only a `wrs.json` event, which `as_json` forces, shows the metadata.
     #[inline]
     pub(crate) fn put_event(&self, out: &mut BytesMut, as_json: bool) {
-        self.body.put_event_with(out, as_json, |out| self.put_line(out, None));
+        self.body.put_event(out, as_json, |out| self.put_line(out, None));
     }
 
     /// Appends an event whose type is the message's name, where [`Message::put_event`] would write an unnamed one.

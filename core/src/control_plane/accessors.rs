@@ -1,14 +1,13 @@
 //! Read-only accessors for the state of the control plane.
 
 use super::{Cluster, Part};
-use crate::base::id::{NodeId, NodeSession};
-use crate::base::time::Time;
+use crate::base::id::NodeId;
 use crate::link::Introduction;
 use crate::model::members::Members;
 
 impl Cluster {
     /// Returns the member table.
-    pub fn members(&self) -> &Members {
+    pub(crate) fn members(&self) -> &Members {
         &self.members
     }
 
@@ -18,37 +17,38 @@ impl Cluster {
     }
 
     /// Returns this node's id.
-    pub fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         self.me.node
     }
 
     /// Returns this node's current session.
-    pub fn life(&self) -> NodeSession {
+    #[cfg(test)]
+    pub(crate) fn life(&self) -> crate::base::id::NodeSession {
         self.me.life
     }
 
     /// Returns the identity that this node advertises to other nodes.
-    pub fn introduction(&self) -> &Introduction {
+    pub(crate) fn introduction(&self) -> &Introduction {
         &self.me
     }
 
     /// Returns the id of this node's cluster.
-    pub fn cluster(&self) -> Option<u64> {
+    pub(crate) fn cluster(&self) -> Option<u64> {
         self.me.cluster
     }
 
     /// Returns the current leader, as far as this node knows.
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.leader
     }
 
     /// Returns the latest term that this node knows of, or 0 before the first election.
-    pub fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.group.as_ref().map_or(0, |group| group.raft.term())
     }
 
     /// Returns this node's role in its cluster.
-    pub fn part(&self) -> Part {
+    pub(crate) fn part(&self) -> Part {
         let Some(group) = &self.group else { return Part::Starting };
         let own = wrs_raft::NodeId(self.me.node.0);
         match group.raft.role() {
@@ -59,18 +59,13 @@ impl Cluster {
         }
     }
 
-    /// Returns when this node's lease expires. It may serve until then.
-    pub fn lease_until(&self) -> Time {
-        self.lease.published()
-    }
-
     /// Returns the commit index known to this node, and its applied index.
-    pub fn indexes(&self) -> (u64, u64) {
+    pub(crate) fn indexes(&self) -> (u64, u64) {
         self.group.as_ref().map_or((0, 0), |group| (group.raft.log().committed(), self.local_applied()))
     }
 
     /// Whether this node is the only member of its cluster. It then needs no Raft timers.
-    pub fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.group.is_some() && self.members.iter().all(|(node, _)| node == self.me.node) && self.leader.is_some()
     }
 }

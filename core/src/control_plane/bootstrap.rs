@@ -408,7 +408,7 @@ impl Cluster {
     /// Completes a [`Directive::Probe`] with the body of `GET /cluster` at `WRS_DOMAIN`, or `None` if there was no valid
     /// response. The body has the cluster id in `data.cluster`, as sixteen hexadecimal digits, and the nodes with their
     /// addresses in `data.nodes`.
-    pub fn probed(&mut self, now: Time, body: Option<Bytes>) {
+    pub(crate) fn probed(&mut self, now: Time, body: Option<Bytes>) {
         self.advance(now);
         let value = body.and_then(|body| serde_json::from_slice::<serde_json::Value>(&body).ok());
         let Some(value) = value else { return };

@@ -29,7 +29,8 @@ use crate::record::versions::{
 use crate::record::{hook_options, hooks};
 use crate::webhook::HookChange;
 
-pub use crate::settings::{PROTOCOL as VERSION, PROTOCOL_MIN as VERSION_MIN};
+pub use crate::settings::PROTOCOL as VERSION;
+pub(crate) use crate::settings::PROTOCOL_MIN as VERSION_MIN;
 
 const CREATE: u8 = 1;
 const DELETE: u8 = 2;
@@ -54,7 +55,7 @@ const HOOK_WITH_OPTIONS: u8 = 0x60;
 
 /// The error for a change that some member cannot read. It can be proposed once all members support the newer version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct UnsupportedChange {
+pub(crate) struct UnsupportedChange {
     /// The version that introduced the change.
     pub since: u8,
 }

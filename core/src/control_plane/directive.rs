@@ -34,8 +34,6 @@ pub(crate) enum Directive {
         number: u64,
         /// The change.
         command: Command,
-        /// The shard and request id of the proposal, if this node proposed it.
-        own: Option<(ShardId, Ticket)>,
     },
     /// Every live node has applied the changes up to this number.
     Confirmed(u64),
@@ -143,7 +141,7 @@ pub(crate) struct State {
 
 /// The reason why a node cannot start. It is shown to the operator as one line, with exit status 1.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum StartError {
+pub(crate) enum StartError {
     /// The contents of the data directory are unusable.
     Stored(String),
     /// The settings contradict each other.
@@ -163,7 +161,7 @@ impl std::error::Error for StartError {}
 
 /// A node's role in its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
+pub(crate) enum Part {
     /// Not in a cluster yet.
     Starting,
     /// The leader.
@@ -178,7 +176,7 @@ pub enum Part {
 
 impl Part {
     /// The name in `GET /cluster`.
-    pub const fn as_str(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Part::Starting => "starting",
             Part::Leader => "leader",
@@ -191,7 +189,7 @@ impl Part {
 
 /// Why a node is not ready to take traffic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NotReady {
+pub(crate) enum NotReady {
     /// The node is in no cluster yet.
     Forming,
     /// The node cannot reach a leader.

@@ -412,7 +412,7 @@ impl Cluster {
     }
 
     /// Records that all writes up to this record number are durable.
-    pub fn persisted(&mut self, now: Time, record: u64) {
+    pub(crate) fn persisted(&mut self, now: Time, record: u64) {
         self.advance(now);
         self.disk_responded();
         while let Some((_, write)) =
@@ -442,7 +442,7 @@ impl Cluster {
     }
 
     /// Handles a fatal failure of the data directory. No later write is treated as durable.
-    pub fn persist_failed(&mut self, now: Time, why: &str) {
+    pub(crate) fn persist_failed(&mut self, now: Time, why: &str) {
         self.advance(now);
         let record = self.disk.as_ref().map_or(RecordId(0), |disk| disk.durable);
         self.step(Input::PersistFailed { record });

@@ -57,7 +57,7 @@ impl DiskHealth {
 impl Cluster {
     /// Records that the disk temporarily rejects writes. `full` means that it has no space, or has just used the last
     /// of it.
-    pub fn store_paused(&mut self, now: Time, full: bool, why: String) {
+    pub(crate) fn store_paused(&mut self, now: Time, full: bool, why: String) {
         self.advance(now);
         let what = if full { DiskTrouble::Full } else { DiskTrouble::Refuses };
         self.disk_health.paused = Some((what, why));
@@ -69,14 +69,14 @@ impl Cluster {
     }
 
     /// Records that the disk accepts writes again, or is still making progress.
-    pub fn storing(&mut self, now: Time) {
+    pub(crate) fn storing(&mut self, now: Time) {
         self.advance(now);
         self.disk_health.paused = None;
         self.disk_responded();
     }
 
     /// Returns the current failure of this node's disk, if any, with the system's error message.
-    pub fn disk_trouble(&self) -> Option<(DiskTrouble, &str)> {
+    pub(crate) fn disk_trouble(&self) -> Option<(DiskTrouble, &str)> {
         self.disk_health.failure.as_ref().map(|failure| (failure.what, failure.why.as_str()))
     }
 

@@ -228,14 +228,13 @@ impl Cluster {
         }
         let Some(logged) = logged else { return };
 
-        let mut own = None;
         if let Some((session, seq)) = logged.from {
             // Ignore it if its proposer is no longer live, or if it was applied before.
             if self.members.node_of(session).is_none() || !self.proposals.is_new(session, seq) {
                 return;
             }
             if session == self.me.life {
-                own = self.proposals.applied(self.now, seq, index);
+                self.proposals.applied(self.now, seq, index);
             }
         }
 
@@ -248,7 +247,7 @@ impl Cluster {
             Command::Delete { why: Removal::TimedOut, .. } => self.catalogue.note_expiry(number),
             _ => {}
         }
-        self.output.push_back(Directive::Apply { number, command: logged.command, own });
+        self.output.push_back(Directive::Apply { number, command: logged.command });
     }
 
     /// Returns the log index up to which every shard of this node has applied all changes.

@@ -181,7 +181,7 @@ impl Cluster {
             let change = NodeChange::Closed(session);
             let number = self.indexes.dispatch(index);
             self.apply_node_change(&change);
-            self.output.push_back(Directive::Apply { number, command: Command::Node(change), own: None });
+            self.output.push_back(Directive::Apply { number, command: Command::Node(change) });
         }
     }
 }

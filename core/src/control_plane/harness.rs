@@ -545,7 +545,7 @@ impl Sim {
             println!("{:?} node {n}: {directive:?}", self.now);
         }
         match directive {
-            Directive::Apply { number, command, own } => self.apply(n, number, command, own),
+            Directive::Apply { number, command } => self.apply(n, number, command),
             Directive::Settle { ticket, outcome, .. } => self.settle(n, ticket.0, outcome),
             Directive::Post { session, bytes } => self.post(n, session, bytes),
             Directive::Lease(until) => self.nodes.get_mut(&n).unwrap().lease = until,
@@ -633,7 +633,7 @@ impl Sim {
         self.send(delay, SimEvent::Post { from: n, to, link, bytes });
     }
 
-    fn apply(&mut self, n: usize, number: u64, command: Command, own: Option<(ShardId, Ticket)>) {
+    fn apply(&mut self, n: usize, number: u64, command: Command) {
         let cluster = self.nodes[&n].cluster.cluster().unwrap();
         let index = self.nodes[&n].cluster.indexes.index_of(number);
         let known = self.log.entry((cluster, index)).or_insert_with(|| command.clone());
@@ -651,11 +651,6 @@ impl Sim {
         }
         if let Command::Create { id, .. } | Command::Convert { id, .. } = &command {
             assert!(!self.rejected.contains(id), "a rejected change was applied");
-        }
-        if let Some((_, ticket)) = own {
-            let id =
-                if let Command::Create { id, .. } | Command::Convert { id, .. } = &command { Some(id) } else { None };
-            assert_eq!(self.proposed.get(&ticket.0), id, "the ticket belongs to another change");
         }
         let (now, delay) = (self.now, Duration::from_micros(self.random.below(3_000)));
         let here = self.local_time(n);

@@ -66,7 +66,7 @@ pub(super) struct Removing {
 
 impl Cluster {
     /// Handles an operator's request to join the cluster of the node at `address`. The result is a [`Directive::Response`].
-    pub fn join(&mut self, now: Time, ticket: Ticket, address: NodeAddress, force: bool) {
+    pub(crate) fn join(&mut self, now: Time, ticket: Ticket, address: NodeAddress, force: bool) {
         self.advance(now);
         if !self.config.has_cluster_port() {
             return self.respond(ticket, Err(Refused::NoClusterSecret));
@@ -340,7 +340,7 @@ impl Cluster {
     // Removing others.
 
     /// Handles an operator's request to remove `node`. The result is a [`Directive::Response`].
-    pub fn remove(&mut self, now: Time, ticket: Ticket, node: NodeId) {
+    pub(crate) fn remove(&mut self, now: Time, ticket: Ticket, node: NodeId) {
         self.advance(now);
         if self.is_removed(node) {
             return self.respond(ticket, Err(Refused::NoSuchNode));
@@ -405,7 +405,7 @@ impl Cluster {
     /// Starts a graceful shutdown. Call it once all clients are closed. A leader first transfers leadership. The node
     /// then leaves the cluster, or remains an offline member if it has a data directory. [`Directive::Left`] signals
     /// completion. If it does not arrive in time, stop anyway.
-    pub fn drain(&mut self, now: Time) {
+    pub(crate) fn drain(&mut self, now: Time) {
         self.advance(now);
         if !self.departures.start(now) {
             return;

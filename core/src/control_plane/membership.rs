@@ -20,7 +20,7 @@ use crate::model::operator::JoinRefusal;
 use crate::settings::NodeAddress;
 
 /// The maximum number of voters. Further nodes are learners, which replicate the log and serve clients as usual.
-pub const VOTERS_MAX: usize = 7;
+pub(crate) const VOTERS_MAX: usize = 7;
 /// How many log entries a learner may be behind when it becomes a voter.
 const PROMOTE_LAG: u64 = 256;
 /// The maximum number of pending join requests, and how long each is kept.

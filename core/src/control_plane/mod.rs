@@ -61,7 +61,7 @@ mod status;
 mod storage_codec;
 mod transfer;
 mod versions;
-pub mod wire;
+pub(crate) mod wire;
 
 #[cfg(test)]
 mod bootstrap_tests;
@@ -127,19 +127,18 @@ use schedule::Schedule;
 use snapshot::Snapshots;
 use transfer::Transfers;
 
-pub use codec::{UnsupportedChange, VERSION, VERSION_MIN};
+pub use codec::VERSION;
+pub(crate) use codec::{UnsupportedChange, VERSION_MIN};
 pub(crate) use directive::Directive;
 pub(crate) use directive::State;
-pub use directive::{NotReady, Part, StartError};
-pub use membership::VOTERS_MAX;
-pub use wire::{ControlMessage, Greeting, JoinRequest, Refusal};
+pub(crate) use directive::{NotReady, Part, StartError};
 
 /// The maximum rounds of follow-up work per input. Any remaining work waits for the next input.
 const ROUNDS_MAX: usize = 64;
 
 /// The initial state of a node's control plane.
 #[derive(Debug)]
-pub struct Start {
+pub(crate) struct Start {
     /// The control plane's own random number generator.
     pub random: Random,
     /// The address that this node advertises. With `None`, other nodes dial the address that they see.
@@ -173,7 +172,7 @@ impl Founders {
 
 /// The control plane of one node.
 #[derive(Debug)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     config: Arc<Config>,
     timeouts: Timeouts,
     random: Random,
@@ -334,7 +333,7 @@ impl Cluster {
     }
 
     /// Records the outcome of applying a change to the catalogue. Call it right after each `Directive::Apply`.
-    pub fn outcome(&mut self, number: u64, outcome: Outcome) {
+    pub(crate) fn outcome(&mut self, number: u64, outcome: Outcome) {
         self.catalogue.note_outcome(outcome);
         self.proposals.outcome(self.indexes.index_of(number), outcome);
     }
@@ -350,13 +349,13 @@ impl Cluster {
     }
 
     /// Records that every shard of this node has applied all changes up to `number`.
-    pub fn applied(&mut self, now: Time, number: u64) {
+    pub(crate) fn applied(&mut self, now: Time, number: u64) {
         self.advance(now);
         self.indexes.note_applied(number);
     }
 
     /// Handles a new link to another session, whichever side initiated it.
-    pub fn link_up(&mut self, now: Time, session: NodeSession, introduction: &Introduction, from: SocketAddr) {
+    pub(crate) fn link_up(&mut self, now: Time, session: NodeSession, introduction: &Introduction, from: SocketAddr) {
         self.advance(now);
         if !self.can_send() && self.members.node_of(session).is_some() {
             // This node may have been the one that was cut off, so its other links get their full time to follow.
@@ -374,7 +373,7 @@ impl Cluster {
     }
 
     /// Handles an updated introduction from a linked node.
-    pub fn link_told(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
+    pub(crate) fn link_told(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
         self.advance(now);
         if self.links.update_introduction(session, introduction) {
             self.greet(session);
@@ -384,7 +383,7 @@ impl Cluster {
     }
 
     /// Handles the loss of the link to a session. The link may reconnect later.
-    pub fn link_down(&mut self, now: Time, session: NodeSession) {
+    pub(crate) fn link_down(&mut self, now: Time, session: NodeSession) {
         self.advance(now);
         if let Some(node) = self.links.down(session) {
             self.step(wrs_raft::Input::Unreachable { peer: wrs_raft::NodeId(node.0) });
@@ -393,7 +392,7 @@ impl Cluster {
     }
 
     /// Completes a `Directive::Meet` with the node that was found at the address.
-    pub fn met(&mut self, now: Time, dial: DialId, introduction: &Introduction, from: SocketAddr) {
+    pub(crate) fn met(&mut self, now: Time, dial: DialId, introduction: &Introduction, from: SocketAddr) {
         self.advance(now);
         let _ = from;
         self.discovery.ended(now, dial, Ok(introduction.clone()));
@@ -401,7 +400,7 @@ impl Cluster {
     }
 
     /// Records that a different node now responds at the address of `session`, which this node was trying to link with.
-    pub fn succeeded(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
+    pub(crate) fn succeeded(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
         self.advance(now);
         let at = self.members.iter().find(|(_, member)| member.life == Some(session));
         if let Some(address) = at.map(|(_, member)| member.address.clone()) {
@@ -411,7 +410,7 @@ impl Cluster {
     }
 
     /// Completes a `Directive::Meet` that found no node at the address, or found this node itself.
-    pub fn unmet(&mut self, now: Time, dial: DialId, why: &LinkEnd) {
+    pub(crate) fn unmet(&mut self, now: Time, dial: DialId, why: &LinkEnd) {
         self.advance(now);
         let who = match why {
             LinkEnd::Fault(LinkFault::Oneself) | LinkEnd::Refused(LinkFault::Oneself) => Ok(self.me.clone()),
@@ -421,7 +420,7 @@ impl Cluster {
     }
 
     /// Handles a message from the control plane of a linked node.
-    pub fn heard(&mut self, now: Time, session: NodeSession, bytes: &Bytes) {
+    pub(crate) fn heard(&mut self, now: Time, session: NodeSession, bytes: &Bytes) {
         self.advance(now);
         let Some(node) = self.links.node_of(session).filter(|_| self.failed.is_none()) else { return };
         self.note_contact(node);
@@ -442,7 +441,7 @@ impl Cluster {
     }
 
     /// Runs the timers that are due. Call it at [`Cluster::deadline`]. Calls at other times are harmless.
-    pub fn timeout(&mut self, now: Time) {
+    pub(crate) fn timeout(&mut self, now: Time) {
         self.advance(now);
         if self.failed.is_some() {
             return self.proposals.time_out(now, Duration::ZERO);
@@ -493,7 +492,7 @@ impl Cluster {
     }
 
     /// Returns when to call [`Cluster::timeout`]. Valid only after all commands have been drained.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         if self.failed.is_some() {
             return None;
         }
@@ -687,14 +686,14 @@ impl Cluster {
 
     /// Records that every shard has closed the clients of this node's first `count` sessions. Each `Directive::Out` ends
     /// one session.
-    pub fn fallen(&mut self, now: Time, count: u64) {
+    pub(crate) fn fallen(&mut self, now: Time, count: u64) {
         self.advance(now);
         self.ended_sessions.note_closed(count);
         self.tick_soon();
     }
 
     /// Records that a `Directive::Post` to this session was dropped because the link is full.
-    pub fn unposted(&mut self, session: NodeSession) {
+    pub(crate) fn unposted(&mut self, session: NodeSession) {
         // Only proposals need an explicit resend. All other messages are repeated anyway.
         self.needs_resend |= self.leader.is_some_and(|leader| self.links.node_of(session) == Some(leader));
     }
@@ -716,7 +715,7 @@ impl Cluster {
 
 /// Generates the id of a node without a data directory, and its first session. These are the first values from
 /// [`Start::random`], so the other shards can derive them without a message.
-pub fn first_names(random: &mut Random) -> (NodeId, NodeSession) {
+pub(crate) fn first_names(random: &mut Random) -> (NodeId, NodeSession) {
     (NodeId(draw(random)), NodeSession(draw(random)))
 }
 

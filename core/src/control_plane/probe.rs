@@ -14,7 +14,7 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// A probe in progress.
 #[derive(Debug)]
-pub struct Probe {
+pub(crate) struct Probe {
     dial: DialId,
     conn: Option<ConnId>,
     until: Time,
@@ -23,22 +23,22 @@ pub struct Probe {
 
 impl Probe {
     /// Creates a probe that waits for its connection.
-    pub fn new(dial: DialId, until: Time) -> Self {
+    pub(crate) fn new(dial: DialId, until: Time) -> Self {
         Probe { dial, conn: None, until, response: Vec::new() }
     }
 
     /// Returns the id of its connection attempt.
-    pub fn dial(&self) -> DialId {
+    pub(crate) fn dial(&self) -> DialId {
         self.dial
     }
 
     /// Returns its connection, once that is established.
-    pub fn conn(&self) -> Option<ConnId> {
+    pub(crate) fn conn(&self) -> Option<ConnId> {
         self.conn
     }
 
     /// Returns when the probe times out.
-    pub fn deadline(&self) -> Time {
+    pub(crate) fn deadline(&self) -> Time {
         self.until
     }
 
@@ -46,7 +46,7 @@ impl Probe {
     ///
     /// The request has no token, because the server is not authenticated. If `GET /cluster` requires authentication,
     /// the response is 401, and nodes must find each other through `WRS_SEEDS`.
-    pub fn ask(&mut self, conn: ConnId, host: &str) -> Bytes {
+    pub(crate) fn ask(&mut self, conn: ConnId, host: &str) -> Bytes {
         self.conn = Some(conn);
         let mut request = BytesMut::new();
         request.put_slice(b"GET /cluster HTTP/1.1\r\nHost: ");
@@ -57,7 +57,7 @@ impl Probe {
 
     /// Consumes bytes of the response. Returns `None` while it is incomplete, then `Some` with the body, or
     /// `Some(None)` if the response is unusable.
-    pub fn received(&mut self, bytes: &[u8]) -> Option<Option<Bytes>> {
+    pub(crate) fn received(&mut self, bytes: &[u8]) -> Option<Option<Bytes>> {
         self.response.extend_from_slice(bytes);
         if self.response.len() > RESPONSE_BYTES_MAX {
             return Some(None);

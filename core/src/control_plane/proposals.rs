@@ -143,15 +143,14 @@ impl Proposals {
         new
     }
 
-    /// Records that this session's change `seq` was applied at index `number`, and returns its proposer. Earlier
+    /// Records that this session's change `seq` was applied at index `number`. Earlier
     /// changes that are still pending can no longer be applied, so they are rejected.
-    pub(super) fn applied(&mut self, now: Time, seq: u64, number: u64) -> Option<(ShardId, Ticket)> {
+    pub(super) fn applied(&mut self, now: Time, seq: u64, number: u64) {
         while let Some(change) = self.pending.pop_front_if(|change| change.seq < seq) {
             self.refuse(change.proposer);
         }
-        let change = self.pending.pop_front_if(|change| change.seq == seq)?;
+        let Some(change) = self.pending.pop_front_if(|change| change.seq == seq) else { return };
         self.applied.push_back(Applied { number, proposer: change.proposer, outcome: None, since: now });
-        Some(change.proposer)
     }
 
     /// Records the outcome of applying a change.

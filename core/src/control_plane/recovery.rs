@@ -158,7 +158,7 @@ impl Cluster {
 
     /// Handles an operator's request to recover the cluster from this node's state, regardless of which voters are
     /// missing.
-    pub fn recover(&mut self, now: Time, ticket: Ticket) {
+    pub(crate) fn recover(&mut self, now: Time, ticket: Ticket) {
         self.advance(now);
         let own = self.me.node;
         let refused = match &self.group {

@@ -105,7 +105,7 @@ impl Cluster {
     }
 
     /// Completes a [`Directive::Resolve`] with the addresses of the seeds' name.
-    pub fn resolved(&mut self, now: Time, host: &str, addresses: Result<Vec<IpAddr>, String>) {
+    pub(crate) fn resolved(&mut self, now: Time, host: &str, addresses: Result<Vec<IpAddr>, String>) {
         self.advance(now);
         let Some(seed) = self.config.seeds.first().filter(|seed| seed.host == host) else { return };
         let port = seed.port.or(Some(self.config.node_port));

@@ -8,7 +8,7 @@ use crate::telemetry::event::Event;
 
 impl Cluster {
     /// A member's role in the cluster, as far as this node knows.
-    pub fn role_of(&self, node: NodeId) -> Part {
+    pub(crate) fn role_of(&self, node: NodeId) -> Part {
         if node == self.me.node {
             self.part()
         } else if self.leader == Some(node) {
@@ -22,7 +22,7 @@ impl Cluster {
 
     /// Returns a member's applied index. A node knows only its own, except that the leader knows those of all live
     /// nodes.
-    pub fn applied_of(&self, node: NodeId) -> Option<u64> {
+    pub(crate) fn applied_of(&self, node: NodeId) -> Option<u64> {
         if node == self.me.node {
             return Some(self.local_applied());
         }
@@ -31,7 +31,7 @@ impl Cluster {
     }
 
     /// Returns why the node is not ready for traffic, or `None` if it is ready.
-    pub fn not_ready(&self) -> Option<NotReady> {
+    pub(crate) fn not_ready(&self) -> Option<NotReady> {
         if self.failed.is_some() {
             return Some(NotReady::Failed);
         }
@@ -62,7 +62,7 @@ impl Cluster {
     }
 
     /// Explains to an operator why the node is not ready, and how to fix that.
-    pub fn explain(&self, why: NotReady) -> String {
+    pub(crate) fn explain(&self, why: NotReady) -> String {
         match why {
             NotReady::Forming => format!("{why}: {}", self.describe_seed_status()),
             NotReady::NoLeader => match self.lost_majority() {
@@ -78,7 +78,7 @@ impl Cluster {
 
     /// Whether this node is in contact with a leader, so that its view of the other nodes is current. A learner never
     /// forgets its last leader, so this also requires a link to the leader or a valid lease.
-    pub fn is_led(&self) -> bool {
+    pub(crate) fn is_led(&self) -> bool {
         self.leader.is_some() && (self.can_send() || self.lease.holds(self.now))
     }
 
@@ -104,7 +104,7 @@ impl Cluster {
     }
 
     /// Returns the address of a node in another cluster that cannot merge with this one because both have channels.
-    pub fn apart(&self) -> Option<String> {
+    pub(crate) fn apart(&self) -> Option<String> {
         self.bootstrap.apart.as_ref().map(|(_, address, _)| address.to_string())
     }
 }

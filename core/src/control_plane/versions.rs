@@ -42,7 +42,7 @@ impl Cluster {
     ///
     /// A member's stored version stays old until that node announces itself, and forever if it is dead. It counts as at least
     /// `VERSION_MIN`, because no older node can link to this one.
-    pub fn version(&self) -> u8 {
+    pub(crate) fn version(&self) -> u8 {
         let own = self.config.protocol;
         self.members.iter().map(|(_, member)| member.version).min().unwrap_or(own).min(own).max(VERSION_MIN)
     }

@@ -19,15 +19,15 @@ use crate::settings::NodeAddress;
 /// versions. A newer node sends these messages unchanged, and sends later kinds only to members that support them.
 const VERSION: u8 = 1;
 /// The maximum size of a message in bytes. It leaves room for the largest Raft message.
-pub const MESSAGE_BYTES_MAX: usize = wrs_raft::wire::MESSAGE_BYTES_MAX + 16;
+pub(crate) const MESSAGE_BYTES_MAX: usize = wrs_raft::wire::MESSAGE_BYTES_MAX + 16;
 /// The maximum number of changes in one message.
-pub const CHANGES_MAX: usize = 4096;
+pub(crate) const CHANGES_MAX: usize = 4096;
 /// The maximum number of nodes in one message.
-pub const NODES_MAX: usize = 4096;
+pub(crate) const NODES_MAX: usize = 4096;
 
 /// A node's request to join a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinRequest {
+pub(crate) struct JoinRequest {
     /// The node's id in the cluster that it joins.
     pub node: NodeId,
     /// Identifies the run of its process, or the lifetime of its data directory.
@@ -48,7 +48,7 @@ pub struct JoinRequest {
 
 /// The reason why a change was definitely not appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     /// The receiver is not the leader, or is not ready to lead yet.
     NotLeader,
     /// Too many changes are in flight.
@@ -59,7 +59,7 @@ pub enum Refusal {
 
 /// A summary of a node's cluster, sent when a link connects and periodically afterwards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Greeting {
+pub(crate) struct Greeting {
     /// The cluster id, or 0 for none.
     pub cluster: u64,
     /// The number of members.
@@ -70,7 +70,7 @@ pub struct Greeting {
 
 /// A message between the control planes of two nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ControlMessage {
+pub(crate) enum ControlMessage {
     /// An encoded Raft message.
     Raft(Bytes),
     /// A chunk of a snapshot, or a request for one.
@@ -200,7 +200,7 @@ const REBORN: u8 = 20;
 const REMOVE: u8 = 21;
 
 /// Encodes a message.
-pub fn encode(message: &ControlMessage) -> Bytes {
+pub(crate) fn encode(message: &ControlMessage) -> Bytes {
     let mut out = BytesMut::with_capacity(64);
     out.put_u8(VERSION);
     match message {
@@ -320,7 +320,7 @@ fn refusal_code(why: JoinRefusal) -> u8 {
 }
 
 /// Decodes a message. Returns `None` if the bytes are not a valid message.
-pub fn decode(bytes: &Bytes) -> Option<ControlMessage> {
+pub(crate) fn decode(bytes: &Bytes) -> Option<ControlMessage> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return None;
     }

@@ -21,7 +21,8 @@ use super::frame::{self, HELLO, PREFACE, PROOF};
 use crate::base::id::{NodeId, NodeSession};
 use crate::codec::compact::{Reader, put_node_session, put_number, put_optional};
 use crate::settings::NodeAddress;
-pub use crate::settings::{PROTOCOL as VERSION, PROTOCOL_MIN as VERSION_MIN};
+pub use crate::settings::PROTOCOL as VERSION;
+pub(crate) use crate::settings::PROTOCOL_MIN as VERSION_MIN;
 
 /// The maximum frame size before the peer is authenticated, in bytes. It fits a hello with the longest host name, and
 /// leaves room for fields that later versions add.

@@ -51,16 +51,15 @@ use crate::telemetry::event::Event;
 use crate::telemetry::undecodable::Undecodable;
 
 use dials::{Attempt, ExpectedPeer, Purpose};
-pub use fault::{LinkEnd, LinkFault};
+pub(crate) use fault::{LinkEnd, LinkFault};
 use frame::REFUSE;
 use hello::Versions;
-pub use hello::{Introduction, VERSION, VERSION_MIN};
+pub use hello::{Introduction, VERSION};
 use rejections::RejectionLog;
 use state::{Conn, Link, Peer, Phase};
-pub use view::{LinkView, UpView};
 
 /// The maximum number of node sessions for which a node holds state: links, reliable messages or addresses to dial.
-pub const NODES_MAX: usize = 4_096;
+pub(crate) const NODES_MAX: usize = 4_096;
 /// The maximum number of ended node sessions to remember. The oldest is evicted first. An ended session never resumes.
 const ENDED_SESSIONS_MAX: usize = 4_096;
 /// The bytes that a frame may hold in addition to one message of the maximum size: other messages from the same read,

@@ -144,7 +144,7 @@ pub(crate) enum Removed {
 
 /// Why a channel was removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Removal {
+pub(crate) enum Removal {
     /// The channel was deleted explicitly.
     Deleted,
     /// The channel's idle timeout expired.

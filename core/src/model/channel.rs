@@ -52,7 +52,7 @@ impl Slow {
 
 /// The limits of a history. The oldest messages are removed when any limit is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
+pub(crate) struct Retention {
     /// The maximum number of messages, at least 1.
     pub size: u64,
     /// The maximum age in milliseconds, at least 1.

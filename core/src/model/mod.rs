@@ -1,6 +1,6 @@
 //! The data that all parts agree on: channels, messaging patterns, cluster membership and presence.
 
-pub mod catalogue;
+pub(crate) mod catalogue;
 pub(crate) mod channel;
 mod conversion;
 #[expect(clippy::disallowed_methods, reason = "only shared channels have definitions")]
@@ -12,15 +12,15 @@ pub(crate) mod feed_index;
 pub(crate) mod generations;
 pub(crate) mod inheritance;
 pub(crate) mod leases;
-pub mod members;
+pub(crate) mod members;
 mod names;
 pub(crate) mod occupancy;
-pub mod operator;
-pub mod pattern;
+pub(crate) mod operator;
+pub(crate) mod pattern;
 pub(crate) mod presence;
 pub(crate) mod presence_state;
 pub(crate) mod rate;
-pub mod refusal;
+pub(crate) mod refusal;
 pub(crate) mod revocations;
 pub(crate) mod row_set;
 pub(crate) mod settings;

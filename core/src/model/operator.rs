@@ -11,7 +11,7 @@ use crate::settings::NodeAddress;
 
 /// A request to the control plane.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// Returns the cluster's status.
     View,
     /// Joins the cluster of another node.
@@ -29,7 +29,7 @@ pub enum Operation {
 
 /// This node's view of the cluster, and the result of the operation, if any.
 #[derive(Clone, Debug)]
-pub struct Standing {
+pub(crate) struct Standing {
     /// The body of `GET /cluster`.
     pub view: ClusterView,
     /// Why the node is not ready, if it is not.
@@ -40,7 +40,7 @@ pub struct Standing {
 
 /// The body of `GET /cluster`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
-pub struct ClusterView {
+pub(crate) struct ClusterView {
     /// This node's id.
     pub id: String,
     /// The cluster's id, once the node is in one.
@@ -75,7 +75,7 @@ pub struct ClusterView {
 
 /// A member of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct NodeView {
+pub(crate) struct NodeView {
     /// The node's id.
     pub id: String,
     /// The node's advertised address, or `None` if it has no cluster port.
@@ -93,7 +93,7 @@ pub struct NodeView {
 /// A link to another node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct LinkView {
+pub(crate) struct LinkView {
     /// The other node's id.
     pub node: String,
     /// The remote address, while the link is up.
@@ -110,7 +110,7 @@ pub struct LinkView {
 
 /// A completed operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Done {
+pub(crate) enum Done {
     /// This node has joined the cluster.
     Joined,
     /// The node was removed.
@@ -137,7 +137,7 @@ impl fmt::Display for Done {
 
 /// Why an operation failed, with the HTTP status.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Refused {
+pub(crate) enum Refused {
     /// This node would lose its channels (409).
     WouldLoseChannels,
     /// This node would leave another cluster (409).
@@ -189,7 +189,7 @@ impl fmt::Display for Refused {
 
 /// A problem with the disk that holds the data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DiskTrouble {
+pub(crate) enum DiskTrouble {
     /// The disk is full.
     Full,
     /// The disk rejects writes.
@@ -211,7 +211,7 @@ impl fmt::Display for DiskTrouble {
 
 /// Why a node may not join a cluster. This is reported to the operator who requested the join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JoinRefusal {
+pub(crate) enum JoinRefusal {
     /// The node's `WRS_ID_LENGTH` differs from the cluster's.
     IdLength,
     /// The node has no protocol version in common with the cluster.

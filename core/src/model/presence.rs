@@ -13,7 +13,7 @@ use crate::base::id::{ClientId, NodeSession};
 
 /// A user, as presented by one of its clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Member {
+pub(crate) struct Member {
     /// The user id.
     pub user: String,
     /// The user info that other members see, as JSON.
@@ -117,7 +117,7 @@ pub(crate) struct PresencePage {
 
 /// The presence set: all members of one channel in the cluster.
 #[derive(Debug, Default)]
-pub struct PresenceSet {
+pub(crate) struct PresenceSet {
     clients: DenseMap<ClientId, Arc<Member>>,
     /// Each user's client count, and the member data of its first client unless [`PresenceSet::show`] has replaced that.
     users: BoxedMap<String, (usize, Arc<Member>)>,
@@ -127,7 +127,7 @@ pub struct PresenceSet {
 
 impl PresenceSet {
     /// Adds a client. Returns its user if that user has just become present.
-    pub fn enter(&mut self, client: ClientId, member: Arc<Member>) -> Option<Arc<Member>> {
+    pub(crate) fn enter(&mut self, client: ClientId, member: Arc<Member>) -> Option<Arc<Member>> {
         self.text_bytes += member.text_bytes();
         if let Some(before) = self.clients.insert(client, Arc::clone(&member)) {
             self.text_bytes -= before.text_bytes();
@@ -139,7 +139,7 @@ impl PresenceSet {
     }
 
     /// Removes a client. Returns its user if that user is no longer present.
-    pub fn leave(&mut self, client: ClientId) -> Option<Arc<Member>> {
+    pub(crate) fn leave(&mut self, client: ClientId) -> Option<Arc<Member>> {
         let member = self.clients.remove(&client)?;
         self.text_bytes -= member.text_bytes();
         let (count, _) = self.users.get_mut(&member.user)?;
@@ -152,18 +152,18 @@ impl PresenceSet {
     }
 
     /// Removes the clients of an ended node session. Returns the users that are no longer present.
-    pub fn forget(&mut self, node_session: NodeSession) -> Vec<Arc<Member>> {
+    pub(crate) fn forget(&mut self, node_session: NodeSession) -> Vec<Arc<Member>> {
         let gone: Vec<ClientId> = self.clients.keys().filter(|client| client.life == node_session).copied().collect();
         gone.into_iter().filter_map(|client| self.leave(client)).collect()
     }
 
     /// Iterates over all clients and their users.
-    pub fn clients(&self) -> impl Iterator<Item = (ClientId, &Arc<Member>)> {
+    pub(crate) fn clients(&self) -> impl Iterator<Item = (ClientId, &Arc<Member>)> {
         self.clients.iter().map(|(client, member)| (*client, member))
     }
 
     /// Iterates over the distinct users.
-    pub fn users(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn users(&self) -> impl Iterator<Item = &Member> {
         self.users.values().map(|(_, member)| &**member)
     }
 
@@ -191,7 +191,7 @@ impl PresenceSet {
     }
 
     /// Returns whether a user is present.
-    pub fn has(&self, user: &str) -> bool {
+    pub(crate) fn has(&self, user: &str) -> bool {
         self.users.contains_key(user)
     }
 
@@ -212,12 +212,12 @@ impl PresenceSet {
     }
 
     /// Returns the number of clients.
-    pub fn client_count(&self) -> usize {
+    pub(crate) fn client_count(&self) -> usize {
         self.clients.len()
     }
 
     /// Returns the number of distinct users.
-    pub fn user_count(&self) -> usize {
+    pub(crate) fn user_count(&self) -> usize {
         self.users.len()
     }
 }

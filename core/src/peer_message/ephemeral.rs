@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use super::field::LIST_MAX;
+pub(crate) use super::field::LIST_MAX;
 use super::field::{Field, Sink, struct_fields};
 use crate::base::id::{ChannelId, ClientId};
 use crate::codec::compact::Reader;
@@ -12,7 +12,7 @@ use crate::model::presence::Member;
 
 /// A broadcast to every shard with subscribers on a channel.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum EphemeralBroadcast {
+pub(crate) enum EphemeralBroadcast {
     /// A client has joined a presence channel as this user.
     Joined(Arc<Member>),
     /// A client has left a presence channel.
@@ -31,7 +31,7 @@ pub enum EphemeralBroadcast {
 
 /// One shard's view of an occupied channel.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RoomView {
+pub(crate) struct RoomView {
     /// The channel's name.
     pub name: String,
     /// The number of subscribers on the shard.
@@ -42,7 +42,7 @@ pub struct RoomView {
 
 /// Selects the channels of a query.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Rooms {
+pub(crate) enum Rooms {
     /// All of an app's channels with this name prefix.
     From(String),
     /// The channels with these names.
@@ -51,7 +51,7 @@ pub enum Rooms {
 
 /// A unicast message to one shard. In requests and responses, the first field is the request id.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum EphemeralUnicast {
+pub(crate) enum EphemeralUnicast {
     /// Requests the shard's members of a presence channel.
     AskWho(u64, ChannelId),
     /// The response to `AskWho`. `true` if more parts follow.

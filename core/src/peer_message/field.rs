@@ -14,7 +14,7 @@ use crate::model::presence::{Attendee, Member};
 use crate::model::presence_state::{MemberId, State};
 
 /// The maximum number of entries in one list of a unicast or broadcast. Longer lists are split over several messages.
-pub const LIST_MAX: usize = 256;
+pub(crate) const LIST_MAX: usize = 256;
 /// The most entries that are accepted in such a list. It bounds the memory for decoding one.
 pub(super) const RECEIVED_LIST_MAX: usize = 16_384;
 

@@ -58,18 +58,19 @@ pub use message::PeerMessage;
 pub(crate) use table::{Broadcast, Unicast};
 pub(crate) use webhooks::WebhookWait;
 
-pub use history::{Key, Live, LogReport, Page, PageRun, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted};
-pub use link_message::{Address, LinkMessage, Payload};
+pub(crate) use history::{Key, Live, LogReport, Page, PageRun, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted};
+pub use link_message::LinkMessage;
+pub(crate) use link_message::{Address, Payload};
 pub(crate) use node_command::{NodeCommand, Paced, RateUse, RoomFor};
-pub use parts::{
+pub(crate) use parts::{
     AssignedBatch, AssignedMessage, AssignmentRule, Count, LINK_LIST_MAX, Ledger, Step, SubscriptionRequest, Taken,
     Tally, Turns,
 };
-pub use webhooks::{HookState, REASON_BYTES_MAX, WebhookOffset};
+pub(crate) use webhooks::{HookState, REASON_BYTES_MAX, WebhookOffset};
 
 /// The source or destination of a message: a sibling shard, or shard 0 of another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum PeerId {
+pub(crate) enum PeerId {
     /// A shard of this node.
     Shard(ShardId),
     /// Another node, identified by its current session.

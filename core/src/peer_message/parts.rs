@@ -9,7 +9,7 @@ use crate::model::pattern::queue::Turn;
 
 /// The maximum number of entries in one list of a [`LinkMessage`](super::LinkMessage), such as the channels of a statistics query or the
 /// messages of a batch. Longer lists are split over several messages.
-pub const LINK_LIST_MAX: usize = 16_384;
+pub(crate) const LINK_LIST_MAX: usize = 16_384;
 
 /// One message of a batch, and its recipient on the destination shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

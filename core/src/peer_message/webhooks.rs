@@ -12,7 +12,7 @@ use crate::codec::compact::{Reader, put_number, put_optional};
 use crate::webhook::{ConsumerOffset, Contents, DeliveryRange, HookId};
 
 /// The maximum length of a failure's reason, in bytes. Longer ones are truncated.
-pub const REASON_BYTES_MAX: usize = 200;
+pub(crate) const REASON_BYTES_MAX: usize = 200;
 
 /// The consumer offset of one webhook.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -151,7 +151,7 @@ pub(super) fn serve(
                 let pending =
                     io.broker.publish_absent(&mut io.cx, client, (&name, &principal), batch, posted.messages())?;
                 let Some(publisher) = pending else {
-                    return Ok(Some(Response::receipt_with_keys(None, 0, parameters.is_strict)));
+                    return Ok(Some(Response::receipt(None, 0, parameters.is_strict)));
                 };
                 await_receipt(io, publisher);
                 return Ok(None);

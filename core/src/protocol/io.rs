@@ -203,7 +203,7 @@ impl Io<'_> {
         self.transport.set_steady(conn, is_live);
         let encode = |broker: &mut Broker, mut batch: StoredBatch| {
             let place = Place::Kept { before: batch.before, time: batch.time };
-            broker.encoder().write_for(Some(&channel), &mut batch.frames, encoding, place);
+            broker.encoder().write(Some(&channel), &mut batch.frames, encoding, place);
             batch.frames
         };
         if page.frames.len() < SHARED_MIN || replay.skips_any() {

@@ -24,11 +24,6 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub const FIRST_MESSAGE: [&str; 3] =
     ["wrs create pub-sub >channel", "wrs sub @channel &", "wrs pub @channel 'hello, world'"];
 
-/// The text of `--help` of the program `wrs`.
-pub fn help() -> String {
-    help_of("wrs")
-}
-
 /// The text of `--help` of a program with this name: its commands by task and its most common flags, in at most 48 lines of 80 columns.
 pub fn help_of(program: &str) -> String {
     let mut out = format!(
@@ -121,7 +116,7 @@ mod tests {
 
     #[test]
     fn help_groups_the_commands_by_task() {
-        let text = help();
+        let text = help_of("wrs");
         let names_in = |heading: &str| -> Vec<&str> {
             let group = text.split("\n\n").find_map(|group| group.strip_prefix(heading)).unwrap();
             group.lines().map(|line| line.trim_start().split([' ', ',']).next().unwrap()).collect()

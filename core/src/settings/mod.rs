@@ -57,7 +57,8 @@ pub use parse::Command;
 pub(crate) use parse::{Invocation, load, load_test_server, parse};
 pub use proxy::Proxy;
 pub use pusher_app::PusherApp;
-pub use rules::{Rule, Rules};
+pub(crate) use rules::Rule;
+pub use rules::Rules;
 pub(crate) use schedules::ScheduleSource;
 pub use secret::Secret;
 pub(crate) use sources::Sources;
@@ -73,7 +74,7 @@ pub const PROTOCOL: u8 = 13;
 /// The oldest version that a peer may have: that of the previous release.
 pub const PROTOCOL_MIN: u8 = 12;
 /// The most shards of a node.
-pub const SHARDS_MAX: u16 = 1_024;
+pub(crate) const SHARDS_MAX: u16 = 1_024;
 
 /// The facts about the machine on which defaults depend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

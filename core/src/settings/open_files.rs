@@ -1,17 +1,17 @@
 //! How a node divides its limit on open files.
 
 /// File descriptors that a node keeps open: standard streams, log, signals and links.
-pub const OPEN_FILES_OF_NODE: u64 = 32;
+pub(crate) const OPEN_FILES_OF_NODE: u64 = 32;
 /// File descriptors that a shard needs for itself: listener, poller, waker and timer.
-pub const OPEN_FILES_OF_SHARD: u64 = 8;
+pub(crate) const OPEN_FILES_OF_SHARD: u64 = 8;
 /// One file descriptor in this many is left for REST requests, handshakes and refusals.
-pub const OPEN_FILES_SHARE_OF_REST: u64 = 16;
+pub(crate) const OPEN_FILES_SHARE_OF_REST: u64 = 16;
 /// The last file descriptors are for connections that get one response, such as health checks and refusals.
 pub const OPEN_FILES_FOR_VISITORS: u64 = 16;
 /// The file descriptors that are reserved for the data directory.
 const OPEN_FILES_FOR_DATA: u64 = 32;
 /// Clients per node where the machine sets no limit on open files.
-pub const CLIENTS_MAX_UNLIMITED: u64 = 1_000_000;
+pub(crate) const CLIENTS_MAX_UNLIMITED: u64 = 1_000_000;
 
 /// The numbers of file descriptors that clients cannot take.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

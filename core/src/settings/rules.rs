@@ -17,11 +17,11 @@ const MANAGE_RULES: [&str; 6] =
     ["POST:/channels$", "GET:/channels$", "DELETE:/channels(/[^/]*)?$", "*:/reset", "*:/cluster", "*:/metrics"];
 
 /// Rules in one list, at most.
-pub const RULES_MAX: usize = 256;
+pub(crate) const RULES_MAX: usize = 256;
 /// Bytes that one compiled regex may take; what is bigger is refused.
-pub const RULE_REGEX_BYTES_MAX: usize = 1 << 20;
+pub(crate) const RULE_REGEX_BYTES_MAX: usize = 1 << 20;
 /// How deep a regex may nest.
-pub const RULE_REGEX_DEPTH_MAX: u32 = 64;
+pub(crate) const RULE_REGEX_DEPTH_MAX: u32 = 64;
 
 /// One `METHOD:REGEX`.
 #[derive(Clone, Debug)]

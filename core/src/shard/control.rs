@@ -442,7 +442,7 @@ impl Control {
     fn change_catalogue(&mut self, io: &mut Io, first: Directive) {
         let mut next = Some(first);
         let (mut last, mut count, budget) = (0, 0, self.loading.budget(io));
-        while let Some(Directive::Apply { number, command, own: _ }) = next {
+        while let Some(Directive::Apply { number, command }) = next {
             let outcome = io.broker.change_catalogue(&mut io.cx, number, command);
             self.cluster.outcome(number, outcome);
             count += 1;
@@ -473,7 +473,7 @@ impl Control {
         let (now, Io { cx, broker, .. }) = (io.cx.now, &mut *io);
         match directive {
             // Each shard has its own membership table.
-            Directive::Apply { number, command: Command::Node(change), own: _ } => {
+            Directive::Apply { number, command: Command::Node(change) } => {
                 broker.change_members(cx, &change);
                 broker.send_command_to_siblings(cx, || NodeCommand::Apply(number, change.clone()));
                 self.on_applied(io, number);

@@ -1,6 +1,6 @@
 //! Log events and metrics.
 
-pub mod event;
-pub mod metrics;
+pub(crate) mod event;
+pub(crate) mod metrics;
 pub(crate) mod refusals;
 pub(crate) mod undecodable;

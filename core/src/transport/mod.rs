@@ -14,7 +14,7 @@ mod outflow;
 pub(crate) mod overload;
 pub(crate) mod raw;
 mod response_options;
-pub mod session;
+pub(crate) mod session;
 mod table;
 pub(crate) mod websocket;
 

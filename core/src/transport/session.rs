@@ -36,7 +36,7 @@ const PART_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
 /// Why reading from a connection is paused. The router tracks flow control pauses separately.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Pauses {
+pub(crate) struct Pauses {
     /// The client has exceeded its message rate.
     pub rate: bool,
     /// A request awaits its response, or the client has not read earlier responses.
@@ -45,7 +45,7 @@ pub struct Pauses {
 
 impl Pauses {
     /// Returns whether any reason applies.
-    pub fn any(self) -> bool {
+    pub(crate) fn any(self) -> bool {
         self.rate || self.request
     }
 }
@@ -86,7 +86,7 @@ pub(crate) struct Buffered {
 
 /// A parsed request. The head is available even if the body is invalid, because its checks take precedence.
 #[derive(Debug)]
-pub struct Request<H = Head> {
+pub(crate) struct Request<H = Head> {
     /// The method, target and headers.
     pub head: H,
     /// The complete body.
@@ -95,7 +95,7 @@ pub struct Request<H = Head> {
 
 /// A request whose body is being received.
 #[derive(Debug)]
-pub struct Arriving {
+pub(crate) struct Arriving {
     head: RequestHead,
     body: Body,
     pace: UploadPace,
@@ -117,7 +117,7 @@ impl UploadPace {
 
 /// The progress of a streamed `GET /channels` response.
 #[derive(Clone, Copy, Debug)]
-pub struct Listing {
+pub(crate) struct Listing {
     /// The last channel written.
     pub after: Option<ChannelId>,
     /// How many more channels may be written.
@@ -153,7 +153,7 @@ impl ReadRate {
 
 /// The state of a connection that has joined a channel.
 #[derive(Debug)]
-pub struct Client {
+pub(crate) struct Client {
     /// The identity under which it publishes.
     pub sender: Sender,
     /// Assembles its frames into messages.
@@ -181,7 +181,7 @@ pub struct Client {
 /// A WebSocket connection that was sent a close frame. After the client's close frame, the server closes the TCP
 /// connection (RFC 6455 section 7.1.1), which many clients wait for.
 #[derive(Debug)]
-pub struct Closing {
+pub(crate) struct Closing {
     /// The deadline for the client's close frame or disconnect.
     pub until: Time,
     /// Tracks frame boundaries.
@@ -194,7 +194,7 @@ pub struct Closing {
 
 /// The phase of a connection.
 #[derive(Debug)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// Waiting for a request, or reading its head.
     Head {
         /// How much of the head has been scanned.
@@ -222,7 +222,7 @@ pub enum Phase {
 
 /// The result of parsing more input.
 #[derive(Debug)]
-pub enum Step<H = Head> {
+pub(crate) enum Step<H = Head> {
     /// More bytes are needed.
     More,
     /// The client expects `100 Continue` before it sends the body.
@@ -299,7 +299,7 @@ impl Framing {
 
 /// One connection.
 #[derive(Debug)]
-pub struct Session {
+pub(crate) struct Session {
     /// The connection's id.
     pub conn: ConnId,
     /// The remote address.
@@ -339,7 +339,7 @@ pub struct Session {
 
 impl Session {
     /// Creates the session of a newly accepted connection.
-    pub fn new(now: Time, conn: ConnId, from: IpAddr) -> Self {
+    pub(crate) fn new(now: Time, conn: ConnId, from: IpAddr) -> Self {
         Session {
             conn,
             from,
@@ -444,7 +444,7 @@ impl Session {
     }
 
     /// Returns the client state, if the connection has joined a channel.
-    pub fn client(&self) -> Option<&Client> {
+    pub(crate) fn client(&self) -> Option<&Client> {
         match &self.phase {
             Phase::Client(client) | Phase::Stream(client) => Some(client),
             _ => None,
@@ -469,7 +469,7 @@ impl Session {
     }
 
     /// Starts the read rate measurement, unless output is already pending. Call this before queuing response bytes.
-    pub fn owes_from(&mut self, now: Time) {
+    pub(crate) fn owes_from(&mut self, now: Time) {
         if self.unsent == 0 {
             self.read_rate.restart(now);
         }
@@ -503,14 +503,14 @@ impl Session {
     }
 
     /// Prepares for the next request.
-    pub fn answered(&mut self, now: Time) {
+    pub(crate) fn answered(&mut self, now: Time) {
         self.spared = false;
         self.phase = Phase::Head { scan: HeadScan::default(), since: now, idle: true };
     }
 
     /// Parses a prefix of `bytes` and returns its length and the result. Pass the remainder again, followed by new
     /// input. If the request has a body, `body_max` supplies its size limit.
-    pub fn read_request(
+    pub(crate) fn read_request(
         &mut self,
         now: Time,
         bytes: &[u8],
@@ -629,7 +629,7 @@ impl Session {
     }
 
     /// Returns the response options for a request that timed out.
-    pub fn late_terms(&self) -> ResponseFraming {
+    pub(crate) fn late_terms(&self) -> ResponseFraming {
         match &self.phase {
             Phase::Body(arriving) => ResponseFraming::of(&arriving.head).closing(),
             _ => ResponseFraming::UNREADABLE,
@@ -637,7 +637,7 @@ impl Session {
     }
 
     /// Returns whether the connection is between requests, with no input or output pending.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Head { .. }) && self.held.is_empty() && self.unsent == 0
     }
 
@@ -649,7 +649,7 @@ impl Session {
     }
 
     /// Returns whether both ends have finished sending.
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         let is_finished = match &self.phase {
             Phase::Discarding(_) => self.ended,
             Phase::Closing(closing) => self.ended || closing.answered,
@@ -692,7 +692,7 @@ impl Session {
 
 impl Client {
     /// Creates the state of a client that has just joined.
-    pub fn new(now: Time, sender: Sender, inflates: bool) -> Self {
+    pub(crate) fn new(now: Time, sender: Sender, inflates: bool) -> Self {
         Client {
             sender,
             reader: Reader::new(),
@@ -710,18 +710,18 @@ impl Client {
 
     /// Returns when a client that has been silent since its last ping times out. Returns `None` if it has shown
     /// activity or pings are disabled.
-    pub fn lost(&self, interval: Option<Duration>) -> Option<Time> {
+    pub(crate) fn lost(&self, interval: Option<Duration>) -> Option<Time> {
         self.next_ping(interval).filter(|_| self.silent)
     }
 
     /// Records activity from the client.
-    pub fn hear(&mut self, now: Time) {
+    pub(crate) fn hear(&mut self, now: Time) {
         self.heard = now;
         self.silent = false;
     }
 
     /// Records the total number of bytes that the client has acknowledged.
-    pub fn took(&mut self, now: Time, bytes: u64) {
+    pub(crate) fn took(&mut self, now: Time, bytes: u64) {
         let bytes = bytes as u32;
         // A stream's client sends nothing, so acknowledging a heartbeat also counts as activity.
         let is_stream = self.sender.form.is_stream();
@@ -732,7 +732,7 @@ impl Client {
     }
 
     /// Returns when the next ping is due, or `None` if pings are disabled.
-    pub fn next_ping(&self, interval: Option<Duration>) -> Option<Time> {
+    pub(crate) fn next_ping(&self, interval: Option<Duration>) -> Option<Time> {
         interval.map(|interval| self.pinged + interval)
     }
 

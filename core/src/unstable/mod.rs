@@ -1,36 +1,40 @@
 //! The internal items that this project's own crates and tests need. They are exempt from the compatibility promise, and may
 //! change in any release.
 
+/// Defines a module for each row, which exports only the listed items. Whatever is not listed stays private to the crate, so the
+/// compiler reports it once it is unused.
 macro_rules! export {
-    ($($name:ident = $($module:ident)::+;)*) => {
+    ($($name:ident = $($module:ident)::+ { $($item:ident),+ $(,)? })*) => {
         $(pub mod $name {
-            pub use crate::$($module)::+::*;
+            pub use crate::$($module)::+::{$($item),+};
         })*
     };
 }
 
 export! {
-    admission = auth::admission;
-    api = api;
-    backup = backup;
-    control_plane = control_plane;
-    cursor = base::cursor;
-    members = model::members;
-    owner = broker::router::owner;
-    pattern = model::pattern;
-    pusher = protocol::pusher::codec;
-    random = base::random;
-    duration = base::duration;
-    text = base::text;
-    web = web;
-    webhook = webhook;
+    api = api { AskWorker, Posted, PusherCall, PusherOperation, ReadHistory, StreamWishes }
+    backup = backup { Contents, MAGIC, Reader }
+    channel_settings = model::settings { QUEUE_FIELDS, SETTING_NAMES }
+    control_plane = control_plane { Founders, VERSION }
+    cursor = base::cursor { Cursor, Since }
+    duration = base::duration { DurationError, millis, wait_millis, within }
+    errors = base::error_code { ERROR_CODES }
+    id = base::id { ChannelId, ClientId, NodeId, NodeSession }
+    members = model::members { Member, Members, NodeChange }
+    metrics = telemetry::metrics { Counter, Gauge }
+    owner = broker::router::owner { owner_shard }
+    pattern = model::pattern { Pattern, To, envelope, words }
+    pusher = protocol::pusher::codec { sign }
+    random = base::random { Random }
+    text = base::text { decode, decode_piece, is_same_name, size, switch, trim, unmarked, value, whole }
+    web = web { MARKDOWN_BYTES_MAX, Page, PageContext, Pages }
+    webhook = webhook { CALL_PROGRESS_BYTES, CALL_TIMEOUT, Callable, HOOKS_PER_CHANNEL_MAX, RESPONSE_BYTES_MAX, Url, signature }
 }
 
 pub mod catalogue {
     use crate::base::id::ChannelId;
     use crate::base::time::Time;
-    pub use crate::model::catalogue::{Outcome, Removal};
-    pub use crate::model::channel::Retention;
+    pub use crate::model::catalogue::Outcome;
     use crate::model::{catalogue, channel::Channel, pattern::Pattern};
 
     /// The internal catalogue, for benchmarks.
@@ -43,7 +47,7 @@ pub mod catalogue {
         }
 
         pub fn delete(&mut self, id: ChannelId) -> Outcome {
-            self.0.apply(Time::ZERO, 0, &catalogue::Command::Delete { id, why: Removal::Deleted }).0
+            self.0.apply(Time::ZERO, 0, &catalogue::Command::Delete { id, why: catalogue::Removal::Deleted }).0
         }
     }
 }
@@ -51,7 +55,7 @@ pub mod catalogue {
 pub mod link {
     use crate::base::random::Random;
     use crate::config::Config;
-    pub use crate::link::*;
+    pub use crate::link::{Introduction, LinkEvent, PeerLinks, VERSION};
 
     /// Creates a node's links.
     pub fn peer_links(config: &Config, introduction: Introduction, random: Random) -> PeerLinks {
@@ -78,14 +82,6 @@ pub mod patterns {
             count
         }
     }
-}
-
-pub mod channel_settings {
-    pub use crate::model::settings::{QUEUE_FIELDS, SETTING_NAMES};
-}
-
-pub mod errors {
-    pub use crate::base::error_code::{ERROR_CODES, ErrorDescription};
 }
 
 #[cfg(feature = "instrumented")]
@@ -115,10 +111,6 @@ pub mod invariants {
     }
 }
 
-pub mod metrics {
-    pub use crate::telemetry::metrics::{Counter, Gauge, Metrics};
-}
-
 pub mod event {
     pub use crate::telemetry::event::Event;
 
@@ -134,10 +126,6 @@ pub mod codec {
     pub mod http {
         pub use crate::codec::http::{Body, Head, HeadScan, HttpFault, Limits, Query};
     }
-}
-
-pub mod id {
-    pub use crate::base::id::{ChannelId, ClientId, NodeId, NodeSession};
 }
 
 pub mod peer_message;

@@ -12,7 +12,7 @@ use crate::model::pattern::{Pattern, words};
 const DOCUMENT: &str = include_str!("openapi.json");
 
 /// Returns the document as UTF-8 JSON, with `version` as the server's version.
-pub fn document(version: &str) -> Bytes {
+pub(crate) fn document(version: &str) -> Bytes {
     // Encode the version as a JSON string, because special characters would otherwise break the document.
     let version = serde_json::Value::from(version).to_string();
     let names = words::fill("{{patterns: ,}}", "\"");

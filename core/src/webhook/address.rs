@@ -34,7 +34,7 @@ const SPECIAL_V6: [([u16; 2], u32); 4] =
     [([0x2001, 0], 23), ([0x2001, 0xDB8], 32), ([0x2002, 0], 16), ([0x3FFF, 0], 20)];
 
 /// Returns whether an address belongs to the public internet.
-pub fn is_public(address: IpAddr) -> bool {
+pub(crate) fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(AZURE_PLATFORM) => false,
         IpAddr::V4(address) => !SPECIAL_V4.iter().any(|(net, bits)| {

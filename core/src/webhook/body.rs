@@ -17,7 +17,7 @@ const FEED_PREFIX: &[u8] = b"wrs.feed.";
 
 /// Encodes the messages after `before` in the format of a long poll. Each batch in `runs` has its arrival time in milliseconds since
 /// 1970. If `as_list` is set, `data` is an array, even for a single message.
-pub fn put_messages(before: Cursor, runs: &[(u64, Bytes)], as_list: bool) -> BytesMut {
+pub(crate) fn put_messages(before: Cursor, runs: &[(u64, Bytes)], as_list: bool) -> BytesMut {
     let mut out = BytesMut::with_capacity(256);
     // The timestamp is the same in every attempt, so the whole body is too.
     let newest = runs.last().map_or(0, |(time, _)| *time);
@@ -40,7 +40,7 @@ pub fn put_messages(before: Cursor, runs: &[(u64, Bytes)], as_list: bool) -> Byt
 }
 
 /// Encodes a gap that ends at `end`. `lost` is the number of missing messages, if known. `time` is in milliseconds since 1970.
-pub fn put_gap(end: Cursor, lost: Option<u64>, time: u64) -> BytesMut {
+pub(crate) fn put_gap(end: Cursor, lost: Option<u64>, time: u64) -> BytesMut {
     let mut out = BytesMut::with_capacity(96);
     put_head(&mut out, "gap", time);
     let lost = lost.map_or_else(|| "null".to_owned(), |lost| lost.to_string());

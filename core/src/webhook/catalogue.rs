@@ -43,7 +43,7 @@ impl HookChange {
 
 /// The reason why a change was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unchanged {
+pub(crate) enum Unchanged {
     /// The webhook does not exist.
     Absent,
     /// The channel already has the maximum number of webhooks.

@@ -25,7 +25,7 @@ const SUCCESSES_TO_GROW: u32 = 64;
 
 /// The messages after a webhook's cursor, limited to what fits in one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Ahead {
+pub(crate) struct Ahead {
     /// Whether the history continues exactly at the cursor, or after a gap.
     pub resume: Resume,
     /// The cursor before the first message.
@@ -38,7 +38,7 @@ pub struct Ahead {
 
 /// The next action for a webhook.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub(crate) enum Step {
     /// Wait until the given time, if any, or until the next event.
     Rest(Option<Time>),
     /// Replicate the offset, and call [`Delivery::marked`] once the replica has it.
@@ -53,7 +53,7 @@ pub enum Step {
 
 /// The outcome of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum RequestOutcome {
+pub(crate) enum RequestOutcome {
     /// The receiver responded with this status, and optionally a `Retry-After` delay.
     Status(u16, Option<Duration>),
     /// The request got no response, for this reason.
@@ -62,7 +62,7 @@ pub enum RequestOutcome {
 
 /// The outcome of a webhook's last request, as reported to the user.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct LastTry {
+pub(crate) struct LastTry {
     /// The status of the response, if there was one.
     pub status: Option<u16>,
     /// The reason for the failure, if the request failed.
@@ -87,7 +87,7 @@ enum Stage {
 
 /// The delivery state of one webhook on its channel's owner.
 #[derive(Debug)]
-pub struct Delivery {
+pub(crate) struct Delivery {
     /// The delivery progress.
     pub mark: ConsumerOffset,
     /// Whether the replica has the current offset.
@@ -145,22 +145,22 @@ impl Delivery {
     }
 
     /// Returns whether a request is in flight.
-    pub fn is_calling(&self) -> bool {
+    pub(crate) fn is_calling(&self) -> bool {
         self.stage == Stage::Calling
     }
 
     /// Returns the time of the next retry, if one is scheduled.
-    pub fn next_try(&self) -> Option<Time> {
+    pub(crate) fn next_try(&self) -> Option<Time> {
         if let Stage::Waiting(until) = self.stage { Some(until) } else { None }
     }
 
     /// Returns whether the last request failed.
-    pub fn is_failing(&self) -> bool {
+    pub(crate) fn is_failing(&self) -> bool {
         self.mark.failing_since > 0
     }
 
     /// Returns whether `next_step` can make progress with messages up to the offset `last`. If not, the history need not be read.
-    pub fn is_curious(&self, now: Time, last: u64) -> bool {
+    pub(crate) fn is_curious(&self, now: Time, last: u64) -> bool {
         match self.stage {
             Stage::Idle => true,
             Stage::Gathering(until, full) => until <= now || last >= full,
@@ -232,7 +232,7 @@ impl Delivery {
     }
 
     /// Records that the replica has the offset. The caller should then determine the next step.
-    pub fn marked(&mut self) {
+    pub(crate) fn marked(&mut self) {
         if self.stage == Stage::Replicating {
             self.stage = Stage::Idle;
             self.is_replicated = true;
@@ -240,7 +240,7 @@ impl Delivery {
     }
 
     /// Postpones the request until the given time, because there is no capacity for it now.
-    pub fn postpone(&mut self, until: Time) {
+    pub(crate) fn postpone(&mut self, until: Time) {
         self.stage = Stage::Waiting(until);
     }
 
@@ -261,7 +261,7 @@ impl Delivery {
 
     /// Handles the outcome of a request. `wall` is the current time in milliseconds since 1970, and `random` is a random number.
     /// After [`Step::Rest`], the caller should determine the next step.
-    pub fn answered(&mut self, now: Time, wall: u64, outcome: RequestOutcome, random: u64) -> Step {
+    pub(crate) fn answered(&mut self, now: Time, wall: u64, outcome: RequestOutcome, random: u64) -> Step {
         if !self.is_calling() {
             return Step::Rest(None);
         }
@@ -318,7 +318,7 @@ impl Delivery {
     }
 
     /// Schedules a retry at the given time, because the cluster did not delete or disable the webhook.
-    pub fn goes_on(&mut self, until: Time) {
+    pub(crate) fn goes_on(&mut self, until: Time) {
         if self.stage == Stage::Ending {
             self.stage = Stage::Waiting(until);
         }

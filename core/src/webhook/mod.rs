@@ -48,32 +48,34 @@ use std::fmt;
 
 use crate::base::cursor::{Cursor, LogId};
 
-pub use address::is_public;
 pub(crate) use body::{put_closed, put_head, raw_body};
-pub use body::{put_gap, put_messages};
-pub use catalogue::Unchanged;
+pub(crate) use body::{put_gap, put_messages};
+pub(crate) use catalogue::Unchanged;
 pub(crate) use catalogue::{HookChange, Hooks};
-pub use delivery::{Ahead, Delivery, LastTry, RequestOutcome, Step};
+pub(crate) use delivery::{Ahead, Delivery, LastTry, RequestOutcome, Step};
 pub(crate) use delivery::{RETRY, RETRY_AFTER_MAX, describe_status};
 pub(crate) use options::{BasicAuth, BodyFormat, Headers, PushOptions, RequestOptions};
 pub(crate) use pacing::{Attempt, Pacing};
 pub(crate) use pusher_urls::pusher_urls;
 pub use request::{CALL_PROGRESS_BYTES, CALL_TIMEOUT, CallId, Callable, RESPONSE_BYTES_MAX, UrlRequest, UrlResponse};
-pub use retry::retry_after;
-pub use signing::{KEY_BYTES, Key, signature};
+pub(crate) use retry::retry_after;
+pub use signing::signature;
+pub(crate) use signing::{KEY_BYTES, Key};
+#[cfg(test)]
+pub(crate) use url::URL_BYTES_MAX;
+pub use url::Url;
 pub(crate) use url::UrlError;
-pub use url::{URL_BYTES_MAX, Url};
 
 /// The maximum number of webhooks per channel.
 pub const HOOKS_PER_CHANNEL_MAX: usize = 1_024;
 /// The maximum number of webhooks per work queue.
 pub(crate) const HOOKS_PER_QUEUE_MAX: usize = 16;
 /// The maximum number of messages per request.
-pub const BATCH_SIZE_MAX: u64 = 1_000;
+pub(crate) const BATCH_SIZE_MAX: u64 = 1_000;
 /// The maximum time that messages wait for a batch to fill, in milliseconds.
-pub const BATCH_DELAY_MS_MAX: u64 = 60_000;
+pub(crate) const BATCH_DELAY_MS_MAX: u64 = 60_000;
 /// How long a replaced key still signs requests alongside the new one, in milliseconds (one day).
-pub const OLD_KEY_MS: u64 = 86_400_000;
+pub(crate) const OLD_KEY_MS: u64 = 86_400_000;
 
 /// The id of a webhook, unique within its channel.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -96,7 +98,7 @@ impl fmt::Display for HookId {
 
 /// How messages are batched into one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Batch {
+pub(crate) struct Batch {
     /// The maximum number of messages per request, from 1 to [`BATCH_SIZE_MAX`].
     pub size: u64,
     /// How long the first message waits for the batch to fill, in milliseconds. At most [`BATCH_DELAY_MS_MAX`].

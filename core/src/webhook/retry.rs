@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 /// Returns the requested delay, or `None` if `text` is invalid. `wall` is the current time in milliseconds since 1970.
-pub fn retry_after(text: &str, wall: u64) -> Option<Duration> {
+pub(crate) fn retry_after(text: &str, wall: u64) -> Option<Duration> {
     let text = text.trim();
     if text.bytes().all(|digit| digit.is_ascii_digit()) {
         return text.parse().ok().map(Duration::from_secs);

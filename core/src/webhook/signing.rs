@@ -7,17 +7,17 @@ use base64::engine::general_purpose::STANDARD;
 use ring::hmac;
 
 /// The length of a key in bytes. The standard requires 24 to 64.
-pub const KEY_BYTES: usize = 32;
+pub(crate) const KEY_BYTES: usize = 32;
 /// The prefix of a key in its text form.
 const PREFIX: &str = "whsec_";
 
 /// The key that signs a webhook's requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Key(pub [u8; KEY_BYTES]);
+pub(crate) struct Key(pub [u8; KEY_BYTES]);
 
 impl Key {
     /// Returns the text form, `whsec_…`, which is shown to the receiver only once.
-    pub fn shown(&self) -> String {
+    pub(crate) fn shown(&self) -> String {
         format!("{PREFIX}{}", STANDARD.encode(self.0))
     }
 }

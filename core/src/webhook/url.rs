@@ -8,7 +8,7 @@ use std::net::Ipv6Addr;
 use crate::settings::is_host_name;
 
 /// The maximum length of a URL, in bytes.
-pub const URL_BYTES_MAX: usize = 2_048;
+pub(crate) const URL_BYTES_MAX: usize = 2_048;
 
 /// The URL of a webhook's endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]

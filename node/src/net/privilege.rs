@@ -13,7 +13,7 @@ const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 ///
 /// # Errors
 /// The error of `bind`. If the privilege is missing, the message suggests a higher port.
-pub fn bind(port: u16, bind: impl Fn() -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn bind(port: u16, bind: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let refused = |error: &io::Error| {
         error.kind() == io::ErrorKind::PermissionDenied && (1..FIRST_UNPRIVILEGED_PORT).contains(&port)
     };

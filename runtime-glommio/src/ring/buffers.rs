@@ -19,7 +19,7 @@ pub(super) const BUFFERS_MIN: usize = 32;
 /// The size of a buffer, which matches the core's read size. A request that has filled a buffer continues in the next
 /// iteration, so smaller buffers would split input that belongs in one write. Only the filled part uses physical
 /// memory.
-pub const BUFFER: usize = 64 << 10;
+pub(crate) const BUFFER: usize = 64 << 10;
 /// The distance between buffers. Small messages touch only the start of a buffer, and the extra cache line keeps the
 /// starts from mapping to the same cache sets.
 const STRIDE: usize = BUFFER + 64;
@@ -27,7 +27,7 @@ const STRIDE: usize = BUFFER + 64;
 pub(super) const GROUP: u16 = 0;
 
 /// A buffer that the kernel has filled.
-pub struct FilledBuffer {
+pub(crate) struct FilledBuffer {
     buffer: u16,
     pub(super) len: usize,
 }
@@ -40,7 +40,7 @@ impl FilledBuffer {
 }
 
 /// The buffers of one shard.
-pub struct Buffers {
+pub(crate) struct Buffers {
     entries: *mut BufRingEntry,
     memory: *mut u8,
     tail: u16,
@@ -86,7 +86,7 @@ impl Buffers {
     }
 
     /// Returns the received bytes.
-    pub fn bytes(&mut self, filled: &FilledBuffer) -> &mut [u8] {
+    pub(crate) fn bytes(&mut self, filled: &FilledBuffer) -> &mut [u8] {
         // SAFETY: each buffer has at most one `FilledBuffer`, and the kernel does not write to it while that exists.
         // The memory is initialized, because it was allocated zeroed.
         unsafe { slice::from_raw_parts_mut(self.start(filled.buffer), filled.len.min(BUFFER)) }
@@ -99,7 +99,7 @@ impl Buffers {
     /// Adjusts the number of buffers in use after a wait that has filled `filled_count` of them. The kernel uses them
     /// round-robin, so every surplus buffer evicts others from the CPU cache. The number falls slowly, and returns to
     /// the maximum as soon as the buffers run out.
-    pub fn adapt(&mut self, filled_count: usize) {
+    pub(crate) fn adapt(&mut self, filled_count: usize) {
         let needed = if filled_count >= self.in_use() { BUFFERS.into() } else { filled_count + filled_count / 2 };
         self.wanted = needed.max(self.wanted - 1).clamp(BUFFERS_MIN, BUFFERS.into());
         while self.in_use() < self.wanted
@@ -110,7 +110,7 @@ impl Buffers {
     }
 
     /// Returns a buffer to the kernel, or sets it aside if too many are in use.
-    pub fn give_back(&mut self, filled: FilledBuffer) {
+    pub(crate) fn give_back(&mut self, filled: FilledBuffer) {
         if self.in_use() > self.wanted {
             self.spare.push(filled.buffer);
         } else {

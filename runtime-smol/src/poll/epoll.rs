@@ -27,7 +27,7 @@ const WAKER: u64 = u64::MAX;
 const TIMER: u64 = u64::MAX - 3;
 
 /// The events of one wait.
-pub struct Events(Vec<epoll::Event>);
+pub(crate) struct Events(Vec<epoll::Event>);
 
 impl Default for Events {
     fn default() -> Self {
@@ -37,7 +37,7 @@ impl Default for Events {
 
 impl Events {
     /// The sockets that are ready.
-    pub fn iter(&self) -> impl Iterator<Item = Ready> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Ready> {
         self.0.iter().map(|event| (event.data.u64(), event.flags)).filter(|(key, _)| ![WAKER, TIMER].contains(key)).map(
             |(key, flags)| {
                 let dead = flags.intersects(EventFlags::ERR | EventFlags::HUP);
@@ -50,7 +50,7 @@ impl Events {
 
 /// A shard's poller. Clones share it.
 #[derive(Clone)]
-pub struct Poll {
+pub(crate) struct Poll {
     epoll: Arc<OwnedFd>,
     waker: Arc<EventFdWaker>,
     timer: Arc<Timer>,
@@ -58,7 +58,7 @@ pub struct Poll {
 
 impl Poll {
     /// Creates a poller without sockets.
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         let (epoll, waker) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, EventFdWaker::new()?);
         epoll::add(&epoll, &waker.file, EventData::new_u64(WAKER), EventFlags::IN | EventFlags::ET)?;
         let timer = Arc::new(Timer::new()?);
@@ -74,7 +74,7 @@ impl Poll {
     }
 
     /// Waits for an event or a wakeup, but no longer than `until`. If that is `None`, it does not block.
-    pub fn wait(&self, events: &mut Events, until: Option<Time>) -> io::Result<()> {
+    pub(crate) fn wait(&self, events: &mut Events, until: Option<Time>) -> io::Result<()> {
         events.0.clear();
         let timeout = match until {
             Some(until) if !self.waker.begin_wait() => self.timer.arm(until).map(|()| None)?,
@@ -99,7 +99,7 @@ impl mesh::ShardWaker for Poll {
 }
 
 /// A registered socket. Closing it ends the registration, because a shard never duplicates a socket's descriptor.
-pub struct Watched {
+pub(crate) struct Watched {
     epoll: Arc<OwnedFd>,
     socket: Socket,
     key: EventData,

@@ -12,6 +12,7 @@ mod jobs;
 mod names;
 #[allow(dead_code, reason = "these tests use only some of the helpers")]
 #[path = "../../../tests/src/real/process.rs"]
+#[expect(unreachable_pub, reason = "the file is a public module of wrs-tests")]
 mod process;
 mod queues;
 mod refusals;

@@ -58,7 +58,8 @@ impl Offerer {
     }
 
     /// Makes an offer even if no run is due, so that the partition stores the upcoming runs.
-    pub fn offer_again(&mut self) {
+    #[cfg(test)]
+    pub(crate) fn offer_again(&mut self) {
         self.covered = None;
     }
 }

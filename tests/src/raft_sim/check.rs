@@ -562,7 +562,7 @@ impl World {
 }
 
 /// Whether the nodes that satisfy `has` are a quorum of `conf`. A joint configuration needs a majority of both halves.
-pub fn holds_quorum(conf: &Conf, has: impl Fn(NodeId) -> bool) -> bool {
+pub(crate) fn holds_quorum(conf: &Conf, has: impl Fn(NodeId) -> bool) -> bool {
     let majority = |half: &[NodeId]| half.iter().filter(|id| has(**id)).count() * 2 > half.len();
     !conf.voters.is_empty() && majority(&conf.voters) && (conf.outgoing.is_empty() || majority(&conf.outgoing))
 }

@@ -11,9 +11,9 @@ use super::plan::NODES;
 use super::world::{Event, World};
 
 /// The first ticket that is reserved for the operator's membership changes.
-pub const OPERATOR_TICKET: u64 = 1 << 40;
+pub(crate) const OPERATOR_TICKET: u64 = 1 << 40;
 /// The client id of proposals that no client waits for.
-pub const NO_CLIENT: u8 = u8::MAX;
+pub(crate) const NO_CLIENT: u8 = u8::MAX;
 
 /// Disabling this name in a spec turns off the linearizability checks that use log positions. The search in
 /// `linearizability` must then find the same violations by itself.
@@ -21,7 +21,7 @@ const WITNESS: &str = "witness";
 
 /// A client, which has at most one request in flight.
 #[derive(Clone, Debug, Default)]
-pub struct Client {
+pub(crate) struct Client {
     sequence: u32,
     /// Increases whenever the client's timer is set, which invalidates earlier timers.
     timer_id: u64,
@@ -41,7 +41,7 @@ enum Waiting {
 
 /// A read request.
 #[derive(Clone, Copy, Debug)]
-pub struct ReadRequest {
+pub(crate) struct ReadRequest {
     client: usize,
     /// The highest log position that had been acknowledged when the read began.
     floor: u64,

@@ -12,7 +12,7 @@ use crate::sim::oracle::Positions;
 
 /// A fast hasher for maps that are never iterated.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct FastHasher(u64);
+pub(crate) struct FastHasher(u64);
 
 impl Hasher for FastHasher {
     fn finish(&self) -> u64 {
@@ -31,11 +31,11 @@ impl Hasher for FastHasher {
 }
 
 /// A map for lookups only. Do not iterate over it, because a run must not depend on hash order.
-pub type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<FastHasher>>;
+pub(crate) type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<FastHasher>>;
 
 /// The summary of a log entry that the checks need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EntrySummary {
+pub(crate) struct EntrySummary {
     /// The entry's term.
     pub term: u64,
     /// The hash chain of the log up to this entry. Equal chains imply equal logs.
@@ -46,7 +46,7 @@ pub struct EntrySummary {
 
 /// A shadow log: the checks' summary of a log. It starts at index 1, and is never compacted.
 #[derive(Clone, Debug, Default)]
-pub struct ShadowLog {
+pub(crate) struct ShadowLog {
     summaries: Vec<EntrySummary>,
     /// The indexes of the membership changes.
     confs: Vec<u64>,
@@ -54,17 +54,17 @@ pub struct ShadowLog {
 
 impl ShadowLog {
     /// The log of an initial voter, which has only the bootstrap entry.
-    pub fn bootstrapped() -> ShadowLog {
+    pub(crate) fn bootstrapped() -> ShadowLog {
         ShadowLog { summaries: vec![EntrySummary { term: 1, chain: 1, bytes: 0 }], confs: Vec::new() }
     }
 
     /// The last index.
-    pub fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.summaries.len() as u64
     }
 
     /// Returns the entry at `index`. Index 0 yields the default summary.
-    pub fn at(&self, index: u64) -> Option<EntrySummary> {
+    pub(crate) fn at(&self, index: u64) -> Option<EntrySummary> {
         match index.checked_sub(1) {
             None => Some(EntrySummary::default()),
             Some(at) => self.summaries.get(at as usize).copied(),
@@ -72,7 +72,7 @@ impl ShadowLog {
     }
 
     /// Appends an entry.
-    pub fn push(&mut self, summary: EntrySummary, conf: bool) {
+    pub(crate) fn push(&mut self, summary: EntrySummary, conf: bool) {
         self.summaries.push(summary);
         if conf {
             self.confs.push(self.last());
@@ -80,7 +80,7 @@ impl ShadowLog {
     }
 
     /// Removes the entries after `last`.
-    pub fn truncate(&mut self, last: u64) {
+    pub(crate) fn truncate(&mut self, last: u64) {
         self.summaries.truncate(last as usize);
         while self.confs.last().is_some_and(|conf| *conf > last) {
             self.confs.pop();
@@ -88,7 +88,7 @@ impl ShadowLog {
     }
 
     /// Replaces this log with the entries of `other` up to `last`.
-    pub fn copy_prefix(&mut self, other: &ShadowLog, last: u64) {
+    pub(crate) fn copy_prefix(&mut self, other: &ShadowLog, last: u64) {
         self.summaries.clear();
         self.summaries.extend_from_slice(&other.summaries[..(last as usize).min(other.summaries.len())]);
         self.confs.clear();
@@ -96,19 +96,19 @@ impl ShadowLog {
     }
 
     /// The number of membership changes after `index`.
-    pub fn confs_after(&self, index: u64) -> usize {
+    pub(crate) fn confs_after(&self, index: u64) -> usize {
         self.confs.iter().rev().take_while(|conf| **conf > index).count()
     }
 
     /// The index of the second newest membership change at or before `index`.
-    pub fn second_newest_conf(&self, index: u64) -> Option<u64> {
+    pub(crate) fn second_newest_conf(&self, index: u64) -> Option<u64> {
         self.confs.iter().rev().filter(|conf| **conf <= index).nth(1).copied()
     }
 
     /// Applies a record's snapshot and entries, and recomputes the hash chain.
     ///
     /// Fails if the snapshot is not a prefix of `committed`, or if the entries would leave a gap.
-    pub fn apply_record(&mut self, record: &Record, committed: &ShadowLog) -> Result<(), String> {
+    pub(crate) fn apply_record(&mut self, record: &Record, committed: &ShadowLog) -> Result<(), String> {
         if let Some(meta) = &record.snapshot {
             let known = committed.at(meta.index).filter(|summary| summary.term == meta.term);
             known.ok_or_else(|| format!("a snapshot at {} of term {} is not committed", meta.index, meta.term))?;
@@ -135,7 +135,7 @@ impl ShadowLog {
 
 /// The reported outcome of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProposalOutcome {
+pub(crate) enum ProposalOutcome {
     /// No outcome has been reported yet.
     Pending,
     /// The proposal was reported as committed.
@@ -148,7 +148,7 @@ pub enum ProposalOutcome {
 
 /// One attempt to propose a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Attempt {
+pub(crate) struct Attempt {
     /// The reported outcome.
     pub outcome: ProposalOutcome,
     /// The index at which it was first committed, or 0.
@@ -171,7 +171,7 @@ pub struct Attempt {
 
 /// The global history of the group.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub(crate) struct History {
     /// The hash chain of every entry that was ever written, by term and index.
     chains: FastMap<(u64, u64), u64>,
     /// Each membership change that was ever written, by term and index.
@@ -206,7 +206,7 @@ pub struct History {
 
 impl History {
     /// Creates the history of a group that is bootstrapped with `conf`.
-    pub fn bootstrapped(conf: Conf) -> History {
+    pub(crate) fn bootstrapped(conf: Conf) -> History {
         let mut history = History { committed: ShadowLog::bootstrapped(), ..History::default() };
         history.chains.insert((1, 1), 1);
         history.committed_by.push((1, 1));
@@ -218,7 +218,7 @@ impl History {
 
     /// Records the entries of `shadow` from `first` on, and checks Log Matching: logs that share an entry's term and
     /// index are identical up to that entry.
-    pub fn note_entries(&mut self, shadow: &ShadowLog, first: u64) -> Result<(), String> {
+    pub(crate) fn note_entries(&mut self, shadow: &ShadowLog, first: u64) -> Result<(), String> {
         for index in first..=shadow.last() {
             let Some(summary) = shadow.at(index) else { break };
             let known = *self.chains.entry((summary.term, index)).or_insert(summary.chain);
@@ -230,7 +230,7 @@ impl History {
     }
 
     /// Records the membership changes in `record`.
-    pub fn note_changes(&mut self, record: &Record) {
+    pub(crate) fn note_changes(&mut self, record: &Record) {
         for entry in record.entries.iter().filter(|entry| entry.kind == EntryKind::Conf) {
             if let Some(change) = ConfChange::decode(&entry.payload) {
                 self.changes.insert((entry.term, entry.index), change);
@@ -239,7 +239,7 @@ impl History {
     }
 
     /// Returns the uncommitted membership changes in `log`, with their indexes.
-    pub fn uncommitted_changes<'a>(&'a self, log: &'a ShadowLog) -> impl Iterator<Item = (u64, &'a ConfChange)> {
+    pub(crate) fn uncommitted_changes<'a>(&'a self, log: &'a ShadowLog) -> impl Iterator<Item = (u64, &'a ConfChange)> {
         let open = log.confs.iter().rev().take_while(|conf| **conf > self.committed.last());
         open.filter_map(|conf| {
             let term = log.at(*conf)?.term;
@@ -248,7 +248,7 @@ impl History {
     }
 
     /// The last index that was committed in a term before `term`.
-    pub fn committed_before(&self, term: u64) -> u64 {
+    pub(crate) fn committed_before(&self, term: u64) -> u64 {
         self.committed_by.iter().rev().find(|(by, _)| *by < term).map_or(0, |(_, index)| *index)
     }
 
@@ -256,7 +256,7 @@ impl History {
     /// real entries.
     ///
     /// Returns the name and details of an invariant that the new entries violate.
-    pub fn commit<'a>(
+    pub(crate) fn commit<'a>(
         &mut self,
         shadow: &ShadowLog,
         index: u64,
@@ -327,7 +327,7 @@ impl History {
     }
 
     /// The configuration as of `index`.
-    pub fn conf_at(&self, index: u64) -> &Conf {
+    pub(crate) fn conf_at(&self, index: u64) -> &Conf {
         let found = self.confs.iter().rev().find(|(from, _)| *from <= index);
         &found.unwrap_or(&self.confs[0]).1
     }

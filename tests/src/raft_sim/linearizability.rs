@@ -14,14 +14,14 @@ const STEPS_MAX: u64 = 1_000_000;
 
 /// The history of operations on each register.
 #[derive(Clone, Debug, Default)]
-pub struct ClientHistory {
+pub(crate) struct ClientHistory {
     /// A logical clock that gives each request and each response a unique time.
     clock: u64,
     registers: [Vec<Observation<Register>>; KEYS],
 }
 
 /// A write in progress: its register, and its index in that register's history.
-pub type PendingWrite = (u8, usize);
+pub(crate) type PendingWrite = (u8, usize);
 
 /// The value that a request writes, which is unique to its client and sequence number.
 fn value(client: u8, sequence: u32) -> u64 {
@@ -35,12 +35,12 @@ impl ClientHistory {
     }
 
     /// Returns the start time for an operation that begins now.
-    pub fn begin(&mut self) -> u64 {
+    pub(crate) fn begin(&mut self) -> u64 {
         self.tick()
     }
 
     /// Records the start of a write.
-    pub fn write(&mut self, key: u8, client: u8, sequence: u32) -> PendingWrite {
+    pub(crate) fn write(&mut self, key: u8, client: u8, sequence: u32) -> PendingWrite {
         let from = self.tick();
         let register = &mut self.registers[usize::from(key)];
         let operation = RegisterOperation::Swap(value(client, sequence));
@@ -49,7 +49,7 @@ impl ClientHistory {
     }
 
     /// Records the acknowledgement of a write.
-    pub fn complete_write(&mut self, (key, at): PendingWrite) {
+    pub(crate) fn complete_write(&mut self, (key, at): PendingWrite) {
         let now = self.tick();
         if let Some(seen) = self.registers[usize::from(key)].get_mut(at) {
             seen.to = Some(now);
@@ -57,7 +57,7 @@ impl ClientHistory {
     }
 
     /// Records a read that began at `from` and is served from `app`.
-    pub fn record_read(&mut self, key: u8, from: u64, app: &App) {
+    pub(crate) fn record_read(&mut self, key: u8, from: u64, app: &App) {
         let to = Some(self.tick());
         let (client, sequence) = app.registers[usize::from(key)];
         let response = Some(value(client, sequence));
@@ -66,7 +66,7 @@ impl ClientHistory {
 
     /// Returns a description of the first history that is not linearizable, if any, and the number of registers for
     /// which the search gave up.
-    pub fn find_violation(&self) -> (Option<String>, u64) {
+    pub(crate) fn find_violation(&self) -> (Option<String>, u64) {
         let mut undecided = 0;
         for (key, register) in self.registers.iter().enumerate() {
             match linearizable(&Register(0), register, STEPS_MAX) {

@@ -11,7 +11,7 @@ use super::world::{Event, World};
 use crate::sim::{Partition, Random};
 
 /// The kinds of actions, each with the maximum of its randomly drawn weight.
-pub const KINDS: &[(&str, u64)] = &[
+pub(crate) const KINDS: &[(&str, u64)] = &[
     ("crash", 8),
     ("pause", 5),
     ("partition", 7),

@@ -14,7 +14,7 @@ use crate::sim::{Clock, Disk};
 
 /// The lifecycle state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub(crate) enum State {
     /// The node has never run.
     NeverStarted,
     /// The node is running.
@@ -32,7 +32,7 @@ pub enum State {
 
 /// A durable snapshot of the application.
 #[derive(Clone, Debug)]
-pub struct SavedSnapshot {
+pub(crate) struct SavedSnapshot {
     /// The index, term and configuration of the snapshot.
     pub meta: SnapshotMeta,
     /// The application's state.
@@ -43,7 +43,7 @@ pub struct SavedSnapshot {
 
 /// The state that the checks observed after a node's last flush.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct View {
+pub(crate) struct View {
     pub term: u64,
     pub vote: Option<u64>,
     pub is_leader: bool,
@@ -54,7 +54,7 @@ pub struct View {
 }
 
 /// A simulated node.
-pub struct Node {
+pub(crate) struct Node {
     pub id: u64,
     pub state: State,
     pub machine: Option<Raft>,
@@ -111,7 +111,7 @@ pub struct Node {
 
 impl Node {
     /// Creates a node that has never run.
-    pub fn new(id: u64, config: Config, clock: Clock, disk: Disk, store: Disk) -> Node {
+    pub(crate) fn new(id: u64, config: Config, clock: Clock, disk: Disk, store: Disk) -> Node {
         Node {
             id,
             state: State::NeverStarted,
@@ -151,23 +151,23 @@ impl Node {
     }
 
     /// Whether the node is running or paused.
-    pub fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.machine.is_some()
     }
 
     /// Whether the node is a leader that has not stopped with a fatal error.
-    pub fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.machine.as_ref().is_some_and(|machine| machine.role() == Role::Leader && machine.fatal().is_none())
     }
 
     /// Whether the node has an uncorrupted disk and is not a stranger.
-    pub fn is_intact(&self) -> bool {
+    pub(crate) fn is_intact(&self) -> bool {
         matches!(self.state, State::Up | State::Paused | State::Down) && !self.is_corrupted && !self.stranger
     }
 
     /// Whether the node can grant votes. It cannot if it became a voter again before it caught up, or if it is down and
     /// its durable log is empty.
-    pub fn can_vote(&self) -> bool {
+    pub(crate) fn can_vote(&self) -> bool {
         let has_durable_log = !self.config.in_memory && self.durable.last() > 0;
         self.is_intact() && self.machine.as_ref().map_or(has_durable_log, Raft::grants_votes)
     }
@@ -176,13 +176,13 @@ impl Node {
     ///
     /// An in-memory node may also acknowledge committed entries while the application is still installing a snapshot
     /// that has arrived in full.
-    pub fn acknowledgeable_entry(&self, index: Index) -> Option<EntrySummary> {
+    pub(crate) fn acknowledgeable_entry(&self, index: Index) -> Option<EntrySummary> {
         let arrived = self.config.in_memory && index <= self.durable_hard.commit;
         if arrived { self.written.at(index) } else { self.durable.at(index) }
     }
 
     /// Returns the saved snapshot at `index`, or else the newest one after it.
-    pub fn snapshot_at(&self, index: Index) -> Option<Rc<SavedSnapshot>> {
+    pub(crate) fn snapshot_at(&self, index: Index) -> Option<Rc<SavedSnapshot>> {
         let exact = self.snapshots.iter().find(|saved| saved.meta.index == index);
         let newest =
             || self.snapshots.iter().filter(|saved| saved.meta.index > index).max_by_key(|saved| saved.meta.index);
@@ -190,7 +190,7 @@ impl Node {
     }
 
     /// Discards the volatile state, as a crash does.
-    pub fn clear_volatile_state(&mut self) {
+    pub(crate) fn clear_volatile_state(&mut self) {
         self.machine = None;
         self.applying.clear();
         self.apply_due = false;

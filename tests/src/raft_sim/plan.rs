@@ -7,9 +7,9 @@ use wrs_raft::{Config, ReadMode};
 use crate::sim::{DiskFaults, LinkFaults, MICRO, MILLI, Random, Spec};
 
 /// The number of node slots, including nodes that have not joined yet.
-pub const NODES: usize = 9;
+pub(crate) const NODES: usize = 9;
 /// The maximum number of voters in a configuration.
-pub const VOTERS_MAX: usize = 7;
+pub(crate) const VOTERS_MAX: usize = 7;
 
 /// The kinds of faults that a spec can disable.
 pub const FAULTS: &[&str] = &[

@@ -50,7 +50,7 @@ struct Receiving {
 
 /// The transfers of one node.
 #[derive(Debug)]
-pub struct Transfers {
+pub(crate) struct Transfers {
     sending: BTreeMap<u64, Sending>,
     receiving: Option<Receiving>,
     /// The last snapshot that arrived in full during this boot, and whether it is durable yet.
@@ -65,7 +65,7 @@ pub struct Transfers {
 
 impl Transfers {
     /// Creates the state of a node without transfers, which keeps partial snapshots in `store`.
-    pub fn new(store: Disk) -> Transfers {
+    pub(crate) fn new(store: Disk) -> Transfers {
         Transfers {
             sending: BTreeMap::new(),
             receiving: None,
@@ -78,7 +78,7 @@ impl Transfers {
     }
 
     /// Drops all transfers, and applies `crash` to the disk.
-    pub fn crash(&mut self, crash: Crash) {
+    pub(crate) fn crash(&mut self, crash: Crash) {
         self.sending.clear();
         self.receiving = None;
         self.done = None;
@@ -86,14 +86,14 @@ impl Transfers {
     }
 
     /// Drops all transfers and the partial snapshot, as when the disk is replaced.
-    pub fn wipe(&mut self) {
+    pub(crate) fn wipe(&mut self) {
         self.crash(Crash::LoseAll);
         self.store.wipe();
         self.partial = None;
     }
 
     /// Whether the node has a partial snapshot.
-    pub fn is_receiving(&self) -> bool {
+    pub(crate) fn is_receiving(&self) -> bool {
         self.partial.is_some()
     }
 

@@ -19,14 +19,14 @@ const CHECKPOINT_ENTRIES: u64 = 300;
 
 /// A message in transit, with the snapshot that it refers to, if any.
 #[derive(Clone, Debug)]
-pub struct Packet {
+pub(crate) struct Packet {
     pub message: Message,
     pub snapshot: Option<Rc<SavedSnapshot>>,
 }
 
 /// A scheduled event. `boot` identifies a boot of the node, so that events from before a crash are ignored.
 #[derive(Clone, Debug)]
-pub enum Event {
+pub(crate) enum Event {
     /// A message arrives.
     Arrive { to: usize, packet: Box<Packet> },
     /// A node's deadline may have passed.

@@ -18,7 +18,7 @@ use crate::upgrade_durable::insist;
 
 const DURABLE: &str = r#"{"pattern":"pub-sub","durable":true,"history":{"size":1000000,"bytes":"64MiB"}}"#;
 /// Only `DELETE /reset` is guarded, so most requests of these tests need no API token.
-pub const SETTINGS: [&str; 5] = [
+pub(crate) const SETTINGS: [&str; 5] = [
     "WRS_AUTH=true",
     "WRS_AUTH_TOKEN=0123456789abcdef0123456789abcdef",
     "WRS_AUTH_RESOURCES=DELETE:/reset",
@@ -39,11 +39,11 @@ fn wrs(runtime: &Runtime, arguments: &[&str]) -> Result<String, String> {
     }
 }
 
-pub fn back_up(runtime: &Runtime, server: &Server, file: &Path) -> Result<String, String> {
+pub(crate) fn back_up(runtime: &Runtime, server: &Server, file: &Path) -> Result<String, String> {
     wrs(runtime, &["backup", text(file), "--url", &format!("http://127.0.0.1:{}", server.port), "--auth", API_TOKEN])
 }
 
-pub fn restore(runtime: &Runtime, source: &Path, target: &Path, flags: &[&str]) -> Result<String, String> {
+pub(crate) fn restore(runtime: &Runtime, source: &Path, target: &Path, flags: &[&str]) -> Result<String, String> {
     wrs(runtime, &[&["restore", text(source), "--data-dir", text(target)], flags].concat())
 }
 

@@ -3,23 +3,23 @@
 use serde_json::json;
 use wrs_tests::real::{Channel, Cluster, Http, Runtime, Server, data_directory, scenario, until, view};
 
-pub fn dir(runtime: &Runtime, name: &str, index: usize) -> std::path::PathBuf {
+pub(crate) fn dir(runtime: &Runtime, name: &str, index: usize) -> std::path::PathBuf {
     data_directory(&format!("wrs-{name}-{:?}-{}-{index}", runtime.kind, std::process::id()))
 }
 
 /// Data directories that are removed on drop.
-pub struct Dirs(pub Vec<std::path::PathBuf>);
+pub(crate) struct Dirs(pub Vec<std::path::PathBuf>);
 
 impl Dirs {
     /// Starts three nodes with a data directory each.
-    pub fn cluster(runtime: &Runtime, name: &str, settings: &[&str]) -> (Dirs, Cluster) {
+    pub(crate) fn cluster(runtime: &Runtime, name: &str, settings: &[&str]) -> (Dirs, Cluster) {
         let (dirs, mut cluster) = Dirs::places(runtime, name, settings);
         start(&mut cluster);
         (dirs, cluster)
     }
 
     /// Configures three nodes with a data directory each, without starting them.
-    pub fn places(runtime: &Runtime, name: &str, settings: &[&str]) -> (Dirs, Cluster) {
+    pub(crate) fn places(runtime: &Runtime, name: &str, settings: &[&str]) -> (Dirs, Cluster) {
         let mut cluster = Cluster::places(runtime, 3, settings);
         let dirs = Dirs((0..3).map(|index| dir(runtime, name, index)).collect());
         for (index, dir) in dirs.0.iter().enumerate() {
@@ -29,7 +29,7 @@ impl Dirs {
     }
 }
 
-pub fn start(cluster: &mut Cluster) {
+pub(crate) fn start(cluster: &mut Cluster) {
     cluster.seed(3);
     for index in 0..3 {
         cluster.start(index);

@@ -9,10 +9,10 @@ use wrs_tests::real::{Channel, Cluster, PATIENCE, Receiver, Runtime, Scratch, Se
 
 use crate::catalogue::{Dirs, dir};
 
-pub const DURABLE: &str = r#"{"pattern":"pub-sub","durable":true}"#;
+pub(crate) const DURABLE: &str = r#"{"pattern":"pub-sub","durable":true}"#;
 
 /// A cluster of `count` nodes with a data directory each.
-pub fn with_disks(runtime: &Runtime, name: &str, count: usize, settings: &[&str]) -> (Dirs, Cluster) {
+pub(crate) fn with_disks(runtime: &Runtime, name: &str, count: usize, settings: &[&str]) -> (Dirs, Cluster) {
     let mut cluster = Cluster::places(runtime, count, settings);
     let dirs = Dirs((0..count).map(|index| dir(runtime, name, index)).collect());
     if count > 1 {
@@ -26,12 +26,12 @@ pub fn with_disks(runtime: &Runtime, name: &str, count: usize, settings: &[&str]
     (dirs, cluster)
 }
 
-pub fn partition(dirs: &Dirs, index: usize) -> PathBuf {
+pub(crate) fn partition(dirs: &Dirs, index: usize) -> PathBuf {
     dirs.0[index].join("partition-0")
 }
 
 /// Publishes with the text as its idempotency key until that is confirmed, and returns the cursor.
-pub fn publish(server: &Server, channel: &Channel, text: &str) -> String {
+pub(crate) fn publish(server: &Server, channel: &Channel, text: &str) -> String {
     until("the message is confirmed", || {
         let response = server.send("POST", &channel.below("messages", ""), &[("Idempotency-Key", text)], text);
         assert!([200, 503, 504].contains(&response.status), "{}", response.text());
@@ -47,7 +47,7 @@ fn page(server: &Server, channel: &Channel, since: &str) -> Value {
     })
 }
 
-pub fn texts(server: &Server, channel: &Channel) -> Vec<String> {
+pub(crate) fn texts(server: &Server, channel: &Channel) -> Vec<String> {
     let (mut texts, mut since) = (Vec::new(), "all".to_owned());
     loop {
         let page = page(server, channel, &since);
@@ -61,7 +61,7 @@ pub fn texts(server: &Server, channel: &Channel) -> Vec<String> {
     }
 }
 
-pub fn storage_leader(cluster: &Cluster) -> usize {
+pub(crate) fn storage_leader(cluster: &Cluster) -> usize {
     until("the storage has a leader", || {
         let leads = |index: &usize| {
             let view = view(cluster.node(*index));
@@ -72,7 +72,7 @@ pub fn storage_leader(cluster: &Cluster) -> usize {
 }
 
 /// Waits until every running node reports this many voters, none of which lags.
-pub fn await_voters(cluster: &Cluster, count: usize) {
+pub(crate) fn await_voters(cluster: &Cluster, count: usize) {
     until("the replicas are complete", || {
         let is_complete = |server: &Server| {
             let storage = view(server)["storage"].clone();

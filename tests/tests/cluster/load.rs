@@ -12,7 +12,7 @@ use wrs_tests::real::{Channel, RawResponse, Received, Server, Ws, attempt};
 
 /// The product's default timeouts, which test clusters otherwise shorten. They suit scenarios that wait for no
 /// election, and in which a busy machine must not cost a node its lease.
-pub const DEFAULT_TIMES: [&str; 3] =
+pub(crate) const DEFAULT_TIMES: [&str; 3] =
     ["WRS_NODE_HEARTBEAT=300", "WRS_NODE_MIN_ELECTION_TIMEOUT=2000", "WRS_NODE_MAX_ELECTION_TIMEOUT=3000"];
 /// The default interval between a sender's messages.
 const PACE: Duration = Duration::from_millis(2);
@@ -28,7 +28,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 const QUIET: Duration = Duration::from_secs(1);
 
 /// The record of one sender.
-pub struct SenderLog {
+pub(crate) struct SenderLog {
     /// The number of messages sent. They are numbered `0..count`, and prefixed with the sender's name.
     pub count: u64,
     /// How the connection ended, unless the sender closed it cleanly.
@@ -36,7 +36,7 @@ pub struct SenderLog {
 }
 
 /// The record of one receiver.
-pub struct ReceiverLog {
+pub(crate) struct ReceiverLog {
     /// The message numbers by sender, in order of arrival.
     pub messages: BTreeMap<String, Vec<u64>>,
     /// Notices from the server, such as errors.
@@ -49,13 +49,13 @@ pub struct ReceiverLog {
 
 impl ReceiverLog {
     /// Returns the sender and number of every message.
-    pub fn all(&self) -> impl Iterator<Item = (String, u64)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (String, u64)> {
         self.messages.iter().flat_map(|(name, numbers)| numbers.iter().map(|number| (name.clone(), *number)))
     }
 
     /// Checks that no message was duplicated or reordered.
     #[track_caller]
-    pub fn assert_in_order(&self) {
+    pub(crate) fn assert_in_order(&self) {
         for (name, numbers) in &self.messages {
             assert!(numbers.is_sorted_by(|a, b| a < b), "from {name}: {numbers:?}");
         }
@@ -63,7 +63,7 @@ impl ReceiverLog {
 
     /// Checks that all `count` messages of a sender arrived.
     #[track_caller]
-    pub fn assert_complete(&self, name: &str, count: u64) {
+    pub(crate) fn assert_complete(&self, name: &str, count: u64) {
         let numbers = self.messages.get(name).cloned().unwrap_or_default();
         let missing: Vec<u64> = (0..count).filter(|number| numbers.binary_search(number).is_err()).collect();
         assert!(missing.is_empty(), "of {count} messages from {name}, {missing:?} are missing");
@@ -71,7 +71,7 @@ impl ReceiverLog {
 }
 
 /// The record of one requester.
-pub struct RequesterLog {
+pub(crate) struct RequesterLog {
     /// The number of requests sent. They are numbered `0..count`, and carry the requester's name.
     pub count: u64,
     /// The numbers of the requests that got a reply, in order of arrival.
@@ -84,7 +84,7 @@ pub struct RequesterLog {
 
 /// The clients of one channel, each on its own thread.
 #[derive(Default)]
-pub struct Load {
+pub(crate) struct Load {
     /// The time between two messages of a client, if it is not [`PACE`].
     pace: Option<Duration>,
     stop: Arc<AtomicBool>,
@@ -98,13 +98,13 @@ pub struct Load {
 
 impl Load {
     /// A load whose clients each send one message per `pace`.
-    pub fn with_pace(pace: Duration) -> Load {
+    pub(crate) fn with_pace(pace: Duration) -> Load {
         Load { pace: Some(pace), ..Load::default() }
     }
 
     /// Starts a client that sends until the load stops. It does not read meanwhile, so it must not be a recipient of
     /// messages.
-    pub fn sender(&mut self, name: &str, mut ws: Ws) {
+    pub(crate) fn sender(&mut self, name: &str, mut ws: Ws) {
         let (stop, own, pace) = (self.stop.clone(), name.to_owned(), self.pace.unwrap_or(PACE));
         let work = move || {
             let mut count = 0;
@@ -127,7 +127,7 @@ impl Load {
     }
 
     /// Starts a client that receives until its connection ends.
-    pub fn receiver(&mut self, ws: Ws) {
+    pub(crate) fn receiver(&mut self, ws: Ws) {
         self.listen(ws, |_, text| {
             let (name, number) = text.split_once(':').unwrap();
             Some((name.to_owned(), number.parse().unwrap()))
@@ -135,7 +135,7 @@ impl Load {
     }
 
     /// Starts a client that replies to requests until its connection ends. It records the requests as its messages.
-    pub fn responder(&mut self, ws: Ws) {
+    pub(crate) fn responder(&mut self, ws: Ws) {
         self.listen(ws, |ws, text| {
             let mut message: Value = serde_json::from_str(text).unwrap();
             let request = (message["name"].as_str()?.to_owned(), message["number"].as_u64()?);
@@ -181,7 +181,7 @@ impl Load {
     }
 
     /// Starts a client that sends requests and collects the replies until the load stops.
-    pub fn requester(&mut self, name: &str, mut ws: Ws) {
+    pub(crate) fn requester(&mut self, name: &str, mut ws: Ws) {
         let (stop, own, pace) = (self.stop.clone(), name.to_owned(), self.pace.unwrap_or(PACE));
         let work = move || {
             let mut log = RequesterLog { count: 0, replied: Vec::new(), notices: Vec::new(), closed: None };
@@ -214,12 +214,12 @@ impl Load {
     }
 
     /// Signals all senders and requesters to stop, without waiting for them.
-    pub fn halt(&self) {
+    pub(crate) fn halt(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
     /// Waits until no message has arrived for a while. Use it when messages may have been lost.
-    pub fn quiet(&self) {
+    pub(crate) fn quiet(&self) {
         let (mut last, mut since) = (self.counts(), Instant::now());
         wrs_tests::real::until("no more messages arrive", || {
             let now = self.counts();
@@ -232,13 +232,13 @@ impl Load {
     }
 
     /// Stops the requesters, waits for their outstanding replies, and returns their records by name.
-    pub fn stop_requesters(&mut self) -> BTreeMap<String, RequesterLog> {
+    pub(crate) fn stop_requesters(&mut self) -> BTreeMap<String, RequesterLog> {
         self.halt();
         self.requesters.drain(..).map(|(name, requester)| (name, requester.join().unwrap())).collect()
     }
 
     /// Stops the senders, and returns their records by name.
-    pub fn stop(&mut self) -> BTreeMap<String, SenderLog> {
+    pub(crate) fn stop(&mut self) -> BTreeMap<String, SenderLog> {
         self.halt();
         self.senders.drain(..).map(|(name, sender)| (name, sender.join().unwrap())).collect()
     }
@@ -247,12 +247,12 @@ impl Load {
     ///
     /// Call this before deleting the channel. A deletion takes a different path, and can overtake messages in flight to
     /// another node.
-    pub fn await_all_received(&self, sent: &BTreeMap<String, SenderLog>) {
+    pub(crate) fn await_all_received(&self, sent: &BTreeMap<String, SenderLog>) {
         self.await_counts(sent, |counts, all| counts.iter().all(|count| *count >= all));
     }
 
     /// Waits until the receivers together have every message, for patterns that deliver each message to one receiver.
-    pub fn await_all_taken(&self, sent: &BTreeMap<String, SenderLog>) {
+    pub(crate) fn await_all_taken(&self, sent: &BTreeMap<String, SenderLog>) {
         self.await_counts(sent, |counts, all| counts.iter().copied().fold(0, u64::saturating_add) >= all);
     }
 
@@ -274,13 +274,13 @@ impl Load {
     }
 
     /// Deletes the channel, and returns the receivers' records. The deletion may overtake messages in flight.
-    pub fn end(&mut self, server: &Server, channel: &Channel) -> Vec<ReceiverLog> {
+    pub(crate) fn end(&mut self, server: &Server, channel: &Channel) -> Vec<ReceiverLog> {
         assert_eq!(server.delete(&channel.resource()).status, 200);
         self.ended()
     }
 
     /// Waits until the receivers' connections have ended, and returns their records.
-    pub fn ended(&mut self) -> Vec<ReceiverLog> {
+    pub(crate) fn ended(&mut self) -> Vec<ReceiverLog> {
         self.receivers.drain(..).map(|receiver| receiver.join().unwrap()).collect()
     }
 }
@@ -324,14 +324,14 @@ fn read_until_end(ws: &mut Ws) -> Received {
 }
 
 /// A client that keeps creating channels on one node, and records the results.
-pub struct Creator {
+pub(crate) struct Creator {
     stop: Arc<AtomicBool>,
     work: JoinHandle<Created>,
 }
 
 /// The record of a `Creator`.
 #[derive(Default)]
-pub struct Created {
+pub(crate) struct Created {
     /// The ids of the channels that were acknowledged.
     pub ids: BTreeSet<String>,
     /// The longest time between two acknowledgements.
@@ -342,7 +342,7 @@ pub struct Created {
 
 impl Creator {
     /// Starts creating channels on `server`.
-    pub fn start(server: &Server) -> Creator {
+    pub(crate) fn start(server: &Server) -> Creator {
         let (stop, port) = (Arc::new(AtomicBool::new(false)), server.port);
         let stopping = stop.clone();
         let work = move || {
@@ -365,14 +365,14 @@ impl Creator {
     }
 
     /// Stops the client, and returns its record.
-    pub fn end(self) -> Created {
+    pub(crate) fn end(self) -> Created {
         self.stop.store(true, Ordering::Relaxed);
         self.work.join().unwrap()
     }
 }
 
 /// The ids of all channels that a node knows.
-pub fn ids(server: &Server) -> BTreeSet<String> {
+pub(crate) fn ids(server: &Server) -> BTreeSet<String> {
     let list = wrs_tests::real::until("channels are listed", || {
         // On a busy machine, a node can briefly lose its lease and respond with 503.
         Some(server.get("/channels")).filter(|list| list.status != 503)

@@ -11,7 +11,7 @@ use crate::backup::{back_up, restore};
 use crate::catalogue::dir;
 use crate::durable::{await_voters, storage_leader, with_disks};
 
-pub const SETTINGS: [&str; 4] = [
+pub(crate) const SETTINGS: [&str; 4] = [
     "WRS_AUTH=true",
     "WRS_AUTH_TOKEN=0123456789abcdef0123456789abcdef",
     "WRS_AUTH_RESOURCES=manage",
@@ -19,12 +19,12 @@ pub const SETTINGS: [&str; 4] = [
 ];
 
 /// `rest` continues the queue's path.
-pub fn target(rest: &str) -> String {
+pub(crate) fn target(rest: &str) -> String {
     format!("/channels/jobs:a{rest}{}auth={API_TOKEN}", if rest.contains('?') { '&' } else { '?' })
 }
 
 /// Repeats a request until it succeeds.
-pub fn call(port: u16, method: &str, rest: &str, body: &str) -> Value {
+pub(crate) fn call(port: u16, method: &str, rest: &str, body: &str) -> Value {
     until(rest, || {
         let response = attempt(port, method, &target(rest), body)?;
         assert!(matches!(response.status, 200 | 201 | 503 | 504), "{rest}: {}", response.json());
@@ -32,7 +32,7 @@ pub fn call(port: u16, method: &str, rest: &str, body: &str) -> Value {
     })
 }
 
-pub fn queue(server: &Server) -> Value {
+pub(crate) fn queue(server: &Server) -> Value {
     until("the queue is described", || {
         Some(server.get(&target("")).json()["data"].take()).filter(|queue| queue["ready"].is_u64())
     })

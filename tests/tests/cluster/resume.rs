@@ -17,21 +17,21 @@ use wrs_core::unstable::members::{Member, Members, NodeChange};
 use wrs_tests::real::{Channel, Cluster, PATIENCE, Runtime, Stream, Ws, scenario, until};
 
 /// The last message of a run. A reader stops when it receives it.
-pub const THE_END: &str = "the end";
+pub(crate) const THE_END: &str = "the end";
 /// The interval between a publisher's messages.
 const PACE: Duration = Duration::from_millis(40);
 /// A channel whose history is large enough for all messages of these scenarios.
-pub const CHANNEL: &str = r#"{"pattern":"pub-sub","history":{"size":1000000,"ttl":"1h","bytes":"32MiB"}}"#;
+pub(crate) const CHANNEL: &str = r#"{"pattern":"pub-sub","history":{"size":1000000,"ttl":"1h","bytes":"32MiB"}}"#;
 
 /// The API ports that a load balancer would route to, with 0 for a node that is out of service.
-pub struct Ports(Vec<AtomicU16>);
+pub(crate) struct Ports(Vec<AtomicU16>);
 
 impl Ports {
-    pub fn of(cluster: &Cluster) -> Ports {
+    pub(crate) fn of(cluster: &Cluster) -> Ports {
         Ports(cluster.nodes.iter().map(|node| AtomicU16::new(node.as_ref().map_or(0, |node| node.port))).collect())
     }
 
-    pub fn set(&self, index: usize, port: u16) {
+    pub(crate) fn set(&self, index: usize, port: u16) {
         self.0[index].store(port, Ordering::SeqCst);
     }
 
@@ -42,10 +42,10 @@ impl Ports {
 }
 
 /// A small seeded random number generator, so that each client makes the same choices in every run.
-pub struct Random(u64);
+pub(crate) struct Random(u64);
 
 impl Random {
-    pub fn of(number: u64) -> Random {
+    pub(crate) fn of(number: u64) -> Random {
         let mut random = Random(number.wrapping_mul(0x9E37_79B9_7F4A_7C15));
         for _ in 0..4 {
             _ = random.below(2);
@@ -132,7 +132,7 @@ enum Transport {
 const TRANSPORTS: [Transport; 4] = [Transport::Numbered, Transport::Events, Transport::Lines, Transport::Polls];
 
 /// What a reader has seen.
-pub struct Seen {
+pub(crate) struct Seen {
     transport: Transport,
     /// The last cursor.
     at: String,
@@ -300,7 +300,7 @@ impl Seen {
 }
 
 /// Reads up to the last message, and reconnects to a random node at random points.
-pub fn reader(number: u64, ports: &Ports, channel: &Channel, start: &str) -> Seen {
+pub(crate) fn reader(number: u64, ports: &Ports, channel: &Channel, start: &str) -> Seen {
     let mut random = Random::of(number);
     let mut seen = Seen {
         transport: TRANSPORTS[number as usize % TRANSPORTS.len()],
@@ -322,7 +322,7 @@ pub fn reader(number: u64, ports: &Ports, channel: &Channel, start: &str) -> See
 
 /// Publishes with an idempotency key until the message is confirmed. Returns its cursor, and the statuses of the failed
 /// attempts.
-pub fn post(ports: &Ports, random: &mut Random, channel: &Channel, text: &str) -> (String, Vec<u16>) {
+pub(crate) fn post(ports: &Ports, random: &mut Random, channel: &Channel, text: &str) -> (String, Vec<u16>) {
     let key = format!("Idempotency-Key: {text}\r\n");
     let mut refusals = Vec::new();
     let cursor = until("a message is accepted", || {
@@ -342,7 +342,7 @@ pub fn post(ports: &Ports, random: &mut Random, channel: &Channel, text: &str) -
 ///
 /// It repeats the cluster's rendezvous hashing, and takes each node's session from the id of a client that connects
 /// there.
-pub fn primary_of(cluster: &Cluster, channel: &Channel) -> usize {
+pub(crate) fn primary_of(cluster: &Cluster, channel: &Channel) -> usize {
     let probe = cluster.node(0).channel("echo");
     let mut members = Members::new();
     for index in cluster.up() {

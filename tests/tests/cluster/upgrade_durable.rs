@@ -21,7 +21,7 @@ struct Confirmed {
     done: BTreeSet<String>,
 }
 
-pub struct DurableTraffic {
+pub(crate) struct DurableTraffic {
     history: Channel,
     /// A client adds, leases and acks its tasks all the time.
     jobs: Channel,
@@ -39,7 +39,7 @@ fn post(port: u16, path: &str, body: &str) -> Option<Value> {
     (response.status == 200).then(|| response.json()["data"].take())
 }
 
-pub fn insist(port: u16, path: &str, body: &str) -> Value {
+pub(crate) fn insist(port: u16, path: &str, body: &str) -> Value {
     until(&format!("{path} succeeds"), || post(port, path, body))
 }
 
@@ -57,7 +57,7 @@ fn work(port: u16, jobs: &Channel, done: &mut BTreeSet<String>) {
 }
 
 impl DurableTraffic {
-    pub fn new(cluster: &Cluster) -> Self {
+    pub(crate) fn new(cluster: &Cluster) -> Self {
         let server = cluster.node(0);
         let history = server.create(r#"{"pattern":"pub-sub","durable":true}"#);
         let jobs = server.create(r#"{"pattern":"work-queue","queue":{"lease":"5s","attempts":-1,"backoff":0}}"#);
@@ -75,7 +75,7 @@ impl DurableTraffic {
 
     /// Checks that every node issues leases and accepts all earlier ones, whatever its version. Then starts a client that uses the
     /// nodes other than `replaced`.
-    pub fn before_replacing(&mut self, cluster: &Cluster, replaced: usize) {
+    pub(crate) fn before_replacing(&mut self, cluster: &Cluster, replaced: usize) {
         self.end_client();
         await_voters(cluster, 3);
         for server in cluster.running() {
@@ -124,7 +124,7 @@ impl DurableTraffic {
     }
 
     /// Checks that nothing confirmed is lost, that new leases are unguessable, and that the old ones still work.
-    pub fn finish(mut self, cluster: &Cluster) {
+    pub(crate) fn finish(mut self, cluster: &Cluster) {
         self.end_client();
         await_voters(cluster, 3);
         let (server, Confirmed { messages, added, done }) = (cluster.node(0), &mut self.confirmed);

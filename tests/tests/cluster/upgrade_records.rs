@@ -5,7 +5,7 @@ use wrs_tests::real::{Channel, Cluster, Server, until};
 
 use crate::upgrade_durable::insist;
 
-pub struct RecordTraffic {
+pub(crate) struct RecordTraffic {
     queue: Channel,
     /// The cursor, worker and result of each finished task, newest first.
     finished: Vec<Value>,
@@ -14,7 +14,7 @@ pub struct RecordTraffic {
 }
 
 impl RecordTraffic {
-    pub fn new(server: &Server) -> Self {
+    pub(crate) fn new(server: &Server) -> Self {
         let queue = server.create(r#"{"pattern":"work-queue","queue":{"keep":"1d","lease":"1h"}}"#);
         // A new cluster stores records only once its nodes know each other's versions.
         let keeps_records = || server.post(&queue.below("leases", ""), "").json()["keep"].is_u64();
@@ -23,7 +23,7 @@ impl RecordTraffic {
     }
 
     /// Every node finishes a task of the previous stage and starts another, whatever its version. Then each must list all records.
-    pub fn run_stage(&mut self, cluster: &Cluster) {
+    pub(crate) fn run_stage(&mut self, cluster: &Cluster) {
         for (server, (task, worker)) in cluster.running().zip(std::mem::take(&mut self.running)) {
             let result = json!({"number": self.finished.len()});
             let ack = self.queue.below(&format!("leases/{}/ack", task["lease"].as_str().unwrap()), "");

@@ -9,10 +9,10 @@ use wrs_tests::real::{API_TOKEN, Channel, Kind, Runtime, Scratch, Server, exit_o
 use crate::data_durable::assert_contains;
 use crate::{released, text};
 
-pub const FOLDER: &str = "backup-1";
+pub(crate) const FOLDER: &str = "backup-1";
 
 /// Restores a backup or a data directory without its webhooks, and starts a node on the result.
-pub fn start_restored(runtime: Runtime, source: &Path, settings: &[String]) -> (Scratch, Server) {
+pub(crate) fn start_restored(runtime: Runtime, source: &Path, settings: &[String]) -> (Scratch, Server) {
     let target = Scratch::new();
     let [source, path] = [source, target.path()].map(|path| path.to_str().unwrap());
     let (code, _, error) = exit_of(runtime, &["restore", source, "--data-dir", path, "--disable-hooks"]);

@@ -17,9 +17,9 @@ use wrs_tests::real::{Call, Channel, Kind, Receiver, Server, until, view};
 use crate::duplicates::Duplicates;
 use crate::{channel_exists, folder_opens, released, text};
 
-pub const FOLDER: &str = "81942de";
+pub(crate) const FOLDER: &str = "81942de";
 
-pub const SETTINGS: [&str; 2] = ["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1/32"];
+pub(crate) const SETTINGS: [&str; 2] = ["WRS_HOOKS=true", "WRS_HOOKS_ALLOW=127.0.0.1/32"];
 const WEBHOOK_PORT: u16 = 27301;
 const NODE_PORTS: [u16; 3] = [27201, 27202, 27203];
 /// The largest accepted difference between this test's clock and a node's, in milliseconds.
@@ -31,7 +31,7 @@ static CALLS: Mutex<Vec<Call>> = Mutex::new(Vec::new());
 static DUPLICATE_CALLS: Mutex<Duplicates> = Mutex::new(Duplicates::Forbidden);
 
 /// Binds the stored ports for the lifetime of the process. The mutex serializes the tests, because they share [`CALLS`].
-pub static PORTS: LazyLock<Mutex<Receiver>> = LazyLock::new(|| {
+pub(crate) static PORTS: LazyLock<Mutex<Receiver>> = LazyLock::new(|| {
     let bind = |port| until(&format!("port {port} is free"), || TcpListener::bind(("127.0.0.1", port)).ok());
     for listener in NODE_PORTS.map(bind) {
         thread::spawn(move || {
@@ -74,7 +74,7 @@ fn opens(kind: Kind) {
 }
 
 /// Messages are not stored, so the old cursor gets a gap. New messages are retained up to the stored size.
-pub fn check_history(server: &Server, channel: &Channel, wanted: &Value) {
+pub(crate) fn check_history(server: &Server, channel: &Channel, wanted: &Value) {
     let page = server.get(&channel.below("messages", &format!("&since={}", text(&wanted["cursor"])))).json();
     assert_eq!(page["resume"], "gap", "{page}");
     let published = ["one", "two", "three", "four"];
@@ -88,7 +88,7 @@ pub fn check_history(server: &Server, channel: &Channel, wanted: &Value) {
 }
 
 /// Each webhook delivers the last message of [`check_history`], signed with its stored secrets.
-pub fn check_webhooks(server: &Server, channel: &Channel, webhooks: &[Value]) {
+pub(crate) fn check_webhooks(server: &Server, channel: &Channel, webhooks: &[Value]) {
     let (deleted, active): (Vec<_>, Vec<_>) = webhooks.iter().partition(|webhook| webhook["deleted"] == true);
     let listed = server.get(&channel.below("hooks", "")).json();
     assert_eq!(items(&listed["data"]).len(), active.len(), "{listed}");
@@ -109,13 +109,13 @@ pub fn check_webhooks(server: &Server, channel: &Channel, webhooks: &[Value]) {
 }
 
 /// Forgets the requests that have been received.
-pub fn reset_calls(duplicates: Duplicates) {
+pub(crate) fn reset_calls(duplicates: Duplicates) {
     CALLS.lock().unwrap().clear();
     *DUPLICATE_CALLS.lock().unwrap() = duplicates;
 }
 
 /// Waits for at least `count` different requests to a webhook, and returns all of them. A duplicate has the same `webhook-id`.
-pub fn calls_to(webhook: &Value, count: usize) -> Vec<Call> {
+pub(crate) fn calls_to(webhook: &Value, count: usize) -> Vec<Call> {
     let duplicates = *DUPLICATE_CALLS.lock().unwrap();
     let contents = |call: &Call| match call.body.get("data").filter(|_| webhook["format"] != "raw") {
         Some(data) => data.to_string().into_bytes(),
@@ -141,7 +141,7 @@ fn is_for(call: &Call, webhook: &Value) -> bool {
     webhook["url"] == format!("http://127.0.0.1:{WEBHOOK_PORT}{}", call.path)
 }
 
-pub fn is_signed(call: &Call, secret: &Value) -> bool {
+pub(crate) fn is_signed(call: &Call, secret: &Value) -> bool {
     let header = |name: &str| call.head.lines().find_map(|line| line.strip_prefix(name)).unwrap();
     let key = BASE64_STANDARD.decode(text(secret).strip_prefix("whsec_").unwrap()).unwrap();
     let signed = [format!("{}.{}.", call.id, header("webhook-timestamp: ")).as_bytes(), &call.raw_body].concat();
@@ -150,7 +150,7 @@ pub fn is_signed(call: &Call, secret: &Value) -> bool {
 }
 
 /// Revoked and expired tokens stay invalid. The others keep their permissions and their expiry time.
-pub fn check_tokens(server: &Server, channel: &Channel, tokens: &[Value], has_history: bool) {
+pub(crate) fn check_tokens(server: &Server, channel: &Channel, tokens: &[Value], has_history: bool) {
     let listed = server.get(&channel.below("tokens", "")).json();
     let mut valid = 0;
     for token in tokens {
@@ -174,7 +174,7 @@ pub fn check_tokens(server: &Server, channel: &Channel, tokens: &[Value], has_hi
 }
 
 /// The elements of an array that may be absent.
-pub fn items(array: &Value) -> &[Value] {
+pub(crate) fn items(array: &Value) -> &[Value] {
     array.as_array().map_or(&[], Vec::as_slice)
 }
 

@@ -18,7 +18,7 @@ use crate::data_durable::assert_contains;
 use crate::duplicates::Duplicates;
 use crate::{released, start_copy, text};
 
-pub const FOLDER: &str = "c2d0500";
+pub(crate) const FOLDER: &str = "c2d0500";
 
 /// The cluster protocol version of this release.
 const PROTOCOL: u64 = 6;
@@ -108,7 +108,7 @@ fn is_restored() {
 }
 
 /// The recorded settings of a store, with webhooks and the test harness's own API token.
-pub fn settings_of(store: &Value) -> Vec<String> {
+pub(crate) fn settings_of(store: &Value) -> Vec<String> {
     let mut env = store["env"].clone();
     let mut namespaces = env["WRS_NAMESPACES"].as_str().map_or(json!({}), |text| serde_json::from_str(text).unwrap());
     // An upgrade step of 0.11. The checks retry all of a user's messages in `log:runs` at once.
@@ -118,22 +118,22 @@ pub fn settings_of(store: &Value) -> Vec<String> {
     env.chain(earlier::SETTINGS.map(str::to_owned)).collect()
 }
 
-pub fn now() -> u64 {
+pub(crate) fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-pub fn offset(cursor: &Value) -> u64 {
+pub(crate) fn offset(cursor: &Value) -> u64 {
     text(cursor).rsplit_once('-').unwrap().1.parse().unwrap()
 }
 
-pub struct Node<'a> {
+pub(crate) struct Node<'a> {
     pub server: &'a Server,
     pub env: &'a Value,
 }
 
 impl Node<'_> {
     /// The `data` of a route that needs the API token.
-    pub fn manage(&self, path: &str) -> Value {
+    pub(crate) fn manage(&self, path: &str) -> Value {
         let bearer = format!("Bearer {API_TOKEN}");
         self.server.send("GET", path, &[("Authorization", &bearer)], "").json()["data"].take()
     }
@@ -143,13 +143,13 @@ impl Node<'_> {
         until("all members are upgraded", || (self.manage("/cluster")["version"].as_u64()? > PROTOCOL).then_some(()));
     }
 
-    pub fn jwt(&self, user: &Value, name: &Value, issued: u64) -> String {
+    pub(crate) fn jwt(&self, user: &Value, name: &Value, issued: u64) -> String {
         let claims =
             json!({"sub": user, "iat": issued, "exp": now() + 600, "wrs": {"receive": [name], "send": [name]}});
         jwt::sign(&text(&self.env["WRS_JWT_SECRET"]), &claims)
     }
 
-    pub fn describe(&self, wanted: &Value) -> Value {
+    pub(crate) fn describe(&self, wanted: &Value) -> Value {
         let path = format!("/channels/{}", wanted["name"].as_str().or(wanted["id"].as_str()).unwrap());
         let is_open =
             |found: &Value| wanted["durable"] != true || found["cursor"].is_string() || found["ready"].is_u64();
@@ -157,7 +157,7 @@ impl Node<'_> {
     }
 
     /// Checks a channel's settings, and that only its token opens it.
-    pub fn check_settings(&self, wanted: &Value) -> Channel {
+    pub(crate) fn check_settings(&self, wanted: &Value) -> Channel {
         let (server, found) = (self.server, self.describe(wanted));
         for field in SHOWN.split(' ').filter(|field| wanted.get(field).is_some()) {
             assert_contains(&found[field], &wanted[field]);
@@ -196,7 +196,7 @@ impl Node<'_> {
     }
 
     /// Checks that no other channel exists, and that revoked users are still refused.
-    pub fn check_catalogue(&self, store: &Value) {
+    pub(crate) fn check_catalogue(&self, store: &Value) {
         let channels = items(&store["channels"]);
         assert_eq!(items(&self.manage("/channels?limit=1000")).len(), channels.len());
         for deleted in items(&store["deleted"]) {
@@ -205,7 +205,7 @@ impl Node<'_> {
         self.check_revocations(store, channels.iter().find_map(|channel| channel.get("name")).unwrap());
     }
 
-    pub fn check_revocations(&self, store: &Value, name: &Value) {
+    pub(crate) fn check_revocations(&self, store: &Value, name: &Value) {
         // A revocation is forgotten once all the tokens that it covers have expired.
         let lasts = |entry: &&Value| entry["until"] == 0 || entry["until"].as_u64().unwrap() > now() + 3_600;
         for entry in items(&store["revocations"]).iter().filter(lasts) {
@@ -219,7 +219,7 @@ impl Node<'_> {
 }
 
 /// A publish with a stored idempotency key gets the cursor of the first one.
-pub fn check_retry(server: &Server, channel: &Channel, wanted: &Value) {
+pub(crate) fn check_retry(server: &Server, channel: &Channel, wanted: &Value) {
     if let Some(retry) = wanted.get("retry") {
         let key = [("Idempotency-Key", &*text(&retry["key"]))];
         let receipt = server.send("POST", &channel.below("messages", ""), &key, &text(&retry["data"])).json();
@@ -228,7 +228,7 @@ pub fn check_retry(server: &Server, channel: &Channel, wanted: &Value) {
 }
 
 /// Every message is there, and every cursor resumes. An open stream continues with the next offset.
-pub fn check_messages(server: &Server, channel: &Channel, wanted: &Value) {
+pub(crate) fn check_messages(server: &Server, channel: &Channel, wanted: &Value) {
     let read = |query: &str| server.get(&channel.below("messages", query)).json();
     let (messages, page) = (items(&wanted["messages"]), read(""));
     assert_contains(&page, &json!({"data": messages, "cursor": wanted["cursor"]}));
@@ -245,7 +245,7 @@ pub fn check_messages(server: &Server, channel: &Channel, wanted: &Value) {
 }
 
 /// A webhook delivers exactly what follows its stored position, up to the end of the stream or the message of [`check_messages`].
-pub fn check_position(webhook: &Value, wanted: &Value) {
+pub(crate) fn check_position(webhook: &Value, wanted: &Value) {
     let last = offset(&wanted["cursor"]) + u64::from(wanted["closed"] != true);
     let due: Vec<u64> = (offset(&webhook["cursor"]) + 1..=last).collect();
     let calls = calls_to(webhook, due.len());

@@ -7,9 +7,9 @@ use wrs_tests::real::{API_TOKEN, Kind, Receiver, Runtime, Scratch, Server, until
 
 use crate::{folder_opens, released, text};
 
-pub const FOLDER: &str = "format-5";
+pub(crate) const FOLDER: &str = "format-5";
 
-pub const SETTINGS: [&str; 4] = [
+pub(crate) const SETTINGS: [&str; 4] = [
     "WRS_AUTH=true",
     "WRS_AUTH_TOKEN=0123456789abcdef0123456789abcdef",
     "WRS_AUTH_RESOURCES=DELETE:/reset",
@@ -18,7 +18,7 @@ pub const SETTINGS: [&str; 4] = [
 /// The duration of leases and delays. It must not expire before the checks have restarted the recorded node.
 const LONG: &str = "12h";
 
-pub fn call(server: &Server, method: &str, path: &str, key: Option<&str>, body: &str) -> Value {
+pub(crate) fn call(server: &Server, method: &str, path: &str, key: Option<&str>, body: &str) -> Value {
     let bearer = format!("Bearer {API_TOKEN}");
     let headers: Vec<_> =
         [("Authorization", &*bearer)].into_iter().chain(key.map(|key| ("Idempotency-Key", key))).collect();
@@ -64,7 +64,7 @@ fn durable_data_of_the_current_build_opens() {
 }
 
 /// Starts a node that records into `directory`.
-pub fn start(directory: &Path) -> Server {
+pub(crate) fn start(directory: &Path) -> Server {
     std::fs::create_dir_all(directory).unwrap();
     let data_dir = format!("WRS_DATA_DIR={}", directory.display());
     let settings = [&SETTINGS[..], &[&data_dir, "WRS_NODE_SNAPSHOT_LENGTH=100", "WRS_HOOKS_ALLOW=127.0.0.1"]].concat();
@@ -74,7 +74,7 @@ pub fn start(directory: &Path) -> Server {
 }
 
 /// Kills the node, or stops it once it has a snapshot.
-pub fn finish(mut server: Server, directory: &Path, stops: bool) {
+pub(crate) fn finish(mut server: Server, directory: &Path, stops: bool) {
     if stops {
         let has_snapshot = || {
             let mut files = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().file_name());
@@ -132,7 +132,7 @@ fn write(folder: &Path, name: &str, stops: bool) -> Value {
 }
 
 /// Whether `found` matches `wanted`. Extra fields are ignored, because later versions may add some.
-pub fn contains(found: &Value, wanted: &Value) -> bool {
+pub(crate) fn contains(found: &Value, wanted: &Value) -> bool {
     match (found, wanted) {
         (Value::Object(_), Value::Object(fields)) => fields.iter().all(|(name, value)| contains(&found[name], value)),
         (Value::Array(found), Value::Array(wanted)) if found.len() == wanted.len() => {
@@ -143,7 +143,7 @@ pub fn contains(found: &Value, wanted: &Value) -> bool {
 }
 
 #[track_caller]
-pub fn assert_contains(found: &Value, wanted: &Value) {
+pub(crate) fn assert_contains(found: &Value, wanted: &Value) {
     assert!(contains(found, wanted), "found {found}\nwanted {wanted}");
 }
 

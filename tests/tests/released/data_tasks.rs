@@ -8,7 +8,7 @@ use wrs_tests::real::{Kind, Receiver, Scratch, Server, until};
 use crate::data_durable::{SETTINGS, assert_contains, call, finish, start};
 use crate::{folder_opens, released, text};
 
-pub const FOLDER: &str = "format-7-tasks";
+pub(crate) const FOLDER: &str = "format-7-tasks";
 
 /// What clients can see of a queue without changing it, apart from what depends on the time.
 fn contents(server: &Server, name: &str) -> Value {

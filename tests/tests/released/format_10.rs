@@ -11,7 +11,7 @@ use crate::data_durable::assert_contains;
 use crate::text;
 
 /// A recorded queue on a running node.
-pub struct Queue<'a> {
+pub(crate) struct Queue<'a> {
     pub node: Node<'a>,
     pub channel: &'a Channel,
     pub wanted: &'a Value,
@@ -20,7 +20,7 @@ pub struct Queue<'a> {
 
 impl Queue<'_> {
     /// Leaves the queue without a pause or a limit, so that the later checks can empty it.
-    pub fn check_controls(&self) {
+    pub(crate) fn check_controls(&self) {
         if let Some(activity) = self.wanted.get("activity") {
             self.check_activity(activity);
         }
@@ -36,7 +36,7 @@ impl Queue<'_> {
 
     /// The stored runs are years old. An unchanged schedule adds its latest run, which replaces one that still waits. An edited
     /// schedule only keeps its `last`.
-    pub fn check_schedules(&self) {
+    pub(crate) fn check_schedules(&self) {
         let schedules = items(&self.wanted["schedules"]);
         let due = |schedule: &Value| schedule["yearly"].as_array().map(|time| latest_yearly_run(time));
         let expected: BTreeMap<String, Value> = schedules
@@ -112,7 +112,7 @@ impl Queue<'_> {
     }
 
     /// Returns the status of a request with the API token.
-    pub fn manage(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> u16 {
+    pub(crate) fn manage(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> u16 {
         let bearer = format!("Bearer {API_TOKEN}");
         let headers = [headers, &[("Authorization", &bearer)]].concat();
         self.node.server.send(method, &format!("{}{path}", self.channel.resource()), &headers, body).status

@@ -14,7 +14,7 @@ const LARGE_TASKS: usize = 25;
 const LARGE_TASK_BYTES: usize = 60_000;
 
 /// Waits until every server reports this value.
-pub fn await_metric(servers: &[&Server], name: &str, value: &Value) {
+pub(crate) fn await_metric(servers: &[&Server], name: &str, value: &Value) {
     let sample = format!("{name} {value}");
     let has_sample =
         |server: &&Server| server.get(&format!("/metrics?auth={API_TOKEN}")).text().lines().any(|line| line == sample);
@@ -22,7 +22,7 @@ pub fn await_metric(servers: &[&Server], name: &str, value: &Value) {
 }
 
 /// Removes the fields that a backup does not hold from a queue's lists of tasks.
-pub fn remove_workers(lists: &mut Value) {
+pub(crate) fn remove_workers(lists: &mut Value) {
     for task in lists.as_object_mut().unwrap().values_mut().flat_map(|tasks| tasks.as_array_mut().unwrap()) {
         task.as_object_mut().unwrap().retain(|field, _| field != "startedAt" && field != "worker");
     }
@@ -34,7 +34,7 @@ fn task_path(channel: &Channel, task: &Value, query: &str) -> String {
 
 impl Queue<'_> {
     /// Each of the `records` is listed and found, but is not a task. A new record is listed before them.
-    pub fn check_records(&self, records: &[Value]) {
+    pub(crate) fn check_records(&self, records: &[Value]) {
         let server = self.node.server;
         assert_contains(&self.records(), &json!(records));
         self.check_records_by_group(records);
@@ -59,7 +59,7 @@ impl Queue<'_> {
     }
 
     /// New records evict all the stored ones, which needs the stored totals and order.
-    pub fn check_eviction(&self) {
+    pub(crate) fn check_eviction(&self) {
         let server = self.node.server;
         for _ in 0..LARGE_TASKS {
             assert_eq!(server.publish(self.channel, &"x".repeat(LARGE_TASK_BYTES)).status, 200);

@@ -11,14 +11,14 @@ use crate::text;
 
 impl Queue<'_> {
     /// A further failure extends the series of `stored` milliseconds, or starts one if there is none. A success ends it.
-    pub fn check_failures(&self, stored: u64) {
+    pub(crate) fn check_failures(&self, stored: u64) {
         let failing_for = self.failing_for_after("nack");
         assert!(if stored == 0 { failing_for == 0 } else { failing_for > stored }, "{failing_for} after {stored}");
         assert_eq!(self.failing_for_after("ack"), 0);
     }
 
     /// Each group finds its records, whether or not they were stored with its hash.
-    pub fn check_records_by_group(&self, records: &[Value]) {
+    pub(crate) fn check_records_by_group(&self, records: &[Value]) {
         let groups: BTreeSet<&str> = records.iter().filter_map(|record| record["group"].as_str()).collect();
         for group in groups {
             let list = self.channel.below("tasks", &format!("&state=finished&group={group}"));
@@ -28,7 +28,7 @@ impl Queue<'_> {
     }
 
     /// A replay of the log skips and stores the same results as the versions that wrote it.
-    pub fn check_shrunk_records(&self, shrunk: &Value) {
+    pub(crate) fn check_shrunk_records(&self, shrunk: &Value) {
         let server = self.node.server;
         for (cursor, result) in shrunk["results"].as_object().unwrap() {
             let response = server.get(&self.channel.below(&format!("tasks/{cursor}"), "&finished=true"));

@@ -5,7 +5,7 @@ use wrs_tests::real::{Kind, Runtime, Scratch, Server, until};
 
 use crate::{folder_opens, released, text};
 
-pub const FOLDER: &str = "format-13";
+pub(crate) const FOLDER: &str = "format-13";
 
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const SETTINGS: [&str; 3] =

@@ -13,7 +13,7 @@ fn with_offset(cursor: &Value, offset: u64) -> Value {
 }
 
 /// A retry gets its cursor again, or may be refused if a later floor has passed it. The later checks find a second copy.
-pub fn check_numbered_keys(server: &Server, channel: &Channel, wanted: &Value) {
+pub(crate) fn check_numbered_keys(server: &Server, channel: &Channel, wanted: &Value) {
     let target = channel.below("messages", "&keys=strict&resent=1000");
     for retry in items(&wanted["numbered"]) {
         let response =
@@ -26,7 +26,7 @@ pub fn check_numbered_keys(server: &Server, channel: &Channel, wanted: &Value) {
 }
 
 /// The recording only counts these large messages. Each consists of its number from 0, a space, and dots.
-pub fn check_bulk(server: &Server, channel: &Channel, bulk: &Value) {
+pub(crate) fn check_bulk(server: &Server, channel: &Channel, bulk: &Value) {
     let end = offset(&bulk["cursor"]);
     let size = bulk["bytes"].as_u64().unwrap() as usize;
     let mut number = end - bulk["count"].as_u64().unwrap();
@@ -44,7 +44,7 @@ pub fn check_bulk(server: &Server, channel: &Channel, bulk: &Value) {
 }
 
 /// A cursor of an earlier generation gets a gap, and is translated to the same offset in the current one.
-pub fn check_generations(server: &Server, channel: &Channel, wanted: &Value) {
+pub(crate) fn check_generations(server: &Server, channel: &Channel, wanted: &Value) {
     for cursor in items(&wanted["earlier"]) {
         let page = server.get(&channel.below("messages", &format!("&since={}", text(cursor)))).json();
         assert_eq!(page["resume"], "gap", "{page}");

@@ -33,7 +33,7 @@ fn events(client: &mut Ws) -> impl Iterator<Item = Value> {
 }
 
 /// Retrying a stored key returns its original cursor: in one batch with the others, in reverse order, and over HTTP.
-pub fn check_batch_keys(node: &Node, wanted: &Value) {
+pub(crate) fn check_batch_keys(node: &Node, wanted: &Value) {
     let Some(keyed) = wanted.get("keyed").map(items) else { return };
     let (mut client, channel) = connect(node, "reader", &wanted["name"]);
     let cursors: BTreeMap<String, Value> =
@@ -58,7 +58,7 @@ pub fn check_batch_keys(node: &Node, wanted: &Value) {
 }
 
 /// Checks that the presence settings are as last configured, and that no member from before the restart is listed.
-pub fn check_presence(node: &Node, wanted: &Value) {
+pub(crate) fn check_presence(node: &Node, wanted: &Value) {
     let Some(members) = wanted.get("members") else { return };
     let (mut client, channel) = connect(node, "newcomer", &wanted["name"]);
     let subscribe = json!({"op": "subscribe", "id": 1, "channel": channel.id});
@@ -74,7 +74,7 @@ pub fn check_presence(node: &Node, wanted: &Value) {
 }
 
 /// The snapshot of a wildcard has the latest message of each stored channel.
-pub fn check_wildcard(node: &Node, store: &Value) {
+pub(crate) fn check_wildcard(node: &Node, store: &Value) {
     let Some(wildcard) = store.get("wildcard") else { return };
     let (mut client, pattern) = connect(node, "reader", &wildcard["pattern"]);
     send_together(&mut client, [json!({"op": "subscribe", "channel": pattern.id, "since": -1})]);

@@ -32,7 +32,7 @@ macro_rules! release_tests {
 
             use crate::release::Release;
 
-            pub const FOLDER: &str = $folder;
+            pub(crate) const FOLDER: &str = $folder;
 
             #[test]
             #[ignore = "long: scripts/test-long"]
@@ -70,7 +70,7 @@ macro_rules! release_tests {
 pub(crate) use release_tests;
 
 /// A release, named by its folder.
-pub struct Release(pub &'static str);
+pub(crate) struct Release(pub &'static str);
 
 impl Release {
     fn file(&self, name: &str) -> PathBuf {
@@ -87,7 +87,7 @@ impl Release {
     }
 
     /// The names of the stores that consist of data directories.
-    pub fn data_directories(&self) -> Vec<String> {
+    pub(crate) fn data_directories(&self) -> Vec<String> {
         let stores = self.stores().into_iter();
         stores
             .filter(|(_, store)| store["backup"].is_null() && store["redis"].is_null())
@@ -106,7 +106,7 @@ impl Release {
         scratch.path().to_owned()
     }
 
-    pub fn check_data_directories(&self, kind: Kind, names: &[String]) {
+    pub(crate) fn check_data_directories(&self, kind: Kind, names: &[String]) {
         let _receiver = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
         for name in names {
             println!("{name}");
@@ -131,7 +131,7 @@ impl Release {
         }
     }
 
-    pub fn check_backups(&self) {
+    pub(crate) fn check_backups(&self) {
         let _receiver = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
         let stores: Vec<Value> = self.stores().into_values().filter(|store| store["backup"].is_string()).collect();
         assert!(!stores.is_empty());
@@ -147,7 +147,7 @@ impl Release {
     }
 
     /// `wrs check` must accept the file without a warning about it, and list these `namespaces`.
-    pub fn check_configuration_file(&self, namespaces: &str) {
+    pub(crate) fn check_configuration_file(&self, namespaces: &str) {
         let directory = Scratch::new();
         let (config, secrets) = (directory.path().join("wrs.toml"), directory.path().join("secrets"));
         std::fs::copy(self.file("wrs.toml"), &config).unwrap();
@@ -160,7 +160,7 @@ impl Release {
     }
 
     /// Redis has restarted, so the cursors are new. Their offsets, the messages, the keys and the ends of streams remain.
-    pub fn check_redis(&self) {
+    pub(crate) fn check_redis(&self) {
         let _receiver = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
         let (store, directory) = (self.recorded("redis"), Scratch::new());
         reset_calls(Duplicates::of(&store));

@@ -37,7 +37,7 @@ fn every_page_is_served() {
 }
 
 /// Returns a page as a server sends it.
-pub fn served(page: web::Page) -> String {
+pub(crate) fn served(page: web::Page) -> String {
     let context = PageContext {
         tls: false,
         domain: "relay.example".to_owned(),

@@ -15,18 +15,23 @@ use crate::setup::{Scratch, Setup, TRIMMED_SIZE, retry};
 use crate::wrs;
 
 /// The namespace of channels without a history.
-pub const PLAIN: &str = "plain";
+pub(crate) const PLAIN: &str = "plain";
 /// The namespace of channels with presence and a history in memory.
-pub const CHAT: &str = "chat";
+pub(crate) const CHAT: &str = "chat";
 /// The namespace of durable histories.
-pub const LOG: &str = "log";
+pub(crate) const LOG: &str = "log";
 /// The namespace of short durable histories.
-pub const TRIMMED: &str = "trimmed";
+pub(crate) const TRIMMED: &str = "trimmed";
 /// The namespace of work queues.
-pub const JOBS: &str = "jobs";
+pub(crate) const JOBS: &str = "jobs";
 
 /// The environment variables of one node.
-pub fn environment(setup: &Setup, scratch: &Scratch, node: usize, settings: &[(&str, &str)]) -> Vec<(String, String)> {
+pub(crate) fn environment(
+    setup: &Setup,
+    scratch: &Scratch,
+    node: usize,
+    settings: &[(&str, &str)],
+) -> Vec<(String, String)> {
     let allow = |name| json!([{"channels": format!("{name}:*"), "may": ["receive", "send"]}]);
     let namespaces = without_quotas(json!({
         PLAIN: {"pattern": "pub-sub", "allow": allow(PLAIN)},
@@ -46,7 +51,7 @@ pub fn environment(setup: &Setup, scratch: &Scratch, node: usize, settings: &[(&
 }
 
 /// Opens `/connect` for a user, and waits until its subscription is open if it has one.
-pub fn user(
+pub(crate) fn user(
     address: SocketAddr,
     index: usize,
     channel: Option<&str>,
@@ -63,7 +68,7 @@ pub fn user(
 
 /// Connects `count` backends that publish like the client packages, at random to the first `channels` channels of a
 /// namespace.
-pub fn publishers(
+pub(crate) fn publishers(
     address: SocketAddr,
     token: &str,
     count: usize,
@@ -75,24 +80,29 @@ pub fn publishers(
     (0..count).map(connect).collect()
 }
 
-pub struct App {
+pub(crate) struct App {
     pub server: Server,
 }
 
 impl App {
     /// Starts a server, without waiting for its storage to open.
-    pub fn start(setup: &Setup, scratch: &Scratch, settings: &[(&str, &str)]) -> io::Result<App> {
+    pub(crate) fn start(setup: &Setup, scratch: &Scratch, settings: &[(&str, &str)]) -> io::Result<App> {
         App::start_build(&setup.wrs, setup, scratch, settings)
     }
 
     /// Like [`App::start`], with a given build of wrs.
-    pub fn start_build(program: &str, setup: &Setup, scratch: &Scratch, settings: &[(&str, &str)]) -> io::Result<App> {
+    pub(crate) fn start_build(
+        program: &str,
+        setup: &Setup,
+        scratch: &Scratch,
+        settings: &[(&str, &str)],
+    ) -> io::Result<App> {
         let environment = environment(setup, scratch, 0, settings);
         Ok(App { server: Server::start(program, setup.server_core, true, &environment)? })
     }
 
     /// Starts a server with `channels` durable histories.
-    pub fn with_logs(setup: &Setup, scratch: &Scratch, channels: usize) -> io::Result<App> {
+    pub(crate) fn with_logs(setup: &Setup, scratch: &Scratch, channels: usize) -> io::Result<App> {
         let app = App::start(setup, scratch, &[])?;
         for number in 0..channels {
             retry(|| app.manage("POST", &format!("/channels/{LOG}:{number}/messages"), "first"))?;
@@ -100,17 +110,23 @@ impl App {
         Ok(app)
     }
 
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.server.address
     }
 
-    pub fn manage(&self, method: &str, path: &str, body: &str) -> io::Result<Value> {
+    pub(crate) fn manage(&self, method: &str, path: &str, body: &str) -> io::Result<Value> {
         let separator = if path.contains('?') { '&' } else { '?' };
         wrs::request(self.address(), method, &format!("{path}{separator}auth={API_TOKEN}"), body)
     }
 
     /// Connects a backend that posts batches at random to the first `channels` channels of a namespace.
-    pub fn backend(&self, namespace: &str, channels: usize, index: usize, batch: usize) -> io::Result<Connection> {
+    pub(crate) fn backend(
+        &self,
+        namespace: &str,
+        channels: usize,
+        index: usize,
+        batch: usize,
+    ) -> io::Result<Connection> {
         let paths = (0..channels).map(|number| format!("/channels/{namespace}:{number}/messages?auth={API_TOKEN}"));
         wrs::publisher(self.address(), paths.collect(), index, batch)
     }

@@ -13,7 +13,7 @@ use crate::driver::{self, Limits};
 use crate::memory::{FILL_BATCH, HISTORIES, HISTORY_MESSAGES, PEAK_MAX_MIB, peak_mib};
 use crate::setup::{Setup, retry};
 
-pub const CELL: &str = "backup";
+pub(crate) const CELL: &str = "backup";
 const PUBLISHERS: usize = 64;
 /// Messages per second during the backup.
 const RATE: f64 = 5_000.0;
@@ -59,7 +59,7 @@ fn digest(app: &App, counts: &[usize]) -> io::Result<u64> {
 }
 
 /// Returns whether the limits were met and the restored messages are equal.
-pub fn run(setup: &Setup) -> io::Result<bool> {
+pub(crate) fn run(setup: &Setup) -> io::Result<bool> {
     if !setup.wants(CELL) {
         return Ok(true);
     }

@@ -17,21 +17,21 @@ const IDLE_CPU: Duration = Duration::from_millis(10);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
-pub enum Kind<'a> {
+pub(crate) enum Kind<'a> {
     Wrs { program: &'a str },
     Valkey { program: &'a str },
     JetStream { program: &'a str },
 }
 
 /// The builds of wrs, by name.
-pub fn builds(setup: &Setup) -> Vec<(&'static str, &str)> {
+pub(crate) fn builds(setup: &Setup) -> Vec<(&'static str, &str)> {
     let mut builds = vec![("wrs", setup.wrs.as_str())];
     builds.extend(setup.baseline.as_deref().map(|program| ("baseline", program)));
     builds
 }
 
 /// The systems that can run any workload in this layout, by name. wrs is the first.
-pub fn kinds(setup: &Setup, layout: Layout) -> Vec<(&'static str, Kind<'_>)> {
+pub(crate) fn kinds(setup: &Setup, layout: Layout) -> Vec<(&'static str, Kind<'_>)> {
     let mut kinds: Vec<_> = builds(setup).into_iter().map(|(name, program)| (name, Kind::Wrs { program })).collect();
     if let Some(program) = &setup.valkey
         && layout.nodes == 1
@@ -42,7 +42,7 @@ pub fn kinds(setup: &Setup, layout: Layout) -> Vec<(&'static str, Kind<'_>)> {
 }
 
 /// A running system with its directory.
-pub struct Contender {
+pub(crate) struct Contender {
     system: Box<dyn System>,
     /// Declared after `system`, so that the directory is deleted after the servers have stopped.
     scratch: Scratch,
@@ -51,7 +51,7 @@ pub struct Contender {
 }
 
 impl Contender {
-    pub fn start(setup: &Setup, kind: Kind<'_>, layout: Layout) -> io::Result<Contender> {
+    pub(crate) fn start(setup: &Setup, kind: Kind<'_>, layout: Layout) -> io::Result<Contender> {
         let scratch = setup.scratch()?;
         let system: Box<dyn System> = match kind {
             Kind::Wrs { program } => Box::new(Relay::start(program, setup, &scratch, layout)?),
@@ -61,21 +61,21 @@ impl Contender {
         Ok(Contender { system, scratch, counted: Duration::ZERO })
     }
 
-    pub fn system(&self) -> &dyn System {
+    pub(crate) fn system(&self) -> &dyn System {
         &*self.system
     }
 
-    pub fn scratch(&self) -> &Scratch {
+    pub(crate) fn scratch(&self) -> &Scratch {
         &self.scratch
     }
 
     /// The CPU time since the last call.
-    pub fn take_cpu(&mut self) -> io::Result<Duration> {
+    pub(crate) fn take_cpu(&mut self) -> io::Result<Duration> {
         let total = total_cpu(self.system.servers())?;
         Ok(total.saturating_sub(std::mem::replace(&mut self.counted, total)))
     }
 
-    pub fn settle(&self) -> io::Result<()> {
+    pub(crate) fn settle(&self) -> io::Result<()> {
         settle(self.system.servers())
     }
 }
@@ -85,7 +85,7 @@ fn total_cpu(servers: &[Server]) -> io::Result<Duration> {
 }
 
 /// Waits for background work such as checkpoints and merges, so that it counts, and does not slow down the next measurement.
-pub fn settle(servers: &[Server]) -> io::Result<()> {
+pub(crate) fn settle(servers: &[Server]) -> io::Result<()> {
     let start = Instant::now();
     loop {
         let before = total_cpu(servers)?;

@@ -18,7 +18,8 @@ use crate::driver::{self, Client, Connection, Limits, Messages, line, number, un
 use crate::setup::{Setup, retry};
 
 /// Each cell's name with its namespace.
-pub const CELLS: [(&str, &str); 3] = [("delivery-plain", PLAIN), ("delivery-chat", CHAT), ("delivery-durable", LOG)];
+pub(crate) const CELLS: [(&str, &str); 3] =
+    [("delivery-plain", PLAIN), ("delivery-chat", CHAT), ("delivery-durable", LOG)];
 const CHANNELS: usize = 1_000;
 const SUBSCRIBERS_PER_CHANNEL: usize = 2;
 const PUBLISHERS: usize = 64;
@@ -163,7 +164,7 @@ fn measure_nats(setup: &Setup, program: &str, stopwatch: &Stopwatch) -> io::Resu
     Clients::connect(publisher, subscriber)?.measure(&server, stopwatch, setup.duration)
 }
 
-pub fn run(setup: &Setup) -> io::Result<()> {
+pub(crate) fn run(setup: &Setup) -> io::Result<()> {
     let cells = CELLS.into_iter().filter(|(name, _)| setup.wants(name));
     let mut rows: Vec<_> = cells.map(|(name, namespace)| (name, Some(namespace), Vec::new())).collect();
     if rows.is_empty() {

@@ -18,7 +18,7 @@ use crate::setup::{Setup, cyclic, retry};
 use crate::wrs::{environment, request};
 
 /// Each cell's name, and whether its rooms and its feed are durable.
-pub const CELLS: [(&str, bool, bool); 3] =
+pub(crate) const CELLS: [(&str, bool, bool); 3] =
     [("feed-memory", false, false), ("feed-memory-to-disk", false, true), ("feed-disk", true, true)];
 const ROOMS: usize = 10_000;
 const PUBLISHERS: usize = 64;
@@ -114,7 +114,7 @@ fn measure(setup: &Setup, are_rooms_durable: bool, feed: Option<bool>) -> io::Re
     Ok(Sample { rate, lag_ms, lost: metric(address, "wrs_feed_lost_total")? })
 }
 
-pub fn run(setup: &Setup) -> io::Result<()> {
+pub(crate) fn run(setup: &Setup) -> io::Result<()> {
     let mut cells = CELLS.into_iter().filter(|(name, ..)| setup.wants(name)).peekable();
     if cells.peek().is_some() {
         let head =

@@ -9,7 +9,7 @@ use wrs_benches::load::server::Server;
 use crate::driver::{self, Client, Connection, Messages, line, number, unexpected};
 use crate::setup::{Format, Layout, Retention, Scratch, Setup, System, cyclic, retry};
 
-pub struct JetStream {
+pub(crate) struct JetStream {
     servers: Vec<Server>,
     channels: usize,
 }
@@ -46,7 +46,7 @@ fn call_api(address: SocketAddr, subject: &str, body: &str) -> io::Result<()> {
 }
 
 impl JetStream {
-    pub fn start(program: &str, setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<JetStream> {
+    pub(crate) fn start(program: &str, setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<JetStream> {
         let listeners: io::Result<Vec<_>> = (0..layout.nodes).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
         let links = listeners?.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>()?;
         let routes: Vec<String> = links.iter().map(|link| format!("nats://{link}")).collect();

@@ -16,7 +16,7 @@ struct Outbox {
     in_flight: u64,
 }
 
-pub struct JsClient {
+pub(crate) struct JsClient {
     channels: Arc<[String]>,
     messages: Messages,
     /// By the index of their channel.
@@ -29,7 +29,7 @@ pub struct JsClient {
 }
 
 impl JsClient {
-    pub fn new(channels: Arc<[String]>, seed: usize) -> JsClient {
+    pub(crate) fn new(channels: Arc<[String]>, seed: usize) -> JsClient {
         JsClient {
             channels,
             messages: Messages::new(seed),

@@ -14,18 +14,18 @@ use crate::setup::{Setup, cyclic, retry};
 use crate::wrs::{self, Channel};
 
 /// Each name with its number of nodes.
-pub const CELLS: [(&str, usize); 2] = [("memory-single", 1), ("memory-replicated", 3)];
-pub const PEAK_MAX_MIB: usize = 384;
-pub const HISTORY_MESSAGES: u64 = (2 << 30) / MESSAGE_SIZE as u64;
+pub(crate) const CELLS: [(&str, usize); 2] = [("memory-single", 1), ("memory-replicated", 3)];
+pub(crate) const PEAK_MAX_MIB: usize = 384;
+pub(crate) const HISTORY_MESSAGES: u64 = (2 << 30) / MESSAGE_SIZE as u64;
 /// Enough that the default retention keeps every message.
-pub const HISTORIES: usize = 16;
+pub(crate) const HISTORIES: usize = 16;
 const TASKS: u64 = 1_000_000;
-pub const FILL_BATCH: usize = 500;
+pub(crate) const FILL_BATCH: usize = 500;
 /// Messages per second during a rebuild.
 const REBUILD_RATE: f64 = 5_000.0;
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub fn peak_mib(server: &Server) -> io::Result<usize> {
+pub(crate) fn peak_mib(server: &Server) -> io::Result<usize> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.process().0))?;
     let kib = status.lines().find_map(|line| number(line.strip_prefix("VmHWM:")?.strip_suffix("kB")?.as_bytes()));
     Ok(kib.ok_or_else(|| io::Error::other("the process has no VmHWM"))? / 1024)
@@ -120,7 +120,7 @@ fn run_cell(setup: &Setup, count: usize) -> io::Result<bool> {
 }
 
 /// Returns whether every cell met its limits.
-pub fn run(setup: &Setup) -> io::Result<bool> {
+pub(crate) fn run(setup: &Setup) -> io::Result<bool> {
     let mut is_good = true;
     for (name, nodes) in CELLS.into_iter().filter(|(name, _)| setup.wants(name)) {
         writeln!(io::stdout(), "\n{name}:")?;

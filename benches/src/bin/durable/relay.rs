@@ -21,13 +21,13 @@ use crate::wrs::{self, Worker};
 /// The channels that one request creates.
 const CREATE_BATCH: usize = 500;
 
-pub struct Relay {
+pub(crate) struct Relay {
     cluster: Cluster,
     channels: Arc<[String]>,
 }
 
 impl Relay {
-    pub fn start(program: &str, setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Relay> {
+    pub(crate) fn start(program: &str, setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Relay> {
         let environment = |node| app::environment(setup, scratch, node, &[]);
         let cluster = Cluster::start(program, setup.server_core, layout.nodes, true, environment)?;
         let address = cyclic(&cluster.nodes, 0)?.address;

@@ -15,7 +15,7 @@ use crate::driver::Connection;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-pub struct Setup {
+pub(crate) struct Setup {
     pub wrs: String,
     /// Another build of wrs to compare with.
     pub baseline: Option<String>,
@@ -33,7 +33,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    pub fn from_arguments() -> Result<Setup, String> {
+    pub(crate) fn from_arguments() -> Result<Setup, String> {
         let known = [
             "server",
             "baseline",
@@ -70,15 +70,15 @@ impl Setup {
         })
     }
 
-    pub fn wants(&self, cell: &str) -> bool {
+    pub(crate) fn wants(&self, cell: &str) -> bool {
         self.cells.split(',').any(|prefix| cell.starts_with(prefix))
     }
 
-    pub fn environment(&self) -> Vec<(String, String)> {
+    pub(crate) fn environment(&self) -> Vec<(String, String)> {
         self.preload.iter().map(|library| ("LD_PRELOAD".to_owned(), library.clone())).collect()
     }
 
-    pub fn scratch(&self) -> io::Result<Scratch> {
+    pub(crate) fn scratch(&self) -> io::Result<Scratch> {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = self.data_dir.join(format!("durable-{}-{number}", std::process::id()));
@@ -88,22 +88,22 @@ impl Setup {
 }
 
 /// A new directory that is deleted when this is dropped.
-pub struct Scratch(PathBuf);
+pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
-    pub fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.0.join(name).display().to_string()
     }
 
     /// Every file below the directory.
-    pub fn files(&self) -> Vec<PathBuf> {
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
         let mut files = Vec::new();
         list_files(&self.0, &mut files);
         files
     }
 
     /// The disk space that the files take.
-    pub fn allocated(&self) -> u64 {
+    pub(crate) fn allocated(&self) -> u64 {
         self.files().iter().filter_map(|file| file.metadata().ok()).map(|metadata| metadata.blocks() * 512).sum()
     }
 }
@@ -123,7 +123,7 @@ impl Drop for Scratch {
 }
 
 /// Running servers with empty streams, or with one empty queue.
-pub trait System: Sync {
+pub(crate) trait System: Sync {
     fn servers(&self) -> &[Server];
     /// A client that publishes in this format, or the system's equivalent. Clients are spread over the nodes by their `index`.
     fn publisher(&self, index: usize, format: Format) -> io::Result<Connection>;
@@ -143,7 +143,7 @@ pub trait System: Sync {
 
 /// What one request of a publisher is.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     /// A publish of `wrs.js`.
     Js,
     /// A publish of the Node or Python package.
@@ -153,12 +153,12 @@ pub enum Format {
 }
 
 impl Format {
-    pub fn batch(self) -> usize {
+    pub(crate) fn batch(self) -> usize {
         if let Format::Plain { batch } = self { batch } else { 1 }
     }
 
     /// Makes the idempotency key of a message, if the format has one.
-    pub fn new_key(self) -> Option<String> {
+    pub(crate) fn new_key(self) -> Option<String> {
         match self {
             Format::Js | Format::Package => Some(shipped::uuid_key()),
             Format::Plain { .. } => None,
@@ -168,7 +168,7 @@ impl Format {
 
 /// What a system is started with.
 #[derive(Clone, Copy)]
-pub struct Layout {
+pub(crate) struct Layout {
     pub nodes: usize,
     pub channels: usize,
     pub retention: Retention,
@@ -176,7 +176,7 @@ pub struct Layout {
 
 /// When a system removes a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Retention {
+pub(crate) enum Retention {
     /// Not within a run.
     Keep,
     /// Once its channel has [`TRIMMED_SIZE`] newer ones. Valkey then also rewrites its log, as it does by default.
@@ -186,15 +186,15 @@ pub enum Retention {
 }
 
 /// The length of a history with [`Retention::Trim`].
-pub const TRIMMED_SIZE: usize = 100;
+pub(crate) const TRIMMED_SIZE: usize = 100;
 
 /// The item at `index` modulo the length.
-pub fn cyclic<T>(items: &[T], index: usize) -> io::Result<&T> {
+pub(crate) fn cyclic<T>(items: &[T], index: usize) -> io::Result<&T> {
     items.get(index % items.len().max(1)).ok_or_else(|| io::Error::other("the list is empty"))
 }
 
 /// Repeats `attempt` until it succeeds or the time is up.
-pub fn retry<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub(crate) fn retry<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let start = Instant::now();
     loop {
         match attempt() {

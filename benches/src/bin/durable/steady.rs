@@ -9,7 +9,7 @@ use crate::setup::{Layout, Retention, Setup, System, cyclic};
 use crate::workload::{Publishers, Work};
 
 /// Each name with its number of channels.
-pub const CELLS: [(&str, usize); 2] = [("steady-small", 10_000), ("steady-large", 100_000)];
+pub(crate) const CELLS: [(&str, usize); 2] = [("steady-small", 10_000), ("steady-large", 100_000)];
 const CLIENTS: usize = 64;
 const WORK: Work = Work::Js(16);
 /// Each line of the table covers this time.
@@ -67,7 +67,7 @@ fn run_system(setup: &Setup, title: &str, kind: Kind<'_>, layout: Layout) -> io:
     Ok(())
 }
 
-pub fn run(setup: &Setup) -> io::Result<()> {
+pub(crate) fn run(setup: &Setup) -> io::Result<()> {
     let mut cells = CELLS.into_iter().filter(|(name, _)| setup.wants(name)).peekable();
     if cells.peek().is_some() {
         let head = "| Cell | System | Seconds | Thousands per second | CPU µs per message | Bytes written per message | \

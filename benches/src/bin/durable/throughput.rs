@@ -18,7 +18,7 @@ const TASKS_PER_ROUND: u64 = 100_000;
 /// JetStream gets a shorter warm-up, because it syncs each message separately on one node.
 const JETSTREAM_WARM_UP_DIVISOR: u64 = 10;
 
-pub struct Cell {
+pub(crate) struct Cell {
     pub name: &'static str,
     layout: Layout,
     clients: usize,
@@ -38,7 +38,7 @@ const fn queue(name: &'static str, clients: usize, batch: usize) -> Cell {
     Cell { name, layout, clients, work: Work::Consume(batch), warm_up: 0 }
 }
 
-pub const CELLS: [Cell; 9] = [
+pub(crate) const CELLS: [Cell; 9] = [
     histories("publish-single", 1, 1, Work::Post),
     histories("publish-concurrent", 1, 64, Work::Post),
     histories("publish-pipelined-one", 1, 64, Work::Js(16)),
@@ -204,7 +204,7 @@ fn run_cell(setup: &Setup, cell: &Cell) -> io::Result<()> {
     Ok(())
 }
 
-pub fn run(setup: &Setup) -> io::Result<()> {
+pub(crate) fn run(setup: &Setup) -> io::Result<()> {
     let mut cells = CELLS.iter().filter(|cell| setup.wants(cell.name)).peekable();
     if cells.peek().is_some() {
         let head = "| Cell | System | Clients | Thousands per second | wrs ÷ system | CPU µs per message | \

@@ -8,13 +8,13 @@ use wrs_benches::load::server::Server;
 use crate::driver::{self, Client, Connection, Messages, unexpected};
 use crate::setup::{Format, Layout, Retention, Scratch, Setup, System, TRIMMED_SIZE};
 
-pub struct Valkey {
+pub(crate) struct Valkey {
     server: Server,
     layout: Layout,
 }
 
 impl Valkey {
-    pub fn start(program: &str, setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Valkey> {
+    pub(crate) fn start(program: &str, setup: &Setup, scratch: &Scratch, layout: Layout) -> io::Result<Valkey> {
         let rewrite = if layout.retention == Retention::Trim { 100 } else { 0 };
         let options =
             format!("--save '' --appendonly yes --appendfsync always --auto-aof-rewrite-percentage {rewrite}");

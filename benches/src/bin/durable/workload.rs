@@ -14,7 +14,7 @@ const FILLERS: usize = 4;
 const FILL_BATCH: usize = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Work {
+pub(crate) enum Work {
     /// Each client has one publish of the packages in flight.
     Post,
     /// Each `wrs.js` client keeps this many messages in flight.
@@ -26,7 +26,7 @@ pub enum Work {
 }
 
 impl Work {
-    pub fn format(self) -> Format {
+    pub(crate) fn format(self) -> Format {
         match self {
             Work::Post | Work::Streams => Format::Package,
             Work::Js(_) => Format::Js,
@@ -35,7 +35,7 @@ impl Work {
     }
 
     /// What each client sends to a system.
-    pub fn label(self, kind: Kind<'_>) -> String {
+    pub(crate) fn label(self, kind: Kind<'_>) -> String {
         let message = match (kind, self) {
             (Kind::Wrs { .. }, Work::Post | Work::Streams) => POST_LABEL,
             (Kind::Wrs { .. }, Work::Js(_)) => JS_LABEL,
@@ -52,14 +52,14 @@ impl Work {
 }
 
 /// Connected publishers, and their subscribers if they have any.
-pub struct Publishers {
+pub(crate) struct Publishers {
     work: Work,
     publishers: Vec<Connection>,
     subscribers: Vec<Connection>,
 }
 
 impl Publishers {
-    pub fn connect(system: &dyn System, work: Work, count: usize) -> io::Result<Publishers> {
+    pub(crate) fn connect(system: &dyn System, work: Work, count: usize) -> io::Result<Publishers> {
         let mut clients = Publishers { work, publishers: Vec::new(), subscribers: Vec::new() };
         for index in 0..count {
             if work == Work::Streams {
@@ -74,7 +74,7 @@ impl Publishers {
     }
 
     /// Publishes `rate` messages per second, or as many as possible.
-    pub fn run(&mut self, rate: Option<f64>, duration: Duration) -> io::Result<Outcome> {
+    pub(crate) fn run(&mut self, rate: Option<f64>, duration: Duration) -> io::Result<Outcome> {
         if let Work::Js(window) = self.work {
             return driver::publish_ahead(&mut self.publishers, window, rate, duration);
         }
@@ -85,14 +85,14 @@ impl Publishers {
 }
 
 /// Publishes this many messages or tasks in large batches.
-pub fn fill(system: &dyn System, messages: u64) -> io::Result<()> {
+pub(crate) fn fill(system: &dyn System, messages: u64) -> io::Result<()> {
     let connect = |index| system.publisher(index, Format::Plain { batch: FILL_BATCH });
     let mut fillers = (0..FILLERS).map(connect).collect::<io::Result<Vec<_>>>()?;
     driver::publish(&mut fillers, FILL_BATCH as u64, None, Limits { duration: Duration::MAX, messages }).map(drop)
 }
 
 /// Runs `workers` workers that each hold `batch` tasks at a time.
-pub fn consume(system: &dyn System, workers: usize, batch: usize, limits: Limits) -> io::Result<Outcome> {
+pub(crate) fn consume(system: &dyn System, workers: usize, batch: usize, limits: Limits) -> io::Result<Outcome> {
     // wrs leases tasks as soon as a worker connects.
     let start = Instant::now();
     let mut workers = (0..workers).map(|index| system.worker(index, batch)).collect::<io::Result<Vec<_>>>()?;

@@ -13,52 +13,57 @@ use wrs_benches::load::{frame, http};
 use crate::driver::{self, Client, Connection, MESSAGE_SIZE, Messages, unexpected};
 use crate::setup::{Scratch, Setup, retry};
 
-pub const HISTORY: &str = r#"{"pattern":"pub-sub","durable":true}"#;
-pub const QUEUE: &str = r#"{"pattern":"work-queue","queue":{"size":2000000,"bytes":"1GiB"}}"#;
+pub(crate) const HISTORY: &str = r#"{"pattern":"pub-sub","durable":true}"#;
+pub(crate) const QUEUE: &str = r#"{"pattern":"work-queue","queue":{"size":2000000,"bytes":"1GiB"}}"#;
 
 #[derive(Clone)]
-pub struct Channel {
+pub(crate) struct Channel {
     id: String,
     token: String,
 }
 
-pub fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> io::Result<Value> {
+pub(crate) fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> io::Result<Value> {
     Ok(serde_json::from_str(&call(&mut driver::connect(address)?, address, method, path, body)?)?)
 }
 
 impl Channel {
-    pub fn create(address: SocketAddr, settings: &str) -> io::Result<Channel> {
+    pub(crate) fn create(address: SocketAddr, settings: &str) -> io::Result<Channel> {
         let response = retry(|| request(address, "POST", "/channels", settings))?;
         let text = |pointer| response.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
         Ok(Channel { id: text("/data/id"), token: text("/token") })
     }
 
-    pub fn path(&self, resource: &str, query: &str) -> String {
+    pub(crate) fn path(&self, resource: &str, query: &str) -> String {
         format!("/channels/{}{resource}?token={}{query}", self.id, self.token)
     }
 
-    pub fn room(&self, address: SocketAddr, query: &str) -> Room {
+    pub(crate) fn room(&self, address: SocketAddr, query: &str) -> Room {
         Room { address, path: self.path("/connect", query), wire: Wire::Plain }
     }
 }
 
-pub fn environment(setup: &Setup, scratch: &Scratch, node: usize) -> Vec<(String, String)> {
+pub(crate) fn environment(setup: &Setup, scratch: &Scratch, node: usize) -> Vec<(String, String)> {
     let mut environment = setup.environment();
     environment.push(("WRS_DATA_DIR".to_owned(), scratch.path(&node.to_string())));
     environment.push(("WRS_PING_INTERVAL".to_owned(), "0".to_owned()));
     environment
 }
 
-pub fn start_cluster(setup: &Setup, scratch: &Scratch, nodes: usize) -> io::Result<Cluster> {
+pub(crate) fn start_cluster(setup: &Setup, scratch: &Scratch, nodes: usize) -> io::Result<Cluster> {
     Cluster::start(&setup.wrs, setup.server_core, nodes, true, |node| environment(setup, scratch, node))
 }
 
-pub fn wait_for_voters(address: SocketAddr, count: usize) -> io::Result<()> {
+pub(crate) fn wait_for_voters(address: SocketAddr, count: usize) -> io::Result<()> {
     retry(|| has_voters(address, count)?.then_some(()).ok_or_else(|| io::Error::other("the storage is not ready")))
 }
 
 /// A client that posts to random ones of `paths`.
-pub fn publisher(address: SocketAddr, paths: Arc<[String]>, index: usize, batch: usize) -> io::Result<Connection> {
+pub(crate) fn publisher(
+    address: SocketAddr,
+    paths: Arc<[String]>,
+    index: usize,
+    batch: usize,
+) -> io::Result<Connection> {
     Ok(Connection::new(driver::connect(address)?, Publisher { paths, batch, messages: Messages::new(index) }))
 }
 
@@ -86,7 +91,7 @@ impl Client for Publisher {
 }
 
 /// Acknowledges each task as it arrives.
-pub struct Worker;
+pub(crate) struct Worker;
 
 impl Client for Worker {
     fn request(&mut self, _: &mut Vec<u8>) {}

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use wrs_benches::load::server::Server;
-pub use wrs_benches::load::tokens::{API_TOKEN, AUTH, jwt, without_quotas};
+pub(crate) use wrs_benches::load::tokens::{API_TOKEN, AUTH, jwt, without_quotas};
 
 use crate::client::Client;
 use crate::setup::Setup;
@@ -18,13 +18,13 @@ use crate::transport::Transport;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The value of a metric without labels.
-pub fn metric(server: &Server, name: &str) -> io::Result<usize> {
+pub(crate) fn metric(server: &Server, name: &str) -> io::Result<usize> {
     let text = Client::connect(server.address)?.call("GET", &format!("/metrics?auth={API_TOKEN}"), b"")?;
     let value = String::from_utf8_lossy(&text).lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.ok_or_else(|| io::Error::other(format!("the server has no metric {name}")))
 }
 
-pub fn wait_until(what: &str, mut holds: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
+pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
     let start = Instant::now();
     while !holds()? {
         if start.elapsed() > PATIENCE {
@@ -36,21 +36,21 @@ pub fn wait_until(what: &str, mut holds: impl FnMut() -> io::Result<bool>) -> io
 }
 
 /// Sends each stream its request.
-pub fn send_all(streams: &[TcpStream], requests: &[Vec<u8>]) -> io::Result<()> {
+pub(crate) fn send_all(streams: &[TcpStream], requests: &[Vec<u8>]) -> io::Result<()> {
     streams.iter().zip(requests).try_for_each(|(mut stream, request)| stream.write_all(request))
 }
 
 /// A directory that is removed when this is dropped.
-pub struct Scratch(PathBuf);
+pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         let path = std::env::temp_dir().join(format!("wrs-overload-{}", std::process::id()));
         std::fs::create_dir(&path)?;
         Ok(Scratch(path))
     }
 
-    pub fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.0.join(name).to_string_lossy().into_owned()
     }
 }
@@ -63,14 +63,14 @@ impl Drop for Scratch {
 }
 
 /// One node that serves all transports. Every user may subscribe to the channels of its namespace `room`.
-pub struct App {
+pub(crate) struct App {
     pub server: Server,
     json_lines: SocketAddr,
 }
 
 impl App {
     /// `options` are further fields of the namespace, each with a comma after it.
-    pub fn start(setup: &Setup, options: &str, settings: &[(&str, &str)]) -> io::Result<Self> {
+    pub(crate) fn start(setup: &Setup, options: &str, settings: &[(&str, &str)]) -> io::Result<Self> {
         let allow = r#""allow":[{"channels":"room:*","may":["receive"]}]"#;
         let namespaces = format!(r#"{{"room":{{"pattern":"pub-sub",{options}"maxChannels":100000,{allow}}}}}"#);
         let json_lines = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
@@ -85,29 +85,29 @@ impl App {
         Ok(App { server: setup.start_one(&[&AUTH[..], &own, settings].concat())?, json_lines })
     }
 
-    pub fn address(&self, transport: Transport) -> SocketAddr {
+    pub(crate) fn address(&self, transport: Transport) -> SocketAddr {
         if transport == Transport::JsonLines { self.json_lines } else { self.server.address }
     }
 
     /// Opens connections that have sent nothing yet.
-    pub fn connect(&self, transport: Transport, count: usize) -> io::Result<Vec<TcpStream>> {
+    pub(crate) fn connect(&self, transport: Transport, count: usize) -> io::Result<Vec<TcpStream>> {
         (0..count).map(|_| TcpStream::connect(self.address(transport))).collect()
     }
 
     /// Sends a request with the API token.
-    pub fn manage(&self, method: &str, path: &str) -> io::Result<Value> {
+    pub(crate) fn manage(&self, method: &str, path: &str) -> io::Result<Value> {
         let body = Client::connect(self.server.address)?.call(method, &format!("{path}?auth={API_TOKEN}"), b"")?;
         Ok(serde_json::from_slice(&body)?)
     }
 
-    pub fn subscribers(&self, channel: &str) -> io::Result<usize> {
+    pub(crate) fn subscribers(&self, channel: &str) -> io::Result<usize> {
         let count =
             self.manage("GET", &format!("/channels/{channel}"))?.pointer("/data/clients").and_then(Value::as_u64);
         count.map(|count| count as usize).ok_or_else(|| io::Error::other("the channel has no client count"))
     }
 
     /// Waits until the server has used almost no CPU time for a second.
-    pub fn wait_until_idle(&self) -> io::Result<()> {
+    pub(crate) fn wait_until_idle(&self) -> io::Result<()> {
         wait_until("the server is idle", || {
             let before = self.server.process().cpu()?;
             sleep(Duration::from_secs(1));

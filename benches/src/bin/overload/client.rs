@@ -14,19 +14,19 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 /// Requests that are sent before their responses are read.
 const PIPELINE: usize = 64;
 
-pub fn request(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
+pub(crate) fn request(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
     let head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
     [head.as_bytes(), body].concat()
 }
 
-pub fn upgrade(path: &str) -> Vec<u8> {
+pub(crate) fn upgrade(path: &str) -> Vec<u8> {
     let headers = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
                    Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==";
     format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n").into_bytes()
 }
 
 /// Encodes a text message with a mask of zeros.
-pub fn frame(text: &str) -> Vec<u8> {
+pub(crate) fn frame(text: &str) -> Vec<u8> {
     let length = match text.len() {
         length @ ..126 => vec![0x80 | length as u8],
         length @ ..65_536 => [&[0xFE][..], &(length as u16).to_be_bytes()].concat(),
@@ -36,30 +36,30 @@ pub fn frame(text: &str) -> Vec<u8> {
 }
 
 /// A channel's id and token.
-pub struct Channel(String, String);
+pub(crate) struct Channel(String, String);
 
 impl Channel {
     /// Reads the response to `POST /channels`.
-    pub fn parse(body: &[u8]) -> io::Result<Self> {
+    pub(crate) fn parse(body: &[u8]) -> io::Result<Self> {
         let created: Value = serde_json::from_slice(body)?;
         let text = |pointer| created.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
         Ok(Channel(text("/data/id"), text("/token")))
     }
 
-    pub fn path(&self, resource: &str, query: &str) -> String {
+    pub(crate) fn path(&self, resource: &str, query: &str) -> String {
         format!("/channels/{}/{resource}?token={}{query}", self.0, self.1)
     }
 }
 
 /// A blocking connection.
-pub struct Client(BufReader<Stream>);
+pub(crate) struct Client(BufReader<Stream>);
 
 impl Client {
-    pub fn connect(address: SocketAddr) -> io::Result<Self> {
+    pub(crate) fn connect(address: SocketAddr) -> io::Result<Self> {
         Client::connect_over(address, Wire::Plain)
     }
 
-    pub fn connect_over(address: SocketAddr, wire: Wire) -> io::Result<Self> {
+    pub(crate) fn connect_over(address: SocketAddr, wire: Wire) -> io::Result<Self> {
         let stream = Stream::connect(address, wire)?;
         stream.socket().set_read_timeout(Some(TIMEOUT))?;
         stream.socket().set_write_timeout(Some(TIMEOUT))?;
@@ -67,29 +67,29 @@ impl Client {
     }
 
     /// Continues on a stream that has sent its WebSocket handshake.
-    pub fn upgraded(stream: TcpStream) -> io::Result<Self> {
+    pub(crate) fn upgraded(stream: TcpStream) -> io::Result<Self> {
         let mut client = Client(BufReader::new(Stream::Plain(stream)));
         client.response()?;
         Ok(client)
     }
 
-    pub fn websocket(address: SocketAddr, path: &str) -> io::Result<Self> {
+    pub(crate) fn websocket(address: SocketAddr, path: &str) -> io::Result<Self> {
         Client::websocket_over(address, Wire::Plain, path)
     }
 
-    pub fn websocket_over(address: SocketAddr, wire: Wire, path: &str) -> io::Result<Self> {
+    pub(crate) fn websocket_over(address: SocketAddr, wire: Wire, path: &str) -> io::Result<Self> {
         let mut client = Client::connect_over(address, wire)?;
         client.write(&upgrade(path))?;
         client.response()?;
         Ok(client)
     }
 
-    pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.get_mut().write_all(bytes)
     }
 
     /// Reads a response and returns its body. A status of 300 or more is an error.
-    pub fn response(&mut self) -> io::Result<Vec<u8>> {
+    pub(crate) fn response(&mut self) -> io::Result<Vec<u8>> {
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             if self.0.read_line(&mut head)? == 0 {
@@ -105,13 +105,13 @@ impl Client {
         Err(io::Error::other(format!("{}: {}", head.lines().next().unwrap_or(""), String::from_utf8_lossy(&body))))
     }
 
-    pub fn call(&mut self, method: &str, path: &str, body: &[u8]) -> io::Result<Vec<u8>> {
+    pub(crate) fn call(&mut self, method: &str, path: &str, body: &[u8]) -> io::Result<Vec<u8>> {
         self.write(&request(method, path, body))?;
         self.response()
     }
 
     /// Sends the requests pipelined, and returns the bodies of their responses.
-    pub fn call_all(&mut self, requests: &[Vec<u8>]) -> io::Result<Vec<Vec<u8>>> {
+    pub(crate) fn call_all(&mut self, requests: &[Vec<u8>]) -> io::Result<Vec<Vec<u8>>> {
         let mut bodies = Vec::new();
         for batch in requests.chunks(PIPELINE) {
             self.write(&batch.concat())?;
@@ -122,19 +122,19 @@ impl Client {
         Ok(bodies)
     }
 
-    pub fn create_all(&mut self, settings: &str, count: usize) -> io::Result<Vec<Channel>> {
+    pub(crate) fn create_all(&mut self, settings: &str, count: usize) -> io::Result<Vec<Channel>> {
         self.call_all(&vec![request("POST", "/channels", settings.as_bytes()); count])?
             .iter()
             .map(|body| Channel::parse(body))
             .collect()
     }
 
-    pub fn create(&mut self, settings: &str) -> io::Result<Channel> {
+    pub(crate) fn create(&mut self, settings: &str) -> io::Result<Channel> {
         self.create_all(settings, 1)?.pop().ok_or_else(|| io::Error::other("no channel was created"))
     }
 
     /// Reads the next text message. A close frame is an error.
-    pub fn message(&mut self) -> io::Result<String> {
+    pub(crate) fn message(&mut self) -> io::Result<String> {
         loop {
             let [first, length] = self.bytes()?;
             let length = match length {
@@ -154,7 +154,7 @@ impl Client {
     }
 
     /// Reads the events of a multiplexed connection until `count` subscriptions are open.
-    pub fn wait_for_subscriptions(&mut self, count: usize) -> io::Result<()> {
+    pub(crate) fn wait_for_subscriptions(&mut self, count: usize) -> io::Result<()> {
         let mut open = 0;
         while open < count {
             let event = self.message()?;
@@ -172,7 +172,7 @@ impl Client {
         Ok(bytes)
     }
 
-    pub fn into_stream(self) -> TcpStream {
+    pub(crate) fn into_stream(self) -> TcpStream {
         match self.0.into_inner() {
             Stream::Plain(socket) => socket,
             Stream::Secure(stream) => stream.sock,
@@ -181,7 +181,7 @@ impl Client {
 }
 
 /// Connects with a small receive buffer and Ethernet's segment size. Otherwise the loopback interface buffers megabytes.
-pub fn connect_narrow(address: SocketAddr, first: &[u8]) -> io::Result<TcpStream> {
+pub(crate) fn connect_narrow(address: SocketAddr, first: &[u8]) -> io::Result<TcpStream> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_recv_buffer_size(4_096)?;
     socket.set_tcp_mss(1_400)?;
@@ -193,7 +193,7 @@ pub fn connect_narrow(address: SocketAddr, first: &[u8]) -> io::Result<TcpStream
 }
 
 /// Reads and discards what arrives on the streams, until nothing has arrived for `quiet`. Returns the bytes of each stream.
-pub fn discard(streams: &[TcpStream], quiet: Duration) -> io::Result<Vec<usize>> {
+pub(crate) fn discard(streams: &[TcpStream], quiet: Duration) -> io::Result<Vec<usize>> {
     let (mut counts, mut buffer) = (vec![0; streams.len()], vec![0; 1 << 20]);
     let mut open: Vec<(&TcpStream, &mut usize)> = streams.iter().zip(&mut counts).collect();
     let timeout = Timespec::try_from(quiet).map_err(io::Error::other)?;

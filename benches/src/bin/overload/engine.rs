@@ -57,7 +57,7 @@ fn read_recovery(client: &mut Client, channels: usize) -> io::Result<()> {
 }
 
 /// A relay follows 100,000 shared channels with one message and one subscriber each. Its Redis is killed, and starts again empty.
-pub fn restart(setup: &Setup) -> Outcome {
+pub(crate) fn restart(setup: &Setup) -> Outcome {
     let scratch = Scratch::new()?;
     let command = format!("redis-server --bind 127.0.0.1 --port {{port}} --save '' --dir '{}'", scratch.path(""));
     let engine = Server::start(&command, None, false, &[])?;

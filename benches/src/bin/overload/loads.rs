@@ -49,7 +49,7 @@ const SINGLE: &[(&str, Load)] = &[
 ];
 
 /// Returns every load with its name.
-pub fn all() -> Vec<NamedLoad> {
+pub(crate) fn all() -> Vec<NamedLoad> {
     let mut loads: Vec<NamedLoad> =
         SINGLE.iter().map(|(name, load)| ((*name).to_owned(), Box::new(*load) as _)).collect();
     let mut add = |name: &str, applies: fn(Transport) -> bool, load: TransportLoad| {

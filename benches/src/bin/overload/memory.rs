@@ -58,13 +58,13 @@ fn costs(setup: &Setup, transport: Transport, options: &str, room_size: usize) -
 }
 
 /// Each user has a channel of their own with these options, and a connection on `/connect`.
-pub fn own_channels(setup: &Setup, options: &str) -> Outcome {
+pub(crate) fn own_channels(setup: &Setup, options: &str) -> Outcome {
     let (measurement, Costs { channel, user, .. }) = costs(setup, Transport::Connect, options, 1)?;
     Ok((measurement, format!("{channel} B for a channel, and {user} B more for its user")))
 }
 
 /// Users are in rooms of two, without presence and then with it. Presence must count at least a third of what it takes.
-pub fn small_rooms(setup: &Setup, transport: Transport) -> Outcome {
+pub(crate) fn small_rooms(setup: &Setup, transport: Transport) -> Outcome {
     let (_, without) = costs(setup, transport, "", 2)?;
     let (measurement, with) = costs(setup, transport, r#""presence":true,"#, 2)?;
     let (used, counted) = (with.user.saturating_sub(without.user), with.counted.saturating_sub(without.counted));
@@ -74,7 +74,7 @@ pub fn small_rooms(setup: &Setup, transport: Transport) -> Outcome {
 }
 
 /// A million channels each keep their latest message of 64 bytes. Each is published to twice, from different connections.
-pub fn latest_values(setup: &Setup) -> Outcome {
+pub(crate) fn latest_values(setup: &Setup) -> Outcome {
     let namespace = r#"{"device":{"pattern":"pub-sub","history":{"size":1,"ttl":"1d"},"maxChannels":1000000}}"#;
     let limits = [("WRS_NAMESPACES", namespace), ("WRS_MAX_CHANNELS", "1100000"), ("WRS_HISTORY_MEMORY", "1GiB")];
     let server = setup.start_one(&[&AUTH[..], &limits].concat())?;

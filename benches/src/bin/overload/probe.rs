@@ -13,7 +13,7 @@ use crate::client::{Channel, Client, frame};
 /// The pause between two round trips of an echo client.
 const INTERVAL: Duration = Duration::from_millis(5);
 
-pub struct Measurement {
+pub(crate) struct Measurement {
     /// The largest resident size of the process since its start (`VmHWM`).
     pub peak_mib: u64,
     /// The longest round trip of an echo client.
@@ -21,7 +21,7 @@ pub struct Measurement {
 }
 
 /// Runs `load` while echo clients measure their round trips. There are two for each shard, because the server picks their shards.
-pub fn measure<T>(
+pub(crate) fn measure<T>(
     server: &Server,
     shards: usize,
     load: impl FnOnce() -> io::Result<T>,
@@ -30,7 +30,7 @@ pub fn measure<T>(
 }
 
 /// Like [`measure`], on a server that requires this API token.
-pub fn measure_with_token<T>(
+pub(crate) fn measure_with_token<T>(
     server: &Server,
     shards: usize,
     api_token: &str,
@@ -40,7 +40,7 @@ pub fn measure_with_token<T>(
 }
 
 /// Like [`measure_with_token`], on a server that may require TLS.
-pub fn measure_over<T>(
+pub(crate) fn measure_over<T>(
     server: &Server,
     wire: Wire,
     shards: usize,
@@ -56,7 +56,7 @@ pub fn measure_over<T>(
 }
 
 /// Like [`measure_with_token`], with pings on `/connect`. They need no channel, so the load may delete all of them.
-pub fn measure_with_pings<T>(
+pub(crate) fn measure_with_pings<T>(
     server: &Server,
     shards: usize,
     api_token: &str,

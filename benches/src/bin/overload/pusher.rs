@@ -64,7 +64,7 @@ fn send_events(server: &Server, count: usize, bytes: usize) -> io::Result<()> {
 }
 
 /// 400 sessions of the HTTP fallback subscribe to a channel and stop polling. The channel then gets 3 MB of events.
-pub fn abandoned_sessions(setup: &Setup) -> Outcome {
+pub(crate) fn abandoned_sessions(setup: &Setup) -> Outcome {
     let server = setup.start_one(&[])?;
     let mut client = Client::connect(server.address)?;
     for session in 0..400 {
@@ -87,7 +87,7 @@ pub fn abandoned_sessions(setup: &Setup) -> Outcome {
 }
 
 /// 7,500 users of one presence channel are spread over three nodes. A follower is killed.
-pub fn presence(setup: &Setup) -> Outcome {
+pub(crate) fn presence(setup: &Setup) -> Outcome {
     let nodes = setup.start_three()?;
     let mut users = Vec::new();
     while users.len() < 7_500 {
@@ -117,7 +117,7 @@ pub fn presence(setup: &Setup) -> Outcome {
 }
 
 /// 4,000 users join one presence channel at once, and read as fast as they can.
-pub fn join(setup: &Setup) -> Outcome {
+pub(crate) fn join(setup: &Setup) -> Outcome {
     // A lower bound on the bytes per user in a member list or an event.
     const USER_BYTES: usize = 30;
     let (server, mut users, mut requests) = (setup.start_one(&[])?, Vec::new(), Vec::new());
@@ -134,7 +134,7 @@ pub fn join(setup: &Setup) -> Outcome {
 }
 
 /// 150 sockets on one node of three subscribe to 4,000 channels each. Then all of them close.
-pub fn subscriptions(setup: &Setup) -> Outcome {
+pub(crate) fn subscriptions(setup: &Setup) -> Outcome {
     const CHANNELS: usize = 4_000;
     let [node, _second, _third] = setup.start_three()?;
     let (mut clients, mut accepted) = (Vec::new(), 0);
@@ -157,7 +157,7 @@ pub fn subscriptions(setup: &Setup) -> Outcome {
 }
 
 /// The webhook backend never responds, while a client sends 300 events of 1 MB.
-pub fn webhook(setup: &Setup) -> Outcome {
+pub(crate) fn webhook(setup: &Setup) -> Outcome {
     let backend = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let url = format!("http://{}/", backend.local_addr()?);
     let server = setup.start_one(&[("WRS_PUSHER_HOOK", &url), ("WRS_HOOKS_ALLOW", "127.0.0.1")])?;

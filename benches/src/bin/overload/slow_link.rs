@@ -125,7 +125,7 @@ fn start(setup: &Setup, scratch: &Scratch, throttle: &Throttle) -> io::Result<Cl
 
 /// Three nodes have links of 20 Mbit/s. For 15 seconds, 12 publishers send durable messages of 1 MB to 4 channels. Meanwhile one
 /// client on each node publishes 200 B to a durable channel of its own. The stall and the memory are those of the first node.
-pub fn saturate(setup: &Setup) -> Outcome {
+pub(crate) fn saturate(setup: &Setup) -> Outcome {
     let (scratch, throttle) = (Scratch::new()?, Throttle::start(NODES, BITS_PER_SECOND)?);
     let cluster = start(setup, &scratch, &throttle)?;
     let first = cluster.nodes.first().ok_or_else(|| io::Error::other("no node was started"))?;

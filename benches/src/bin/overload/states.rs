@@ -34,7 +34,7 @@ fn observe(mut observer: Client, count: usize) -> io::Result<(usize, Instant)> {
 }
 
 /// A room has 1,000 members. One of them checks what arrives, and the others update their state ten times a second for ten seconds.
-pub fn update_all(setup: &Setup) -> Outcome {
+pub(crate) fn update_all(setup: &Setup) -> Outcome {
     let server = setup.start_one(&[&AUTH[..], &[("WRS_NAMESPACES", NAMESPACES)]].concat())?;
     let join = |index: usize| {
         let path = format!("/connect?channels=room:1&token={}", jwt(&format!("user-{index:04}"), Value::Null));

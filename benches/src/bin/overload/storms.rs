@@ -13,18 +13,18 @@ use crate::probe::measure_with_token;
 use crate::setup::{Outcome, SECOND, Setup};
 use crate::transport::Transport;
 
-pub const JOINING_USERS: usize = 4_000;
-pub const ES256_USERS: usize = 9_000;
-pub const ROOM: &str = "room:1";
+pub(crate) const JOINING_USERS: usize = 4_000;
+pub(crate) const ES256_USERS: usize = 9_000;
+pub(crate) const ROOM: &str = "room:1";
 
 /// Fails unless all of `count` clients have succeeded.
-pub fn all_of(count: usize, succeeded: usize, what: &str) -> io::Result<String> {
+pub(crate) fn all_of(count: usize, succeeded: usize, what: &str) -> io::Result<String> {
     let outcome = format!("{succeeded} of {count} {what}");
     if succeeded == count { Ok(outcome) } else { Err(io::Error::other(outcome)) }
 }
 
 /// 4,000 users join one room with presence, and read as fast as they can.
-pub fn join(setup: &Setup, transport: Transport) -> Outcome {
+pub(crate) fn join(setup: &Setup, transport: Transport) -> Outcome {
     // A lower bound on the bytes per user in a member list or an event.
     const USER_BYTES: usize = 75;
     let app = App::start(setup, r#""presence":true,"#, &[])?;
@@ -44,7 +44,7 @@ pub fn join(setup: &Setup, transport: Transport) -> Outcome {
 }
 
 /// 5,000 clients request a history of 1 MB and read nothing. They start at its beginning, or scattered over its first half.
-pub fn catch_up(setup: &Setup, transport: Transport, is_scattered: bool) -> Outcome {
+pub(crate) fn catch_up(setup: &Setup, transport: Transport, is_scattered: bool) -> Outcome {
     const READERS: usize = 5_000;
     const MESSAGES: usize = 1_000;
     let app = App::start(setup, &format!(r#""history":{{"size":{MESSAGES}}},"#), &[])?;
@@ -66,7 +66,7 @@ pub fn catch_up(setup: &Setup, transport: Transport, is_scattered: bool) -> Outc
 }
 
 /// 9,000 users connect at once with ES256 tokens that the node has not seen, as after the failure of another node.
-pub fn reconnect_es256(setup: &Setup, transport: Transport) -> Outcome {
+pub(crate) fn reconnect_es256(setup: &Setup, transport: Transport) -> Outcome {
     let scratch = Scratch::new()?;
     let path = scratch.path("keys.json");
     let key = Es256::generate(&path)?;

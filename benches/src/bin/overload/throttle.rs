@@ -52,7 +52,7 @@ impl Direction {
 
 /// The addresses of one node.
 #[derive(Clone, Copy)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     /// The node's proxy, for `WRS_NODE_ADDRESS`.
     pub public: SocketAddr,
     /// Where it must listen, for `WRS_NODE_PORT`.
@@ -118,10 +118,10 @@ fn listen() -> io::Result<TcpListener> {
 }
 
 /// The proxies of a cluster. They stop accepting when this is dropped.
-pub struct Throttle(Arc<Network>);
+pub(crate) struct Throttle(Arc<Network>);
 
 impl Throttle {
-    pub fn start(nodes: usize, bits_per_second: f64) -> io::Result<Throttle> {
+    pub(crate) fn start(nodes: usize, bits_per_second: f64) -> io::Result<Throttle> {
         let listeners = || (0..nodes).map(|_| listen()).collect::<io::Result<Vec<_>>>();
         let (proxies, reserved) = (listeners()?, listeners()?);
         let endpoint = |(proxy, node): (&TcpListener, &TcpListener)| {
@@ -149,12 +149,12 @@ impl Throttle {
         Ok(Throttle(network))
     }
 
-    pub fn endpoints(&self) -> &[Endpoint] {
+    pub(crate) fn endpoints(&self) -> &[Endpoint] {
         &self.0.endpoints
     }
 
     /// The bytes that the busiest direction has carried since the last call.
-    pub fn take_busiest_bytes(&self) -> u64 {
+    pub(crate) fn take_busiest_bytes(&self) -> u64 {
         let directions = self.0.directions.iter().flatten();
         directions.map(|direction| direction.bytes.swap(0, Ordering::Relaxed)).max().unwrap_or(0)
     }

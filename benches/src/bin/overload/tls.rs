@@ -95,7 +95,7 @@ fn start(setup: &Setup, scratch: &Scratch, jwt_keys: &str) -> io::Result<Server>
 /// 9,000 users with new ES256 tokens make full TLS 1.3 handshakes, and subscribe on `/connect`. The certificate has a P-256 key.
 ///
 /// The generator shares its cores with the server. So it prepares the ClientHellos beforehand, and does no public-key operation.
-pub fn reconnect_es256(setup: &Setup) -> Outcome {
+pub(crate) fn reconnect_es256(setup: &Setup) -> Outcome {
     let (scratch, count) = (Scratch::new()?, setup.scaled(ES256_USERS));
     let path = scratch.path("keys.json");
     let (key, config) = (Es256::generate(&path)?, wire::with_free_key_exchange()?);

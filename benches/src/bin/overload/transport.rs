@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::client::{frame, request, upgrade};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Transport {
+pub(crate) enum Transport {
     Connect,
     Events,
     Stream,
@@ -24,7 +24,7 @@ pub enum Transport {
 use Transport::*;
 
 /// The transports that take a JWT.
-pub const ALL: &[Transport] = &[
+pub(crate) const ALL: &[Transport] = &[
     Connect,
     Events,
     Stream,
@@ -41,7 +41,7 @@ pub const ALL: &[Transport] = &[
 ];
 
 impl Transport {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Connect => "connect",
             Events => "events",
@@ -59,16 +59,16 @@ impl Transport {
         }
     }
 
-    pub fn resumes(self) -> bool {
+    pub(crate) fn resumes(self) -> bool {
         self != SocketCluster
     }
 
-    pub fn has_presence_list(self) -> bool {
+    pub(crate) fn has_presence_list(self) -> bool {
         matches!(self, Connect | Events | Stream | Http2Events | Grpc | GrpcWeb | JsonLines | SockJs)
     }
 
     /// The bytes that subscribe to a channel.
-    pub fn subscription(self, token: &str, channel: &str, since: Option<&str>) -> Vec<u8> {
+    pub(crate) fn subscription(self, token: &str, channel: &str, since: Option<&str>) -> Vec<u8> {
         let query = format!("token={token}{}", since.map(|since| format!("&since={since}")).unwrap_or_default());
         let many = |path: &str| format!("{path}?channels={channel}&{query}");
         let single = |resource: &str| format!("/channels/{channel}/{resource}?{query}");

@@ -51,7 +51,7 @@ fn connect_all(server: &Server, user: &str) -> io::Result<Vec<TcpStream>> {
 }
 
 /// One user has 9,000 connections with 20 channels each, and is banned.
-pub fn ban(setup: &Setup) -> Outcome {
+pub(crate) fn ban(setup: &Setup) -> Outcome {
     let server = start(setup)?;
     let streams = connect_all(&server, "mallory")?;
     measure_with_token(&server, setup.shards, API_TOKEN, || {

@@ -28,16 +28,16 @@ const LOAD_CORE: Option<usize> = Some(1);
 
 /// What a server does with a message apart from delivering it.
 #[derive(Clone, Copy)]
-pub struct Work {
+pub(crate) struct Work {
     /// Whether each publish has an idempotency key and gets a receipt.
     has_keys: bool,
     /// Whether each channel keeps its latest message in memory. NATS needs JetStream for that.
     has_history: bool,
 }
 
-pub const PLAIN: Work = Work { has_keys: false, has_history: false };
-pub const KEYED: Work = Work { has_keys: true, has_history: false };
-pub const KEYED_LATEST: Work = Work { has_keys: true, has_history: true };
+pub(crate) const PLAIN: Work = Work { has_keys: false, has_history: false };
+pub(crate) const KEYED: Work = Work { has_keys: true, has_history: false };
+pub(crate) const KEYED_LATEST: Work = Work { has_keys: true, has_history: true };
 
 /// A client of wrs or of NATS.
 trait Endpoint {
@@ -209,7 +209,7 @@ fn nats_fanout(scratch: &Scratch, channels: usize, work: Work) -> io::Result<(Se
 
 /// 10 wildcard subscribers receive 10,000 channels, from one shard of wrs and from NATS. Both servers run on the same core, and
 /// alternate in each round.
-pub fn fanout(setup: &Setup, in_wrs: Work, in_nats: Work) -> Outcome {
+pub(crate) fn fanout(setup: &Setup, in_wrs: Work, in_nats: Work) -> Outcome {
     let channels = setup.scaled(CHANNELS);
     let compare = || {
         let scratch = Scratch::new()?;

@@ -58,20 +58,20 @@ fn storm(setup: &Setup, timeout: &str, marker: &str, act: impl FnOnce(&Server) -
 }
 
 /// `DELETE /reset` removes all channels.
-pub fn reset(setup: &Setup) -> Outcome {
+pub(crate) fn reset(setup: &Setup) -> Outcome {
     storm(setup, "1h", r#""event":"removed""#, |server| {
         Client::connect(server.address)?.call("DELETE", &format!("/reset?auth={API_TOKEN}"), b"").map(drop)
     })
 }
 
 /// All channels expire at about the same time.
-pub fn expiry(setup: &Setup) -> Outcome {
+pub(crate) fn expiry(setup: &Setup) -> Outcome {
     storm(setup, "20s", r#""event":"removed""#, |server| {
         wait_until("the channels have expired", || Ok(metric(server, "wrs_channels ")? == 0))
     })
 }
 
 /// Every channel gets a message.
-pub fn burst(setup: &Setup) -> Outcome {
+pub(crate) fn burst(setup: &Setup) -> Outcome {
     storm(setup, "1h", r#""data":"second""#, |server| publish_to_all(server, CHANNELS, "second"))
 }

@@ -13,12 +13,12 @@ use crate::client::{Client, connect_narrow, upgrade};
 use crate::probe::measure_with_token;
 use crate::setup::{Outcome, Setup};
 
-pub const CHANNELS: usize = 10_000;
+pub(crate) const CHANNELS: usize = 10_000;
 const VALUE_SIZE: usize = 64;
 /// The messages in one `POST /messages`.
 const BATCH: usize = 500;
 
-pub fn namespaces(has_history: bool) -> String {
+pub(crate) fn namespaces(has_history: bool) -> String {
     let history = if has_history { json!({"size": 1}) } else { json!(false) };
     let allow = json!([{"channels": "device:*", "may": ["receive", "send"]}]);
     let device =
@@ -30,12 +30,12 @@ fn start(setup: &Setup) -> io::Result<Server> {
     setup.start_one(&[&AUTH[..], &[("WRS_NAMESPACES", &namespaces(true))]].concat())
 }
 
-pub fn wildcard_path(since: &str) -> String {
+pub(crate) fn wildcard_path(since: &str) -> String {
     format!("/connect?token={}&channels=device:*&since={since}", jwt("ada", Value::Null))
 }
 
 /// Publishes `data` to each channel, and waits for the receipts.
-pub fn publish_to_all(server: &Server, channels: usize, data: &str) -> io::Result<()> {
+pub(crate) fn publish_to_all(server: &Server, channels: usize, data: &str) -> io::Result<()> {
     let mut backend = Client::connect(server.address)?;
     for first in (0..channels).step_by(BATCH) {
         let names: Vec<String> = (first..channels.min(first + BATCH)).map(|index| format!("device:{index}")).collect();
@@ -49,12 +49,12 @@ pub fn publish_to_all(server: &Server, channels: usize, data: &str) -> io::Resul
 }
 
 /// The index at the end of a channel's name or a subject.
-pub fn index_of(name: &str) -> Option<usize> {
+pub(crate) fn index_of(name: &str) -> Option<usize> {
     name.rsplit([':', '.']).next()?.parse().ok()
 }
 
 /// The index of a message's channel, or `None` for an event.
-pub fn channel_of(message: &str) -> Option<usize> {
+pub(crate) fn channel_of(message: &str) -> Option<usize> {
     index_of(message.strip_prefix(r#"{"channel":""#)?.split('"').next()?)
 }
 
@@ -76,7 +76,7 @@ fn read_snapshot(client: &mut Client, channels: usize, marker: &str) -> io::Resu
 }
 
 /// One client takes a snapshot of 100,000 values of 64 bytes.
-pub fn snapshot(setup: &Setup) -> Outcome {
+pub(crate) fn snapshot(setup: &Setup) -> Outcome {
     let (server, channels, value) = (start(setup)?, setup.scaled(100_000), payload::text(VALUE_SIZE));
     publish_to_all(&server, channels, &value)?;
     measure_with_token(&server, setup.shards, API_TOKEN, || {
@@ -87,7 +87,7 @@ pub fn snapshot(setup: &Setup) -> Outcome {
 }
 
 /// A subscriber with a snapshot reads nothing while 10,000 channels get 300 MB. Then it must receive every latest value.
-pub fn slow(setup: &Setup) -> Outcome {
+pub(crate) fn slow(setup: &Setup) -> Outcome {
     const PASSES: usize = 30;
     const SIZE: usize = 1_000;
     /// Twice the default of `WRS_SEND_BUFFER`, which the last batch may exceed.

@@ -8,9 +8,9 @@ use wrs_benches::load::driver::{Client, Messages, unexpected};
 use wrs_benches::load::{frame, http, resp};
 
 /// Parses the start of the input, like [`Client::parse`].
-pub type Parser = fn(&[u8]) -> io::Result<(usize, u64)>;
+pub(crate) type Parser = fn(&[u8]) -> io::Result<(usize, u64)>;
 
-pub struct Script {
+pub(crate) struct Script {
     requests: Rc<[Vec<u8>]>,
     order: Box<dyn Iterator<Item = usize>>,
     parser: Parser,
@@ -18,18 +18,18 @@ pub struct Script {
 
 impl Script {
     /// Sends the requests in a random order that depends on `seed`.
-    pub fn random(requests: Rc<[Vec<u8>]>, seed: usize, parser: Parser) -> Script {
+    pub(crate) fn random(requests: Rc<[Vec<u8>]>, seed: usize, parser: Parser) -> Script {
         let (mut random, count) = (Messages::new(seed), requests.len());
         Script { requests, order: Box::new(std::iter::repeat_with(move || random.channel(count))), parser }
     }
 
     /// Sends the requests in order, again and again.
-    pub fn cyclic(requests: Vec<Vec<u8>>, parser: Parser) -> Script {
+    pub(crate) fn cyclic(requests: Vec<Vec<u8>>, parser: Parser) -> Script {
         Script { order: Box::new((0..requests.len()).cycle()), requests: requests.into(), parser }
     }
 
     /// `count` scripts that together send each request once, in order.
-    pub fn taking_turns(requests: Vec<Vec<u8>>, count: usize, parser: Parser) -> impl Iterator<Item = Script> {
+    pub(crate) fn taking_turns(requests: Vec<Vec<u8>>, count: usize, parser: Parser) -> impl Iterator<Item = Script> {
         let (requests, next): (Rc<[Vec<u8>]>, _) = (requests.into(), Rc::new(Cell::new(0)));
         (0..count).map(move |_| {
             let next = Rc::clone(&next);
@@ -38,7 +38,7 @@ impl Script {
         })
     }
 
-    pub fn subscriber(parser: Parser) -> Script {
+    pub(crate) fn subscriber(parser: Parser) -> Script {
         Script::cyclic(Vec::new(), parser)
     }
 }
@@ -59,22 +59,22 @@ fn payloads(bytes: &[u8]) -> u64 {
 }
 
 /// Counts successful responses.
-pub fn http_responses(input: &[u8]) -> io::Result<(usize, u64)> {
+pub(crate) fn http_responses(input: &[u8]) -> io::Result<(usize, u64)> {
     Ok(http::response(input)?.map_or((0, 0), |(length, _)| (length, 1)))
 }
 
 /// Counts the messages in pages of a history.
-pub fn http_messages(input: &[u8]) -> io::Result<(usize, u64)> {
+pub(crate) fn http_messages(input: &[u8]) -> io::Result<(usize, u64)> {
     Ok(http::response(input)?.map_or((0, 0), |(length, body)| (length, payloads(body))))
 }
 
-pub fn websocket_messages(input: &[u8]) -> io::Result<(usize, u64)> {
+pub(crate) fn websocket_messages(input: &[u8]) -> io::Result<(usize, u64)> {
     let mut count = 0;
     Ok((frame::scan(input, |_, message| count += payloads(message))?, count))
 }
 
 /// Counts the confirmations of Pusher and `/connect` subscriptions.
-pub fn subscriptions(input: &[u8]) -> io::Result<(usize, u64)> {
+pub(crate) fn subscriptions(input: &[u8]) -> io::Result<(usize, u64)> {
     const CONFIRMATIONS: [&[u8]; 2] = [br#"{"event":"open""#, br#"{"event":"pusher_internal:subscription_succeeded""#];
     const GREETINGS: [&[u8]; 2] = [br#"{"event":"hello""#, br#"{"event":"pusher:connection_established""#];
     let (mut count, mut error) = (0, None);
@@ -89,7 +89,7 @@ pub fn subscriptions(input: &[u8]) -> io::Result<(usize, u64)> {
 }
 
 /// Counts replies that are not errors.
-pub fn resp_replies(input: &[u8]) -> io::Result<(usize, u64)> {
+pub(crate) fn resp_replies(input: &[u8]) -> io::Result<(usize, u64)> {
     match resp::value_end(input, 0, &mut Vec::new()) {
         Some(_) if input.starts_with(b"-") => Err(unexpected(input)),
         end => Ok(end.map_or((0, 0), |end| (end, 1))),
@@ -97,7 +97,7 @@ pub fn resp_replies(input: &[u8]) -> io::Result<(usize, u64)> {
 }
 
 /// Counts the messages in replies and pushes.
-pub fn resp_messages(input: &[u8]) -> io::Result<(usize, u64)> {
+pub(crate) fn resp_messages(input: &[u8]) -> io::Result<(usize, u64)> {
     let (length, _) = resp_replies(input)?;
     Ok((length, payloads(input.get(..length).unwrap_or_default())))
 }

@@ -22,7 +22,7 @@ const PROBED_CHANNELS: usize = 16;
 /// Long enough for the other nodes to see their links close, and far shorter than an eviction.
 const KILL_DELAY: Duration = Duration::from_millis(50);
 
-pub fn run(run: &Run) -> io::Result<()> {
+pub(crate) fn run(run: &Run) -> io::Result<()> {
     if run.wants("balance") {
         let relay = Relay::start_app(run, NODES, SHARDS)?;
         let mut posts = relay.posts(BACKENDS)?;

@@ -24,24 +24,24 @@ use crate::clients::{self, Parser, Script};
 use crate::run::Run;
 use crate::workload::{self, SUBSCRIBERS, Workload};
 
-pub const PUB_SUB: &str = r#"{"pattern":"pub-sub","timeout":-1}"#;
+pub(crate) const PUB_SUB: &str = r#"{"pattern":"pub-sub","timeout":-1}"#;
 /// The namespace of [`Relay::start_app`].
-pub const USERS: &str = "user";
+pub(crate) const USERS: &str = "user";
 /// The channels that backends publish to.
-pub const CHANNELS: usize = 1_000;
+pub(crate) const CHANNELS: usize = 1_000;
 /// Channels are created concurrently, so that they share commits.
 const CREATORS: usize = 100;
 /// How long a server is left alone before its memory is read.
 const MEMORY_DELAY: Duration = Duration::from_millis(1_500);
 
 #[derive(Clone)]
-pub struct Channel {
+pub(crate) struct Channel {
     pub id: String,
     pub token: String,
 }
 
 impl Channel {
-    pub fn path(&self) -> String {
+    pub(crate) fn path(&self) -> String {
         format!("/channels/{}/connect?token={}", self.id, self.token)
     }
 }
@@ -65,7 +65,7 @@ impl Client for Creator {
 }
 
 /// Each item [`SUBSCRIBERS`] times and in random order, so that subscribers are spread as a load balancer would leave them.
-pub fn scattered<T>(channels: &[T]) -> Vec<&T> {
+pub(crate) fn scattered<T>(channels: &[T]) -> Vec<&T> {
     let mut random = Random::from_key([3; 32]);
     let mut all: Vec<&T> = channels.iter().cycle().take(SUBSCRIBERS * channels.len()).collect();
     all.sort_by_cached_key(|_| random.bits());
@@ -73,21 +73,21 @@ pub fn scattered<T>(channels: &[T]) -> Vec<&T> {
 }
 
 /// An endless sequence of the messages that backends publish.
-pub fn messages() -> impl Iterator<Item = String> {
+pub(crate) fn messages() -> impl Iterator<Item = String> {
     payload::pool(MESSAGE_SIZE).into_iter().cycle()
 }
 
-pub struct Relay {
+pub(crate) struct Relay {
     cluster: Cluster,
 }
 
 impl Relay {
-    pub fn start(run: &Run, command: &str, nodes: usize, shards: usize) -> io::Result<Relay> {
+    pub(crate) fn start(run: &Run, command: &str, nodes: usize, shards: usize) -> io::Result<Relay> {
         Relay::start_with(run, command, nodes, true, &[("WRS_SHARDS", &shards.to_string())])
     }
 
     /// Starts a cluster on which everybody with a JWT may use the channels of [`USERS`].
-    pub fn start_app(run: &Run, nodes: usize, shards: usize) -> io::Result<Relay> {
+    pub(crate) fn start_app(run: &Run, nodes: usize, shards: usize) -> io::Result<Relay> {
         let allow = json!([{ "channels": format!("{USERS}:*"), "may": ["receive", "send"] }]);
         let namespaces = without_quotas(json!({ USERS: { "pattern": "pub-sub", "allow": allow } }));
         let shards = shards.to_string();
@@ -96,7 +96,7 @@ impl Relay {
     }
 
     /// Starts nodes with further variables. They form a cluster if `joined` is set, and are otherwise independent.
-    pub fn start_with(
+    pub(crate) fn start_with(
         run: &Run,
         command: &str,
         nodes: usize,
@@ -111,35 +111,35 @@ impl Relay {
     }
 
     /// Wraps the nodes of another product, for the methods that do not depend on the protocol.
-    pub fn from_nodes(nodes: Vec<Server>) -> Relay {
+    pub(crate) fn from_nodes(nodes: Vec<Server>) -> Relay {
         Relay { cluster: Cluster { nodes } }
     }
 
-    pub fn processes(&self) -> Vec<Process> {
+    pub(crate) fn processes(&self) -> Vec<Process> {
         self.cluster.nodes.iter().map(Server::process).collect()
     }
 
-    pub fn cpu(&self) -> io::Result<Duration> {
+    pub(crate) fn cpu(&self) -> io::Result<Duration> {
         self.cluster.nodes.iter().map(|node| node.process().cpu()).sum()
     }
 
     /// The bytes of anonymous memory of all nodes, after a pause.
-    pub fn memory(&self) -> io::Result<u64> {
+    pub(crate) fn memory(&self) -> io::Result<u64> {
         sleep(MEMORY_DELAY);
         self.processes().iter().map(|process| Ok(process.memory()?.anonymous)).sum()
     }
 
     /// The address of the node at `index` modulo the number of nodes.
-    pub fn address(&self, index: usize) -> io::Result<SocketAddr> {
+    pub(crate) fn address(&self, index: usize) -> io::Result<SocketAddr> {
         let node = self.cluster.nodes.get(index % self.cluster.nodes.len().max(1));
         node.map(|node| node.address).ok_or_else(|| io::Error::other("no node is left"))
     }
 
-    pub fn kill(&mut self, node: usize) {
+    pub(crate) fn kill(&mut self, node: usize) {
         self.cluster.nodes.remove(node);
     }
 
-    pub fn create(&self, count: usize, settings: &str) -> io::Result<Vec<Channel>> {
+    pub(crate) fn create(&self, count: usize, settings: &str) -> io::Result<Vec<Channel>> {
         let (request, created) = (backend::request("POST", "/channels", None, settings), Rc::default());
         let creator = |_| self.http(0, Creator { request: request.clone(), created: Rc::clone(&created) });
         let mut creators = (0..count.min(CREATORS)).map(creator).collect::<io::Result<Vec<_>>>()?;
@@ -147,29 +147,29 @@ impl Relay {
         Ok(created.take())
     }
 
-    pub fn http(&self, node: usize, client: impl Client + 'static) -> io::Result<Connection> {
+    pub(crate) fn http(&self, node: usize, client: impl Client + 'static) -> io::Result<Connection> {
         Ok(Connection::new(driver::connect(self.address(node)?)?, client))
     }
 
-    pub fn websocket(&self, node: usize, path: &str, script: Script) -> io::Result<Connection> {
+    pub(crate) fn websocket(&self, node: usize, path: &str, script: Script) -> io::Result<Connection> {
         let (stream, input) = self.upgrade(node, path)?;
         Ok(Connection::new(stream, script).with_input(input))
     }
 
     /// Returns the socket and the bytes that were read after the handshake.
-    pub fn upgrade(&self, node: usize, path: &str) -> io::Result<(TcpStream, Vec<u8>)> {
+    pub(crate) fn upgrade(&self, node: usize, path: &str) -> io::Result<(TcpStream, Vec<u8>)> {
         let room = Room::plain(self.address(node)?, path.to_owned());
         let mut stream = driver::connect(room.address)?;
         let input = conn::upgrade(&mut stream, &room)?;
         Ok((stream, input))
     }
 
-    pub fn subscriber(&self, node: usize, channel: &Channel) -> io::Result<Connection> {
+    pub(crate) fn subscriber(&self, node: usize, channel: &Channel) -> io::Result<Connection> {
         self.websocket(node, &channel.path(), Script::subscriber(clients::websocket_messages))
     }
 
     /// The user with this index subscribes on `/connect`. The index also selects the node.
-    pub fn user(&self, index: usize, channel: &str) -> io::Result<Connection> {
+    pub(crate) fn user(&self, index: usize, channel: &str) -> io::Result<Connection> {
         let path = format!("/connect?token={}", jwt(&format!("user{index}"), Value::Null));
         self.subscribe(index, &path, &json!({ "op": "subscribe", "channel": channel }).to_string())
     }
@@ -187,18 +187,18 @@ impl Relay {
     }
 
     /// `count` clients on all nodes that send random ones of the requests.
-    pub fn clients(&self, count: usize, requests: Rc<[Vec<u8>]>, parser: Parser) -> io::Result<Vec<Connection>> {
+    pub(crate) fn clients(&self, count: usize, requests: Rc<[Vec<u8>]>, parser: Parser) -> io::Result<Vec<Connection>> {
         (0..count).map(|index| self.http(index, Script::random(requests.clone(), index, parser))).collect()
     }
 
     /// `count` backends on all nodes that publish like the packages, to random ones of the channels.
-    pub fn backends(&self, count: usize, channels: &Arc<[String]>) -> io::Result<Vec<Connection>> {
+    pub(crate) fn backends(&self, count: usize, channels: &Arc<[String]>) -> io::Result<Vec<Connection>> {
         let token = jwt("backend", Value::Null);
         (0..count).map(|index| self.http(index, Backend::new(&token, channels.clone(), index))).collect()
     }
 
     /// Backends that publish to random channels of [`Relay::start_app`].
-    pub fn posts(&self, backends: usize) -> io::Result<Workload> {
+    pub(crate) fn posts(&self, backends: usize) -> io::Result<Workload> {
         let channels = channel_names(USERS, CHANNELS);
         let subscribers = scattered(&channels).into_iter().enumerate().map(|(index, to)| self.user(index, to));
         let subscribers = subscribers.collect::<io::Result<_>>()?;
@@ -207,7 +207,7 @@ impl Relay {
     }
 
     /// Backends that POST to random channels with channel tokens and without keys, which every release accepts.
-    pub fn plain_posts(&self, backends: usize) -> io::Result<Workload> {
+    pub(crate) fn plain_posts(&self, backends: usize) -> io::Result<Workload> {
         let channels = self.create(CHANNELS, PUB_SUB)?;
         let post = |(channel, message): (&Channel, String)| backend::post(&channel.id, &channel.token, &message);
         let subscribers = scattered(&channels).into_iter().enumerate().map(|(node, to)| self.subscriber(node, to));
@@ -215,7 +215,7 @@ impl Relay {
     }
 
     /// Backends that trigger Pusher events on random channels.
-    pub fn triggers(&self, backends: usize) -> io::Result<Workload> {
+    pub(crate) fn triggers(&self, backends: usize) -> io::Result<Workload> {
         let channels: Vec<String> = (0..CHANNELS).map(|index| format!("user-{index}")).collect();
         let now = SystemTime::UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_secs();
         let trigger = |(channel, message): (&String, String)| backend::trigger(channel, &message, now);

@@ -18,7 +18,7 @@ const HISTORIES: usize = 50;
 const HISTORY_MESSAGES: usize = 1_000;
 const PAGE_MESSAGES: usize = 100;
 
-pub fn run(run: &Run) -> io::Result<()> {
+pub(crate) fn run(run: &Run) -> io::Result<()> {
     let start = |command| Relay::start(run, command, 1, 1);
     if let Some(program) = run.valkey().filter(|_| run.wants("post")) {
         let (relay, valkey) = (Relay::start_app(run, 1, 1)?, Valkey::start(run, program)?);
@@ -53,7 +53,7 @@ fn compare(run: &Run, mut first: Workload, mut second: Workload) -> io::Result<V
 }
 
 /// Compares the work per CPU-second.
-pub fn print_efficiency(name: &str, target: &str, rounds: &[(Sample, Sample)]) -> io::Result<()> {
+pub(crate) fn print_efficiency(name: &str, target: &str, rounds: &[(Sample, Sample)]) -> io::Result<()> {
     let rates = rounds.iter().map(|(first, second)| (1e3 / first.cpu_micros, 1e3 / second.cpu_micros));
     print_ratio(name, target, "k per CPU-second", rates)
 }

@@ -47,7 +47,7 @@ const SHARED_CHANNELS: NonZeroUsize = NonZeroUsize::new(1_000).unwrap();
 const MEMBERS: NonZeroUsize = NonZeroUsize::new(100_000).unwrap();
 const IDLE_RELAYS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 
-pub struct Run {
+pub(crate) struct Run {
     name: String,
     server: String,
     baseline: Option<String>,
@@ -70,7 +70,7 @@ fn batch_scheduled(command: &str) -> String {
 
 impl Run {
     /// One run for each `--server`.
-    pub fn from_arguments() -> Result<Vec<Run>, String> {
+    pub(crate) fn from_arguments() -> Result<Vec<Run>, String> {
         let arguments = Arguments::parse(std::env::args().skip(1), &OPTIONS)?;
         let named = |option: &'static str| -> Result<Vec<(&str, &str)>, String> {
             let split = |value| str::split_once(value, '=').ok_or(format!("--{option} {value}: expected NAME=COMMAND"));
@@ -112,57 +112,57 @@ impl Run {
         servers.into_iter().map(run).collect()
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    pub fn server(&self) -> &str {
+    pub(crate) fn server(&self) -> &str {
         &self.server
     }
 
-    pub fn baseline(&self) -> Option<&str> {
+    pub(crate) fn baseline(&self) -> Option<&str> {
         self.baseline.as_deref()
     }
 
-    pub fn valkey(&self) -> Option<&str> {
+    pub(crate) fn valkey(&self) -> Option<&str> {
         self.valkey.as_deref()
     }
 
-    pub fn centrifugo(&self) -> Option<&str> {
+    pub(crate) fn centrifugo(&self) -> Option<&str> {
         self.centrifugo.as_deref()
     }
 
-    pub fn shared_channels(&self) -> usize {
+    pub(crate) fn shared_channels(&self) -> usize {
         self.shared_channels.get()
     }
 
-    pub fn members(&self) -> usize {
+    pub(crate) fn members(&self) -> usize {
         self.members.get()
     }
 
-    pub fn idle_relays(&self) -> usize {
+    pub(crate) fn idle_relays(&self) -> usize {
         self.idle_relays.get()
     }
 
-    pub fn duration(&self) -> Duration {
+    pub(crate) fn duration(&self) -> Duration {
         self.duration
     }
 
-    pub fn server_core(&self) -> Option<usize> {
+    pub(crate) fn server_core(&self) -> Option<usize> {
         self.server_core
     }
 
-    pub fn load_core(&self) -> Option<usize> {
+    pub(crate) fn load_core(&self) -> Option<usize> {
         self.load_core
     }
 
-    pub fn wants(&self, cell: &str) -> bool {
+    pub(crate) fn wants(&self, cell: &str) -> bool {
         debug_assert!(CELLS.contains(&cell));
         self.cells.split(',').any(|prefix| cell.starts_with(prefix))
     }
 
     /// Measures two sides in alternating order, after one unrecorded round. Returns one pair for each round.
-    pub fn alternate<T>(
+    pub(crate) fn alternate<T>(
         &self,
         mut first: impl FnMut() -> io::Result<T>,
         mut second: impl FnMut() -> io::Result<T>,
@@ -176,22 +176,27 @@ impl Run {
     }
 
     /// Measures one side in each round, after an unrecorded one.
-    pub fn repeat<T>(&self, mut measure: impl FnMut() -> io::Result<T>) -> io::Result<Vec<T>> {
+    pub(crate) fn repeat<T>(&self, mut measure: impl FnMut() -> io::Result<T>) -> io::Result<Vec<T>> {
         measure()?;
         (0..self.rounds).map(|_| measure()).collect()
     }
 
-    pub fn print_head(&self) -> io::Result<()> {
+    pub(crate) fn print_head(&self) -> io::Result<()> {
         writeln!(io::stdout(), "\n| `{}` | Result | Target | Measured |\n|---|--:|--:|---|", self.name)
     }
 }
 
-pub fn print_row(name: &str, result: &str, target: &str, measured: &str) -> io::Result<()> {
+pub(crate) fn print_row(name: &str, result: &str, target: &str, measured: &str) -> io::Result<()> {
     writeln!(io::stdout(), "| {name} | {result} | {target} | {measured} |")
 }
 
 /// Prints the ratio of the first to the second value of each round, and both values in `unit`.
-pub fn print_ratio(name: &str, target: &str, unit: &str, rounds: impl Iterator<Item = (f64, f64)>) -> io::Result<()> {
+pub(crate) fn print_ratio(
+    name: &str,
+    target: &str,
+    unit: &str,
+    rounds: impl Iterator<Item = (f64, f64)>,
+) -> io::Result<()> {
     let (first, second): (Vec<f64>, Vec<f64>) = rounds.unzip();
     let ratios: Vec<f64> = first.iter().zip(&second).map(|(first, second)| first / second).collect();
     let [first, second] =

@@ -37,7 +37,7 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(30);
 const IDLE_CPU_MAX: Duration = Duration::from_millis(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub fn run(run: &Run) -> io::Result<()> {
+pub(crate) fn run(run: &Run) -> io::Result<()> {
     if run.wants("memory") || run.wants("subscribe") {
         let (many, one) = (Relay::start(run, run.server(), 1, SHARDS)?, Relay::start(run, run.server(), 1, 1)?);
         let ((on_many, many_bytes), (on_one, one_bytes)) = (fill(&many)?, fill(&one)?);

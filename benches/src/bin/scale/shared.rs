@@ -19,8 +19,8 @@ use crate::run::{Run, print_ratio, print_row};
 use crate::valkey::Valkey;
 use crate::workload::{self, SUBSCRIBERS, Sample, Workload};
 
-pub const BACKENDS: usize = 64;
-pub const HISTORY_MESSAGES: usize = 100;
+pub(crate) const BACKENDS: usize = 64;
+pub(crate) const HISTORY_MESSAGES: usize = 100;
 /// Channels are drawn at random, and this many messages for each fill almost all histories.
 const WARM_UP_MESSAGES: usize = 120;
 /// Less than a connection's limit.
@@ -28,7 +28,7 @@ const SUBSCRIPTIONS_PER_CONNECTION: usize = 250;
 const RELAYS_MAX: usize = 8;
 const CLUSTER_NODES: usize = 3;
 
-pub fn run(run: &Run) -> io::Result<()> {
+pub(crate) fn run(run: &Run) -> io::Result<()> {
     let Some(program) = run.valkey() else { return Ok(()) };
     if run.wants("shared-memory") {
         memory(run, &Valkey::start(run, program)?)?;
@@ -47,7 +47,7 @@ pub fn run(run: &Run) -> io::Result<()> {
 }
 
 /// Starts independent relays that share the namespace `bench` in an engine. Without an engine, they form a cluster.
-pub fn start_relays(run: &Run, engine: Option<&Valkey>, count: usize) -> io::Result<Relay> {
+pub(crate) fn start_relays(run: &Run, engine: Option<&Valkey>, count: usize) -> io::Result<Relay> {
     let namespaces = json!({ "bench": {
         "pattern": "pub-sub",
         "shared": engine.is_some(),
@@ -61,7 +61,7 @@ pub fn start_relays(run: &Run, engine: Option<&Valkey>, count: usize) -> io::Res
     Relay::start_with(run, run.server(), count, engine.is_none(), &settings)
 }
 
-pub fn name(channel: usize) -> String {
+pub(crate) fn name(channel: usize) -> String {
     format!("bench:{channel}")
 }
 

@@ -20,7 +20,7 @@ use crate::workload::{self, SUBSCRIBERS, Workload};
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(20);
 const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub struct Valkey {
+pub(crate) struct Valkey {
     server: Server,
     /// It is dropped after the server, which could otherwise write it again.
     _cluster_file: Option<ClusterFile>,
@@ -43,13 +43,13 @@ fn command(words: &[&str]) -> Vec<u8> {
 }
 
 impl Valkey {
-    pub fn start(run: &Run, program: &str) -> io::Result<Valkey> {
+    pub(crate) fn start(run: &Run, program: &str) -> io::Result<Valkey> {
         let command = format!("{program} --bind 127.0.0.1 --port {{port}} --save ''");
         Ok(Valkey { server: Server::start(&command, run.server_core(), false, &[])?, _cluster_file: None })
     }
 
     /// Starts a Redis Cluster with one primary. Clients must keep the slots apart just as with many primaries.
-    pub fn start_cluster(run: &Run, program: &str) -> io::Result<Valkey> {
+    pub(crate) fn start_cluster(run: &Run, program: &str) -> io::Result<Valkey> {
         // The default port of the cluster's bus is 10,000 above the clients' port, which can be out of range.
         let bus_port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
         let file = ClusterFile(std::env::temp_dir().join(format!("wrs-scale-{}-{bus_port}.conf", std::process::id())));
@@ -71,11 +71,11 @@ impl Valkey {
         Ok(valkey)
     }
 
-    pub fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("redis://{}", self.server.address)
     }
 
-    pub fn process(&self) -> Process {
+    pub(crate) fn process(&self) -> Process {
         self.server.process()
     }
 
@@ -87,7 +87,7 @@ impl Valkey {
     }
 
     /// How often each command has run, also inside scripts.
-    pub fn command_calls(&self) -> io::Result<Vec<(String, u64)>> {
+    pub(crate) fn command_calls(&self) -> io::Result<Vec<(String, u64)>> {
         let parse = |line: &str| {
             let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
             Some((name.to_owned(), rest.split(',').next()?.parse().ok()?))
@@ -96,7 +96,7 @@ impl Valkey {
     }
 
     /// The number after `label` in the reply to `INFO`.
-    pub fn info(&self, label: &str) -> io::Result<u64> {
+    pub(crate) fn info(&self, label: &str) -> io::Result<u64> {
         let text = self.request(&["INFO", "default"])?;
         let digits = text.split_once(label).and_then(|(_, rest)| rest.split(|c: char| !c.is_ascii_digit()).next());
         digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| io::Error::other(format!("INFO has no {label}")))
@@ -116,7 +116,7 @@ impl Valkey {
     }
 
     /// Backends that publish to random channels.
-    pub fn publishes(&self, backends: usize) -> io::Result<Workload> {
+    pub(crate) fn publishes(&self, backends: usize) -> io::Result<Workload> {
         let channels: Vec<String> = (0..CHANNELS).map(|index| format!("user-{index}")).collect();
         let subscribers = scattered(&channels).into_iter().map(|to| self.subscriber(to)).collect::<io::Result<_>>()?;
         let requests =
@@ -127,7 +127,7 @@ impl Valkey {
     }
 
     /// Fills `streams` streams with `length` entries each, whose ids count from 1.
-    pub fn fill(&self, streams: usize, length: usize) -> io::Result<()> {
+    pub(crate) fn fill(&self, streams: usize, length: usize) -> io::Result<()> {
         let entries = |stream: usize| {
             let add = |(id, message): (usize, String)| {
                 command(&["XADD", &stream.to_string(), &id.to_string(), "d", &message])
@@ -139,7 +139,7 @@ impl Valkey {
     }
 
     /// Readers that fetch `count` entries from a random one of the `positions`, each a stream and the id before the first entry.
-    pub fn reads(&self, readers: usize, positions: &[(usize, usize)], count: usize) -> io::Result<Workload> {
+    pub(crate) fn reads(&self, readers: usize, positions: &[(usize, usize)], count: usize) -> io::Result<Workload> {
         let read = |(stream, before): &(usize, usize)| {
             command(&["XRANGE", &stream.to_string(), &(before + 1).to_string(), "+", "COUNT", &count.to_string()])
         };

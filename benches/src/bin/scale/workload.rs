@@ -9,9 +9,9 @@ use wrs_benches::load::driver::{self, Connection, Limits};
 use wrs_benches::load::server::Process;
 
 /// The subscribers of each channel that backends publish to.
-pub const SUBSCRIBERS: usize = 2;
+pub(crate) const SUBSCRIBERS: usize = 2;
 
-pub struct Workload {
+pub(crate) struct Workload {
     processes: Vec<Process>,
     clients: Vec<Connection>,
     /// The units of work that one request confirms.
@@ -23,7 +23,7 @@ pub struct Workload {
 }
 
 #[derive(Clone, Copy)]
-pub struct Sample {
+pub(crate) struct Sample {
     /// CPU time per unit of work, in microseconds.
     pub cpu_micros: f64,
     /// The engine's part of `cpu_micros`.
@@ -36,31 +36,31 @@ pub struct Sample {
 
 impl Workload {
     /// Each client has one request in flight.
-    pub fn new(processes: Vec<Process>, clients: Vec<Connection>, batch: usize) -> Workload {
+    pub(crate) fn new(processes: Vec<Process>, clients: Vec<Connection>, batch: usize) -> Workload {
         Workload { processes, clients, batch: batch as u64, subscribers: Vec::new(), copies: 0, engine: None }
     }
 
     /// Each message must also reach `copies` of these connections.
-    pub fn with_subscribers(self, subscribers: Vec<Connection>, copies: usize) -> Workload {
+    pub(crate) fn with_subscribers(self, subscribers: Vec<Connection>, copies: usize) -> Workload {
         Workload { subscribers, copies: copies as u64, ..self }
     }
 
     /// Adds the CPU time of an engine, which is also reported separately.
-    pub fn with_engine(self, engine: Option<Process>) -> Workload {
+    pub(crate) fn with_engine(self, engine: Option<Process>) -> Workload {
         Workload { engine, ..self }
     }
 
     /// Does this many units of work without measuring them.
-    pub fn warm_up(&mut self, units: usize) -> io::Result<()> {
+    pub(crate) fn warm_up(&mut self, units: usize) -> io::Result<()> {
         self.measure(self.clients.len(), Limits { duration: Duration::MAX, messages: units as u64 }).map(drop)
     }
 
-    pub fn sample(&mut self, duration: Duration) -> io::Result<Sample> {
+    pub(crate) fn sample(&mut self, duration: Duration) -> io::Result<Sample> {
         self.measure(self.clients.len(), Limits { duration, messages: u64::MAX })
     }
 
     /// Uses only the first client, so that the servers cannot batch requests.
-    pub fn sample_one_client(&mut self, duration: Duration) -> io::Result<Sample> {
+    pub(crate) fn sample_one_client(&mut self, duration: Duration) -> io::Result<Sample> {
         self.measure(1, Limits { duration, messages: u64::MAX })
     }
 
@@ -74,7 +74,7 @@ impl Workload {
 }
 
 /// The CPU times of a service's threads and of its engine at the start of a measurement.
-pub struct Meter {
+pub(crate) struct Meter {
     threads: Vec<(Process, BTreeMap<OsString, Duration>)>,
     engine: Option<Process>,
     engine_cpu: Duration,
@@ -82,7 +82,7 @@ pub struct Meter {
 }
 
 impl Meter {
-    pub fn start(processes: &[Process], engine: Option<Process>) -> io::Result<Meter> {
+    pub(crate) fn start(processes: &[Process], engine: Option<Process>) -> io::Result<Meter> {
         let threads = processes.iter().map(|process| Ok((*process, process.cpu_by_thread()?)));
         let threads = threads.collect::<io::Result<_>>()?;
         let engine_cpu = engine.map_or(Ok(Duration::ZERO), Process::cpu)?;
@@ -90,7 +90,7 @@ impl Meter {
     }
 
     /// Divides the time since the start among this many units of work.
-    pub fn finish(self, units: u64) -> io::Result<Sample> {
+    pub(crate) fn finish(self, units: u64) -> io::Result<Sample> {
         let elapsed = self.start.elapsed();
         let engine = self.engine.map_or(Ok(Duration::ZERO), Process::cpu)?.saturating_sub(self.engine_cpu);
         let (mut total, mut busiest) = (Duration::ZERO, Duration::ZERO);
@@ -111,7 +111,7 @@ impl Meter {
 }
 
 /// Sends each client's next `count` requests, without measuring them.
-pub fn send(clients: &mut [Connection], batch: usize, count: usize) -> io::Result<()> {
+pub(crate) fn send(clients: &mut [Connection], batch: usize, count: usize) -> io::Result<()> {
     let limits = Limits { duration: Duration::MAX, messages: (count * batch) as u64 };
     clients.chunks_mut(1).try_for_each(|client| driver::publish(client, batch as u64, None, limits).map(drop))
 }

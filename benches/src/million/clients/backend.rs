@@ -17,7 +17,7 @@ const ADDRESS: [u8; 4] = [10, 1, 0, 1];
 
 /// Why a request was sent.
 #[derive(Clone, Copy)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// The POST with this number in the ledger.
     Post(usize),
     /// The load balancer's health check of a node.
@@ -27,7 +27,7 @@ pub enum Purpose {
 }
 
 /// The result of a request. Its status is 0 if the connection was lost.
-pub struct Reply {
+pub(crate) struct Reply {
     pub purpose: Purpose,
     pub status: u16,
     pub body: Vec<u8>,
@@ -53,19 +53,19 @@ struct Pool {
     waiting: VecDeque<(Purpose, Vec<u8>)>,
 }
 
-pub struct Backend {
+pub(crate) struct Backend {
     connections: BTreeMap<u32, Connection>,
     last_id: u32,
     pools: Vec<Pool>,
 }
 
 impl Backend {
-    pub fn new(nodes: usize) -> Self {
+    pub(crate) fn new(nodes: usize) -> Self {
         Backend { connections: BTreeMap::new(), last_id: 0, pools: (0..nodes).map(|_| Pool::default()).collect() }
     }
 
     /// Sends a GET, or a POST if there is a body.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         servers: &mut Servers,
         now: Nanos,
@@ -79,7 +79,7 @@ impl Backend {
         self.send_next(servers, now, node);
     }
 
-    pub fn on_event(&mut self, servers: &mut Servers, now: Nanos, id: u32, event: Event) -> Option<Reply> {
+    pub(crate) fn on_event(&mut self, servers: &mut Servers, now: Nanos, id: u32, event: Event) -> Option<Reply> {
         let connection = self.connections.get_mut(&id)?;
         let node = connection.node;
         let reply = match event {

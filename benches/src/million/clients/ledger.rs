@@ -36,7 +36,7 @@ struct Post {
 }
 
 #[derive(Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// All POSTs of the run, so that a duplicate in a later phase is noticed too.
     posts: Vec<Post>,
     /// The index of the first POST of this phase.
@@ -46,7 +46,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// Records a POST, and returns its number.
-    pub fn on_sent(&mut self, now: Nanos, connection: Option<u32>) -> usize {
+    pub(crate) fn on_sent(&mut self, now: Nanos, connection: Option<u32>) -> usize {
         self.posts.push(Post {
             sent_at: now,
             connection,
@@ -58,12 +58,12 @@ impl Ledger {
         self.posts.len() - 1
     }
 
-    pub fn on_response(&mut self, number: usize, status: u16, reused_at: Option<Nanos>) {
+    pub(crate) fn on_response(&mut self, number: usize, status: u16, reused_at: Option<Nanos>) {
         let post = &mut self.posts[number];
         (post.status, post.reused_at) = (Some(status), reused_at);
     }
 
-    pub fn on_delivered(&mut self, now: Nanos, number: usize, connection: u32) {
+    pub(crate) fn on_delivered(&mut self, now: Nanos, number: usize, connection: u32) {
         let Some(post) = self.posts.get_mut(number) else { return };
         let (phase, delay) = (&mut self.phase, now - post.sent_at);
         if std::mem::replace(&mut post.is_delivered, true) {
@@ -78,12 +78,12 @@ impl Ledger {
     }
 
     /// Whether every POST of this phase before `time` has a response, and was delivered if it was confirmed.
-    pub fn is_settled_before(&self, time: Nanos) -> bool {
+    pub(crate) fn is_settled_before(&self, time: Nanos) -> bool {
         let mut posts = self.posts[self.first..].iter().take_while(|post| post.sent_at < time);
         posts.all(|post| post.status.is_some_and(|status| status != 200 || post.is_delivered))
     }
 
-    pub fn end_phase(&mut self) -> Deliveries {
+    pub(crate) fn end_phase(&mut self) -> Deliveries {
         let mut phase = std::mem::take(&mut self.phase);
         for post in &self.posts[self.first..] {
             *phase.statuses.entry(post.status.unwrap_or(0)).or_default() += 1;

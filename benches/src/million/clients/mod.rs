@@ -9,10 +9,11 @@ use super::Plan;
 use super::servers::{Client, Servers};
 use super::time::{MILLISECOND, NEVER, Nanos, SECOND};
 use backend::{Backend, Purpose, Reply};
-pub use ledger::{Deliveries, Ledger};
+pub use ledger::Deliveries;
+pub(crate) use ledger::Ledger;
 use random::Random;
 use users::Context;
-pub use users::Users;
+pub(crate) use users::Users;
 
 /// How often the load balancer checks a node that has started, until it is ready.
 const READINESS_INTERVAL: Nanos = 500 * MILLISECOND;
@@ -23,7 +24,7 @@ fn post_number(message: &str) -> Option<usize> {
     message.parse().ok()
 }
 
-pub struct Clients {
+pub(crate) struct Clients {
     users: Users,
     user_count: u64,
     backend: Backend,
@@ -41,7 +42,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
         Clients {
             users: Users::new(plan),
             user_count: plan.users as u64,
@@ -57,53 +58,53 @@ impl Clients {
         }
     }
 
-    pub fn users(&mut self) -> &mut Users {
+    pub(crate) fn users(&mut self) -> &mut Users {
         &mut self.users
     }
 
-    pub fn ledger(&mut self) -> &mut Ledger {
+    pub(crate) fn ledger(&mut self) -> &mut Ledger {
         &mut self.ledger
     }
 
     /// Adds a node to the load balancer, which uses it once it is ready.
-    pub fn add_node(&mut self, now: Nanos, node: usize) {
+    pub(crate) fn add_node(&mut self, now: Nanos, node: usize) {
         self.starting.push(node);
         self.next_check = now;
     }
 
-    pub fn remove_node(&mut self, node: usize) {
+    pub(crate) fn remove_node(&mut self, node: usize) {
         self.ready.retain(|other| *other != node);
     }
 
-    pub fn are_all_nodes_ready(&self) -> bool {
+    pub(crate) fn are_all_nodes_ready(&self) -> bool {
         self.starting.is_empty()
     }
 
     /// Starts the POSTs, each of which is for a random user.
-    pub fn start_posts(&mut self, now: Nanos) {
+    pub(crate) fn start_posts(&mut self, now: Nanos) {
         self.next_post = now;
     }
 
-    pub fn stop_posts(&mut self) {
+    pub(crate) fn stop_posts(&mut self) {
         self.next_post = NEVER;
     }
 
     /// Sends a GET, whose response [`Clients::inspected`] returns.
-    pub fn inspect(&mut self, servers: &mut Servers, now: Nanos, node: usize, path: &str) {
+    pub(crate) fn inspect(&mut self, servers: &mut Servers, now: Nanos, node: usize, path: &str) {
         self.inspected = None;
         self.backend.request(servers, now, node, Purpose::Inspection, path, "");
     }
 
-    pub fn inspected(&self) -> Option<&(u16, String)> {
+    pub(crate) fn inspected(&self) -> Option<&(u16, String)> {
         self.inspected.as_ref()
     }
 
-    pub fn next_timer(&self) -> Nanos {
+    pub(crate) fn next_timer(&self) -> Nanos {
         self.users.next_timer().min(self.next_post).min(self.next_check)
     }
 
     /// Runs one timer that is due.
-    pub fn run_timer(&mut self, servers: &mut Servers, now: Nanos) {
+    pub(crate) fn run_timer(&mut self, servers: &mut Servers, now: Nanos) {
         if self.next_post <= now {
             self.next_post += self.post_interval;
             self.post(servers, now);
@@ -118,7 +119,7 @@ impl Clients {
     }
 
     /// Reacts to everything that the servers have sent. The reactions carry the later times at which the clients observe it.
-    pub fn receive(&mut self, servers: &mut Servers) {
+    pub(crate) fn receive(&mut self, servers: &mut Servers) {
         while let Some((now, client, event)) = servers.take_event() {
             match client {
                 Client::User { index, attempt } => {

@@ -56,7 +56,7 @@ enum Timer {
 }
 
 /// What the users need to act.
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub now: Nanos,
     pub servers: &'a mut Servers,
     pub ledger: &'a mut Ledger,
@@ -64,7 +64,7 @@ pub struct Context<'a> {
     pub ready: &'a [usize],
 }
 
-pub struct Users {
+pub(crate) struct Users {
     users: Vec<User>,
     /// Each timer with its user and attempt.
     timers: Queue<(u32, u32, Timer)>,
@@ -79,7 +79,7 @@ pub struct Users {
 }
 
 impl Users {
-    pub fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
         Users {
             users: vec![User::default(); plan.users],
             timers: Queue::default(),
@@ -93,7 +93,7 @@ impl Users {
     }
 
     /// The name of a user's channel. Subscription 0 is the one to which the backend publishes.
-    pub fn channel(&self, user: u32, subscription: usize) -> String {
+    pub(crate) fn channel(&self, user: u32, subscription: usize) -> String {
         match subscription {
             0 => format!("user:u{user}"),
             1 => format!("room:r{}", user / self.room_size),
@@ -102,32 +102,32 @@ impl Users {
     }
 
     /// The number of users whose subscriptions are all open.
-    pub fn online(&self) -> usize {
+    pub(crate) fn online(&self) -> usize {
         self.online
     }
 
     /// The attempt of a user's connection, if the user is online.
-    pub fn connection(&self, user: u32) -> Option<u32> {
+    pub(crate) fn connection(&self, user: u32) -> Option<u32> {
         Some(&self.users[user as usize]).filter(|user| user.is_online()).map(|user| user.attempt)
     }
 
-    pub fn endpoints(&self) -> impl Iterator<Item = Endpoint> {
+    pub(crate) fn endpoints(&self) -> impl Iterator<Item = Endpoint> {
         self.users.iter().filter_map(|user| user.endpoint)
     }
 
-    pub fn take_incidents(&mut self) -> BTreeMap<String, u64> {
+    pub(crate) fn take_incidents(&mut self) -> BTreeMap<String, u64> {
         std::mem::take(&mut self.incidents)
     }
 
     /// Lets every user connect without cursors, at a random time in the next `period`.
-    pub fn log_in(&mut self, now: Nanos, period: Nanos) {
+    pub(crate) fn log_in(&mut self, now: Nanos, period: Nanos) {
         self.common_expiry = None;
         self.users.iter_mut().for_each(|user| *user = User { attempt: user.attempt + 1, ..User::default() });
         self.schedule_all(now, period, || Timer::Connect);
     }
 
     /// Lets every user send their last token, at a random time in the next `period`.
-    pub fn refresh(&mut self, now: Nanos, period: Nanos, expiry: Nanos) {
+    pub(crate) fn refresh(&mut self, now: Nanos, period: Nanos, expiry: Nanos) {
         self.common_expiry = Some(expiry);
         self.schedule_all(now, period, || Timer::Refresh);
     }
@@ -143,11 +143,11 @@ impl Users {
         self.timers.push(at, (index, self.users[index as usize].attempt, timer));
     }
 
-    pub fn next_timer(&self) -> Nanos {
+    pub(crate) fn next_timer(&self) -> Nanos {
         self.timers.next_at()
     }
 
-    pub fn run_timer(&mut self, cx: &mut Context) {
+    pub(crate) fn run_timer(&mut self, cx: &mut Context) {
         let Some((index, attempt, timer)) = self.timers.pop(cx.now) else { return };
         let user = &self.users[index as usize];
         match timer {
@@ -168,7 +168,7 @@ impl Users {
         }
     }
 
-    pub fn on_event(&mut self, cx: &mut Context, index: u32, attempt: u32, event: Event) {
+    pub(crate) fn on_event(&mut self, cx: &mut Context, index: u32, attempt: u32, event: Event) {
         let user = &mut self.users[index as usize];
         match event {
             Event::Connected(endpoint) if user.attempt != attempt => cx.servers.send(cx.now, endpoint, Arrival::Reset),

@@ -13,14 +13,14 @@ const SYNC_TIME: Nanos = MILLISECOND;
 const TIME_PER_BYTE: Nanos = 2;
 
 #[derive(Default)]
-pub struct Disk {
+pub(crate) struct Disk {
     files: BTreeMap<FileName, Vec<u8>>,
     busy_until: Nanos,
 }
 
 impl Disk {
     /// Applies a change. Returns its confirmation with the time at which it is due, if the shard wants one.
-    pub fn apply(&mut self, now: Nanos, change: Store) -> Option<(Nanos, Input<'static>)> {
+    pub(crate) fn apply(&mut self, now: Nanos, change: Store) -> Option<(Nanos, Input<'static>)> {
         let (written, record) = match change {
             Store::Append { file, bytes, record } => {
                 self.files.entry(file).or_default().extend_from_slice(&bytes);
@@ -44,11 +44,11 @@ impl Disk {
     }
 
     /// A copy of all files, as a node reads them when it starts.
-    pub fn read(&self) -> impl Iterator<Item = (FileName, Bytes)> {
+    pub(crate) fn read(&self) -> impl Iterator<Item = (FileName, Bytes)> {
         self.files.iter().map(|(name, bytes)| (*name, Bytes::copy_from_slice(bytes)))
     }
 
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.files.values().map(|file| file.len() as u64).sum()
     }
 }

@@ -25,8 +25,8 @@ use super::time::{LATENCY, NEVER, Nanos};
 use super::{Plan, Usage};
 use disk::Disk;
 use sockets::Peer;
-pub use sockets::{Client, Endpoint};
-pub use worker::Arrival;
+pub(crate) use sockets::{Client, Endpoint};
+pub(crate) use worker::Arrival;
 use worker::{Output, Worker};
 
 const API_PORT: u16 = 8080;
@@ -34,7 +34,7 @@ const API_PORT: u16 = 8080;
 const IDLE_CAPACITY: usize = 16_384;
 
 /// What a client observes on its connection.
-pub enum Event {
+pub(crate) enum Event {
     Connected(Endpoint),
     /// Whole WebSocket frames, or a part of an HTTP response.
     Bytes(Bytes),
@@ -51,7 +51,7 @@ struct Node {
     stopped_shards: usize,
 }
 
-pub struct Servers {
+pub(crate) struct Servers {
     plan: Plan,
     nodes: Vec<Node>,
     /// The shards of all nodes.
@@ -67,7 +67,7 @@ pub struct Servers {
 
 impl Servers {
     /// Creates nodes that have not started yet.
-    pub fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
         Servers {
             plan: plan.clone(),
             nodes: (0..plan.nodes).map(|_| Node::default()).collect(),
@@ -81,7 +81,7 @@ impl Servers {
     }
 
     /// Starts a node from its data directory.
-    pub fn start(&mut self, now: Nanos, node: usize) -> Result<(), String> {
+    pub(crate) fn start(&mut self, now: Nanos, node: usize) -> Result<(), String> {
         let (config, options) = settings::load(&self.plan, node)?;
         let (memory, read_buffer) = (ClientMemory::new(options.client_memory(&config)), config.read_buffer_bytes);
         let state = &mut self.nodes[node];
@@ -100,12 +100,12 @@ impl Servers {
     }
 
     /// Begins a graceful shutdown.
-    pub fn stop(&mut self, now: Nanos, node: usize) {
+    pub(crate) fn stop(&mut self, now: Nanos, node: usize) {
         self.workers_of(node).for_each(|worker| self.post(now, worker, Input::Drain));
     }
 
     /// Ends a node's process. The kernel closes its sockets.
-    pub fn kill(&mut self, now: Nanos, node: usize) {
+    pub(crate) fn kill(&mut self, now: Nanos, node: usize) {
         self.nodes[node].is_listening = false;
         for worker in self.workers_of(node) {
             // The output of the current iteration is already under way.
@@ -114,41 +114,41 @@ impl Servers {
         }
     }
 
-    pub fn is_running(&self, node: usize) -> bool {
+    pub(crate) fn is_running(&self, node: usize) -> bool {
         self.first_shard(node).is_some()
     }
 
     /// The smallest number of live nodes that a running node knows of.
-    pub fn live_nodes(&self) -> usize {
+    pub(crate) fn live_nodes(&self) -> usize {
         let shards = (0..self.nodes.len()).filter_map(|node| self.first_shard(node));
         shards.map(|shard| live_sessions(shard).count()).min().unwrap_or(0)
     }
 
-    pub fn node_of(&self, endpoint: Endpoint) -> usize {
+    pub(crate) fn node_of(&self, endpoint: Endpoint) -> usize {
         endpoint.worker / self.plan.shards
     }
 
     /// The size of all data directories, which are part of this process's memory.
-    pub fn disk_bytes(&self) -> u64 {
+    pub(crate) fn disk_bytes(&self) -> u64 {
         self.nodes.iter().map(|node| node.disk.size()).sum()
     }
 
     /// Takes the usage of every shard since the last call, node by node.
-    pub fn take_usage(&mut self) -> impl Iterator<Item = Usage> {
+    pub(crate) fn take_usage(&mut self) -> impl Iterator<Item = Usage> {
         self.workers.iter_mut().map(Worker::take_usage)
     }
 
-    pub fn take_warnings(&mut self) -> BTreeMap<&'static str, u64> {
+    pub(crate) fn take_warnings(&mut self) -> BTreeMap<&'static str, u64> {
         std::mem::take(&mut self.warnings)
     }
 
     /// The reason for which a node has exited with an error.
-    pub fn failure(&self) -> Option<&str> {
+    pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
     /// Opens a client's connection.
-    pub fn connect(&mut self, now: Nanos, node: usize, client: Client, from: IpAddr) {
+    pub(crate) fn connect(&mut self, now: Nanos, node: usize, client: Client, from: IpAddr) {
         if self.nodes[node].is_listening {
             self.waking(self.workers_of(node).start, now + LATENCY).connect(now + LATENCY, client, from);
         } else {
@@ -157,12 +157,12 @@ impl Servers {
     }
 
     /// Sends something on a client's connection.
-    pub fn send(&mut self, now: Nanos, to: Endpoint, arrival: Arrival) {
+    pub(crate) fn send(&mut self, now: Nanos, to: Endpoint, arrival: Arrival) {
         self.waking(to.worker, now + LATENCY).receive(now + LATENCY, to.conn, arrival);
     }
 
     /// Takes the next event for a client, with the time at which the client observes it.
-    pub fn take_event(&mut self) -> Option<(Nanos, Client, Event)> {
+    pub(crate) fn take_event(&mut self) -> Option<(Nanos, Client, Event)> {
         let event = self.events.pop_front();
         if event.is_none() {
             self.events.shrink_to(IDLE_CAPACITY);
@@ -171,11 +171,11 @@ impl Servers {
     }
 
     /// The start of the next iteration, and the worker that runs it.
-    pub fn next_iteration(&self) -> (Nanos, usize) {
+    pub(crate) fn next_iteration(&self) -> (Nanos, usize) {
         self.wake_at.iter().copied().zip(0..).min().unwrap_or((NEVER, 0))
     }
 
-    pub fn iterate(&mut self, now: Nanos, worker: usize) {
+    pub(crate) fn iterate(&mut self, now: Nanos, worker: usize) {
         if self.workers[worker].next_at() <= now {
             let mut outputs = std::mem::take(&mut self.outputs);
             let end = self.workers[worker].iterate(now, &mut outputs);

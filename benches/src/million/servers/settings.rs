@@ -29,11 +29,11 @@ const USERS_PER_HISTORY_MEMORY: usize = 31_250;
 const USERS_PER_DRAIN_TIMEOUT: usize = 70_000;
 
 /// The address on which a node listens for other nodes.
-pub fn address(node: usize) -> SocketAddr {
+pub(crate) fn address(node: usize) -> SocketAddr {
     (IpAddr::from([10, 0, 0, node as u8 + 1]), 4_000).into()
 }
 
-pub fn load(plan: &Plan, node: usize) -> Result<(Config, Options), String> {
+pub(crate) fn load(plan: &Plan, node: usize) -> Result<(Config, Options), String> {
     if !INIT_FILE.contains(USER_CHANNELS) {
         return Err(format!("The file of `wrs init` no longer has `{USER_CHANNELS}`."));
     }

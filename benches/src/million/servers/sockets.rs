@@ -6,7 +6,7 @@ use wrs_core::id::ConnId;
 
 /// A server's end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     /// The index of the shard among those of all nodes.
     pub(super) worker: usize,
     pub(super) conn: ConnId,
@@ -14,7 +14,7 @@ pub struct Endpoint {
 
 /// A client's end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Client {
+pub(crate) enum Client {
     /// A user, with the number of their attempt to connect.
     User { index: u32, attempt: u32 },
     /// One of the backend's connections, by a number that is never reused.
@@ -23,12 +23,12 @@ pub enum Client {
 
 /// The other end of a socket.
 #[derive(Clone, Copy, Debug)]
-pub enum Peer {
+pub(crate) enum Peer {
     Client(Client),
     Node(Endpoint),
 }
 
-pub struct Socket {
+pub(crate) struct Socket {
     pub peer: Peer,
     /// Whether nothing has arrived yet.
     pub is_new: bool,
@@ -39,7 +39,7 @@ pub struct Socket {
 }
 
 #[derive(Default)]
-pub struct Sockets {
+pub(crate) struct Sockets {
     /// Each socket with the generation of its slot.
     slots: Vec<(u32, Option<Socket>)>,
     free: Vec<u32>,
@@ -51,7 +51,7 @@ pub struct Sockets {
 
 impl Sockets {
     /// Reserves the id of a socket that [`Sockets::open`] creates.
-    pub fn reserve(&mut self) -> ConnId {
+    pub(crate) fn reserve(&mut self) -> ConnId {
         let index = self.free.pop().unwrap_or_else(|| {
             self.slots.push((0, None));
             self.slots.len() as u32 - 1
@@ -61,16 +61,16 @@ impl Sockets {
         ConnId { index, generation: *generation }
     }
 
-    pub fn open(&mut self, conn: ConnId, peer: Peer) {
+    pub(crate) fn open(&mut self, conn: ConnId, peer: Peer) {
         self.slots[conn.index as usize].1 = Some(Socket { peer, is_new: true, sent: 0, unwritten: 0 });
     }
 
-    pub fn get(&mut self, conn: ConnId) -> Option<&mut Socket> {
+    pub(crate) fn get(&mut self, conn: ConnId) -> Option<&mut Socket> {
         let (generation, socket) = self.slots.get_mut(conn.index as usize)?;
         socket.as_mut().filter(|_| *generation == conn.generation)
     }
 
-    pub fn close(&mut self, conn: ConnId) -> Option<Peer> {
+    pub(crate) fn close(&mut self, conn: ConnId) -> Option<Peer> {
         let peer = self.get(conn)?.peer;
         self.slots[conn.index as usize].1 = None;
         self.free.push(conn.index);
@@ -78,14 +78,14 @@ impl Sockets {
     }
 
     /// Closes all sockets. The generations continue, so an old id never names a socket of the next process.
-    pub fn close_all(&mut self) -> Vec<Peer> {
+    pub(crate) fn close_all(&mut self) -> Vec<Peer> {
         (self.dirty, self.urgent) = Default::default();
         self.free = (0..self.slots.len() as u32).rev().collect();
         self.slots.iter_mut().filter_map(|(_, socket)| Some(socket.take()?.peer)).collect()
     }
 
     /// Records output, and returns its recipient.
-    pub fn send(&mut self, conn: ConnId, bytes: usize) -> Option<Peer> {
+    pub(crate) fn send(&mut self, conn: ConnId, bytes: usize) -> Option<Peer> {
         let socket = self.get(conn)?;
         let (peer, was_clean) = (socket.peer, socket.unwritten == 0);
         socket.sent += bytes as u64;
@@ -98,12 +98,12 @@ impl Sockets {
         Some(peer)
     }
 
-    pub fn has_output(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         !self.dirty.is_empty() || !self.urgent.is_empty()
     }
 
     /// Takes the sockets to write to next, including up to `users_max` of the users.
-    pub fn take_dirty(&mut self, users_max: usize) -> Vec<ConnId> {
+    pub(crate) fn take_dirty(&mut self, users_max: usize) -> Vec<ConnId> {
         let users = self.dirty.len().min(users_max);
         self.urgent.drain(..).chain(self.dirty.drain(..users)).collect()
     }

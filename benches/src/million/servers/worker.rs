@@ -28,7 +28,7 @@ const NEWCOMER_TIME: Nanos = 2 * MILLISECOND;
 const NEWCOMER_TIME_MAX: Nanos = 16 * MILLISECOND;
 
 /// What a client's socket can report.
-pub enum Arrival {
+pub(crate) enum Arrival {
     Bytes(Vec<u8>),
     /// The client has shut down its sending side.
     Ended,
@@ -36,7 +36,7 @@ pub enum Arrival {
 }
 
 /// A result of an iteration. It takes effect when the iteration ends.
-pub enum Output {
+pub(crate) enum Output {
     Bytes(Peer, Bytes),
     /// The shard has shut down its sending side.
     Finished(Peer, ConnId),
@@ -74,7 +74,7 @@ impl Process {
     }
 }
 
-pub struct Worker {
+pub(crate) struct Worker {
     process: Option<Process>,
     sockets: Sockets,
     actions: Actions,
@@ -85,7 +85,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
         Worker {
             process: None,
             sockets: Sockets::default(),
@@ -97,7 +97,7 @@ impl Worker {
         }
     }
 
-    pub fn start(&mut self, now: Nanos, read_buffer: usize, create: impl FnOnce() -> Shard) {
+    pub(crate) fn start(&mut self, now: Nanos, read_buffer: usize, create: impl FnOnce() -> Shard) {
         let (cost, shard) = self.meter.measure(create);
         self.usage.cpu += cost;
         self.busy_until = now + cost;
@@ -116,7 +116,7 @@ impl Worker {
     }
 
     /// Ends the process, and returns the peers of its connections.
-    pub fn kill(&mut self) -> Vec<Peer> {
+    pub(crate) fn kill(&mut self) -> Vec<Peer> {
         let mut peers = self.sockets.close_all();
         if let Some(mut process) = self.process.take() {
             peers.extend(std::iter::from_fn(|| process.backlog.pop(NEVER)).map(|(client, _)| Peer::Client(client)));
@@ -124,24 +124,24 @@ impl Worker {
         peers
     }
 
-    pub fn shard(&self) -> Option<&Shard> {
+    pub(crate) fn shard(&self) -> Option<&Shard> {
         self.process.as_ref().map(|process| &process.shard)
     }
 
-    pub fn busy_until(&self) -> Nanos {
+    pub(crate) fn busy_until(&self) -> Nanos {
         self.busy_until
     }
 
-    pub fn take_usage(&mut self) -> Usage {
+    pub(crate) fn take_usage(&mut self) -> Usage {
         std::mem::take(&mut self.usage)
     }
 
-    pub fn reserve_socket(&mut self) -> ConnId {
+    pub(crate) fn reserve_socket(&mut self) -> ConnId {
         self.sockets.reserve()
     }
 
     /// Opens a reserved socket, and reports it to the shard with `input`.
-    pub fn open(&mut self, at: Nanos, conn: ConnId, peer: Peer, input: Input<'static>) {
+    pub(crate) fn open(&mut self, at: Nanos, conn: ConnId, peer: Peer, input: Input<'static>) {
         let Some(process) = &mut self.process else { return };
         self.sockets.open(conn, peer);
         match peer {
@@ -157,33 +157,33 @@ impl Worker {
         }
     }
 
-    pub fn post(&mut self, at: Nanos, input: Input<'static>) {
+    pub(crate) fn post(&mut self, at: Nanos, input: Input<'static>) {
         if let Some(process) = &mut self.process {
             process.inbox.push(at, input);
         }
     }
 
-    pub fn connect(&mut self, at: Nanos, client: Client, from: IpAddr) {
+    pub(crate) fn connect(&mut self, at: Nanos, client: Client, from: IpAddr) {
         if let Some(process) = &mut self.process {
             process.backlog.push(at, (client, from));
         }
     }
 
-    pub fn receive(&mut self, at: Nanos, conn: ConnId, arrival: Arrival) {
+    pub(crate) fn receive(&mut self, at: Nanos, conn: ConnId, arrival: Arrival) {
         if let Some(process) = &mut self.process {
             process.arrivals.push(at, (conn, arrival));
         }
     }
 
     /// Adds bytes to a link's input, or its end.
-    pub fn receive_on_link(&mut self, at: Nanos, conn: ConnId, bytes: Option<Bytes>) {
+    pub(crate) fn receive_on_link(&mut self, at: Nanos, conn: ConnId, bytes: Option<Bytes>) {
         if let Some(input) = self.process.as_mut().and_then(|process| process.links.get_mut(&conn)) {
             input.push_back((at, bytes));
         }
     }
 
     /// The start of the next iteration.
-    pub fn next_at(&self) -> Nanos {
+    pub(crate) fn next_at(&self) -> Nanos {
         let Some(process) = &self.process else { return NEVER };
         if self.sockets.has_output() || !process.newcomers.is_empty() {
             return self.busy_until;
@@ -195,7 +195,7 @@ impl Worker {
     }
 
     /// Runs an iteration, and returns the time at which it ends.
-    pub fn iterate(&mut self, now: Nanos, outputs: &mut Vec<Output>) -> Nanos {
+    pub(crate) fn iterate(&mut self, now: Nanos, outputs: &mut Vec<Output>) -> Nanos {
         let Worker { process: Some(process), sockets, actions, meter, charges, .. } = self else { return now };
         let mut iteration =
             Iteration { now, process, sockets, actions, meter, charges, outputs, usage: Usage::default() };

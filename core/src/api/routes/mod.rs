@@ -13,7 +13,6 @@ mod tests;
 
 use http::{Method, StatusCode};
 
-pub use self::params::NODE_ID_DIGITS_MAX;
 use self::params::{Params, no_route};
 pub(crate) use self::params::{PathName, split_channel};
 use self::row::Feature;

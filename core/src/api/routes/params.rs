@@ -20,7 +20,7 @@ use crate::webhook::HookId;
 pub(super) const SEGMENTS_MAX: usize = 3;
 
 /// The maximum length of a node id, in hexadecimal digits.
-pub const NODE_ID_DIGITS_MAX: usize = 32;
+pub(crate) const NODE_ID_DIGITS_MAX: usize = 32;
 
 type Parsed<'p> = Result<Route<'p>, Problem>;
 

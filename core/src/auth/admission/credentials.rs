@@ -12,16 +12,16 @@ use crate::codec::{handshake, members};
 use crate::settings::Secret;
 
 /// The maximum number of tokens checked per request, since each may cost a hash. Further tokens are ignored.
-pub const CANDIDATES_MAX: usize = 32;
+pub(crate) const CANDIDATES_MAX: usize = 32;
 
 /// The SHA-256 hash of a channel token, which is stored and replicated instead of the token. Tokens are random, so no
 /// salt is needed.
 #[derive(Clone, Copy)]
-pub struct TokenHash([u8; 32]);
+pub(crate) struct TokenHash([u8; 32]);
 
 impl TokenHash {
     /// Hashes a token.
-    pub fn of(token: impl AsRef<[u8]>) -> Self {
+    pub(crate) fn of(token: impl AsRef<[u8]>) -> Self {
         // `sha2` has no vectorized code for CPUs without SHA instructions.
         let mut hash = [0; 32];
         hash.copy_from_slice(digest(&SHA256, token.as_ref()).as_ref());
@@ -29,17 +29,17 @@ impl TokenHash {
     }
 
     /// Restores a stored or replicated hash.
-    pub fn from_bytes(bytes: [u8; 32]) -> Self {
+    pub(crate) fn from_bytes(bytes: [u8; 32]) -> Self {
         TokenHash(bytes)
     }
 
     /// Returns the bytes to store or replicate.
-    pub fn as_bytes(&self) -> &[u8; 32] {
+    pub(crate) fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
     /// Returns whether this is the hash of `token`. The time taken depends only on the token's length.
-    pub fn matches(&self, token: &str) -> bool {
+    pub(crate) fn matches(&self, token: &str) -> bool {
         *self == TokenHash::of(token)
     }
 }
@@ -94,14 +94,14 @@ impl<'r> Candidates<'r> {
 
 /// All tokens found in a request. One valid token is sufficient.
 #[derive(Default)]
-pub struct Credentials<'r> {
+pub(crate) struct Credentials<'r> {
     candidates: Candidates<'r>,
 }
 
 impl<'r> Credentials<'r> {
     /// Collects tokens from `?token=`, `?auth=`, the `Authorization` and `Authentification` bearer headers, and the
     /// subprotocols `wrs.token.…` and `wrs.auth.…`.
-    pub fn of(query: Query<'r>, headers: &'r impl Fields) -> Self {
+    pub(crate) fn of(query: Query<'r>, headers: &'r impl Fields) -> Self {
         let mut credentials = Credentials::default();
         for (name, value) in query.pairs() {
             match name.as_ref() {
@@ -136,7 +136,7 @@ impl<'r> Credentials<'r> {
     }
 
     /// Adds the token in the body's `auth` field. An invalid body is ignored.
-    pub fn add_body(&mut self, body: &'r [u8]) {
+    pub(crate) fn add_body(&mut self, body: &'r [u8]) {
         if let Ok([Some(token)]) = members::read(body, true, ["auth"]) {
             self.add(Scope::Api, token.into());
         }
@@ -164,27 +164,27 @@ impl<'r> Credentials<'r> {
     }
 
     /// Returns whether the request has a candidate for the API token.
-    pub fn offer_api(&self) -> bool {
+    pub(crate) fn offer_api(&self) -> bool {
         self.in_scope(Scope::Api).next().is_some()
     }
 
     /// Returns whether the request has a candidate for a channel token.
-    pub fn offer_channel(&self) -> bool {
+    pub(crate) fn offer_channel(&self) -> bool {
         self.in_scope(Scope::Channel).next().is_some()
     }
 
     /// Returns whether any candidate matches the API token.
-    pub fn open_api(&self, secret: &Secret) -> bool {
+    pub(crate) fn open_api(&self, secret: &Secret) -> bool {
         self.any(Scope::Api, |token| secret.matches(token.as_bytes()))
     }
 
     /// Returns whether any candidate matches the channel's token.
-    pub fn open_channel(&self, hash: &TokenHash) -> bool {
+    pub(crate) fn open_channel(&self, hash: &TokenHash) -> bool {
         self.any(Scope::Channel, |token| hash.matches(token))
     }
 
     /// Hashes each candidate for a channel token, for comparison with many stored hashes.
-    pub fn channel_hashes(&self) -> impl Iterator<Item = TokenHash> {
+    pub(crate) fn channel_hashes(&self) -> impl Iterator<Item = TokenHash> {
         self.in_scope(Scope::Channel).map(TokenHash::of)
     }
 

@@ -6,7 +6,7 @@ use super::{AddressCounts, Verdict};
 
 /// Counts the node's clients, including those whose subscription is pending.
 #[derive(Debug)]
-pub struct Headcount {
+pub(crate) struct Headcount {
     clients: u64,
     clients_max: u64,
     /// The counts per address, if they are limited.
@@ -15,12 +15,12 @@ pub struct Headcount {
 
 impl Headcount {
     /// Creates a counter limited to `clients_max` clients, and to `per_address_max` per address unless that is 0.
-    pub fn new(clients_max: u64, per_address_max: u64) -> Self {
+    pub(crate) fn new(clients_max: u64, per_address_max: u64) -> Self {
         Headcount { clients: 0, clients_max, addresses: AddressCounts::new(per_address_max) }
     }
 
     /// Counts a new client, unless it would exceed a limit.
-    pub fn enter(&mut self, from: IpAddr) -> Result<(), Verdict> {
+    pub(crate) fn enter(&mut self, from: IpAddr) -> Result<(), Verdict> {
         if self.clients >= self.clients_max {
             return Err(Verdict::NodeFull);
         }
@@ -32,7 +32,7 @@ impl Headcount {
     }
 
     /// Stops counting a client.
-    pub fn leave(&mut self, from: IpAddr) {
+    pub(crate) fn leave(&mut self, from: IpAddr) {
         self.clients = self.clients.saturating_sub(1);
         self.addresses.leave(from);
     }

@@ -10,9 +10,9 @@ mod serials;
 mod source;
 mod verdict;
 
-pub use credentials::{CANDIDATES_MAX, Credentials, TokenHash};
-pub use headcount::Headcount;
-pub use rate::{AddressCounts, CreateRates, MessageRate};
+pub(crate) use credentials::{Credentials, TokenHash};
+pub(crate) use headcount::Headcount;
+pub(crate) use rate::{AddressCounts, CreateRates, MessageRate};
 pub(crate) use serials::SerialCipher;
-pub use source::{address_key, client_address, is_foreign};
-pub use verdict::Verdict;
+pub(crate) use source::{address_key, client_address, is_foreign};
+pub(crate) use verdict::Verdict;

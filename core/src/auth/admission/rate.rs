@@ -42,22 +42,22 @@ impl Meter {
 
 /// One client's rate limiter for `WRS_MAX_MESSAGE_RATE`, in eight bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct MessageRate(Meter);
+pub(crate) struct MessageRate(Meter);
 
 impl MessageRate {
     /// Creates a limiter with its full quota.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
     /// Returns when the client may send again, or `None` if it may now. The caller pauses reading until then. `rate` is
     /// in messages per second, or 0 for no limit.
-    pub fn wait(self, now: Time, rate: u64) -> Option<Time> {
+    pub(crate) fn wait(self, now: Time, rate: u64) -> Option<Time> {
         self.0.wait(now, rate)
     }
 
     /// Records a message.
-    pub fn count(&mut self, now: Time, rate: u64) {
+    pub(crate) fn count(&mut self, now: Time, rate: u64) {
         self.0.count(now, rate);
     }
 }
@@ -65,7 +65,7 @@ impl MessageRate {
 /// A bounded table that enforces `WRS_MAX_CREATE_RATE` per address. An entry expires when its quota is full again, at
 /// most a second after its last use. A full table evicts the entry that expires first.
 #[derive(Debug)]
-pub struct CreateRates {
+pub(crate) struct CreateRates {
     rate: u64,
     addresses_max: usize,
     meters: BTreeMap<IpAddr, Meter>,
@@ -74,7 +74,7 @@ pub struct CreateRates {
 
 impl CreateRates {
     /// Allows `rate` creations per second, or any number for 0, and tracks at most `addresses_max` addresses.
-    pub fn new(rate: u64, addresses_max: usize) -> Self {
+    pub(crate) fn new(rate: u64, addresses_max: usize) -> Self {
         CreateRates { rate, addresses_max: addresses_max.max(1), meters: BTreeMap::new(), by_expiry: BTreeSet::new() }
     }
 
@@ -82,7 +82,7 @@ impl CreateRates {
     ///
     /// # Errors
     /// The quota is exhausted and nothing was consumed. Respond with 429 and the returned delay in `Retry-After`.
-    pub fn take(&mut self, now: Time, address: IpAddr) -> Result<(), Duration> {
+    pub(crate) fn take(&mut self, now: Time, address: IpAddr) -> Result<(), Duration> {
         if self.rate == 0 {
             return Ok(());
         }
@@ -118,20 +118,20 @@ impl CreateRates {
 /// Enforces `WRS_MAX_CLIENTS_PER_ADDRESS`. Only addresses with clients have an entry, so the node's client limit bounds
 /// the table.
 #[derive(Debug)]
-pub struct AddressCounts {
+pub(crate) struct AddressCounts {
     max: u64,
     counts: BTreeMap<IpAddr, u64>,
 }
 
 impl AddressCounts {
     /// Allows `max` clients per address, or any number for 0.
-    pub fn new(max: u64) -> Self {
+    pub(crate) fn new(max: u64) -> Self {
         AddressCounts { max, counts: BTreeMap::new() }
     }
 
     /// Counts a client under the [`address_key`] of `address`, or returns `false` at the limit. Call
     /// [`AddressCounts::leave`] once for each counted client.
-    pub fn enter(&mut self, address: IpAddr) -> bool {
+    pub(crate) fn enter(&mut self, address: IpAddr) -> bool {
         if self.max == 0 {
             return true;
         }
@@ -142,7 +142,7 @@ impl AddressCounts {
     }
 
     /// Stops counting a client.
-    pub fn leave(&mut self, address: IpAddr) {
+    pub(crate) fn leave(&mut self, address: IpAddr) {
         let key = address_key(address);
         match self.counts.get_mut(&key) {
             Some(count) if *count > 1 => *count -= 1,

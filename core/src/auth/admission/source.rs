@@ -9,7 +9,7 @@ use crate::settings::{AddressBlock, NodeAddress, Origin};
 ///
 /// Each proxy appends the address of its own peer, so the list is read from the end up to the first untrusted address.
 /// Earlier entries could be forged. An invalid entry ends the search at the proxy that wrote it.
-pub fn client_address<'h>(
+pub(crate) fn client_address<'h>(
     peer: IpAddr,
     forwarded_for: impl DoubleEndedIterator<Item = &'h [u8]>,
     trusted: &[AddressBlock],
@@ -38,7 +38,7 @@ fn forwarded_address(entry: &[u8]) -> Option<IpAddr> {
 
 /// Returns the key for per-address limits: an IPv4 address or an IPv6 /64 network. One customer controls at least a
 /// /64, and could otherwise bypass the limits.
-pub fn address_key(address: IpAddr) -> IpAddr {
+pub(crate) fn address_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(v4) => IpAddr::V4(v4),
         IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() & !u128::from(u64::MAX))),
@@ -47,7 +47,7 @@ pub fn address_key(address: IpAddr) -> IpAddr {
 
 /// Returns whether `Origin` differs from `Host` in host or port. A missing port defaults to that of the origin's
 /// scheme. An invalid origin counts as foreign.
-pub fn is_foreign(origin: &str, host: &str) -> bool {
+pub(crate) fn is_foreign(origin: &str, host: &str) -> bool {
     let own = origin.split_once("://").and_then(|(scheme, authority)| {
         let implied = if matches!(scheme.to_ascii_lowercase().as_str(), "https" | "wss") { 443 } else { 80 };
         Origin::parse(origin)?;

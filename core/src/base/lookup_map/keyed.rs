@@ -32,7 +32,7 @@ impl HashKey {
         HashKey { seed: random.bits(), shared_seed: SharedSeed::from_u64(random.bits()) }
     }
 
-    /// A key that is not secret, for tests and for released constructors that have no boot key.
+    /// A key that is not secret, for tests, and for a table that has no entries yet.
     pub(crate) fn fixed() -> Self {
         HashKey::draw(&mut Random::from_key([0; 32]))
     }

@@ -779,7 +779,7 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn write(&mut self, conn: ConnId, channel: Option<ChannelId>, encoding: Encoding, mut bytes: Bytes) {
-        self.router.encoder.write_for(channel.as_ref(), &mut bytes, encoding, Place::Passing);
+        self.router.encoder.write(channel.as_ref(), &mut bytes, encoding, Place::Passing);
         self.out.emit(Effect::Send { conn, bytes });
     }
 }

@@ -40,7 +40,7 @@ const ENTRY_OVERHEAD: usize = 64;
 
 /// Identifies a batch for deduplication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Origin {
+pub(crate) struct Origin {
     /// The publisher's shard.
     pub place: Place,
     /// The batch's sequence number on that shard. Later batches have higher numbers.
@@ -53,7 +53,7 @@ pub struct Origin {
 
 /// A stored batch of messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Run {
+pub(crate) struct Run {
     /// The offset of the first remaining message.
     pub first: u64,
     /// The offset of the last message.
@@ -94,7 +94,7 @@ impl Run {
 
 /// The log: one copy of a channel's history.
 #[derive(Clone, Debug)]
-pub struct HistoryLog {
+pub(crate) struct HistoryLog {
     /// The log id.
     pub edition: LogId,
     /// The offset of the newest message, or 0 before the first.
@@ -118,7 +118,7 @@ pub struct HistoryLog {
 
 impl HistoryLog {
     /// Creates an empty log.
-    pub fn new(log_id: LogId) -> Self {
+    pub(crate) fn new(log_id: LogId) -> Self {
         HistoryLog {
             edition: log_id,
             last: 0,
@@ -135,22 +135,22 @@ impl HistoryLog {
     }
 
     /// Returns the cursor after the newest message.
-    pub fn end(&self) -> Cursor {
+    pub(crate) fn end(&self) -> Cursor {
         self.at(self.last)
     }
 
     /// Returns the cursor for an offset in this log.
-    pub fn at(&self, offset: u64) -> Cursor {
+    pub(crate) fn at(&self, offset: u64) -> Cursor {
         Cursor { edition: self.edition, offset }
     }
 
     /// Returns the offset of the oldest stored message, or the next offset if the log is empty.
-    pub fn first(&self) -> u64 {
+    pub(crate) fn first(&self) -> u64 {
         self.batches.front().map_or(self.last + 1, |batch| batch.first)
     }
 
     /// Returns when the oldest stored message was published.
-    pub fn oldest(&self) -> Option<Time> {
+    pub(crate) fn oldest(&self) -> Option<Time> {
         self.batches.front().filter(|batch| !is_end(&batch.frames)).map(|batch| batch.born)
     }
 
@@ -161,7 +161,7 @@ impl HistoryLog {
     }
 
     /// Returns the estimated memory usage in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.footprint().total()
     }
 
@@ -195,7 +195,7 @@ impl HistoryLog {
     }
 
     /// Returns the last offset of a batch that was already appended, or `None` for a new batch.
-    pub fn find(&self, origin: &Origin) -> Option<u64> {
+    pub(crate) fn find(&self, origin: &Origin) -> Option<u64> {
         // A shard only retries unconfirmed batches, whose offsets are still recorded.
         let by_number = || Some(self.senders.find(origin.place, origin.number)?.unwrap_or(self.last));
         origin.key.and_then(|key| self.keys.find(key)).or_else(by_number)
@@ -309,17 +309,14 @@ impl HistoryLog {
     }
 
     /// Drops the deduplication state of ended node sessions.
-    pub fn forget_ended(&mut self, is_live: impl Fn(NodeSession) -> bool) {
+    pub(crate) fn forget_ended(&mut self, is_live: impl Fn(NodeSession) -> bool) {
         self.senders.retain(is_live);
     }
 
     /// Removes the oldest messages until `limits` are met. Messages after `committed` remain, as subscribers need them.
-    pub fn trim(&mut self, limits: Retention, now: Time, committed: u64) {
-        self.trim_some(limits, now, committed, usize::MAX);
-    }
-
-    /// Like `trim`, but removes at most `budget` messages. Returns whether it has used that up.
-    pub(crate) fn trim_some(&mut self, limits: Retention, now: Time, committed: u64, mut budget: usize) -> bool {
+    ///
+    /// It removes at most `budget` messages, and returns whether it has used that up.
+    pub(crate) fn trim(&mut self, limits: Retention, now: Time, committed: u64, mut budget: usize) -> bool {
         let ttl = Duration::from_millis(limits.ttl_ms);
         // The end of a stream counts towards no limit.
         let (size, bytes) = match self.closed_at() {
@@ -348,19 +345,19 @@ impl HistoryLog {
     }
 
     /// Removes expired messages up to `committed`, and expired idempotency keys.
-    pub fn expire(&mut self, ttl_ms: u64, now: Time, committed: u64) {
+    pub(crate) fn expire(&mut self, ttl_ms: u64, now: Time, committed: u64) {
         let ttl = Duration::from_millis(ttl_ms);
         while self.batches.front().is_some_and(|batch| now.since(batch.born) >= ttl) && self.pop(committed) {}
         self.keys.expire(now);
     }
 
     /// Removes the messages before `first`, as the primary has, so that a failover does not change what can be read.
-    pub fn trim_to(&mut self, first: u64) {
+    pub(crate) fn trim_to(&mut self, first: u64) {
         while self.first() < first && self.pop(u64::MAX) {}
     }
 
     /// Evicts the oldest batch, up to `committed`, to free memory. Returns the number of messages removed.
-    pub fn drop_oldest(&mut self, committed: u64) -> u64 {
+    pub(crate) fn drop_oldest(&mut self, committed: u64) -> u64 {
         let Some(last) = self.batches.front().map(|batch| batch.last.min(committed)) else { return 0 };
         let before = self.first();
         while self.first() <= last && self.pop(committed) {}
@@ -389,13 +386,13 @@ impl HistoryLog {
     }
 
     /// Iterates over the batches that contain messages after `offset`.
-    pub fn runs_behind(&self, offset: u64) -> impl Iterator<Item = &Run> {
+    pub(crate) fn runs_behind(&self, offset: u64) -> impl Iterator<Item = &Run> {
         let at = self.batches.partition_point(|batch| batch.last <= offset);
         self.batches.range(at..)
     }
 
     /// Builds the response to the page request `ticket` from the messages up to `committed`.
-    pub fn page(&self, ticket: Ticket, wanted: &Wanted, committed: u64, now: Time) -> Page {
+    pub(crate) fn page(&self, ticket: Ticket, wanted: &Wanted, committed: u64, now: Time) -> Page {
         // This limit only counts messages. It neither caps nor scales the bytes.
         let wanted = Wanted { limit: wanted.limit.min(u32::MAX.into()), ..*wanted };
         self.page_within(PAGE_BYTES, ticket, &wanted, committed, now)
@@ -490,7 +487,7 @@ impl HistoryLog {
     }
 
     /// Returns the chunk of a log transfer that follows `sent`. The first chunk includes the deduplication state.
-    pub fn piece(&self, sent: Option<u64>) -> Piece {
+    pub(crate) fn piece(&self, sent: Option<u64>) -> Piece {
         let after = sent.unwrap_or(self.first() - 1);
         let (runs, frames, (after, upto)) = self.copy_range(after, self.last, CHUNK_MESSAGES, PAGE_BYTES, false);
         let (seen, keys) =
@@ -500,13 +497,8 @@ impl HistoryLog {
         Piece { edition: self.edition, last: self.last, after, is_first, is_last, seen, keys, runs, frames }
     }
 
-    /// Creates a log from the first chunk of a transfer.
-    pub fn of_piece(piece: &Piece) -> Self {
-        Self::of_piece_with(piece, Keys::default())
-    }
-
-    /// Like [`HistoryLog::of_piece`], with the records that have arrived before the chunk.
-    pub(crate) fn of_piece_with(piece: &Piece, records: Keys) -> Self {
+    /// Creates a log from the first chunk of a transfer. `records` have arrived before it.
+    pub(crate) fn of_piece(piece: &Piece, records: Keys) -> Self {
         let mut log = HistoryLog::new(piece.edition);
         log.keys = records;
         log.last = piece.after;
@@ -518,7 +510,7 @@ impl HistoryLog {
     }
 
     /// Appends the messages of a chunk.
-    pub fn add(&mut self, piece: &Piece) {
+    pub(crate) fn add(&mut self, piece: &Piece) {
         if piece.after != self.last {
             self.discard_through(piece.after);
         }
@@ -642,7 +634,7 @@ mod tests {
     #[test]
     fn pages_start_at_the_requested_position_and_report_gaps() {
         let mut log = log(&[3, 1, 4, 2]);
-        log.trim(Retention { size: 6, ..ALL }, at(5_000), 10);
+        log.trim(Retention { size: 6, ..ALL }, at(5_000), 10, usize::MAX);
         let cursor = |offset| Since::Cursor(log.at(offset));
         let other = Since::Cursor(Cursor { edition: LogId::of_bits(6), offset: 7 });
         for (since, resume, first) in [
@@ -672,7 +664,7 @@ mod tests {
         for limits in [Retention { size: 1, ..ALL }, Retention { bytes: 1, ..ALL }] {
             let mut log = log(&[1, 1, 1, 1]);
             for committed in 2..=4 {
-                log.trim(limits, at(5_000), committed);
+                log.trim(limits, at(5_000), committed, usize::MAX);
                 assert_eq!(numbers(&log.page(Ticket(1), &wanted(Since::All), committed, at(5_000))), [committed]);
             }
         }
@@ -738,13 +730,13 @@ mod tests {
     #[test]
     fn retention_removes_only_the_oldest_committed_messages() {
         let mut log = log(&[3, 1, 4]);
-        log.trim(Retention { size: 1, ..ALL }, at(3_000), 5);
+        log.trim(Retention { size: 1, ..ALL }, at(3_000), 5, usize::MAX);
         assert_eq!(log.first(), 5, "the later ones are not committed");
-        log.trim(Retention { bytes: 2, ..ALL }, at(3_000), 8);
+        log.trim(Retention { bytes: 2, ..ALL }, at(3_000), 8, usize::MAX);
         assert_eq!((log.first(), log.last), (7, 8));
-        log.trim(Retention { ttl_ms: 10, ..ALL }, at(3_009), 8);
+        log.trim(Retention { ttl_ms: 10, ..ALL }, at(3_009), 8, usize::MAX);
         assert_eq!(log.first(), 7);
-        log.trim(Retention { ttl_ms: 10, ..ALL }, at(3_010), 8);
+        log.trim(Retention { ttl_ms: 10, ..ALL }, at(3_010), 8, usize::MAX);
         assert_eq!((log.first(), log.payload, log.allocated), (9, 0, 0));
         let page = log.page(Ticket(1), &wanted(Since::Cursor(log.at(8))), 8, at(4_000));
         assert_eq!((page.resume, page.follows), (Resume::Exact, true), "all has expired, and nothing was missed");
@@ -763,9 +755,9 @@ mod tests {
                 let origin = Origin { place: PLACE, number: 100, heard: 3, key: Some(5) };
                 whole.append_batch(&origin, FROM, &frames, at(20_000), 9);
             }
-            whole.trim(Retention { size, ..ALL }, at(20_000), whole.last);
+            whole.trim(Retention { size, ..ALL }, at(20_000), whole.last, usize::MAX);
             let mut piece = whole.piece(None);
-            let mut other = HistoryLog::of_piece(&piece);
+            let mut other = HistoryLog::of_piece(&piece, Keys::default());
             loop {
                 other.add(&piece);
                 if piece.is_last {

@@ -42,11 +42,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub(crate) use budget::Budget;
 pub(crate) use keys::Keys;
-pub use log::{HistoryLog, Origin};
+pub(crate) use log::{HistoryLog, Origin};
 pub(super) use outgoing::NumberedBatch;
-pub use outgoing::{Batch, Outgoing};
-pub use primary::{Numbered, PrimaryState, Stage};
-pub use reading::{CatchUpState, CatchingUp, Reading};
+pub(crate) use outgoing::{Batch, Outgoing};
+pub(crate) use primary::{Numbered, PrimaryState, Stage};
+pub(crate) use reading::{CatchUpState, CatchingUp, Reading};
 pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication};
 use usage::{Footprint, Usage, Victim};
 
@@ -57,11 +57,11 @@ use crate::base::time::Time;
 const LINGERING: u32 = u32::MAX;
 
 /// A shard address: the node session and the shard.
-pub type Place = (NodeSession, ShardId);
+pub(crate) type Place = (NodeSession, ShardId);
 
 /// A log transfer to another shard.
 #[derive(Clone, Copy, Debug)]
-pub struct Move {
+pub(crate) struct Move {
     /// The destination.
     pub to: Place,
     /// The channel whose log is transferred.
@@ -72,7 +72,7 @@ pub struct Move {
 
 /// The histories of one shard.
 #[derive(Debug)]
-pub struct Histories {
+pub(crate) struct Histories {
     /// The logs for which this shard is primary or replica, and former ones until their handover completes.
     pub copies: BTreeMap<ChannelId, HistoryLog>,
     /// The primary's state for channels owned here, created on first use. An idle primary has none.
@@ -96,7 +96,7 @@ pub struct Histories {
 
 impl Histories {
     /// Creates an empty set with a soft memory limit of `bytes_max`.
-    pub fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         Histories {
             copies: BTreeMap::new(),
             keepers: BTreeMap::new(),
@@ -112,13 +112,8 @@ impl Histories {
         }
     }
 
-    /// Iterates over all complete logs.
-    pub fn copies(&self) -> impl Iterator<Item = (ChannelId, &HistoryLog)> {
-        self.copies.iter().map(|(channel, log)| (*channel, log))
-    }
-
     /// Returns a channel's log.
-    pub fn copy(&self, channel: ChannelId) -> Option<&HistoryLog> {
+    pub(crate) fn copy(&self, channel: ChannelId) -> Option<&HistoryLog> {
         self.copies.get(&channel)
     }
 
@@ -175,7 +170,7 @@ impl Histories {
     }
 
     /// Modifies a channel's log and updates the memory accounting.
-    pub fn change<T>(&mut self, channel: ChannelId, change: impl FnOnce(&mut HistoryLog) -> T) -> Option<T> {
+    pub(crate) fn change<T>(&mut self, channel: ChannelId, change: impl FnOnce(&mut HistoryLog) -> T) -> Option<T> {
         let log = self.copies.get_mut(&channel)?;
         let before = log.footprint();
         let changed = change(log);
@@ -207,7 +202,7 @@ impl Histories {
     }
 
     /// Inserts a complete log, replacing any existing one.
-    pub fn insert(&mut self, channel: ChannelId, log: HistoryLog) {
+    pub(crate) fn insert(&mut self, channel: ChannelId, log: HistoryLog) {
         let footprint = log.footprint();
         if let Some(replaced) = self.copies.insert(channel, log) {
             self.on_removed(channel, &replaced);
@@ -216,7 +211,7 @@ impl Histories {
     }
 
     /// Removes a channel's log.
-    pub fn remove(&mut self, channel: ChannelId) -> Option<HistoryLog> {
+    pub(crate) fn remove(&mut self, channel: ChannelId) -> Option<HistoryLog> {
         let log = self.copies.remove(&channel)?;
         self.on_removed(channel, &log);
         Some(log)
@@ -235,7 +230,7 @@ impl Histories {
     }
 
     /// Returns the memory used by all logs, in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.usage.bytes()
     }
 
@@ -246,7 +241,7 @@ impl Histories {
 
     /// Evicts the oldest messages and idempotency keys of the largest histories until all fit into memory. Returns how many messages
     /// were evicted.
-    pub fn make_room(&mut self) -> u64 {
+    pub(crate) fn make_room(&mut self) -> u64 {
         let mut evicted = 0;
         while let Some(victim) = self.usage.victim(self.bytes_max) {
             let is_known = match victim {
@@ -290,7 +285,7 @@ impl Histories {
     }
 
     /// Stops serving and transferring at an epoch change, until all shards have reported their logs.
-    pub fn hold(&mut self) {
+    pub(crate) fn hold(&mut self) {
         self.keepers.clear();
         self.generation += 1;
         self.idle_primaries = 0;
@@ -302,17 +297,8 @@ impl Histories {
         }
     }
 
-    /// Drops the deduplication state of ended node sessions, which cannot retry.
-    pub fn forget_ended(&mut self, is_live: impl Fn(NodeSession) -> bool) {
-        for (channel, log) in &mut self.copies {
-            let before = log.footprint();
-            log.forget_ended(&is_live);
-            self.usage.update(*channel, before, log.footprint());
-        }
-    }
-
     /// Removes a history's expired messages. Returns when the next one expires.
-    pub fn expire(&mut self, channel: ChannelId, ttl_ms: u64, now: Time) -> Option<Time> {
+    pub(crate) fn expire(&mut self, channel: ChannelId, ttl_ms: u64, now: Time) -> Option<Time> {
         let committed = self.committed(channel);
         self.change(channel, |log| {
             log.expire(ttl_ms, now, committed);
@@ -355,7 +341,7 @@ mod tests {
         );
         let first = |number| histories.copy(channel(number)).map(HistoryLog::first);
         assert_eq!([first(1), first(2), first(3)], [Some(1), Some(evicted + 1), Some(1)]);
-        let sum: usize = histories.copies().map(|(_, log)| log.bytes()).sum();
+        let sum: usize = histories.copies.values().map(HistoryLog::bytes).sum();
         assert_eq!(sum, histories.bytes());
         assert!([1, 2, 3].iter().all(|number| histories.remove(channel(*number)).is_some()));
         assert_eq!(histories.bytes(), 0);

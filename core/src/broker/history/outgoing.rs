@@ -19,7 +19,7 @@ const BATCH_OVERHEAD: usize = 128;
 
 /// Messages that one client published together.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Batch {
+pub(crate) struct Batch {
     /// The publisher.
     pub from: ClientId,
     /// The digest of the idempotency key, if any.
@@ -48,7 +48,7 @@ struct Backlog {
 
 /// A shard's unconfirmed batches for all channels with a history.
 #[derive(Debug)]
-pub struct Outgoing {
+pub(crate) struct Outgoing {
     last: u64,
     backlogs: LookupMap<ChannelId, Backlog>,
     /// Connections paused until their channel's backlog shrinks.
@@ -62,7 +62,7 @@ pub struct Outgoing {
 
 impl Outgoing {
     /// Creates an empty set with a soft limit of `backlog_bytes_max` per channel.
-    pub fn new(backlog_bytes_max: usize) -> Self {
+    pub(crate) fn new(backlog_bytes_max: usize) -> Self {
         let (backlogs, paused, paused_by_channel) = Default::default();
         Outgoing { last: 0, backlogs, paused, paused_by_channel, backlog_bytes_max, bytes: 0 }
     }
@@ -78,7 +78,7 @@ impl Outgoing {
     }
 
     /// Adds a batch and returns its sequence number, which increases across the shard.
-    pub fn add(&mut self, channel: ChannelId, batch: Batch) -> u64 {
+    pub(crate) fn add(&mut self, channel: ChannelId, batch: Batch) -> u64 {
         let (number, backlog) = self.charge(channel, &batch);
         if backlog.batches.is_empty() {
             // With many channels, most backlogs never get a second batch.
@@ -123,19 +123,14 @@ impl Outgoing {
     }
 
     /// Returns an unconfirmed batch, and the number up to which all batches of its channel are confirmed.
-    pub fn get(&self, channel: ChannelId, number: u64) -> Option<(&Batch, u64)> {
+    pub(crate) fn get(&self, channel: ChannelId, number: u64) -> Option<(&Batch, u64)> {
         let backlog = self.backlogs.get(&channel)?;
         let at = backlog.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         let (first, _) = backlog.batches.front()?;
         Some((backlog.batches.get(at)?.1.as_ref()?, first - 1))
     }
 
-    /// Marks a batch as committed. Returns its publisher, or `None` if it was already confirmed.
-    pub fn confirm(&mut self, channel: ChannelId, number: u64) -> Option<ClientId> {
-        self.take(channel, number).map(|batch| batch.from)
-    }
-
-    /// Like [`Outgoing::confirm`], but returns the batch.
+    /// Marks a batch as committed and returns it, unless it was confirmed before.
     pub(in crate::broker) fn take(&mut self, channel: ChannelId, number: u64) -> Option<Batch> {
         let backlog = self.backlogs.get_mut(&channel)?;
         let at = backlog.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
@@ -151,7 +146,7 @@ impl Outgoing {
     }
 
     /// Returns all unconfirmed batches, in order per channel.
-    pub fn open(&self) -> Vec<(ChannelId, u64)> {
+    pub(crate) fn open(&self) -> Vec<(ChannelId, u64)> {
         let backlogs = self.backlogs.sorted().into_iter();
         let open = |(number, batch): &(u64, Option<Batch>)| batch.is_some().then_some(*number);
         backlogs
@@ -160,13 +155,13 @@ impl Outgoing {
     }
 
     /// Returns whether a channel's publishers must be paused.
-    pub fn is_full(&self, channel: ChannelId) -> bool {
+    pub(crate) fn is_full(&self, channel: ChannelId) -> bool {
         self.bytes > self.backlog_bytes_max
             && self.backlogs.get(&channel).is_some_and(|backlog| backlog.bytes > self.backlog_bytes_max)
     }
 
     /// Marks a connection as paused until the channel's backlog shrinks. Returns `false` if it already was.
-    pub fn pause(&mut self, conn: ConnId, channel: ChannelId) -> bool {
+    pub(crate) fn pause(&mut self, conn: ConnId, channel: ChannelId) -> bool {
         let was_paused = self.is_paused(conn);
         self.forget(conn);
         self.paused.insert(conn, channel);
@@ -175,7 +170,7 @@ impl Outgoing {
     }
 
     /// Returns whether a backlog has paused the connection.
-    pub fn is_paused(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_paused(&self, conn: ConnId) -> bool {
         self.paused.contains_key(&conn)
     }
 
@@ -189,7 +184,7 @@ impl Outgoing {
     }
 
     /// Takes the channel's connections to resume, once its backlog is down to half the limit.
-    pub fn resumed(&mut self, channel: ChannelId) -> Vec<ConnId> {
+    pub(crate) fn resumed(&mut self, channel: ChannelId) -> Vec<ConnId> {
         if self.paused.is_empty() || !self.has_capacity(channel) {
             return Vec::new();
         }
@@ -203,7 +198,7 @@ impl Outgoing {
     }
 
     /// Removes a closed connection.
-    pub fn forget(&mut self, conn: ConnId) {
+    pub(crate) fn forget(&mut self, conn: ConnId) {
         if let Some(channel) = self.paused.remove(&conn)
             && let Some(conns) = self.paused_by_channel.get_mut(&channel)
             && conns.remove(&conn)
@@ -214,14 +209,14 @@ impl Outgoing {
     }
 
     /// Drops the batches of a deleted channel and returns their publishers. Call [`Outgoing::resumed`] afterwards.
-    pub fn remove(&mut self, channel: ChannelId) -> Vec<ClientId> {
+    pub(crate) fn remove(&mut self, channel: ChannelId) -> Vec<ClientId> {
         let backlog = self.backlogs.remove(&channel).unwrap_or_default();
         self.bytes -= backlog.bytes;
         backlog.batches.into_iter().filter_map(|(_, batch)| Some(batch?.from)).collect()
     }
 
     /// Drops all batches without resetting the numbering. Returns the connections to resume.
-    pub fn clear(&mut self) -> Vec<ConnId> {
+    pub(crate) fn clear(&mut self) -> Vec<ConnId> {
         self.backlogs = LookupMap::default();
         self.bytes = 0;
         self.paused_by_channel.clear();
@@ -266,11 +261,11 @@ mod tests {
         let numbers: Vec<u64> =
             [1, 2, 1, 1].map(|number| outgoing.add(channel(number), batch(number as u64, 1))).into();
         assert_eq!(numbers, [1, 2, 3, 4]);
-        assert_eq!(outgoing.confirm(channel(1), 3).map(|from| from.serial), Some(1));
-        assert_eq!(outgoing.confirm(channel(1), 3), None, "a duplicate confirmation is ignored");
+        assert_eq!(outgoing.take(channel(1), 3).map(|batch| batch.from.serial), Some(1));
+        assert!(outgoing.take(channel(1), 3).is_none(), "a duplicate confirmation is ignored");
         assert_eq!(outgoing.get(channel(1), 4).map(|(_, confirmed)| confirmed), Some(0));
         assert_eq!(outgoing.open(), [(channel(1), 1), (channel(1), 4), (channel(2), 2)]);
-        assert!(outgoing.confirm(channel(1), 1).is_some() && outgoing.get(channel(1), 1).is_none());
+        assert!(outgoing.take(channel(1), 1).is_some() && outgoing.get(channel(1), 1).is_none());
         assert_eq!(outgoing.get(channel(1), 4).map(|(_, confirmed)| confirmed), Some(3));
         assert_eq!(outgoing.remove(channel(1)).len(), 1);
         assert_eq!(outgoing.open(), [(channel(2), 2)]);
@@ -286,9 +281,9 @@ mod tests {
         assert!(outgoing.is_full(channel(1)) && !outgoing.is_full(channel(2)));
         assert!(outgoing.pause(conn(1), channel(1)) && !outgoing.pause(conn(1), channel(1)));
         outgoing.pause(conn(2), channel(2));
-        outgoing.confirm(channel(1), numbers[0]);
+        outgoing.take(channel(1), numbers[0]);
         assert!(outgoing.resumed(channel(1)).is_empty());
-        outgoing.confirm(channel(1), numbers[1]);
+        outgoing.take(channel(1), numbers[1]);
         assert_eq!(outgoing.resumed(channel(1)), [conn(1)]);
         assert!(outgoing.is_paused(conn(2)));
         assert_eq!(outgoing.clear(), [conn(2)]);

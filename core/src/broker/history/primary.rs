@@ -12,7 +12,7 @@ use crate::peer_message::{LinkMessage, Ticket};
 
 /// The primary's progress through the handover.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// Waiting to receive the log.
     Fetching,
     /// Waiting until the replica has an identical log.
@@ -25,7 +25,7 @@ pub enum Stage {
 
 /// A batch that has offsets but is not committed yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Numbered {
+pub(crate) struct Numbered {
     /// The offset of its last message.
     pub last: u64,
     /// The publisher's shard.
@@ -35,11 +35,11 @@ pub struct Numbered {
 }
 
 /// A retry of a batch that is not committed yet.
-pub type Repeat = Numbered;
+pub(crate) type Repeat = Numbered;
 
 /// The primary's state for one history in one epoch.
 #[derive(Debug)]
-pub struct PrimaryState {
+pub(crate) struct PrimaryState {
     /// The replica, or `None` on a single node.
     pub heir: Option<Place>,
     /// The progress of the handover.
@@ -63,7 +63,7 @@ pub struct PrimaryState {
 
 impl PrimaryState {
     /// Creates a primary at the start of its handover.
-    pub fn new(replica: Option<Place>, copies: BTreeMap<Place, Cursor>) -> Self {
+    pub(crate) fn new(replica: Option<Place>, copies: BTreeMap<Place, Cursor>) -> Self {
         PrimaryState {
             heir: replica,
             stage: Stage::Fetching,
@@ -78,7 +78,7 @@ impl PrimaryState {
     }
 
     /// Returns whether the primary is serving.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.stage == Stage::Open
     }
 
@@ -93,22 +93,22 @@ impl PrimaryState {
     }
 
     /// Returns whether the replica's log ended at `end` when the epoch began, or there is no replica.
-    pub fn heir_has(&self, end: Cursor) -> bool {
+    pub(crate) fn heir_has(&self, end: Cursor) -> bool {
         self.heir.is_none_or(|replica| self.copies.get(&replica) == Some(&end))
     }
 
     /// Returns the shards other than the primary and the replica that have a log.
-    pub fn others(&self, primary: Place) -> BTreeSet<Place> {
+    pub(crate) fn others(&self, primary: Place) -> BTreeSet<Place> {
         self.copies.keys().copied().filter(|shard| *shard != primary && Some(*shard) != self.heir).collect()
     }
 
     /// Returns whether the replica has the oldest uncommitted batch.
-    pub fn has_copied(&self) -> bool {
+    pub(crate) fn has_copied(&self) -> bool {
         self.open.front().is_some_and(|batch| batch.last <= self.copied)
     }
 
     /// Removes and returns the retries whose batches are now committed.
-    pub fn released_repeats(&mut self) -> Vec<Repeat> {
+    pub(crate) fn released_repeats(&mut self) -> Vec<Repeat> {
         let committed = self.released;
         self.repeats.extract_if(.., |repeat| repeat.last <= committed).collect()
     }

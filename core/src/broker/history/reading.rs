@@ -11,7 +11,7 @@ use crate::peer_message::Ticket;
 
 /// What a subscriber that is catching up waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CatchUpState {
+pub(crate) enum CatchUpState {
     /// The response to its page request.
     Asked,
     /// Room in the subscriber's socket.
@@ -22,7 +22,7 @@ pub enum CatchUpState {
 
 /// A subscriber that is catching up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CatchingUp {
+pub(crate) struct CatchingUp {
     /// The cursor after the last message sent to it.
     pub at: Cursor,
     /// What it waits for.
@@ -31,7 +31,7 @@ pub struct CatchingUp {
 
 /// The read state of one channel on one shard.
 #[derive(Debug, Default)]
-pub struct Reading {
+pub(crate) struct Reading {
     /// The live group's cursor, or `None` before its first member joins.
     pub at: Option<Cursor>,
     /// Whether the primary pushes each message to the group.
@@ -51,7 +51,7 @@ pub struct Reading {
 impl Reading {
     /// Returns whether a subscriber that has reached `end`, as reported by the primary, can join the live group. The
     /// group must be at the same cursor or empty. `members` is its current number of subscribers.
-    pub fn admits(&mut self, end: Cursor, members: usize) -> bool {
+    pub(crate) fn admits(&mut self, end: Cursor, members: usize) -> bool {
         if members == 0 && self.polls.is_empty() {
             self.at = Some(end);
             self.follows = true;
@@ -61,12 +61,12 @@ impl Reading {
     }
 
     /// Returns the size of the live group, given the total number of subscribers.
-    pub fn members(&self, subscribers: usize) -> usize {
+    pub(crate) fn members(&self, subscribers: usize) -> usize {
         subscribers.saturating_sub(self.apart.len())
     }
 
     /// Returns whether the live group is empty, given the total number of subscribers.
-    pub fn is_idle(&self, subscribers: usize) -> bool {
+    pub(crate) fn is_idle(&self, subscribers: usize) -> bool {
         self.members(subscribers) == 0 && self.polls.is_empty()
     }
 }

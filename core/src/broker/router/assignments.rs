@@ -22,7 +22,7 @@ thread_local! {
 
 /// What a batch is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Awaited {
+pub(crate) enum Awaited {
     /// An assignment for each message.
     Turns(AssignmentRule),
     /// The publisher's earlier messages. The list has the recipient of each reply.
@@ -31,7 +31,7 @@ pub enum Awaited {
 
 /// A batch of consecutive messages from one client.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Run {
+pub(crate) struct Run {
     /// The channel they were published to.
     pub channel: ChannelId,
     /// The publisher.
@@ -52,7 +52,7 @@ struct Pending {
 
 /// A shard's pending batches, indexed by number.
 #[derive(Debug)]
-pub struct Assignments {
+pub(crate) struct Assignments {
     /// Starts at the oldest pending batch. Completed batches are `None`.
     batches: VecDeque<Option<Pending>>,
     /// The number of the first entry.
@@ -70,8 +70,13 @@ pub struct Assignments {
 }
 
 impl Assignments {
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
     /// Creates an empty list with soft limits of `bytes_max` bytes and `messages_max` messages.
-    pub fn new(bytes_max: usize, messages_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize, messages_max: usize) -> Self {
         Assignments {
             batches: VecDeque::new(),
             first: 1,
@@ -91,7 +96,7 @@ impl Assignments {
     }
 
     /// Adds a batch of `count` messages and returns its number.
-    pub fn add(&mut self, batch: Run, count: usize) -> u64 {
+    pub(crate) fn add(&mut self, batch: Run, count: usize) -> u64 {
         let number = self.first + self.batches.len() as u64;
         self.bytes += BATCH_OVERHEAD + batch.frames.len();
         self.messages += count;
@@ -104,7 +109,7 @@ impl Assignments {
     }
 
     /// Returns a batch with its assignment kind and message count, or `None` if it is not awaiting assignment.
-    pub fn turns(&self, number: u64) -> Option<(&Run, AssignmentRule, usize)> {
+    pub(crate) fn turns(&self, number: u64) -> Option<(&Run, AssignmentRule, usize)> {
         let at = number.checked_sub(self.first).and_then(|at| usize::try_from(at).ok())?;
         let pending = self.batches.get(at)?.as_ref()?;
         match pending.batch.awaited {
@@ -114,7 +119,7 @@ impl Assignments {
     }
 
     /// Removes an assigned batch. Returns it, followed by its publisher's replies that were waiting only for it.
-    pub fn take(&mut self, number: u64) -> Vec<Run> {
+    pub(crate) fn take(&mut self, number: u64) -> Vec<Run> {
         let mut batches = Vec::with_capacity(1);
         let mut next = self.turns(number).map(|_| number);
         while let Some(number) = next {
@@ -136,21 +141,16 @@ impl Assignments {
     }
 
     /// Returns the numbers of the batches that await assignment, in order.
-    pub fn open(&self) -> Vec<u64> {
+    pub(crate) fn open(&self) -> Vec<u64> {
         let numbers = self.first..self.first + self.batches.len() as u64;
         numbers.filter(|number| self.turns(*number).is_some()).collect()
     }
 
     /// Returns whether a local client has a pending batch.
-    pub fn has_of(&self, client: ClientId) -> bool {
+    pub(crate) fn has_of(&self, client: ClientId) -> bool {
         #[cfg(test)]
         LOOKUPS.set(LOOKUPS.get() + 1);
         self.newest.contains_key(&client.serial)
-    }
-
-    /// Returns whether no batch is pending.
-    pub fn is_empty(&self) -> bool {
-        self.batches.is_empty()
     }
 
     /// Returns the memory that the waiting messages take.
@@ -159,17 +159,17 @@ impl Assignments {
     }
 
     /// Returns whether publishers must be paused.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes > self.bytes_max || self.messages >= self.messages_max
     }
 
     /// Marks a connection as paused until the backlog shrinks. Returns `false` if it already was.
-    pub fn pause(&mut self, conn: ConnId) -> bool {
+    pub(crate) fn pause(&mut self, conn: ConnId) -> bool {
         self.paused.insert(conn)
     }
 
     /// Returns whether this backlog has paused the connection.
-    pub fn is_paused(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_paused(&self, conn: ConnId) -> bool {
         self.paused.contains(&conn)
     }
 
@@ -183,27 +183,27 @@ impl Assignments {
     }
 
     /// Takes the connections to resume, once the backlog is down to half its limits.
-    pub fn resumed(&mut self) -> BTreeSet<ConnId> {
+    pub(crate) fn resumed(&mut self) -> BTreeSet<ConnId> {
         if self.has_capacity() { std::mem::take(&mut self.paused) } else { BTreeSet::new() }
     }
 
     /// Removes a closed connection.
-    pub fn forget(&mut self, conn: ConnId) {
+    pub(crate) fn forget(&mut self, conn: ConnId) {
         self.paused.remove(&conn);
     }
 
     /// Returns whether assignment requests are suspended.
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.held
     }
 
     /// Suspends or resumes assignment requests.
-    pub fn hold(&mut self, held: bool) {
+    pub(crate) fn hold(&mut self, held: bool) {
         self.held = held;
     }
 
     /// Drops all batches without resetting the numbering. Returns the connections to resume.
-    pub fn clear(&mut self) -> BTreeSet<ConnId> {
+    pub(crate) fn clear(&mut self) -> BTreeSet<ConnId> {
         self.first += self.batches.len() as u64;
         self.batches.clear();
         self.newest.clear();

@@ -82,10 +82,6 @@ impl Authority {
         self.opened == epoch && self.is_serving(now)
     }
 
-    pub(crate) fn set_lease(&mut self, until: Time) {
-        self.lease = until;
-    }
-
     /// Takes a lease from the control plane.
     pub(crate) fn renew(&mut self, now: Time, until: Time, grace: Duration) {
         self.recovered_at = self.last_outage(now, grace);
@@ -161,7 +157,7 @@ mod tests {
     fn serving() -> Authority {
         let mut authority = Authority::default();
         authority.open(3);
-        authority.set_lease(Time::from_millis(100));
+        authority.renew(Time::ZERO, Time::from_millis(100), std::time::Duration::ZERO);
         authority
     }
 

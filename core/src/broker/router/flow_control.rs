@@ -34,11 +34,11 @@ struct Window {
 }
 
 /// Credit to grant: the peer and the number of bytes.
-pub type Credit = (PeerId, usize);
+pub(crate) type Credit = (PeerId, usize);
 
 /// The flow control windows to all peers.
 #[derive(Debug)]
-pub struct Windows {
+pub(crate) struct Windows {
     /// One per shard, and then those of [`Windows::relay_peer`].
     shards: Vec<Window>,
     shard_count: u16,
@@ -50,7 +50,7 @@ pub struct Windows {
 
 impl Windows {
     /// Creates a window of `size` bytes for each of `shards` shards. Windows to nodes are created on first use.
-    pub fn new(shards: u16, size: usize) -> Self {
+    pub(crate) fn new(shards: u16, size: usize) -> Self {
         let count = if shards > 1 { 2 * usize::from(shards) } else { shards.into() };
         let windows = (0..count).map(|_| Window::default()).collect();
         Windows { shards: windows, shard_count: shards, nodes: BoxedMap::new(), size, excess: 0 }
@@ -82,12 +82,12 @@ impl Windows {
     }
 
     /// Iterates over the nodes that have a window.
-    pub fn nodes(&self) -> impl Iterator<Item = NodeSession> + '_ {
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeSession> + '_ {
         self.nodes.keys().copied()
     }
 
     /// Charges client data to the window of `peer`. Returns `true` if it is full and the source must be paused.
-    pub fn sent(&mut self, peer: PeerId, bytes: usize) -> bool {
+    pub(crate) fn sent(&mut self, peer: PeerId, bytes: usize) -> bool {
         let size = self.size;
         let Some(window) = self.window(peer) else { return false };
         window.in_flight += bytes;
@@ -102,17 +102,17 @@ impl Windows {
     }
 
     /// Returns whether the window to `peer` is full.
-    pub fn is_full(&self, peer: PeerId) -> bool {
+    pub(crate) fn is_full(&self, peer: PeerId) -> bool {
         self.known(peer).is_some_and(|window| window.in_flight > self.size)
     }
 
     /// Marks a connection as paused until the window to `peer` is half empty. Returns `false` if it already was.
-    pub fn pause(&mut self, peer: PeerId, conn: ConnId) -> bool {
+    pub(crate) fn pause(&mut self, peer: PeerId, conn: ConnId) -> bool {
         self.window(peer).is_some_and(|window| window.paused.insert(conn))
     }
 
     /// Returns whether any window has paused the connection.
-    pub fn is_paused(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_paused(&self, conn: ConnId) -> bool {
         self.shards.iter().chain(self.nodes.values()).any(|window| window.paused.contains(&conn))
     }
 
@@ -123,14 +123,14 @@ impl Windows {
     }
 
     /// Removes a closed connection.
-    pub fn forget(&mut self, conn: ConnId) {
+    pub(crate) fn forget(&mut self, conn: ConnId) {
         for window in self.shards.iter_mut().chain(self.nodes.values_mut()) {
             window.paused.remove(&conn);
         }
     }
 
     /// Records that `bytes` from `peer` were processed. Returns the credit to grant once it exceeds a quarter window.
-    pub fn dealt(&mut self, peer: PeerId, bytes: usize) -> Option<Credit> {
+    pub(crate) fn dealt(&mut self, peer: PeerId, bytes: usize) -> Option<Credit> {
         let quarter = self.size / 4;
         let owed = &mut self.window(peer)?.owed;
         *owed += bytes;
@@ -138,14 +138,14 @@ impl Windows {
     }
 
     /// Withholds credit for `bytes` from `source` until the full window to `peer` has drained.
-    pub fn keep_back(&mut self, peer: PeerId, source: PeerId, bytes: usize) {
+    pub(crate) fn keep_back(&mut self, peer: PeerId, source: PeerId, bytes: usize) {
         if let Some(window) = self.window(peer) {
             window.withheld.push(Withheld { source, bytes });
         }
     }
 
     /// Applies credit from `peer`. Returns the connections to resume and the credit that is now due.
-    pub fn credited(&mut self, peer: PeerId, bytes: usize) -> (Vec<ConnId>, Vec<Credit>) {
+    pub(crate) fn credited(&mut self, peer: PeerId, bytes: usize) -> (Vec<ConnId>, Vec<Credit>) {
         let half = self.size / 2;
         self.excess -= self.known(peer).map_or(0, |window| window.in_flight.saturating_sub(self.size).min(bytes));
         let Some(window) = self.window(peer) else { return Default::default() };
@@ -158,7 +158,7 @@ impl Windows {
     }
 
     /// Removes the window of an ended node session. Returns the connections to resume and the credit that is now due.
-    pub fn remove_node(&mut self, node_session: NodeSession) -> (Vec<ConnId>, Vec<Credit>) {
+    pub(crate) fn remove_node(&mut self, node_session: NodeSession) -> (Vec<ConnId>, Vec<Credit>) {
         let Some(window) = self.nodes.remove(&node_session) else { return Default::default() };
         self.excess -= window.in_flight.saturating_sub(self.size);
         self.release(window.paused, window.withheld)

@@ -207,7 +207,7 @@ impl Router {
             frames
         };
         let mut copies =
-            self.encoder.copies_for(Some(&entry.id), frames, Place::Kept { before, time }, entry.receivers.len());
+            self.encoder.copies(Some(&entry.id), frames, Place::Kept { before, time }, entry.receivers.len());
         let mut receivers = 0;
         for (serial, receiver) in entry.receivers.iter() {
             let is_unwanted = Some(*serial) == own && !receiver.echo;

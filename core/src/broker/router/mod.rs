@@ -71,7 +71,7 @@ const BATCH_MESSAGES_MAX: usize = 4096;
 
 /// A publisher's identity, resolved when it connects so that publishing needs no lookup.
 #[derive(Clone, Copy, Debug)]
-pub struct Sender {
+pub(crate) struct Sender {
     /// The publishing client.
     pub client: ClientId,
     /// The client's connection.
@@ -86,7 +86,7 @@ pub struct Sender {
 
 /// Addressing of a message with a single recipient.
 #[derive(Clone, Copy, Debug)]
-pub struct Addressing {
+pub(crate) struct Addressing {
     /// The channel's slot in this shard's subscription table, if any.
     pub slot: Option<SlotIndex>,
     /// The publisher.
@@ -388,7 +388,7 @@ impl Router {
                     Encoding::Held => {
                         return self.inbox.push_back(NodeCommand::Caught(sender.client.serial, frames).into());
                     }
-                    encoding => self.encoder.write_for(Some(&sender.channel), &mut frames, encoding, Place::Passing),
+                    encoding => self.encoder.write(Some(&sender.channel), &mut frames, encoding, Place::Passing),
                 }
                 out.emit(Effect::Send { conn: sender.conn, bytes: frames });
             }
@@ -518,7 +518,7 @@ impl Router {
         } else {
             frames
         };
-        let mut copies = self.encoder.copies_for(Some(&entry.id), frames, Place::Passing, entry.receivers.len());
+        let mut copies = self.encoder.copies(Some(&entry.id), frames, Place::Passing, entry.receivers.len());
         let mut receivers = 0;
         for (serial, receiver) in entry.receivers.iter() {
             if Some(*serial) == own && !(back && receiver.echo) || holds_back(*serial, receiver.conn) {
@@ -652,7 +652,7 @@ impl Router {
                     Encoding::Held => return self.inbox.push_back(NodeCommand::Caught(to.serial, frames).into()),
                     encoding => {
                         let channel = slot.and_then(|slot| self.table.at(slot)).map(|entry| &entry.id);
-                        self.encoder.write_for(channel, &mut frames, encoding, Place::Passing);
+                        self.encoder.write(channel, &mut frames, encoding, Place::Passing);
                     }
                 }
                 out.emit(Effect::Send { conn: receiver.conn, bytes: frames });

@@ -9,7 +9,6 @@ use crate::base::id::{ChannelId, ClientId, ShardId};
 use crate::base::time::Time;
 use crate::model::channel::Channel;
 use crate::model::pattern::queue::Queue;
-use crate::peer_message::SubscriptionRequest;
 
 /// Returns which of `shards` shards owns a channel. The id is mixed with SplitMix64's finalizer so that ids with equal
 /// low digits are spread evenly.
@@ -30,11 +29,11 @@ pub(crate) fn needs_approval(channel: &Channel, pull: bool) -> bool {
 
 /// The channel has reached its client limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Full;
+pub(crate) struct Full;
 
 /// The owner's state for one channel.
 #[derive(Debug, Default)]
-pub struct OwnerState {
+pub(crate) struct OwnerState {
     /// The clients that the owner has admitted.
     clients: BTreeSet<ClientId>,
     /// The round-robin queue.
@@ -56,7 +55,7 @@ impl OwnerState {
     }
 
     /// Removes a client, if present.
-    pub fn leave(&mut self, client: ClientId) {
+    pub(crate) fn leave(&mut self, client: ClientId) {
         self.clients.remove(&client);
         self.queue.remove(client);
     }
@@ -66,14 +65,6 @@ impl OwnerState {
         *self = OwnerState { timer: self.timer, ..OwnerState::default() };
     }
 
-    /// Replaces the state with the subscriptions that the shards report.
-    pub fn restore(&mut self, subscriptions: &[SubscriptionRequest]) {
-        self.clients = subscriptions.iter().map(|subscription| subscription.client).collect();
-        self.queue = Queue::restore(
-            subscriptions.iter().filter_map(|subscription| Some((subscription.stamp?, subscription.client))).collect(),
-        );
-    }
-
     /// Adds a subscription that a shard has reported. Call this in the order of the queue positions.
     pub(crate) fn restore_next(&mut self, client: ClientId, position: Option<u64>) {
         self.clients.insert(client);
@@ -81,15 +72,10 @@ impl OwnerState {
             self.queue.restore_next(client, position);
         }
     }
-
-    /// Returns the number of admitted clients.
-    pub fn seated(&self) -> u64 {
-        self.clients.len() as u64
-    }
 }
 
 /// The channels that this shard owns.
-pub type Owners = BTreeMap<ChannelId, OwnerState>;
+pub(crate) type Owners = BTreeMap<ChannelId, OwnerState>;
 
 #[cfg(test)]
 mod tests {
@@ -123,7 +109,7 @@ mod tests {
         owner.leave(client(1));
         owner.leave(client(1));
         assert_eq!(owner.admit(&channel, client(2), false), Ok(None));
-        assert!(owner.queue.is_empty(), "a client that does not pull is not queued");
-        assert_eq!(owner.seated(), 1);
+        assert!(owner.queue.len() == 0, "a client that does not pull is not queued");
+        assert_eq!(owner.clients.len(), 1);
     }
 }

@@ -20,7 +20,7 @@ use crate::model::pattern::{Messages, Routing, To};
 
 /// A local subscriber of a channel.
 #[derive(Clone, Copy, Debug)]
-pub struct Receiver {
+pub(crate) struct Receiver {
     /// The subscriber's connection.
     pub conn: ConnId,
     /// Whether it receives its own messages on a broadcast channel.
@@ -46,7 +46,7 @@ enum Announced {
 
 /// Shard 0's record of interest between this node and others, for one channel.
 #[derive(Debug, Default)]
-pub struct Nodes {
+pub(crate) struct Nodes {
     /// The nodes that have subscribers.
     pub interested: BTreeSet<NodeSession>,
     /// The number of sibling shards that have not yet acknowledged the remote interest.
@@ -59,7 +59,7 @@ pub struct Nodes {
 
 /// The state of this node's interest in a channel, as known to the other nodes.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub enum InterestState {
+pub(crate) enum InterestState {
     /// No interest is announced.
     #[default]
     No,
@@ -71,7 +71,7 @@ pub enum InterestState {
 
 /// How a channel routes its messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FirstHop {
+pub(crate) enum FirstHop {
     /// Every message goes to the recipients that the pattern selects.
     Plain(To),
     /// Requests go to the recipients that the pattern selects, and replies go to their origins.
@@ -93,7 +93,7 @@ impl FirstHop {
 
 /// A channel's state on this shard.
 #[derive(Debug)]
-pub struct ChannelEntry {
+pub(crate) struct ChannelEntry {
     /// The channel's id.
     pub id: ChannelId,
     /// The pattern under which its messages are counted.
@@ -234,12 +234,12 @@ impl ChannelEntry {
     }
 
     /// Returns the serial numbers of the clients that wait for this shard's interest to be acknowledged.
-    pub fn waiting(&self) -> &[u64] {
+    pub(crate) fn waiting(&self) -> &[u64] {
         &self.awaiting_acks
     }
 
     /// Returns shard 0's record of other nodes, creating it if necessary.
-    pub fn nodes(&mut self) -> &mut Nodes {
+    pub(crate) fn nodes(&mut self) -> &mut Nodes {
         self.nodes.get_or_insert_default()
     }
 
@@ -254,12 +254,12 @@ impl ChannelEntry {
     }
 
     /// Returns whether any shard of this node has active or pending subscriptions.
-    pub fn is_wanted_here(&self) -> bool {
+    pub(crate) fn is_wanted_here(&self) -> bool {
         self.is_announced() || !self.elsewhere.is_empty()
     }
 
     /// Returns whether the channel has no subscriptions or outstanding announcements anywhere.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let is_quiet = |nodes: &Nodes| {
             nodes.interested.is_empty()
                 && nodes.siblings_left == 0
@@ -271,18 +271,18 @@ impl ChannelEntry {
     }
 
     /// Returns whether the channel may have a subscriber other than `sender`.
-    pub fn has_others(&self, sender: ClientId, here: ShardId) -> bool {
+    pub(crate) fn has_others(&self, sender: ClientId, here: ShardId) -> bool {
         let own = sender.shard == here && self.receivers.contains_key(&sender.serial);
         self.receivers.len() > usize::from(own) || !self.elsewhere.is_empty() || self.abroad
     }
 }
 
 /// An index into the subscription table, valid until the channel is removed.
-pub type SlotIndex = usize;
+pub(crate) type SlotIndex = usize;
 
 /// The next step for a pending subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Entry {
+pub(crate) enum Entry {
     /// This shard's interest is acknowledged. Proceed with the subscription.
     Ready,
     /// Announce the interest. [`SubscriptionTable::noted`] returns the client later.
@@ -293,7 +293,7 @@ pub enum Entry {
 
 /// The subscription table: the channels that this shard uses, or whose route it tracks.
 #[derive(Debug)]
-pub struct SubscriptionTable {
+pub(crate) struct SubscriptionTable {
     slots: Vec<Option<ChannelEntry>>,
     free: Vec<SlotIndex>,
     index: KeyedMap<ChannelId, SlotIndex>,
@@ -317,7 +317,7 @@ impl Default for SubscriptionTable {
 
 impl SubscriptionTable {
     /// Creates an empty table.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
@@ -335,7 +335,7 @@ impl SubscriptionTable {
     }
 
     /// Returns the channel in a slot.
-    pub fn at(&mut self, slot: SlotIndex) -> Option<&mut ChannelEntry> {
+    pub(crate) fn at(&mut self, slot: SlotIndex) -> Option<&mut ChannelEntry> {
         self.slots.get_mut(slot)?.as_mut()
     }
 
@@ -382,7 +382,7 @@ impl SubscriptionTable {
     }
 
     /// Returns a channel's slot.
-    pub fn find(&self, id: ChannelId) -> Option<SlotIndex> {
+    pub(crate) fn find(&self, id: ChannelId) -> Option<SlotIndex> {
         let recent = self.recent.get() as SlotIndex;
         if self.in_slot(recent).is_some_and(|entry| entry.id == id) {
             return Some(recent);
@@ -391,7 +391,7 @@ impl SubscriptionTable {
     }
 
     /// Looks up a channel by id.
-    pub fn get(&self, id: ChannelId) -> Option<&ChannelEntry> {
+    pub(crate) fn get(&self, id: ChannelId) -> Option<&ChannelEntry> {
         self.slots.get(self.find(id)?)?.as_ref()
     }
 
@@ -408,7 +408,7 @@ impl SubscriptionTable {
     }
 
     /// Like [`SubscriptionTable::find_or_insert`], for a broadcast channel that is not in the catalogue.
-    pub fn place_named(&mut self, id: ChannelId) -> SlotIndex {
+    pub(crate) fn place_named(&mut self, id: ChannelId) -> SlotIndex {
         let (pattern, first_hop) = (Routing::PubSub, FirstHop::Plain(To::Everyone));
         self.find(id).unwrap_or_else(|| self.open(id, pattern, first_hop, false, Time::ZERO))
     }
@@ -455,7 +455,7 @@ impl SubscriptionTable {
     }
 
     /// Removes a channel and its subscribers.
-    pub fn remove(&mut self, id: ChannelId) -> Option<ChannelEntry> {
+    pub(crate) fn remove(&mut self, id: ChannelId) -> Option<ChannelEntry> {
         self.last_uses.remove(&id);
         let slot = self.index.remove(&id)?;
         self.free.push(slot);
@@ -468,7 +468,7 @@ impl SubscriptionTable {
     }
 
     /// Advances a client's queue position. Earlier positions are ignored.
-    pub fn stamp(&mut self, serial: u64, stamp: u64) {
+    pub(crate) fn stamp(&mut self, serial: u64, stamp: u64) {
         let slot = self.by_client.get(&serial).copied();
         if let Some(receiver) = slot.and_then(|slot| self.at(slot)?.receivers.get_mut(&serial)) {
             receiver.stamp = receiver.stamp.max(Some(stamp));
@@ -476,23 +476,19 @@ impl SubscriptionTable {
     }
 
     /// Iterates over all channels in the table.
-    pub fn locals(&self) -> impl Iterator<Item = &ChannelEntry> {
+    #[cfg(test)]
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &ChannelEntry> {
         self.slots.iter().flatten()
     }
 
-    /// Iterates mutably over all channels in the table.
-    pub fn locals_mut(&mut self) -> impl Iterator<Item = &mut ChannelEntry> {
-        self.slots.iter_mut().flatten()
-    }
-
     /// Looks up a local subscriber on any channel.
-    pub fn receiver(&self, serial: u64) -> Option<&Receiver> {
+    pub(crate) fn receiver(&self, serial: u64) -> Option<&Receiver> {
         let slot = *self.by_client.get(&serial)?;
         self.slots.get(slot)?.as_ref()?.receivers.get(&serial)
     }
 
     /// Starts a pending subscription. `others` is the number of acknowledgements that an announcement needs.
-    pub fn enter(&mut self, slot: SlotIndex, serial: u64, others: usize) -> Entry {
+    pub(crate) fn enter(&mut self, slot: SlotIndex, serial: u64, others: usize) -> Entry {
         self.reserve(slot);
         self.announce(slot, serial, others)
     }
@@ -536,7 +532,7 @@ impl SubscriptionTable {
     }
 
     /// Records an acknowledgement of this shard's interest. The last one returns the clients that can now proceed.
-    pub fn noted(&mut self, id: ChannelId) -> Vec<u64> {
+    pub(crate) fn noted(&mut self, id: ChannelId) -> Vec<u64> {
         let Some(entry) = self.find(id).and_then(|slot| self.at(slot)) else { return Vec::new() };
         match entry.announced {
             Announced::Pending(left) if left > 1 => entry.announced = Announced::Pending(left - 1),
@@ -550,7 +546,7 @@ impl SubscriptionTable {
     }
 
     /// Activates a pending subscription.
-    pub fn seat(&mut self, slot: SlotIndex, serial: u64, receiver: Receiver) {
+    pub(crate) fn seat(&mut self, slot: SlotIndex, serial: u64, receiver: Receiver) {
         if let Some(entry) = self.at(slot) {
             entry.pending = entry.pending.saturating_sub(1);
             entry.receivers.insert(serial, receiver);
@@ -580,14 +576,14 @@ impl SubscriptionTable {
     }
 
     /// Cancels a pending subscription. Returns `true` if none is left and the caller must withdraw the interest.
-    pub fn refuse(&mut self, slot: SlotIndex) -> bool {
+    pub(crate) fn refuse(&mut self, slot: SlotIndex) -> bool {
         let Some(entry) = self.at(slot) else { return false };
         entry.pending = entry.pending.saturating_sub(1);
         entry.withdraw()
     }
 
     /// Removes a subscriber. Returns `true` if none is left and the caller must withdraw the interest.
-    pub fn leave(&mut self, slot: SlotIndex, serial: u64) -> bool {
+    pub(crate) fn leave(&mut self, slot: SlotIndex, serial: u64) -> bool {
         if self.by_client.get(&serial) == Some(&slot) {
             self.by_client.remove(&serial);
         }

@@ -367,7 +367,7 @@ fn a_new_node_opens_its_epoch_before_it_has_the_interests_and_serves_clients_aft
     let mut rig = Rig::with_small_steps(1);
     let channels: Vec<_> = rig.create_many(Pattern::PubSub, None).iter().map(Grant::channel).collect();
     rig.broker.shared.router.authority = Authority::default();
-    rig.broker.shared.router.authority.set_lease(Time::MAX);
+    rig.broker.shared.router.authority.renew(Time::ZERO, Time::MAX, std::time::Duration::ZERO);
     rig.add_node(2);
     rig.complete_reports(Ledger { interests: channels.clone(), ..Ledger::default() });
     // The last ones are applied first.

@@ -47,7 +47,7 @@ pub(crate) fn next<M: prost::Message + Default>(input: &mut &[u8], bytes_max: us
 
 /// The variant of the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Variant {
+pub(crate) enum Variant {
     /// On HTTP/2, with real trailers.
     Native,
     Web,

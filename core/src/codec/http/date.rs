@@ -16,14 +16,14 @@ const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 
 /// A preformatted `Date` header.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Date(Option<[u8; LINE_BYTES]>);
+pub(crate) struct Date(Option<[u8; LINE_BYTES]>);
 
 impl Date {
     /// The time is unknown, so responses have no `Date` header.
-    pub const UNKNOWN: Date = Date(None);
+    pub(crate) const UNKNOWN: Date = Date(None);
 
     /// Formats a Unix time. The result is unknown if the year has more than four digits.
-    pub fn at(since_epoch: Duration) -> Date {
+    pub(crate) fn at(since_epoch: Duration) -> Date {
         if since_epoch >= YEAR_10000 {
             return Date::UNKNOWN;
         }
@@ -36,7 +36,7 @@ impl Date {
     }
 
     /// Inserts the header at the end of the complete response head in `out`. Does nothing if the head is incomplete.
-    pub fn add_to_head(&self, out: &mut BytesMut) {
+    pub(crate) fn add_to_head(&self, out: &mut BytesMut) {
         if let Some(fields) = out.len().checked_sub(2).filter(|_| out.ends_with(b"\r\n\r\n")) {
             out.truncate(fields);
             out.put_slice(self.line());
@@ -47,7 +47,7 @@ impl Date {
 
 /// The framing and date of a response. Converting from [`ResponseFraming`] gives a response without a date.
 #[derive(Clone, Copy, Debug)]
-pub struct Dated<'d> {
+pub(crate) struct Dated<'d> {
     /// The framing that the request determines.
     pub terms: ResponseFraming,
     /// The time of the response.

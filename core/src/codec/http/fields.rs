@@ -92,7 +92,7 @@ fn own_suffix(name: &str) -> Option<&str> {
 }
 
 /// Returns a header value as text, or `None` if it is not ASCII.
-pub fn ascii(value: &[u8]) -> Option<&str> {
+pub(crate) fn ascii(value: &[u8]) -> Option<&str> {
     std::str::from_utf8(value).ok().filter(|text| text.is_ascii())
 }
 

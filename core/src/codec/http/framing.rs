@@ -6,7 +6,7 @@ use super::Head;
 
 /// How a response must be framed, given the version, method and headers of its request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ResponseFraming {
+pub(crate) struct ResponseFraming {
     /// The client uses HTTP/1.0, which has no chunked coding and needs an explicit keep-alive. Also set for HTTP/2, which has no
     /// chunks either.
     pub http_1_0: bool,
@@ -18,10 +18,11 @@ pub struct ResponseFraming {
 
 impl ResponseFraming {
     /// The framing of the response to a request that could not be parsed: HTTP/1.1, and the connection is closed.
-    pub const UNREADABLE: ResponseFraming = ResponseFraming { http_1_0: false, head_only: false, keep_alive: false };
+    pub(crate) const UNREADABLE: ResponseFraming =
+        ResponseFraming { http_1_0: false, head_only: false, keep_alive: false };
 
     /// Derives the framing from a request's head.
-    pub fn of<F>(head: &Head<F>) -> ResponseFraming {
+    pub(crate) fn of<F>(head: &Head<F>) -> ResponseFraming {
         ResponseFraming {
             http_1_0: head.version != Version::HTTP_11,
             head_only: head.method == Method::HEAD,
@@ -31,7 +32,7 @@ impl ResponseFraming {
 
     /// Returns this framing, but the connection is closed after the response.
     #[must_use]
-    pub fn closing(self) -> ResponseFraming {
+    pub(crate) fn closing(self) -> ResponseFraming {
         ResponseFraming { keep_alive: false, ..self }
     }
 }

@@ -31,7 +31,7 @@ pub struct Head<F = HeaderMap> {
 }
 
 /// A head whose headers are stored unparsed, which is the form that the node uses.
-pub type RequestHead = Head<FieldBlock>;
+pub(crate) type RequestHead = Head<FieldBlock>;
 
 impl RequestHead {
     /// Translates a request of another protocol into a native one. Other headers are kept, including credentials and origin.

@@ -16,34 +16,37 @@ pub(crate) mod http2;
 mod response;
 mod target;
 
-pub use body::{Body, BodyKind};
-pub use date::{Date, Dated};
-pub use fields::{FieldBlock, FieldName, Fields, ascii};
-pub use framing::ResponseFraming;
-pub use head::{Head, HeadScan, RequestHead};
-pub use response::{BodyStream, CONTINUE, LAST_CHUNK, ResponseHead, put_chunk};
+pub use body::Body;
+pub(crate) use body::BodyKind;
+pub(crate) use date::{Date, Dated};
+pub(crate) use fields::{FieldBlock, FieldName, Fields, ascii};
+pub(crate) use framing::ResponseFraming;
+pub(crate) use head::RequestHead;
+pub use head::{Head, HeadScan};
+pub(crate) use response::{BodyStream, CONTINUE, LAST_CHUNK, ResponseHead, put_chunk};
 pub(crate) use response::{decimal_len, put_decimal};
-pub use target::{Query, Target};
+pub use target::Query;
+pub(crate) use target::Target;
 
 use http::StatusCode;
 
 /// The maximum number of headers in a request. More are rejected with 431.
-pub const HEADERS_MAX: usize = 100;
+pub(crate) const HEADERS_MAX: usize = 100;
 /// The longest method, in bytes. The longest registered one (`UPDATEREDIRECTREF`) has 17.
-pub const METHOD_BYTES_MAX: usize = 32;
+pub(crate) const METHOD_BYTES_MAX: usize = 32;
 /// Empty lines that are skipped before a request line (RFC 9112 §2.2 asks for at least one).
-pub const LEADING_EMPTY_LINES_MAX: usize = 4;
+pub(crate) const LEADING_EMPTY_LINES_MAX: usize = 4;
 /// The most parameters in one query.
-pub const QUERY_PARAMETERS_MAX: usize = 64;
+pub(crate) const QUERY_PARAMETERS_MAX: usize = 64;
 /// The maximum number of digits in a chunk's size, including leading zeros. This is enough for any `u64`.
-pub const CHUNK_SIZE_DIGITS_MAX: u8 = 16;
+pub(crate) const CHUNK_SIZE_DIGITS_MAX: u8 = 16;
 /// The maximum total size of the chunk extensions in one body. They are discarded.
-pub const CHUNK_EXTENSION_BYTES_MAX: usize = 4096;
+pub(crate) const CHUNK_EXTENSION_BYTES_MAX: usize = 4096;
 /// The maximum size of the trailers after a chunked body. They are validated and discarded.
-pub const TRAILER_BYTES_MAX: usize = 4096;
+pub(crate) const TRAILER_BYTES_MAX: usize = 4096;
 
 /// The malformed request that replaces plaintext on a TLS port, so that no host can serve it. The parser gives it no special meaning.
-pub const PLAIN: &[u8] = b"\0plain";
+pub(crate) const PLAIN: &[u8] = b"\0plain";
 /// The first byte of a TLS connection: the content type of a handshake record (RFC 8446 section 5.1).
 const TLS_HANDSHAKE: u8 = 0x16;
 

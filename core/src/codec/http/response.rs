@@ -6,15 +6,15 @@ use http::StatusCode;
 use super::{Dated, ResponseFraming, is_value_byte};
 
 /// The interim response to `Expect: 100-continue` (RFC 9110 §15.2.1).
-pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+pub(crate) const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// The end of a chunked body (RFC 9112 §7.1).
-pub const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
+pub(crate) const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 /// A placeholder for a chunk's size line, which is filled in once the chunk is written.
 const CHUNK_SIZE: &[u8] = b"00000000\r\n";
 
 /// Appends the output of `write` as one chunk. Empty output appends nothing, because an empty chunk would end the body.
-pub fn put_chunk(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
+pub(crate) fn put_chunk(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
     out.extend_from_slice(CHUNK_SIZE);
     write(out);
@@ -34,7 +34,7 @@ pub fn put_chunk(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
 /// [`body`](ResponseHead::body), [`stream`](ResponseHead::stream) or [`empty`](ResponseHead::empty).
 #[derive(Debug)]
 #[must_use = "a head that is not ended leaves half a response in the buffer"]
-pub struct ResponseHead<'a> {
+pub(crate) struct ResponseHead<'a> {
     out: &'a mut BytesMut,
     framing: ResponseFraming,
     status: StatusCode,
@@ -42,7 +42,7 @@ pub struct ResponseHead<'a> {
 
 impl<'a> ResponseHead<'a> {
     /// Writes the status line, and the `Date` header if `framing` includes a date.
-    pub fn begin<'d>(out: &'a mut BytesMut, framing: impl Into<Dated<'d>>, status: StatusCode) -> Self {
+    pub(crate) fn begin<'d>(out: &'a mut BytesMut, framing: impl Into<Dated<'d>>, status: StatusCode) -> Self {
         let Dated { terms: framing, date } = framing.into();
         out.extend_from_slice(b"HTTP/1.1 ");
         out.extend_from_slice(status.as_str().as_bytes());
@@ -57,7 +57,7 @@ impl<'a> ResponseHead<'a> {
     /// clients, so this prevents header injection.
     // Most names and many values are constants, whose checks and copies then need no loop.
     #[inline(always)]
-    pub fn header(self, name: &'static str, value: &str) -> Self {
+    pub(crate) fn header(self, name: &'static str, value: &str) -> Self {
         // Check all bytes without an early exit, because nearly all values are valid.
         if value.bytes().fold(true, |good, byte| good & is_value_byte(byte)) {
             self.out.extend_from_slice(name.as_bytes());
@@ -70,7 +70,7 @@ impl<'a> ResponseHead<'a> {
 
     /// Finishes the head and writes the body. A status that allows no body gets no `Content-Length` either. A response to HEAD
     /// gets only the length.
-    pub fn body(self, body: &[u8]) {
+    pub(crate) fn body(self, body: &[u8]) {
         if self.bodiless() {
             return self.empty();
         }
@@ -91,7 +91,7 @@ impl<'a> ResponseHead<'a> {
     }
 
     /// Finishes a response without a body. It gets `Content-Length: 0`, unless its status allows no body (1xx, 204, 304).
-    pub fn empty(self) {
+    pub(crate) fn empty(self) {
         if !self.bodiless() {
             self.out.extend_from_slice(b"Content-Length: 0\r\n");
         }
@@ -101,7 +101,7 @@ impl<'a> ResponseHead<'a> {
 
     /// Finishes the head of a streamed response. The body is chunked, except for an HTTP/1.0 client, which reads until the
     /// connection closes.
-    pub fn stream(self) -> BodyStream {
+    pub(crate) fn stream(self) -> BodyStream {
         let ResponseFraming { http_1_0, head_only, keep_alive } = self.framing;
         let silent = head_only || self.bodiless();
         let chunked = !http_1_0 && !silent;
@@ -114,7 +114,7 @@ impl<'a> ResponseHead<'a> {
     }
 
     /// Finishes the head of a response whose body lasts as long as the connection, with or without chunked coding.
-    pub fn endless(self, in_chunks: bool) {
+    pub(crate) fn endless(self, in_chunks: bool) {
         if in_chunks {
             self.out.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
         }
@@ -143,7 +143,7 @@ impl<'a> ResponseHead<'a> {
 
 /// The encoder for the body of a streamed response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BodyStream {
+pub(crate) struct BodyStream {
     chunked: bool,
     silent: bool,
     closes: bool,
@@ -151,7 +151,7 @@ pub struct BodyStream {
 
 impl BodyStream {
     /// Writes one piece. An empty piece writes nothing, because a chunk of size 0 would end the body.
-    pub fn piece(self, out: &mut BytesMut, piece: &[u8]) {
+    pub(crate) fn piece(self, out: &mut BytesMut, piece: &[u8]) {
         if self.silent || piece.is_empty() {
             return;
         }
@@ -165,19 +165,19 @@ impl BodyStream {
     }
 
     /// Writes the end of the body. To abort a response, close the connection instead, so that the client notices the truncation.
-    pub fn end(self, out: &mut BytesMut) {
+    pub(crate) fn end(self, out: &mut BytesMut) {
         if self.chunked {
             out.extend_from_slice(LAST_CHUNK);
         }
     }
 
     /// Whether the body is suppressed, as for HEAD, so that the caller need not produce it.
-    pub fn is_silent(self) -> bool {
+    pub(crate) fn is_silent(self) -> bool {
         self.silent
     }
 
     /// Whether the connection must be closed after the body.
-    pub fn closes(self) -> bool {
+    pub(crate) fn closes(self) -> bool {
         self.closes
     }
 }

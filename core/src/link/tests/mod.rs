@@ -11,6 +11,7 @@ use proptest::prelude::*;
 
 use super::frame::PING;
 use super::*;
+use super::{hello::VERSION_MIN, view::LinkView};
 use crate::settings::PROTOCOL;
 use crate::telemetry::event::LogEvent;
 use harness::{Harness, address, introduction, links, session};

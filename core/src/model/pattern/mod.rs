@@ -5,12 +5,12 @@
 //! reference model in the tests specifies each pattern's guarantees independently.
 
 pub mod envelope;
-pub mod queue;
+pub(crate) mod queue;
 mod routing;
 pub mod words;
 
 use crate::base::text::is_same_name;
-pub use routing::Routing;
+pub(crate) use routing::Routing;
 
 /// The recipients of a message, ordered from most to fewest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

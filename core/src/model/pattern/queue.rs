@@ -29,18 +29,14 @@ struct Node {
 
 /// Clients in round-robin order. Allocated on first use, because most channels have no queue.
 #[derive(Debug, Default, Clone)]
-pub struct Queue(Option<Box<List>>);
+pub(crate) struct Queue(Option<Box<List>>);
 
 impl Queue {
-    /// Creates an empty queue.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// Rebuilds a queue from the positions that a previous owner assigned.
-    pub fn restore(mut stamped: Vec<(u64, ClientId)>) -> Self {
+    #[cfg(test)]
+    pub(crate) fn restore(mut stamped: Vec<(u64, ClientId)>) -> Self {
         stamped.sort_unstable();
-        let mut queue = Queue::new();
+        let mut queue = Queue::default();
         for (stamp, client) in stamped {
             queue.restore_next(client, stamp);
         }
@@ -55,12 +51,12 @@ impl Queue {
     }
 
     /// Moves or adds a client to the tail and returns its new position.
-    pub fn to_tail(&mut self, client: ClientId) -> u64 {
+    pub(crate) fn to_tail(&mut self, client: ClientId) -> u64 {
         self.0.get_or_insert_default().push_back(client)
     }
 
     /// Removes a client, if present.
-    pub fn remove(&mut self, client: ClientId) {
+    pub(crate) fn remove(&mut self, client: ClientId) {
         if let Some(list) = &mut self.0 {
             list.remove(client);
         }
@@ -68,12 +64,12 @@ impl Queue {
 
     /// Assigns the next message of `sender`, or returns `None` if the queue is empty. A sender at the head moves to the
     /// tail first, so it receives its own message only if it is the only member.
-    pub fn choose(&mut self, sender: ClientId) -> Option<Turn> {
+    pub(crate) fn choose(&mut self, sender: ClientId) -> Option<Turn> {
         self.0.as_mut()?.choose(sender)
     }
 
     /// Assigns the next request of `sender` to another client. Returns `None` if there is none.
-    pub fn choose_other(&mut self, sender: ClientId) -> Option<Turn> {
+    pub(crate) fn choose_other(&mut self, sender: ClientId) -> Option<Turn> {
         let list = self.0.as_mut()?;
         if list.index.len() == 1 && list.head()?.1 == sender {
             return None;
@@ -82,20 +78,15 @@ impl Queue {
     }
 
     /// Advances the queue by `times` full rounds, which consumes positions but leaves the order unchanged.
-    pub fn skip_rounds(&mut self, times: usize) {
+    pub(crate) fn skip_rounds(&mut self, times: usize) {
         if let Some(list) = &mut self.0 {
             list.next_position = list.next_position.saturating_add((times * list.index.len()) as u64);
         }
     }
 
     /// Returns the number of clients.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |list| list.index.len())
-    }
-
-    /// Returns whether the queue is empty.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 }
 
@@ -199,7 +190,7 @@ mod tests {
 
     #[test]
     fn messages_from_outside_are_distributed_evenly() {
-        let mut queue = Queue::new();
+        let mut queue = Queue::default();
         for n in 0..5 {
             queue.to_tail(client(n));
         }
@@ -212,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_sender_gets_its_own_message_only_when_alone() {
-        let mut queue = Queue::new();
+        let mut queue = Queue::default();
         let chosen = |turn: Option<Turn>| turn.map(|turn| turn.client);
         assert_eq!(queue.choose(client(1)), None);
         queue.to_tail(client(1));
@@ -227,7 +218,7 @@ mod tests {
 
     #[test]
     fn one_shot_client_is_assigned_once() {
-        let mut queue = Queue::new();
+        let mut queue = Queue::default();
         queue.to_tail(client(1).once());
         queue.to_tail(client(2));
         let served = [(); 3].map(|()| queue.choose(client(99)).unwrap().client);
@@ -236,7 +227,7 @@ mod tests {
 
     #[test]
     fn new_owner_restores_the_order_from_positions() {
-        let mut queue = Queue::new();
+        let mut queue = Queue::default();
         let mut stamps: BTreeMap<ClientId, u64> = (0..5).map(|n| (client(n), queue.to_tail(client(n)))).collect();
         for step in 0..100u64 {
             let sender = client(step % 7);
@@ -263,7 +254,7 @@ mod tests {
         /// The model is a plain list whose head moves to the end after each assignment.
         #[test]
         fn matches_a_list_model(steps in proptest::collection::vec((0u8..3, 0u64..6), 0..200)) {
-            let mut queue = Queue::new();
+            let mut queue = Queue::default();
             let mut model: VecDeque<ClientId> = VecDeque::new();
             for (step, n) in steps {
                 let who = client(n);
@@ -278,7 +269,7 @@ mod tests {
                     }
                 }
                 prop_assert_eq!(queue.len(), model.len());
-                prop_assert_eq!(queue.is_empty(), model.is_empty());
+                prop_assert_eq!(queue.len() == 0, model.is_empty());
             }
         }
     }

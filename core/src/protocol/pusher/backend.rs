@@ -230,7 +230,7 @@ fn check_signature(
     broker: &Broker,
     head: &RequestHead,
 ) -> Result<Signature, Problem> {
-    Signature::check_with(key, app, &head.method, &head.target, broker.millis() / 1_000).map_err(Problem::unauthorized)
+    Signature::check(key, app, &head.method, &head.target, broker.millis() / 1_000).map_err(Problem::unauthorized)
 }
 
 /// Whether a request's head has a backend's signature, so that its body may be as long as a message.

@@ -8,7 +8,7 @@ mod backend;
 mod cache;
 mod cache_misses;
 mod clients;
-pub mod codec;
+pub(crate) mod codec;
 mod events;
 mod fallback;
 mod inspection;

@@ -92,16 +92,11 @@ pub(crate) const LIMIT_SILENCE: Duration = Duration::from_secs(10);
 /// Keeps a limit that is hit all the time from filling the log. The first hit is logged at once. After that there is at most one
 /// line every ten seconds, with the number of hits since the last one.
 #[derive(Clone, Debug, Default)]
-pub struct LimitLog {
+pub(crate) struct LimitLog {
     silent: [Throttle; Limit::COUNT],
 }
 
 impl LimitLog {
-    /// Creates a log without hits.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// Counts a hit. Returns the event to log, if one is due.
     pub(crate) fn record(&mut self, now: Time, limit: Limit) -> Option<Event> {
         let times = self.silent.get_mut(limit as usize)?.record(now)?;

@@ -138,7 +138,7 @@ fn an_event_is_printed_as_text_and_as_json() {
 
 #[test]
 fn a_limit_that_is_hit_continuously_is_logged_every_ten_seconds() {
-    let mut log = LimitLog::new();
+    let mut log = LimitLog::default();
     let lines: Vec<String> = (0..15)
         .filter_map(|second| log.record(Time::from_millis(second * 1_000), Limit::ClientMemory))
         .map(|event| LogEvent(event).text(4).to_string())

@@ -14,12 +14,13 @@ use crate::base::boxed_map::BoxedMap;
 use crate::model::pattern::Routing;
 
 pub(crate) use queues::QueueMetrics;
+pub(crate) use table::Limit;
 use table::{COUNTERS, GAUGES, LIMITS, Series};
-pub use table::{Counter, Gauge, Limit};
+pub use table::{Counter, Gauge};
 pub use usage::Usage;
 
 /// The `Content-Type` of [`Metrics::write`]: Prometheus text exposition format 0.0.4.
-pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The close codes that have their own series. All others share one.
 const CODES: [u16; 16] =

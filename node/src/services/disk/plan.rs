@@ -8,7 +8,7 @@ use wrs_core::action::{FileName, Store};
 
 /// One operation of the disk thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// Appends to a file.
     Append {
         /// The file.
@@ -42,7 +42,7 @@ pub enum Step {
 
 impl Step {
     /// Returns how many bytes the step writes.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         match self {
             Step::Append { pieces, .. } => pieces.iter().map(|piece| piece.len() as u64).sum(),
             Step::Replace { bytes, .. } => bytes.len() as u64,
@@ -52,7 +52,7 @@ impl Step {
 }
 
 /// Returns the steps for a batch. After the last step, the whole batch is durable.
-pub fn plan(batch: impl IntoIterator<Item = Store>) -> Vec<Step> {
+pub(crate) fn plan(batch: impl IntoIterator<Item = Store>) -> Vec<Step> {
     let mut plan = Plan::default();
     for store in batch {
         plan.add(store);

@@ -5,12 +5,12 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-pub struct Script {
+pub(crate) struct Script {
     pub name: String,
     pub cases: Vec<Case>,
 }
 
-pub struct Case {
+pub(crate) struct Case {
     /// The file name and line number.
     place: String,
     pub command: String,
@@ -20,12 +20,12 @@ pub struct Case {
 
 impl Case {
     /// The first word of the command.
-    pub fn verb(&self) -> &str {
+    pub(crate) fn verb(&self) -> &str {
         self.command.split(' ').next().unwrap()
     }
 
     /// The values of an argument of the form `key=value` or `key=(one, two)`. Empty if it is absent.
-    pub fn values(&self, key: &str) -> Vec<&str> {
+    pub(crate) fn values(&self, key: &str) -> Vec<&str> {
         let Some((_, rest)) = self.command.split_once(&format!(" {key}=")) else { return Vec::new() };
         let list = rest.strip_prefix('(').map_or_else(|| rest.split(' ').next(), |list| list.split(')').next());
         list.unwrap().split(',').map(str::trim).collect()
@@ -39,7 +39,7 @@ impl fmt::Display for Case {
 }
 
 /// Reads every file in a folder of the checkout, in the order of their names.
-pub fn scripts(folder: &str) -> Vec<Script> {
+pub(crate) fn scripts(folder: &str) -> Vec<Script> {
     const HINT: &str = "set WRS_VECTORS to the absolute path of a checkout of etcd-io/raft";
     let checkout = std::env::var_os("WRS_VECTORS").unwrap_or_else(|| panic!("no vectors: {HINT}"));
     let folder = Path::new(&checkout).join(folder);

@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use wrs_raft::*;
 
-pub const ELECTION: Duration = Duration::from_millis(1000);
-pub const HEARTBEAT: Duration = Duration::from_millis(100);
+pub(crate) const ELECTION: Duration = Duration::from_millis(1000);
+pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 
 /// What survives a crash.
 #[derive(Clone, Debug, Default)]
-pub struct Disk {
+pub(crate) struct Disk {
     pub boot: Boot,
     /// Records that were emitted and are not durable yet, oldest first.
     pub queue: VecDeque<Record>,
@@ -40,7 +40,7 @@ impl Disk {
     }
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub raft: Raft,
     pub disk: Disk,
     /// Whether records become durable, and entries are applied, automatically.
@@ -57,7 +57,7 @@ pub struct Node {
     pub events: Vec<Action>,
 }
 
-pub struct Group {
+pub(crate) struct Group {
     pub now: Time,
     pub nodes: BTreeMap<NodeId, Node>,
     pub outbox: VecDeque<Message>,
@@ -67,25 +67,25 @@ pub struct Group {
     pub lost: Vec<Message>,
 }
 
-pub fn id(number: u64) -> NodeId {
+pub(crate) fn id(number: u64) -> NodeId {
     NodeId(number)
 }
 
-pub fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<NodeId> {
+pub(crate) fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<NodeId> {
     numbers.into_iter().map(NodeId).collect()
 }
 
-pub fn config(number: u64) -> Config {
+pub(crate) fn config(number: u64) -> Config {
     Config { election_timeout: ELECTION, heartbeat_interval: HEARTBEAT, log_tail_entries: 0, ..Config::new(id(number)) }
 }
 
 impl Group {
     /// Creates `count` founding members with the default settings.
-    pub fn new(count: u64) -> Group {
+    pub(crate) fn new(count: u64) -> Group {
         Group::with(count, |config| config)
     }
 
-    pub fn with(count: u64, settings: impl Fn(Config) -> Config) -> Group {
+    pub(crate) fn with(count: u64, settings: impl Fn(Config) -> Config) -> Group {
         let (nodes, outbox) = (BTreeMap::new(), VecDeque::new());
         let mut group = Group { now: Time::ZERO, nodes, outbox, cut: BTreeSet::new(), lost: Vec::new() };
         for number in 1..=count {
@@ -94,7 +94,7 @@ impl Group {
         group
     }
 
-    pub fn add(&mut self, config: Config, boot: Boot) {
+    pub(crate) fn add(&mut self, config: Config, boot: Boot) {
         let id = config.id;
         let raft = Raft::new(config, boot.clone(), self.now).unwrap();
         let disk = Disk { boot, queue: VecDeque::new() };
@@ -114,29 +114,29 @@ impl Group {
     }
 
     /// Adds an empty node that can join the group.
-    pub fn join(&mut self, number: u64) {
+    pub(crate) fn join(&mut self, number: u64) {
         self.add(config(number), Boot::empty());
     }
 
     /// Kills a node and starts it from what is durable.
-    pub fn restart(&mut self, number: u64) {
+    pub(crate) fn restart(&mut self, number: u64) {
         self.restart_as(number, |config| config);
     }
 
-    pub fn restart_as(&mut self, number: u64, settings: impl Fn(Config) -> Config) {
+    pub(crate) fn restart_as(&mut self, number: u64, settings: impl Fn(Config) -> Config) {
         let node = self.nodes.remove(&id(number)).unwrap();
         self.add(settings(node.raft.config().clone()), node.disk.boot);
     }
 
-    pub fn node(&mut self, number: u64) -> &mut Node {
+    pub(crate) fn node(&mut self, number: u64) -> &mut Node {
         self.nodes.get_mut(&id(number)).unwrap()
     }
 
-    pub fn status(&self, number: u64) -> Status {
+    pub(crate) fn status(&self, number: u64) -> Status {
         self.nodes[&id(number)].raft.status()
     }
 
-    pub fn step(&mut self, number: u64, input: Input) -> Result<(), Ignored> {
+    pub(crate) fn step(&mut self, number: u64, input: Input) -> Result<(), Ignored> {
         let now = self.now;
         let node = self.node(number);
         let result = node.raft.step(now, input);
@@ -145,7 +145,7 @@ impl Group {
     }
 
     /// Performs a node's pending actions.
-    pub fn flush(&mut self, number: u64) {
+    pub(crate) fn flush(&mut self, number: u64) {
         loop {
             let now = self.now;
             let node = self.nodes.get_mut(&id(number)).unwrap();
@@ -195,7 +195,7 @@ impl Group {
     }
 
     /// Makes all records that a node has emitted durable.
-    pub fn sync(&mut self, number: u64) {
+    pub(crate) fn sync(&mut self, number: u64) {
         let now = self.now;
         let node = self.node(number);
         if let Some(record) = node.disk.queue.back().map(|record| record.id) {
@@ -205,7 +205,7 @@ impl Group {
         self.flush(number);
     }
 
-    pub fn deliver(&mut self, message: Message) -> Result<(), Ignored> {
+    pub(crate) fn deliver(&mut self, message: Message) -> Result<(), Ignored> {
         if self.cut.contains(&(message.from, message.to)) || !self.nodes.contains_key(&message.to) {
             self.lost.push(message);
             return Ok(());
@@ -214,7 +214,7 @@ impl Group {
     }
 
     /// Delivers messages until none are in flight.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
             let Some(message) = self.outbox.pop_front() else { return };
             let _ = self.deliver(message);
@@ -223,7 +223,7 @@ impl Group {
     }
 
     /// Advances the clock, and fires each node's timers when they are due.
-    pub fn advance(&mut self, span: Duration) {
+    pub(crate) fn advance(&mut self, span: Duration) {
         let end = self.now + span;
         loop {
             self.settle();
@@ -241,76 +241,76 @@ impl Group {
         self.settle();
     }
 
-    pub fn campaign(&mut self, number: u64) {
+    pub(crate) fn campaign(&mut self, number: u64) {
         let _ = self.step(number, Input::Campaign);
         self.settle();
     }
 
     /// A group of `count` that node 1 leads.
-    pub fn led(count: u64) -> Group {
+    pub(crate) fn led(count: u64) -> Group {
         let mut group = Group::new(count);
         group.lead(1);
         group
     }
 
-    pub fn lead(&mut self, number: u64) {
+    pub(crate) fn lead(&mut self, number: u64) {
         self.campaign(number);
         assert_eq!(self.status(number).role, Role::Leader);
     }
 
-    pub fn propose(&mut self, number: u64, payload: &'static str) -> Result<(), Ignored> {
+    pub(crate) fn propose(&mut self, number: u64, payload: &'static str) -> Result<(), Ignored> {
         let payload = Bytes::from_static(payload.as_bytes());
         let ticket = Ticket(payload.first().copied().unwrap_or(0).into());
         self.step(number, Input::Propose { ticket, payload })
     }
 
-    pub fn change(&mut self, number: u64, kind: ChangeKind, node: u64) -> Result<(), Ignored> {
+    pub(crate) fn change(&mut self, number: u64, kind: ChangeKind, node: u64) -> Result<(), Ignored> {
         let change = ConfChange::single(kind, id(node));
         self.step(number, Input::ProposeConf { ticket: Ticket(0), change })
     }
 
-    pub fn cut_both(&mut self, a: u64, b: u64) {
+    pub(crate) fn cut_both(&mut self, a: u64, b: u64) {
         self.cut.extend([(id(a), id(b)), (id(b), id(a))]);
     }
 
     /// Partitions a node from all others.
-    pub fn isolate(&mut self, number: u64) {
+    pub(crate) fn isolate(&mut self, number: u64) {
         let others: Vec<u64> = self.nodes.keys().map(|id| id.0).filter(|other| *other != number).collect();
         for other in others {
             self.cut_both(number, other);
         }
     }
 
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }
 
-    pub fn leaders(&self) -> Vec<u64> {
+    pub(crate) fn leaders(&self) -> Vec<u64> {
         let leads = |node: &&Node| node.raft.status().role == Role::Leader;
         self.nodes.values().filter(leads).map(|node| node.raft.status().id.0).collect()
     }
 
     /// The payloads that a node has applied, without empty ones and membership changes.
-    pub fn payloads(&self, number: u64) -> Vec<String> {
+    pub(crate) fn payloads(&self, number: u64) -> Vec<String> {
         let normal = self.nodes[&id(number)].applied.iter().filter(|entry| entry.kind == EntryKind::Normal);
         let filled = normal.filter(|entry| !entry.payload.is_empty());
         filled.map(|entry| String::from_utf8_lossy(&entry.payload).into_owned()).collect()
     }
 
     /// The terms of a node's log, from its first entry on.
-    pub fn terms(&self, number: u64) -> Vec<Term> {
+    pub(crate) fn terms(&self, number: u64) -> Vec<Term> {
         let log = self.nodes[&id(number)].raft.log();
         (log.first_index()..=log.last_index()).map(|index| log.term(index).unwrap()).collect()
     }
 
     /// Builds a message without a cluster, an incarnation or a session.
-    pub fn message(&self, from: u64, to: u64, term: Term, body: Body) -> Message {
+    pub(crate) fn message(&self, from: u64, to: u64, term: Term, body: Body) -> Message {
         let (cluster, incarnation) = (ClusterId(0), Incarnation(0));
         Message { cluster, from: id(from), incarnation, to: id(to), term, session: 0, body }
     }
 
     /// Removes and returns the first message in flight that matches `wanted`.
-    pub fn take(&mut self, wanted: impl Fn(&Message) -> bool) -> Option<Message> {
+    pub(crate) fn take(&mut self, wanted: impl Fn(&Message) -> bool) -> Option<Message> {
         let at = self.outbox.iter().position(wanted)?;
         self.outbox.remove(at)
     }

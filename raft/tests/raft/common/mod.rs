@@ -1,12 +1,12 @@
 //! Shared test helpers.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, dead_code)]
 
-pub mod datadriven;
-pub mod group;
-pub mod transcript;
+pub(crate) mod datadriven;
+pub(crate) mod group;
+pub(crate) mod transcript;
 
 /// One change as etcd writes it: `v1` adds a voter, `l1` a learner, `r1` removes, `u1` updates.
-pub fn change(token: &str) -> wrs_raft::Change {
+pub(crate) fn change(token: &str) -> wrs_raft::Change {
     use wrs_raft::{Change, ChangeKind, NodeId};
     let (kind, node) = token.split_at(1);
     let kind = match kind {

@@ -21,14 +21,14 @@ const TICK: Duration = Duration::from_secs(1);
 const ELECTION_TICKS: u32 = 3;
 
 /// A command of a transcript: `cmd positional key=value key=(a,b)`, and its input.
-pub struct Command {
+pub(crate) struct Command {
     pub name: String,
     pub args: Vec<(String, Vec<String>)>,
     pub input: String,
 }
 
 impl Command {
-    pub fn parse(line: &str, input: &str) -> Command {
+    pub(crate) fn parse(line: &str, input: &str) -> Command {
         let mut words = line.split_whitespace();
         let name = words.next().unwrap().to_owned();
         let args = words.map(|word| match word.split_once('=') {
@@ -217,7 +217,7 @@ fn is_promise(message: &Message) -> bool {
 }
 
 #[derive(Default)]
-pub struct World {
+pub(crate) struct World {
     nodes: Vec<Node>,
     outbox: Vec<Delivery>,
     out: Vec<String>,
@@ -226,7 +226,7 @@ pub struct World {
 
 impl World {
     /// Runs a command and returns what it printed, as etcd's harness would.
-    pub fn run(&mut self, command: &Command) -> Vec<String> {
+    pub(crate) fn run(&mut self, command: &Command) -> Vec<String> {
         self.out.clear();
         match command.name.as_str() {
             "add-nodes" => self.add_nodes(command),

@@ -122,7 +122,7 @@ fn duration(world: &mut World, shortest: u64) -> u64 {
     if world.random.coin() { world.random.between(shortest, 4_000) } else { world.random.between(9_000, 11_000) }
 }
 
-pub fn while_cut_off(world: &mut World) -> Check {
+pub(crate) fn while_cut_off(world: &mut World) -> Check {
     let millis = duration(world, 0);
     let heal = |world: &mut World| {
         let primary = world.random.below(world.fleet.engine.primaries() as u64) as usize;
@@ -135,7 +135,7 @@ pub fn while_cut_off(world: &mut World) -> Check {
     ban_during(world, millis, |world| world.faults().is_cut_off = true, heal)
 }
 
-pub fn while_stalled(world: &mut World) -> Check {
+pub(crate) fn while_stalled(world: &mut World) -> Check {
     let millis = duration(world, 1_000);
     // The backlog of notifications may take longer than a new read.
     let push_delay = if world.random.coin() { millis + 1_500 } else { 0 };
@@ -150,7 +150,7 @@ pub fn while_stalled(world: &mut World) -> Check {
     ban_during(world, millis, stall, resume)
 }
 
-pub fn while_packets_are_held(world: &mut World) -> Check {
+pub(crate) fn while_packets_are_held(world: &mut World) -> Check {
     // Permitted by docs/spec/relays.md#shared-revocations: a relay needs 2 seconds to notice a silent connection.
     let millis = duration(world, SILENCE_NOTICED);
     // The connections resume at different times.
@@ -161,7 +161,7 @@ pub fn while_packets_are_held(world: &mut World) -> Check {
 }
 
 /// The other primaries of a cluster deliver without a pause while that of the revocations is down, and when it returns.
-pub fn without_their_primary(world: &mut World) -> Check {
+pub(crate) fn without_their_primary(world: &mut World) -> Check {
     let (primary, mut rooms) = (world.fleet.engine.primary_of(REVOCATIONS), world.room_on_each_primary());
     rooms.remove(primary);
     let token = world.jwt("ada");
@@ -188,7 +188,7 @@ pub fn without_their_primary(world: &mut World) -> Check {
 }
 
 /// A relay whose subscription to the revocations was refused serves reads again, even while it cannot write lost bans back.
-pub fn on_a_read_only_primary(world: &mut World) -> Check {
+pub(crate) fn on_a_read_only_primary(world: &mut World) -> Check {
     let user = world.new_name("eve");
     world.eventually(|world| ban(world, &user))?;
     let room = world.room_on_each_primary().remove(world.fleet.engine.primary_of(REVOCATIONS));
@@ -216,7 +216,7 @@ pub fn on_a_read_only_primary(world: &mut World) -> Check {
     Ok(())
 }
 
-pub fn of_a_crowd(world: &mut World) -> Check {
+pub(crate) fn of_a_crowd(world: &mut World) -> Check {
     /// A shard closes 2,048 connections in an iteration, and the relay has two shards.
     const CONNECTIONS: usize = 4_200;
     let token = world.jwt("eve");

@@ -39,7 +39,7 @@ fn publish(world: &mut World, token: &str, text: &str) -> Check<bool> {
     Ok(is_stored)
 }
 
-pub fn fill_memory(world: &mut World) -> Check {
+pub(crate) fn fill_memory(world: &mut World) -> Check {
     let (greedy, modest) = (world.new_name("eve"), world.new_name("ada"));
     let (greedy, modest) = (world.jwt(&greedy), world.jwt(&modest));
     let (normal, max) = (world.fleet.engine.used_memory, world.fleet.engine.max_memory);
@@ -73,7 +73,7 @@ pub fn fill_memory(world: &mut World) -> Check {
     ensure(publish(world, &greedy, &large)?, || "a user is limited although the engine has room".to_owned())
 }
 
-pub fn read(world: &mut World) -> Check {
+pub(crate) fn read(world: &mut World) -> Check {
     let (greedy, modest) = (world.jwt("eve"), world.jwt("ada"));
     for _ in 0..3 {
         world.publish("hall:1", "text")?;
@@ -109,7 +109,7 @@ fn connection_id(world: &mut World, relay: usize, token: &str) -> Check<String> 
     id.map(str::to_owned).ok_or_else(|| format!("there is no id in {text}"))
 }
 
-pub fn ask_relays(world: &mut World) -> Check {
+pub(crate) fn ask_relays(world: &mut World) -> Check {
     let (greedy, modest) = (world.jwt("eve"), world.jwt("ada"));
     let (remote, local) = (connection_id(world, BACKEND, &modest)?, connection_id(world, USERS, &modest)?);
     // The second time shows that the places are free again.

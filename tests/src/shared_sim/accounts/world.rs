@@ -14,25 +14,25 @@ use crate::shared_sim::uplink::Faults;
 use crate::sim::random::Random;
 
 /// The backend uses the first relay, which never fails. The users are on the second.
-pub const BACKEND: usize = 0;
-pub const USERS: usize = 1;
+pub(crate) const BACKEND: usize = 0;
+pub(crate) const USERS: usize = 1;
 /// In milliseconds: one step, and how long anything may take once the faults have ended.
 const STEP: u64 = 100;
 const RECOVERY: u64 = 30_000;
 
-pub type Check<T = ()> = Result<T, String>;
+pub(crate) type Check<T = ()> = Result<T, String>;
 
-pub fn ensure(holds: bool, why: impl FnOnce() -> String) -> Check {
+pub(crate) fn ensure(holds: bool, why: impl FnOnce() -> String) -> Check {
     if holds { Ok(()) } else { Err(why()) }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Client {
+pub(crate) struct Client {
     relay: usize,
     conn: Conn,
 }
 
-pub struct World {
+pub(crate) struct World {
     pub random: Random,
     pub fleet: Fleet<Engine>,
     pub counts: Report,
@@ -42,7 +42,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(kind: Kind, seed: u64) -> Self {
+    pub(crate) fn new(kind: Kind, seed: u64) -> Self {
         let allow = |channels: &str| json!({"channels": channels, "may": ["receive", "send"]});
         // Without quotas, only a user's share of the engine stops a flood.
         let mut namespaces = json!({
@@ -82,22 +82,22 @@ impl World {
         world
     }
 
-    pub fn count(&mut self, what: &'static str) {
+    pub(crate) fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
 
     /// A name that no earlier round has used, and that is no part of another.
-    pub fn new_name(&mut self, prefix: &str) -> String {
+    pub(crate) fn new_name(&mut self, prefix: &str) -> String {
         self.last_number += 1;
         format!("{prefix}{:04}", self.last_number)
     }
 
     /// The faults of the users' relay.
-    pub fn faults(&mut self) -> &mut Faults {
+    pub(crate) fn faults(&mut self) -> &mut Faults {
         self.fleet.relays[USERS].faults()
     }
 
-    pub fn wait(&mut self, millis: u64) {
+    pub(crate) fn wait(&mut self, millis: u64) {
         self.fleet.settle();
         for _ in 0..millis.div_ceil(STEP) {
             self.fleet.advance(STEP);
@@ -106,7 +106,7 @@ impl World {
     }
 
     /// Lets time pass until a check holds.
-    pub fn eventually<T>(&mut self, mut check: impl FnMut(&mut World) -> Check<T>) -> Check<T> {
+    pub(crate) fn eventually<T>(&mut self, mut check: impl FnMut(&mut World) -> Check<T>) -> Check<T> {
         let end = self.fleet.now() + RECOVERY;
         self.fleet.settle();
         loop {
@@ -118,7 +118,7 @@ impl World {
     }
 
     /// Disconnects all clients, and waits until the users' relay reads from every primary again.
-    pub fn end_round(&mut self) -> Check {
+    pub(crate) fn end_round(&mut self) -> Check {
         *self.faults() = Faults::default();
         for client in std::mem::take(&mut self.clients) {
             self.disconnect(client);
@@ -138,7 +138,7 @@ impl World {
         Ok(())
     }
 
-    pub fn room_on_each_primary(&self) -> Vec<String> {
+    pub(crate) fn room_on_each_primary(&self) -> Vec<String> {
         let engine = &self.fleet.engine;
         let room_on = |primary| {
             let mut rooms = (0..).map(|number| format!("room:{number}"));
@@ -149,7 +149,7 @@ impl World {
 
     // Clients. Nothing reaches the engine until the relays run.
 
-    pub fn jwt(&self, user: &str) -> String {
+    pub(crate) fn jwt(&self, user: &str) -> String {
         jwt::sign(SECRET, &json!({"sub": user, "iat": START, "exp": START + 3_600}))
     }
 
@@ -161,19 +161,19 @@ impl World {
     }
 
     /// `target` starts with the method.
-    pub fn request(&mut self, relay: usize, target: &str, token: &str, body: &str) -> Client {
+    pub(crate) fn request(&mut self, relay: usize, target: &str, token: &str, body: &str) -> Client {
         let head = format!("Host: a\r\nAuthorization: Bearer {token}\r\nContent-Length: {}", body.len());
         self.open(relay, &format!("{target} HTTP/1.1\r\n{head}\r\n\r\n{body}"))
     }
 
     /// Opens a WebSocket, and waits for the response.
-    pub fn connect(&mut self, relay: usize, target: &str, token: &str) -> Check<Client> {
+    pub(crate) fn connect(&mut self, relay: usize, target: &str, token: &str) -> Check<Client> {
         let client = self.open(relay, &upgrade(target, &format!("Authorization: Bearer {token}\r\n")));
         self.expect(client, 101).map(|()| client)
     }
 
     /// Writes frames at once, each with its first byte.
-    pub fn write(&mut self, client: Client, frames: &[(u8, &str)]) {
+    pub(crate) fn write(&mut self, client: Client, frames: &[(u8, &str)]) {
         let mut bytes = Vec::new();
         for (first, payload) in frames {
             frame(&mut bytes, *first, payload.as_bytes(), [1, 2, 3, 4]);
@@ -181,37 +181,37 @@ impl World {
         self.fleet.relays[client.relay].write(client.conn, &bytes);
     }
 
-    pub fn send(&mut self, client: Client, operation: &Value) {
+    pub(crate) fn send(&mut self, client: Client, operation: &Value) {
         self.write(client, &[(0x81, &operation.to_string())]);
     }
 
-    pub fn disconnect(&mut self, client: Client) {
+    pub(crate) fn disconnect(&mut self, client: Client) {
         self.fleet.relays[client.relay].disconnect(client.conn);
     }
 
-    pub fn text(&self, client: Client) -> String {
+    pub(crate) fn text(&self, client: Client) -> String {
         self.fleet.relays[client.relay].node.text(client.conn)
     }
 
-    pub fn status(&self, client: Client) -> Option<u16> {
+    pub(crate) fn status(&self, client: Client) -> Option<u16> {
         self.text(client).get(9..12)?.parse().ok()
     }
 
-    pub fn await_status(&mut self, client: Client) -> Check<u16> {
+    pub(crate) fn await_status(&mut self, client: Client) -> Check<u16> {
         self.eventually(|world| world.status(client).ok_or_else(|| "a request has no response".to_owned()))
     }
 
-    pub fn expect(&mut self, client: Client, status: u16) -> Check {
+    pub(crate) fn expect(&mut self, client: Client, status: u16) -> Check {
         let is_expected = self.await_status(client)? == status;
         ensure(is_expected, || format!("expected {status}, but a client got {}", self.text(client)))
     }
 
-    pub fn has_received(&self, client: Client, part: &str) -> Check {
+    pub(crate) fn has_received(&self, client: Client, part: &str) -> Check {
         let text = self.text(client);
         ensure(text.contains(part), || format!("{part} is not in {text}"))
     }
 
-    pub fn publish(&mut self, channel: &str, text: &str) -> Check {
+    pub(crate) fn publish(&mut self, channel: &str, text: &str) -> Check {
         let request = self.request(BACKEND, &format!("POST /channels/{channel}/messages"), API_TOKEN, text);
         self.expect(request, 200)
     }

@@ -11,7 +11,7 @@ use super::stage::{Check, Stage, ensure};
 use crate::shared_sim::connection::{Connection, parse_cursor};
 
 #[derive(Default)]
-pub struct Consumer {
+pub(crate) struct Consumer {
     connection: Option<Connection>,
     /// When it last subscribed.
     started: u64,
@@ -35,11 +35,11 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    pub fn expect(&mut self, stage: &Stage, message: &Message) {
+    pub(crate) fn expect(&mut self, stage: &Stage, message: &Message) {
         self.backlog.expect(stage, message);
     }
 
-    pub fn expect_or_gap(&mut self, stage: &Stage, message: &Message) {
+    pub(crate) fn expect_or_gap(&mut self, stage: &Stage, message: &Message) {
         self.unmarked.insert(message.number);
         self.backlog.expect(stage, message);
     }
@@ -55,7 +55,7 @@ impl Consumer {
         });
     }
 
-    pub fn reconnect(&mut self, stage: &mut Stage) {
+    pub(crate) fn reconnect(&mut self, stage: &mut Stage) {
         if let Some(connection) = self.connection.take() {
             connection.close(stage.relays());
         }
@@ -65,7 +65,7 @@ impl Consumer {
         self.started = stage.now();
     }
 
-    pub fn step(&mut self, stage: &mut Stage, presence: &ExpectedPresence) -> Check {
+    pub(crate) fn step(&mut self, stage: &mut Stage, presence: &ExpectedPresence) -> Check {
         let Some(connection) = &mut self.connection else {
             self.reconnect(stage);
             return Ok(());

@@ -11,14 +11,14 @@ use crate::kit::node::Call;
 use crate::shared_sim::connection::parse_cursor;
 
 /// An outgoing request, and the response that is on its way.
-pub struct Exchange {
+pub(crate) struct Exchange {
     pub relay: usize,
     pub call: Call,
     pub response: UrlResponse,
     pub due: u64,
 }
 
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     pub host: &'static str,
     pub channel: &'static str,
     backlog: Backlog,
@@ -35,20 +35,20 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    pub fn new(host: &'static str, channel: &'static str) -> Self {
+    pub(crate) fn new(host: &'static str, channel: &'static str) -> Self {
         let (backlog, order_check, ids, deliveries, busy) = Default::default();
         Endpoint { host, channel, backlog, order_check, ids, deliveries, busy, failures: 0, retry_due: 0 }
     }
 
-    pub fn expect(&mut self, stage: &Stage, message: &Message) {
+    pub(crate) fn expect(&mut self, stage: &Stage, message: &Message) {
         self.backlog.expect(stage, message);
     }
 
-    pub fn check(&mut self, stage: &Stage) -> Check {
+    pub(crate) fn check(&mut self, stage: &Stage) -> Check {
         self.backlog.check(stage, stage.due.deliveries.max(self.retry_due))
     }
 
-    pub fn receive(&mut self, stage: &mut Stage, relay: usize, call: Call) -> Result<Exchange, String> {
+    pub(crate) fn receive(&mut self, stage: &mut Stage, relay: usize, call: Call) -> Result<Exchange, String> {
         let (now, head) = (stage.now(), String::from_utf8_lossy(&call.request.bytes[0]));
         let id = head.lines().find_map(|line| line.strip_prefix("webhook-id: ")).unwrap();
         let body: Value = serde_json::from_slice(&call.request.bytes[1]).unwrap();

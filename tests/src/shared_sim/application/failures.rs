@@ -54,7 +54,7 @@ impl Failure {
 
 impl World {
     /// Causes a failure, and runs until it ends. It sets the times by which everything must have recovered.
-    pub fn suffer(&mut self, failure: Failure) -> Check {
+    pub(crate) fn suffer(&mut self, failure: Failure) -> Check {
         match failure {
             Failure::Stop => self.stop_relay(),
             Failure::Kill => self.kill_relay(),

@@ -31,14 +31,14 @@ struct Guest {
 
 /// A guest whose right is withdrawn is later replaced by a new user.
 #[derive(Default)]
-pub struct Guests {
+pub(crate) struct Guests {
     guests: Vec<Guest>,
     backend: Memberships,
     last_user: u64,
 }
 
 impl Guests {
-    pub fn replace_withdrawn(&mut self) {
+    pub(crate) fn replace_withdrawn(&mut self) {
         self.guests.retain(|guest| !matches!(guest.right, Right::Withdrawn { .. }) || guest.connection.is_some());
         while self.guests.len() < GUESTS {
             self.last_user += 1;
@@ -49,7 +49,7 @@ impl Guests {
     }
 
     /// Withdraws the right of a guest, on an isolated relay if there is one.
-    pub fn withdraw(&mut self, stage: &Stage) {
+    pub(crate) fn withdraw(&mut self, stage: &Stage) {
         let granted = self.guests.iter_mut().filter(|guest| matches!(guest.right, Right::Granted));
         if let Some(guest) =
             granted.max_by_key(|guest| guest.connection.as_ref().map(|connection| stage.is_isolated(connection.relay)))
@@ -60,12 +60,12 @@ impl Guests {
     }
 
     /// The backend decides at once, and its response may be slow.
-    pub fn authorize(&self, stage: &mut Stage, relay: usize, call: Call) -> Exchange {
+    pub(crate) fn authorize(&self, stage: &mut Stage, relay: usize, call: Call) -> Exchange {
         let due = stage.now() + stage.random.below(4) * STEP;
         Exchange { relay, response: self.backend.respond(&call.request), call, due }
     }
 
-    pub fn step(&mut self, stage: &mut Stage, last_message: u64) -> Check {
+    pub(crate) fn step(&mut self, stage: &mut Stage, last_message: u64) -> Check {
         for guest in &mut self.guests {
             guest.recheck(stage, last_message)?;
             guest.receive(stage).map_err(|why| format!("{}: {why}", guest.user))?;

@@ -40,21 +40,21 @@ struct Member {
     reconnects_at: Option<u64>,
 }
 
-pub struct Members {
+pub(crate) struct Members {
     members: Vec<Member>,
     /// The last number of a visit or a state.
     serial: u64,
 }
 
 impl Members {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let room = |index| [0, 0, 0, 0, 0, 1, 2, 0, 1, 0][index];
         let member = |index| Member { user: index % USERS, room: room(index), session: None, reconnects_at: Some(0) };
         Members { members: (0..MEMBERS).map(member).collect(), serial: 0 }
     }
 
     /// Lets one member arrive, leave, reload the page or set a state.
-    pub fn act(&mut self, stage: &mut Stage, presence: &mut ExpectedPresence) {
+    pub(crate) fn act(&mut self, stage: &mut Stage, presence: &mut ExpectedPresence) {
         let (now, member) = (stage.now(), &mut self.members[stage.random.below(MEMBERS as u64) as usize]);
         match &member.session {
             None => _ = member.reconnects_at.get_or_insert(now),
@@ -71,7 +71,7 @@ impl Members {
     }
 
     /// Reads what has arrived. That is checked after the truth has been updated.
-    pub fn step(&mut self, stage: &mut Stage, presence: &mut ExpectedPresence) -> Check {
+    pub(crate) fn step(&mut self, stage: &mut Stage, presence: &mut ExpectedPresence) -> Check {
         for member in &mut self.members {
             if member.reconnects_at.take_if(|at| *at <= stage.now()).is_some() {
                 self.serial += 1;

@@ -16,7 +16,7 @@ struct Entry {
 }
 
 #[derive(Default)]
-pub struct Mirror {
+pub(crate) struct Mirror {
     connection: Option<Connection>,
     entries: BTreeMap<String, Entry>,
     /// When it has subscribed, or got its last `open` or `gap`.
@@ -29,20 +29,20 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    pub fn expect(&mut self, stage: &Stage, message: &Message) {
+    pub(crate) fn expect(&mut self, stage: &Stage, message: &Message) {
         if self.is_open && message.sent > self.started && self.removed.get(&message.channel) < Some(&message.sent) {
             self.backlog.expect(stage, message);
         }
     }
 
     /// A message that precedes the success of a `DELETE` can be deleted with its channel.
-    pub fn on_deleted(&mut self, stage: &Stage, channel: &str) {
+    pub(crate) fn on_deleted(&mut self, stage: &Stage, channel: &str) {
         self.removed.insert(channel.to_owned(), stage.now());
         // Permitted by docs/wildcards.md#order-and-delivery: a message that races with its channel's deletion can be lost.
         self.backlog.forget(|message| message.channel == channel);
     }
 
-    pub fn reconnect(&mut self, stage: &mut Stage) {
+    pub(crate) fn reconnect(&mut self, stage: &mut Stage) {
         if let Some(connection) = self.connection.take() {
             connection.close(stage.relays());
         }
@@ -66,7 +66,7 @@ impl Mirror {
         self.backlog.forget(|_| true);
     }
 
-    pub fn step(&mut self, stage: &mut Stage) -> Check {
+    pub(crate) fn step(&mut self, stage: &mut Stage) -> Check {
         let Some(connection) = &mut self.connection else {
             self.reconnect(stage);
             return Ok(());
@@ -127,7 +127,7 @@ impl Mirror {
     }
 
     /// Compares it with the engine's values, after a time without publishes.
-    pub fn check_values(&self, stage: &Stage, stored: &BTreeMap<String, u64>) -> Check {
+    pub(crate) fn check_values(&self, stage: &Stage, stored: &BTreeMap<String, u64>) -> Check {
         if !self.is_synced {
             return Ok(());
         }

@@ -6,9 +6,9 @@ use super::presence::ROOMS;
 use crate::shared_sim::redis::slot_of;
 use crate::shared_sim::relay::SLOT_STRIDE;
 
-pub const FEED: &str = "feed:app";
-pub const PRIVATE: &str = "private:1";
-pub const DEVICES: u64 = 7;
+pub(crate) const FEED: &str = "feed:app";
+pub(crate) const PRIVATE: &str = "private:1";
+pub(crate) const DEVICES: u64 = 7;
 
 /// One for each primary of a cluster.
 static ROOM_NAMES: LazyLock<[String; ROOMS]> = LazyLock::new(|| {
@@ -16,14 +16,14 @@ static ROOM_NAMES: LazyLock<[String; ROOMS]> = LazyLock::new(|| {
     [2, 8, 14].map(|multiple| named(multiple * SLOT_STRIDE).unwrap())
 });
 
-pub fn room(room: usize) -> &'static str {
+pub(crate) fn room(room: usize) -> &'static str {
     &ROOM_NAMES[room]
 }
 
-pub fn parse_room(name: &serde_json::Value) -> usize {
+pub(crate) fn parse_room(name: &serde_json::Value) -> usize {
     ROOM_NAMES.iter().position(|room| name == room).unwrap_or_else(|| panic!("{name} is not a room"))
 }
 
-pub fn device(number: u64) -> String {
+pub(crate) fn device(number: u64) -> String {
     format!("device:{number}")
 }

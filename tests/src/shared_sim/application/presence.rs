@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::stage::{Check, LAG, Stage, ensure};
 
-pub const ROOMS: usize = 3;
-pub const USERS: usize = 7;
+pub(crate) const ROOMS: usize = 3;
+pub(crate) const USERS: usize = 7;
 /// Stands for any user: the room is occupied.
-pub const ANYBODY: usize = USERS;
+pub(crate) const ANYBODY: usize = USERS;
 /// The time between a departure and its `leave`.
-pub const LINGER: u64 = 3_000;
+pub(crate) const LINGER: u64 = 3_000;
 /// The users of a relay that is killed or stalls leave within this time.
-pub const EVICTION: u64 = 15_000;
+pub(crate) const EVICTION: u64 = 15_000;
 /// A shorter absence causes no event. The rest of [`LINGER`] is for the packets of the return.
 const ABSENCE_MIN: u64 = 2_300;
 
@@ -19,18 +19,18 @@ const ABSENCE_MIN: u64 = 2_300;
 const VISIT_MIN: u64 = 600;
 
 /// The users in a room, and [`ANYBODY`], as bits.
-pub type Users = u16;
+pub(crate) type Users = u16;
 
-pub fn user_name(user: usize) -> String {
+pub(crate) fn user_name(user: usize) -> String {
     format!("u{user}")
 }
 
-pub fn parse_user(name: &serde_json::Value) -> usize {
+pub(crate) fn parse_user(name: &serde_json::Value) -> usize {
     name.as_str().map_or(ANYBODY, |name| name[1..].parse().unwrap())
 }
 
 /// One subscription to a room.
-pub struct Visit {
+pub(crate) struct Visit {
     pub room: usize,
     pub user: usize,
     pub relay: usize,
@@ -72,7 +72,7 @@ struct Record {
 }
 
 #[derive(Default)]
-pub struct ExpectedPresence {
+pub(crate) struct ExpectedPresence {
     pub visits: BTreeMap<u64, Visit>,
     /// Who must be shown in each room, and who may be.
     required: [Users; ROOMS],
@@ -81,7 +81,7 @@ pub struct ExpectedPresence {
 }
 
 impl ExpectedPresence {
-    pub fn update(&mut self, stage: &Stage) {
+    pub(crate) fn update(&mut self, stage: &Stage) {
         let now = stage.now();
         let mut present = [0; ROOMS];
         let mut seen = [0; ROOMS];
@@ -132,7 +132,7 @@ impl ExpectedPresence {
     }
 
     /// Checks a list of a room's users. Only the bits in `shown` can be in it.
-    pub fn check_list(&self, stage: &Stage, room: usize, list: Users, shown: Users) -> Check {
+    pub(crate) fn check_list(&self, stage: &Stage, room: usize, list: Users, shown: Users) -> Check {
         let (missing, surplus) = (self.required[room] & shown & !list, list & !self.allowed[room]);
         ensure!(missing == 0 || stage.now() <= stage.due.arrivals, "room {room} lacks user {}", missing.ilog2());
         ensure!(surplus == 0 || stage.now() <= stage.due.departures, "room {room} still has user {}", surplus.ilog2());
@@ -140,7 +140,7 @@ impl ExpectedPresence {
     }
 
     /// Checks the states that a subscriber knows, each as its visit and its number.
-    pub fn check_states(&self, stage: &Stage, room: usize, states: &[(u64, u64)]) -> Check {
+    pub(crate) fn check_states(&self, stage: &Stage, room: usize, states: &[(u64, u64)]) -> Check {
         for (id, visit) in self.visits.iter().filter(|(_, visit)| visit.room == room && visit.is_known) {
             if let Some((number, _)) = visit.state.filter(|(_, set)| stage.is_overdue(*set, stage.due.arrivals)) {
                 ensure!(states.contains(&(*id, number)), "visit {id} of user {} lacks its state {number}", visit.user);
@@ -154,14 +154,14 @@ impl ExpectedPresence {
     }
 
     /// Whether a user has closed a connection around a reset. Its row can come and go before another relay has written its own again.
-    pub fn has_closed_around_reset(&self, stage: &Stage, room: usize, user: usize) -> bool {
+    pub(crate) fn has_closed_around_reset(&self, stage: &Stage, room: usize, user: usize) -> bool {
         stage.has_reset_rows()
             && stage.now() <= stage.due.last()
             && self.records[room][user].lingering.is_some_and(|at| at >= stage.failed_at)
     }
 
     /// Checks an arrival or a departure that a client of `relay` receives.
-    pub fn check_change(&self, stage: &Stage, relay: usize, room: usize, user: usize, arrives: bool) -> Check {
+    pub(crate) fn check_change(&self, stage: &Stage, relay: usize, room: usize, user: usize, arrives: bool) -> Check {
         let may_be_late = stage.now() <= stage.due.arrivals.max(stage.due.departures) + LAG || stage.is_isolated(relay);
         let earliest = if may_be_late { stage.failed_at.min(stage.now()) } else { stage.now() }.saturating_sub(LAG);
         let record = self.records[room][user];

@@ -13,7 +13,7 @@ use crate::shared_sim::stored::key_of;
 const REDIRECTS_MAX: u64 = 5_000;
 
 #[derive(Clone)]
-pub struct Message {
+pub(crate) struct Message {
     pub number: u64,
     pub channel: String,
     pub sent: u64,
@@ -29,13 +29,13 @@ impl Message {
     }
 }
 
-pub fn parse_number(data: &Value) -> u64 {
+pub(crate) fn parse_number(data: &Value) -> u64 {
     let number = data.as_str().and_then(|data| data.trim_matches(['<', '>']).parse().ok());
     number.unwrap_or_else(|| panic!("{data} is not a message"))
 }
 
 #[derive(Default)]
-pub struct Publishers {
+pub(crate) struct Publishers {
     /// The connection to each relay, and its messages without a result.
     connections: BTreeMap<usize, (Connection, BTreeMap<u64, Message>)>,
     pub last_number: u64,
@@ -46,7 +46,7 @@ pub struct Publishers {
 }
 
 impl Publishers {
-    pub fn publish(&mut self, stage: &mut Stage, relay: usize, channel: &str) {
+    pub(crate) fn publish(&mut self, stage: &mut Stage, relay: usize, channel: &str) {
         let connect = || (Connection::connect(stage.relays(), relay), BTreeMap::new());
         let (connection, pending) = self.connections.entry(relay).or_insert_with(connect);
         self.last_number += 1;
@@ -56,12 +56,12 @@ impl Publishers {
         pending.insert(number, Message { number, channel: channel.to_owned(), sent: stage.now(), relay });
     }
 
-    pub fn on_erasing(&mut self, stage: &Stage, channel: &str) {
+    pub(crate) fn on_erasing(&mut self, stage: &Stage, channel: &str) {
         self.erased_at.insert(channel.to_owned(), stage.now());
     }
 
     /// Returns the messages that have been confirmed.
-    pub fn step(&mut self, stage: &mut Stage) -> Result<Vec<Message>, String> {
+    pub(crate) fn step(&mut self, stage: &mut Stage) -> Result<Vec<Message>, String> {
         let (mut confirmed, mut ended) = (Vec::new(), Vec::new());
         for (relay, (connection, pending)) in &mut self.connections {
             for object in connection.receive(stage.relays()).iter().filter(|object| object["event"] != "hello") {
@@ -104,7 +104,7 @@ impl Publishers {
 
 /// The confirmed messages that a consumer has not received.
 #[derive(Default)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     /// Each with the time of its receipt.
     waiting: BTreeMap<u64, (Message, u64)>,
     /// The messages that it has, which can precede their receipts.
@@ -114,14 +114,14 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    pub fn expect(&mut self, stage: &Stage, message: &Message) {
+    pub(crate) fn expect(&mut self, stage: &Stage, message: &Message) {
         if !self.received.contains(&message.number) {
             self.waiting.insert(message.number, (message.clone(), stage.now()));
         }
     }
 
     /// Returns false for a duplicate.
-    pub fn receive(&mut self, stage: &Stage, number: u64) -> bool {
+    pub(crate) fn receive(&mut self, stage: &Stage, number: u64) -> bool {
         let has_waited = self.waiting.remove(&number).is_some_and(|(_, confirmed)| stage.now() > confirmed + LAG / 2);
         // The repeats after a change of the owner are part of the backlog.
         if has_waited || self.received.contains(&number) {
@@ -130,12 +130,12 @@ impl Backlog {
         self.received.insert(number)
     }
 
-    pub fn forget(&mut self, is_excused: impl Fn(&Message) -> bool) {
+    pub(crate) fn forget(&mut self, is_excused: impl Fn(&Message) -> bool) {
         self.waiting.retain(|_, (message, _)| !is_excused(message));
     }
 
     /// Checks that no message is late, if the failure excuses that until `due`.
-    pub fn check(&mut self, stage: &Stage, due: u64) -> Check {
+    pub(crate) fn check(&mut self, stage: &Stage, due: u64) -> Check {
         self.forget(|message| message.may_be_lost(stage));
         // Permitted by docs/webhooks.md#falling-behind: a consumer lags while it works through its backlog.
         let due = due.max(self.caught_up_at + LAG);
@@ -150,13 +150,13 @@ impl Backlog {
 
 /// Checks that the messages of each history arrive in order, with repeats but without omissions.
 #[derive(Default)]
-pub struct OrderCheck {
+pub(crate) struct OrderCheck {
     /// The messages of each channel and log, by their offset.
     logs: BTreeMap<(String, String), BTreeMap<u64, u64>>,
 }
 
 impl OrderCheck {
-    pub fn check(&mut self, may_skip: bool, channel: &str, (log, offset): (String, u64), number: u64) -> Check {
+    pub(crate) fn check(&mut self, may_skip: bool, channel: &str, (log, offset): (String, u64), number: u64) -> Check {
         let messages = self.logs.entry((channel.to_owned(), log)).or_default();
         if let Some((last, _)) = messages.last_key_value().filter(|_| !may_skip) {
             ensure!(offset <= last + 1, "the messages after offset {last} of {channel} were skipped");

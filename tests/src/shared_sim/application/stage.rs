@@ -12,17 +12,17 @@ use crate::shared_sim::relay::{Fleet, Relay};
 use crate::sim::random::Random;
 
 /// All times are in milliseconds.
-pub const STEP: u64 = 100;
+pub(crate) const STEP: u64 = 100;
 /// How long a change may take to reach everybody without a failure. Some packets take a step.
-pub const LAG: u64 = 1_500;
+pub(crate) const LAG: u64 = 1_500;
 /// Another node continues this long after a relay has stopped.
-pub const HANDOVER: u64 = 2_000;
+pub(crate) const HANDOVER: u64 = 2_000;
 /// Webhooks pause for at most this long when a relay starts.
-pub const TAKEOVER: u64 = 3_000;
+pub(crate) const TAKEOVER: u64 = 3_000;
 /// The end of a failure that still lasts.
-pub const OPEN: u64 = u64::MAX / 2;
+pub(crate) const OPEN: u64 = u64::MAX / 2;
 
-pub type Check = Result<(), String>;
+pub(crate) type Check = Result<(), String>;
 
 /// Fails a check unless a condition holds.
 macro_rules! ensure {
@@ -36,7 +36,7 @@ pub(super) use ensure;
 
 /// Until when the current failure may hold things up.
 #[derive(Clone, Copy, Default)]
-pub struct Due {
+pub(crate) struct Due {
     /// Subscriptions, joins and states. Requests may fail until then.
     pub arrivals: u64,
     pub departures: u64,
@@ -45,16 +45,16 @@ pub struct Due {
 }
 
 impl Due {
-    pub fn all(time: u64) -> Self {
+    pub(crate) fn all(time: u64) -> Self {
         Due { arrivals: time, departures: time, deliveries: time }
     }
 
-    pub fn last(self) -> u64 {
+    pub(crate) fn last(self) -> u64 {
         self.arrivals.max(self.departures).max(self.deliveries)
     }
 }
 
-pub struct Stage {
+pub(crate) struct Stage {
     pub fleet: Fleet<Engine>,
     pub random: Random,
     /// The relays that get new connections.
@@ -89,92 +89,92 @@ pub struct Stage {
 }
 
 impl Stage {
-    pub fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         self.fleet.now()
     }
 
     /// The engine's time at a time of the simulation.
-    pub fn unix_time_of(&self, time: u64) -> u64 {
+    pub(crate) fn unix_time_of(&self, time: u64) -> u64 {
         START * 1_000 + time
     }
 
-    pub fn relays(&mut self) -> &mut [Relay] {
+    pub(crate) fn relays(&mut self) -> &mut [Relay] {
         &mut self.fleet.relays
     }
 
-    pub fn count(&mut self, what: &'static str) {
+    pub(crate) fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
 
     /// Whether something that happens every `millis` on average happens in this step.
-    pub fn every(&mut self, millis: u64) -> bool {
+    pub(crate) fn every(&mut self, millis: u64) -> bool {
         self.random.below(millis) < STEP
     }
 
-    pub fn pick_relay(&mut self) -> usize {
+    pub(crate) fn pick_relay(&mut self) -> usize {
         *self.random.pick(&self.serving).unwrap()
     }
 
-    pub fn is_isolated(&self, relay: usize) -> bool {
+    pub(crate) fn is_isolated(&self, relay: usize) -> bool {
         self.isolated.contains_key(&relay)
     }
 
     /// Whether a relay may refuse requests now.
-    pub fn may_refuse(&self, relay: usize) -> bool {
+    pub(crate) fn may_refuse(&self, relay: usize) -> bool {
         // Permitted by docs/shared.md#after-a-failure: errors while a relay or the engine is unavailable.
         self.now() <= self.due.arrivals && !self.is_only_full || !self.serving.contains(&relay)
     }
 
     /// Whether the current failure has reset a part of the engine.
-    pub fn has_reset(&self) -> bool {
+    pub(crate) fn has_reset(&self) -> bool {
         self.reset_at.is_some_and(|at| at >= self.failed_at)
     }
 
     /// Whether the current failure has made the relays write some of their rows of presence and occupancy again.
-    pub fn has_reset_rows(&self) -> bool {
+    pub(crate) fn has_reset_rows(&self) -> bool {
         // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: presence and occupancy are rebuilt after a failover or a backup.
         self.has_reset() || self.backed_up_at.is_some_and(|at| at >= self.failed_at)
     }
 
     /// Whether a consumer that got a message at this time may get it again, because the failure can have undone its progress. If only
     /// some keys of a slot were lost, a history can have survived its positions.
-    pub fn may_repeat(&self, received: u64) -> bool {
+    pub(crate) fn may_repeat(&self, received: u64) -> bool {
         // Permitted by docs/feeds.md#messages: delivery is at least once, and a failure can repeat messages.
         received + LAG >= self.failed_at || self.has_partial_loss
     }
 
     /// Whether the engine may have lost what was sent at this time.
-    pub fn may_have_lost(&self, sent: u64) -> bool {
+    pub(crate) fn may_have_lost(&self, sent: u64) -> bool {
         // Permitted by docs/shared.md#after-a-failure: a failover or a restart of the engine can lose confirmed messages.
         self.lost_at.is_some_and(|at| sent <= at)
     }
 
     /// False for a relay that may have started before the others have written back the definitions that the engine has lost.
-    pub fn knew_feed(&self, relay: usize, sent: u64) -> bool {
+    pub(crate) fn knew_feed(&self, relay: usize, sent: u64) -> bool {
         let is_new = self.started[&relay] >= self.failed_at;
         !(is_new && self.lost_at.is_some_and(|at| at >= self.failed_at) && sent <= self.due.last())
     }
 
     /// Whether something that was caused at `time` must have arrived, if the failure excuses it until `due`.
-    pub fn is_overdue(&self, time: u64, due: u64) -> bool {
+    pub(crate) fn is_overdue(&self, time: u64, due: u64) -> bool {
         self.now() > due.max(time + LAG)
     }
 
     /// Connects with the API token.
-    pub fn connect(&mut self) -> Connection {
+    pub(crate) fn connect(&mut self) -> Connection {
         let relay = self.pick_relay();
         Connection::connect(self.relays(), relay)
     }
 
     /// If `rights` is null, the backend is asked.
-    pub fn connect_user(&mut self, user: &str, rights: Value) -> Connection {
+    pub(crate) fn connect_user(&mut self, user: &str, rights: Value) -> Connection {
         let token = jwt::sign(SECRET, &json!({"sub": user, "iat": START, "exp": START + 86_400, "wrs": rights}));
         let relay = self.pick_relay();
         Connection::connect_with(self.relays(), relay, &token)
     }
 
     /// Whether a connection has ended. Only a relay that stops or is killed may end one.
-    pub fn has_ended(&self, connection: &Connection) -> Result<bool, String> {
+    pub(crate) fn has_ended(&self, connection: &Connection) -> Result<bool, String> {
         let Some(why) = connection.end(&self.fleet.relays) else { return Ok(false) };
         ensure!(
             self.removed.contains_key(&connection.relay),
@@ -185,14 +185,14 @@ impl Stage {
     }
 
     /// Sends a request with the API token to any relay.
-    pub fn request(&mut self, target: &str, body: &str) -> Request {
+    pub(crate) fn request(&mut self, target: &str, body: &str) -> Request {
         let relay = self.pick_relay();
         let connection = Connection::request(self.relays(), relay, target, API_TOKEN, body);
         Request { connection, target: target.to_owned(), sent: self.now(), waits_since: self.now() }
     }
 }
 
-pub struct Request {
+pub(crate) struct Request {
     connection: Connection,
     target: String,
     pub sent: u64,
@@ -202,10 +202,10 @@ pub struct Request {
 
 impl Request {
     /// The time after which a relay responds with 503 or 504.
-    pub const TIMEOUT: u64 = 10_000;
+    pub(crate) const TIMEOUT: u64 = 10_000;
 
     /// Returns the status and the body once they have arrived, or the status 0 if the relay has gone.
-    pub fn poll(&mut self, stage: &mut Stage) -> Result<Option<(u16, Value)>, String> {
+    pub(crate) fn poll(&mut self, stage: &mut Stage) -> Result<Option<(u16, Value)>, String> {
         let (relay, target) = (self.connection.relay, &self.target);
         let Some(response) = self.connection.response(stage.relays()) else {
             // Permitted by docs/spec/relays.md#when-relays-or-the-engine-fail: the users of a stalled relay stay connected, and wait.

@@ -25,7 +25,7 @@ use crate::sim::random::Random;
 const RELAYS: usize = 3;
 const BACKEND: &str = "backend";
 
-pub struct World {
+pub(crate) struct World {
     pub stage: Stage,
     /// The relays that are not ready yet.
     pub starting: Vec<usize>,
@@ -56,7 +56,7 @@ fn settings() -> Vec<String> {
 }
 
 impl World {
-    pub fn new(kind: Kind, random: Random) -> Self {
+    pub(crate) fn new(kind: Kind, random: Random) -> Self {
         let mut fleet = Fleet::new(Engine::new(kind));
         fleet.has_small_limits = true;
         fleet.engine.scan_max = 2;
@@ -99,7 +99,7 @@ impl World {
     }
 
     /// Starts the relays, and creates the feed and the webhooks.
-    pub fn set_up(&mut self) -> Check {
+    pub(crate) fn set_up(&mut self) -> Check {
         for _ in 0..RELAYS {
             self.start_relay();
         }
@@ -130,7 +130,7 @@ impl World {
         Ok(())
     }
 
-    pub fn start_relay(&mut self) {
+    pub(crate) fn start_relay(&mut self) {
         let (settings, stage) = (settings(), &mut self.stage);
         let (shards, random) = (stage.random.between(1, 3) as u16, Random::new(stage.random.bits()));
         let relay = stage.fleet.add(&settings.iter().map(String::as_str).collect::<Vec<_>>(), shards, random);
@@ -140,7 +140,7 @@ impl World {
     }
 
     /// Sends a request, and lets time pass without new work until it has its response.
-    pub fn request(&mut self, target: &str, body: &str) -> Result<(u16, Value), String> {
+    pub(crate) fn request(&mut self, target: &str, body: &str) -> Result<(u16, Value), String> {
         let mut request = self.stage.request(target, body);
         self.stage.fleet.settle();
         loop {
@@ -152,7 +152,7 @@ impl World {
     }
 
     /// Lets time pass while clients are active.
-    pub fn work(&mut self, millis: u64) -> Check {
+    pub(crate) fn work(&mut self, millis: u64) -> Check {
         for _ in 0..millis.div_ceil(STEP) {
             self.act();
             self.step()?;
@@ -160,7 +160,7 @@ impl World {
         Ok(())
     }
 
-    pub fn work_until(&mut self, millis: u64, what: &str, holds: impl Fn(&World) -> bool) -> Check {
+    pub(crate) fn work_until(&mut self, millis: u64, what: &str, holds: impl Fn(&World) -> bool) -> Check {
         let start = self.stage.now();
         while !holds(self) {
             ensure!(self.stage.now() - start <= millis, "it takes more than {millis} ms until {what}");
@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    pub fn step(&mut self) -> Check {
+    pub(crate) fn step(&mut self) -> Check {
         self.stage.fleet.advance(STEP);
         self.stage.fleet.settle();
         self.admit_ready_relays();
@@ -294,7 +294,7 @@ impl World {
     }
 
     /// Waits until everything must have recovered, and compares the lists and the mirrors with the truth.
-    pub fn recover(&mut self) -> Check {
+    pub(crate) fn recover(&mut self) -> Check {
         self.work(self.stage.due.last().saturating_sub(self.stage.now() + LINGER))?;
         let end = self.stage.due.last().max(self.stage.now() + LAG);
         while self.stage.now() <= end {

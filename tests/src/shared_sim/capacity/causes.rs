@@ -8,7 +8,7 @@ use crate::shared_sim::stored::{key_of, newest, rows};
 
 type Cause = fn(&mut World) -> Check;
 
-pub const CAUSES: [(&str, Cause); 8] = [
+pub(crate) const CAUSES: [(&str, Cause); 8] = [
     ("messages expire", expire),
     ("a reload lowers a limit", lower_by_reload),
     ("a restart lowers a limit", lower_by_restart),

@@ -3,7 +3,7 @@
 use super::world::{Check, FEED, ROOMS, World};
 use crate::shared_sim::stored::{key_of, rows};
 
-pub fn check(world: &mut World) -> Check {
+pub(crate) fn check(world: &mut World) -> Check {
     world.await_expiry(world.room_limits);
     // Permitted by docs/spec/relays.md#how-memory-is-freed: memory is freed in the background.
     world.eventually(accepts_publishes).map_err(|why| format!("service does not return: {why}"))?;
@@ -22,7 +22,7 @@ fn accepts_publishes(world: &mut World) -> Check {
     Ok(())
 }
 
-pub fn has_no_backlog(world: &mut World) -> Check {
+pub(crate) fn has_no_backlog(world: &mut World) -> Check {
     let left = world.fleet.engine.keys().into_iter().find(|key| key.contains(":marks:") || key.contains(":deleted:"));
     left.map_or(Ok(()), |key| Err(format!("the engine has {key}")))
 }
@@ -46,7 +46,7 @@ fn is_within_limits(world: &mut World) -> Check {
 }
 
 /// Readers get all messages within the limits, and none that was removed.
-pub fn retains_exactly(world: &mut World) -> Check {
+pub(crate) fn retains_exactly(world: &mut World) -> Check {
     for (room, confirmed) in world.confirmed.clone() {
         let page = world.manage(&format!("GET /channels/{room}/messages?since=all&wait=0"), "")?;
         let sizes: Vec<_> =

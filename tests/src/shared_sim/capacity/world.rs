@@ -15,24 +15,24 @@ use crate::shared_sim::relay::{Fleet, SLOT_STRIDE};
 use crate::shared_sim::stored::{REVOCATIONS, key_of};
 use crate::sim::random::Random;
 
-pub const FEED: &str = "feed:app";
-pub const MAX_MEMORY: u64 = 40_000;
+pub(crate) const FEED: &str = "feed:app";
+pub(crate) const MAX_MEMORY: u64 = 40_000;
 /// In milliseconds: one step, the pause between two visits of the readers, and the longest wait for anything.
 const STEP: u64 = 500;
 const VISIT_INTERVAL: u64 = 3_000;
 const RECOVERY: u64 = 60_000;
 
-pub static ROOMS: LazyLock<Vec<String>> = LazyLock::new(|| {
+pub(crate) static ROOMS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let names = (0..).map(|number| format!("room:{number}"));
     names.filter(|name| slot_of(name.as_bytes()).is_multiple_of(SLOT_STRIDE)).take(5).collect()
 });
 
-pub type Check<T = ()> = Result<T, String>;
+pub(crate) type Check<T = ()> = Result<T, String>;
 /// A message's Unix time in milliseconds, and its size.
-pub type Row = (u64, u64);
+pub(crate) type Row = (u64, u64);
 
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub(crate) struct Limits {
     pub size: u64,
     pub bytes: u64,
     pub ttl: u64,
@@ -40,14 +40,14 @@ pub struct Limits {
 
 impl Limits {
     /// The engine is full long before a history reaches these limits.
-    pub const HIGH: Limits = Limits { size: 1_000, bytes: 1 << 20, ttl: 86_400_000 };
+    pub(crate) const HIGH: Limits = Limits { size: 1_000, bytes: 1 << 20, ttl: 86_400_000 };
 
-    pub fn to_json(self) -> Value {
+    pub(crate) fn to_json(self) -> Value {
         json!({"size": self.size, "bytes": self.bytes, "ttl": format!("{}ms", self.ttl)})
     }
 
     /// The newest rows that are within the limits at this time.
-    pub fn retained(self, rows: &[Row], now: u64) -> &[Row] {
+    pub(crate) fn retained(self, rows: &[Row], now: u64) -> &[Row] {
         let mut total = 0;
         let kept = rows.iter().rev().take(self.size as usize).take_while(|(time, size)| {
             total += size;
@@ -57,7 +57,7 @@ impl Limits {
     }
 }
 
-pub struct World {
+pub(crate) struct World {
     pub random: Random,
     pub fleet: Fleet<Engine>,
     pub events: Report,
@@ -73,7 +73,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let mut fleet =
             Fleet::new(Engine::new([Kind::Single, Kind::Sentinel, Kind::Cluster][random.weighted(&[2, 1, 1])]));
@@ -109,7 +109,7 @@ impl World {
         self.fleet.add(&settings, shards, self.random.branch(self.fleet.relays.len() as u64))
     }
 
-    pub fn start(&mut self, limits: Limits) {
+    pub(crate) fn start(&mut self, limits: Limits) {
         self.room_limits = limits;
         self.running = [self.add_relay(), self.add_relay()];
         self.fleet.settle();
@@ -125,7 +125,7 @@ impl World {
     }
 
     /// Reloads all relays, and lets no time pass.
-    pub fn reload(&mut self, limits: Limits) {
+    pub(crate) fn reload(&mut self, limits: Limits) {
         self.set_limits(limits);
         let reload = Reload::namespaces(Ok(self.namespaces().as_bytes()), &Config::default());
         assert!(reload.is_ok());
@@ -135,7 +135,7 @@ impl World {
     }
 
     /// Replaces all relays with new ones, which know nothing of the earlier limits.
-    pub fn restart(&mut self, limits: Limits) {
+    pub(crate) fn restart(&mut self, limits: Limits) {
         self.set_limits(limits);
         for relay in self.running {
             self.fleet.relays[relay].stop();
@@ -144,7 +144,7 @@ impl World {
     }
 
     /// Causes at most one failure, which loses no data.
-    pub fn fail_at_random(&mut self) -> Check {
+    pub(crate) fn fail_at_random(&mut self) -> Check {
         for _ in 0..self.random.below(3) {
             self.step();
         }
@@ -182,17 +182,17 @@ impl World {
 
     // Time.
 
-    pub fn unix_millis(&self) -> u64 {
+    pub(crate) fn unix_millis(&self) -> u64 {
         START * 1_000 + self.fleet.now()
     }
 
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         self.fleet.advance(STEP);
         self.fleet.settle();
     }
 
     /// Lets a feed copy so many pages. It gathers each for a moment, and whole steps for that would make a seed expensive.
-    pub fn copy_pages(&mut self, pages: u64) {
+    pub(crate) fn copy_pages(&mut self, pages: u64) {
         for _ in 0..pages {
             self.fleet.advance(5);
             self.fleet.settle();
@@ -200,7 +200,7 @@ impl World {
     }
 
     /// Waits until all messages have expired, if these limits have a short `ttl`.
-    pub fn await_expiry(&mut self, limits: Limits) {
+    pub(crate) fn await_expiry(&mut self, limits: Limits) {
         let newest = self.confirmed.values().flatten().map(|(time, _)| *time).max().unwrap_or(0);
         while limits.ttl < Limits::HIGH.ttl && self.unix_millis() < newest + limits.ttl {
             self.step();
@@ -208,7 +208,7 @@ impl World {
     }
 
     /// Lets time pass until a check holds.
-    pub fn eventually(&mut self, mut check: impl FnMut(&mut World) -> Check) -> Check {
+    pub(crate) fn eventually(&mut self, mut check: impl FnMut(&mut World) -> Check) -> Check {
         let end = self.fleet.now() + RECOVERY;
         loop {
             match check(self) {
@@ -225,7 +225,7 @@ impl World {
         self.running[usize::from(self.random.coin())]
     }
 
-    pub fn room(&mut self) -> &'static str {
+    pub(crate) fn room(&mut self) -> &'static str {
         self.random.pick(&ROOMS).unwrap()
     }
 
@@ -256,13 +256,13 @@ impl World {
     }
 
     /// A request that must succeed. Returns the response's `data`.
-    pub fn manage(&mut self, target: &str, body: &str) -> Check<Value> {
+    pub(crate) fn manage(&mut self, target: &str, body: &str) -> Check<Value> {
         let (status, mut response) = self.request(target, "", body)?;
         if status < 300 { Ok(response["data"].take()) } else { Err(format!("{target}: {response}")) }
     }
 
     /// Publishes a batch. Returns false if the engine is full.
-    pub fn publish(&mut self, room: &'static str, count: u64) -> Check<bool> {
+    pub(crate) fn publish(&mut self, room: &'static str, count: u64) -> Check<bool> {
         let size = self.random.between(900, 1_500);
         let lines = ("x".repeat(size as usize) + "\n").repeat(count as usize);
         let target = format!("POST /channels/{room}/messages");
@@ -281,7 +281,7 @@ impl World {
         }
     }
 
-    pub fn create_feed(&mut self, limits: Limits) -> Check {
+    pub(crate) fn create_feed(&mut self, limits: Limits) -> Check {
         self.feed_limits = limits;
         let settings = json!({"pattern": "pub-sub", "history": limits.to_json(), "feed": {"channels": "room:*"}});
         self.manage(&format!("PUT /channels/{FEED}"), &settings.to_string()).map(drop)

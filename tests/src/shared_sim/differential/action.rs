@@ -9,18 +9,18 @@ use crate::kit::jwt;
 use crate::kit::node::START;
 use crate::shared_sim::connection::{API_TOKEN, SECRET};
 
-pub const RELAYS: usize = 3;
+pub(crate) const RELAYS: usize = 3;
 /// The one user whose `info` changes with each token. They have one connection at a time, because two that end together may or may
 /// not show the older `info` in between.
-pub const CHANGING_USER: &str = "bob";
+pub(crate) const CHANGING_USER: &str = "bob";
 /// Longer texts are cut in the trace.
 const TRACED_CHARACTERS: usize = 200;
 
 /// Actions that follow each other without a pause. Each starts as soon as the previous request has its response.
-pub type Step = Vec<Action>;
+pub(crate) type Step = Vec<Action>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Caller {
+pub(crate) enum Caller {
     Anonymous,
     Operator,
     /// The times of the JWT are in seconds since the start of the run.
@@ -33,11 +33,11 @@ pub enum Caller {
 
 impl Caller {
     /// A user whose token lasts for the whole run.
-    pub fn user(name: &'static str) -> Self {
+    pub(crate) fn user(name: &'static str) -> Self {
         Caller::User { name, issued: 0, expires: 86_400 }
     }
 
-    pub fn token(self) -> Option<String> {
+    pub(crate) fn token(self) -> Option<String> {
         match self {
             Caller::Anonymous => None,
             Caller::Operator => Some(API_TOKEN.to_owned()),
@@ -52,7 +52,7 @@ impl Caller {
 
 /// An HTTP request or a WebSocket handshake, on a connection of its own.
 #[derive(Clone)]
-pub struct Request {
+pub(crate) struct Request {
     /// The number by which later actions and the observations refer to the connection.
     pub client: usize,
     pub relay: usize,
@@ -64,20 +64,20 @@ pub struct Request {
 }
 
 impl Request {
-    pub fn new(caller: Caller, target: impl Into<String>) -> Self {
+    pub(crate) fn new(caller: Caller, target: impl Into<String>) -> Self {
         Request { client: 0, relay: 0, caller, target: target.into(), headers: Vec::new(), body: String::new() }
     }
 
-    pub fn header(mut self, name: &str, value: &str) -> Self {
+    pub(crate) fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.push(format!("{name}: {value}"));
         self
     }
 
-    pub fn body(self, body: impl ToString) -> Self {
+    pub(crate) fn body(self, body: impl ToString) -> Self {
         Request { body: body.to_string(), ..self }
     }
 
-    pub fn on_relay(self, relay: usize) -> Self {
+    pub(crate) fn on_relay(self, relay: usize) -> Self {
         Request { relay, ..self }
     }
 
@@ -86,16 +86,16 @@ impl Request {
     }
 
     /// The channel in the path, or an empty text.
-    pub fn channel(&self) -> &str {
+    pub(crate) fn channel(&self) -> &str {
         self.path().strip_prefix("/channels/").and_then(|rest| rest.split('/').next()).unwrap_or_default()
     }
 
-    pub fn is_long_poll(&self) -> bool {
+    pub(crate) fn is_long_poll(&self) -> bool {
         self.target.contains("wait=")
     }
 
     /// `resolve` replaces the aliases in a text.
-    pub fn encode(&self, resolve: impl Fn(&str) -> String) -> String {
+    pub(crate) fn encode(&self, resolve: impl Fn(&str) -> String) -> String {
         let mut headers: String = self.headers.iter().map(|header| resolve(header) + "\r\n").collect();
         if let Some(token) = self.caller.token() {
             headers += &format!("Authorization: Bearer {token}\r\n");
@@ -110,7 +110,7 @@ impl Request {
 }
 
 #[derive(Clone)]
-pub enum Action {
+pub(crate) enum Action {
     Request(Request),
     /// A client sends WebSocket messages in one write.
     Send {

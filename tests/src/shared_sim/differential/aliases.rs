@@ -7,7 +7,7 @@ use serde_json::Value;
 const LOG_ID_LENGTH: usize = 8;
 
 #[derive(Clone, Default)]
-pub struct Aliases(Vec<String>);
+pub(crate) struct Aliases(Vec<String>);
 
 /// `rest` is the text after the word.
 fn is_id(word: &str, rest: &str) -> bool {
@@ -20,7 +20,7 @@ fn is_id(word: &str, rest: &str) -> bool {
 
 impl Aliases {
     /// Replaces the ids in all strings of a value.
-    pub fn apply(&mut self, value: &mut Value) {
+    pub(crate) fn apply(&mut self, value: &mut Value) {
         match value {
             Value::String(text) if text.len() > LOG_ID_LENGTH => *text = self.replace_ids(text),
             Value::Array(items) => {
@@ -62,7 +62,7 @@ impl Aliases {
     }
 
     /// Replaces the aliases in a text with this deployment's ids.
-    pub fn resolve(&self, text: &str) -> String {
+    pub(crate) fn resolve(&self, text: &str) -> String {
         let mut parts = text.split('<');
         let mut resolved = parts.next().unwrap().to_owned();
         for part in parts {

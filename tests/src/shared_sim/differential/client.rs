@@ -18,7 +18,7 @@ enum State {
     Ended,
 }
 
-pub struct Client {
+pub(crate) struct Client {
     pub relay: usize,
     pub conn: Conn,
     /// The channel in the request's path, or an empty text.
@@ -26,12 +26,12 @@ pub struct Client {
     state: State,
 }
 
-pub fn parse_text(text: &[u8]) -> Value {
+pub(crate) fn parse_text(text: &[u8]) -> Value {
     serde_json::from_slice(text).unwrap_or_else(|_| String::from_utf8_lossy(text).into())
 }
 
 /// The status, and the headers that are about the channel.
-pub fn parse_head(head: &str) -> Value {
+pub(crate) fn parse_head(head: &str) -> Value {
     let mut headers = Map::new();
     for (name, value) in head.lines().filter_map(|line| line.split_once(": ")) {
         let name = name.to_ascii_lowercase();
@@ -51,22 +51,22 @@ fn take_chunk(bytes: &mut Vec<u8>) -> Option<String> {
 }
 
 impl Client {
-    pub fn open(node: &mut Node, relay: usize, channel: &str, request: &str) -> Self {
+    pub(crate) fn open(node: &mut Node, relay: usize, channel: &str, request: &str) -> Self {
         let conn = node.open([192, 0, 2, 1].into(), false);
         node.write(conn, request.as_bytes());
         Client { relay, conn, channel: channel.to_owned(), state: State::Waiting(Vec::new()) }
     }
 
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         matches!(self.state, State::Waiting(_))
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         matches!(self.state, State::Ended)
     }
 
     /// Returns what has arrived since the last call.
-    pub fn receive(&mut self, node: &mut Node) -> Vec<Value> {
+    pub(crate) fn receive(&mut self, node: &mut Node) -> Vec<Value> {
         let bytes = node.take_received(self.conn);
         let mut values = Vec::new();
         if !bytes.is_empty() {

@@ -19,7 +19,7 @@ use crate::shared_sim::relay::Fleet;
 use crate::sim::random::Random;
 
 /// An endpoint whose host starts with this responds with 410, which deletes its webhook.
-pub const GONE: &str = "gone";
+pub(crate) const GONE: &str = "gone";
 
 enum Servers {
     Node(Box<Node>),
@@ -40,7 +40,7 @@ impl Servers {
     }
 }
 
-pub struct Deployment {
+pub(crate) struct Deployment {
     servers: Servers,
     namespaces: Value,
     clients: BTreeMap<usize, Client>,
@@ -51,7 +51,7 @@ pub struct Deployment {
 }
 
 impl Deployment {
-    pub fn node() -> Self {
+    pub(crate) fn node() -> Self {
         let variables = settings::variables(&settings::namespaces(), false);
         let variables: Vec<&str> = variables.iter().map(String::as_str).collect();
         let identity = Identity { shards: 1, key: [7; 32], started: Duration::ZERO };
@@ -60,7 +60,7 @@ impl Deployment {
         Deployment::new(Servers::Node(Box::new(node)))
     }
 
-    pub fn relays(kind: Kind, mut random: Random) -> Self {
+    pub(crate) fn relays(kind: Kind, mut random: Random) -> Self {
         let variables = settings::variables(&settings::namespaces(), true);
         let variables: Vec<&str> = variables.iter().map(String::as_str).collect();
         let mut fleet = Fleet::new(Engine::new(kind));
@@ -82,7 +82,7 @@ impl Deployment {
     }
 
     /// Starts an action. [`super::pair`] performs those that need time.
-    pub fn apply(&mut self, action: &Action) {
+    pub(crate) fn apply(&mut self, action: &Action) {
         match action {
             Action::Request(request) => {
                 let client = self.open(request);
@@ -120,30 +120,30 @@ impl Deployment {
     }
 
     /// Sends a request whose response is not observed.
-    pub fn open(&mut self, request: &Request) -> Client {
+    pub(crate) fn open(&mut self, request: &Request) -> Client {
         let text = request.encode(|text| self.aliases.resolve(text));
         Client::open(self.servers.node(request.relay), request.relay, request.channel(), &text)
     }
 
-    pub fn response(&mut self, client: &mut Client) -> Option<Value> {
+    pub(crate) fn response(&mut self, client: &mut Client) -> Option<Value> {
         client.receive(self.servers.node(client.relay)).pop()
     }
 
-    pub fn is_waiting(&self, client: usize) -> bool {
+    pub(crate) fn is_waiting(&self, client: usize) -> bool {
         self.clients.get(&client).is_some_and(Client::is_waiting)
     }
 
-    pub fn is_polled(&self, relay: usize, channel: &str) -> bool {
+    pub(crate) fn is_polled(&self, relay: usize, channel: &str) -> bool {
         self.clients.values().any(|client| client.is_waiting() && client.relay == relay && client.channel == channel)
     }
 
     /// Whether the first server has created or deleted a channel since the last call.
-    pub fn has_catalogue_changed(&mut self) -> bool {
+    pub(crate) fn has_catalogue_changed(&mut self) -> bool {
         let log = std::mem::take(&mut self.servers.node(0).log);
         log.iter().any(|event| matches!(*event, "channel-created" | "channel-deleted"))
     }
 
-    pub fn advance(&mut self, millis: u64) {
+    pub(crate) fn advance(&mut self, millis: u64) {
         match &mut self.servers {
             Servers::Node(node) => node.advance(Duration::from_millis(millis)),
             Servers::Relays(fleet) => fleet.advance(millis),
@@ -152,7 +152,7 @@ impl Deployment {
     }
 
     /// Runs only one relay and the engine, so that the next request can overtake what the other relays have to do.
-    pub fn settle_relay(&mut self, relay: usize) {
+    pub(crate) fn settle_relay(&mut self, relay: usize) {
         if let Servers::Relays(fleet) = &mut self.servers {
             while fleet.relays[relay].exchange(&mut fleet.engine) {}
         }
@@ -160,7 +160,7 @@ impl Deployment {
     }
 
     /// Runs until nothing more happens at the present time.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         loop {
             if let Servers::Relays(fleet) = &mut self.servers {
                 fleet.settle();

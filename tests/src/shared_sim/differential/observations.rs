@@ -11,12 +11,12 @@ use crate::kit::node::START;
 
 /// Steps start at multiples of this many milliseconds. It divides no timeout, so a timer that fires slightly later on one side
 /// still fires between the same two steps.
-pub const TICK: u64 = 700;
+pub(crate) const TICK: u64 = 700;
 /// Fields with a random value. Only their presence is compared.
 const RANDOM_FIELDS: [&str; 4] = ["member", "secret", "token", "retryAfter"];
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Receiver {
+pub(crate) enum Receiver {
     Client(usize),
     /// By its host.
     Webhook(String),
@@ -24,14 +24,14 @@ pub enum Receiver {
 
 /// Values within a sequence are ordered. Values of different sequences are not.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Sequence {
+pub(crate) struct Sequence {
     pub receiver: Receiver,
     pub channel: String,
     topic: String,
 }
 
 #[derive(Clone, Default, PartialEq)]
-pub struct Observations(pub BTreeMap<Sequence, Vec<Value>>);
+pub(crate) struct Observations(pub BTreeMap<Sequence, Vec<Value>>);
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
@@ -122,7 +122,7 @@ fn normalize(value: &mut Value) {
 
 impl Observations {
     /// `channel` applies unless the value names its own.
-    pub fn add(&mut self, receiver: Receiver, channel: &str, mut value: Value) {
+    pub(crate) fn add(&mut self, receiver: Receiver, channel: &str, mut value: Value) {
         let channel = value["channel"].as_str().unwrap_or(channel).to_owned();
         let sequence = Sequence { receiver, channel, topic: topic(&value) };
         normalize(&mut value);
@@ -131,7 +131,7 @@ impl Observations {
 
     /// Removes the presence events that race with the end of their subscription, as they do between the shards of one node: the
     /// member list of a closed stream with its states, and the cleared states of members that are disconnected in the same step.
-    pub fn remove_presence_of_ended_subscriptions(&mut self) {
+    pub(crate) fn remove_presence_of_ended_subscriptions(&mut self) {
         let ends = self.values().filter(|(_, value)| matches!(value["code"].as_u64(), Some(4000..)));
         let ends: Vec<(Sequence, bool)> =
             ends.map(|(sequence, value)| (sequence.clone(), value["code"] == 4410)).collect();
@@ -149,7 +149,7 @@ impl Observations {
         });
     }
 
-    pub fn values(&self) -> impl Iterator<Item = (&Sequence, &Value)> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = (&Sequence, &Value)> {
         self.0.iter().flat_map(|(sequence, values)| values.iter().map(move |value| (sequence, value)))
     }
 }

@@ -31,7 +31,7 @@ enum Side {
     Relays,
 }
 
-pub struct Pair {
+pub(crate) struct Pair {
     node: Deployment,
     relays: Deployment,
     /// The milliseconds since the start.
@@ -45,7 +45,7 @@ pub struct Pair {
 }
 
 impl Pair {
-    pub fn start(kind: Kind, random: Random) -> Self {
+    pub(crate) fn start(kind: Kind, random: Random) -> Self {
         let mut pair = Pair {
             node: Deployment::node(),
             relays: Deployment::relays(kind, random),
@@ -62,20 +62,20 @@ impl Pair {
         pair
     }
 
-    pub fn seconds(&self) -> u64 {
+    pub(crate) fn seconds(&self) -> u64 {
         self.now / 1_000
     }
 
-    pub fn trace(&self) -> String {
+    pub(crate) fn trace(&self) -> String {
         self.trace.join("\n")
     }
 
-    pub fn into_report(self) -> Report {
+    pub(crate) fn into_report(self) -> Report {
         self.report
     }
 
     /// Applies a step, and returns the observations on which both sides agree.
-    pub fn compare(&mut self, step: &[Action]) -> Result<Observations, String> {
+    pub(crate) fn compare(&mut self, step: &[Action]) -> Result<Observations, String> {
         self.apply(step)?;
         let mut late_ticks = 0;
         loop {
@@ -89,7 +89,7 @@ impl Pair {
     }
 
     /// Applies a step, and returns what the node's and the relays' clients have observed.
-    pub fn observe(&mut self, step: &[Action]) -> Result<[Observations; 2], String> {
+    pub(crate) fn observe(&mut self, step: &[Action]) -> Result<[Observations; 2], String> {
         self.apply(step)?;
         Ok([&mut self.node, &mut self.relays].map(|side| std::mem::take(&mut side.observations)))
     }

@@ -6,19 +6,19 @@ use serde_json::Value;
 
 use super::observations::Observations;
 
-pub const COUNTS: &str = "counts";
-pub const LIFETIME: &str = "lifetime";
-pub const REFUSED: &str = "refused";
+pub(crate) const COUNTS: &str = "counts";
+pub(crate) const LIFETIME: &str = "lifetime";
+pub(crate) const REFUSED: &str = "refused";
 
 /// The names in the specification's table.
-pub fn names() -> BTreeSet<&'static str> {
+pub(crate) fn names() -> BTreeSet<&'static str> {
     let page = include_str!("../../../../docs/spec/relays.md");
     let section = page.split("\n## ").find(|section| section.starts_with("What stays per relay")).unwrap();
     section.lines().filter_map(|line| line.strip_prefix("| *")?.split_once("* |")).map(|(name, _)| name).collect()
 }
 
 /// Fails unless the specification lists the difference. Returns its name in the report.
-pub fn listed(name: &str) -> Result<String, String> {
+pub(crate) fn listed(name: &str) -> Result<String, String> {
     if !names().contains(name) {
         return Err(format!("docs/spec/relays.md does not list the difference \"{name}\""));
     }
@@ -27,7 +27,7 @@ pub fn listed(name: &str) -> Result<String, String> {
 
 /// Makes both sides equal where they differ as the specification permits, and returns the names of those differences. The channels in
 /// `expired` have expired on the node, and were deleted on the relays.
-pub fn remove_differences(
+pub(crate) fn remove_differences(
     node: &mut Observations,
     relays: &mut Observations,
     expired: &BTreeSet<String>,

@@ -13,7 +13,7 @@ const SHOWN_VALUES: usize = 4;
 pub type Report = BTreeMap<String, usize>;
 
 /// What the report counts a value as.
-pub fn kind_of(receiver: &Receiver, value: &Value) -> String {
+pub(crate) fn kind_of(receiver: &Receiver, value: &Value) -> String {
     let reserved_name = value["name"].as_str().filter(|name| name.starts_with("wrs."));
     let kind = match reserved_name.or(value["event"].as_str()) {
         _ if value["code"].is_u64() => format!("code {}", value["code"]),
@@ -31,7 +31,7 @@ pub fn kind_of(receiver: &Receiver, value: &Value) -> String {
 }
 
 /// Shows each sequence that differs, from its first difference on.
-pub fn describe_difference(expected: &Observations, actual: &Observations) -> String {
+pub(crate) fn describe_difference(expected: &Observations, actual: &Observations) -> String {
     let mut lines = Vec::new();
     for sequence in expected.0.keys().chain(actual.0.keys()).collect::<BTreeSet<_>>() {
         let [node, relays] = [expected, actual].map(|side| side.0.get(sequence).map_or(&[][..], Vec::as_slice));

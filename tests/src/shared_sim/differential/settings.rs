@@ -8,21 +8,21 @@ use crate::backend::AUTHORIZE_SECRET;
 use crate::shared_sim::connection::{API_TOKEN, SECRET};
 
 /// The host that is asked for rights.
-pub const BACKEND: &str = "backend";
+pub(crate) const BACKEND: &str = "backend";
 
 /// The first value of a key in the file that `wrs init` writes.
-pub fn initial_quota(key: &str) -> &'static str {
+pub(crate) fn initial_quota(key: &str) -> &'static str {
     let mut lines = include_str!("../../../../cli/src/init.toml").lines();
     let value = lines.find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "));
     value.unwrap_or_else(|| panic!("wrs init does not set {key}")).trim_matches('"')
 }
 
-pub fn initial_count(key: &str) -> u64 {
+pub(crate) fn initial_count(key: &str) -> u64 {
     initial_quota(key).parse().unwrap()
 }
 
 /// Each has a `timeout`, because the defaults of shared namespaces differ.
-pub fn namespaces() -> Value {
+pub(crate) fn namespaces() -> Value {
     json!({
         "room": {
             "pattern": "pub-sub", "timeout": "10m", "history": {"size": 5, "ttl": "5m"}, "presence": true, "presenceState": true,
@@ -60,7 +60,7 @@ fn render(namespaces: &Value, is_shared: bool) -> String {
     namespaces.to_string()
 }
 
-pub fn variables(namespaces: &Value, is_shared: bool) -> Vec<String> {
+pub(crate) fn variables(namespaces: &Value, is_shared: bool) -> Vec<String> {
     let namespaces = render(namespaces, is_shared);
     let pairs = [
         ("AUTH", "true"),
@@ -83,7 +83,7 @@ pub(crate) fn variables_without_quotas(namespaces: &Value) -> Vec<String> {
     variables(namespaces, false).into_iter().filter(|variable| !variable.starts_with("WRS_MAX_")).collect()
 }
 
-pub fn reload(namespaces: &Value, is_shared: bool) -> Reload {
+pub(crate) fn reload(namespaces: &Value, is_shared: bool) -> Reload {
     let reload = Reload::namespaces(Ok(render(namespaces, is_shared).as_bytes()), &Config::default());
     assert!(reload.is_ok(), "{}", reload.event().text(4));
     reload

@@ -14,7 +14,7 @@ fn receive(connection: &mut Connection, relays: &mut [Relay]) -> Result<Vec<Valu
 
 /// What all clients together have learned.
 #[derive(Default)]
-pub struct Record {
+pub(crate) struct Record {
     /// The message at each cursor of each channel.
     messages: BTreeMap<(String, String), String>,
     /// The messages whose publisher got a definite result: stored or not stored.
@@ -33,7 +33,7 @@ impl Record {
 }
 
 /// Follows one channel, and resumes from its cursor on any relay.
-pub struct Subscriber {
+pub(crate) struct Subscriber {
     pub channel: String,
     connection: Connection,
     /// The log id and the offset.
@@ -48,7 +48,7 @@ pub struct Subscriber {
 }
 
 impl Subscriber {
-    pub fn new(relays: &mut [Relay], relay: usize, channel: String) -> Self {
+    pub(crate) fn new(relays: &mut [Relay], relay: usize, channel: String) -> Self {
         let connection = Connection::connect(relays, relay);
         Subscriber {
             channel,
@@ -61,20 +61,20 @@ impl Subscriber {
         }
     }
 
-    pub fn move_to(&mut self, relays: &mut [Relay], relay: usize) {
+    pub(crate) fn move_to(&mut self, relays: &mut [Relay], relay: usize) {
         self.connection.close(relays);
         self.connection = Connection::connect(relays, relay);
         self.is_refused = true;
     }
 
     /// Whether it has the message that the engine has last.
-    pub fn has(&self, newest: Option<(u64, String)>) -> bool {
+    pub(crate) fn has(&self, newest: Option<(u64, String)>) -> bool {
         newest.is_none_or(|(offset, data)| {
             self.position.as_ref().is_some_and(|at| at.1 == offset) && self.newest.as_ref() == Some(&data)
         })
     }
 
-    pub fn step(&mut self, relays: &mut [Relay], record: &mut Record) -> Result<(), String> {
+    pub(crate) fn step(&mut self, relays: &mut [Relay], record: &mut Record) -> Result<(), String> {
         if std::mem::take(&mut self.is_refused) {
             let since = self.position.as_ref().map_or("all".to_owned(), |(log, offset)| format!("{log}-{offset}"));
             self.connection.send(relays, &json!({"op": "subscribe", "channel": self.channel, "since": since}));
@@ -153,7 +153,7 @@ impl Subscriber {
 }
 
 /// Publishes `<RELAY/CHANNEL.NUMBER>` without waiting for receipts.
-pub struct Publisher {
+pub(crate) struct Publisher {
     connection: Connection,
     last_number: u64,
     /// The channel of each message without a result.
@@ -161,16 +161,16 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    pub fn new(relays: &mut [Relay], relay: usize) -> Self {
+    pub(crate) fn new(relays: &mut [Relay], relay: usize) -> Self {
         Publisher { connection: Connection::connect(relays, relay), last_number: 0, pending: BTreeMap::new() }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
 
     /// Sends `count` messages in one write.
-    pub fn publish(&mut self, relays: &mut [Relay], channel: &str, count: u64, has_keys: bool) {
+    pub(crate) fn publish(&mut self, relays: &mut [Relay], channel: &str, count: u64, has_keys: bool) {
         let mut operations = Vec::new();
         for _ in 0..count {
             self.last_number += 1;
@@ -186,7 +186,7 @@ impl Publisher {
         self.connection.send_all(relays, &operations);
     }
 
-    pub fn step(&mut self, relays: &mut [Relay], record: &mut Record) -> Result<(), String> {
+    pub(crate) fn step(&mut self, relays: &mut [Relay], record: &mut Record) -> Result<(), String> {
         for object in receive(&mut self.connection, relays)?.iter().filter(|object| object["event"] != "hello") {
             let pending = object["id"].as_str().and_then(|id| self.pending.remove_entry(id));
             let (data, channel) = pending.ok_or_else(|| format!("a publisher received {object}"))?;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::value::{Outcome, Value, integer, unknown, upper};
 
 /// Each field comes after a hash of its name. That is the order of a scan, and its cursor.
-pub type Hash = BTreeMap<(u64, Vec<u8>), Vec<u8>>;
+pub(crate) type Hash = BTreeMap<(u64, Vec<u8>), Vec<u8>>;
 
-pub fn place(field: &[u8]) -> (u64, Vec<u8>) {
+pub(crate) fn place(field: &[u8]) -> (u64, Vec<u8>) {
     let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
     (field.iter().fold(1, mix) >> 16 | 1, field.to_vec())
 }
@@ -16,7 +16,7 @@ fn pairs<'a>(entries: impl Iterator<Item = (&'a (u64, Vec<u8>), &'a Vec<u8>)>) -
     Value::list(entries.flat_map(|((_, field), value)| [field, value]))
 }
 
-pub fn run(hash: &mut Hash, name: &str, arguments: &[Vec<u8>], scan_max: usize) -> Outcome {
+pub(crate) fn run(hash: &mut Hash, name: &str, arguments: &[Vec<u8>], scan_max: usize) -> Outcome {
     Ok(match (name, arguments) {
         ("HGET", [field]) => Value::optional(hash.get(&place(field))),
         ("HMGET", [_, ..]) => {

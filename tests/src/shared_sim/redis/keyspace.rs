@@ -22,14 +22,14 @@ enum Data {
 }
 
 #[derive(Clone)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// A replica's copy shares it until it changes.
     data: Rc<Data>,
     expires: Option<i64>,
 }
 
 #[derive(Clone, Default)]
-pub struct Keyspace(BTreeMap<Vec<u8>, Entry>);
+pub(crate) struct Keyspace(BTreeMap<Vec<u8>, Entry>);
 
 impl Entry {
     fn bytes(&self) -> usize {
@@ -47,38 +47,38 @@ impl Entry {
 }
 
 impl Keyspace {
-    pub fn contains(&self, key: &[u8], now: u64) -> bool {
+    pub(crate) fn contains(&self, key: &[u8], now: u64) -> bool {
         self.0.get(key).is_some_and(|entry| entry.is_live(now))
     }
 
-    pub fn keys(&self, now: u64) -> impl Iterator<Item = &Vec<u8>> {
+    pub(crate) fn keys(&self, now: u64) -> impl Iterator<Item = &Vec<u8>> {
         self.0.iter().filter(move |(_, entry)| entry.is_live(now)).map(|(key, _)| key)
     }
 
     /// The memory of all keys that have not expired.
-    pub fn bytes(&self, now: u64) -> u64 {
+    pub(crate) fn bytes(&self, now: u64) -> u64 {
         let live = self.0.iter().filter(|(_, entry)| entry.is_live(now));
         live.map(|(key, entry)| (key.len() + entry.bytes() + OVERHEAD_BYTES) as u64).sum()
     }
 
     /// `SCAN`, with the order and the cursors of `HSCAN`.
-    pub fn scan(&self, cursor: u64, count: usize, now: u64) -> Value {
+    pub(crate) fn scan(&self, cursor: u64, count: usize, now: u64) -> Value {
         let mut rest: Vec<_> = self.keys(now).map(|key| hashes::place(key)).filter(|(at, _)| *at >= cursor).collect();
         rest.sort_unstable();
         let next = rest.get(count).map_or(0, |(at, _)| *at);
         Value::Array(vec![Value::text(next), Value::list(rest.iter().take(count).map(|(_, key)| key))])
     }
 
-    pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Entry> {
         self.0.remove(key)
     }
 
-    pub fn insert(&mut self, key: Vec<u8>, entry: Entry) {
+    pub(crate) fn insert(&mut self, key: Vec<u8>, entry: Entry) {
         self.0.insert(key, entry);
     }
 
     /// Runs a command on one key. A scan returns at most `scan_max` items.
-    pub fn run(&mut self, name: &str, key: &[u8], arguments: &[Vec<u8>], now: u64, scan_max: usize) -> Outcome {
+    pub(crate) fn run(&mut self, name: &str, key: &[u8], arguments: &[Vec<u8>], now: u64, scan_max: usize) -> Outcome {
         if !self.contains(key, now) {
             self.0.remove(key);
         }

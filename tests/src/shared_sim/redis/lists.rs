@@ -5,10 +5,10 @@ use std::ops::Range;
 
 use super::value::{Outcome, Value, integer, unknown};
 
-pub type List = VecDeque<Vec<u8>>;
+pub(crate) type List = VecDeque<Vec<u8>>;
 
 /// The items from `first` to `last`. A negative index counts from the end.
-pub fn index_range(first: &[u8], last: &[u8], length: usize) -> Outcome<Range<usize>> {
+pub(crate) fn index_range(first: &[u8], last: &[u8], length: usize) -> Outcome<Range<usize>> {
     let absolute = |index: i64| if index < 0 { index + length as i64 } else { index };
     let start = absolute(integer(first)?).clamp(0, length as i64);
     Ok(start as usize..(absolute(integer(last)?) + 1).clamp(start, length as i64) as usize)
@@ -18,7 +18,7 @@ fn index(list: &List, index: &[u8]) -> Outcome<Option<usize>> {
     Ok(index_range(index, index, list.len())?.next())
 }
 
-pub fn run(list: &mut List, name: &str, arguments: &[Vec<u8>]) -> Outcome {
+pub(crate) fn run(list: &mut List, name: &str, arguments: &[Vec<u8>]) -> Outcome {
     Ok(match (name, arguments) {
         ("RPUSH", [_, ..]) => {
             list.extend(arguments.iter().cloned());

@@ -12,7 +12,7 @@ use super::value::{Value, text};
 
 const FLAGS: [&str; 4] = ["no-writes", "allow-oom", "allow-stale", "allow-cross-slot-keys"];
 
-pub struct Script {
+pub(crate) struct Script {
     pub sha: String,
     /// `None` if it does not start with `#!lua`.
     flags: Option<Vec<String>>,
@@ -20,7 +20,7 @@ pub struct Script {
 }
 
 /// What a script asks of its server.
-pub enum Request<'a> {
+pub(crate) enum Request<'a> {
     Run(&'a [Vec<u8>]),
     /// `redis.acl_check_cmd`. The reply is 1 or 0.
     Check(&'a [Vec<u8>]),
@@ -66,7 +66,7 @@ impl Interpreter {
 }
 
 impl Script {
-    pub fn load(source: &[u8]) -> Rc<Script> {
+    pub(crate) fn load(source: &[u8]) -> Rc<Script> {
         INTERPRETER.with(|interpreter| {
             let mut scripts = interpreter.scripts.borrow_mut();
             if !scripts.contains_key(source) {
@@ -76,16 +76,21 @@ impl Script {
         })
     }
 
-    pub fn declares_flags(&self) -> bool {
+    pub(crate) fn declares_flags(&self) -> bool {
         self.flags.is_some()
     }
 
-    pub fn has_flag(&self, flag: &str) -> bool {
+    pub(crate) fn has_flag(&self, flag: &str) -> bool {
         self.flags.iter().flatten().any(|own| own == flag)
     }
 
     /// An error of Lua fails the test. An error of a command is the script's reply.
-    pub fn run(&self, keys: &[Vec<u8>], arguments: &[Vec<u8>], server: &mut dyn FnMut(Request<'_>) -> Value) -> Value {
+    pub(crate) fn run(
+        &self,
+        keys: &[Vec<u8>],
+        arguments: &[Vec<u8>],
+        server: &mut dyn FnMut(Request<'_>) -> Value,
+    ) -> Value {
         let result = INTERPRETER.with(|Interpreter { lua, runner, .. }| {
             let (keys, arguments) = (to_lua(lua, Value::list(keys))?, to_lua(lua, Value::list(arguments))?);
             lua.scope(|scope| {

@@ -42,7 +42,7 @@ fn parse(format: &[u8]) -> Vec<(Field, bool)> {
     fields
 }
 
-pub fn pack(lua: &Lua, (format, values): (Value, MultiValue)) -> Result<Value> {
+pub(crate) fn pack(lua: &Lua, (format, values): (Value, MultiValue)) -> Result<Value> {
     let (mut out, mut values) = (Vec::new(), values.into_iter());
     for (field, is_big) in parse(&bytes_of(lua, format)?) {
         let value = values.next().unwrap_or(Value::Nil);
@@ -72,7 +72,7 @@ pub fn pack(lua: &Lua, (format, values): (Value, MultiValue)) -> Result<Value> {
     lua.create_string(out).map(Value::String)
 }
 
-pub fn unpack(lua: &Lua, (format, data, start): (Value, Value, Option<usize>)) -> Result<MultiValue> {
+pub(crate) fn unpack(lua: &Lua, (format, data, start): (Value, Value, Option<usize>)) -> Result<MultiValue> {
     let (data, mut values) = (bytes_of(lua, data)?, MultiValue::new());
     let mut at = start.unwrap_or(1).checked_sub(1).ok_or_else(|| Error::runtime("offset must be 1 or greater"))?;
     for (field, is_big) in parse(&bytes_of(lua, format)?) {
@@ -108,6 +108,6 @@ fn number_of(lua: &Lua, value: Value) -> Result<f64> {
     }
 }
 
-pub fn bytes_of(lua: &Lua, value: Value) -> Result<Vec<u8>> {
+pub(crate) fn bytes_of(lua: &Lua, value: Value) -> Result<Vec<u8>> {
     Ok(lua.coerce_string(value)?.ok_or_else(|| Error::runtime("string expected"))?.as_bytes().to_vec())
 }

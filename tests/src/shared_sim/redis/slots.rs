@@ -18,13 +18,13 @@ pub fn slot_of(key: &[u8]) -> u16 {
 }
 
 #[derive(Clone, Copy)]
-pub struct Migration {
+pub(crate) struct Migration {
     pub slot: u16,
     pub from: usize,
     pub to: usize,
 }
 
-pub struct Slots {
+pub(crate) struct Slots {
     primaries: usize,
     /// The slots that have been moved, with their primary.
     moved: BTreeMap<u16, usize>,
@@ -32,30 +32,30 @@ pub struct Slots {
 }
 
 impl Slots {
-    pub fn new(primaries: usize) -> Self {
+    pub(crate) fn new(primaries: usize) -> Self {
         Slots { primaries, moved: BTreeMap::new(), migration: None }
     }
 
-    pub fn owner(&self, slot: u16) -> usize {
+    pub(crate) fn owner(&self, slot: u16) -> usize {
         self.moved.get(&slot).copied().unwrap_or(usize::from(slot) * self.primaries / usize::from(SLOTS))
     }
 
-    pub fn migration(&self) -> Option<Migration> {
+    pub(crate) fn migration(&self) -> Option<Migration> {
         self.migration
     }
 
-    pub fn start_migration(&mut self, slot: u16) {
+    pub(crate) fn start_migration(&mut self, slot: u16) {
         assert!(self.primaries > 1 && self.migration.is_none(), "only a cluster moves slots, and one at a time");
         let from = self.owner(slot);
         self.migration = Some(Migration { slot, from, to: (from + 1) % self.primaries });
     }
 
-    pub fn finish_migration(&mut self) -> Option<Migration> {
+    pub(crate) fn finish_migration(&mut self) -> Option<Migration> {
         self.migration.take().inspect(|migration| _ = self.moved.insert(migration.slot, migration.to))
     }
 
     /// The first slot, the last slot and the primary of each range.
-    pub fn ranges(&self) -> Vec<(u16, u16, usize)> {
+    pub(crate) fn ranges(&self) -> Vec<(u16, u16, usize)> {
         let shares = (0..=self.primaries).map(|n| (n * usize::from(SLOTS)).div_ceil(self.primaries) as u16);
         let starts: BTreeSet<u16> = self.moved.keys().flat_map(|slot| [*slot, slot + 1]).chain(shares).collect();
         starts.iter().zip(starts.iter().skip(1)).map(|(first, next)| (*first, next - 1, self.owner(*first))).collect()

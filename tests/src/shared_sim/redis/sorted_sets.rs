@@ -7,7 +7,7 @@ use super::lists::index_range;
 use super::value::{Outcome, Value, integer, text, unknown, upper};
 
 /// The score of each member.
-pub type SortedSet = BTreeMap<Vec<u8>, f64>;
+pub(crate) type SortedSet = BTreeMap<Vec<u8>, f64>;
 
 type Members<'a> = Box<dyn DoubleEndedIterator<Item = (&'a Vec<u8>, &'a f64)> + 'a>;
 
@@ -104,7 +104,7 @@ fn add(set: &mut SortedSet, arguments: &[Vec<u8>]) -> Outcome {
     Ok(Value::count(set.len() - length))
 }
 
-pub fn run(set: &mut SortedSet, name: &str, arguments: &[Vec<u8>]) -> Outcome {
+pub(crate) fn run(set: &mut SortedSet, name: &str, arguments: &[Vec<u8>]) -> Outcome {
     Ok(match (name, arguments) {
         ("ZADD", _) => add(set, arguments)?,
         ("ZREM", [_, ..]) => Value::count(arguments.iter().filter_map(|member| set.remove(member)).count()),

@@ -54,23 +54,23 @@ impl From<Value> for Reply {
 }
 
 /// The result of a command. An error starts with its code.
-pub type Outcome<T = Value> = Result<T, String>;
+pub(crate) type Outcome<T = Value> = Result<T, String>;
 
-pub fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-pub fn upper(bytes: &[u8]) -> String {
+pub(crate) fn upper(bytes: &[u8]) -> String {
     text(bytes).to_ascii_uppercase()
 }
 
-pub fn integer(bytes: &[u8]) -> Outcome<i64> {
+pub(crate) fn integer(bytes: &[u8]) -> Outcome<i64> {
     let number = str::from_utf8(bytes).ok().and_then(|text| text.parse().ok());
     number.ok_or_else(|| "ERR value is not an integer or out of range".to_owned())
 }
 
 /// Fails the test, because a guess could hide a fault in a script.
-pub fn unknown(name: &str, arguments: &[Vec<u8>]) -> ! {
+pub(crate) fn unknown(name: &str, arguments: &[Vec<u8>]) -> ! {
     let arguments: Vec<_> = arguments.iter().map(|argument| text(argument)).collect();
     panic!("the model of Redis does not know {name} {arguments:?}")
 }

@@ -80,7 +80,7 @@ fn occupancy_differences(known: &Occupancy, truth: &Truth) -> impl Iterator<Item
     })
 }
 
-pub struct Consumer {
+pub(crate) struct Consumer {
     endpoints: Endpoints,
     database: Arc<Mutex<Database>>,
     is_stopped: Arc<AtomicBool>,
@@ -89,7 +89,7 @@ pub struct Consumer {
 
 impl Consumer {
     /// Creates the feed, and follows it on another thread.
-    pub fn start(endpoints: Endpoints) -> Consumer {
+    pub(crate) fn start(endpoints: Endpoints) -> Consumer {
         let feed = json!({"channels": ["room:*"], "events": ["message", "occupancy", "presence"]});
         let settings = json!({"pattern": "pub-sub", "durable": true, "history": {"size": 1_000_000}, "feed": feed});
         endpoints.call("PUT", &format!("{FEED}?"), &settings.to_string());
@@ -101,7 +101,7 @@ impl Consumer {
         Consumer { endpoints, database, is_stopped, thread: Some(thread) }
     }
 
-    pub fn differences(&self, truth: &Truth) -> Vec<String> {
+    pub(crate) fn differences(&self, truth: &Truth) -> Vec<String> {
         assert!(self.thread.as_ref().is_some_and(|thread| !thread.is_finished()), "the consumer has failed");
         let database = self.database.lock().unwrap();
         let messages = (0..truth.size().rooms()).filter_map(|room| {
@@ -112,7 +112,7 @@ impl Consumer {
     }
 
     /// Checks that the pages of `/occupancy` match the reference model, whichever server handles each request.
-    pub fn check_listing(&self, truth: &Truth) {
+    pub(crate) fn check_listing(&self, truth: &Truth) {
         assert_eq!(occupancy_differences(&list_occupancy(&self.endpoints), truth).next(), None);
     }
 }

@@ -12,10 +12,10 @@ use super::STALL_MAX;
 use super::socket::{RECONNECT_DELAY, is_temporary};
 use crate::catalogue::{Dirs, dir};
 
-pub const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
+pub(crate) const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
 
 /// The servers of one service. Each method blocks until it is done, and keeps the [`Endpoints`] up to date.
-pub trait Deployment: Send {
+pub(crate) trait Deployment: Send {
     const SERVERS: usize;
     const HAS_QUEUE: bool;
 
@@ -35,25 +35,25 @@ pub trait Deployment: Send {
 
 /// The ports of the servers that are ready, in round-robin order.
 #[derive(Clone, Default)]
-pub struct Endpoints(Arc<Mutex<VecDeque<u16>>>);
+pub(crate) struct Endpoints(Arc<Mutex<VecDeque<u16>>>);
 
 impl Endpoints {
-    pub fn add(&self, port: u16) {
+    pub(crate) fn add(&self, port: u16) {
         self.0.lock().unwrap().push_back(port);
     }
 
-    pub fn remove(&self, port: u16) {
+    pub(crate) fn remove(&self, port: u16) {
         self.0.lock().unwrap().retain(|other| *other != port);
     }
 
-    pub fn next(&self) -> u16 {
+    pub(crate) fn next(&self) -> u16 {
         let mut ports = self.0.lock().unwrap();
         ports.rotate_left(1);
         ports[0]
     }
 
     /// Sends a request with the API token, and repeats it after temporary failures. `path` ends with `?` or `&`.
-    pub fn call(&self, method: &str, path: &str, body: &str) -> Value {
+    pub(crate) fn call(&self, method: &str, path: &str, body: &str) -> Value {
         let deadline = Instant::now() + STALL_MAX;
         loop {
             match attempt(self.next(), method, &format!("{path}auth={API_TOKEN}"), body) {
@@ -93,14 +93,14 @@ fn settings(namespaces: &Value) -> Vec<String> {
 }
 
 /// A cluster of three nodes with data directories.
-pub struct Nodes {
+pub(crate) struct Nodes {
     cluster: Cluster,
     endpoints: Endpoints,
     _dirs: Dirs,
 }
 
 impl Nodes {
-    pub fn deploy(runtime: &Runtime, shards: [u16; 3], endpoints: Endpoints) -> Nodes {
+    pub(crate) fn deploy(runtime: &Runtime, shards: [u16; 3], endpoints: Endpoints) -> Nodes {
         let (mut namespaces, queue) = (namespaces(), json!({"attempts": -1, "backoff": "100ms"}));
         namespaces["jobs"] = json!({"pattern": "work-queue", "queue": queue, "allow": allow("jobs", &["send"])});
         let mut settings = settings(&namespaces);
@@ -161,7 +161,7 @@ impl Deployment for Nodes {
 const RELAY_SHARDS: [u16; 3] = [1, 4, 1];
 
 /// Three independent relays on one Redis.
-pub struct Relays {
+pub(crate) struct Relays {
     kind: Kind,
     settings: Vec<String>,
     servers: [Option<Server>; RELAY_SHARDS.len()],
@@ -170,7 +170,7 @@ pub struct Relays {
 }
 
 impl Relays {
-    pub fn deploy(kind: Kind, endpoints: Endpoints) -> Relays {
+    pub(crate) fn deploy(kind: Kind, endpoints: Endpoints) -> Relays {
         let (redis, mut namespaces) = (Redis::start(), namespaces());
         for namespace in namespaces.as_object_mut().unwrap().values_mut() {
             namespace["shared"] = true.into();

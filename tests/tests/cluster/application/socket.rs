@@ -10,11 +10,11 @@ use wrs_core::unstable::codec::deflate::Inflate;
 use wrs_tests::kit::client::{Piece, Stream, frame, upgrade};
 
 /// How long a client waits before it reconnects.
-pub const RECONNECT_DELAY: Duration = Duration::from_millis(300);
+pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
 const MASK: [u8; 4] = [1, 2, 3, 4];
 
-pub struct Socket {
+pub(crate) struct Socket {
     tcp: TcpStream,
     input: Stream,
     /// Frames wait here until the handshake is complete, and while the socket is full.
@@ -24,24 +24,24 @@ pub struct Socket {
 }
 
 impl Socket {
-    pub fn connect(port: u16, path: &str) -> Option<Socket> {
+    pub(crate) fn connect(port: u16, path: &str) -> Option<Socket> {
         let mut tcp = TcpStream::connect(("127.0.0.1", port)).ok()?;
         tcp.write_all(upgrade(path, "").as_bytes()).ok()?;
         tcp.set_nodelay(true).and_then(|()| tcp.set_nonblocking(true)).ok()?;
         Some(Socket { tcp, input: Stream::default(), output: Vec::new(), is_open: false, has_ended: false })
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.has_ended
     }
 
     /// Queues a frame, which [`Socket::exchange`] writes.
-    pub fn send(&mut self, value: &Value) {
+    pub(crate) fn send(&mut self, value: &Value) {
         frame(&mut self.output, 0x81, value.to_string().as_bytes(), MASK);
     }
 
     /// Writes what is queued, and returns the objects that have arrived.
-    pub fn exchange(&mut self, inflate: &mut Inflate) -> Vec<Value> {
+    pub(crate) fn exchange(&mut self, inflate: &mut Inflate) -> Vec<Value> {
         let mut buffer = [0; 16 << 10];
         match self.tcp.read(&mut buffer) {
             Ok(count @ 1..) => self.input.feed(&buffer[..count]),
@@ -75,12 +75,12 @@ impl Socket {
     }
 }
 
-pub fn is_temporary(status: u16) -> bool {
+pub(crate) fn is_temporary(status: u16) -> bool {
     matches!(status, 503 | 504)
 }
 
 /// Waits briefly, and returns the keys of the sockets that can be read or written.
-pub fn ready<'a>(sockets: impl Iterator<Item = (usize, &'a Socket)>) -> Vec<usize> {
+pub(crate) fn ready<'a>(sockets: impl Iterator<Item = (usize, &'a Socket)>) -> Vec<usize> {
     let interest =
         |socket: &Socket| if socket.wants_to_write() { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
     let (keys, mut fds): (Vec<_>, Vec<_>) =

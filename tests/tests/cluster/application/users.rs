@@ -152,7 +152,7 @@ impl User {
     }
 }
 
-pub struct Users {
+pub(crate) struct Users {
     size: Size,
     all: Vec<User>,
     /// The users that are waiting to connect, each with the earliest time for its attempt.
@@ -163,18 +163,18 @@ pub struct Users {
 }
 
 impl Users {
-    pub fn new(size: Size, endpoints: Endpoints) -> Users {
+    pub(crate) fn new(size: Size, endpoints: Endpoints) -> Users {
         let all = (0..size.users()).map(|_| User::default()).collect();
         let waiting = (0..size.users()).map(|number| (Instant::now(), number)).collect();
         Users { size, all, waiting, endpoints, inflate: Inflate::new(), connects: 0 }
     }
 
-    pub fn connects(&self) -> usize {
+    pub(crate) fn connects(&self) -> usize {
         self.connects
     }
 
     /// Makes a user publish a text, with an idempotency key and until it has a receipt.
-    pub fn publish(&mut self, number: usize, channel: &str, text: &str) {
+    pub(crate) fn publish(&mut self, number: usize, channel: &str, text: &str) {
         let (user, id) = (&mut self.all[number], format!("{channel} {text}"));
         user.unconfirmed.push_back(json!({"op": "publish", "id": id, "channel": channel, "data": text, "key": text}));
         if user.unconfirmed.len() == 1 {
@@ -182,14 +182,14 @@ impl Users {
         }
     }
 
-    pub fn disconnect_absent(&mut self, truth: &Truth) {
+    pub(crate) fn disconnect_absent(&mut self, truth: &Truth) {
         self.waiting.retain(|(_, number)| truth.is_online(*number));
         for number in (0..self.size.users()).filter(|number| !truth.is_online(*number)) {
             self.all[number].disconnect();
         }
     }
 
-    pub fn poll(&mut self) {
+    pub(crate) fn poll(&mut self) {
         thread::sleep(POLL_PAUSE);
         let connecting = self.all.iter().filter(|user| user.socket.is_some() && !user.session.is_open).count();
         for _ in connecting..CONNECTING_MAX {
@@ -214,7 +214,7 @@ impl Users {
     }
 
     /// Describes each online user whose state differs from the reference model.
-    pub fn differences(&self, truth: &Truth) -> Vec<String> {
+    pub(crate) fn differences(&self, truth: &Truth) -> Vec<String> {
         let online = self.all.iter().enumerate().filter(|(number, _)| truth.is_online(*number));
         online.filter_map(|(number, user)| Some(format!("user {number} {}", user.difference(number, truth)?))).collect()
     }

@@ -11,9 +11,9 @@ use super::deployment::Endpoints;
 use super::socket::{RECONNECT_DELAY, Socket};
 use super::truth::Truth;
 
-pub const QUEUE: &str = "jobs:all";
+pub(crate) const QUEUE: &str = "jobs:all";
 
-pub struct Worker {
+pub(crate) struct Worker {
     endpoints: Endpoints,
     socket: Option<Socket>,
     connects_at: Instant,
@@ -22,12 +22,12 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub fn new(endpoints: Endpoints) -> Worker {
+    pub(crate) fn new(endpoints: Endpoints) -> Worker {
         endpoints.call("PUT", &format!("/channels/{QUEUE}?"), "");
         Worker { endpoints, socket: None, connects_at: Instant::now(), inflate: Inflate::new(), done: BTreeSet::new() }
     }
 
-    pub fn poll(&mut self) {
+    pub(crate) fn poll(&mut self) {
         if self.socket.is_none() && self.connects_at <= Instant::now() {
             let path = format!("/channels/{QUEUE}/connect?prefetch=100&auth={API_TOKEN}");
             self.socket = Socket::connect(self.endpoints.next(), &path);
@@ -42,7 +42,7 @@ impl Worker {
         self.socket.take_if(|socket| socket.has_ended());
     }
 
-    pub fn differences(&self, truth: &Truth) -> Vec<String> {
+    pub(crate) fn differences(&self, truth: &Truth) -> Vec<String> {
         let wrong = self.done.symmetric_difference(truth.tasks());
         let mut differences: Vec<_> = wrong.map(|task| format!("the worker is wrong about the task {task}")).collect();
         if differences.is_empty() {

@@ -64,7 +64,7 @@ fn settle(app: &mut App, conn: Conn) {
     }
 }
 
-pub fn attempt(app: &mut App, method: &str, target: &str, token: &str) -> String {
+pub(crate) fn attempt(app: &mut App, method: &str, target: &str, token: &str) -> String {
     let conn = app.send(method, target, token, "", if method == "POST" { r#"{"may":["send"]}"# } else { "" });
     settle(app, conn);
     summary(app, conn)
@@ -87,7 +87,7 @@ fn rights(app: &mut App, name: &str, token: &str) -> String {
 }
 
 #[track_caller]
-pub fn assert_has(text: &str, parts: &[&str]) {
+pub(crate) fn assert_has(text: &str, parts: &[&str]) {
     assert!(parts.iter().all(|part| text.contains(part)), "{text:?} lacks one of {parts:?}");
 }
 

@@ -12,16 +12,16 @@ use wrs_tests::kit::node::{Call, Conn};
 
 use super::app::{API_TOKEN, App, SECRET, Socket, body};
 
-pub const URL: &str = "http://backend:8000/authorize?key=1";
-pub const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const URL: &str = "http://backend:8000/authorize?key=1";
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 /// A node whose namespaces ask a backend, which responds when the test lets it.
-pub struct Rig {
+pub(crate) struct Rig {
     pub app: App,
     pub backend: Memberships,
 }
 
-pub fn namespaces() -> Value {
+pub(crate) fn namespaces() -> Value {
     json!({
         "room": {"pattern": "pub-sub", "presence": true, "maxMessageRate": -1, "authorize": {"url": URL}},
         "slow": {"pattern": "pub-sub", "authorize": {"url": URL, "timeout": "5s"}},
@@ -33,12 +33,12 @@ pub fn namespaces() -> Value {
     })
 }
 
-pub fn channels_of(call: &Call) -> Value {
+pub(crate) fn channels_of(call: &Call) -> Value {
     serde_json::from_slice::<Value>(&call.request.bytes[1]).unwrap()["data"]["channels"].take()
 }
 
 /// The event, channel and code of each frame, apart from presence. A message has only its channel.
-pub fn summary(frames: Vec<Value>) -> Vec<String> {
+pub(crate) fn summary(frames: Vec<Value>) -> Vec<String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let fields = |frame: &Value| {
         ["event", "channel", "code"].iter().filter_map(|name| frame.get(name)).map(text).collect::<Vec<_>>()
@@ -52,7 +52,7 @@ pub fn summary(frames: Vec<Value>) -> Vec<String> {
 
 impl Rig {
     /// Ada has both rights on `channels`.
-    pub fn start(channels: &[&str], settings: &[&str]) -> Rig {
+    pub(crate) fn start(channels: &[&str], settings: &[&str]) -> Rig {
         let secret = format!("WRS_AUTHORIZE_SECRET={AUTHORIZE_SECRET}");
         let app = App::start(&namespaces(), &[&[&secret, "WRS_PING_INTERVAL=1h"], settings].concat());
         let mut backend = Memberships::default();
@@ -62,12 +62,12 @@ impl Rig {
         Rig { app, backend }
     }
 
-    pub fn jwt(&self, user: &str) -> String {
+    pub(crate) fn jwt(&self, user: &str) -> String {
         self.app.jwt(user, &json!({}))
     }
 
     /// Responds until no request is left, and returns the channels of each.
-    pub fn respond(&mut self) -> Vec<Value> {
+    pub(crate) fn respond(&mut self) -> Vec<Value> {
         let mut asked = Vec::new();
         self.app.node.advance(Duration::from_millis(10));
         while let Some(call) = self.app.node.calls.pop_front() {
@@ -78,23 +78,23 @@ impl Rig {
         asked
     }
 
-    pub fn post(&mut self, token: &str, channel: &str) -> Conn {
+    pub(crate) fn post(&mut self, token: &str, channel: &str) -> Conn {
         self.app.send("POST", &format!("/channels/{channel}/messages"), token, "", "hi")
     }
 
-    pub fn response(&self, conn: Conn) -> Response {
+    pub(crate) fn response(&self, conn: Conn) -> Response {
         self.app.node.response(conn).expect("a response")
     }
 
     /// Returns the status, and the number of requests that the backend got.
-    pub fn publish(&mut self, token: &str, channel: &str) -> (u16, usize) {
+    pub(crate) fn publish(&mut self, token: &str, channel: &str) -> (u16, usize) {
         let conn = self.post(token, channel);
         let requests = self.respond().len();
         (self.response(conn).status, requests)
     }
 
     /// A connection on `/connect` that is subscribed to these channels.
-    pub fn subscribed(&mut self, token: &str, channels: &[&str]) -> Socket {
+    pub(crate) fn subscribed(&mut self, token: &str, channels: &[&str]) -> Socket {
         let mut socket = self.app.socket(&format!("/connect?channels={}", channels.join(",")), token);
         self.respond();
         let events = self.events(&mut socket);
@@ -102,12 +102,12 @@ impl Rig {
         socket
     }
 
-    pub fn events(&self, socket: &mut Socket) -> Vec<String> {
+    pub(crate) fn events(&self, socket: &mut Socket) -> Vec<String> {
         summary(self.app.frames(socket))
     }
 
     /// Sends an operation and lets the backend respond. Returns the events, and the number of requests.
-    pub fn call(&mut self, socket: &mut Socket, operation: &Value) -> (Vec<String>, usize) {
+    pub(crate) fn call(&mut self, socket: &mut Socket, operation: &Value) -> (Vec<String>, usize) {
         self.app.node.write_text(socket.conn, &operation.to_string());
         let requests = self.respond().len();
         (self.events(socket), requests)

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::app::{API_TOKEN, App, Socket, body};
 use super::stores::{Store, on_stores};
 
-pub fn namespaces() -> Value {
+pub(crate) fn namespaces() -> Value {
     let open = |name: &str| json!([{"channels": format!("{name}:*"), "may": ["receive", "send"]}]);
     json!({
         "room": {"pattern": "pub-sub", "history": {"size": 2000, "bytes": "8MiB"}, "maxMessageRate": -1, "allow": open("room")},
@@ -28,14 +28,14 @@ fn start(settings: &[&str]) -> App {
 }
 
 /// Connects a user and takes the `hello`.
-pub fn login(app: &mut App, user: &str) -> Socket {
+pub(crate) fn login(app: &mut App, user: &str) -> Socket {
     let token = app.jwt(user, &json!({}));
     let mut socket = app.socket("/connect", &token);
     assert_eq!(app.frames(&mut socket)[0]["user"], user);
     socket
 }
 
-pub fn subscribe(app: &mut App, socket: &mut Socket, channel: &str, options: Value) -> Vec<Value> {
+pub(crate) fn subscribe(app: &mut App, socket: &mut Socket, channel: &str, options: Value) -> Vec<Value> {
     let mut operation = json!({"op": "subscribe", "id": channel, "channel": channel});
     operation.as_object_mut().unwrap().extend(options.as_object().unwrap().clone());
     app.call(socket, &operation)
@@ -52,7 +52,7 @@ fn publish(channel: &str, data: Value) -> Value {
     json!({"op": "publish", "id": 1, "channel": channel, "data": data})
 }
 
-pub fn post(app: &mut App, channel: &str, text: &str) -> Value {
+pub(crate) fn post(app: &mut App, channel: &str, text: &str) -> Value {
     app.manage("POST", &format!("/channels/{channel}/messages"), text)
 }
 

@@ -25,7 +25,7 @@ fn open(app: &mut App, target: &str, headers: &str) -> Conn {
 }
 
 /// The body of a chunked response so far.
-pub fn received(app: &App, conn: Conn) -> String {
+pub(crate) fn received(app: &App, conn: Conn) -> String {
     let text = app.node.text(conn);
     assert!(text.starts_with("HTTP/1.1 200 "), "{text}");
     let (mut rest, mut body) = (text.split_once("\r\n\r\n").unwrap().1, String::new());

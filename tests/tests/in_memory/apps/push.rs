@@ -25,7 +25,7 @@ impl Jobs {
     }
 
     /// Creates a webhook, and returns its path.
-    pub fn hook(&mut self, fields: Value) -> String {
+    pub(crate) fn hook(&mut self, fields: Value) -> String {
         let (status, created) = self.try_hook(fields);
         assert_eq!((status, created.get("warnings")), (201, None), "{created}");
         format!("/hooks/{}", created["id"].as_str().unwrap())

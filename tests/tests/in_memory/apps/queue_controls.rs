@@ -19,7 +19,7 @@ impl Jobs {
     }
 
     /// Acknowledges one task after the other, and returns their data.
-    pub fn work_off(&mut self) -> Vec<Value> {
+    pub(crate) fn work_off(&mut self) -> Vec<Value> {
         let mut done = Vec::new();
         while let Some(mut task) = self.lease("").pop() {
             self.settle(&task, "ack");

@@ -10,103 +10,103 @@ use super::app::{API_TOKEN, App, Socket, body};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A node with one queue.
-pub struct Jobs {
+pub(crate) struct Jobs {
     pub app: App,
     pub path: String,
     pub token: String,
 }
 
-pub fn start(settings: &[&str]) -> App {
+pub(crate) fn start(settings: &[&str]) -> App {
     let namespaces = json!({"jobs": {"pattern": "work-queue"}, "room": {"pattern": "pub-sub"}});
     App::start(&namespaces, &[&["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h", "WRS_HOOKS=true"], settings].concat())
 }
 
-pub fn create(app: &mut App, settings: &Value) -> (String, String) {
+pub(crate) fn create(app: &mut App, settings: &Value) -> (String, String) {
     let created = body(&app.request("POST", "/channels", API_TOKEN, "", &settings.to_string()));
     let id = created["data"]["id"].as_str().unwrap_or_else(|| panic!("{created}"));
     (format!("/channels/{id}"), created["token"].as_str().unwrap().to_owned())
 }
 
-pub fn texts<'v>(items: &'v [Value], field: &str) -> Vec<&'v str> {
+pub(crate) fn texts<'v>(items: &'v [Value], field: &str) -> Vec<&'v str> {
     items.iter().map(|item| item[field].as_str().unwrap_or_else(|| panic!("no {field} in {item}"))).collect()
 }
 
 impl Jobs {
-    pub fn new(queue: Value) -> Jobs {
+    pub(crate) fn new(queue: Value) -> Jobs {
         Jobs::on(start(&[]), queue)
     }
 
-    pub fn on(mut app: App, queue: Value) -> Jobs {
+    pub(crate) fn on(mut app: App, queue: Value) -> Jobs {
         let (path, token) = create(&mut app, &json!({"pattern": "work-queue", "queue": queue}));
         Jobs { app, path, token }
     }
 
-    pub fn call_as(&mut self, token: &str, method: &str, rest: &str, text: &str) -> (u16, Value) {
+    pub(crate) fn call_as(&mut self, token: &str, method: &str, rest: &str, text: &str) -> (u16, Value) {
         let response = self.app.request(method, &format!("{}{rest}", self.path), token, "", text);
         (response.status, body(&response))
     }
 
     #[track_caller]
-    pub fn ok(&mut self, method: &str, rest: &str, text: &str) -> Value {
+    pub(crate) fn ok(&mut self, method: &str, rest: &str, text: &str) -> Value {
         let (status, response) = self.call_as(&self.token.clone(), method, rest, text);
         assert_eq!(status, 200, "{method} {rest}: {response}");
         response
     }
 
     /// The status and the code of a request that fails.
-    pub fn error(&mut self, method: &str, rest: &str) -> String {
+    pub(crate) fn error(&mut self, method: &str, rest: &str) -> String {
         let (status, problem) = self.call_as(&self.token.clone(), method, rest, "task");
         format!("{status} {}", problem["code"].as_str().unwrap_or_default()).trim().to_owned()
     }
 
-    pub fn add(&mut self, tasks: &[&str]) {
+    pub(crate) fn add(&mut self, tasks: &[&str]) {
         for task in tasks {
             self.ok("POST", "/messages", task);
         }
     }
 
-    pub fn lease(&mut self, query: &str) -> Vec<Value> {
+    pub(crate) fn lease(&mut self, query: &str) -> Vec<Value> {
         self.ok("POST", &format!("/leases?{query}"), "")["data"].as_array().unwrap().clone()
     }
 
     #[track_caller]
-    pub fn settle(&mut self, task: &Value, action: &str) {
+    pub(crate) fn settle(&mut self, task: &Value, action: &str) {
         self.ok("POST", &of(task, action), "");
     }
 
     /// Starts a request that waits for a task.
-    pub fn wait_for_task(&mut self) -> Conn {
+    pub(crate) fn wait_for_task(&mut self) -> Conn {
         self.app.send("POST", &format!("{}/leases?wait=30s", self.path), &self.token, "", "")
     }
 
-    pub fn leased_by(&self, conn: Conn) -> Option<Vec<Value>> {
+    pub(crate) fn leased_by(&self, conn: Conn) -> Option<Vec<Value>> {
         self.app.node.response(conn).map(|response| body(&response)["data"].as_array().unwrap().clone())
     }
 
     /// `ready`, `delayed`, `leased` and `dead`.
-    pub fn counts(&mut self) -> [u64; 4] {
+    pub(crate) fn counts(&mut self) -> [u64; 4] {
         let channel = self.ok("GET", "", "");
         ["ready", "delayed", "leased", "dead"].map(|state| channel["data"][state].as_u64().unwrap())
     }
 
-    pub fn dead(&mut self) -> Vec<Value> {
+    pub(crate) fn dead(&mut self) -> Vec<Value> {
         self.ok("GET", "/dead", "")["data"].as_array().unwrap().clone()
     }
 
-    pub fn scoped(&mut self, permission: &str) -> String {
+    pub(crate) fn scoped(&mut self, permission: &str) -> String {
         let (_, created) =
             self.call_as(&self.token.clone(), "POST", "/tokens", &json!({"may": [permission]}).to_string());
         created["token"].as_str().unwrap().to_owned()
     }
 
-    pub fn socket(&mut self, query: &str) -> Socket {
+    pub(crate) fn socket(&mut self, query: &str) -> Socket {
         let socket = self.app.socket(&format!("{}/connect?{query}", self.path), &self.token);
         assert_eq!(self.app.node.response(socket.conn).unwrap().status, 101);
         socket
     }
 }
 
-pub fn of(task: &Value, action: &str) -> String {
+pub(crate) fn of(task: &Value, action: &str) -> String {
     format!("/leases/{}/{action}", task["lease"].as_str().unwrap())
 }
 

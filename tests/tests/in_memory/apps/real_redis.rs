@@ -23,7 +23,7 @@ thread_local! {
 }
 
 /// Runs a test on one real server and then on a Redis Cluster, if `WRS_TEST_REDIS` names the server's binary.
-pub fn on_real_servers(test: impl Fn(&str)) {
+pub(crate) fn on_real_servers(test: impl Fn(&str)) {
     /// Ends the servers, also if the test fails.
     struct Guard;
     impl Drop for Guard {
@@ -40,7 +40,7 @@ pub fn on_real_servers(test: impl Fn(&str)) {
 }
 
 /// Starts a node on the real servers, if the test runs on them.
-pub fn start_node(settings: &[&str]) -> Option<Node> {
+pub(crate) fn start_node(settings: &[&str]) -> Option<Node> {
     SERVERS.with_borrow(Clone::clone).map(|servers| start_with_engine(settings, Client::new(servers)))
 }
 

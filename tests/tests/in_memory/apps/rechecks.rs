@@ -10,7 +10,7 @@ use super::app::{API_TOKEN, App, body};
 use super::authorize::{Rig, SECOND, channels_of, namespaces};
 
 impl Rig {
-    pub fn begin_recheck(&mut self, scope: &Value) -> Conn {
+    pub(crate) fn begin_recheck(&mut self, scope: &Value) -> Conn {
         self.app.send("POST", "/rechecks", API_TOKEN, "", &scope.to_string())
     }
 

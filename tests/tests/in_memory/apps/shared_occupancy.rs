@@ -473,7 +473,7 @@ fn a_backend_converges_and_gets_no_record_twice() {
 }
 
 /// The test that must fail with one of `OF_ROW_SETS`.
-pub fn test_for(mutant: wrs_tests::mutation::Mutation) -> fn() {
+pub(crate) fn test_for(mutant: wrs_tests::mutation::Mutation) -> fn() {
     use wrs_tests::mutation::Mutation::*;
     match mutant {
         OmitsEarlierSubscribers => a_new_feed_gets_the_earlier_subscribers_and_nothing_of_a_deleted_one,

@@ -549,7 +549,7 @@ fn a_relay_without_a_lease_shows_nothing_that_needs_authorize() {
 }
 
 /// Counts the scripts and their commands, while no time passes.
-pub fn cost(relays: &mut Relays, run: impl FnOnce(&mut Relays)) -> [usize; 2] {
+pub(crate) fn cost(relays: &mut Relays, run: impl FnOnce(&mut Relays)) -> [usize; 2] {
     relays.engine().script_calls = 0;
     relays.engine().script_commands = 0;
     run(relays);

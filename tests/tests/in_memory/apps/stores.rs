@@ -11,7 +11,7 @@ use wrs_tests::shared_sim::redis::{Engine, Kind};
 use wrs_tests::shared_sim::relay::start_with_engine;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Store {
+pub(crate) enum Store {
     Memory,
     Disk,
     /// The model of it, and then the real servers of `WRS_TEST_REDIS`.
@@ -22,7 +22,7 @@ thread_local! {
     static STORE: Cell<Store> = const { Cell::new(Store::Memory) };
 }
 
-pub fn on_stores(stores: &[Store], scenarios: &[fn()]) {
+pub(crate) fn on_stores(stores: &[Store], scenarios: &[fn()]) {
     let run = |place: &str| {
         for (index, scenario) in scenarios.iter().enumerate() {
             eprintln!("scenario {index} on {place}");
@@ -40,12 +40,12 @@ pub fn on_stores(stores: &[Store], scenarios: &[fn()]) {
     STORE.set(Store::Memory);
 }
 
-pub fn current_store() -> Store {
+pub(crate) fn current_store() -> Store {
     STORE.get()
 }
 
 /// Puts a channel's history, and with Redis also its presence, into the current store.
-pub fn choose_storage(settings: &mut Value) {
+pub(crate) fn choose_storage(settings: &mut Value) {
     let is_room = settings["presence"] == true && settings["pattern"] == "pub-sub";
     match STORE.get() {
         Store::Disk if settings.get("history").is_some() => settings["durable"] = true.into(),
@@ -55,7 +55,7 @@ pub fn choose_storage(settings: &mut Value) {
 }
 
 /// Starts a node that has the current store.
-pub fn start_node(settings: &[&str]) -> Node {
+pub(crate) fn start_node(settings: &[&str]) -> Node {
     #[cfg(target_os = "linux")]
     if let Some(node) = super::real_redis::start_node(settings) {
         return node;

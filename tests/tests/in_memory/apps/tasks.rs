@@ -12,16 +12,16 @@ const SECOND: Duration = Duration::from_secs(1);
 const OPEN: &str = "WRS_AUTH_RESOURCES=DELETE:/reset";
 
 impl Jobs {
-    pub fn list(&mut self, state: &str) -> Vec<Value> {
+    pub(crate) fn list(&mut self, state: &str) -> Vec<Value> {
         self.ok("GET", &format!("/tasks?state={state}"), "")["data"].as_array().unwrap().clone()
     }
 
     /// Adds a task, and returns its path.
-    pub fn add_with(&mut self, query: &str, task: &str) -> String {
+    pub(crate) fn add_with(&mut self, query: &str, task: &str) -> String {
         format!("/tasks/{}", self.ok("POST", &format!("/messages?{query}"), task)["data"]["cursor"].as_str().unwrap())
     }
 
-    pub fn add_lines(&mut self, query: &str, count: usize) {
+    pub(crate) fn add_lines(&mut self, query: &str, count: usize) {
         let (path, lines) = (format!("{}/messages?{query}", self.path), "x\n".repeat(count));
         assert_eq!(
             self.app.request("POST", &path, &self.token, "Content-Type: application/x-ndjson\r\n", &lines).status,
@@ -30,7 +30,7 @@ impl Jobs {
     }
 
     /// Adds a task, and makes it a dead letter.
-    pub fn kill(&mut self, error: &str) -> Value {
+    pub(crate) fn kill(&mut self, error: &str) -> Value {
         self.add(&["task"]);
         let task = self.lease("").remove(0);
         self.ok("POST", &of(&task, "nack"), &json!({"dead": true, "error": error}).to_string());

@@ -21,7 +21,7 @@ struct Rig {
     token: String,
 }
 
-pub fn header(call: &Call, name: &str) -> Option<String> {
+pub(crate) fn header(call: &Call, name: &str) -> Option<String> {
     let head = std::str::from_utf8(&call.request.bytes[0]).unwrap();
     let mut values =
         head.lines().filter_map(|line| line.split_once(": ")).filter(|(key, _)| key.eq_ignore_ascii_case(name));
@@ -30,7 +30,7 @@ pub fn header(call: &Call, name: &str) -> Option<String> {
     value
 }
 
-pub fn status(status: u16) -> Result<UrlResponse, String> {
+pub(crate) fn status(status: u16) -> Result<UrlResponse, String> {
     Ok(UrlResponse { status, ..UrlResponse::default() })
 }
 

@@ -4,7 +4,7 @@ use super::rig::{Channel, KIB, MIB, Node, frame, request, upgrade};
 
 const HISTORY: &str = r#"{"pattern":"pub-sub","history":{"size":10000,"bytes":"8MiB"}}"#;
 /// The most clients that a shard serves in one iteration: new tasks, and queued ones.
-pub const STEP: usize = 2 * 2_048;
+pub(crate) const STEP: usize = 2 * 2_048;
 
 fn publish(node: &mut Node, channel: &Channel, bytes: usize) {
     let response = node.request(request("POST", &channel.path("/messages", ""), &vec![b'x'; bytes]));
@@ -16,7 +16,7 @@ fn get(channel: &Channel, resource: &str, query: &str) -> bytes::Bytes {
 }
 
 /// Iterates until `is_done` holds for all connections. Checks that no iteration completes more than `step` of them.
-pub fn finish_in_steps(node: &mut Node, conns: &[usize], step: usize, is_done: impl Fn(&Node, usize) -> bool) {
+pub(crate) fn finish_in_steps(node: &mut Node, conns: &[usize], step: usize, is_done: impl Fn(&Node, usize) -> bool) {
     let mut before = 0;
     for _ in 0..conns.len() {
         let done = conns.iter().filter(|conn| is_done(node, **conn)).count();

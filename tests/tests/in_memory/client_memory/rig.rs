@@ -18,16 +18,16 @@ use wrs_core::unstable::peer_message::first_eviction;
 use wrs_tests::kit::client;
 use wrs_tests::kit::shards::Shards;
 
-pub const KIB: usize = 1 << 10;
-pub const MIB: usize = 1 << 20;
+pub(crate) const KIB: usize = 1 << 10;
+pub(crate) const MIB: usize = 1 << 20;
 /// `WRS_CLIENT_MEMORY` of the node.
-pub const LIMIT: usize = 16 * MIB;
+pub(crate) const LIMIT: usize = 16 * MIB;
 /// The size of one read.
-pub const READ: usize = 64 * KIB;
+pub(crate) const READ: usize = 64 * KIB;
 
 /// The client's end of a connection.
 #[derive(Default)]
-pub struct Conn {
+pub(crate) struct Conn {
     shard: usize,
     /// What the client has written and the node has not read.
     pub unread: Bytes,
@@ -38,18 +38,18 @@ pub struct Conn {
     pub is_ended: bool,
 }
 
-pub struct Channel {
+pub(crate) struct Channel {
     pub id: String,
     pub token: String,
 }
 
 impl Channel {
-    pub fn path(&self, resource: &str, query: &str) -> String {
+    pub(crate) fn path(&self, resource: &str, query: &str) -> String {
         format!("/channels/{}{resource}?token={}{query}", self.id, self.token)
     }
 }
 
-pub struct Node {
+pub(crate) struct Node {
     shards: Shards,
     pub memory: ClientMemory,
     pub conns: Vec<Conn>,
@@ -60,17 +60,17 @@ pub struct Node {
     pub now: Time,
 }
 
-pub fn request(method: &str, path: &str, body: &[u8]) -> Bytes {
+pub(crate) fn request(method: &str, path: &str, body: &[u8]) -> Bytes {
     let head = format!("{method} {path} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n", body.len());
     [head.as_bytes(), body].concat().into()
 }
 
-pub fn upgrade(path: &str, headers: &str) -> Bytes {
+pub(crate) fn upgrade(path: &str, headers: &str) -> Bytes {
     client::upgrade(path, headers).into()
 }
 
 /// A client's frame with this first byte and a mask of zeros.
-pub fn frame(first: u8, payload: &[u8]) -> Bytes {
+pub(crate) fn frame(first: u8, payload: &[u8]) -> Bytes {
     let mut bytes = Vec::new();
     client::frame(&mut bytes, first, payload, [0; 4]);
     bytes.into()
@@ -81,11 +81,11 @@ fn id(conn: usize) -> ConnId {
 }
 
 impl Node {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Node::with(|_| {})
     }
 
-    pub fn with(change: impl FnOnce(&mut Config)) -> Self {
+    pub(crate) fn with(change: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config { shards: 2, clients_max: 100_000, ..Config::default() };
         change(&mut config);
         let boot = Boot::new(Arc::new(config), [7; 32], 8080, None);
@@ -123,11 +123,11 @@ impl Node {
     }
 
     /// Opens a connection on the next shard. The node reads `bytes` in the following iterations.
-    pub fn open(&mut self, bytes: Bytes) -> usize {
+    pub(crate) fn open(&mut self, bytes: Bytes) -> usize {
         self.open_on(self.conns.len() % self.shards.len(), bytes)
     }
 
-    pub fn open_on(&mut self, shard: usize, unread: Bytes) -> usize {
+    pub(crate) fn open_on(&mut self, shard: usize, unread: Bytes) -> usize {
         let conn = self.conns.len();
         self.conns.push(Conn { shard, unread, ..Conn::default() });
         self.handle(shard, Input::Opened { conn: id(conn), from: IpAddr::from([192, 0, 2, 1]) });
@@ -135,7 +135,7 @@ impl Node {
     }
 
     /// Reads a connection once, unless it is paused.
-    pub fn read(&mut self, conn: usize) {
+    pub(crate) fn read(&mut self, conn: usize) {
         let Conn { shard, unread, is_paused, .. } = &mut self.conns[conn];
         if !*is_paused && !unread.is_empty() {
             let (shard, mut bytes) = (*shard, unread.split_to(unread.len().min(READ)).to_vec());
@@ -145,13 +145,13 @@ impl Node {
     }
 
     /// Writes to a connection, and lets the node read once.
-    pub fn write(&mut self, conn: usize, bytes: Bytes) {
+    pub(crate) fn write(&mut self, conn: usize, bytes: Bytes) {
         self.conns[conn].unread = bytes;
         self.read(conn);
     }
 
     /// One iteration of the event loop, `millis` after the last: reads each connection once and handles the timers.
-    pub fn iterate(&mut self, millis: u64) {
+    pub(crate) fn iterate(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
         self.deliver_messages();
         for conn in 0..self.conns.len() {
@@ -166,43 +166,43 @@ impl Node {
     }
 
     /// Iterates every 10 ms for this long.
-    pub fn run(&mut self, millis: u64) {
+    pub(crate) fn run(&mut self, millis: u64) {
         for _ in 0..millis / 10 {
             self.iterate(10);
         }
     }
 
     /// Notifies the node that a client has read everything that was sent.
-    pub fn flush(&mut self, conn: usize) {
+    pub(crate) fn flush(&mut self, conn: usize) {
         self.handle(self.conns[conn].shard, Input::Flushed { conn: id(conn), unsent: 0 });
         self.deliver_messages();
     }
 
-    pub fn disconnect(&mut self, conn: usize) {
+    pub(crate) fn disconnect(&mut self, conn: usize) {
         self.handle(self.conns[conn].shard, Input::Closed { conn: id(conn) });
         self.deliver_messages();
     }
 
     /// Notifies the node that its host holds input of a connection.
-    pub fn buffer_in_host(&mut self, conn: usize, bytes: usize) {
+    pub(crate) fn buffer_in_host(&mut self, conn: usize, bytes: usize) {
         let (shard, mut actions) = (self.conns[conn].shard, Actions::new());
         self.shards[shard].buffered(self.now, id(conn), bytes, &mut actions);
         self.perform(shard, actions);
     }
 
     /// Notifies a shard that the cluster has evicted the node.
-    pub fn evict(&mut self, shard: usize) {
+    pub(crate) fn evict(&mut self, shard: usize) {
         self.handle(shard, Input::Peer { peer: ShardId(0), message: first_eviction() });
     }
 
-    pub fn drain(&mut self) {
+    pub(crate) fn drain(&mut self) {
         for shard in 0..self.shards.len() {
             self.handle(shard, Input::Drain);
         }
     }
 
     /// Sends a request on a new connection and returns the response.
-    pub fn request(&mut self, request: Bytes) -> String {
+    pub(crate) fn request(&mut self, request: Bytes) -> String {
         let conn = self.open(request);
         self.now = self.now + Duration::from_millis(1);
         while !self.conns[conn].unread.is_empty() && !self.conns[conn].is_paused {
@@ -211,14 +211,14 @@ impl Node {
         self.text(conn)
     }
 
-    pub fn create(&mut self, body: &str) -> Channel {
+    pub(crate) fn create(&mut self, body: &str) -> Channel {
         let created = self.request(request("POST", "/channels", body.as_bytes()));
         let field = |name: &str| created.split(&format!("\"{name}\":\"")).nth(1)?.split('"').next().map(str::to_owned);
         Channel { id: field("id").expect(&created), token: field("token").expect(&created) }
     }
 
     /// Connects a WebSocket client, and forgets the response.
-    pub fn join(&mut self, shard: usize, channel: &Channel, headers: &str) -> usize {
+    pub(crate) fn join(&mut self, shard: usize, channel: &Channel, headers: &str) -> usize {
         let conn = self.open_on(shard, upgrade(&channel.path("/connect", ""), headers));
         self.read(conn);
         assert!(self.text(conn).starts_with("HTTP/1.1 101 "), "{}", self.text(conn));
@@ -227,22 +227,22 @@ impl Node {
     }
 
     /// Returns everything that was sent to a connection.
-    pub fn text(&self, conn: usize) -> String {
+    pub(crate) fn text(&self, conn: usize) -> String {
         String::from_utf8_lossy(&self.conns[conn].sent.concat()).into_owned()
     }
 
-    pub fn bytes_sent(&self, conn: usize) -> usize {
+    pub(crate) fn bytes_sent(&self, conn: usize) -> usize {
         self.conns[conn].sent.iter().map(Bytes::len).sum()
     }
 
     /// Returns the memory that the output to these connections takes: shared buffers count once.
-    pub fn distinct_bytes(&self, conns: &[usize]) -> usize {
+    pub(crate) fn distinct_bytes(&self, conns: &[usize]) -> usize {
         let buffers = conns.iter().flat_map(|conn| &self.conns[*conn].sent);
         buffers.map(|bytes| (bytes.as_ptr(), bytes.len())).collect::<BTreeMap<_, _>>().values().sum()
     }
 
     /// Counts the connections whose output contains `text`.
-    pub fn count(&self, conns: &[usize], text: &str) -> usize {
+    pub(crate) fn count(&self, conns: &[usize], text: &str) -> usize {
         conns.iter().filter(|conn| self.text(**conn).contains(text)).count()
     }
 }

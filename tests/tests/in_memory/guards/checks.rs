@@ -13,7 +13,7 @@ use super::{Guard, Sign};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-pub fn check(guard: Guard, via: Via, sign: Sign) {
+pub(crate) fn check(guard: Guard, via: Via, sign: Sign) {
     match guard {
         Guard::ApiToken => {
             let world = World::new(via, &["WRS_AUTH=true", &format!("WRS_AUTH_TOKEN={API_TOKEN}")]);

@@ -32,11 +32,11 @@ enumerate! {
 }
 
 /// A gRPC status other than `OK` counts as this code plus its number.
-pub const GRPC_STATUS: u16 = 600;
+pub(crate) const GRPC_STATUS: u16 = 600;
 
 /// A native transport, or a gateway and the transport that it stands for.
 #[derive(Clone, Copy, Debug)]
-pub struct Via {
+pub(crate) struct Via {
     pub transport: Transport,
     pub gateway: Option<Gateway>,
 }
@@ -64,21 +64,21 @@ impl From<Gateway> for Via {
 }
 
 impl Via {
-    pub fn receives(self) -> bool {
+    pub(crate) fn receives(self) -> bool {
         self.transport.receives() && self.gateway != Some(AxonPub)
     }
 
-    pub fn publishes(self) -> bool {
+    pub(crate) fn publishes(self) -> bool {
         self.transport.publishes() && self.gateway != Some(AxonSub)
     }
 
     /// Whether its clients connect to a port of `WRS_LISTEN`.
-    pub fn is_listener(self) -> bool {
+    pub(crate) fn is_listener(self) -> bool {
         self.transport == Transport::Lines || self.gateway == Some(Json)
     }
 
     /// What the client gets in place of a native HTTP status or close code.
-    pub fn translate(self, code: u16) -> u16 {
+    pub(crate) fn translate(self, code: u16) -> u16 {
         match (self.gateway, code) {
             (Some(gateway), _) if gateway.is_grpc() => GRPC_STATUS + grpc_status(code),
             (Some(SockJsSocket | SockJsStreaming | SockJsPolling), 429 | 503) => 1013,
@@ -103,16 +103,16 @@ fn grpc_status(code: u16) -> u16 {
 }
 
 impl Gateway {
-    pub fn is_grpc(self) -> bool {
+    pub(crate) fn is_grpc(self) -> bool {
         matches!(self, GrpcPublish | GrpcAsk | GrpcSubscribe | GrpcJoin | GrpcWeb)
     }
 
-    pub fn is_http2(self) -> bool {
+    pub(crate) fn is_http2(self) -> bool {
         matches!(self, Http2Sse | Http2Post | GrpcPublish | GrpcAsk | GrpcSubscribe | GrpcJoin)
     }
 
     /// The setting that enables it, apart from `WRS_LISTEN`.
-    pub fn setting(self) -> Option<&'static str> {
+    pub(crate) fn setting(self) -> Option<&'static str> {
         match self {
             Http2Sse | Http2Post => Some("WRS_HTTP2=true"),
             GrpcPublish | GrpcAsk | GrpcSubscribe | GrpcJoin | GrpcWeb => Some("WRS_GRPC=true"),
@@ -125,7 +125,7 @@ impl Gateway {
 }
 
 /// Returns `None` if the cell is that of the native transport, with its code translated.
-pub fn cell(guard: Guard, gateway: Gateway) -> Option<Cell> {
+pub(crate) fn cell(guard: Guard, gateway: Gateway) -> Option<Cell> {
     Some(match (guard, gateway) {
         (AllowedOrigins | CorsOrigins, Jsonp) => {
             NotApplicable("the node does not start with JSONP and a list of origins")

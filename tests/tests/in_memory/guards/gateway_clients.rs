@@ -38,7 +38,7 @@ fn to_http2(request: &[u8]) -> (http::request::Parts, &[u8]) {
 
 impl World {
     /// Sends an HTTP request, on a new stream if the client uses HTTP/2.
-    pub fn send_request(&mut self, client: Client, request: &[u8]) {
+    pub(crate) fn send_request(&mut self, client: Client, request: &[u8]) {
         let Some(gateway) = self.via_of(client).gateway.filter(|gateway| gateway.is_http2()) else {
             return self.node.write(self.conn(client), request);
         };
@@ -54,7 +54,7 @@ impl World {
     }
 
     /// Starts a request on a client's HTTP/2 connection, which is not idle until the input of the returned stream ends.
-    pub fn keep_busy(&mut self, client: Client) -> Conn {
+    pub(crate) fn keep_busy(&mut self, client: Client) -> Conn {
         self.node.open_stream(self.socket(client), &to_http2(&request("POST", "/channels", "", "")).0, true)
     }
 
@@ -91,7 +91,7 @@ impl World {
     }
 
     /// Sends the request by which a client receives.
-    pub fn gateway_receive(&mut self, client: Client, gateway: Gateway) {
+    pub(crate) fn gateway_receive(&mut self, client: Client, gateway: Gateway) {
         let request = match gateway {
             Http2Sse => self.native(client, "GET", "events?", "Accept: text/event-stream\r\n", ""),
             GrpcSubscribe | GrpcWeb => self.grpc_request(client, "Subscribe", "", &grpc_frame(&field(1, self.id()))),
@@ -128,7 +128,7 @@ impl World {
         }
     }
 
-    pub fn send_subscribe(&mut self, client: Client, gateway: Option<Gateway>) {
+    pub(crate) fn send_subscribe(&mut self, client: Client, gateway: Option<Gateway>) {
         let operation = json!({"op": "subscribe", "channel": self.id()});
         match gateway {
             None => self.node.write_text(self.conn(client), &operation.to_string()),
@@ -147,7 +147,7 @@ impl World {
         }
     }
 
-    pub fn gateway_publish(&mut self, client: Client, gateway: Gateway, text: &str) {
+    pub(crate) fn gateway_publish(&mut self, client: Client, gateway: Gateway, text: &str) {
         let (conn, message) = (self.conn(client), grpc_frame(&[field(1, self.id()), field(2, text)].concat()));
         match gateway {
             Http2Post => self.send_request(client, &self.native(client, "POST", "messages?", "", text)),
@@ -179,7 +179,7 @@ impl World {
 }
 
 /// The gRPC statuses other than `OK` in what a client was sent.
-pub fn grpc_codes(via: Via, received: &str) -> Vec<u16> {
+pub(crate) fn grpc_codes(via: Via, received: &str) -> Vec<u16> {
     let statuses = received.split("grpc-status:").skip(1).filter(|_| via.gateway.is_some_and(Gateway::is_grpc));
     let statuses = statuses.map(|rest| rest.trim_start().split('\r').next().unwrap().parse::<u16>().unwrap());
     statuses.filter(|status| *status != 0).map(|status| GRPC_STATUS + status).collect()

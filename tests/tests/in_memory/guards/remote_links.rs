@@ -13,7 +13,7 @@ use wrs_tests::sim::random::Random;
 
 use super::world::request;
 
-pub trait Remote {
+pub(crate) trait Remote {
     /// The fields of the namespace.
     const NAMESPACE: &str;
     const HAS_HISTORY: bool;
@@ -30,7 +30,7 @@ pub trait Remote {
 }
 
 /// The broker only records.
-pub struct Bridge {
+pub(crate) struct Bridge {
     node: Node,
     link: Link,
     queue: Queue,
@@ -101,13 +101,13 @@ impl Remote for Bridge {
 }
 
 /// The node is the first of two relays on the simulator's engine.
-pub struct Shared {
+pub(crate) struct Shared {
     fleet: Fleet<Engine>,
     published: Vec<String>,
 }
 
 impl Shared {
-    pub fn set_stalled(&mut self, is_stalled: bool) {
+    pub(crate) fn set_stalled(&mut self, is_stalled: bool) {
         self.fleet.relays[0].faults().is_stalled = is_stalled;
     }
 }

@@ -44,7 +44,7 @@ enumerate! {
 use Transport::*;
 
 impl Transport {
-    pub fn receives(self) -> bool {
+    pub(crate) fn receives(self) -> bool {
         match self {
             WebSocket | Sse | Stream | HistoryPoll | QueuePoll | PusherSocket | PusherStreaming | PusherPolling => true,
             Lines | Connect | ManySse | ManyStream | Worker | Lease => true,
@@ -52,7 +52,7 @@ impl Transport {
         }
     }
 
-    pub fn publishes(self) -> bool {
+    pub(crate) fn publishes(self) -> bool {
         match self {
             WebSocket | Post | Request | PusherSocket | PusherStreaming | PusherPolling | PusherBackend | Lines => true,
             Connect | Batch => true,
@@ -60,7 +60,7 @@ impl Transport {
         }
     }
 
-    pub fn is_pusher(self) -> bool {
+    pub(crate) fn is_pusher(self) -> bool {
         matches!(self, PusherSocket | PusherStreaming | PusherPolling | PusherBackend)
     }
 

@@ -34,7 +34,7 @@ fn assert_refused(node: &Node, conn: Conn, status: u16) {
     assert!(node.dials.is_empty(), "the target is contacted for a refused client");
 }
 
-pub fn close_code(node: &Node, conn: Conn) -> Option<u16> {
+pub(crate) fn close_code(node: &Node, conn: Conn) -> Option<u16> {
     node.pieces(conn).into_iter().find_map(|piece| match piece {
         Piece::Frame(0x88, payload) => payload.first_chunk().copied().map(u16::from_be_bytes),
         _ => None,

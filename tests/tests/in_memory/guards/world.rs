@@ -15,9 +15,9 @@ use super::gateway_clients::grpc_codes;
 use super::transport::Transport::{self, *};
 use wrs_tests::kit::node::{Conn, Node, START};
 
-pub const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
+pub(crate) const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const APP: &str = "3:key:secret";
-pub const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
+pub(crate) const JWT_SECRET: &str = "a secret of at least thirty-two bytes";
 const ROOM: &str = "private-room";
 /// The permissions of each listener.
 const LISTENERS: [&str; 3] = ["send,receive", "send", "receive"];
@@ -26,7 +26,7 @@ const STEP: Duration = Duration::from_millis(100);
 
 /// What a client presents.
 #[derive(Clone)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// The channel token or a JWT, or for Pusher the app as `id:key:secret`.
     pub token: String,
     pub api_token: &'static str,
@@ -40,7 +40,7 @@ pub struct Identity {
 
 /// A client of a [`World`].
 #[derive(Clone, Copy)]
-pub struct Client(pub usize);
+pub(crate) struct Client(pub usize);
 
 struct State {
     transport: Transport,
@@ -59,7 +59,7 @@ struct State {
     is_stalled: bool,
 }
 
-pub struct World {
+pub(crate) struct World {
     pub node: Node,
     pub transport: Transport,
     pub via: Via,
@@ -77,9 +77,9 @@ pub struct World {
     backend: Memberships,
 }
 
-pub const OWNER: Client = Client(0);
+pub(crate) const OWNER: Client = Client(0);
 
-pub fn request(method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> {
+pub(crate) fn request(method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> {
     format!("{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n{fields}\r\n{body}", body.len()).into()
 }
 
@@ -96,17 +96,17 @@ fn listeners(via: Via, settings: &[&str], limit: i64) -> String {
 }
 
 impl World {
-    pub fn new(via: impl Into<Via>, settings: &[&str]) -> World {
+    pub(crate) fn new(via: impl Into<Via>, settings: &[&str]) -> World {
         World::with_client_limit(via, settings, -1)
     }
 
     /// A world whose channel has a name, and whose namespace asks a backend for rights.
-    pub fn with_backend(via: Via, settings: &[&str]) -> World {
+    pub(crate) fn with_backend(via: Via, settings: &[&str]) -> World {
         World::with_backend_and_rate(via, settings, Some(-1))
     }
 
     /// Like [`World::with_backend`], with this `maxMessageRate` or its default.
-    pub fn with_backend_and_rate(via: Via, settings: &[&str], rate: Option<i64>) -> World {
+    pub(crate) fn with_backend_and_rate(via: Via, settings: &[&str], rate: Option<i64>) -> World {
         let own = [
             format!("WRS_AUTH_TOKEN={API_TOKEN}"),
             format!("WRS_JWT_SECRET={JWT_SECRET}"),
@@ -119,13 +119,13 @@ impl World {
     }
 
     /// A world whose channel is a feed of the namespace `source`.
-    pub fn with_feed(via: Via) -> World {
+    pub(crate) fn with_feed(via: Via) -> World {
         let token = format!("WRS_AUTH_TOKEN={API_TOKEN}");
         World::new(via, &["WRS_AUTH=true", "WRS_AUTH_RESOURCES=manage", &token, SOURCES])
     }
 
     /// Sets a user's rights at the backend, and returns an identity with only that user's JWT.
-    pub fn user(&mut self, user: &str, rights: &'static [&'static str]) -> Identity {
+    pub(crate) fn user(&mut self, user: &str, rights: &'static [&'static str]) -> Identity {
         self.backend.set(user, self.wildcard.unwrap_or(self.channel.trim_start_matches("/channels/")), rights);
         let token = wrs_tests::kit::jwt::sign(JWT_SECRET, &json!({"sub": user, "iat": START, "exp": START + 3_600}));
         Identity { token, api_token: "", ..self.identity() }
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    pub fn with_client_limit(via: impl Into<Via>, settings: &[&str], limit: i64) -> World {
+    pub(crate) fn with_client_limit(via: impl Into<Via>, settings: &[&str], limit: i64) -> World {
         let via @ Via { transport, gateway } = via.into();
         let app = format!("WRS_PUSHER_APP={APP}");
         let listen = if via.is_listener() { listeners(via, settings, limit) } else { "WRS_LISTEN=".to_owned() };
@@ -180,7 +180,7 @@ impl World {
     }
 
     /// A request of the operator, who has all tokens.
-    pub fn manage(&mut self, method: &str, path: &str, body: &str) -> Response {
+    pub(crate) fn manage(&mut self, method: &str, path: &str, body: &str) -> Response {
         let conn = self.node.open([192, 0, 2, 1].into(), false);
         let separator = if path.contains('?') { '&' } else { '?' };
         let target = format!("{path}{separator}auth={API_TOKEN}&token={}", self.token);
@@ -198,14 +198,14 @@ impl World {
     }
 
     /// An identity that may do everything.
-    pub fn identity(&self) -> Identity {
+    pub(crate) fn identity(&self) -> Identity {
         let from = [192, 0, 2, 2].into();
         Identity { token: self.token.clone(), api_token: API_TOKEN, origin: None, from, is_last: false, listener: 0 }
     }
 
     /// An identity with a new scoped token, and the path at which that token is revoked. It uses the listener with
     /// the same permissions.
-    pub fn scoped(&mut self, wanted: &Value) -> (Identity, String) {
+    pub(crate) fn scoped(&mut self, wanted: &Value) -> (Identity, String) {
         let created = self.manage("POST", &format!("{}/tokens", self.channel), &wanted.to_string());
         let listener = LISTENERS.iter().position(|permissions| wanted["may"] == json!([permissions])).unwrap_or(0);
         let identity = Identity { token: created.text("token").unwrap(), listener, ..self.identity() };
@@ -213,14 +213,14 @@ impl World {
     }
 
     /// Connects a client and subscribes it, as far as the node allows.
-    pub fn connect(&mut self, identity: &Identity) -> Client {
+    pub(crate) fn connect(&mut self, identity: &Identity) -> Client {
         let client = self.add(self.via, identity.clone());
         self.subscribe(client);
         client
     }
 
     /// Opens the connection of a client without sending anything.
-    pub fn add(&mut self, via: impl Into<Via>, identity: Identity) -> Client {
+    pub(crate) fn add(&mut self, via: impl Into<Via>, identity: Identity) -> Client {
         let via @ Via { transport, gateway } = via.into();
         let conn = if via.is_listener() {
             self.node.accept(identity.listener, identity.from, identity.is_last)
@@ -237,35 +237,35 @@ impl World {
     }
 
     /// Whether the default log has a refusal or a forced close for a client's address.
-    pub fn is_logged(&self, client: Client) -> bool {
+    pub(crate) fn is_logged(&self, client: Client) -> bool {
         let address = format!(" address=\"{}\"", self.clients[client.0].identity.from);
         self.node.lines.iter().any(|line| line.contains(" reason=") && line.contains(&address))
     }
 
-    pub fn conn(&self, client: Client) -> Conn {
+    pub(crate) fn conn(&self, client: Client) -> Conn {
         self.clients[client.0].conn
     }
 
-    pub fn socket(&self, client: Client) -> Conn {
+    pub(crate) fn socket(&self, client: Client) -> Conn {
         self.clients[client.0].socket
     }
 
-    pub fn via_of(&self, client: Client) -> Via {
+    pub(crate) fn via_of(&self, client: Client) -> Via {
         Via { transport: self.clients[client.0].transport, gateway: self.clients[client.0].gateway }
     }
 
-    pub fn identity_of(&self, client: Client) -> &Identity {
+    pub(crate) fn identity_of(&self, client: Client) -> &Identity {
         &self.clients[client.0].identity
     }
 
     /// The client continues on another stream or connection.
-    pub fn move_to(&mut self, client: Client, stream: Conn) {
+    pub(crate) fn move_to(&mut self, client: Client, stream: Conn) {
         let state = &mut self.clients[client.0];
         state.senders.push(std::mem::replace(&mut state.conn, stream));
     }
 
     /// Sends a request on a new connection, because the limits must apply to the client's session.
-    pub fn send_beside(&mut self, client: Client, request: &[u8]) {
+    pub(crate) fn send_beside(&mut self, client: Client, request: &[u8]) {
         let Identity { from, is_last, .. } = self.clients[client.0].identity;
         let conn = self.node.open(from, is_last);
         self.clients[client.0].senders.push(conn);
@@ -305,7 +305,7 @@ impl World {
         self.node.write(self.conn(client), &bytes);
     }
 
-    pub fn subscribe(&mut self, client: Client) {
+    pub(crate) fn subscribe(&mut self, client: Client) {
         self.receive(client);
         self.react();
         let received = self.received(client).replace('\\', "");
@@ -316,7 +316,7 @@ impl World {
         }
     }
 
-    pub fn publish(&mut self, client: Client, text: &str) {
+    pub(crate) fn publish(&mut self, client: Client, text: &str) {
         if let Some(gateway) = self.clients[client.0].gateway {
             self.gateway_publish(client, gateway, text);
             return self.react();
@@ -358,13 +358,13 @@ impl World {
         PusherApp::parse(&self.clients[client.0].identity.token).unwrap()
     }
 
-    pub fn build(&self, client: Client, method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> {
+    pub(crate) fn build(&self, client: Client, method: &str, target: &str, fields: &str, body: &str) -> Vec<u8> {
         let origin = self.clients[client.0].identity.origin.map(|origin| format!("Origin: {origin}\r\n"));
         request(method, target, &(origin.unwrap_or_default() + fields), body)
     }
 
     /// A request below the channel. `resource` contains a `?`.
-    pub fn native(&self, client: Client, method: &str, resource: &str, fields: &str, body: &str) -> Vec<u8> {
+    pub(crate) fn native(&self, client: Client, method: &str, resource: &str, fields: &str, body: &str) -> Vec<u8> {
         let Identity { token, api_token, .. } = &self.clients[client.0].identity;
         self.build(client, method, &format!("{}/{resource}&token={token}&auth={api_token}", self.channel), fields, body)
     }
@@ -376,17 +376,17 @@ impl World {
     }
 
     /// A request that publishes a message `count` times.
-    pub fn batch(&self, client: Client, text: &str, count: usize) -> Vec<u8> {
+    pub(crate) fn batch(&self, client: Client, text: &str, count: usize) -> Vec<u8> {
         let Identity { token, api_token, .. } = &self.clients[client.0].identity;
         let body = json!({"messages": [{"channels": vec![self.id(); count], "data": text}]});
         self.build(client, "POST", &format!("/messages?token={token}&auth={api_token}"), "", &body.to_string())
     }
 
-    pub fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         self.wildcard.unwrap_or(self.channel.trim_start_matches("/channels/"))
     }
 
-    pub fn may_only_send(&self, client: Client) -> bool {
+    pub(crate) fn may_only_send(&self, client: Client) -> bool {
         LISTENERS[self.clients[client.0].identity.listener] == "send"
     }
 
@@ -405,7 +405,7 @@ impl World {
     }
 
     /// The client stops reading and polling.
-    pub fn stall(&mut self, client: Client) {
+    pub(crate) fn stall(&mut self, client: Client) {
         self.clients[client.0].is_stalled = true;
         if self.transport != PusherPolling && self.via.gateway != Some(Gateway::SockJsPolling) {
             self.node.stall(self.conn(client));
@@ -413,7 +413,7 @@ impl World {
     }
 
     /// All connections of the client break.
-    pub fn disconnect(&mut self, client: Client) {
+    pub(crate) fn disconnect(&mut self, client: Client) {
         let state = &mut self.clients[client.0];
         state.is_stalled = true;
         for conn in [state.conn].iter().chain(&state.senders) {
@@ -422,13 +422,13 @@ impl World {
     }
 
     /// The client polls again.
-    pub fn resume_polling(&mut self, client: Client) {
+    pub(crate) fn resume_polling(&mut self, client: Client) {
         self.clients[client.0].is_stalled = false;
         self.react();
     }
 
     /// Lets clients do what they do on their own: poll again after a successful poll, and reply to requests.
-    pub fn react(&mut self) {
+    pub(crate) fn react(&mut self) {
         self.respond_for_backend();
         for client in (0..self.clients.len()).map(Client) {
             while self.should_poll(client) {
@@ -458,7 +458,7 @@ impl World {
             && self.codes(client).iter().all(|code| *code < 300)
     }
 
-    pub fn wait(&mut self, time: Duration) {
+    pub(crate) fn wait(&mut self, time: Duration) {
         for _ in 0..time.as_millis() / STEP.as_millis() {
             self.node.advance(STEP);
             self.react();
@@ -466,13 +466,13 @@ impl World {
     }
 
     /// Everything that the node has sent to a client.
-    pub fn received(&self, client: Client) -> String {
+    pub(crate) fn received(&self, client: Client) -> String {
         let State { conn, senders, .. } = &self.clients[client.0];
         [conn].into_iter().chain(senders).map(|conn| self.node.text(*conn)).collect()
     }
 
     /// The HTTP statuses and the close and error codes that a client was sent.
-    pub fn codes(&self, client: Client) -> Vec<u16> {
+    pub(crate) fn codes(&self, client: Client) -> Vec<u16> {
         if self.clients[client.0].transport == Lines {
             return Vec::new();
         }
@@ -499,13 +499,13 @@ impl World {
     }
 
     /// A message text that has not been used before.
-    pub fn fresh(&mut self) -> String {
+    pub(crate) fn fresh(&mut self) -> String {
         self.messages += 1;
         format!("<message {}>", self.messages)
     }
 
     /// Whether a message that `from` publishes now reaches `to`.
-    pub fn delivers(&mut self, from: Client, to: Client) -> bool {
+    pub(crate) fn delivers(&mut self, from: Client, to: Client) -> bool {
         if self.clients[to.0].transport == Connect && self.may_only_send(to) {
             self.send_subscribe(to, self.clients[to.0].gateway);
         }
@@ -516,7 +516,7 @@ impl World {
     }
 
     /// For each direction that the transport has, whether a message gets through.
-    pub fn directions(&mut self, client: Client) -> Vec<bool> {
+    pub(crate) fn directions(&mut self, client: Client) -> Vec<bool> {
         let receives = self.via.receives().then(|| self.delivers(OWNER, client));
         let publishes = self.via.publishes().then(|| self.delivers(client, OWNER));
         receives.into_iter().chain(publishes).collect()

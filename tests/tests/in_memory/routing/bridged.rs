@@ -15,16 +15,16 @@ use wrs_tests::kit::node::START;
 
 const SECRET: &str = "a secret of at least thirty-two bytes";
 const STEP: Duration = Duration::from_millis(20);
-pub const SHARDS: usize = 2;
+pub(crate) const SHARDS: usize = 2;
 /// The server's `max_payload`.
-pub const MAX_PAYLOAD: usize = 200_000;
+pub(crate) const MAX_PAYLOAD: usize = 200_000;
 
 /// A cluster, and a shard in it.
-pub type Place = (usize, At);
+pub(crate) type Place = (usize, At);
 
 /// A message on the server.
 #[derive(Clone, Debug)]
-pub struct Message {
+pub(crate) struct Message {
     pub subject: String,
     pub headers: Vec<(&'static str, String)>,
     pub payload: Vec<u8>,
@@ -40,7 +40,7 @@ struct Host {
     subjects: Option<BTreeSet<Arc<str>>>,
 }
 
-pub struct World {
+pub(crate) struct World {
     pub clusters: Vec<Cluster>,
     hosts: Vec<Host>,
     now: Time,
@@ -52,7 +52,7 @@ pub struct World {
     pub log: Vec<String>,
 }
 
-pub fn namespaces() -> Value {
+pub(crate) fn namespaces() -> Value {
     json!({
         "room": {"pattern": "pub-sub", "bridge": "both"},
         "log": {"pattern": "pub-sub", "history": true, "closable": true, "bridge": "both"},
@@ -63,7 +63,7 @@ pub fn namespaces() -> Value {
 }
 
 /// A JWT of the user `ada`, who may use all channels.
-pub fn token() -> String {
+pub(crate) fn token() -> String {
     let all = ["room:*", "log:*", "feed:*", "audit:*", "local:*"];
     jwt::sign(
         SECRET,
@@ -73,7 +73,7 @@ pub fn token() -> String {
 
 impl World {
     /// Starts clusters with these numbers of nodes, and further settings.
-    pub fn start(sizes: &[usize], settings: &[(&str, &str)]) -> Self {
+    pub(crate) fn start(sizes: &[usize], settings: &[(&str, &str)]) -> Self {
         let namespaces = namespaces().to_string();
         let own = [
             ("WRS_BRIDGE", "nats://a?users=true"),
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// Lets time pass.
-    pub fn run(&mut self, time: Duration) {
+    pub(crate) fn run(&mut self, time: Duration) {
         for _ in 0..time.as_millis().div_ceil(STEP.as_millis()) {
             self.settle();
             self.now = self.now + STEP;
@@ -116,18 +116,18 @@ impl World {
     }
 
     /// Runs the links until they have nothing left to do at the present time.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         while (0..self.hosts.len()).filter(|host| self.run_host(*host)).count() > 0 {}
     }
 
     /// A third party publishes on the server. A stopped node's link gets the message too.
-    pub fn publish(&mut self, subject: &str, payload: &[u8]) {
+    pub(crate) fn publish(&mut self, subject: &str, payload: &[u8]) {
         self.deliver(&Message { subject: subject.into(), headers: Vec::new(), payload: payload.into() });
         self.settle();
     }
 
     /// The cluster and the node of each subscriber of a subject.
-    pub fn subscribers(&self, subject: &str) -> Vec<(usize, usize)> {
+    pub(crate) fn subscribers(&self, subject: &str) -> Vec<(usize, usize)> {
         let subscribed =
             self.hosts.iter().filter(|host| host.subjects.as_ref().is_some_and(|all| all.contains(subject)));
         subscribed.map(|host| (host.cluster, host.node)).collect()
@@ -193,7 +193,7 @@ impl World {
     }
 
     /// Waits for the response to a request with [`token`].
-    pub fn request(&mut self, (cluster, at): Place, line: &str, headers: &str, body: &str) -> Response {
+    pub(crate) fn request(&mut self, (cluster, at): Place, line: &str, headers: &str, body: &str) -> Response {
         let conn = self.clusters[cluster].open(at);
         let (token, length) = (token(), body.len());
         let head =
@@ -203,19 +203,19 @@ impl World {
     }
 
     /// Returns the status.
-    pub fn post(&mut self, place: Place, channel: &str, body: &str) -> u16 {
+    pub(crate) fn post(&mut self, place: Place, channel: &str, body: &str) -> u16 {
         self.request(place, &format!("POST /channels/{channel}/messages"), "", body).status
     }
 
     /// The value of a metric.
-    pub fn metric(&mut self, place: Place, name: &str) -> u64 {
+    pub(crate) fn metric(&mut self, place: Place, name: &str) -> u64 {
         self.run(Duration::from_millis(100));
         let text = String::from_utf8(self.request(place, "GET /metrics", "", "").body.to_vec()).unwrap();
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap()
     }
 
     /// Runs for up to 20 seconds until there is a result.
-    pub fn wait<T>(&mut self, mut result: impl FnMut(&mut World) -> Option<T>) -> T {
+    pub(crate) fn wait<T>(&mut self, mut result: impl FnMut(&mut World) -> Option<T>) -> T {
         for _ in 0..1000 {
             self.settle();
             match result(self) {
@@ -227,14 +227,14 @@ impl World {
     }
 
     /// Opens a multiplexed connection.
-    pub fn connect(&mut self, (cluster, at): Place) -> Client {
+    pub(crate) fn connect(&mut self, (cluster, at): Place) -> Client {
         let conn = self.clusters[cluster].websocket(at, &format!("/connect?token={}", token()));
         self.clusters[cluster].messages(conn);
         Client { cluster, conn }
     }
 
     /// Returns as soon as the client has its `open`.
-    pub fn subscribe(&mut self, place: Place, channel: &str) -> Client {
+    pub(crate) fn subscribe(&mut self, place: Place, channel: &str) -> Client {
         let client = self.connect(place);
         client.send(self, &json!({"op": "subscribe", "channel": channel}));
         assert_eq!(self.wait(|world| Some(client.take(world)).filter(|frames| !frames.is_empty())), ["open"]);
@@ -244,23 +244,23 @@ impl World {
 
 /// A WebSocket whose messages are JSON.
 #[derive(Clone, Copy)]
-pub struct Client {
+pub(crate) struct Client {
     pub cluster: usize,
     pub conn: Conn,
 }
 
 impl Client {
-    pub fn send(self, world: &mut World, message: &Value) {
+    pub(crate) fn send(self, world: &mut World, message: &Value) {
         world.clusters[self.cluster].write_text(self.conn, &message.to_string());
     }
 
-    pub fn frames(self, world: &mut World) -> Vec<Value> {
+    pub(crate) fn frames(self, world: &mut World) -> Vec<Value> {
         world.settle();
         world.clusters[self.cluster].messages(self.conn)
     }
 
     /// The `code`, `event` or `data` of each new frame.
-    pub fn take(self, world: &mut World) -> Vec<String> {
+    pub(crate) fn take(self, world: &mut World) -> Vec<String> {
         let text =
             |frame: &Value| ["code", "event", "data"].iter().find_map(|field| frame[field].as_str()).unwrap().into();
         self.frames(world).iter().map(text).collect()

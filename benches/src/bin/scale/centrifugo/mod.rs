@@ -21,7 +21,7 @@ use crate::workload::Sample;
 
 const RELAYS: usize = 3;
 
-pub fn run(run: &Run) -> io::Result<()> {
+pub(crate) fn run(run: &Run) -> io::Result<()> {
     let Some(program) = run.centrifugo() else { return Ok(()) };
     let start =
         |engine, nodes| Ok((Service::wrs(run, engine, nodes)?, Service::centrifugo(run, program, engine, nodes)?));

@@ -10,7 +10,7 @@ use crate::run::Run;
 use crate::shared::HISTORY_MESSAGES;
 use crate::valkey::Valkey;
 
-pub fn start(run: &Run, program: &str, engine: Option<&Valkey>) -> io::Result<Server> {
+pub(crate) fn start(run: &Run, program: &str, engine: Option<&Valkey>) -> io::Result<Server> {
     let namespaces = json!([{
         "name": "bench",
         "allow_subscribe_for_client": true,

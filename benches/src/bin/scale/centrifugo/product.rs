@@ -14,14 +14,14 @@ use wrs_benches::load::{frame, http};
 use crate::clients::{self, Script};
 
 #[derive(Clone, Copy)]
-pub enum Product {
+pub(crate) enum Product {
     Wrs,
     Centrifugo,
 }
 
 impl Product {
     /// The path of a user's WebSocket, and a client that subscribes on it and counts the confirmations.
-    pub fn login(self, user: usize, channels: &[String]) -> (String, Script) {
+    pub(crate) fn login(self, user: usize, channels: &[String]) -> (String, Script) {
         let (token, mut frames) = (jwt(&format!("user{user}"), Value::Null), Vec::new());
         match self {
             Product::Wrs => {
@@ -42,7 +42,7 @@ impl Product {
     }
 
     /// A backend that publishes to random channels, with an idempotency key for each message.
-    pub fn publisher(self, stream: TcpStream, channels: Arc<[String]>, seed: usize) -> Connection {
+    pub(crate) fn publisher(self, stream: TcpStream, channels: Arc<[String]>, seed: usize) -> Connection {
         match self {
             Product::Wrs => Connection::new(stream, Backend::new(&jwt("backend", Value::Null), channels, seed)),
             Product::Centrifugo => Connection::new(stream, Publisher { channels, messages: Messages::new(seed) }),
@@ -50,7 +50,7 @@ impl Product {
     }
 
     /// A backend that sends `data` to each list of channels in one request, without a key.
-    pub fn broadcaster<'a>(self, lists: impl Iterator<Item = &'a [String]>, data: &str) -> Script {
+    pub(crate) fn broadcaster<'a>(self, lists: impl Iterator<Item = &'a [String]>, data: &str) -> Script {
         match self {
             Product::Wrs => {
                 let bodies = lists.map(|channels| json!({ "messages": [{ "channels": channels, "data": data }] }));

@@ -26,7 +26,7 @@ const BROADCASTS_PER_ROUND: usize = 5;
 const CHANNELS_PER_BROADCAST: usize = 1_000;
 const IDLE_USERS: usize = 4_000;
 
-pub struct Service {
+pub(crate) struct Service {
     product: Product,
     nodes: Relay,
     engine: Option<Valkey>,
@@ -38,7 +38,7 @@ pub struct Service {
 
 /// The engine that the nodes of a service share.
 #[derive(Clone, Copy)]
-pub struct Engine<'a> {
+pub(crate) struct Engine<'a> {
     pub program: &'a str,
     pub is_cluster: bool,
 }
@@ -52,13 +52,18 @@ impl Engine<'_> {
 }
 
 impl Service {
-    pub fn wrs(run: &Run, engine: Option<Engine<'_>>, count: usize) -> io::Result<Service> {
+    pub(crate) fn wrs(run: &Run, engine: Option<Engine<'_>>, count: usize) -> io::Result<Service> {
         let engine = engine.map(|engine| engine.start(run)).transpose()?;
         let nodes = shared::start_relays(run, engine.as_ref(), count)?;
         Ok(Service { product: Product::Wrs, nodes, engine, users: Vec::new(), channels: 0 })
     }
 
-    pub fn centrifugo(run: &Run, program: &str, engine: Option<Engine<'_>>, count: usize) -> io::Result<Service> {
+    pub(crate) fn centrifugo(
+        run: &Run,
+        program: &str,
+        engine: Option<Engine<'_>>,
+        count: usize,
+    ) -> io::Result<Service> {
         let engine = engine.map(|engine| engine.start(run)).transpose()?;
         let nodes = (0..count).map(|_| node::start(run, program, engine.as_ref())).collect::<io::Result<_>>()?;
         Ok(Service {
@@ -71,7 +76,7 @@ impl Service {
     }
 
     /// Backends that publish to random channels with subscribers.
-    pub fn publishes(&mut self) -> io::Result<Workload> {
+    pub(crate) fn publishes(&mut self) -> io::Result<Workload> {
         let channels = self.new_channels(CHANNELS);
         self.connect(&scattered(&channels).into_iter().cloned().collect::<Vec<_>>(), 1)?;
         let subscriber = |stream| Connection::new(stream, Script::subscriber(clients::websocket_messages));
@@ -87,7 +92,7 @@ impl Service {
     }
 
     /// The cost of a user who connects and subscribes to new channels.
-    pub fn log_in_users(&mut self) -> io::Result<Sample> {
+    pub(crate) fn log_in_users(&mut self) -> io::Result<Sample> {
         let channels = self.new_channels(LOGINS_PER_ROUND * CHANNELS_PER_LOGIN);
         let meter = self.start_meter()?;
         self.connect(&channels, CHANNELS_PER_LOGIN)?;
@@ -95,7 +100,7 @@ impl Service {
     }
 
     /// The cost per channel of one message to many new channels without subscribers.
-    pub fn notify_offline_users(&mut self) -> io::Result<Sample> {
+    pub(crate) fn notify_offline_users(&mut self) -> io::Result<Sample> {
         let channels = self.new_channels(BROADCASTS_PER_ROUND * CHANNELS_PER_BROADCAST);
         let data = messages().next().unwrap_or_default();
         let mut backend =
@@ -106,7 +111,7 @@ impl Service {
     }
 
     /// The resident memory of a user and their channel. The first users pay for what a server allocates only once.
-    pub fn bytes_per_idle_user(&mut self) -> io::Result<f64> {
+    pub(crate) fn bytes_per_idle_user(&mut self) -> io::Result<f64> {
         let mut memory_after = |users| {
             let channels = self.new_channels(users);
             self.connect(&channels, 1)?;

@@ -33,7 +33,7 @@ const BOUNDS: [Bound<'static>; 10] = [
 /// The cost of an operation, and that of a publish at the same pace.
 type Comparison = (Cost, Cost);
 
-pub fn run(run: &Run, program: &str) -> io::Result<()> {
+pub(crate) fn run(run: &Run, program: &str) -> io::Result<()> {
     let mut service = Service::start(run, program, 2)?;
     service.add_feed(Namespace::Copied, &["message"])?;
     service.add_feed(Namespace::Watched, &["occupancy"])?;

@@ -14,17 +14,17 @@ use wrs_benches::load::{conn, driver, frame, tokens};
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// The index of a connection in its crowd.
-pub type Client = usize;
+pub(crate) type Client = usize;
 
 /// An operation, and the client that sends it.
-pub type Operation = (Client, Value);
+pub(crate) type Operation = (Client, Value);
 
-pub fn subscribe(client: Client, channel: &str) -> Operation {
+pub(crate) fn subscribe(client: Client, channel: &str) -> Operation {
     (client, json!({ "op": "subscribe", "channel": channel }))
 }
 
 /// The `event` of a frame, or `message`. The server writes that field first.
-pub fn event_of(frame: &str) -> &str {
+pub(crate) fn event_of(frame: &str) -> &str {
     frame.strip_prefix(r#"{"event":""#).and_then(|rest| rest.split('"').next()).unwrap_or("message")
 }
 
@@ -33,19 +33,19 @@ struct Socket {
     input: Vec<u8>,
 }
 
-pub struct Crowd {
+pub(crate) struct Crowd {
     sockets: Vec<Option<Socket>>,
     poll: Poll,
     buffer: Vec<u8>,
 }
 
 impl Crowd {
-    pub fn new() -> io::Result<Crowd> {
+    pub(crate) fn new() -> io::Result<Crowd> {
         Ok(Crowd { sockets: Vec::new(), poll: Poll::new()?, buffer: vec![0; 1 << 16] })
     }
 
     /// Connects with a user's JWT, or else with the API token.
-    pub fn connect(&mut self, address: SocketAddr, user: Option<&str>) -> io::Result<Client> {
+    pub(crate) fn connect(&mut self, address: SocketAddr, user: Option<&str>) -> io::Result<Client> {
         let query = match user {
             Some(user) => format!("token={}", tokens::jwt(user, Value::Null)),
             None => format!("auth={}", tokens::API_TOKEN),
@@ -58,14 +58,14 @@ impl Crowd {
         Ok(client)
     }
 
-    pub fn disconnect(&mut self, client: Client) {
+    pub(crate) fn disconnect(&mut self, client: Client) {
         if let Some(socket) = self.sockets.get_mut(client) {
             *socket = None;
         }
     }
 
     /// Sends each client's operations in one write.
-    pub fn send(&mut self, operations: &[Operation]) -> io::Result<()> {
+    pub(crate) fn send(&mut self, operations: &[Operation]) -> io::Result<()> {
         let mut writes: BTreeMap<Client, Vec<u8>> = BTreeMap::new();
         for (client, operation) in operations {
             frame::text(operation.to_string().as_bytes(), writes.entry(*client).or_default());
@@ -78,7 +78,7 @@ impl Crowd {
     }
 
     /// Reads until `counts` has accepted `count` frames. Other frames are dropped, and an `error` or `gap` fails.
-    pub fn expect(&mut self, count: usize, mut counts: impl FnMut(Client, &str) -> bool) -> io::Result<()> {
+    pub(crate) fn expect(&mut self, count: usize, mut counts: impl FnMut(Client, &str) -> bool) -> io::Result<()> {
         let (start, mut seen, mut ready) = (Instant::now(), 0, Vec::new());
         while seen < count {
             let late = || io::Error::other(format!("only {seen} of {count} frames have arrived"));

@@ -48,7 +48,7 @@ fn connect(service: &mut Service, user: usize, relay: usize) -> io::Result<Clien
     Ok(client)
 }
 
-pub fn run(run: &Run, program: &str) -> io::Result<()> {
+pub(crate) fn run(run: &Run, program: &str) -> io::Result<()> {
     let mut service = Service::start(run, program, RELAYS)?;
     let reader = service.add_feed(Namespace::Team, &["occupancy", "presence"])?;
     let users = run.members().div_ceil(ROOMS_PER_TEAM);

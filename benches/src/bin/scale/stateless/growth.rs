@@ -11,7 +11,7 @@ use crate::run::{Run, print_row};
 const RELAYS: [usize; 3] = [2, 4, 8];
 const IDLE_MEMBERS_PER_ROOM: usize = 20;
 
-pub fn run(run: &Run, program: &str) -> io::Result<()> {
+pub(crate) fn run(run: &Run, program: &str) -> io::Result<()> {
     let (channels, mut services) = (run.shared_channels(), Vec::new());
     for count in RELAYS {
         let mut service = Service::start(run, program, count)?;

@@ -18,7 +18,7 @@ use std::io;
 
 use crate::run::Run;
 
-pub fn run(run: &Run) -> io::Result<()> {
+pub(crate) fn run(run: &Run) -> io::Result<()> {
     let Some(program) = run.valkey() else { return Ok(()) };
     if run.wants("stateless-costs") {
         costs::run(run, program)?;

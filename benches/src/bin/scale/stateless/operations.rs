@@ -17,7 +17,7 @@ const REPEATS: usize = 4;
 
 /// How many operations are in flight together.
 #[derive(Clone, Copy)]
-pub enum Pace {
+pub(crate) enum Pace {
     Single,
     /// One on each channel.
     Spread,
@@ -67,7 +67,7 @@ fn subscriptions(clients: &[Client], channels: &[String]) -> Vec<Operation> {
 }
 
 /// A publish to a full history with one subscriber. It includes the copy, if the namespace has a feed.
-pub fn publish(service: &mut Service, namespace: Namespace, count: usize, pace: Pace) -> io::Result<Cost> {
+pub(crate) fn publish(service: &mut Service, namespace: Namespace, count: usize, pace: Pace) -> io::Result<Cost> {
     let (channels, wave) = (service.new_channels(namespace, count), pace.wave(count));
     let (publishers, subscribers) =
         (connect_groups(service, GROUPS, 0, None)?, connect_groups(service, GROUPS, 1, None)?);
@@ -85,7 +85,7 @@ pub fn publish(service: &mut Service, namespace: Namespace, count: usize, pace: 
 
 /// How visitors arrive in rooms.
 #[derive(Clone, Copy)]
-pub struct Visit {
+pub(crate) struct Visit {
     rooms: usize,
     groups: usize,
     /// The visitors of each room.
@@ -95,22 +95,22 @@ pub struct Visit {
 
 impl Visit {
     /// One visitor at a time in each of many rooms.
-    pub fn spread(rooms: usize) -> Visit {
+    pub(crate) fn spread(rooms: usize) -> Visit {
         Visit { rooms, groups: GROUPS, visitors: REPEATS, wave: rooms }
     }
 
     /// All visitors of a few rooms at once, so that a relay can write their rows together.
-    pub fn batched(operations: usize) -> Visit {
+    pub(crate) fn batched(operations: usize) -> Visit {
         Visit { rooms: REPEATS, groups: 1, visitors: operations.div_ceil(REPEATS), wave: usize::MAX }
     }
 
-    pub fn with_visitors(self, visitors: usize) -> Visit {
+    pub(crate) fn with_visitors(self, visitors: usize) -> Visit {
         Visit { visitors, ..self }
     }
 }
 
 /// Rooms that have a resident on each of their two relays, and visitors who have connected.
-pub struct Rooms {
+pub(crate) struct Rooms {
     namespace: Namespace,
     wave: usize,
     channels: Vec<String>,
@@ -120,7 +120,7 @@ pub struct Rooms {
 }
 
 impl Rooms {
-    pub fn open(service: &mut Service, namespace: Namespace, visit: Visit) -> io::Result<Rooms> {
+    pub(crate) fn open(service: &mut Service, namespace: Namespace, visit: Visit) -> io::Result<Rooms> {
         let (channels, mut residents) = (service.new_channels(namespace, visit.rooms), Vec::new());
         let ready = if namespace == Namespace::Plain { "open" } else { "presence" };
         for shift in 0..2 {
@@ -135,7 +135,7 @@ impl Rooms {
     }
 
     /// The subscription of a visitor. With presence, it ends when both residents have seen the `join`.
-    pub fn join(&self, service: &mut Service) -> io::Result<Cost> {
+    pub(crate) fn join(&self, service: &mut Service) -> io::Result<Cost> {
         let frames = if self.namespace == Namespace::Plain { 1 } else { 3 };
         self.measure(service, &json!({ "op": "subscribe" }), frames, |client, frame| match event_of(frame) {
             "join" => self.residents.contains(&client) && frame.contains("visitor"),
@@ -143,13 +143,13 @@ impl Rooms {
         })
     }
 
-    pub fn set_state(&self, service: &mut Service) -> io::Result<Cost> {
+    pub(crate) fn set_state(&self, service: &mut Service) -> io::Result<Cost> {
         let operation = json!({ "op": "state", "state": { "typing": true } });
         self.measure(service, &operation, 2, |client, frame| self.is_state_at_resident(client, frame))
     }
 
     /// Visitors must have a state. Its removal shows their departure 3 seconds before the `leave`.
-    pub fn leave(&self, service: &mut Service) -> io::Result<Cost> {
+    pub(crate) fn leave(&self, service: &mut Service) -> io::Result<Cost> {
         let operation = json!({ "op": "unsubscribe" });
         self.measure(service, &operation, 2, |client, frame| self.is_state_at_resident(client, frame))
     }
@@ -171,7 +171,7 @@ impl Rooms {
 }
 
 /// The first subscription to a channel. It includes the record `occupied`, if the namespace has a feed.
-pub fn occupy(service: &mut Service, namespace: Namespace, count: usize, pace: Pace) -> io::Result<Cost> {
+pub(crate) fn occupy(service: &mut Service, namespace: Namespace, count: usize, pace: Pace) -> io::Result<Cost> {
     let (channels, clients) = (service.new_channels(namespace, count), connect_groups(service, GROUPS, 0, None)?);
     let (operations, frames) =
         (subscriptions(&clients, &channels), 1 + usize::from(service.feed_reader(namespace).is_some()));

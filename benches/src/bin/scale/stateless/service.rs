@@ -14,7 +14,7 @@ use crate::run::Run;
 use crate::valkey::Valkey;
 
 /// The size of each source's history. A publish is measured once it is full.
-pub const HISTORY_MESSAGES: usize = 4;
+pub(crate) const HISTORY_MESSAGES: usize = 4;
 /// The time for the calls that follow an operation's last frame, such as the removal of a mark.
 const SETTLE_TIME: Duration = Duration::from_millis(50);
 /// A multiple of the interval at which relays renew their leases.
@@ -22,7 +22,7 @@ const IDLE_TIME: Duration = Duration::from_secs(3);
 
 /// The namespaces. Each differs from `Plain` in one feature, except `Team`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Namespace {
+pub(crate) enum Namespace {
     Plain,
     /// Has presence with states.
     Room,
@@ -38,7 +38,7 @@ impl Namespace {
     const ALL: [Namespace; 5] =
         [Namespace::Plain, Namespace::Room, Namespace::Copied, Namespace::Watched, Namespace::Team];
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Namespace::Plain => "plain",
             Namespace::Room => "room",
@@ -64,7 +64,7 @@ impl Namespace {
 
 /// Work of the engine and the relays.
 #[derive(Clone, Copy, Default)]
-pub struct Cost {
+pub(crate) struct Cost {
     pub scripts: f64,
     /// All commands but the calls of scripts, inside scripts or not.
     pub commands: f64,
@@ -73,7 +73,7 @@ pub struct Cost {
 }
 
 impl Cost {
-    pub fn minus(self, other: Cost) -> Cost {
+    pub(crate) fn minus(self, other: Cost) -> Cost {
         Cost {
             scripts: self.scripts - other.scripts,
             commands: self.commands - other.commands,
@@ -82,7 +82,7 @@ impl Cost {
         }
     }
 
-    pub fn per(self, count: f64) -> Cost {
+    pub(crate) fn per(self, count: f64) -> Cost {
         Cost {
             scripts: self.scripts / count,
             commands: self.commands / count,
@@ -92,7 +92,7 @@ impl Cost {
     }
 }
 
-pub struct Service {
+pub(crate) struct Service {
     pub crowd: Crowd,
     pub relays: Relay,
     pub engine: Valkey,
@@ -104,7 +104,7 @@ pub struct Service {
 }
 
 impl Service {
-    pub fn start(run: &Run, program: &str, count: usize) -> io::Result<Service> {
+    pub(crate) fn start(run: &Run, program: &str, count: usize) -> io::Result<Service> {
         let engine = Valkey::start(run, program)?;
         let namespaces: Value =
             Namespace::ALL.iter().map(|namespace| (namespace.name(), namespace.settings())).collect();
@@ -120,7 +120,7 @@ impl Service {
     }
 
     /// Creates a feed of a namespace, and subscribes to it on the first relay.
-    pub fn add_feed(&mut self, sources: Namespace, events: &[&str]) -> io::Result<Client> {
+    pub(crate) fn add_feed(&mut self, sources: Namespace, events: &[&str]) -> io::Result<Client> {
         let (name, address) = (format!("feed:{}", sources.name()), self.relays.address(0)?);
         let feed = json!({ "channels": [format!("{}:*", sources.name())], "events": events });
         let body = json!({ "pattern": "pub-sub", "durable": true, "history": { "size": 1_000_000 }, "feed": feed });
@@ -133,28 +133,28 @@ impl Service {
         Ok(reader)
     }
 
-    pub fn feed_reader(&self, sources: Namespace) -> Option<Client> {
+    pub(crate) fn feed_reader(&self, sources: Namespace) -> Option<Client> {
         self.readers.iter().find(|(namespace, _)| *namespace == sources).map(|(_, reader)| *reader)
     }
 
     /// Connects to the relay at `relay` modulo their number.
-    pub fn connect(&mut self, relay: usize, user: Option<&str>) -> io::Result<Client> {
+    pub(crate) fn connect(&mut self, relay: usize, user: Option<&str>) -> io::Result<Client> {
         self.crowd.connect(self.relays.address(relay)?, user)
     }
 
     /// Names of channels that have not been used yet.
-    pub fn new_channels(&mut self, namespace: Namespace, count: usize) -> Vec<String> {
+    pub(crate) fn new_channels(&mut self, namespace: Namespace, count: usize) -> Vec<String> {
         let first = self.channels_named;
         self.channels_named += count;
         (first..first + count).map(|number| format!("{}:{number}", namespace.name())).collect()
     }
 
     /// What a second cost before any client had connected.
-    pub fn idle_second(&self) -> Cost {
+    pub(crate) fn idle_second(&self) -> Cost {
         self.idle
     }
 
-    pub fn measure_idle_second(&mut self) -> io::Result<Cost> {
+    pub(crate) fn measure_idle_second(&mut self) -> io::Result<Cost> {
         let (cost, elapsed) = self.spend(|_| {
             sleep(IDLE_TIME - SETTLE_TIME);
             Ok(())
@@ -163,7 +163,11 @@ impl Service {
     }
 
     /// The cost of each of the `count` operations that `work` does, without what idle relays spend meanwhile.
-    pub fn measure(&mut self, count: usize, work: impl FnOnce(&mut Crowd) -> io::Result<()>) -> io::Result<Cost> {
+    pub(crate) fn measure(
+        &mut self,
+        count: usize,
+        work: impl FnOnce(&mut Crowd) -> io::Result<()>,
+    ) -> io::Result<Cost> {
         let (cost, elapsed) = self.spend(work)?;
         Ok(cost.minus(self.idle.per(elapsed.as_secs_f64().recip())).per(count as f64))
     }

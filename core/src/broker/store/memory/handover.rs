@@ -194,7 +194,7 @@ impl Memory {
             return;
         }
         let started = if piece.is_first {
-            Some(HistoryLog::of_piece_with(piece, self.arriving_records.remove(&channel).unwrap_or_default()))
+            Some(HistoryLog::of_piece(piece, self.arriving_records.remove(&channel).unwrap_or_default()))
         } else {
             self.histories.arriving.remove(&channel)
         };

@@ -43,7 +43,7 @@ pub(super) fn trim_log(
     limits: Retention,
     committed: u64,
 ) -> bool {
-    let continues = log.trim_some(limits, bus.now, committed, bus.scaled(TRIM_STEP));
+    let continues = log.trim(limits, bus.now, committed, bus.scaled(TRIM_STEP));
     if continues {
         bus.set_timer(&mut log.timer, Timer::Store(StoreTimer::Retention(channel)), Some(next_iteration(bus.now)));
     }

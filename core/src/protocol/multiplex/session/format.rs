@@ -62,7 +62,7 @@ pub(in super::super) struct Format {
 
 impl Format {
     /// The usual properties on a transport.
-    pub const fn new(transport: TransportKind, behavior: &'static dyn Behavior) -> Self {
+    pub(crate) const fn new(transport: TransportKind, behavior: &'static dyn Behavior) -> Self {
         let is_response = matches!(transport, TransportKind::Response);
         Format {
             behavior,
@@ -80,14 +80,14 @@ impl Format {
     }
 
     /// Returns no bytes if the protocol has no such event.
-    pub fn encode_event(&self, event: &Event) -> Bytes {
+    pub(crate) fn encode_event(&self, event: &Event) -> Bytes {
         let mut out = BytesMut::new();
         self.behavior.put_event(&mut out, event);
         out.freeze()
     }
 
     /// Encodes the messages of a batch into one buffer. Each is a piece of its own if it needs an `id`.
-    pub fn encode_messages<'m>(&self, channel: &str, messages: impl Iterator<Item = Message<'m>>) -> Vec<Piece> {
+    pub(crate) fn encode_messages<'m>(&self, channel: &str, messages: impl Iterator<Item = Message<'m>>) -> Vec<Piece> {
         let label = Label::new(channel);
         output::encode(messages, self.has_event_ids, |out, message| self.behavior.put_message(out, &label, message))
     }

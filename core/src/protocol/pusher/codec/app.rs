@@ -50,13 +50,13 @@ pub fn sign(app: &PusherApp, parts: &[&str]) -> String {
 }
 
 /// Verifies an `auth` value of the form `key:signature` against the concatenated `parts`.
-pub fn is_signed(app: &PusherApp, auth: &str, parts: &[&str]) -> bool {
+pub(crate) fn is_signed(app: &PusherApp, auth: &str, parts: &[&str]) -> bool {
     auth.split_once(':')
         .is_some_and(|(key, signature)| key == app.key && SigningKey::new(app).has_signed(signature, parts))
 }
 
 /// Derives the id of a named channel. The hash is keyed with the secret, so clients cannot construct collisions.
-pub fn channel_id(app: &PusherApp, name: &str) -> ChannelId {
+pub(crate) fn channel_id(app: &PusherApp, name: &str) -> ChannelId {
     SigningKey::new(app).channel_id(app, name)
 }
 

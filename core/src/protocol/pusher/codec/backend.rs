@@ -14,9 +14,9 @@ use crate::settings::PusherApp;
 /// The maximum difference between a request's timestamp and this node's clock, in seconds.
 const AGE_SECS_MAX: u64 = 600;
 /// The maximum number of channels per event.
-pub const CHANNELS_MAX: usize = 100;
+pub(crate) const CHANNELS_MAX: usize = 100;
 /// The maximum number of events per request.
-pub const BATCH_MAX: usize = 10;
+pub(crate) const BATCH_MAX: usize = 10;
 /// The maximum length of an event name, in bytes.
 const EVENT_BYTES_MAX: usize = 200;
 /// The query parameters of a signed request with a body.
@@ -24,7 +24,7 @@ const USUAL_PARAMETERS: usize = 5;
 
 /// A verified request signature, with the digest against which the body is checked later.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Signature {
+pub(crate) struct Signature {
     body_md5: Option<String>,
 }
 
@@ -33,12 +33,7 @@ impl Signature {
     ///
     /// # Errors
     /// A message for the caller that names the invalid parameter.
-    pub fn check(app: &PusherApp, method: &Method, target: &Target, now: u64) -> Result<Signature, &'static str> {
-        Signature::check_with(&SigningKey::new(app), app, method, target, now)
-    }
-
-    /// Like [`Signature::check`], with the key of `app`.
-    pub(crate) fn check_with(
+    pub(crate) fn check(
         key: &SigningKey,
         app: &PusherApp,
         method: &Method,
@@ -72,7 +67,7 @@ impl Signature {
     }
 
     /// Returns whether `body` matches the signed digest.
-    pub fn covers(&self, body: &[u8]) -> bool {
+    pub(crate) fn covers(&self, body: &[u8]) -> bool {
         match &self.body_md5 {
             Some(signed) => <[u8; 16]>::from(Md5::digest(body)).map(hex_digits).as_flattened() == signed.as_bytes(),
             None => body.is_empty(),
@@ -86,7 +81,7 @@ fn lower_case(text: Cow<'_, str>) -> Cow<'_, str> {
 
 /// An event published by a backend.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Event {
+pub(crate) struct Event {
     /// The event's name.
     pub name: String,
     /// The payload as JSON, usually a string.
@@ -130,7 +125,7 @@ impl RawEvent {
 ///
 /// # Errors
 /// A message for the caller that describes the problem.
-pub fn read_event(body: &[u8]) -> Result<Event, String> {
+pub(crate) fn read_event(body: &[u8]) -> Result<Event, String> {
     let raw: RawEvent =
         serde_json::from_slice(body).map_err(|error| format!("The body is not a valid event: {error}."))?;
     raw.check()
@@ -140,7 +135,7 @@ pub fn read_event(body: &[u8]) -> Result<Event, String> {
 ///
 /// # Errors
 /// A message for the caller that describes the problem.
-pub fn read_batch(body: &[u8]) -> Result<Vec<Event>, String> {
+pub(crate) fn read_batch(body: &[u8]) -> Result<Vec<Event>, String> {
     #[derive(Deserialize)]
     struct Batch {
         batch: Vec<RawEvent>,
@@ -163,7 +158,7 @@ mod tests {
 
     fn check(query: &str, now: u64) -> Result<Signature, &'static str> {
         let target = Target::parse(&Method::POST, format!("/apps/3/events?{query}").as_bytes()).unwrap();
-        Signature::check(&example(), &Method::POST, &target, now)
+        Signature::check(&SigningKey::new(&example()), &example(), &Method::POST, &target, now)
     }
 
     /// The test vector from Pusher's documentation.
@@ -196,7 +191,11 @@ mod tests {
             let signature = super::super::app::sign(&app, &["POST\n", &path(signed), "\n", &query]);
             let target = format!("{}?{query}&auth_signature={signature}", path(sent));
             let target = Target::parse(&Method::POST, target.as_bytes()).unwrap();
-            assert_eq!(Signature::check(&app, &Method::POST, &target, 0).is_ok(), is_valid, "{signed} as {sent}");
+            assert_eq!(
+                Signature::check(&SigningKey::new(&app), &app, &Method::POST, &target, 0).is_ok(),
+                is_valid,
+                "{signed} as {sent}"
+            );
         }
     }
 

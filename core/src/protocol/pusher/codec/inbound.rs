@@ -9,7 +9,7 @@ use super::member::read_id;
 
 /// A subscription request.
 #[derive(Debug, Default, Deserialize)]
-pub struct Subscribe {
+pub(crate) struct Subscribe {
     /// The channel's name.
     #[serde(default)]
     pub channel: String,
@@ -23,7 +23,7 @@ pub struct Subscribe {
 
 /// A message from a client.
 #[derive(Debug)]
-pub enum ClientEvent<'a> {
+pub(crate) enum ClientEvent<'a> {
     /// A heartbeat request.
     Ping,
     /// A heartbeat response.
@@ -78,7 +78,7 @@ struct User<'a> {
 
 impl ClientEvent<'_> {
     /// Parses a message. Returns `None` if it is not a valid Pusher message.
-    pub fn read(text: &[u8]) -> Option<ClientEvent<'_>> {
+    pub(crate) fn read(text: &[u8]) -> Option<ClientEvent<'_>> {
         let Message { event, channel, data } = serde_json::from_slice(text).ok()?;
         let data = data.map_or("null", RawValue::get);
         Some(match &*event {

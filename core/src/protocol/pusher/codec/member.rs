@@ -10,7 +10,7 @@ const USER_BYTES_MAX: usize = 128;
 
 impl Member {
     /// Parses the `channel_data` of a subscription. Returns `None` if it has no valid user id.
-    pub fn read(channel_data: &str) -> Option<Member> {
+    pub(crate) fn read(channel_data: &str) -> Option<Member> {
         #[derive(Deserialize)]
         struct Data<'a> {
             #[serde(borrow)]

@@ -10,25 +10,25 @@ mod member;
 mod name;
 mod outbound;
 
-pub use crate::model::presence::{Member, PresenceSet};
-pub use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast, LIST_MAX, RoomView, Rooms};
+pub(crate) use crate::peer_message::ephemeral::LIST_MAX;
 pub(crate) use app::SigningKey;
-pub use app::{channel_id, is_signed, sign};
-pub use backend::{BATCH_MAX, CHANNELS_MAX, Event, Signature, read_batch, read_event};
-pub use inbound::{ClientEvent, Subscribe};
+pub use app::sign;
+pub(crate) use app::{channel_id, is_signed};
+pub(crate) use backend::{Event, Signature, read_batch, read_event};
+pub(crate) use inbound::{ClientEvent, Subscribe};
 pub(crate) use member::read_user_info;
-pub use name::{Kind, NAME_BYTES_MAX, USER_PREFIX, is_cached};
-pub use outbound::{ServerEvent, channel_event};
+pub(crate) use name::{Kind, USER_PREFIX, is_cached};
+pub(crate) use outbound::{ServerEvent, channel_event};
 
 use crate::base::id::{ClientId, NodeSession, ShardId};
 
 /// Formats a client id as a Pusher socket id. Pusher's libraries require the form `digits.digits`.
-pub fn socket_id(client: ClientId) -> String {
+pub(crate) fn socket_id(client: ClientId) -> String {
     format!("{}.{}", client.life.0, (u64::from(client.shard.0) << 48) | client.serial)
 }
 
 /// Parses the output of [`socket_id`].
-pub fn read_socket_id(text: &str) -> Option<ClientId> {
+pub(crate) fn read_socket_id(text: &str) -> Option<ClientId> {
     let (session, rest) = text.split_once('.')?;
     let (session, rest): (u64, u64) = (session.parse().ok()?, rest.parse().ok()?);
     Some(ClientId { life: NodeSession(session), shard: ShardId((rest >> 48) as u16), serial: rest & 0xFFFF_FFFF_FFFF })

@@ -1,13 +1,13 @@
 //! Channel names, whose prefix determines who may subscribe.
 
 /// The maximum length of a channel name, in bytes.
-pub const NAME_BYTES_MAX: usize = 200;
+pub(crate) const NAME_BYTES_MAX: usize = 200;
 /// The prefix of a user's own channel, which only clients signed in as that user receive.
-pub const USER_PREFIX: &str = "#server-to-user-";
+pub(crate) const USER_PREFIX: &str = "#server-to-user-";
 
 /// The type of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Anyone who knows the name may subscribe.
     Public,
     /// Subscriptions must be signed by the app's backend.
@@ -22,7 +22,7 @@ pub enum Kind {
 
 impl Kind {
     /// Returns the type of the named channel, or `None` if the name is invalid.
-    pub fn of(name: &str) -> Option<Kind> {
+    pub(crate) fn of(name: &str) -> Option<Kind> {
         let (kind, rest) = match name.strip_prefix(USER_PREFIX) {
             Some(user) => (Kind::User, user),
             None if name.starts_with("private-encrypted-") => (Kind::Encrypted, name),
@@ -36,18 +36,18 @@ impl Kind {
     }
 
     /// Returns whether subscriptions need the backend's signature.
-    pub fn is_signed_for(self) -> bool {
+    pub(crate) fn is_signed_for(self) -> bool {
         matches!(self, Kind::Private | Kind::Encrypted | Kind::Presence)
     }
 
     /// Returns whether subscribers may publish client events.
-    pub fn takes_client_events(self) -> bool {
+    pub(crate) fn takes_client_events(self) -> bool {
         matches!(self, Kind::Private | Kind::Presence)
     }
 }
 
 /// Returns whether the channel caches its last event for new subscribers.
-pub fn is_cached(name: &str) -> bool {
+pub(crate) fn is_cached(name: &str) -> bool {
     ["cache-", "private-cache-", "private-encrypted-cache-", "presence-cache-"]
         .iter()
         .any(|prefix| name.starts_with(prefix))

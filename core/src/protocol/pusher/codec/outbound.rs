@@ -8,7 +8,7 @@ const ACTIVITY_TIMEOUT_SECS: u64 = 120;
 
 /// A message to a client.
 #[derive(Clone, Copy, Debug)]
-pub enum ServerEvent<'a> {
+pub(crate) enum ServerEvent<'a> {
     /// The first message on a connection, with its socket id.
     Established(&'a str),
     /// A heartbeat response.
@@ -33,7 +33,7 @@ pub enum ServerEvent<'a> {
 
 impl ServerEvent<'_> {
     /// Encodes the message.
-    pub fn write(self) -> Vec<u8> {
+    pub(crate) fn write(self) -> Vec<u8> {
         match self {
             ServerEvent::Established(id) => {
                 let data = format!(r#"{{"socket_id":{},"activity_timeout":{ACTIVITY_TIMEOUT_SECS}}}"#, text(id));
@@ -72,7 +72,7 @@ impl ServerEvent<'_> {
 }
 
 /// Encodes a channel event. `data` is JSON and is copied verbatim. `user` is the sender on a presence channel.
-pub fn channel_event(name: &str, channel: &str, data: &str, user: Option<&str>) -> Vec<u8> {
+pub(crate) fn channel_event(name: &str, channel: &str, data: &str, user: Option<&str>) -> Vec<u8> {
     let mut written = event(name, Some(channel), data);
     if let Some(user) = user {
         written.pop();

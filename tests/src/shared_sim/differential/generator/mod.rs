@@ -75,7 +75,7 @@ struct Connection {
     id: Option<String>,
 }
 
-pub struct Generator {
+pub(crate) struct Generator {
     random: Random,
     weights: Vec<u32>,
     channels: Vec<&'static str>,
@@ -102,7 +102,7 @@ pub struct Generator {
 }
 
 impl Generator {
-    pub fn new(mut random: Random) -> Self {
+    pub(crate) fn new(mut random: Random) -> Self {
         let weights = STEP_KINDS.iter().map(|(weight, _)| if random.below(5) == 0 { 0 } else { *weight }).collect();
         let mut channels = CHANNELS.to_vec();
         random.shuffle(&mut channels);
@@ -153,7 +153,7 @@ impl Generator {
         }
     }
 
-    pub fn next_step(&mut self) -> Option<Step> {
+    pub(crate) fn next_step(&mut self) -> Option<Step> {
         while self.planned.is_empty() && self.remaining_steps > 0 {
             let (_, kind) = STEP_KINDS[self.random.weighted(&self.weights)];
             let Some(step) = kind(self) else { continue };
@@ -167,7 +167,7 @@ impl Generator {
     }
 
     /// Takes the result of a step, which has ended at `seconds`.
-    pub fn learn(&mut self, observations: &Observations, seconds: u64) {
+    pub(crate) fn learn(&mut self, observations: &Observations, seconds: u64) {
         self.seconds = seconds;
         for (sequence, value) in observations.values() {
             let Receiver::Client(client) = sequence.receiver else { continue };
