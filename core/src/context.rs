@@ -17,7 +17,7 @@ pub(crate) enum Phase {
     /// The shard still serves, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Stopping,
     /// The shard refuses new clients, closes its clients in batches, and still serves the others.
-    Pacing,
+    ClosingInBatches,
     /// The shard accepts nothing new.
     Draining,
 }
@@ -73,7 +73,7 @@ impl Cx<'_> {
 
     /// Whether the time of `WRS_DRAIN_TIMEOUT` is running.
     pub(crate) fn has_drain_deadline(&self) -> bool {
-        matches!(self.env.phase, Phase::Pacing | Phase::Draining)
+        matches!(self.env.phase, Phase::ClosingInBatches | Phase::Draining)
     }
 
     pub(crate) fn report(&mut self, event: Event) {

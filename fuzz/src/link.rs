@@ -81,7 +81,7 @@ fn unauthenticated_peer(stream: &[u8], step: usize, dialed: bool) {
         }
         let is_unmet = |event: &LinkEvent| matches!(event, LinkEvent::Unmet { .. });
         assert!(
-            std::iter::from_fn(|| links.next_heard()).all(|event| is_unmet(&event)),
+            std::iter::from_fn(|| links.next_event()).all(|event| is_unmet(&event)),
             "an unauthenticated peer caused an event"
         );
         // On a connection that it has dialed, the node also sends one proof of its identity.
@@ -108,7 +108,7 @@ fn node(stream: &[u8], step: usize) {
 fn listen(stream: &[u8], step: usize) -> (Vec<String>, bool) {
     let (mut links, mut other, mut out) = (new_links(1), new_links(2), Actions::new());
     let interest = LinkMessage::Interest { channel: ChannelId::from_bits(7, 4) };
-    assert!(links.mail(NOW, NodeSession(102), &interest));
+    assert!(links.send_message(NOW, NodeSession(102), &interest));
     link(&mut links, &mut other);
     let mut events = Vec::new();
     for part in stream.chunks(step) {
@@ -120,7 +120,7 @@ fn listen(stream: &[u8], step: usize) -> (Vec<String>, bool) {
                 assert!(bytes.len() < 4096, "a small input caused a large response");
             }
         }
-        events.extend(std::iter::from_fn(|| links.next_heard()).map(|event| format!("{event:?}")));
+        events.extend(std::iter::from_fn(|| links.next_event()).map(|event| format!("{event:?}")));
     }
     assert!(links.unacknowledged(NodeSession(102)) < 100);
     (events, links.is_up(NodeSession(102)))
@@ -148,7 +148,7 @@ fn new_links(n: u64) -> PeerLinks {
     let config = Config { cluster_secret: Some(Secret::new("secret")), ..Config::default() };
     let introduction = Introduction {
         node: NodeId(n),
-        life: NodeSession(100 + n),
+        session: NodeSession(100 + n),
         incarnation: 1,
         cluster: Some(3),
         id_length: 4,
@@ -187,7 +187,7 @@ fn link(links: &mut PeerLinks, other: &mut PeerLinks) {
         other.flush(NOW, &mut out);
         to_first.extend(take_output(&mut out));
     }
-    while links.next_heard().is_some() {}
+    while links.next_event().is_some() {}
     assert!(links.is_up(NodeSession(102)) && other.is_up(NodeSession(101)));
 }
 

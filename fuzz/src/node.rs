@@ -252,7 +252,7 @@ impl Node {
 
     /// The sum of a counter over all shards.
     pub(crate) fn counter(&self, counter: Counter) -> u64 {
-        self.shards.iter().map(|shard| shard.metrics().counter_value(counter)).sum()
+        self.shards.iter().map(|shard| shard.metrics().counter(counter)).sum()
     }
 
     /// The number of shards.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use wrs_core::unstable::api::{AskWorker, Posted, ReadHistory, StreamWishes};
+use wrs_core::unstable::api::{Posted, ReadHistory, StreamOptions, WorkerRequest};
 use wrs_core::unstable::codec::http::{Head, HeadScan, Limits, Query};
 use wrs_core::unstable::cursor::{Cursor, Since};
 use wrs_core::unstable::pattern::envelope::{self, Envelope};
@@ -25,7 +25,7 @@ pub(crate) fn run(data: &[u8]) {
         let bytes: usize = messages.iter().map(|(_, payload)| payload.len()).sum();
         assert!(bytes <= body.len(), "nothing is added");
     }
-    if let Ok(ask) = AskWorker::parse(head.target.query(), &body) {
+    if let Ok(ask) = WorkerRequest::parse(head.target.query(), &body) {
         assert!(
             matches!(envelope::parse(&ask.question), Ok(Envelope::Request(_))),
             "{:?} is not a request",
@@ -43,8 +43,8 @@ fn read_query(query: Query<'_>, head: &Head) {
         if let Some(Since::Cursor(cursor)) = read.since {
             assert_eq!(Cursor::parse(&cursor.to_string()), Some(cursor));
         }
-        assert!(!is_in_header || read.since.is_some_and(Since::is_a_place));
+        assert!(!is_in_header || read.since.is_some_and(Since::is_cursor));
     }
     // Any result is acceptable here, as long as the parser does not panic.
-    let _ = StreamWishes::parse(query);
+    let _ = StreamOptions::parse(query);
 }

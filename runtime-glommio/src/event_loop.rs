@@ -41,17 +41,17 @@ impl<M: Machine> EventLoop<M> {
     /// Runs until all shards have drained. Returns the reason if the node has failed.
     pub(crate) fn run(mut self) -> io::Result<Option<String>> {
         let (mut events, mut now) = (Vec::new(), clock::now());
-        while !self.driver.hands.all_stopped() {
+        while !self.driver.host.all_stopped() {
             self.ring.wait(&mut events, now, self.driver.wait_deadline(now))?;
             now = clock::now();
             self.iterate(now, &mut events);
         }
-        Ok(self.driver.hands.failure)
+        Ok(self.driver.host.failure)
     }
 
     fn iterate(&mut self, now: Time, events: &mut Vec<Event>) {
         let opened = self.driver.begin_iteration(now, |driver| self.writes.write_full(driver, now));
-        for id in std::mem::take(&mut self.driver.hands.resumed) {
+        for id in std::mem::take(&mut self.driver.host.resumed) {
             self.resume(now, id);
         }
         let inputs = opened + self.handle_ready_sockets(now, events);
@@ -100,7 +100,7 @@ impl<M: Machine> EventLoop<M> {
     fn read_due_sockets(&mut self, now: Time, events: &mut Vec<Event>) {
         for _ in 0..DUE_POLLS_MAX {
             let mut due = self.driver.due_sockets(now).into_iter();
-            if !due.any(|id| self.driver.hands.conns.get(id).is_some_and(|conn| conn.has_unread_input())) {
+            if !due.any(|id| self.driver.host.conns.get(id).is_some_and(|conn| conn.has_unread_input())) {
                 return;
             }
             self.driver.recheck_inbox();
@@ -114,19 +114,19 @@ impl<M: Machine> EventLoop<M> {
 
     fn on_event(&mut self, now: Time, mut event: Event) {
         let filled = event.filled.take();
-        if let Some(id) = self.driver.hands.conns.at(event.key())
+        if let Some(id) = self.driver.host.conns.at(event.key())
             && event.is_for(id)
-            && let Some(conn) = self.driver.hands.conns.get(id)
+            && let Some(conn) = self.driver.host.conns.get(id)
         {
             let bytes = filled.as_ref().map(|filled| self.buffers.bytes(filled)).unwrap_or_default();
             match conn::on_event(conn, event.kind, bytes) {
                 Outcome::Nothing => {}
                 Outcome::Bytes => self.driver.received(now, id, bytes),
                 Outcome::Kept => self.driver.report_buffered(now, id),
-                Outcome::Writable => self.driver.hands.schedule_write(id),
+                Outcome::Writable => self.driver.host.schedule_write(id),
                 Outcome::End => {
                     self.driver.handle(now, Input::Ended { conn: id });
-                    if let Some(conn) = self.driver.hands.conns.get(id) {
+                    if let Some(conn) = self.driver.host.conns.get(id) {
                         conn.watch();
                     }
                 }
@@ -141,7 +141,7 @@ impl<M: Machine> EventLoop<M> {
     /// Delivers the input that was buffered during a pause, until it is used up or the shard pauses again.
     fn resume(&mut self, now: Time, id: ConnId) {
         let count = self.driver.read_buffer();
-        while let Some(conn) = self.driver.hands.conns.get(id) {
+        while let Some(conn) = self.driver.host.conns.get(id) {
             let mut bytes = conn::take_kept(conn, count);
             if bytes.is_empty() {
                 return;

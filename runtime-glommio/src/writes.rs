@@ -35,7 +35,7 @@ impl Writes {
 
     /// Writes the full sockets before the end of the iteration, if there are enough for a batch.
     pub(crate) fn write_full<M: Machine>(&mut self, driver: &mut Driver<M>, now: Time) {
-        if driver.hands.outbox.full() >= BATCH_SOCKETS_MIN {
+        if driver.host.outbox.full() >= BATCH_SOCKETS_MIN {
             driver.take_full(&mut self.writing);
             self.write(driver, now);
         }
@@ -49,7 +49,7 @@ impl Writes {
 
     fn write<M: Machine>(&mut self, driver: &mut Driver<M>, now: Time) {
         let mut writing = std::mem::take(&mut self.writing);
-        writing.retain(|id| driver.hands.conns.get(*id).is_some_and(|conn| conn.waiting.take()));
+        writing.retain(|id| driver.host.conns.get(*id).is_some_and(|conn| conn.waiting.take()));
         let mut left = writing.as_slice();
         while !left.is_empty() {
             let (group, rest) = left.split_at(batch_len(driver, left).clamp(1, left.len()));
@@ -69,7 +69,7 @@ impl Writes {
         if group.len() < BATCH_SOCKETS_MIN {
             return;
         }
-        let conns = &mut driver.hands.conns;
+        let conns = &mut driver.host.conns;
         let mut taken_out: Vec<(ConnId, Box<Conn>)> =
             group.iter().filter_map(|id| Some((*id, conns.take(*id)?))).collect();
         let writes: Vec<_> = taken_out
@@ -94,7 +94,7 @@ impl Writes {
 fn batch_len<M: Machine>(driver: &mut Driver<M>, ids: &[ConnId]) -> usize {
     let mut bytes = 0;
     let fits = |id: &&ConnId| {
-        bytes += driver.hands.conns.get(**id).map_or(0, |conn| conn.line.bytes_to_prepare());
+        bytes += driver.host.conns.get(**id).map_or(0, |conn| conn.line.bytes_to_prepare());
         bytes <= BYTES_PER_CALL
     };
     ids.iter().take(WRITES_PER_CALL).take_while(fits).count()

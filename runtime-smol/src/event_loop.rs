@@ -47,12 +47,12 @@ impl<M: Machine> EventLoop<M> {
     /// Runs until all shards have drained. Returns the reason if the node has failed.
     pub(crate) fn run(mut self) -> io::Result<Option<String>> {
         let (mut events, mut now) = (Events::default(), clock::now());
-        while !self.driver.hands.all_stopped() {
+        while !self.driver.host.all_stopped() {
             self.poll.wait(&mut events, self.driver.wait_deadline(now))?;
             now = clock::now();
             self.iterate(now, &mut events);
         }
-        Ok(self.driver.hands.failure)
+        Ok(self.driver.host.failure)
     }
 
     fn iterate(&mut self, now: Time, events: &mut Events) {
@@ -86,16 +86,16 @@ impl<M: Machine> EventLoop<M> {
     }
 
     fn ready(&mut self, now: Time, event: Ready) {
-        let Some(id) = self.driver.hands.conns.at(event.key) else {
+        let Some(id) = self.driver.host.conns.at(event.key) else {
             if let Some(listener) = poll::listener(event.key) {
                 self.driver.accept_on(now, listener);
             }
             return;
         };
         if event.writable {
-            self.driver.hands.schedule_write(id);
+            self.driver.host.schedule_write(id);
         }
-        let Some(conn) = self.driver.hands.conns.get(id) else { return };
+        let Some(conn) = self.driver.host.conns.get(id) else { return };
         if event.dead && !conn.is_reading() {
             // No read would report the error, and the poller would repeat the event forever.
             return self.driver.on_closed(now, id);
@@ -121,7 +121,7 @@ impl<M: Machine> EventLoop<M> {
 
     /// Reads a socket once. Returns whether it may have more input.
     fn read(&mut self, now: Time, id: ConnId) -> bool {
-        let Some(conn) = self.driver.hands.conns.get(id).filter(|conn| conn.is_reading()) else { return false };
+        let Some(conn) = self.driver.host.conns.get(id).filter(|conn| conn.is_reading()) else { return false };
         match tcp::receive(conn.watched.socket(), &mut self.buffer) {
             Ok(0) => {
                 conn.on_eof();
@@ -142,7 +142,7 @@ impl<M: Machine> EventLoop<M> {
 
 /// Writes the full sockets before the end of the iteration.
 fn write_full<M: Machine>(driver: &mut Driver<M>, writing: &mut Vec<ConnId>, now: Time) {
-    if driver.hands.outbox.full() > 0 {
+    if driver.host.outbox.full() > 0 {
         driver.take_full(writing);
         write(driver, writing, now);
     }
@@ -151,7 +151,7 @@ fn write_full<M: Machine>(driver: &mut Driver<M>, writing: &mut Vec<ConnId>, now
 /// Writes the listed sockets.
 fn write<M: Machine>(driver: &mut Driver<M>, writing: &mut Vec<ConnId>, now: Time) {
     for id in writing.drain(..) {
-        if driver.hands.conns.get(id).is_some_and(|conn| conn.waiting.take()) {
+        if driver.host.conns.get(id).is_some_and(|conn| conn.waiting.take()) {
             driver.write(now, id);
         }
     }

@@ -428,32 +428,32 @@ faults! {
     OF_CLUSTER {
         DecidesInSealedEpoch, "an owner decides before its epoch is open";
         SealsAtOnce, "a shard seals an epoch while others may still decide in it";
-        ForgetsStamps, "handover reports omit queue positions";
-        ForgetsSeats, "handover reports omit subscriptions";
-        SpendsNoTurns, "assignments made before an ownership change are discarded";
-        TurnsSeatNobody, "a message assigned before its recipient's subscription is confirmed is dropped";
+        ForgetsPositions, "handover reports omit queue positions";
+        ForgetsSubscriptions, "handover reports omit subscriptions";
+        SpendsNoAssignments, "assignments made before an ownership change are discarded";
+        AssignsWithoutAdmitting, "a message assigned before its recipient's subscription is confirmed is dropped";
         RepliesOvertake, "a reply does not wait for its publisher's earlier requests";
-        AsksNothingAgain, "pending assignment requests are not repeated in a new epoch";
+        RepeatsNoAssignmentRequest, "pending assignment requests are not repeated in a new epoch";
         OpensEarly, "an epoch opens when the first other node has reported";
         IgnoresLingering, "client limits ignore ended node sessions that may still have clients";
         ServesWithoutLease, "reads and decisions are made without a lease";
         HidesInterestFromNewcomers, "a new node is not sent this node's interest";
         NotesInterestEarly, "a node acknowledges an interest before its shards know of it";
-        SeatsUnannounced, "a client gets its 101 before other nodes know of its subscription";
+        AdmitsUnannounced, "a client gets its 101 before other nodes know of its subscription";
         DropsLeave, "an owner is not notified that a client of another node has left";
-        ForgetsTellAbroad, "a message is not forwarded to other nodes";
+        ForgetsOtherNodes, "a message is not forwarded to other nodes";
         AnswersBeforeEverywhere, "a change is confirmed when it is committed, not when it is applied everywhere";
         KeepsClientsWhenOut, "an evicted node does not close its clients";
         AppliesRepeats, "a change that is proposed again is applied again";
-        DropsMailOnReconnect, "unacknowledged peer messages are not resent";
-        TakesMailTwice, "a resent peer message is processed twice";
+        DropsMessagesOnReconnect, "unacknowledged peer messages are not resent";
+        TakesMessagesTwice, "a resent peer message is processed twice";
         NeverExpires, "idle timers are lost when ownership changes";
         ExpiresOnceOnly, "the deletion of an expired channel is not retried after the cluster refuses it";
         ExpiresByOwnClockAlone, "an owner expires a channel without asking other shards about activity";
         CountsOnlyHere, "the client count covers only one node";
-        HearsEarlierLives, "a sibling's messages from before an eviction are processed after it";
-        AsksForSeatsTwice, "a subscription requested in an epoch is requested again when that epoch opens";
-        TakesOldLifeForNew, "a node that is unaware of its eviction is mistaken for one with a new session";
+        HearsEarlierSessions, "a sibling's messages from before an eviction are processed after it";
+        RequestsAdmissionTwice, "a subscription requested in an epoch is requested again when that epoch opens";
+        TakesOldSessionForNew, "a node that is unaware of its eviction is mistaken for one with a new session";
         TrustsOldMeetings, "a voter counts as permanently lost based on who had its address before the leader failed";
         ReadyEarly, "a node reports ready before all its shards serve";
         StaysClosed, "a shard that closed its clients when the lease expired does not reopen when it is renewed";
@@ -464,12 +464,12 @@ faults! {
 
     /// Faults of histories, with their descriptions.
     OF_HISTORIES {
-        ReleasesBeforeTheHeirHasIt, "subscribers receive a stored message before the replica has it";
+        CommitsBeforeTheReplicaHasIt, "subscribers receive a stored message before the replica has it";
         ConfirmsEarly, "a publisher gets its receipt when a message has an offset, not when it is committed";
         ConfirmsRepeatsEarly, "a retried message is confirmed before the replica has it";
         ShowsUnreleased, "a resuming subscriber receives uncommitted messages";
-        ServesBeforeTheHeirHasAll, "a primary serves a history before its replica has the whole log";
-        LeavesOldCopies, "nodes that are no longer primary or replica retain their logs";
+        ServesBeforeTheReplicaHasAll, "a primary serves a history before its replica has the whole log";
+        LeavesOldLogs, "nodes that are no longer primary or replica retain their logs";
         KeepsWhatIsNotConfirmed, "unconfirmed batches are not resent when ownership changes";
         BeginsUnderTheOldName, "a history that is reset reuses the old log id";
         LeavesReadersWhereTheyAre, "subscribers do not resume from the new primary after ownership changes";

@@ -100,7 +100,7 @@ fn read(bytes: usize) -> Result<Turn, Failure> {
 }
 
 fn address() -> Result<Turn, Failure> {
-    let origin = ClientId { life: NodeSession(0xABCD), shard: ShardId(1), serial: 77 };
+    let origin = ClientId { session: NodeSession(0xABCD), shard: ShardId(1), serial: 77 };
     let mut out = BytesMut::with_capacity(1024);
     Ok(Box::new(move || {
         let Ok(Envelope::Request(request)) = envelope::parse(black_box(REQUEST)) else { return 0 };

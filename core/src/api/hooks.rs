@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn a_webhook_is_serialized_without_its_secret() {
-        let at = Cursor { edition: LogId::of_bits(1), offset: 4 };
+        let at = Cursor { log_id: LogId::of_bits(1), offset: 4 };
         let key = Key([9; KEY_BYTES]);
         let url = Url::parse("https://a.example").unwrap();
         let hook = Hook {

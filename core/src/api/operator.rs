@@ -104,7 +104,7 @@ impl ConnectionOrder {
 
 /// The number that a client id shows in hexadecimal.
 pub(crate) fn client_number(client: ClientId) -> u128 {
-    (u128::from(client.life.0) << 64) | (u128::from(client.shard.0) << 48) | u128::from(client.serial)
+    (u128::from(client.session.0) << 64) | (u128::from(client.shard.0) << 48) | u128::from(client.serial)
 }
 
 /// Whether the client of `DELETE /connections/{client}` may reconnect.

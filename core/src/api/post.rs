@@ -154,7 +154,7 @@ pub(crate) fn check_reply(payload: &[u8]) -> Result<(), Problem> {
 
 /// A request for a worker.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AskWorker {
+pub struct WorkerRequest {
     /// The request envelope, without its origin.
     pub question: Bytes,
     /// How many replies it waits for, at least 1.
@@ -163,14 +163,14 @@ pub struct AskWorker {
     pub wait: Duration,
 }
 
-impl AskWorker {
+impl WorkerRequest {
     /// Reads `POST /channels/{id}/requests`. Any body is wrapped in a request.
-    pub fn parse(query: Query<'_>, body: &[u8]) -> Result<AskWorker, Problem> {
+    pub fn parse(query: Query<'_>, body: &[u8]) -> Result<WorkerRequest, Problem> {
         let text =
             std::str::from_utf8(body).map_err(|_| Problem::bad_request("The request body is not valid UTF-8."))?;
         let replies = whole(query, "replies")?.unwrap_or(1).clamp(1, REPLIES_MAX);
         let wait = span(query, "wait")?.unwrap_or(WAIT_DEFAULT).min(WAIT_MAX);
-        Ok(AskWorker { question: question(text), replies, wait })
+        Ok(WorkerRequest { question: question(text), replies, wait })
     }
 }
 

@@ -264,7 +264,7 @@ impl Problem {
     }
 
     /// Encodes the response.
-    pub(crate) fn answer(mut self) -> Response {
+    pub(crate) fn into_response(mut self) -> Response {
         let code = self.code.map(ErrorCode::as_str);
         let mut body = BytesMut::with_capacity(160 + 2 * self.detail.len());
         body.extend_from_slice(b"{\"type\":\"about:blank\",\"title\":");
@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     fn a_problem_has_the_fields_of_rfc_9457() {
-        let response = Problem::bad_request("a \"quoted\"\n<b>\u{1}").with("Retry-After", "1").answer();
+        let response = Problem::bad_request("a \"quoted\"\n<b>\u{1}").with("Retry-After", "1").into_response();
         assert_eq!((response.status.as_u16(), response.content_type), (400, Some("application/problem+json")));
         assert_eq!(response.fields, [("Retry-After", Cow::from("1")), ("Cache-Control", Cow::from("no-store"))]);
         let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
@@ -372,7 +372,7 @@ mod tests {
             (Problem::no_reply(), 504, "no-reply"),
             (Problem::needs_history("x"), 409, "needs-history"),
         ] {
-            let response = problem.answer();
+            let response = problem.into_response();
             let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
             assert_eq!((response.status.as_u16(), &body["code"]), (status, &code.into()));
         }
@@ -385,7 +385,7 @@ mod tests {
         let specific = problem.clone().because(Reason::ApiToken);
         assert_eq!(specific.label(), "api-token");
         assert_eq!(specific.clone().coded(ErrorCode::OtherUser).label(), "other-user");
-        assert_eq!(specific.answer(), problem.answer());
+        assert_eq!(specific.into_response(), problem.into_response());
     }
 
     #[test]

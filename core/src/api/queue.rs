@@ -151,11 +151,11 @@ fn count(query: Query<'_>, name: &str) -> Result<Option<u32>, Problem> {
 
 /// A task's id as clients see it.
 pub(crate) fn task_cursor(task: storage::Cursor) -> Cursor {
-    Cursor { edition: LogId::of_bits(task.log), offset: task.offset }
+    Cursor { log_id: LogId::of_bits(task.log), offset: task.offset }
 }
 
 fn parse_task(text: &str) -> Option<storage::Cursor> {
-    Cursor::parse(text).map(|cursor| storage::Cursor { log: cursor.edition.bits(), offset: cursor.offset })
+    Cursor::parse(text).map(|cursor| storage::Cursor { log: cursor.log_id.bits(), offset: cursor.offset })
 }
 
 /// The `next` of a list of tasks. For dead letters it is a cursor.

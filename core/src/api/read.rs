@@ -87,17 +87,17 @@ pub(crate) fn accepts(head: &Head<impl Fields>, media_type: &str) -> bool {
 
 /// The parameters that select a stream's encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct StreamWishes {
+pub struct StreamOptions {
     /// The format of Server-Sent Events.
     pub format: EventFormat,
     /// Whether heartbeats are sent as events.
     pub beats: bool,
 }
 
-impl StreamWishes {
+impl StreamOptions {
     /// Reads the parameters of a stream.
     pub fn parse(query: Query<'_>) -> Result<Self, Problem> {
-        Ok(StreamWishes { format: EventFormat::read(query)?, beats: switch(query, "beat")?.unwrap_or(false) })
+        Ok(StreamOptions { format: EventFormat::read(query)?, beats: switch(query, "beat")?.unwrap_or(false) })
     }
 }
 
@@ -137,9 +137,9 @@ pub(crate) struct Excerpt {
 impl Response {
     /// 200 with the messages of each batch and its time. If there are more than [`Excerpt::limit`], the last ones are left
     /// out.
-    pub(crate) fn messages<'m>(excerpt: &Excerpt, runs: impl Iterator<Item = (u64, &'m [u8])>) -> Response {
+    pub(crate) fn messages<'m>(excerpt: &Excerpt, batches: impl Iterator<Item = (u64, &'m [u8])>) -> Response {
         let Excerpt { before, next, resume, limit, more, newest } = *excerpt;
-        let mut messages: Vec<_> = object::stored_messages(before, runs).collect();
+        let mut messages: Vec<_> = object::stored_messages(before, batches).collect();
         if newest {
             messages.reverse();
         }
@@ -283,18 +283,18 @@ mod tests {
 
     #[test]
     fn messages_are_in_the_requested_order() {
-        let mut run = BytesMut::new();
+        let mut batch = BytesMut::new();
         for payload in [&b"a"[..], b"\xFF"] {
-            frame::encode(&mut run, OpCode::Binary, payload);
+            frame::encode(&mut batch, OpCode::Binary, payload);
         }
         let mut text = BytesMut::new();
         frame::encode(&mut text, OpCode::Text, "é\n".as_bytes());
         let before = Cursor::parse("q8Zt1LmC-4").unwrap();
         let next = Cursor { offset: 7, ..before };
         let excerpt = Excerpt { before, next, resume: Resume::Gap(Some(2)), limit: 100, more: false, newest: false };
-        let runs = || [(5, &run[..]), (6, &text[..])].into_iter();
+        let batches = || [(5, &batch[..]), (6, &text[..])].into_iter();
         let body = |excerpt: Excerpt| -> serde_json::Value {
-            serde_json::from_slice(&Response::messages(&excerpt, runs()).body).unwrap()
+            serde_json::from_slice(&Response::messages(&excerpt, batches()).body).unwrap()
         };
         let shown = body(excerpt);
         let data = serde_json::json!([
@@ -311,10 +311,10 @@ mod tests {
             let less = body(Excerpt { limit: 1, more: true, newest, ..excerpt });
             assert_eq!((&less["data"], &less["more"]), (&serde_json::json!([first]), &true.into()));
         }
-        let response = Response::messages(&excerpt, runs());
+        let response = Response::messages(&excerpt, batches());
         assert!(response.fields.contains(&("Link", "<messages?since=q8Zt1LmC-7>; rel=\"next\"".into())));
         let link = |excerpt: Excerpt, since, before| {
-            let mut response = Response::messages(&excerpt, runs());
+            let mut response = Response::messages(&excerpt, batches());
             response.limit_next_link(&excerpt, since, before, Duration::from_secs(60));
             let (_, link) = response.fields.into_iter().find(|(name, _)| *name == "Link")?;
             Some(link.strip_prefix("<messages?")?.strip_suffix(">; rel=\"next\"")?.to_owned())

@@ -21,7 +21,7 @@ pub(super) const MEMBERS: [&str; 3] = ["may", "ttl", "auth"];
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CreateScopedToken {
     /// The token's permissions.
-    pub may: Permissions,
+    pub permissions: Permissions,
     /// The token's lifetime in milliseconds, at least 1. With `None` it lasts as long as the channel.
     pub ttl_ms: Option<u64>,
 }
@@ -32,7 +32,7 @@ impl CreateScopedToken {
         check_content_type(headers)?;
         let [permissions, ttl, _] = members::read(body, true, MEMBERS)?;
         Ok(CreateScopedToken {
-            may: rights(permissions.as_deref())?,
+            permissions: rights(permissions.as_deref())?,
             ttl_ms: ttl.map_or(Ok(None), |text| parse_ttl(&text))?,
         })
     }
@@ -87,13 +87,17 @@ struct TokenObject {
 impl TokenObject {
     fn of(scoped_token: &ScopedToken, millis: u64) -> TokenObject {
         let left = scoped_token.until.map(|until| i64::try_from(until.saturating_sub(millis)).unwrap_or(i64::MAX));
-        TokenObject { id: scoped_token.id.to_string(), may: scoped_token.may.words(), countdown: left.unwrap_or(-1) }
+        TokenObject {
+            id: scoped_token.id.to_string(),
+            may: scoped_token.permissions.words(),
+            countdown: left.unwrap_or(-1),
+        }
     }
 }
 
 impl Response {
     /// 201 for a new token. No other response contains its secret. `millis` is the current time since 1970.
-    pub(crate) fn pass_created(scoped_token: &ScopedToken, token: &str, location: String, millis: u64) -> Response {
+    pub(crate) fn token_created(scoped_token: &ScopedToken, token: &str, location: String, millis: u64) -> Response {
         let mut quoted = BytesMut::new();
         put_json_text(&mut quoted, token);
         let quoted = String::from_utf8_lossy(&quoted);
@@ -105,7 +109,7 @@ impl Response {
     }
 
     /// 200 with the scoped tokens of a channel.
-    pub(crate) fn passes<'p>(tokens: impl Iterator<Item = &'p ScopedToken>, millis: u64) -> Response {
+    pub(crate) fn scoped_tokens<'p>(tokens: impl Iterator<Item = &'p ScopedToken>, millis: u64) -> Response {
         let shown: Vec<TokenObject> = tokens
             .filter(|scoped_token| !scoped_token.is_over(millis))
             .map(|scoped_token| TokenObject::of(scoped_token, millis))
@@ -134,12 +138,11 @@ mod tests {
 
     fn read(body: &str) -> Result<(bool, bool, Option<u64>), String> {
         let read = CreateScopedToken::parse(&HeaderMap::new(), body.as_bytes());
-        read.map(|scoped_token| (scoped_token.may.receive, scoped_token.may.send, scoped_token.ttl_ms)).map_err(
-            |problem| {
+        read.map(|scoped_token| (scoped_token.permissions.receive, scoped_token.permissions.send, scoped_token.ttl_ms))
+            .map_err(|problem| {
                 assert_eq!(problem.status.as_u16(), 400);
                 problem.detail.into_owned()
-            },
-        )
+            })
     }
 
     #[test]

@@ -180,7 +180,7 @@ impl Grant {
         for token in scoped.of(channel).filter(|token| is_given(&token.token)) {
             if token.is_over(millis) {
                 has_expired = true;
-            } else if found.is_none_or(|found| !found.may.includes(wanted)) {
+            } else if found.is_none_or(|found| !found.permissions.includes(wanted)) {
                 found = Some(token);
             }
         }
@@ -189,9 +189,9 @@ impl Grant {
             (None, _) if !given.is_empty() => Err(Denied::InvalidToken),
             (None, _) => Err(Denied::MissingToken),
             (Some(_), Intent::Manage) => Err(Denied::CannotManage),
-            (Some(token), Intent::Publish) if !token.may.send => Err(Denied::CannotPublish),
-            (Some(token), Intent::Subscribe) if !token.may.receive => Err(Denied::CannotSubscribe),
-            (Some(token), _) => Ok(Grant { token: Some(token.id), ..Grant::configured(channel, token.may) }),
+            (Some(token), Intent::Publish) if !token.permissions.send => Err(Denied::CannotPublish),
+            (Some(token), Intent::Subscribe) if !token.permissions.receive => Err(Denied::CannotSubscribe),
+            (Some(token), _) => Ok(Grant { token: Some(token.id), ..Grant::configured(channel, token.permissions) }),
         }
     }
 

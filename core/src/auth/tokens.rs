@@ -84,7 +84,7 @@ pub(crate) struct ScopedToken {
     /// The SHA-256 hash of the token.
     pub token: TokenHash,
     /// The token's permissions, of which there is at least one.
-    pub may: Permissions,
+    pub permissions: Permissions,
     /// The Unix time in milliseconds at which it expires, or `None` if it lasts as long as the channel. Wall clock time
     /// ensures that neither a restart nor a newly joined node extends it.
     pub until: Option<u64>,
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     fn token(id: u64, until: Option<u64>) -> ScopedToken {
-        ScopedToken { id: ScopedTokenId(id), token: TokenHash::of("x"), may: Permissions::ALL, until }
+        ScopedToken { id: ScopedTokenId(id), token: TokenHash::of("x"), permissions: Permissions::ALL, until }
     }
 
     #[test]

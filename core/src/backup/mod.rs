@@ -90,7 +90,7 @@ impl Contents {
 impl fmt::Display for Contents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "channels      {} ({} durable)", self.0.len(), self.durable_channels())?;
-        writeln!(f, "tokens        {}", self.0.passes().count())?;
+        writeln!(f, "tokens        {}", self.0.scoped_tokens().count())?;
         writeln!(f, "webhooks      {}", self.0.hooks().all().count())?;
         write!(f, "revocations   {}", self.0.revocations().range(None).count())
     }

@@ -60,7 +60,7 @@ impl fmt::Display for LogId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Cursor {
     /// The log id.
-    pub edition: LogId,
+    pub log_id: LogId,
     /// The offset of the last message before this position.
     pub offset: u64,
 }
@@ -72,13 +72,13 @@ impl Cursor {
         let is_plain =
             digits.bytes().all(|digit| digit.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'));
         let offset = digits.parse().ok().filter(|_| is_plain)?;
-        Some(Cursor { edition: LogId::parse(log_id)?, offset })
+        Some(Cursor { log_id: LogId::parse(log_id)?, offset })
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.edition, self.offset)
+        write!(f, "{}-{}", self.log_id, self.offset)
     }
 }
 
@@ -189,7 +189,7 @@ impl Since {
     }
 
     /// Returns whether the subscriber supplied a cursor, valid or not.
-    pub fn is_a_place(self) -> bool {
+    pub fn is_cursor(self) -> bool {
         matches!(self, Since::Cursor(_) | Since::Nowhere)
     }
 }
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn since_accepts_only_the_documented_forms() {
-        let cursor = Cursor { edition: LogId::parse("q8Zt1LmC").unwrap(), offset: 184 };
+        let cursor = Cursor { log_id: LogId::parse("q8Zt1LmC").unwrap(), offset: 184 };
         for (text, wanted) in [
             ("q8Zt1LmC-184", Some(Since::Cursor(cursor))),
             (" q8Zt1LmC-0\r\n", Some(Since::Cursor(Cursor { offset: 0, ..cursor }))),
@@ -288,11 +288,11 @@ mod tests {
 
         #[test]
         fn cursor_round_trips(bits in any::<u64>(), offset in any::<u64>()) {
-            let cursor = Cursor { edition: LogId::of_bits(bits), offset };
+            let cursor = Cursor { log_id: LogId::of_bits(bits), offset };
             let text = cursor.to_string();
             prop_assert!(text.len() <= 64 && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-'));
             prop_assert_eq!(Cursor::parse(&text), Some(cursor));
-            prop_assert_eq!(LogId::of_bits(cursor.edition.bits()), cursor.edition);
+            prop_assert_eq!(LogId::of_bits(cursor.log_id.bits()), cursor.log_id);
         }
 
         #[test]

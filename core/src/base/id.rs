@@ -107,6 +107,9 @@ impl fmt::Display for NodeId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeSession(pub u64);
 
+/// A shard of any node.
+pub(crate) type ShardAddr = (NodeSession, ShardId);
+
 impl fmt::Display for NodeSession {
     /// Writes 16 lower-case hexadecimal digits.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -130,7 +133,7 @@ pub struct DialId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId {
     /// The session of the client's node.
-    pub life: NodeSession,
+    pub session: NodeSession,
     /// The shard that holds the connection.
     pub shard: ShardId,
     /// The client's serial number on that shard, starting at 1.
@@ -155,7 +158,7 @@ impl ClientId {
     /// Returns the digits that [`fmt::Display`] writes.
     pub(crate) fn digits(self) -> [u8; 32] {
         let low = (u64::from(self.shard.0) << 48) | (self.serial & 0xFFFF_FFFF_FFFF);
-        let bytes = ((u128::from(self.life.0) << 64) | u128::from(low)).to_be_bytes();
+        let bytes = ((u128::from(self.session.0) << 64) | u128::from(low)).to_be_bytes();
         let digit = |nibble: u8| b"0123456789abcdef".get(usize::from(nibble)).copied().unwrap_or_default();
         let mut digits = [0; 32];
         for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(bytes) {
@@ -179,7 +182,7 @@ impl ClientId {
             bits = (bits << 4) | u128::from(value);
         }
         let (node, shard, serial) = ((bits >> 64) as u64, ShardId((bits >> 48) as u16), bits as u64 & 0xFFFF_FFFF_FFFF);
-        Some(ClientId { life: NodeSession(node), shard, serial })
+        Some(ClientId { session: NodeSession(node), shard, serial })
     }
 }
 
@@ -230,7 +233,7 @@ mod tests {
 
     #[test]
     fn client_id_round_trips_and_rejects_other_formats() {
-        let id = ClientId { life: NodeSession(0xABCD), shard: ShardId(3), serial: 77 };
+        let id = ClientId { session: NodeSession(0xABCD), shard: ShardId(3), serial: 77 };
         assert_eq!(ClientId::parse(&id.to_string()), Some(id));
         for bad in ["", "+0000000000000000000000000000000", "0", &id.to_string().to_uppercase()] {
             assert_eq!(ClientId::parse(bad), None, "{bad}");

@@ -324,7 +324,7 @@ impl Broker {
     /// The id of a client of this shard. No client has the key 0.
     pub(crate) fn client(&self, key: Key) -> ClientId {
         let (node_session, shard) = self.addr();
-        ClientId { life: node_session, shard, serial: key.0 }
+        ClientId { session: node_session, shard, serial: key.0 }
     }
 
     pub(crate) fn disk_trouble(&self) -> Option<DiskTrouble> {

@@ -83,11 +83,11 @@ impl Rig {
             address: NodeAddress::parse("127.0.0.1:4000").unwrap(),
             shards,
             version: 4,
-            life: None,
+            session: None,
         };
         for n in 1..=nodes {
             router.membership.apply(&NodeChange::Join { node: NodeId(n), member: member.clone() });
-            router.membership.apply(&NodeChange::Live { node: NodeId(n), life: NodeSession(n) });
+            router.membership.apply(&NodeChange::Live { node: NodeId(n), session: NodeSession(n) });
         }
         router.authority = Authority::unlimited(router.membership.epoch());
         let env = Env::new(Random::stream([7; 32], 0), HashKey::fixed(), ClientMemory::new(1 << 20));
@@ -300,7 +300,7 @@ fn an_expired_message_that_waits_for_its_replica_does_not_spin_the_shard() {
     let (to, epoch, end) =
         (rig.broker.addr(), rig.broker.members().epoch(), rig.broker.store.log(channel).unwrap().end());
     rig.call(|broker, cx| {
-        broker.on_link_message(cx, PeerId::Node(NodeSession(2)), LinkMessage::Copied { to, channel, epoch, end })
+        broker.on_link_message(cx, PeerId::Node(NodeSession(2)), LinkMessage::Replicated { to, channel, epoch, end })
     });
     rig.now = rig.now + Duration::from_secs(2);
     for _ in 0..10 {

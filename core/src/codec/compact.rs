@@ -49,7 +49,7 @@ pub fn put_node_session(out: &mut BytesMut, node_session: NodeSession) {
 
 /// Appends a client id.
 pub fn put_client(out: &mut BytesMut, client: ClientId) {
-    put_node_session(out, client.life);
+    put_node_session(out, client.session);
     put_number(out, client.shard.0.into());
     put_number(out, client.serial);
 }
@@ -172,7 +172,7 @@ impl Reader {
     }
 
     /// Reads a node session.
-    pub fn life(&mut self) -> Option<NodeSession> {
+    pub fn session(&mut self) -> Option<NodeSession> {
         self.fixed().map(NodeSession)
     }
 
@@ -183,8 +183,8 @@ impl Reader {
 
     /// Reads a client id.
     pub fn client(&mut self) -> Option<ClientId> {
-        let (node_session, shard, serial) = (self.life()?, self.shard()?, self.number()?);
-        (serial < SERIAL_END).then_some(ClientId { life: node_session, shard, serial })
+        let (node_session, shard, serial) = (self.session()?, self.shard()?, self.number()?);
+        (serial < SERIAL_END).then_some(ClientId { session: node_session, shard, serial })
     }
 
     /// Returns `value` if all input has been consumed.

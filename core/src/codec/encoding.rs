@@ -142,11 +142,11 @@ impl Encoding {
 
 /// A batch's position in its channel's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Place {
+pub(crate) enum HistoryPosition {
     /// The channel has no history. Messages are stamped with the current time.
-    Passing,
+    Unstored,
     /// The batch is stored in the history.
-    Kept {
+    Stored {
         /// The cursor before its first message.
         before: Cursor,
         /// When it was published, in milliseconds since the Unix epoch.
@@ -188,16 +188,22 @@ impl Encoder {
 
     /// Re-encodes a batch in place for one subscriber. The tagged encoding needs the channel.
     #[inline]
-    pub(crate) fn write(&mut self, channel: Option<&ChannelId>, batch: &mut Bytes, encoding: Encoding, place: Place) {
+    pub(crate) fn write(
+        &mut self,
+        channel: Option<&ChannelId>,
+        batch: &mut Bytes,
+        encoding: Encoding,
+        position: HistoryPosition,
+    ) {
         if encoding != Encoding::Frames || frame::is_annotated(batch) {
-            *batch = self.encode(channel, batch, encoding, place, 1);
+            *batch = self.encode(channel, batch, encoding, position, 1);
         }
     }
 
     /// Like [`Encoder::write`], for a batch without a cursor that was held since `millis`.
     pub(crate) fn write_delayed(&mut self, channel: &ChannelId, batch: &mut Bytes, encoding: Encoding, millis: u64) {
         let clock = std::mem::replace(&mut self.clock, (self.now, Duration::from_millis(millis)));
-        self.write(Some(channel), batch, encoding, Place::Passing);
+        self.write(Some(channel), batch, encoding, HistoryPosition::Unstored);
         self.clock = clock;
     }
 
@@ -232,7 +238,7 @@ impl Encoder {
         channel: Option<&ChannelId>,
         batch: &Bytes,
         encoding: Encoding,
-        place: Place,
+        position: HistoryPosition,
         recipients: usize,
     ) -> Bytes {
         if encoding == Encoding::Frames {
@@ -245,9 +251,9 @@ impl Encoder {
             }
             return out.freeze();
         }
-        let (before, time) = match place {
-            Place::Passing => (None, self.millis()),
-            Place::Kept { before, time } => (Some(before), time),
+        let (before, time) = match position {
+            HistoryPosition::Unstored => (None, self.millis()),
+            HistoryPosition::Stored { before, time } => (Some(before), time),
         };
         let messages = object::messages(batch, before, time);
         if encoding.is_tagged() {
@@ -280,14 +286,14 @@ impl Encoder {
     /// Prepares a batch for encoding for many subscribers. The tagged encoding needs the channel, and the number of
     /// `recipients` sets the compression level.
     #[inline]
-    pub(crate) fn copies<'a>(
+    pub(crate) fn cache<'a>(
         &'a mut self,
         channel: Option<&'a ChannelId>,
         batch: &'a Bytes,
-        place: Place,
+        position: HistoryPosition,
         recipients: usize,
-    ) -> Copies<'a> {
-        Copies { encoder: self, channel, batch, place, recipients, first: None, others: None }
+    ) -> EncodingCache<'a> {
+        EncodingCache { encoder: self, channel, batch, position, recipients, first: None, others: None }
     }
 }
 
@@ -316,11 +322,11 @@ fn encode_tagged<'m>(
 }
 
 /// A cache of one batch in each encoding requested so far.
-pub(crate) struct Copies<'a> {
+pub(crate) struct EncodingCache<'a> {
     encoder: &'a mut Encoder,
     channel: Option<&'a ChannelId>,
     batch: &'a Bytes,
-    place: Place,
+    position: HistoryPosition,
     recipients: usize,
     /// Most channels have subscribers in one encoding only.
     first: Option<(Encoding, Bytes)>,
@@ -328,7 +334,7 @@ pub(crate) struct Copies<'a> {
     others: Option<BTreeMap<Encoding, Bytes>>,
 }
 
-impl Copies<'_> {
+impl EncodingCache<'_> {
     /// Returns the batch in an encoding. Subscribers with the same encoding share the bytes.
     #[inline]
     pub(crate) fn get(&mut self, encoding: Encoding) -> Bytes {
@@ -341,7 +347,7 @@ impl Copies<'_> {
 
     #[inline(never)]
     fn get_other(&mut self, encoding: Encoding) -> Bytes {
-        let mut encode = || self.encoder.encode(self.channel, self.batch, encoding, self.place, self.recipients);
+        let mut encode = || self.encoder.encode(self.channel, self.batch, encoding, self.position, self.recipients);
         match self.first {
             None => self.first.insert((encoding, encode())).1.clone(),
             Some(_) => self.others.get_or_insert_default().entry(encoding).or_insert_with(encode).clone(),
@@ -361,15 +367,15 @@ mod tests {
         }
         let batch = batch.freeze();
         let mut encoder = Encoder::new();
-        let mut copies = encoder.copies(None, &batch, Place::Passing, 1);
+        let mut cache = encoder.cache(None, &batch, HistoryPosition::Unstored, 1);
         let (small, large) = (Encoding::Deflated(Window::MIN), Encoding::Deflated(Window::MAX));
-        assert_eq!(copies.get(Encoding::Frames).as_ptr(), batch.as_ptr());
-        assert_eq!(copies.get(small).as_ptr(), copies.get(small).as_ptr());
-        assert_ne!(copies.get(small).as_ptr(), copies.get(large).as_ptr());
-        let shared = copies.get(large);
+        assert_eq!(cache.get(Encoding::Frames).as_ptr(), batch.as_ptr());
+        assert_eq!(cache.get(small).as_ptr(), cache.get(small).as_ptr());
+        assert_ne!(cache.get(small).as_ptr(), cache.get(large).as_ptr());
+        let shared = cache.get(large);
         assert!(shared.len() < batch.len() / 4);
         let mut own = batch;
-        encoder.write(None, &mut own, large, Place::Passing);
+        encoder.write(None, &mut own, large, HistoryPosition::Unstored);
         assert_eq!(own, shared);
     }
     #[test]
@@ -386,7 +392,7 @@ mod tests {
                 None,
                 &mut events,
                 Encoding::Events { format: EventFormat::Plain, in_chunks },
-                Place::Kept { before, time: 1 },
+                HistoryPosition::Stored { before, time: 1 },
             );
             String::from_utf8(events.to_vec()).unwrap()
         };

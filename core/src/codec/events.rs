@@ -282,7 +282,7 @@ pub(crate) fn cursor_len(cursor: Option<Cursor>) -> usize {
 
 /// The `Display` format of a cursor, without the cost of a formatter.
 fn put_bare_cursor(out: &mut BytesMut, cursor: Cursor) {
-    out.extend_from_slice(&cursor.edition.letters());
+    out.extend_from_slice(&cursor.log_id.letters());
     out.extend_from_slice(b"-");
     put_decimal(out, cursor.offset);
 }
@@ -318,7 +318,7 @@ mod tests {
     }
 
     fn cursor(offset: u64) -> Option<Cursor> {
-        Some(Cursor { edition: LogId::of_bits(0), offset })
+        Some(Cursor { log_id: LogId::of_bits(0), offset })
     }
 
     #[test]

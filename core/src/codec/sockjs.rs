@@ -41,7 +41,7 @@ pub(crate) enum Receiver {
 
 impl Receiver {
     /// The encoding of the response, if that is a stream.
-    pub(crate) fn form(&self, in_chunks: bool) -> Option<Encoding> {
+    pub(crate) fn encoding(&self, in_chunks: bool) -> Option<Encoding> {
         match self {
             Receiver::Xhr | Receiver::Jsonp(_) => None,
             Receiver::XhrStreaming => Some(Encoding::Quoted { in_chunks }),

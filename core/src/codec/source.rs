@@ -27,7 +27,7 @@ pub(crate) struct Source<'a> {
 impl<'a> Source<'a> {
     /// Appends a record to a batch.
     pub(crate) fn encode(self, out: &mut BytesMut, [user, name]: [&[u8]; 2], opcode: OpCode, payload: &[u8]) {
-        let (log, offset) = self.cursor.map_or((0, 0), |cursor| (cursor.edition.bits(), cursor.offset));
+        let (log, offset) = self.cursor.map_or((0, 0), |cursor| (cursor.log_id.bits(), cursor.offset));
         let mut buffer = [0; NUMBERS_BYTES + NAME_BYTES_MAX];
         let mut rest = &mut buffer[..];
         for number in [self.time, log, offset] {
@@ -50,7 +50,7 @@ impl<'a> Source<'a> {
         let (numbers, channel) = value.split_first_chunk::<NUMBERS_BYTES>()?;
         let [time, log, offset] = *numbers.as_chunks().0 else { return None };
         let [time, log, offset] = [time, log, offset].map(u64::from_le_bytes);
-        let cursor = (offset > 0).then(|| Cursor { edition: LogId::of_bits(log), offset });
+        let cursor = (offset > 0).then(|| Cursor { log_id: LogId::of_bits(log), offset });
         Some(Source { channel: std::str::from_utf8(channel).ok()?, cursor, time })
     }
 
@@ -82,7 +82,7 @@ mod tests {
             (time, log, offset) in (any::<u64>(), any::<u64>(), 0..3_u64),
             size in prop_oneof![0..300_usize, 65_000..65_600_usize],
         ) {
-            let cursor = (offset > 0).then(|| Cursor { edition: LogId::of_bits(log), offset });
+            let cursor = (offset > 0).then(|| Cursor { log_id: LogId::of_bits(log), offset });
             let (source, payload) = (Source { channel: &channel, cursor, time }, vec![0; size]);
             let (mut record, mut plain) = (BytesMut::new(), BytesMut::new());
             source.encode(&mut record, [user.as_bytes(), b"chat"], OpCode::Binary, &payload);

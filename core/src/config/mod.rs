@@ -154,7 +154,7 @@ config! {
     /// The most bytes of one read from a socket.
     pub read_buffer_bytes: usize,
     /// How long a client may wait for its subscription before it gets 503.
-    pub seat_timeout: Duration,
+    pub admission_timeout: Duration,
     /// How long connecting to another node may take, including the name lookup.
     pub dial_timeout: Duration,
     /// The newest cluster protocol version of this node. Tests lower it to get a cluster of mixed versions.
@@ -164,7 +164,7 @@ config! {
     /// Unacknowledged bytes between two shards. Beyond it, their publishers are paused.
     pub peer_window_bytes: usize,
     /// Messages of one shard that wait for a recipient to be assigned. Beyond it, their publishers are paused.
-    pub asks_max: usize,
+    pub pending_assignments_max: usize,
     /// The time between heartbeats on a stream. Proxies close connections that are silent for 30 seconds or more.
     pub beat_interval: Duration,
     /// How long a socket stays open after our close frame, or after its client was found too slow.
@@ -172,7 +172,7 @@ config! {
     /// How long input is read and discarded after a response that ends its connection.
     pub discard_timeout: Duration,
     /// The least rate at which a client must read a response, in bytes per second over each `keepalive_timeout`.
-    pub answer_rate_min: u64,
+    pub response_rate_min: u64,
     /// Channels in one chunk of a streamed `GET /channels`.
     pub list_chunk: usize,
     /// Addresses that one shard remembers for the limits per address.
@@ -193,8 +193,8 @@ impl Config {
     }
 
     /// The bytes of a response that a client must read within `keepalive_timeout`.
-    pub fn answer_bytes_min(&self) -> usize {
-        self.to_internal().answer_bytes_min()
+    pub fn response_bytes_min(&self) -> usize {
+        self.to_internal().response_bytes_min()
     }
 
     /// How long after its lease has ended a node closes its clients.

@@ -23,8 +23,8 @@ impl Cluster {
 
     /// Returns this node's current session.
     #[cfg(test)]
-    pub(crate) fn life(&self) -> crate::base::id::NodeSession {
-        self.me.life
+    pub(crate) fn session(&self) -> crate::base::id::NodeSession {
+        self.me.session
     }
 
     /// Returns the identity that this node advertises to other nodes.

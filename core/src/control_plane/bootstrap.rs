@@ -128,7 +128,7 @@ impl Cluster {
     pub(super) fn seeds_to_link(&self) -> Vec<(NodeSession, NodeAddress)> {
         let seeds = if self.leader.is_none() { self.seed_nodes() } else { Vec::new() };
         let others = seeds.into_iter().filter(|(_, who)| who.node != self.me.node);
-        others.map(|(address, who)| (who.life, address)).collect()
+        others.map(|(address, who)| (who.session, address)).collect()
     }
 
     pub(super) fn tick_bootstrap(&mut self) {
@@ -182,7 +182,7 @@ impl Cluster {
     pub(super) fn seeds_in_cluster(&self) -> Vec<NodeAddress> {
         let mut seeds = self.seed_nodes();
         seeds.retain(|(_, who)| {
-            let announced = self.links.get(who.life).and_then(Link::cluster);
+            let announced = self.links.get(who.session).and_then(Link::cluster);
             announced.is_some() || who.cluster.is_some()
         });
         seeds.into_iter().map(|(address, _)| address).collect()
@@ -225,7 +225,7 @@ impl Cluster {
         let seeds: Vec<Introduction> = self.seed_nodes().into_iter().map(|(_, who)| who).collect();
         let mut candidates: BTreeSet<NodeId> = seeds
             .iter()
-            .filter(|who| self.links.get(who.life).is_some_and(|link| link.cluster().is_none()))
+            .filter(|who| self.links.get(who.session).is_some_and(|link| link.cluster().is_none()))
             .map(|who| who.node)
             .collect();
         if !seeds.iter().any(|who| who.node == self.me.node) {
@@ -252,7 +252,7 @@ impl Cluster {
         self.bootstrap.promise_round = Some(PromiseRound { since: self.now, promised: BTreeSet::from([self.me.node]) });
         let own = self.me.node;
         for who in seeds.iter().filter(|who| candidates.contains(&who.node) && who.node != own) {
-            self.post(who.life, &ControlMessage::Ask);
+            self.post(who.session, &ControlMessage::RequestPromise);
         }
         self.count_promises();
     }
@@ -322,8 +322,11 @@ impl Cluster {
     pub(super) fn greet(&mut self, session: NodeSession) {
         if self.me.cluster.is_none() {
             // This repeats a release that may have been lost with an earlier link.
-            let message =
-                if self.bootstrap.promise_round.is_some() { ControlMessage::Ask } else { ControlMessage::Release };
+            let message = if self.bootstrap.promise_round.is_some() {
+                ControlMessage::RequestPromise
+            } else {
+                ControlMessage::Release
+            };
             return self.post(session, &message);
         }
         let is_foreign = self.links.get(session).is_some_and(|link| link.cluster() != self.me.cluster);

@@ -219,12 +219,12 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u8(LEAVE);
             out.put_u64_le(node.0);
         }
-        Command::Node(NodeChange::Live { node, life: session }) => {
+        Command::Node(NodeChange::Live { node, session }) => {
             out.put_u8(LIVE);
             out.put_u64_le(node.0);
             out.put_u64_le(session.0);
         }
-        Command::Node(NodeChange::Gone { life: session, closed }) => {
+        Command::Node(NodeChange::Gone { session, closed }) => {
             out.put_u8(GONE);
             out.put_u64_le(session.0);
             out.put_u8(u8::from(*closed));
@@ -295,9 +295,9 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
         }
         JOIN => Command::Node(NodeChange::Join { node: reader.node()?, member: reader.member()? }),
         LEAVE => Command::Node(NodeChange::Leave(reader.node()?)),
-        LIVE => Command::Node(NodeChange::Live { node: reader.node()?, life: reader.life()? }),
-        GONE => Command::Node(NodeChange::Gone { life: reader.life()?, closed: reader.flag()? }),
-        CLOSED => Command::Node(NodeChange::Closed(reader.life()?)),
+        LIVE => Command::Node(NodeChange::Live { node: reader.node()?, session: reader.session()? }),
+        GONE => Command::Node(NodeChange::Gone { session: reader.session()?, closed: reader.flag()? }),
+        CLOSED => Command::Node(NodeChange::Closed(reader.session()?)),
         _ => return None,
     })
 }
@@ -334,7 +334,7 @@ pub(super) fn put_scoped_token(out: &mut BytesMut, channel: ChannelId, scoped_to
     out.put_u128_le(channel.bits());
     out.put_u64_le(scoped_token.id.0);
     out.put_slice(scoped_token.token.as_bytes());
-    out.put_u8(u8::from(scoped_token.may.receive) | u8::from(scoped_token.may.send) << 1);
+    out.put_u8(u8::from(scoped_token.permissions.receive) | u8::from(scoped_token.permissions.send) << 1);
     put_option(out, scoped_token.until);
 }
 
@@ -344,7 +344,7 @@ pub(super) fn read_scoped_token(reader: &mut Reader) -> Option<(ChannelId, Scope
     let token = TokenHash::from_bytes(reader.array()?);
     let rights = reader.u8().filter(|rights| (1..=3).contains(rights))?;
     let permissions = Permissions { receive: rights & 1 != 0, send: rights & 2 != 0 };
-    Some((channel, ScopedToken { id, token, may: permissions, until: reader.option()? }))
+    Some((channel, ScopedToken { id, token, permissions, until: reader.option()? }))
 }
 
 #[cfg(test)]
@@ -374,7 +374,7 @@ pub(super) mod tests {
                 address,
                 shards,
                 version,
-                life: session.map(NodeSession),
+                session: session.map(NodeSession),
             },
         )
     }
@@ -420,7 +420,7 @@ pub(super) mod tests {
             |(id, token, rights, until)| ScopedToken {
                 id: ScopedTokenId(id),
                 token: TokenHash::from_bytes(token),
-                may: Permissions { receive: rights != 2, send: rights != 1 },
+                permissions: Permissions { receive: rights != 2, send: rights != 1 },
                 until,
             },
         )
@@ -447,9 +447,9 @@ pub(super) mod tests {
             (id(), any::<u64>()).prop_map(|(channel, id)| Command::Revoke { channel, scoped_token: ScopedTokenId(id) }),
             (node(), member()).prop_map(|(node, member)| Command::Node(NodeChange::Join { node, member })),
             node().prop_map(|node| Command::Node(NodeChange::Leave(node))),
-            (node(), session()).prop_map(|(node, session)| Command::Node(NodeChange::Live { node, life: session })),
+            (node(), session()).prop_map(|(node, session)| Command::Node(NodeChange::Live { node, session })),
             (session(), any::<bool>())
-                .prop_map(|(session, closed)| Command::Node(NodeChange::Gone { life: session, closed })),
+                .prop_map(|(session, closed)| Command::Node(NodeChange::Gone { session, closed })),
             session().prop_map(|session| Command::Node(NodeChange::Closed(session))),
         ]
     }

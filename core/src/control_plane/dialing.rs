@@ -14,7 +14,7 @@ impl Cluster {
     pub(super) fn update_expected_links(&mut self) {
         let mut wanted: Vec<(NodeSession, NodeAddress)> = Vec::new();
         for (node, member) in self.members.iter().filter(|(node, _)| *node != self.me.node) {
-            if let Some(session) = member.life {
+            if let Some(session) = member.session {
                 wanted.push((session, member.address.clone()));
             }
             if let Some(session) = self.links.session_of(node)
@@ -24,7 +24,7 @@ impl Cluster {
             } else if let Some(Ok(who)) = self.discovery.found(&member.address).map(|found| &found.who)
                 && who.node == node
             {
-                wanted.push((who.life, member.address.clone()));
+                wanted.push((who.session, member.address.clone()));
             }
         }
         wanted.extend(self.seeds_to_link());

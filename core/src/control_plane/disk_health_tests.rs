@@ -24,7 +24,7 @@ fn create_within(sim: &mut Sim, n: usize, span: Duration) -> Duration {
 }
 
 fn is_live(sim: &Sim, at: usize, node: NodeId) -> bool {
-    sim.nodes[&at].cluster.members().get(node).is_some_and(|member| member.life.is_some())
+    sim.nodes[&at].cluster.members().get(node).is_some_and(|member| member.session.is_some())
 }
 
 fn pauses(sim: &Sim, n: usize) -> (usize, usize) {

@@ -128,7 +128,7 @@ fn a_restarted_node_is_live_only_with_its_new_number_of_shards() {
         for _ in 0..10_000 {
             sim.run_for(millis(1));
             for cluster in sim.nodes.values().map(|node| &node.cluster) {
-                let own = cluster.members().iter().find(|(_, member)| member.life == Some(cluster.life()));
+                let own = cluster.members().iter().find(|(_, member)| member.session == Some(cluster.session()));
                 assert!(own.is_none_or(|(_, member)| member.shards == 5), "seed {seed}");
             }
         }
@@ -164,7 +164,7 @@ fn a_stopped_node_remains_an_offline_member() {
     sim.kill(n);
     sim.converge_within(millis(3_000));
     let other = (n + 1) % 3;
-    let away = sim.nodes[&other].cluster.members().iter().filter(|(_, member)| member.life.is_none()).count();
+    let away = sim.nodes[&other].cluster.members().iter().filter(|(_, member)| member.session.is_none()).count();
     assert_eq!((away, sim.nodes[&other].cluster.members().iter().count()), (1, 3));
     sim.start_with_disk(n);
     sim.converge_within(millis(6_000));
@@ -217,8 +217,8 @@ fn check_damage(sim: &Sim) {
     };
     let start = |stored| Start { random: Random::from_key([3; 32]), address: None, port: 1, stored, founders: None };
     let config = Arc::new(sim.config.clone());
-    assert!(Cluster::with_config(&config, start(stored(false)), Time::ZERO).is_ok());
-    let error = Cluster::with_config(&config, start(stored(true)), Time::ZERO).unwrap_err().to_string();
+    assert!(Cluster::new(&config, start(stored(false)), Time::ZERO).is_ok());
+    let error = Cluster::new(&config, start(stored(true)), Time::ZERO).unwrap_err().to_string();
     assert!(error.starts_with("WRS_DATA_DIR: cannot read the log: "), "{error}");
 }
 

@@ -233,7 +233,7 @@ impl Cluster {
             if self.members.node_of(session).is_none() || !self.proposals.is_new(session, seq) {
                 return;
             }
-            if session == self.me.life {
+            if session == self.me.session {
                 self.proposals.applied(self.now, seq, index);
             }
         }
@@ -325,7 +325,7 @@ impl Cluster {
         let Some(leader) = self.leader.filter(|_| self.has_changes_to_send()) else { return };
         let batch = self.proposals.batch();
         if leader == self.me.node {
-            let session = self.me.life;
+            let session = self.me.session;
             if let Err((changes, why)) = self.append(session, batch) {
                 self.proposals.refused(&changes, why);
             }
@@ -448,7 +448,7 @@ impl Cluster {
             address: address.unwrap_or(here),
             shards: self.me.shards,
             version: self.config.protocol,
-            life: None,
+            session: None,
         }
     }
 }

@@ -62,7 +62,7 @@ pub(super) fn decode(entry: &Bytes) -> Option<NodeSession> {
     entry.first().filter(|version| **version == HANDOVER_SINCE)?;
     let mut reader = Reader::new(entry.slice(1..));
     let header = (reader.u128()?, reader.u8()?);
-    let session = reader.life().filter(|_| header == (0, ENTRY_KIND))?;
+    let session = reader.session().filter(|_| header == (0, ENTRY_KIND))?;
     reader.end(session)
 }
 
@@ -86,7 +86,7 @@ impl Cluster {
 
     /// Whether this node can leave without removing a copy that the others need.
     pub(crate) fn has_handed_over(&self) -> bool {
-        !self.needs_handover(self.me.life) || !self.has_remaining_peer()
+        !self.needs_handover(self.me.session) || !self.has_remaining_peer()
     }
 
     /// Pusher's channels are in no catalogue, but their owners send webhooks, and would lose those of the moment in which they leave.
@@ -98,7 +98,7 @@ impl Cluster {
     /// Whether the other nodes still depend on the copies that this session holds.
     fn needs_handover(&self, session: NodeSession) -> bool {
         let stopping = self.members.stopping();
-        let has_successor = self.members.lives().any(|other| other != session && !stopping.contains(&other));
+        let has_successor = self.members.live_sessions().any(|other| other != session && !stopping.contains(&other));
         if !self.may_own_channels() || self.members.node_of(session).is_none() || !has_successor {
             return false;
         }
@@ -121,8 +121,8 @@ impl Cluster {
     /// stop, or another is added, because a history that moves keeps its old copies until the new ones are complete.
     pub(super) fn keeps_spare_copies(&self, change: &NodeChange) -> bool {
         let only_moves_copies = match change {
-            NodeChange::Closed(session) => *session == self.me.life && self.is_live(),
-            NodeChange::Live { node, .. } => self.members.get(*node).is_some_and(|member| member.life.is_none()),
+            NodeChange::Closed(session) => *session == self.me.session && self.is_live(),
+            NodeChange::Live { node, .. } => self.members.get(*node).is_some_and(|member| member.session.is_none()),
             NodeChange::Join { .. } | NodeChange::Leave(_) | NodeChange::Gone { .. } => false,
         };
         let had_replicas = self.members.live_count() > 1 && self.members.stopping().is_empty();
@@ -136,7 +136,7 @@ impl Cluster {
 
     /// Asks the leader to mark this node as stopping, until it has.
     pub(super) fn tick_handover(&mut self) {
-        let session = self.me.life;
+        let session = self.me.session;
         if !self.handover.is_wanted || self.departures.is_leaving() || !self.may_own_channels() {
             return;
         }

@@ -174,7 +174,7 @@ impl Sim {
             address: Self::address(n as usize),
             shards: 1,
             version: VERSION,
-            life: None,
+            session: None,
         };
         let members: Vec<_> = (0..count).map(|n| (NodeId(n + 1), member(n))).collect();
         for n in 0..count {
@@ -211,7 +211,7 @@ impl Sim {
             Start { random: Random::from_key(key), address: Some(address.clone()), port: 4000, stored, founders };
         // As in a real server, the control plane is created before the clock is read, and the clock may be far past
         // zero.
-        let cluster = Cluster::with_config(&Arc::new(self.config.clone()), start, Time::ZERO).unwrap();
+        let cluster = Cluster::new(&Arc::new(self.config.clone()), start, Time::ZERO).unwrap();
         let introduction = cluster.introduction().clone();
         let from = SocketAddr::new(address.host.parse().unwrap(), 50_000);
         let peer = SimNode {
@@ -431,7 +431,7 @@ impl Sim {
                 }
                 let Some(found) = self.links.get(&link).filter(|link| link.up).cloned() else { return };
                 let session = if found.ends[0] == from { found.sessions[0] } else { found.sessions[1] };
-                self.with(to, |cluster, now| cluster.heard(now, session, &bytes));
+                self.with(to, |cluster, now| cluster.on_message(now, session, &bytes));
             }
             SimEvent::Up { link } => {
                 let Some(found) = self.links.get_mut(&link) else { return };
@@ -452,10 +452,10 @@ impl Sim {
                 }
             }
             SimEvent::Introduced { node, introduction } => {
-                let session = introduction.life;
+                let session = introduction.session;
                 let linked = |link: &Link| link.up && link.ends.contains(&node) && link.sessions.contains(&session);
                 if self.links.values().any(linked) {
-                    self.with(node, |cluster, now| cluster.link_told(now, session, &introduction));
+                    self.with(node, |cluster, now| cluster.link_reintroduced(now, session, &introduction));
                 }
             }
             SimEvent::Met { node, dial, address } => self.meet(node, dial, &address),
@@ -479,7 +479,7 @@ impl Sim {
         for (id, link) in &self.links {
             let [a, b] = link.ends;
             let same = |n: usize, session: NodeSession| {
-                self.nodes.get(&n).is_some_and(|peer| peer.introduction.life == session)
+                self.nodes.get(&n).is_some_and(|peer| peer.introduction.session == session)
             };
             if !(self.can_reach(a, b) && same(a, link.sessions[0]) && same(b, link.sessions[1]) && self.expects(a, b)) {
                 gone.push(*id);
@@ -500,7 +500,7 @@ impl Sim {
                 let linked = self.links.values().any(|link| link.ends == [*a, *b]);
                 if !linked && self.can_reach(*a, *b) && self.expects(*a, *b) {
                     self.serial += 1;
-                    let sessions = [self.nodes[a].introduction.life, self.nodes[b].introduction.life];
+                    let sessions = [self.nodes[a].introduction.session, self.nodes[b].introduction.session];
                     self.links.insert(self.serial, Link { ends: [*a, *b], sessions, up: false });
                     let (link, delay) = (self.serial, millis(3 + self.random.below(10)));
                     self.send(delay, SimEvent::Up { link });
@@ -517,7 +517,7 @@ impl Sim {
     /// Whether either node wants a link to the other.
     fn expects(&self, a: usize, b: usize) -> bool {
         let wants = |a: usize, b: usize| {
-            let (session, expected) = (self.nodes[&b].introduction.life, &self.nodes[&a].expected);
+            let (session, expected) = (self.nodes[&b].introduction.session, &self.nodes[&a].expected);
             expected.iter().any(|(wanted, address)| *wanted == session && self.node_at(address) == Some(b))
         };
         wants(a, b) || wants(b, a) || self.met.contains(&(a.min(b), a.max(b)))
@@ -583,7 +583,7 @@ impl Sim {
             Directive::Left => self.nodes.get_mut(&n).unwrap().left = true,
             Directive::HangUp(session) => {
                 let nodes = &self.nodes;
-                let of = |other: &usize| nodes.get(other).is_some_and(|peer| peer.introduction.life == session);
+                let of = |other: &usize| nodes.get(other).is_some_and(|peer| peer.introduction.session == session);
                 self.met.retain(|(a, b)| !((*a == n && of(b)) || (*b == n && of(a))));
                 return true;
             }
@@ -610,7 +610,7 @@ impl Sim {
 
     /// Sends a node's updated introduction to the nodes that it is linked with.
     fn send_introduction(&mut self, n: usize, introduction: &Introduction) {
-        let up = |link: &&Link| link.up && link.ends.contains(&n) && link.sessions.contains(&introduction.life);
+        let up = |link: &&Link| link.up && link.ends.contains(&n) && link.sessions.contains(&introduction.session);
         let others: Vec<usize> =
             self.links.values().filter(up).flat_map(|link| link.ends).filter(|other| *other != n).collect();
         for node in others {
@@ -638,7 +638,7 @@ impl Sim {
         let index = self.nodes[&n].cluster.indexes.index_of(number);
         let known = self.log.entry((cluster, index)).or_insert_with(|| command.clone());
         assert_eq!(*known, command, "different changes at one log index");
-        if let Command::Node(NodeChange::Gone { life: session, .. }) = &command {
+        if let Command::Node(NodeChange::Gone { session, .. }) = &command {
             self.ended.insert(*session);
             self.check_lease_of(*session);
         }
@@ -646,7 +646,7 @@ impl Sim {
         if let Command::Node(NodeChange::Closed(session)) = &command
             && self.ended.contains(session)
         {
-            let has_clients = |peer: &SimNode| peer.cluster.life() == *session && !peer.cluster.lease.is_lost();
+            let has_clients = |peer: &SimNode| peer.cluster.session() == *session && !peer.cluster.lease.is_lost();
             assert!(!self.nodes.values().any(has_clients), "a session was closed before its node noticed");
         }
         if let Command::Create { id, .. } | Command::Convert { id, .. } = &command {

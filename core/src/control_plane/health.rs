@@ -37,8 +37,9 @@ impl Cluster {
     /// Whether the other live nodes could evict this one.
     pub(crate) fn do_others_form_majority(&self) -> bool {
         let Some(group) = &self.group else { return false };
-        let stays =
-            |node: NodeId| node != self.me.node && self.members.get(node).is_some_and(|member| member.life.is_some());
+        let stays = |node: NodeId| {
+            node != self.me.node && self.members.get(node).is_some_and(|member| member.session.is_some())
+        };
         is_majority(group, stays)
     }
 

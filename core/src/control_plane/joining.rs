@@ -128,7 +128,7 @@ impl Cluster {
         let joining = self.joining.as_ref()?;
         let found = self.discovery.found(&joining.address).filter(|found| found.at >= joining.since)?;
         let who = found.who.as_ref().ok()?;
-        Some((who.life, joining.address.clone()))
+        Some((who.session, joining.address.clone()))
     }
 
     /// Takes the next step of the join in progress.
@@ -143,7 +143,7 @@ impl Cluster {
             Some(Ok(who)) if who.node == self.me.node || (who.cluster.is_some() && who.cluster == self.me.cluster) => {
                 self.finish_join(Ok(Done::Joined));
             }
-            Some(Ok(who)) if self.links.is_up(who.life) => self.send_join_request(who.life),
+            Some(Ok(who)) if self.links.is_up(who.session) => self.send_join_request(who.session),
             Some(Ok(_)) => self.dial(&address, REQUEST_INTERVAL),
             // Retrying would not help, because the two nodes are incompatible.
             Some(Err(why)) if why.is_disagreement() => {
@@ -172,7 +172,7 @@ impl Cluster {
         joining.next_request = self.now + REQUEST_INTERVAL;
         let (node, incarnation, reached) = (joining.node, joining.incarnation, joining.address.clone());
         let request = Box::new(self.join_request(node, incarnation, Some(reached)));
-        self.post(through, &ControlMessage::Join { asker: self.me.life, request });
+        self.post(through, &ControlMessage::Join { asker: self.me.session, request });
     }
 
     /// Builds this node's join request.
@@ -198,7 +198,7 @@ impl Cluster {
     }
 
     pub(super) fn handle_join_refused(&mut self, asker: NodeSession, why: JoinRefusal) {
-        if asker != self.me.life {
+        if asker != self.me.session {
             return self.forward_response(asker, &ControlMessage::JoinRefused { asker, why });
         }
         let Some(joining) = &mut self.joining else { return };
@@ -218,7 +218,7 @@ impl Cluster {
         cluster: u64,
         members: Vec<(NodeId, Member)>,
     ) {
-        if asker != self.me.life {
+        if asker != self.me.session {
             return self.forward_response(asker, &ControlMessage::Joined { asker, node, cluster, members });
         }
         if self.joining.as_ref().is_none_or(|joining| joining.node != node) || self.failed.is_some() {
@@ -234,7 +234,7 @@ impl Cluster {
         self.reset(node, incarnation);
         // Only the log determines which nodes are live. This list may be newer than the first snapshot, and a session
         // that is missing from that snapshot would be treated as ended.
-        let known = members.into_iter().map(|(node, member)| (node, Member { life: None, ..member })).collect();
+        let known = members.into_iter().map(|(node, member)| (node, Member { session: None, ..member })).collect();
         self.members = Members::restore(0, known, Default::default());
         if let Err(why) = self.enter(cluster, Boot::empty()) {
             return self.fail(why.to_string());
@@ -451,7 +451,7 @@ impl Cluster {
         self.members.iter().filter(|(node, _)| *node != self.me.node).any(|(node, member)| {
             let leaves = !self.has_data_dir() && self.departures.has_announced(node);
             let linked = self.links.reaches(node);
-            !leaves && (linked || member.life.is_some_and(|session| !lost(session)))
+            !leaves && (linked || member.session.is_some_and(|session| !lost(session)))
         })
     }
 

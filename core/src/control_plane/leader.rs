@@ -46,12 +46,12 @@ impl Cluster {
             ControlMessage::Leaving { returns } => self.handle_leaving(node, session, returns),
             ControlMessage::Remove(node) => self.handle_remove(node),
             ControlMessage::Farewell { member } => self.handle_farewell(member),
-            ControlMessage::Ask => self.handle_promise_request(node, session),
+            ControlMessage::RequestPromise => self.handle_promise_request(node, session),
             ControlMessage::Promise => self.handle_promise(node),
             // Nothing to do: this node repeats its request after the holder has released the promise.
             ControlMessage::Promised(_) => {}
             ControlMessage::Release => self.handle_release(node),
-            ControlMessage::Survey { cluster, term, index } => {
+            ControlMessage::LogPosition { cluster, term, index } => {
                 self.handle_log_report(session, node, (cluster, term, index))
             }
             ControlMessage::Reborn { cluster, into } => self.handle_recovered(session, cluster, into),
@@ -76,7 +76,7 @@ impl Cluster {
         // If this node became live without a link to every live node, those nodes would report it as unreachable.
         let linked = may_serve && self.links.reaches_all_live(&self.members, self.me.node);
         if !self.is_healthy() {
-            self.post(session, &ControlMessage::Complaint(self.me.life));
+            self.post(session, &ControlMessage::Complaint(self.me.session));
         }
         self.post(session, &ControlMessage::Alive { round, applied, linked });
         self.indexes.note_reported(applied);
@@ -156,15 +156,17 @@ impl Cluster {
         self.cancel_departure(node, session);
         let Some(member) = self.members.get(node).filter(|_| !self.is_departing(node)) else { return };
         let Some(leadership) = &mut self.leadership else { return };
-        let ends = member.life.filter(|old| leadership.end_now(*old, &self.timeouts));
-        let begins =
-            !deny_lease && member.life.is_none() && linked && leadership.request_live(node, session, applied, commit);
+        let ends = member.session.filter(|old| leadership.end_now(*old, &self.timeouts));
+        let begins = !deny_lease
+            && member.session.is_none()
+            && linked
+            && leadership.request_live(node, session, applied, commit);
         if let Some(old) = ends {
             // The node uses a new session, so it has closed the clients of the old one.
-            self.propose_node(NodeChange::Gone { life: old, closed: true });
+            self.propose_node(NodeChange::Gone { session: old, closed: true });
         }
         if begins {
-            self.propose_node(NodeChange::Live { node, life: session });
+            self.propose_node(NodeChange::Live { node, session });
         }
     }
 
@@ -177,9 +179,12 @@ impl Cluster {
         // The shards of a leader that is not live serve nobody, and a stalled one would hold back every change.
         let own = if self.is_live() { self.local_applied() } else { self.raft_applied() };
         let Some(leadership) = &mut self.leadership else { return };
-        let Some(everywhere) = leadership.advance_confirmed(own, self.me.life, self.members.lives()) else { return };
+        let Some(everywhere) = leadership.advance_confirmed(own, self.me.session, self.members.live_sessions()) else {
+            return;
+        };
         self.proposals.confirm(everywhere);
-        let sessions: Vec<NodeSession> = self.members.lives().filter(|session| *session != self.me.life).collect();
+        let sessions: Vec<NodeSession> =
+            self.members.live_sessions().filter(|session| *session != self.me.session).collect();
         for session in sessions {
             if self.links.is_up(session) {
                 self.post(session, &ControlMessage::Everywhere(everywhere));
@@ -189,7 +194,7 @@ impl Cluster {
 
     /// Proposes the leader itself as a member and as live, unless it already is.
     fn propose_self(&mut self) {
-        let (node, session) = (self.me.node, self.me.life);
+        let (node, session) = (self.me.node, self.me.session);
         if self.ended_sessions.is_closing_clients() {
             return;
         }
@@ -199,7 +204,7 @@ impl Cluster {
             return;
         }
         let (joined, old) = match self.members.get(node) {
-            Some(member) => (self.matches_own_entry(member), member.life),
+            Some(member) => (self.matches_own_entry(member), member.session),
             None => (false, None),
         };
         let Some(leadership) = &mut self.leadership else { return };
@@ -211,9 +216,9 @@ impl Cluster {
             self.propose_node(NodeChange::Join { node, member });
         }
         if let Some(old) = old {
-            self.propose_node(NodeChange::Gone { life: old, closed: true });
+            self.propose_node(NodeChange::Gone { session: old, closed: true });
         }
-        self.propose_node(NodeChange::Live { node, life: session });
+        self.propose_node(NodeChange::Live { node, session });
     }
 
     /// Whether an entry of the member table is up to date for this node.
@@ -234,7 +239,7 @@ impl Cluster {
         match self.leader {
             Some(leader) if leader != node => {
                 let request = Box::new(self.join_request(node, incarnation, None));
-                self.post_to(leader, &ControlMessage::Join { asker: self.me.life, request });
+                self.post_to(leader, &ControlMessage::Join { asker: self.me.session, request });
             }
             Some(_) if self.is_ready_leader() => {
                 let member = self.own_member();
@@ -254,7 +259,7 @@ impl Cluster {
 
         let now = self.now;
         let timeouts = self.timeouts;
-        let own = self.me.life;
+        let own = self.me.session;
         let Some(leadership) = &mut self.leadership else { return };
         if let Some(session) = leadership.pick_partitioned(
             now,
@@ -269,13 +274,13 @@ impl Cluster {
         let is_evictable = |session: &NodeSession| {
             leadership.is_revoked(*session) || leadership.contact.may_evict(now, self.members.node_of(*session))
         };
-        let sessions = self.members.lives().filter(|session| *session != own).filter(is_evictable);
+        let sessions = self.members.live_sessions().filter(|session| *session != own).filter(is_evictable);
         // A node without a link gets only the time to reconnect, so a killed node is evicted sooner than a silent one.
         let is_reachable =
             |session| self.links.is_up(session) || !self.links.is_missing_for(now, session, timeouts.reconnect);
         let sessions: Vec<_> = sessions.map(|session| (session, is_reachable(session))).collect();
         for session in leadership.take_expired(now, sessions.into_iter(), &timeouts) {
-            self.propose_node(NodeChange::Gone { life: session, closed: false });
+            self.propose_node(NodeChange::Gone { session, closed: false });
         }
 
         self.tick_membership();

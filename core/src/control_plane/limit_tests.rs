@@ -39,7 +39,7 @@ fn longest<T>(prefix: &str, margin: usize, parse: impl Fn(&str) -> Option<T>) ->
 
 fn member(margin: usize) -> Member {
     let address = NodeAddress { port: Some(u16::MAX), ..longest("", margin, NodeAddress::parse) };
-    Member { incarnation: u64::MAX, address, shards: SHARDS_MAX - margin as u16, version: u8::MAX, life: None }
+    Member { incarnation: u64::MAX, address, shards: SHARDS_MAX - margin as u16, version: u8::MAX, session: None }
 }
 
 fn hook(margin: usize) -> Hook {
@@ -154,7 +154,7 @@ fn every_part_of_a_message_that_does_not_decode_is_reported() {
     sim.converge_within(millis(20_000));
     let leader = sim.leader().unwrap();
     let now = sim.local_time(leader);
-    let from = sim.nodes[&((leader + 1) % 3)].cluster.life();
+    let from = sim.nodes[&((leader + 1) % 3)].cluster.session();
     let garbage = Bytes::from_static(b"\x01\x02\x03");
     let lease = Bytes::from_static(b"\x01\x04\x00");
     let part = ControlMessage::Part { message: Bytes::new(), part: garbage.clone() };
@@ -169,7 +169,7 @@ fn every_part_of_a_message_that_does_not_decode_is_reported() {
         ),
     ] {
         let cluster = &mut sim.nodes.get_mut(&leader).unwrap().cluster;
-        cluster.heard(now, from, &bytes);
+        cluster.on_message(now, from, &bytes);
         let directives = std::iter::from_fn(|| cluster.next_directive());
         let reported = directives
             .filter_map(|directive| if let Directive::Undecodable(report) = directive { Some(report) } else { None });

@@ -225,5 +225,5 @@ impl Links {
 }
 
 fn other_live_sessions(members: &Members, own: NodeId) -> impl Iterator<Item = NodeSession> {
-    members.iter().filter(move |(node, _)| *node != own).filter_map(|(_, member)| member.life)
+    members.iter().filter(move |(node, _)| *node != own).filter_map(|(_, member)| member.session)
 }

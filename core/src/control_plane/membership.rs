@@ -140,9 +140,9 @@ impl Cluster {
         let Some(address) = request.address.clone() else { return };
         let address = NodeAddress { port: address.port.or(Some(request.port)), ..address };
         let (shards, version) = (request.shards.clamp(1, crate::settings::SHARDS_MAX), request.versions.1);
-        let member = Member { incarnation: request.incarnation, address, shards, version, life: None };
+        let member = Member { incarnation: request.incarnation, address, shards, version, session: None };
         let known =
-            self.members.get(request.node).is_some_and(|known| Member { life: None, ..known.clone() } == member);
+            self.members.get(request.node).is_some_and(|known| Member { session: None, ..known.clone() } == member);
         if !known {
             if !self.is_log_readable_in(version) {
                 return self.post(via, &ControlMessage::JoinRefused { asker, why: JoinRefusal::Version });
@@ -170,11 +170,11 @@ impl Cluster {
             .members
             .iter()
             .filter(|(node, member)| *node != newcomer && *node != self.me.node && member.address == *address)
-            .map(|(node, member)| (node, member.life))
+            .map(|(node, member)| (node, member.session))
             .collect();
         for (node, session) in old {
             if let Some(session) = session {
-                self.propose_node(NodeChange::Gone { life: session, closed: true });
+                self.propose_node(NodeChange::Gone { session, closed: true });
             }
             self.propose_node(NodeChange::Leave(node));
         }
@@ -192,8 +192,8 @@ impl Cluster {
             }
             let late = now.since(*seen) >= NEW_MEMBER_TIMEOUT;
             match members.get(*node) {
-                Some(member) if member.life.is_none() && late => gone.push(*node),
-                Some(member) if member.life.is_none() => return true,
+                Some(member) if member.session.is_none() && late => gone.push(*node),
+                Some(member) if member.session.is_none() => return true,
                 None if !late => return true,
                 Some(_) | None => {}
             }
@@ -283,7 +283,7 @@ impl Cluster {
             if !closed && !self.keeps_quorum_without(node) {
                 continue;
             }
-            match self.members.get(node).map(|member| member.life) {
+            match self.members.get(node).map(|member| member.session) {
                 Some(Some(session)) if !closed && !self.hand_over_histories_of(session) => {}
                 Some(Some(session)) => self.end_departing_session(session, closed),
                 Some(None) if returns => self.send_farewell(node, true),
@@ -319,7 +319,7 @@ impl Cluster {
             // The node may still be serving. Stop renewing its lease, so that its session ends when the lease expires.
             leadership.stop_renewing(session, &timeouts);
         } else if leadership.end_now(session, &timeouts) {
-            self.propose_node(NodeChange::Gone { life: session, closed: true });
+            self.propose_node(NodeChange::Gone { session, closed: true });
         }
     }
 
@@ -344,7 +344,7 @@ impl Cluster {
         let is_healthy =
             |node: NodeId| self.links.session_of(node).is_some_and(|session| leadership.is_healthy(session));
         // A node that was evicted for a stalled shard sends no reports, so it looks healthy.
-        let is_live = |node: NodeId| self.members.get(node).is_some_and(|member| member.life.is_some());
+        let is_live = |node: NodeId| self.members.get(node).is_some_and(|member| member.session.is_some());
         let out = |node: NodeId| self.is_departing(node) || !self.links.reaches(node);
         let best = group
             .raft
@@ -414,7 +414,7 @@ impl Cluster {
                 replicates && progress.matched + PROMOTE_LAG >= last
             });
             let node = NodeId(node.0);
-            let live = self.members.get(node).is_some_and(|member| member.life.is_some());
+            let live = self.members.get(node).is_some_and(|member| member.session.is_some());
             near && live && !self.is_departing(node)
         };
         let node = conf.learners.iter().find(ready)?;

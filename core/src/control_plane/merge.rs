@@ -82,7 +82,7 @@ impl Cluster {
         let offline: Vec<NodeId> = self
             .members
             .iter()
-            .filter(|(node, member)| *node != own && member.life.is_none())
+            .filter(|(node, member)| *node != own && member.session.is_none())
             .map(|(n, _)| n)
             .collect();
         let unlinked = offline.iter().copied().filter(|node| !self.links.is_in(*node, self.me.cluster));

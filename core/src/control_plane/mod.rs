@@ -231,12 +231,12 @@ impl Cluster {
     ///
     /// # Errors
     /// The data directory cannot be used, or the settings contradict each other.
-    pub(crate) fn with_config(config: &Arc<Config>, start: Start, now: Time) -> Result<Self, StartError> {
+    pub(crate) fn new(config: &Arc<Config>, start: Start, now: Time) -> Result<Self, StartError> {
         let Start { mut random, address, port, stored, founders } = start;
         let (node, session) = first_names(&mut random);
         let me = Introduction {
             node: founders.as_ref().map_or(node, |founders| founders.own),
-            life: session,
+            session,
             incarnation: draw_incarnation(config, &mut random),
             cluster: None,
             id_length: u8::try_from(config.id_length).unwrap_or(u8::MAX),
@@ -287,7 +287,7 @@ impl Cluster {
             departed: BoxedMap::new(),
             failed: None,
         };
-        cluster.output.push_back(Directive::NodeSession(cluster.me.life));
+        cluster.output.push_back(Directive::NodeSession(cluster.me.session));
         let loaded = match stored {
             Some(files) => Some(disk::read(files, &mut cluster.random)?),
             None => None,
@@ -312,7 +312,7 @@ impl Cluster {
     pub(crate) fn submit(&mut self, now: Time, from: ShardId, ticket: Ticket, command: Command) {
         let asker = (from, ticket);
         let Some(seq) = self.next_proposal_seq(now, asker) else { return };
-        let logged = Logged { from: Some((self.me.life, seq)), command };
+        let logged = Logged { from: Some((self.me.session, seq)), command };
         match codec::encode(&logged, self.version()) {
             Ok(bytes) => self.proposals.add(now, seq, asker, bytes),
             Err(UnsupportedChange { .. }) => self.proposals.respond(asker, Outcome::TooNew),
@@ -373,7 +373,7 @@ impl Cluster {
     }
 
     /// Handles an updated introduction from a linked node.
-    pub(crate) fn link_told(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
+    pub(crate) fn link_reintroduced(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
         self.advance(now);
         if self.links.update_introduction(session, introduction) {
             self.greet(session);
@@ -402,7 +402,7 @@ impl Cluster {
     /// Records that a different node now responds at the address of `session`, which this node was trying to link with.
     pub(crate) fn succeeded(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
         self.advance(now);
-        let at = self.members.iter().find(|(_, member)| member.life == Some(session));
+        let at = self.members.iter().find(|(_, member)| member.session == Some(session));
         if let Some(address) = at.map(|(_, member)| member.address.clone()) {
             self.discovery.note(now, address, introduction.clone());
             self.tick_soon();
@@ -420,7 +420,7 @@ impl Cluster {
     }
 
     /// Handles a message from the control plane of a linked node.
-    pub(crate) fn heard(&mut self, now: Time, session: NodeSession, bytes: &Bytes) {
+    pub(crate) fn on_message(&mut self, now: Time, session: NodeSession, bytes: &Bytes) {
         self.advance(now);
         let Some(node) = self.links.node_of(session).filter(|_| self.failed.is_none()) else { return };
         self.note_contact(node);
@@ -436,7 +436,7 @@ impl Cluster {
 
     /// Reports a malformed part of a message from a linked node.
     fn drop_malformed(&mut self, from: NodeId, protocol: &str, bytes: &[u8]) {
-        let session = self.links.session_of(from).unwrap_or(self.me.life);
+        let session = self.links.session_of(from).unwrap_or(self.me.session);
         self.output.push_back(Directive::Undecodable(Undecodable::malformed(session, protocol, bytes)));
     }
 
@@ -517,7 +517,7 @@ impl Cluster {
     }
 
     fn is_live(&self) -> bool {
-        self.members.node_of(self.me.life) == Some(self.me.node)
+        self.members.node_of(self.me.session) == Some(self.me.node)
     }
 
     fn tick_soon(&mut self) {
@@ -619,9 +619,9 @@ impl Cluster {
 
     /// Applies a committed membership change.
     fn apply_node_change(&mut self, change: &NodeChange) {
-        let sessions: Vec<NodeSession> = self.members.lives().collect();
+        let sessions: Vec<NodeSession> = self.members.live_sessions().collect();
         let owner = match change {
-            NodeChange::Gone { life: session, .. } => self.members.node_of(*session),
+            NodeChange::Gone { session, .. } => self.members.node_of(*session),
             _ => None,
         };
         self.note_departure(change);
@@ -648,7 +648,7 @@ impl Cluster {
                     leadership.last_eviction = self.indexes.dispatched();
                 }
             }
-            if session == self.me.life {
+            if session == self.me.session {
                 self.proposals.session_ended();
                 self.start_session();
             }
@@ -658,7 +658,7 @@ impl Cluster {
         if self.leadership.is_none() {
             self.departures.retain_members(&self.members);
         }
-        if let (NodeChange::Live { node, life: session }, Some(leadership)) = (change, &mut self.leadership) {
+        if let (NodeChange::Live { node, session }, Some(leadership)) = (change, &mut self.leadership) {
             leadership.add_session(self.now, *node, *session, applied, &self.timeouts);
         }
         self.tick_soon();
@@ -671,16 +671,16 @@ impl Cluster {
         // A node that leaves or joins another cluster ends its session on purpose, so that is not logged.
         let wanted = self.departures.is_leaving() || self.has_requested_join() || self.merge.is_some();
         if self.lease.was_held() && !wanted {
-            self.output.push_back(Directive::Log(Event::LifeEnded { life: self.me.life }));
+            self.output.push_back(Directive::Log(Event::SessionEnded { session: self.me.session }));
         }
         // Reset the lease first. A leaving node starts no new session, and would otherwise end this one repeatedly.
         self.lease.reset();
         if self.departures.is_leaving() {
             return;
         }
-        self.me.life = NodeSession(draw(&mut self.random));
+        self.me.session = NodeSession(draw(&mut self.random));
         self.next_heartbeat = self.now;
-        self.output.push_back(Directive::NodeSession(self.me.life));
+        self.output.push_back(Directive::NodeSession(self.me.session));
         self.introduce();
     }
 

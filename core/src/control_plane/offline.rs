@@ -83,7 +83,7 @@ pub(crate) fn replay(files: Vec<(FileName, Bytes)>) -> Result<Catalogue, String>
     let (boot, snapshot) = disk::read_log(files, &mut random)?;
     let start = Start { random, address: None, port: 0, stored: None, founders: None };
     let mut cluster =
-        Cluster::with_config(&Arc::new(Config::default()), start, Time::ZERO).map_err(|error| error.to_string())?;
+        Cluster::new(&Arc::new(Config::default()), start, Time::ZERO).map_err(|error| error.to_string())?;
     if let Some(decoded) = snapshot {
         cluster.restore(boot.snapshot.index, decoded);
     }

@@ -144,7 +144,7 @@ impl Cluster {
         let (term, index) = self.last_log_position();
         let own = self.me.node;
         for node in reachable.iter().filter(|node| **node != own) {
-            self.post_to(*node, &ControlMessage::Survey { cluster, term, index });
+            self.post_to(*node, &ControlMessage::LogPosition { cluster, term, index });
         }
     }
 

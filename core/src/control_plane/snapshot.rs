@@ -262,7 +262,7 @@ fn put_hooks(out: &mut BytesMut, channel: ChannelId, catalogue: &Catalogue) -> u
 /// Writes the scoped tokens of the preceding channel. Returns their number.
 fn put_tokens(out: &mut BytesMut, id: ChannelId, catalogue: &Catalogue) -> usize {
     let mut count = 0;
-    for scoped_token in catalogue.passes().of(id) {
+    for scoped_token in catalogue.scoped_tokens().of(id) {
         out.put_u8(SCOPED_TOKEN);
         put_scoped_token(out, id, scoped_token);
         count += 1;
@@ -360,10 +360,10 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
     }
     let epoch = reader.u64()?;
     let nodes = reader.list(30, |reader| Some((reader.node()?, reader.member()?)))?;
-    let lingering = reader.list(8, Reader::life)?;
-    let seen = reader.list(16, |reader| Some((reader.life()?, reader.u64()?)))?;
+    let lingering = reader.list(8, Reader::session)?;
+    let seen = reader.list(16, |reader| Some((reader.session()?, reader.u64()?)))?;
     let members = Members::restore(epoch, nodes.into_iter().collect(), lingering.into_iter().collect());
-    let stopping = if log_version >= HANDOVER_SINCE { reader.list(8, Reader::life)? } else { Vec::new() };
+    let stopping = if log_version >= HANDOVER_SINCE { reader.list(8, Reader::session)? } else { Vec::new() };
     let members = members.with_stopping(stopping.into_iter().collect())?;
     state.channels = channels.into_iter().collect();
     let of = |(channel, hooks): (ChannelId, BoxedMap<HookId, Hook>)| {
@@ -493,7 +493,7 @@ impl Cluster {
             return;
         }
         let was_live = self.is_live();
-        self.proposals.restored(seen, self.me.life);
+        self.proposals.restored(seen, self.me.session);
         state.members = members.clone();
         self.members = members;
         state.number = self.indexes.dispatch(index);
@@ -537,11 +537,16 @@ pub(super) mod tests {
     fn stopping_nodes_are_stored_after_everything_that_format_2_has() {
         let mut members = Members::new();
         let address = crate::settings::NodeAddress::parse("127.0.0.1:4000").unwrap();
-        let member =
-            crate::model::members::Member { incarnation: 1, address, shards: 1, version: HANDOVER_SINCE, life: None };
+        let member = crate::model::members::Member {
+            incarnation: 1,
+            address,
+            shards: 1,
+            version: HANDOVER_SINCE,
+            session: None,
+        };
         let (node, session) = (crate::base::id::NodeId(1), NodeSession(7));
         members.apply(&crate::model::members::NodeChange::Join { node, member });
-        members.apply(&crate::model::members::NodeChange::Live { node, life: session });
+        members.apply(&crate::model::members::NodeChange::Live { node, session });
         members.apply(&crate::model::members::NodeChange::Closed(session));
         let written = |version| Builder::new().finish(version, &members, &BoxedMap::new());
         let (older, newer) = (written(HANDOVER_SINCE - 1), written(HANDOVER_SINCE));
@@ -631,7 +636,7 @@ pub(super) mod tests {
             let expected: Vec<_> =
                 catalogue.hooks().all().map(|(channel, id, hook)| (channel, id, hook.clone())).collect();
             prop_assert_eq!(decoded.state.hooks, expected);
-            let expected: Vec<_> = catalogue.passes().iter().map(|(id, scoped_token)| (id, *scoped_token)).collect();
+            let expected: Vec<_> = catalogue.scoped_tokens().iter().map(|(id, scoped_token)| (id, *scoped_token)).collect();
             prop_assert_eq!(decoded.state.scoped_tokens, expected);
             prop_assert_eq!(decoded.members, members);
             prop_assert_eq!(decoded.seen, seen);

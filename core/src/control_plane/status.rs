@@ -26,7 +26,7 @@ impl Cluster {
         if node == self.me.node {
             return Some(self.local_applied());
         }
-        let session = self.members.get(node)?.life?;
+        let session = self.members.get(node)?.session?;
         self.leadership.as_ref()?.applied(session)
     }
 

@@ -523,7 +523,7 @@ fn an_evicted_node_that_becomes_leader_closes_its_old_session() {
         sim.converge_within(millis(4_000));
         let leader = sim.leader().unwrap();
         let out = (leader + 1) % 3;
-        let session = sim.nodes[&out].cluster.life();
+        let session = sim.nodes[&out].cluster.session();
         let lingers = |sim: &Sim| sim.nodes[&out].cluster.members().lingering().any(|ended| ended == session);
         sim.isolate(out);
         sim.run_for(millis(2_500));
@@ -564,7 +564,7 @@ fn an_isolated_node_keeps_its_session_for_a_limited_time() {
     let mut sim = Sim::of(7, 3);
     sim.converge_within(millis(4_000));
     let n = (sim.leader().unwrap() + 1) % 3;
-    let session = sim.nodes[&n].cluster.life();
+    let session = sim.nodes[&n].cluster.session();
     sim.isolate(n);
     sim.run_for(millis(1_600));
     assert!(!sim.has_lease(n));
@@ -574,7 +574,7 @@ fn an_isolated_node_keeps_its_session_for_a_limited_time() {
     assert_eq!(sim.nodes[&n].ended_sessions, 0, "the session may still be renewed");
     sim.run_for(millis(20_000));
     assert_eq!(sim.nodes[&n].ended_sessions, 1);
-    assert_ne!(sim.nodes[&n].cluster.life(), session);
+    assert_ne!(sim.nodes[&n].cluster.session(), session);
     sim.heal();
     sim.converge_within(millis(4_000));
 }

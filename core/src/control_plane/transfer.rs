@@ -35,16 +35,16 @@ const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
 /// Sizes chunks so that each is acknowledged before it would be resent. On a narrow link, the copies of a larger one would
 /// pile up in front of the heartbeats.
 #[derive(Debug)]
-struct Pace {
+struct ChunkSize {
     chunk_bytes: u64,
     /// The offset that was last acknowledged, and since when.
     offset: u64,
     since: Time,
 }
 
-impl Pace {
+impl ChunkSize {
     fn new(now: Time) -> Self {
-        Pace { chunk_bytes: CHUNK_BYTES_MIN, offset: 0, since: now }
+        ChunkSize { chunk_bytes: CHUNK_BYTES_MIN, offset: 0, since: now }
     }
 
     /// Handles an acknowledgement, and returns the size of the next chunk.
@@ -65,7 +65,7 @@ impl Pace {
 #[derive(Debug)]
 struct Sending {
     outgoing: Outgoing,
-    pace: Pace,
+    chunk_size: ChunkSize,
     id: SnapshotId,
     bytes: Bytes,
     /// Raft's message, which the other node hands to its Raft when all bytes have arrived.
@@ -172,10 +172,10 @@ impl Cluster {
         let id = SnapshotId::of(meta.index, meta.term, &bytes);
         let mut encoded = BytesMut::new();
         wrs_raft::wire::encode(message, &mut encoded);
-        let pace = Pace::new(self.now);
-        let outgoing = Outgoing::new(id, pace.chunk_bytes, RETRY_AFTER);
+        let chunk_size = ChunkSize::new(self.now);
+        let outgoing = Outgoing::new(id, chunk_size.chunk_bytes, RETRY_AFTER);
         let (message, term) = (encoded.freeze(), message.term);
-        self.transfers.sending.insert(node, Sending { outgoing, pace, id, bytes, message, term, unacked: 0 });
+        self.transfers.sending.insert(node, Sending { outgoing, chunk_size, id, bytes, message, term, unacked: 0 });
         self.send_chunks(node);
     }
 
@@ -224,7 +224,7 @@ impl Cluster {
                 let sending = self.transfers.sending.get_mut(&node);
                 if let Some(sending) = sending.filter(|sending| sending.id == id) {
                     sending.unacked = 0;
-                    sending.outgoing.set_chunk_bytes(sending.pace.on_acknowledged(self.now, offset));
+                    sending.outgoing.set_chunk_bytes(sending.chunk_size.on_acknowledged(self.now, offset));
                     sending.outgoing.wanted(offset);
                     self.send_chunks(node);
                 }
@@ -348,9 +348,9 @@ mod tests {
         }
 
         fn deliver(&mut self, nth: usize, message: &ControlMessage) -> Vec<Sent> {
-            let session = self.sim.nodes[&self.other(nth)].cluster.life();
+            let session = self.sim.nodes[&self.other(nth)].cluster.session();
             let now = self.cluster().now;
-            self.cluster().heard(now, session, &super::super::wire::encode(message));
+            self.cluster().on_message(now, session, &super::super::wire::encode(message));
             self.sent_parts()
         }
 
@@ -555,14 +555,14 @@ mod tests {
             [(30_000, CHUNK_BYTES_MIN), (125_000, 64 << 10), (10_000_000, CHUNK_BYTES)]
         {
             let (mut now, mut offset) = (Time::ZERO, 0);
-            let mut pace = Pace::new(now);
-            let mut chunk = pace.chunk_bytes;
+            let mut chunk_size = ChunkSize::new(now);
+            let mut chunk = chunk_size.chunk_bytes;
             for _ in 0..20 {
                 let took = millis(50 + chunk * 1_000 / bytes_per_second);
                 assert!(took < RETRY_AFTER, "{chunk} bytes at {bytes_per_second} a second");
                 now = now + took;
                 offset += chunk;
-                chunk = pace.on_acknowledged(now, offset);
+                chunk = chunk_size.on_acknowledged(now, offset);
             }
             assert_eq!(chunk, last_chunk);
         }

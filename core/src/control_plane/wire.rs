@@ -152,15 +152,15 @@ pub(crate) enum ControlMessage {
         member: bool,
     },
     /// Requests a promise that the sender, and no other node, may bootstrap the cluster.
-    Ask,
-    /// Grants the promise that an `Ask` requested.
+    RequestPromise,
+    /// Grants the promise that an `RequestPromise` requested.
     Promise,
-    /// Denies an `Ask`, because this other node holds the promise.
+    /// Denies an `RequestPromise`, because this other node holds the promise.
     Promised(NodeId),
     /// Releases the receiver's promise. The sender is not bootstrapping a cluster now.
     Release,
     /// The sender's last log position, sent after the permanent loss of a majority.
-    Survey {
+    LogPosition {
         /// The cluster id.
         cluster: u64,
         /// The term of its last entry.
@@ -191,11 +191,11 @@ const JOINED: u8 = 11;
 const JOIN_REFUSED: u8 = 12;
 const LEAVING: u8 = 13;
 const FAREWELL: u8 = 14;
-const ASK: u8 = 15;
+const REQUEST_PROMISE: u8 = 15;
 const PROMISE: u8 = 16;
 const PROMISED: u8 = 17;
 const RELEASE: u8 = 18;
-const SURVEY: u8 = 19;
+const LOG_POSITION: u8 = 19;
 const REBORN: u8 = 20;
 const REMOVE: u8 = 21;
 
@@ -269,11 +269,13 @@ pub(crate) fn encode(message: &ControlMessage) -> Bytes {
             out.put_u8(FAREWELL);
             out.put_u8(u8::from(*member));
         }
-        ControlMessage::Ask => out.put_u8(ASK),
+        ControlMessage::RequestPromise => out.put_u8(REQUEST_PROMISE),
         ControlMessage::Promise => out.put_u8(PROMISE),
         ControlMessage::Promised(node) => put_numbers(&mut out, PROMISED, &[node.0]),
         ControlMessage::Release => out.put_u8(RELEASE),
-        ControlMessage::Survey { cluster, term, index } => put_numbers(&mut out, SURVEY, &[*cluster, *term, *index]),
+        ControlMessage::LogPosition { cluster, term, index } => {
+            put_numbers(&mut out, LOG_POSITION, &[*cluster, *term, *index])
+        }
         ControlMessage::Reborn { cluster, into } => put_numbers(&mut out, REBORN, &[*cluster, *into]),
     }
     out.freeze()
@@ -351,26 +353,28 @@ pub(crate) fn decode(bytes: &Bytes) -> Option<ControlMessage> {
             };
             ControlMessage::Refused { changes, why }
         }
-        COMPLAINT => ControlMessage::Complaint(reader.life()?),
+        COMPLAINT => ControlMessage::Complaint(reader.session()?),
         GREETING => {
             let (cluster, channels) = (reader.u64()?, reader.u64()?);
             ControlMessage::Greeting(Greeting { cluster, channels, nodes: reader.u32()? })
         }
         JOIN => read_join(&mut reader)?,
         JOINED => {
-            let (asker, node, cluster) = (reader.life()?, reader.node()?, reader.u64()?);
+            let (asker, node, cluster) = (reader.session()?, reader.node()?, reader.u64()?);
             let members = reader.list(30, |reader| Some((reader.node()?, reader.member()?)))?;
             ControlMessage::Joined { asker, node, cluster, members: within(members, NODES_MAX)? }
         }
-        JOIN_REFUSED => ControlMessage::JoinRefused { asker: reader.life()?, why: read_refusal(&mut reader)? },
+        JOIN_REFUSED => ControlMessage::JoinRefused { asker: reader.session()?, why: read_refusal(&mut reader)? },
         LEAVING => ControlMessage::Leaving { returns: reader.flag()? },
         REMOVE => ControlMessage::Remove(reader.node()?),
         FAREWELL => ControlMessage::Farewell { member: reader.flag()? },
-        ASK => ControlMessage::Ask,
+        REQUEST_PROMISE => ControlMessage::RequestPromise,
         PROMISE => ControlMessage::Promise,
         PROMISED => ControlMessage::Promised(reader.node()?),
         RELEASE => ControlMessage::Release,
-        SURVEY => ControlMessage::Survey { cluster: reader.u64()?, term: reader.u64()?, index: reader.u64()? },
+        LOG_POSITION => {
+            ControlMessage::LogPosition { cluster: reader.u64()?, term: reader.u64()?, index: reader.u64()? }
+        }
         REBORN => ControlMessage::Reborn { cluster: reader.u64()?, into: reader.u64()? },
         _ => return None,
     };
@@ -387,7 +391,7 @@ fn within<T>(list: Vec<T>, max: usize) -> Option<Vec<T>> {
 }
 
 fn read_join(reader: &mut Reader) -> Option<ControlMessage> {
-    let (asker, node, incarnation) = (reader.life()?, reader.node()?, reader.u64()?);
+    let (asker, node, incarnation) = (reader.session()?, reader.node()?, reader.u64()?);
     let mut address = || match reader.flag()? {
         true => reader.address().map(Some),
         false => Some(None),
@@ -487,11 +491,15 @@ mod tests {
             any::<(u64, u32, u64)>().prop_map(|(cluster, nodes, channels)| {
                 ControlMessage::Greeting(Greeting { cluster, nodes, channels })
             }),
-            Just(ControlMessage::Ask),
+            Just(ControlMessage::RequestPromise),
             Just(ControlMessage::Promise),
             node().prop_map(ControlMessage::Promised),
             Just(ControlMessage::Release),
-            any::<(u64, u64, u64)>().prop_map(|(cluster, term, index)| ControlMessage::Survey { cluster, term, index }),
+            any::<(u64, u64, u64)>().prop_map(|(cluster, term, index)| ControlMessage::LogPosition {
+                cluster,
+                term,
+                index
+            }),
             any::<(u64, u64)>().prop_map(|(cluster, into)| ControlMessage::Reborn { cluster, into }),
         ];
         prop_oneof![raft, leader, joining, forming]
@@ -516,7 +524,7 @@ mod tests {
 
     #[test]
     fn another_version_and_too_many_changes_are_refused() {
-        let mut bytes = encode(&ControlMessage::Ask).to_vec();
+        let mut bytes = encode(&ControlMessage::RequestPromise).to_vec();
         bytes[0] = VERSION + 1;
         assert_eq!(decode(&bytes.into()), None);
         let changes = vec![(1, Bytes::new()); CHANGES_MAX + 1];

@@ -96,7 +96,7 @@ impl PeerLinks {
             }
             return Ok(());
         };
-        let (session, ours) = (theirs.introduction.life, handshake.ours().life);
+        let (session, ours) = (theirs.introduction.session, handshake.ours().session);
         let mut reader = Reader::new(body);
         let numbers = reader.number().zip(reader.number());
         match kind {
@@ -120,13 +120,13 @@ impl PeerLinks {
         let Some(entry) = self.conns.get(&conn) else { return };
         let Phase::Handshaking(handshake) = &entry.phase else { return };
         let Some(theirs) = handshake.authenticated_peer() else { return };
-        let session = theirs.introduction.life;
-        if session == self.introduction.life {
+        let session = theirs.introduction.session;
+        if session == self.introduction.session {
             // This node has dialed itself. The dialing end knows the dial's purpose, so it closes the connection.
             if entry.dial.is_some() {
                 self.close_conn(now, conn, LinkEnd::Fault(LinkFault::Oneself), CloseMode::Immediate, out);
             }
-        } else if session > self.introduction.life {
+        } else if session > self.introduction.session {
             let delivered = self.delivered(session);
             let current_serial = self.link(session).map_or(0, |link| link.serial);
             let mut buffer = BytesMut::new();
@@ -201,8 +201,8 @@ impl PeerLinks {
         let dial = entry.dial.take();
         self.forget_earlier_sessions(now, introduction.node);
         self.mark_dirty(session);
-        self.report(Event::LinkUp { node: introduction.node, life: session, address: from, version }, out);
-        self.events.push_back(LinkEvent::Up { life: session, introduction: introduction.clone(), from });
+        self.report(Event::LinkUp { node: introduction.node, session, address: from, version }, out);
+        self.events.push_back(LinkEvent::Up { session, introduction: introduction.clone(), from });
         self.complete_dial(now, dial, introduction, from);
         Ok(())
     }
@@ -225,15 +225,15 @@ impl PeerLinks {
         introduction: Introduction,
         from: SocketAddr,
     ) {
-        let session = introduction.life;
+        let session = introduction.session;
         match dial.map(|(dial, attempt)| (dial, attempt.purpose)) {
             Some((dial, Purpose::Discover)) => {
-                self.events.push_back(LinkEvent::Met { dial, life: session, introduction, from })
+                self.events.push_back(LinkEvent::Met { dial, session, introduction, from })
             }
             Some((_, Purpose::Link(expected))) => {
                 self.end_attempt(now, expected);
                 if expected != session && self.link(session).is_some() {
-                    self.events.push_back(LinkEvent::Succeeded { life: expected, introduction, from });
+                    self.events.push_back(LinkEvent::Succeeded { session: expected, introduction, from });
                 }
             }
             None => {}

@@ -36,7 +36,7 @@ pub struct Introduction {
     /// The node's id.
     pub node: NodeId,
     /// The node's current node session.
-    pub life: NodeSession,
+    pub session: NodeSession,
     /// Identifies its data directory, or its process if it has none.
     pub incarnation: u64,
     /// The cluster that it is a member of.
@@ -65,7 +65,7 @@ impl Introduction {
     /// Appends the encoded introduction to `out`.
     pub(super) fn put(&self, out: &mut BytesMut) {
         out.put_u64_le(self.node.0);
-        put_node_session(out, self.life);
+        put_node_session(out, self.session);
         out.put_u64_le(self.incarnation);
         put_optional(out, self.cluster);
         out.put_u8(self.id_length);
@@ -79,7 +79,7 @@ impl Introduction {
 
     /// Decodes what [`Introduction::put`] wrote. Trailing fields of later versions are left unread.
     pub(super) fn read(reader: &mut Reader) -> Option<Introduction> {
-        let (node, session, incarnation) = (NodeId(reader.fixed()?), reader.life()?, reader.fixed()?);
+        let (node, session, incarnation) = (NodeId(reader.fixed()?), reader.session()?, reader.fixed()?);
         let (cluster, id_length) = (reader.optional()?, reader.byte()?);
         let shards = u16::try_from(reader.number()?).ok().filter(|shards| (1..=1024).contains(shards))?;
         let length = reader.size()?;
@@ -90,7 +90,7 @@ impl Introduction {
         let port = u16::try_from(reader.number()?).ok()?;
         let channels = reader.flag()?;
         let introduction =
-            Introduction { node, life: session, incarnation, cluster, id_length, shards, address, port, channels };
+            Introduction { node, session, incarnation, cluster, id_length, shards, address, port, channels };
         (node.0 != 0 && session.0 != 0).then_some(introduction)
     }
 }
@@ -247,7 +247,7 @@ impl Handshake {
         // Session ids are random, so two processes never share one, even with copies of one data directory. If both the
         // node id and the session match, this node has dialed itself. The proof is still required, because the peer
         // could be echoing our hello.
-        if (introduction.node == self.ours.node) != (introduction.life == self.ours.life) {
+        if (introduction.node == self.ours.node) != (introduction.session == self.ours.session) {
             return Err(LinkFault::Double);
         }
         if introduction.id_length != self.ours.id_length {
@@ -290,7 +290,7 @@ mod tests {
         (names, 0u8..17, 1u16..=1024, address, any::<u16>(), any::<bool>()).prop_map(
             |((node, session, incarnation, cluster), id_length, shards, address, port, channels)| Introduction {
                 node: NodeId(node),
-                life: NodeSession(session),
+                session: NodeSession(session),
                 incarnation,
                 cluster,
                 id_length,
@@ -320,7 +320,7 @@ mod tests {
     fn the_longest_hello_fits_its_frame() {
         let longest = Introduction {
             node: NodeId(u64::MAX),
-            life: NodeSession(u64::MAX),
+            session: NodeSession(u64::MAX),
             incarnation: u64::MAX,
             cluster: Some(u64::MAX),
             id_length: 16,
@@ -353,7 +353,7 @@ mod tests {
         let from = "::ffff:10.0.0.7".parse().unwrap();
         let plain = Introduction {
             node: NodeId(1),
-            life: NodeSession(1),
+            session: NodeSession(1),
             incarnation: 1,
             cluster: None,
             id_length: 4,

@@ -2,7 +2,7 @@
 //!
 //! [`PeerLinks`] tracks the connections and the node session ([`NodeSession`]) behind each, and carries two classes of messages. A
 //! *best-effort* message ([`PeerLinks::post`]) is sent at most once, and only while the link is up. A *reliable* message
-//! ([`PeerLinks::mail`]) is delivered exactly once and in order, across any number of reconnects, as long as both node
+//! ([`PeerLinks::send_message`]) is delivered exactly once and in order, across any number of reconnects, as long as both node
 //! sessions last. This module knows nothing about Raft, channels or clients.
 //!
 //! Invariants:
@@ -15,7 +15,7 @@
 //! sent in parts, and `window` limits the bytes in flight.
 //!
 //! Report connection events to `PeerLinks` ([`PeerLinks::linked`], [`PeerLinks::received`], …) and poll it for events with
-//! [`PeerLinks::next_heard`]. Outgoing messages are buffered until [`PeerLinks::flush`] is called at the end of the event loop
+//! [`PeerLinks::next_event`]. Outgoing messages are buffered until [`PeerLinks::flush`] is called at the end of the event loop
 //! iteration.
 
 mod dials;
@@ -77,7 +77,7 @@ pub enum LinkEvent {
     /// The link to a node session is up. Best-effort messages that were sent before this event are lost.
     Up {
         /// The peer's node session.
-        life: NodeSession,
+        session: NodeSession,
         /// The peer's node information.
         introduction: Introduction,
         /// The peer's socket address.
@@ -86,26 +86,26 @@ pub enum LinkEvent {
     /// The link to a node session is down. Reliable messages are queued for the next connection.
     Down {
         /// The peer's node session.
-        life: NodeSession,
+        session: NodeSession,
     },
     /// A peer has updated its node information, for example because it has joined a cluster.
-    Told {
+    Reintroduced {
         /// The peer's node session.
-        life: NodeSession,
+        session: NodeSession,
         /// The updated information.
         introduction: Introduction,
     },
     /// A best-effort message.
     Post(NodeSession, Bytes),
     /// A reliable message. Each is delivered once, in order.
-    Mail(NodeSession, LinkMessage),
+    Message(NodeSession, LinkMessage),
     /// [`PeerLinks::meet`] has found a node. The link to it is up, or comes up soon if both nodes dialed simultaneously. If
-    /// `life` is this node's own session, the node has dialed itself and there is no link.
+    /// `session` is this node's own session, the node has dialed itself and there is no link.
     Met {
         /// The dial.
         dial: DialId,
         /// The node session that was found.
-        life: NodeSession,
+        session: NodeSession,
         /// The information that the node advertises.
         introduction: Introduction,
         /// The node's socket address.
@@ -122,7 +122,7 @@ pub enum LinkEvent {
     /// each such attempt.
     Succeeded {
         /// The node session that was expected.
-        life: NodeSession,
+        session: NodeSession,
         /// The node that was found instead.
         introduction: Introduction,
         /// The node's socket address.
@@ -210,7 +210,7 @@ pub struct PeerLinks {
 impl std::fmt::Debug for PeerLinks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("PeerLinks")
-            .field("here", &self.introduction.life)
+            .field("here", &self.introduction.session)
             .field("conns", &self.conns)
             .finish_non_exhaustive()
     }
@@ -218,7 +218,7 @@ impl std::fmt::Debug for PeerLinks {
 
 impl PeerLinks {
     /// Creates an instance without links. `random` must be a stream that nothing else uses.
-    pub(crate) fn with_config(config: Arc<Config>, introduction: Introduction, mut random: Random) -> Self {
+    pub(crate) fn new(config: Arc<Config>, introduction: Introduction, mut random: Random) -> Self {
         // A host may open a cluster port although the node must have none. Nobody can prove a random secret there.
         let unprovable = (!config.has_cluster_port()).then(|| Secret::new(random.hex(64)));
         let current = config.cluster_secret.as_ref().or(unprovable.as_ref()).map(Secret::expose).unwrap_or_default();
@@ -260,7 +260,7 @@ impl PeerLinks {
         if introduction == self.introduction {
             return;
         }
-        let new_session = introduction.life != self.introduction.life;
+        let new_session = introduction.session != self.introduction.session;
         self.introduction = introduction;
         if new_session {
             self.reset(now, out);
@@ -296,7 +296,7 @@ impl PeerLinks {
     /// to other sessions stay open.
     pub fn expect(&mut self, now: Time, expected: Vec<(NodeSession, NodeAddress)>) {
         let mut expected: BoxedMap<NodeSession, NodeAddress> = expected.into_iter().take(NODES_MAX).collect();
-        expected.remove(&self.introduction.life);
+        expected.remove(&self.introduction.session);
         for (session, peer) in &mut self.peers {
             let Some(known) = &mut peer.expected else { continue };
             match expected.remove(session) {
@@ -309,7 +309,7 @@ impl PeerLinks {
         }
         for (session, address) in expected {
             let peer = self.peers.entry(session).or_default();
-            let mut new = ExpectedPeer::new(address, session < self.introduction.life);
+            let mut new = ExpectedPeer::new(address, session < self.introduction.session);
             if peer.link.is_none() {
                 let at = new.first_at(now);
                 self.timers.set(&mut new.timer, Timer::Dial(session), Some(at));
@@ -467,7 +467,7 @@ impl PeerLinks {
     /// Queues a reliable message, which is delivered once and in order while both node sessions last. Returns false and
     /// queues nothing if the session has ended, the message is too long or cannot be encoded, or
     /// [`NODES_MAX`] is reached.
-    pub fn mail(&mut self, now: Time, session: NodeSession, message: &LinkMessage) -> bool {
+    pub fn send_message(&mut self, now: Time, session: NodeSession, message: &LinkMessage) -> bool {
         if self.ended.contains(session) || (self.peers.len() >= NODES_MAX && !self.peers.contains_key(&session)) {
             return false;
         }
@@ -483,7 +483,7 @@ impl PeerLinks {
         if self.peers.get_mut(&session).is_some_and(|peer| peer.put_urgent(now, unsent, message)) {
             self.mark_dirty(session);
         } else {
-            self.mail(now, session, message);
+            self.send_message(now, session, message);
         }
     }
 
@@ -546,7 +546,7 @@ impl PeerLinks {
     }
 
     /// Returns the next event. Drain all events after each input.
-    pub fn next_heard(&mut self) -> Option<LinkEvent> {
+    pub fn next_event(&mut self) -> Option<LinkEvent> {
         self.events.pop_front()
     }
 
@@ -654,8 +654,8 @@ impl PeerLinks {
         if idle {
             self.peers.remove(&session);
         }
-        self.report(Event::LinkDown { node, life: session, why: why.to_string() }, out);
-        self.events.push_back(LinkEvent::Down { life: session });
+        self.report(Event::LinkDown { node, session, why: why.to_string() }, out);
+        self.events.push_back(LinkEvent::Down { session });
         self.redial(now, session);
     }
 }

@@ -84,14 +84,14 @@ impl PeerLinks {
                 link.traffic.messages_in += 1;
                 let reliable = peer.reliable.as_mut().ok_or(LinkFault::OutOfTurn)?;
                 if let Some(message) = reliable.inbox.take(now, body)? {
-                    self.events.push_back(LinkEvent::Mail(session, message));
+                    self.events.push_back(LinkEvent::Message(session, message));
                 }
             }
             PART => return self.on_part(now, session, &body),
             URGENT => {
                 link.traffic.messages_in += 1;
                 let message = LinkMessage::decode(body, now).ok_or(LinkFault::Malformed)?;
-                self.events.push_back(LinkEvent::Mail(session, message));
+                self.events.push_back(LinkEvent::Message(session, message));
                 return Ok(());
             }
             BEST_EFFORT => {
@@ -142,11 +142,11 @@ impl PeerLinks {
         let Some(known) = self.peers.get_mut(&session).and_then(|peer| peer.introduction.as_mut()) else {
             return Ok(());
         };
-        if (new.node, new.life, new.id_length) != (known.node, known.life, known.id_length) {
+        if (new.node, new.session, new.id_length) != (known.node, known.session, known.id_length) {
             return Err(LinkFault::Malformed);
         }
         *known = new.clone();
-        self.events.push_back(LinkEvent::Told { life: session, introduction: new });
+        self.events.push_back(LinkEvent::Reintroduced { session, introduction: new });
         Ok(())
     }
 }

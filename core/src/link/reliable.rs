@@ -271,7 +271,7 @@ mod tests {
         LinkMessage::Publish {
             channel: ChannelId::from_bits(1, 4),
             frames: Bytes::from(vec![0; bytes]),
-            from: ClientId { life: NodeSession(1), shard: ShardId(1), serial: number },
+            from: ClientId { session: NodeSession(1), shard: ShardId(1), serial: number },
             back: false,
         }
     }

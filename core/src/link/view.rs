@@ -12,7 +12,7 @@ use crate::telemetry::metrics::{Counter, Gauge, Metrics};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkView {
     /// The peer's node session.
-    pub life: NodeSession,
+    pub session: NodeSession,
     /// The peer's node id. `None` if the link has never been up.
     pub node: Option<NodeId>,
     /// The link, if it is up.
@@ -47,7 +47,7 @@ impl PeerLinks {
     /// session id.
     pub fn views(&self) -> impl Iterator<Item = LinkView> + '_ {
         self.peers.iter().map(|(session, peer)| LinkView {
-            life: *session,
+            session: *session,
             node: peer.introduction.as_ref().map(|introduction| introduction.node),
             up: peer.link.as_ref().map(|link| UpView {
                 address: link.from,
@@ -65,7 +65,7 @@ impl PeerLinks {
 
     /// Like [`PeerLinks::views`], without the sessions that are neither linked nor dialed, because they have probably ended.
     pub(crate) fn current_views(&self) -> impl Iterator<Item = LinkView> + '_ {
-        self.views().filter(|view| self.peers.get(&view.life).is_some_and(|peer| peer.is_wanted()))
+        self.views().filter(|view| self.peers.get(&view.session).is_some_and(|peer| peer.is_wanted()))
     }
 
     /// The round trip to the farthest node, without the time in queues.

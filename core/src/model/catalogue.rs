@@ -558,7 +558,7 @@ impl Catalogue {
     }
 
     /// Returns the scoped tokens of all channels.
-    pub(crate) fn passes(&self) -> &ScopedTokens {
+    pub(crate) fn scoped_tokens(&self) -> &ScopedTokens {
         &self.scoped_tokens
     }
 

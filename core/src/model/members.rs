@@ -22,7 +22,7 @@ pub struct Member {
     /// The newest cluster protocol version that it supports.
     pub version: u8,
     /// The node's current session, or `None` while it is not live.
-    pub life: Option<NodeSession>,
+    pub session: Option<NodeSession>,
 }
 
 /// The upper half of the incarnation of a node without a data directory.
@@ -51,7 +51,7 @@ pub enum NodeChange {
     Join {
         /// The node's id.
         node: NodeId,
-        /// The member's data. Its `life` is ignored.
+        /// The member's data. Its `session` is ignored.
         member: Member,
     },
     /// Removes a member.
@@ -61,12 +61,12 @@ pub enum NodeChange {
         /// The node's id.
         node: NodeId,
         /// The new session.
-        life: NodeSession,
+        session: NodeSession,
     },
     /// Ends a session.
     Gone {
         /// The session that has ended.
-        life: NodeSession,
+        session: NodeSession,
         /// Whether its clients are known to be disconnected. Otherwise some may remain until the node notices.
         closed: bool,
     },
@@ -96,7 +96,7 @@ impl Members {
 
     /// Restores the table from a snapshot.
     pub fn restore(epoch: u64, nodes: BTreeMap<NodeId, Member>, lingering: BTreeSet<NodeSession>) -> Self {
-        let sessions = nodes.iter().filter_map(|(node, member)| Some((member.life?, *node))).collect();
+        let sessions = nodes.iter().filter_map(|(node, member)| Some((member.session?, *node))).collect();
         Members { epoch, nodes, sessions, lingering, ..Members::default() }
     }
 
@@ -113,19 +113,19 @@ impl Members {
         let before = self.epoch;
         match change {
             NodeChange::Join { node, member } => {
-                let node_session = self.nodes.get(node).and_then(|known| known.life);
-                self.nodes.insert(*node, Member { life: node_session, ..member.clone() });
+                let node_session = self.nodes.get(node).and_then(|known| known.session);
+                self.nodes.insert(*node, Member { session: node_session, ..member.clone() });
             }
             NodeChange::Leave(node) => {
-                if let Some(node_session) = self.nodes.remove(node).and_then(|member| member.life) {
+                if let Some(node_session) = self.nodes.remove(node).and_then(|member| member.session) {
                     self.end(node_session);
                 }
             }
-            NodeChange::Live { node, life: node_session } => {
+            NodeChange::Live { node, session: node_session } => {
                 if let Some(member) = self.nodes.get_mut(node)
-                    && member.life != Some(*node_session)
+                    && member.session != Some(*node_session)
                 {
-                    if let Some(old) = member.life.replace(*node_session) {
+                    if let Some(old) = member.session.replace(*node_session) {
                         self.sessions.remove(&old);
                         self.stopping.remove(&old);
                     }
@@ -133,9 +133,9 @@ impl Members {
                     self.epoch += 1;
                 }
             }
-            NodeChange::Gone { life: node_session, closed } => {
+            NodeChange::Gone { session: node_session, closed } => {
                 if let Some(member) = self.sessions.get(node_session).and_then(|node| self.nodes.get_mut(node)) {
-                    member.life = None;
+                    member.session = None;
                     if !closed {
                         self.lingering.insert(*node_session);
                     }
@@ -173,7 +173,7 @@ impl Members {
     }
 
     /// Iterates over the live sessions in order.
-    pub fn lives(&self) -> impl Iterator<Item = NodeSession> + '_ {
+    pub fn live_sessions(&self) -> impl Iterator<Item = NodeSession> + '_ {
         self.sessions.keys().copied()
     }
 
@@ -212,7 +212,7 @@ impl Members {
     /// Iterates over the live nodes that can own channels.
     pub(crate) fn owners(&self) -> impl Iterator<Item = NodeSession> + '_ {
         let takes_all = self.stopping.is_empty() || self.stopping.len() == self.sessions.len();
-        self.lives().filter(move |node_session| takes_all || !self.stopping.contains(node_session))
+        self.live_sessions().filter(move |node_session| takes_all || !self.stopping.contains(node_session))
     }
 
     /// Returns the node of a session, if the session is live.
@@ -222,14 +222,14 @@ impl Members {
 
     /// Returns the sessions of a channel's primary and of its replica, which takes over if the primary fails.
     pub fn pair(&self, channel: ChannelId) -> Option<(NodeSession, Option<NodeSession>)> {
-        let primary = self.home(channel)?;
+        let primary = self.owner_node(channel)?;
         let others = self.owners().filter(|node_session| *node_session != primary);
         Some((primary, others.max_by_key(|node_session| rank(channel, *node_session))))
     }
 
     /// Returns the session that owns a channel, or `None` while no node is live. Rendezvous hashing (Thaler and
     /// Ravishankar, 1998) minimizes the channels that move when membership changes.
-    pub fn home(&self, channel: ChannelId) -> Option<NodeSession> {
+    pub fn owner_node(&self, channel: ChannelId) -> Option<NodeSession> {
         if self.sessions.len() <= 1 {
             return self.sessions.keys().next().copied();
         }
@@ -258,14 +258,14 @@ mod tests {
 
     fn member() -> Member {
         let address = NodeAddress::parse("127.0.0.1:4000").unwrap();
-        Member { incarnation: 1, address, shards: 2, version: 1, life: None }
+        Member { incarnation: 1, address, shards: 2, version: 1, session: None }
     }
 
     fn members(count: u64) -> Members {
         let mut members = Members::new();
         for n in 1..=count {
             members.apply(&NodeChange::Join { node: NodeId(n), member: member() });
-            assert!(members.apply(&NodeChange::Live { node: NodeId(n), life: NodeSession(100 + n) }));
+            assert!(members.apply(&NodeChange::Live { node: NodeId(n), session: NodeSession(100 + n) }));
         }
         members
     }
@@ -274,16 +274,16 @@ mod tests {
     fn only_a_change_of_live_sessions_starts_an_epoch() {
         let mut members = members(2);
         assert_eq!(members.epoch(), 2);
-        assert!(!members.apply(&NodeChange::Live { node: NodeId(1), life: NodeSession(101) }), "it is live already");
+        assert!(!members.apply(&NodeChange::Live { node: NodeId(1), session: NodeSession(101) }), "it is live already");
         assert!(!members.apply(&NodeChange::Join { node: NodeId(3), member: member() }));
-        assert!(!members.apply(&NodeChange::Gone { life: NodeSession(7), closed: true }), "unknown session");
-        assert!(members.apply(&NodeChange::Gone { life: NodeSession(101), closed: false }));
-        assert!(members.apply(&NodeChange::Live { node: NodeId(1), life: NodeSession(201) }));
+        assert!(!members.apply(&NodeChange::Gone { session: NodeSession(7), closed: true }), "unknown session");
+        assert!(members.apply(&NodeChange::Gone { session: NodeSession(101), closed: false }));
+        assert!(members.apply(&NodeChange::Live { node: NodeId(1), session: NodeSession(201) }));
         assert!(
-            members.apply(&NodeChange::Live { node: NodeId(1), life: NodeSession(202) }),
+            members.apply(&NodeChange::Live { node: NodeId(1), session: NodeSession(202) }),
             "a new session replaces the old"
         );
-        assert_eq!(members.lives().collect::<Vec<_>>(), [NodeSession(102), NodeSession(202)]);
+        assert_eq!(members.live_sessions().collect::<Vec<_>>(), [NodeSession(102), NodeSession(202)]);
         assert!(members.apply(&NodeChange::Leave(NodeId(2))));
         assert!(!members.apply(&NodeChange::Leave(NodeId(3))), "it was not live");
         assert_eq!((members.epoch(), members.live_count()), (6, 1));
@@ -304,8 +304,8 @@ mod tests {
         assert_eq!(used(&members), [NodeSession(103)].into());
         members.apply(&NodeChange::Closed(NodeSession(103)));
         assert_eq!(used(&members).len(), 3);
-        members.apply(&NodeChange::Gone { life: NodeSession(101), closed: true });
-        members.apply(&NodeChange::Live { node: NodeId(2), life: NodeSession(202) });
+        members.apply(&NodeChange::Gone { session: NodeSession(101), closed: true });
+        members.apply(&NodeChange::Live { node: NodeId(2), session: NodeSession(202) });
         assert_eq!((used(&members), members.stopping()), ([NodeSession(202)].into(), &[NodeSession(103)].into()));
     }
 
@@ -313,15 +313,15 @@ mod tests {
     fn ownership_is_even_and_only_a_failed_nodes_channels_move() {
         let mut members = members(5);
         let ids: Vec<ChannelId> = (0..5_000u128).map(|n| ChannelId::from_bits(n << 4, 8)).collect();
-        let before: Vec<_> = ids.iter().map(|id| members.home(*id).unwrap()).collect();
-        for node_session in members.lives() {
+        let before: Vec<_> = ids.iter().map(|id| members.owner_node(*id).unwrap()).collect();
+        for node_session in members.live_sessions() {
             let count = before.iter().filter(|primary| **primary == node_session).count();
             assert!((850..1_150).contains(&count), "{node_session}: {count}");
         }
         let replicas: Vec<_> = ids.iter().map(|id| members.pair(*id).unwrap().1.unwrap()).collect();
-        members.apply(&NodeChange::Gone { life: NodeSession(103), closed: true });
+        members.apply(&NodeChange::Gone { session: NodeSession(103), closed: true });
         for ((id, primary), replica) in ids.iter().zip(before).zip(replicas) {
-            let now = members.home(*id).unwrap();
+            let now = members.owner_node(*id).unwrap();
             assert_eq!(now, if primary == NodeSession(103) { replica } else { primary });
         }
     }

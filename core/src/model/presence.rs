@@ -153,7 +153,8 @@ impl PresenceSet {
 
     /// Removes the clients of an ended node session. Returns the users that are no longer present.
     pub(crate) fn forget(&mut self, node_session: NodeSession) -> Vec<Arc<Member>> {
-        let gone: Vec<ClientId> = self.clients.keys().filter(|client| client.life == node_session).copied().collect();
+        let gone: Vec<ClientId> =
+            self.clients.keys().filter(|client| client.session == node_session).copied().collect();
         gone.into_iter().filter_map(|client| self.leave(client)).collect()
     }
 
@@ -228,7 +229,7 @@ mod tests {
     use crate::base::id::ShardId;
 
     fn client(node_session: u64, serial: u64) -> ClientId {
-        ClientId { life: NodeSession(node_session), shard: ShardId(0), serial }
+        ClientId { session: NodeSession(node_session), shard: ShardId(0), serial }
     }
 
     fn member(user: &str) -> Arc<Member> {

@@ -49,7 +49,7 @@ impl StoredRow {
         let mut out = Vec::with_capacity(key.len() + CLIENT_BYTES + GENERATION_BYTES + value.map_or(0, <[u8]>::len));
         out.put_slice(key);
         out.put_u8(0);
-        out.put_u64(client.life.0);
+        out.put_u64(client.session.0);
         out.put_u16(client.shard.0);
         out.put_u64(client.serial);
         if let Some(value) = value {
@@ -63,7 +63,8 @@ impl StoredRow {
     pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
         let key_length = bytes.iter().position(|byte| *byte == 0).filter(|length| *length > 0)?;
         let (mut id, rest) = bytes.get(key_length + 1..)?.split_at_checked(CLIENT_BYTES - 1)?;
-        let client = ClientId { life: NodeSession(id.get_u64()), shard: ShardId(id.get_u16()), serial: id.get_u64() };
+        let client =
+            ClientId { session: NodeSession(id.get_u64()), shard: ShardId(id.get_u16()), serial: id.get_u64() };
         let is_valid = rest.is_empty() || rest.len() >= GENERATION_BYTES && rest.first() == Some(&0);
         is_valid.then_some(StoredRow { bytes, key_length, client })
     }
@@ -126,7 +127,7 @@ mod tests {
             (node_session, shard, serial, generation) in any::<(u64, u16, u64, u32)>(),
             value: Option<Vec<u8>>,
         ) {
-            let client = ClientId { life: NodeSession(node_session), shard: ShardId(shard), serial };
+            let client = ClientId { session: NodeSession(node_session), shard: ShardId(shard), serial };
             let [row, other] = keys.each_ref().map(|key| StoredRow::new(key.as_bytes(), client, generation, value.as_deref()));
             prop_assert_eq!(&StoredRow::decode(row.bytes().clone()), &Some(row.clone()));
             prop_assert_eq!((row.key(), row.value()), (keys[0].as_bytes(), value.map(Bytes::from)));

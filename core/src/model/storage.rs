@@ -111,7 +111,7 @@ impl Overview {
     pub(crate) fn replicas(&self, members: &Members) -> impl Iterator<Item = ReplicaState> {
         self.group_status().replicas.iter().map(move |replica| {
             let node = NodeId(replica.node);
-            let is_live = members.get(node).is_some_and(|member| member.life.is_some());
+            let is_live = members.get(node).is_some_and(|member| member.session.is_some());
             ReplicaState { node, is_live, is_voter: replica.is_voter && is_live, lag: replica.lag }
         })
     }

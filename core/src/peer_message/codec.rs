@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    AssignedBatch, AssignedMessage, AssignmentRule, Count, LINK_LIST_MAX, Ledger, Step, SubscriptionRequest, Taken,
-    Tally, Ticket, Turns,
+    Activity, AssignedBatch, AssignedMessage, AssignmentResult, AssignmentRule, Assignments, Count, LINK_LIST_MAX,
+    Ledger, Step, SubscriptionRequest, Ticket,
 };
 use crate::auth::admission::Verdict;
 use crate::base::id::{ChannelId, ClientId, NodeSession, ShardId};
@@ -58,7 +58,7 @@ plain! {
     u64: |out, number| put_number(out, *number), Reader::number;
     usize: |out, number| put_number(out, *number as u64), Reader::size;
     Option<u64>: |out, number| put_optional(out, *number), Reader::optional;
-    NodeSession: |out, node_session| put_node_session(out, *node_session), Reader::life;
+    NodeSession: |out, node_session| put_node_session(out, *node_session), Reader::session;
     ClientId: |out, client| put_client(out, *client), Reader::client;
     ChannelId: |out, channel| put_channel(out, *channel), Reader::channel;
     Ticket: |out, ticket| put_number(out, ticket.0), |reader| reader.number().map(Ticket);
@@ -89,7 +89,7 @@ macro_rules! byte_enums {
 byte_enums! {
     Step { Decide = 0, Send = 1, }
     AssignmentRule { WholePull = 0, WholeRequest = 1, Pull = 2, Request = 3, }
-    Verdict { Seated = 0, NodeFull = 1, ChannelFull = 2, AddressFull = 3, Absent = 4, Undecided = 5, }
+    Verdict { Admitted = 0, NodeFull = 1, ChannelFull = 2, AddressFull = 3, Absent = 4, Undecided = 5, }
 }
 
 fn put_address(out: &mut BytesMut, (node_session, shard): &(NodeSession, ShardId)) {
@@ -98,7 +98,7 @@ fn put_address(out: &mut BytesMut, (node_session, shard): &(NodeSession, ShardId
 }
 
 fn read_address(reader: &mut Reader) -> Option<(NodeSession, ShardId)> {
-    Some((reader.life()?, reader.shard()?))
+    Some((reader.session()?, reader.shard()?))
 }
 
 /// Nodes share no clock, so a time is encoded as an age in nanoseconds. The age leaves out the time in transit.
@@ -157,35 +157,35 @@ impl Part for Vec<ChannelId> {
     }
 }
 
-impl Part for Vec<Tally> {
+impl Part for Vec<Activity> {
     fn fits(&self) -> bool {
         self.len() <= LINK_LIST_MAX
     }
 
     fn put(&self, now: Time, out: &mut BytesMut) {
         put_number(out, self.len() as u64);
-        for tally in self {
-            put_number(out, tally.clients);
-            tally.active.put(now, out);
+        for activity in self {
+            put_number(out, activity.clients);
+            activity.active.put(now, out);
         }
     }
 
     fn read(reader: &mut Reader, now: Time) -> Option<Self> {
-        list(reader, 2, |reader| Some(Tally { clients: reader.number()?, active: Time::read(reader, now)? }))
+        list(reader, 2, |reader| Some(Activity { clients: reader.number()?, active: Time::read(reader, now)? }))
     }
 }
 
 impl Part for Ledger {
     fn fits(&self) -> bool {
-        self.seats.len().max(self.interests.len()) <= LINK_LIST_MAX
+        self.subscriptions.len().max(self.interests.len()) <= LINK_LIST_MAX
     }
 
     fn put(&self, now: Time, out: &mut BytesMut) {
-        put_number(out, self.seats.len() as u64);
-        for SubscriptionRequest { client, channel, stamp } in &self.seats {
+        put_number(out, self.subscriptions.len() as u64);
+        for SubscriptionRequest { client, channel, position } in &self.subscriptions {
             put_client(out, *client);
             put_channel(out, *channel);
-            put_optional(out, *stamp);
+            put_optional(out, *position);
         }
         self.interests.put(now, out);
     }
@@ -195,11 +195,11 @@ impl Part for Ledger {
             Some(SubscriptionRequest {
                 client: reader.client()?,
                 channel: reader.channel()?,
-                stamp: reader.optional()?,
+                position: reader.optional()?,
             })
         };
         let subscriptions = list(reader, CLIENT_BYTES_MIN + 2, subscription)?;
-        Some(Ledger { seats: subscriptions, interests: Part::read(reader, now)?, copies: Vec::new() })
+        Some(Ledger { subscriptions, interests: Part::read(reader, now)?, logs: Vec::new() })
     }
 }
 
@@ -215,32 +215,32 @@ fn read_delta(reader: &mut Reader, before: &mut u64) -> Option<u64> {
     Some(*before)
 }
 
-impl Part for Turns {
+impl Part for AssignmentResult {
     fn fits(&self) -> bool {
-        let Turns::Taken(taken) = self else { return true };
-        taken.turns().len().max(taken.shards().len()) <= LINK_LIST_MAX
+        let AssignmentResult::Assigned(assignments) = self else { return true };
+        assignments.entries().len().max(assignments.shards().len()) <= LINK_LIST_MAX
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {
         match self {
-            Turns::Taken(taken) => {
+            AssignmentResult::Assigned(assignments) => {
                 out.put_u8(0);
-                put_number(out, taken.shards().len() as u64);
-                for place in taken.shards() {
-                    put_address(out, place);
+                put_number(out, assignments.shards().len() as u64);
+                for addr in assignments.shards() {
+                    put_address(out, addr);
                 }
-                put_optional(out, taken.passed);
-                put_number(out, taken.turns().len() as u64);
+                put_optional(out, assignments.passed);
+                put_number(out, assignments.entries().len() as u64);
                 let mut before = 0;
-                for (at, serial, stamp) in taken.turns() {
+                for (at, serial, position) in assignments.entries() {
                     put_number(out, *at as u64);
                     put_number(out, *serial);
-                    put_delta(out, &mut before, *stamp);
+                    put_delta(out, &mut before, *position);
                 }
             }
-            Turns::Back => out.put_u8(1),
-            Turns::Nobody => out.put_u8(2),
-            Turns::Gone => out.put_u8(3),
+            AssignmentResult::Back => out.put_u8(1),
+            AssignmentResult::Nobody => out.put_u8(2),
+            AssignmentResult::Gone => out.put_u8(3),
         }
     }
 
@@ -249,13 +249,13 @@ impl Part for Turns {
             0 => {
                 let shards = list(reader, ADDRESS_BYTES_MIN, read_address)?;
                 let (passed, mut before) = (reader.optional()?, 0);
-                let turn =
+                let assignment =
                     |reader: &mut Reader| Some((reader.size()?, reader.number()?, read_delta(reader, &mut before)?));
-                Turns::Taken(Taken::read(shards, list(reader, 3, turn)?, passed)?)
+                AssignmentResult::Assigned(Assignments::read(shards, list(reader, 3, assignment)?, passed)?)
             }
-            1 => Turns::Back,
-            2 => Turns::Nobody,
-            3 => Turns::Gone,
+            1 => AssignmentResult::Back,
+            2 => AssignmentResult::Nobody,
+            3 => AssignmentResult::Gone,
             _ => return None,
         })
     }
@@ -263,17 +263,17 @@ impl Part for Turns {
 
 impl Part for AssignedBatch {
     fn fits(&self) -> bool {
-        (1..=LINK_LIST_MAX).contains(&self.handed.len())
+        (1..=LINK_LIST_MAX).contains(&self.messages.len())
     }
 
     fn put(&self, _: Time, out: &mut BytesMut) {
         put_optional(out, self.epoch);
-        put_number(out, self.handed.len() as u64);
+        put_number(out, self.messages.len() as u64);
         let mut before = 0;
-        for AssignedMessage { serial, stamp, .. } in &self.handed {
+        for AssignedMessage { serial, position, .. } in &self.messages {
             put_number(out, *serial);
             if self.epoch.is_some() {
-                put_delta(out, &mut before, *stamp);
+                put_delta(out, &mut before, *position);
             }
         }
     }
@@ -283,8 +283,8 @@ impl Part for AssignedBatch {
         let mut before = 0;
         let mut recipients = list(reader, 1, |reader| {
             let serial = reader.number()?;
-            let stamp = if epoch.is_some() { read_delta(reader, &mut before)? } else { 0 };
-            Some(AssignedMessage { serial, stamp, start: 0, end: 0 })
+            let position = if epoch.is_some() { read_delta(reader, &mut before)? } else { 0 };
+            Some(AssignedMessage { serial, position, start: 0, end: 0 })
         })?;
         let frames = reader.rest();
         let mut ranges = frame::ranges(&frames);
@@ -296,6 +296,6 @@ impl Part for AssignedBatch {
         // There must be exactly one frame per recipient.
         let is_whole = recipients.last().is_some_and(|last| last.end == frames.len());
         drop(ranges);
-        is_whole.then_some(AssignedBatch { epoch, handed: recipients, frames })
+        is_whole.then_some(AssignedBatch { epoch, messages: recipients, frames })
     }
 }

@@ -31,7 +31,7 @@ pub(crate) enum EphemeralBroadcast {
 
 /// One shard's view of an occupied channel.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct RoomView {
+pub(crate) struct PusherChannelView {
     /// The channel's name.
     pub name: String,
     /// The number of subscribers on the shard.
@@ -42,7 +42,7 @@ pub(crate) struct RoomView {
 
 /// Selects the channels of a query.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Rooms {
+pub(crate) enum ChannelFilter {
     /// All of an app's channels with this name prefix.
     From(String),
     /// The channels with these names.
@@ -53,19 +53,19 @@ pub(crate) enum Rooms {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum EphemeralUnicast {
     /// Requests the shard's members of a presence channel.
-    AskWho(u64, ChannelId),
-    /// The response to `AskWho`. `true` if more parts follow.
+    QueryMembers(u64, ChannelId),
+    /// The response to `QueryMembers`. `true` if more parts follow.
     Who(u64, ChannelId, bool, Vec<(ClientId, Arc<Member>)>),
     /// Asks which of the selected channels of an app, given by its id, have subscribers on the shard.
-    AskRooms(u64, String, Rooms),
-    /// The response to `AskRooms`. `true` if more parts follow.
-    AreRooms(u64, bool, Vec<RoomView>),
+    QueryChannels(u64, String, ChannelFilter),
+    /// The response to `QueryChannels`. `true` if more parts follow.
+    Channels(u64, bool, Vec<PusherChannelView>),
     /// Caches a channel's last event: its Unix time in milliseconds and its frame.
     Keep(ChannelId, u64, Bytes),
     /// Requests a channel's cached event.
-    AskKept(u64, ChannelId),
-    /// The response to `AskKept`: the event's time and its frame, which is empty if there is none.
-    Kept(u64, ChannelId, u64, Bytes),
+    QueryCached(u64, ChannelId),
+    /// The response to `QueryCached`: the event's time and its frame, which is empty if there is none.
+    Cached(u64, ChannelId, u64, Bytes),
     /// Output for the polling request with this serial number. `true` if these lines are the last.
     Give(u64, bool, Bytes),
     /// To a channel's owner: this shard has subscribers. `true` if a previous owner already knew. The strings are the
@@ -78,7 +78,7 @@ pub(crate) enum EphemeralUnicast {
     /// To a presence channel's owner: a client has left.
     Went(ChannelId, ClientId),
     /// To a presence channel's owner: this user was lost with the previous owner's node.
-    WentWithHome(ChannelId, String),
+    LostWithOwner(ChannelId, String),
 }
 
 /// From a shard with new subscribers on a cache channel without an event. It never leaves the node, so the app's index is valid
@@ -91,21 +91,25 @@ pub(crate) struct CacheMiss {
 }
 
 struct_fields! {
-    RoomView { name, clients, users }
+    PusherChannelView { name, clients, users }
     CacheMiss { app, channel, name }
 }
 
-impl Field for Rooms {
+impl Field for ChannelFilter {
     fn write(&self, out: &mut impl Sink) {
-        matches!(self, Rooms::Named(_)).write(out);
+        matches!(self, ChannelFilter::Named(_)).write(out);
         match self {
-            Rooms::From(prefix) => prefix.write(out),
-            Rooms::Named(names) => names.write(out),
+            ChannelFilter::From(prefix) => prefix.write(out),
+            ChannelFilter::Named(names) => names.write(out),
         }
     }
 
     fn read(reader: &mut Reader) -> Option<Self> {
-        if reader.flag()? { Field::read(reader).map(Rooms::Named) } else { Field::read(reader).map(Rooms::From) }
+        if reader.flag()? {
+            Field::read(reader).map(ChannelFilter::Named)
+        } else {
+            Field::read(reader).map(ChannelFilter::From)
+        }
     }
 }
 
@@ -119,7 +123,7 @@ mod tests {
 
     fn client() -> impl Strategy<Value = ClientId> {
         (any::<u64>(), any::<u16>(), 0u64..1 << 47).prop_map(|(node_session, shard, serial)| ClientId {
-            life: NodeSession(node_session),
+            session: NodeSession(node_session),
             shard: ShardId(shard),
             serial,
         })
@@ -152,25 +156,29 @@ mod tests {
     fn unicast() -> impl Strategy<Value = EphemeralUnicast> {
         let members = proptest::collection::vec((client(), member()), 0..3);
         let view = ("a{0,9}", any::<u64>(), any::<u64>());
-        let channels =
-            proptest::collection::vec(view.prop_map(|(name, clients, users)| RoomView { name, clients, users }), 0..3);
+        let channels = proptest::collection::vec(
+            view.prop_map(|(name, clients, users)| PusherChannelView { name, clients, users }),
+            0..3,
+        );
         let wanted = prop_oneof![
-            ".{0,9}".prop_map(Rooms::From),
-            proptest::collection::vec(".{0,9}", 0..3).prop_map(Rooms::Named)
+            ".{0,9}".prop_map(ChannelFilter::From),
+            proptest::collection::vec(".{0,9}", 0..3).prop_map(ChannelFilter::Named)
         ];
         prop_oneof![
-            (any::<u64>(), channel()).prop_map(|(request_id, channel)| EphemeralUnicast::AskWho(request_id, channel)),
+            (any::<u64>(), channel())
+                .prop_map(|(request_id, channel)| EphemeralUnicast::QueryMembers(request_id, channel)),
             (any::<u64>(), channel(), any::<bool>(), members)
                 .prop_map(|(t, c, more, list)| EphemeralUnicast::Who(t, c, more, list)),
             (any::<u64>(), "[a-z]{1,9}", wanted)
-                .prop_map(|(request_id, app, channels)| EphemeralUnicast::AskRooms(request_id, app, channels)),
+                .prop_map(|(request_id, app, channels)| EphemeralUnicast::QueryChannels(request_id, app, channels)),
             (any::<u64>(), any::<bool>(), channels)
-                .prop_map(|(request_id, more, channels)| EphemeralUnicast::AreRooms(request_id, more, channels)),
+                .prop_map(|(request_id, more, channels)| EphemeralUnicast::Channels(request_id, more, channels)),
             (channel(), any::<u64>(), bytes())
                 .prop_map(|(channel, time, frame)| EphemeralUnicast::Keep(channel, time, frame)),
-            (any::<u64>(), channel()).prop_map(|(request_id, channel)| EphemeralUnicast::AskKept(request_id, channel)),
+            (any::<u64>(), channel())
+                .prop_map(|(request_id, channel)| EphemeralUnicast::QueryCached(request_id, channel)),
             (any::<u64>(), channel(), any::<u64>(), bytes())
-                .prop_map(|(t, c, time, frame)| EphemeralUnicast::Kept(t, c, time, frame)),
+                .prop_map(|(t, c, time, frame)| EphemeralUnicast::Cached(t, c, time, frame)),
             (any::<u64>(), any::<bool>(), bytes())
                 .prop_map(|(serial, last, lines)| EphemeralUnicast::Give(serial, last, lines)),
             (channel(), any::<bool>(), "[a-z]{1,9}", ".{1,9}")
@@ -179,7 +187,7 @@ mod tests {
             (channel(), any::<bool>(), client(), ".{1,9}")
                 .prop_map(|(channel, again, client, user)| EphemeralUnicast::Came(channel, again, client, user)),
             (channel(), client()).prop_map(|(channel, client)| EphemeralUnicast::Went(channel, client)),
-            (channel(), ".{1,9}").prop_map(|(channel, user)| EphemeralUnicast::WentWithHome(channel, user)),
+            (channel(), ".{1,9}").prop_map(|(channel, user)| EphemeralUnicast::LostWithOwner(channel, user)),
         ]
     }
 

@@ -82,10 +82,10 @@ impl Field for FeedKey {
 
 impl Field for Cursor {
     fn write(&self, out: &mut impl Sink) {
-        (self.edition.bits(), self.offset).write(out);
+        (self.log_id.bits(), self.offset).write(out);
     }
 
     fn read(reader: &mut Reader) -> Option<Self> {
-        Field::read(reader).map(|(log, offset)| Cursor { edition: LogId::of_bits(log), offset })
+        Field::read(reader).map(|(log, offset)| Cursor { log_id: LogId::of_bits(log), offset })
     }
 }

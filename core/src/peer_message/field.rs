@@ -273,7 +273,7 @@ impl Field for ChannelId {
 
 impl Field for ClientId {
     fn write(&self, out: &mut impl Sink) {
-        out.bytes(&self.life.0.to_le_bytes());
+        out.bytes(&self.session.0.to_le_bytes());
         self.shard.0.write(out);
         self.serial.write(out);
     }

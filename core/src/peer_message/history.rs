@@ -26,7 +26,7 @@ pub struct LogReport {
     /// The channel.
     pub channel: ChannelId,
     /// The shard with the log.
-    pub place: (NodeSession, ShardId),
+    pub addr: (NodeSession, ShardId),
     /// The cursor after its last message.
     pub end: Cursor,
 }
@@ -39,7 +39,7 @@ pub struct Put {
     /// The batch's sequence number on that shard.
     pub number: u64,
     /// The publisher's shard has the confirmations of all batches up to this number.
-    pub heard: u64,
+    pub confirmed: u64,
     /// The digest of the idempotency key, if any.
     pub key: Option<u128>,
     /// Complete server frames, concatenated.
@@ -50,7 +50,7 @@ pub struct Put {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicatedBatch {
     /// The primary, which waits for the acknowledgement.
-    pub home: (NodeSession, ShardId),
+    pub primary: (NodeSession, ShardId),
     /// The cursor before the first message.
     pub before: Cursor,
     /// The offset of the oldest message that the primary retains.
@@ -108,7 +108,7 @@ pub struct Wanted {
 
 /// A batch in a page, or a part of one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PageRun {
+pub struct PageBatch {
     /// The publisher.
     pub from: ClientId,
     /// When the primary received it, in Unix milliseconds.
@@ -135,7 +135,7 @@ pub struct Page {
     /// Whether the primary now pushes new messages to the shard.
     pub follows: bool,
     /// The batches.
-    pub runs: Vec<PageRun>,
+    pub batches: Vec<PageBatch>,
     /// The batches' frames, concatenated.
     pub frames: Bytes,
 }
@@ -144,7 +144,7 @@ pub struct Page {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SeenAt {
     /// The publishers' shard.
-    pub place: (NodeSession, ShardId),
+    pub addr: (NodeSession, ShardId),
     /// The sequence number of its newest batch.
     pub newest: u64,
     /// The batches whose confirmation it may not have: the sequence number of each, and the offset of its last message.
@@ -166,7 +166,7 @@ pub struct Key {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
     /// The log id.
-    pub edition: LogId,
+    pub log_id: LogId,
     /// The offset of the log's newest message.
     pub last: u64,
     /// The offset of the last message before this chunk.
@@ -180,7 +180,7 @@ pub struct Piece {
     /// In the first chunk: the idempotency keys, oldest first.
     pub keys: Vec<Key>,
     /// The batches.
-    pub runs: Vec<PageRun>,
+    pub batches: Vec<PageBatch>,
     /// The batches' frames, concatenated.
     pub frames: Bytes,
 }

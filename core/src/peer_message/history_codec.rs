@@ -4,7 +4,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::codec::{Part, list};
 use super::{
-    Key, LINK_LIST_MAX, Live, LogReport, Page, PageRun, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted,
+    Key, LINK_LIST_MAX, Live, LogReport, Page, PageBatch, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted,
 };
 use crate::base::cursor::{Cursor, LogId, Resume, Since};
 use crate::base::id::ShardId;
@@ -35,18 +35,18 @@ macro_rules! in_order {
 }
 
 in_order! {
-    Cursor { edition, offset }
-    LogReport { channel, place, end }
-    Put { from, number, heard, key, frames }
-    ReplicatedBatch { home, before, first, time, born, put }
+    Cursor { log_id, offset }
+    LogReport { channel, addr, end }
+    Put { from, number, confirmed, key, frames }
+    ReplicatedBatch { primary, before, first, time, born, put }
     Live { to, shards, before, time, from, frames }
     Question { from, ticket, wanted }
     Wanted { since, before, limit, newest, follow }
-    PageRun { from, time, born, bytes }
-    Page { ticket, resume, before, end, more, follows, runs, frames }
-    SeenAt { place, newest, offsets }
+    PageBatch { from, time, born, bytes }
+    Page { ticket, resume, before, end, more, follows, batches, frames }
+    SeenAt { addr, newest, offsets }
     Key { key, offset, since }
-    Piece { edition, last, after, is_first, is_last, seen, keys, runs, frames }
+    Piece { log_id, last, after, is_first, is_last, seen, keys, batches, frames }
 }
 
 /// Implements [`Part`] for lists, given the minimum encoded size of an entry.
@@ -75,7 +75,7 @@ lists! {
     ShardId: 1;
     (u64, u64): 2;
     LogReport: 1 + ADDRESS_BYTES_MIN + 2;
-    PageRun: CLIENT_BYTES_MIN + 3;
+    PageBatch: CLIENT_BYTES_MIN + 3;
     SeenAt: ADDRESS_BYTES_MIN + 2;
     Key: 3;
 }

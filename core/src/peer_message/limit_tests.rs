@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
 use super::directory::{LocalUse, Usage};
-use super::ephemeral::{EphemeralUnicast, RoomView, Rooms};
+use super::ephemeral::{ChannelFilter, EphemeralUnicast, PusherChannelView};
 use super::feeds::{FeedMessage, Report};
 use super::field::{RECEIVED_LIST_MAX, Tagged};
 use super::presence::{MembersResponse, PresenceUnicast};
@@ -63,11 +63,11 @@ impl Values {
 
     fn client(self) -> ClientId {
         let (node_session, shard) = self.address();
-        ClientId { life: node_session, shard, serial: self.number >> 16 }
+        ClientId { session: node_session, shard, serial: self.number >> 16 }
     }
 
     fn cursor(self) -> Cursor {
-        Cursor { edition: LogId::of_bits(self.number), offset: self.number }
+        Cursor { log_id: LogId::of_bits(self.number), offset: self.number }
     }
 
     fn time(self) -> Time {
@@ -114,8 +114,9 @@ fn unicasts(v: Values, n: usize) -> Vec<Unicast> {
         Unicast::Unfence(vec![channel; n]),
         Unicast::Subscribers(channel, id, vec![v.client(); n]),
         EphemeralUnicast::Who(id, channel, v.is_set, vec![(v.client(), v.member()); n]).into(),
-        EphemeralUnicast::AskRooms(id, v.text(), Rooms::Named(vec![v.text(); n])).into(),
-        EphemeralUnicast::AreRooms(id, v.is_set, vec![RoomView { name: v.text(), clients: id, users: id }; n]).into(),
+        EphemeralUnicast::QueryChannels(id, v.text(), ChannelFilter::Named(vec![v.text(); n])).into(),
+        EphemeralUnicast::Channels(id, v.is_set, vec![PusherChannelView { name: v.text(), clients: id, users: id }; n])
+            .into(),
         PresenceUnicast::Response(members(n)).into(),
         PresenceUnicast::ResponseWithStates(members(n), Vec::new()).into(),
         PresenceUnicast::ResponseWithStates(members(0), vec![(id, state); n]).into(),
@@ -135,27 +136,37 @@ fn unicasts(v: Values, n: usize) -> Vec<Unicast> {
 fn link_message(v: Values, n: usize) -> Vec<LinkMessage> {
     let (to, from, channel, epoch, ticket, end) =
         (v.address(), v.client(), v.channel(), v.number, Ticket(v.number), v.cursor());
-    let turns = |shards, turns| {
-        let taken = Taken::read(vec![to; shards], vec![(0, v.number, v.number); turns], v.optional(v.number));
-        LinkMessage::Turns { to, number: v.number, epoch, turns: Turns::Taken(taken.unwrap()) }
+    let result = |shards, result| {
+        let assignments =
+            Assignments::read(vec![to; shards], vec![(0, v.number, v.number); result], v.optional(v.number));
+        LinkMessage::Assigned { to, number: v.number, epoch, result: AssignmentResult::Assigned(assignments.unwrap()) }
     };
     let reported = |subscriptions, interests| {
         let subscriptions =
-            vec![SubscriptionRequest { client: from, channel, stamp: v.optional(v.number) }; subscriptions];
-        let ledger = Box::new(Ledger { seats: subscriptions, interests: vec![channel; interests], copies: Vec::new() });
+            vec![SubscriptionRequest { client: from, channel, position: v.optional(v.number) }; subscriptions];
+        let ledger = Box::new(Ledger { subscriptions, interests: vec![channel; interests], logs: Vec::new() });
         LinkMessage::Reported { epoch, ledger, more: v.is_set }
     };
-    let runs = |n| vec![PageRun { from, time: v.number, born: v.time(), bytes: 0 }; n];
-    let piece = |senders, offsets, keys, batches| {
-        let seen = vec![SeenAt { place: to, newest: v.number, offsets: vec![(v.number, v.number); offsets] }; senders];
-        let (keys, runs) = (vec![Key { key: channel.bits(), offset: v.number, since: v.time() }; keys], runs(batches));
-        let (log_id, last, after, frames) = (end.edition, v.number, v.number, Bytes::new());
-        let piece = Piece { edition: log_id, last, after, is_first: true, is_last: false, seen, keys, runs, frames };
+    let batches = |n| vec![PageBatch { from, time: v.number, born: v.time(), bytes: 0 }; n];
+    let piece = |senders, offsets, keys, count| {
+        let seen = vec![SeenAt { addr: to, newest: v.number, offsets: vec![(v.number, v.number); offsets] }; senders];
+        let (keys, batches) =
+            (vec![Key { key: channel.bits(), offset: v.number, since: v.time() }; keys], batches(count));
+        let (log_id, last, after, frames) = (end.log_id, v.number, v.number, Bytes::new());
+        let piece = Piece { log_id, last, after, is_first: true, is_last: false, seen, keys, batches, frames };
         LinkMessage::Piece { to, from: to, channel, epoch, piece: Box::new(piece) }
     };
     let (resume, frames) = (Resume::Exact, Bytes::new());
-    let page =
-        Page { ticket, resume, before: end, end, more: false, follows: true, runs: runs(n), frames: frames.clone() };
+    let page = Page {
+        ticket,
+        resume,
+        before: end,
+        end,
+        more: false,
+        follows: true,
+        batches: batches(n),
+        frames: frames.clone(),
+    };
     let live = Live { to: to.0, shards: vec![to.1; n], before: end, time: v.number, from, frames };
     let (hook, consumer_offset) =
         (HookId(v.number), ConsumerOffset { turn: v.number, at: end, next: None, failing_since: v.number });
@@ -163,31 +174,42 @@ fn link_message(v: Values, n: usize) -> Vec<LinkMessage> {
     let state = HookState { hook, at: end, lag: v.number, status, reason: v.text(), next_ms };
     let mut one_frame = BytesMut::new();
     frame::encode(&mut one_frame, OpCode::Text, v.text().as_bytes());
-    let (length, stamp) = (one_frame.len(), if v.is_set { v.number } else { 0 });
-    let recipients =
-        (0..n.max(1)).map(|at| AssignedMessage { serial: v.number, stamp, start: at * length, end: (at + 1) * length });
+    let (length, position) = (one_frame.len(), if v.is_set { v.number } else { 0 });
+    let recipients = (0..n.max(1)).map(|at| AssignedMessage {
+        serial: v.number,
+        position,
+        start: at * length,
+        end: (at + 1) * length,
+    });
     let assigned = AssignedBatch {
         epoch: v.optional(epoch),
-        handed: recipients.collect(),
+        messages: recipients.collect(),
         frames: one_frame.repeat(n.max(1)).into(),
     };
     vec![
-        LinkMessage::Survey { ticket, channels: vec![channel; n] },
-        LinkMessage::Surveyed { ticket, tallies: vec![Tally { clients: v.number, active: v.time() }; n] },
-        LinkMessage::Ask { channel, from, wish: AssignmentRule::Pull, count: Count(n.max(1)), number: v.number, epoch },
-        turns(n, 0),
-        turns(1, n),
-        LinkMessage::Deliver { channel, from, to, parcel: assigned },
+        LinkMessage::QueryActivity { ticket, channels: vec![channel; n] },
+        LinkMessage::Activities { ticket, activities: vec![Activity { clients: v.number, active: v.time() }; n] },
+        LinkMessage::Assign {
+            channel,
+            from,
+            rule: AssignmentRule::Pull,
+            count: Count(n.max(1)),
+            number: v.number,
+            epoch,
+        },
+        result(n, 0),
+        result(1, n),
+        LinkMessage::Deliver { channel, from, to, assigned },
         reported(n, 0),
         reported(0, n),
         LinkMessage::Page { to, channel, epoch, page: Box::new(page) },
         LinkMessage::Live { channel, epoch, live: Box::new(live) },
-        LinkMessage::Copies { epoch, copies: vec![LogReport { channel, place: to, end }; n] },
+        LinkMessage::Logs { epoch, logs: vec![LogReport { channel, addr: to, end }; n] },
         piece(n, 0, 0, 0),
         piece(1, n, 0, 0),
         piece(0, 0, n, 0),
         piece(0, 0, 0, n),
-        LinkMessage::Marks { to, channel, epoch, marks: vec![WebhookOffset { hook, mark: consumer_offset }; n] },
+        LinkMessage::Offsets { to, channel, epoch, offsets: vec![WebhookOffset { hook, consumer_offset }; n] },
         LinkMessage::HookStates { to, ticket, states: vec![state; n] },
     ]
 }
@@ -209,8 +231,11 @@ fn check_lists(values: Values, length: usize) {
         let (which, bytes) = (format!("unicast {index} with {length} entries of {values:?}"), message.to_bytes());
         assert_eq!(message.encoded_len(), bytes.len(), "{which}");
         let arrived = message.to_link_message(address, address).map(|message| over_link(&message).unwrap());
-        let expected =
-            (length <= LIST_MAX).then(|| LinkMessage::Word { to: address, from: address, note: bytes.clone() });
+        let expected = (length <= LIST_MAX).then(|| LinkMessage::EncodedUnicast {
+            to: address,
+            from: address,
+            note: bytes.clone(),
+        });
         assert!(arrived == expected, "{which}");
         let decoded = Unicast::from_bytes(&bytes);
         assert_eq!(decoded.is_some(), length <= RECEIVED_LIST_MAX, "{which}");

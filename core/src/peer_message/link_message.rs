@@ -6,8 +6,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::field::QUEUE_OVERHEAD;
 use super::{
-    AssignedBatch, AssignedMessage, AssignmentRule, Count, HookState, Ledger, Live, LogReport, Page, Piece, Put,
-    Question, ReplicatedBatch, Step, Tally, Ticket, Turns, WebhookOffset,
+    Activity, AssignedBatch, AssignedMessage, AssignmentResult, AssignmentRule, Count, HookState, Ledger, Live,
+    LogReport, Page, Piece, Put, Question, ReplicatedBatch, Step, Ticket, WebhookOffset,
 };
 use crate::auth::admission::Verdict;
 use crate::base::cursor::Cursor;
@@ -20,7 +20,7 @@ use crate::webhook::HookId;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LinkMessage {
     /// To a channel's owner, after shard 0 has counted the client: requests admission.
-    Seat {
+    Admit {
         /// The new client.
         client: ClientId,
         /// The channel it joins.
@@ -30,8 +30,8 @@ pub enum LinkMessage {
         /// The requester's epoch. An owner in a later epoch drops the request, which is then repeated.
         epoch: u64,
     },
-    /// To the client's shard: the response to `Seat`.
-    Seated {
+    /// To the client's shard: the response to `Admit`.
+    Admission {
         /// The new client.
         client: ClientId,
         /// Whether it was admitted.
@@ -39,7 +39,7 @@ pub enum LinkMessage {
         /// The epoch of the decision. The response is void once that epoch is sealed.
         epoch: u64,
         /// The client's queue position, if it is in the queue.
-        stamp: Option<u64>,
+        position: Option<u64>,
     },
     /// To the owner: an admitted client has left.
     Leave {
@@ -69,18 +69,18 @@ pub enum LinkMessage {
     },
 
     /// A statistics query for the client count and last message time of each channel.
-    Survey {
+    QueryActivity {
         /// The request id.
         ticket: Ticket,
         /// The channels to report on.
         channels: Vec<ChannelId>,
     },
-    /// The response to `Survey`.
-    Surveyed {
+    /// The response to `NamespaceScan`.
+    Activities {
         /// The request id.
         ticket: Ticket,
         /// One result per channel, in request order.
-        tallies: Vec<Tally>,
+        activities: Vec<Activity>,
     },
 
     /// A batch for all subscribers on the receiving shard.
@@ -95,13 +95,13 @@ pub enum LinkMessage {
         frames: Bytes,
     },
     /// To the owner: requests round-robin assignments for a batch.
-    Ask {
+    Assign {
         /// The channel.
         channel: ChannelId,
         /// The publisher, whose shard holds the batch.
         from: ClientId,
         /// The assignment rule.
-        wish: AssignmentRule,
+        rule: AssignmentRule,
         /// The number of messages.
         count: Count,
         /// The batch's number on the publisher's shard.
@@ -110,7 +110,7 @@ pub enum LinkMessage {
         epoch: u64,
     },
     /// The response to `Ask`.
-    Turns {
+    Assigned {
         /// The requesting shard.
         to: (NodeSession, ShardId),
         /// The batch's number on that shard.
@@ -118,7 +118,7 @@ pub enum LinkMessage {
         /// The epoch in which the assignments were made. They are void in any other.
         epoch: u64,
         /// The assignments.
-        turns: Turns,
+        result: AssignmentResult,
     },
     /// Messages for individual clients of one shard.
     Deliver {
@@ -129,7 +129,7 @@ pub enum LinkMessage {
         /// The recipients' shard.
         to: (NodeSession, ShardId),
         /// The messages and their recipients.
-        parcel: AssignedBatch,
+        assigned: AssignedBatch,
     },
     /// To the publisher's shard: a reply's recipient has disconnected or is not on the channel.
     OriginGone {
@@ -157,7 +157,7 @@ pub enum LinkMessage {
         /// The step that has stopped.
         step: Step,
         /// The sender's node session.
-        life: NodeSession,
+        session: NodeSession,
         /// The new epoch.
         epoch: u64,
     },
@@ -172,7 +172,7 @@ pub enum LinkMessage {
         put: Box<Put>,
     },
     /// To the publisher's shard: a batch is committed and survives the failure of any one node.
-    Kept {
+    Committed {
         /// The publisher's shard.
         to: (NodeSession, ShardId),
         /// The channel.
@@ -224,18 +224,18 @@ pub enum LinkMessage {
     },
 
     /// Between nodes, on shard 0, before the last `Reported`: the logs of histories whose primary is now on the other node.
-    Copies {
+    Logs {
         /// The new epoch.
         epoch: u64,
         /// The logs and the shards that have them.
-        copies: Vec<LogReport>,
+        logs: Vec<LogReport>,
     },
     /// To a shard with a log: requests its transfer to the new primary.
     Fetch {
         /// The shard with the log.
         to: (NodeSession, ShardId),
         /// The primary.
-        home: (NodeSession, ShardId),
+        primary: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The primary's epoch.
@@ -255,7 +255,7 @@ pub enum LinkMessage {
         piece: Box<Piece>,
     },
     /// To the replica: replicates a batch with its offsets.
-    Copy {
+    Replicate {
         /// The replica.
         to: (NodeSession, ShardId),
         /// The channel.
@@ -263,10 +263,10 @@ pub enum LinkMessage {
         /// The primary's epoch.
         epoch: u64,
         /// The batch.
-        run: Box<ReplicatedBatch>,
+        batch: Box<ReplicatedBatch>,
     },
     /// To the primary: the replica has all messages up to `end`.
-    Copied {
+    Replicated {
         /// The primary.
         to: (NodeSession, ShardId),
         /// The channel.
@@ -281,7 +281,7 @@ pub enum LinkMessage {
         /// The shard with the log.
         to: (NodeSession, ShardId),
         /// The primary.
-        home: (NodeSession, ShardId),
+        primary: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The primary's epoch.
@@ -305,13 +305,13 @@ pub enum LinkMessage {
         /// The current destination.
         to: (NodeSession, ShardId),
         /// The shard that started the round trip. Equals `to` on the way back.
-        home: (NodeSession, ShardId),
+        origin: (NodeSession, ShardId),
         /// The request id.
         ticket: Ticket,
     },
 
     /// To the destination of a log transfer, before the log: the consumer offsets of the channel's webhooks.
-    Marks {
+    Offsets {
         /// The destination shard.
         to: (NodeSession, ShardId),
         /// The channel.
@@ -319,23 +319,23 @@ pub enum LinkMessage {
         /// The sender's epoch.
         epoch: u64,
         /// The offset of each webhook.
-        marks: Vec<WebhookOffset>,
+        offsets: Vec<WebhookOffset>,
     },
     /// To the replica: replicates a webhook's consumer offset before the next delivery.
-    Mark {
+    ReplicateOffset {
         /// The replica.
         to: (NodeSession, ShardId),
         /// The primary, which waits for the acknowledgement.
-        home: (NodeSession, ShardId),
+        primary: (NodeSession, ShardId),
         /// The channel.
         channel: ChannelId,
         /// The primary's epoch.
         epoch: u64,
         /// The consumer offset.
-        mark: WebhookOffset,
+        consumer_offset: WebhookOffset,
     },
-    /// To the primary: acknowledges `Mark`.
-    Marked {
+    /// To the primary: acknowledges `ReplicateOffset`.
+    OffsetReplicated {
         /// The primary.
         to: (NodeSession, ShardId),
         /// The channel.
@@ -346,7 +346,7 @@ pub enum LinkMessage {
         hook: HookId,
     },
     /// To the primary: requests the status of a channel's webhooks.
-    AskHooks {
+    QueryHooks {
         /// The channel.
         channel: ChannelId,
         /// The requester's epoch. A primary in a later epoch drops the request, which is then repeated.
@@ -356,7 +356,7 @@ pub enum LinkMessage {
         /// The request id.
         ticket: Ticket,
     },
-    /// The response to `AskHooks`.
+    /// The response to `QueryHooks`.
     HookStates {
         /// The requesting shard.
         to: (NodeSession, ShardId),
@@ -367,7 +367,7 @@ pub enum LinkMessage {
     },
 
     /// An encoded broadcast to every shard with subscribers on a channel. The core uses it only on links.
-    Whisper {
+    EncodedBroadcast {
         /// The channel.
         channel: ChannelId,
         /// The client that caused it.
@@ -376,7 +376,7 @@ pub enum LinkMessage {
         note: Bytes,
     },
     /// An encoded unicast to one shard. The core uses it only on links.
-    Word {
+    EncodedUnicast {
         /// The destination shard.
         to: (NodeSession, ShardId),
         /// The sending shard.
@@ -390,7 +390,7 @@ pub enum LinkMessage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Address {
     /// The channel's current owner.
-    Home(ChannelId),
+    Owner(ChannelId),
     /// A shard in a node session. The session is needed because serial numbers are not unique across nodes.
     Shard(NodeSession, ShardId),
 }
@@ -417,10 +417,10 @@ impl Payload<'_> {
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let (whole, parts): (&[u8], _) = match self {
             Payload::Whole(bytes) => (bytes, None),
-            Payload::Parts(run, recipients) => (&[], Some((run, recipients))),
+            Payload::Parts(batch, recipients) => (&[], Some((batch, recipients))),
         };
-        let parts = parts.into_iter().flat_map(|(run, recipients)| {
-            recipients.iter().map(|part| run.get(part.start..part.end).unwrap_or_default())
+        let parts = parts.into_iter().flat_map(|(batch, recipients)| {
+            recipients.iter().map(|part| batch.get(part.start..part.end).unwrap_or_default())
         });
         std::iter::once(whole).chain(parts)
     }
@@ -430,31 +430,31 @@ impl LinkMessage {
     /// Returns the destination, if the message specifies one.
     pub fn address(&self) -> Option<Address> {
         match self {
-            LinkMessage::Seat { channel, .. }
-            | LinkMessage::Ask { channel, .. }
+            LinkMessage::Admit { channel, .. }
+            | LinkMessage::Assign { channel, .. }
             | LinkMessage::Leave { channel, .. }
             | LinkMessage::Put { channel, .. }
             | LinkMessage::Read { channel, .. }
-            | LinkMessage::AskHooks { channel, .. }
-            | LinkMessage::Unfollow { channel, .. } => Some(Address::Home(*channel)),
-            LinkMessage::Seated { client, .. } | LinkMessage::OriginGone { client } => {
-                Some(Address::Shard(client.life, client.shard))
+            | LinkMessage::QueryHooks { channel, .. }
+            | LinkMessage::Unfollow { channel, .. } => Some(Address::Owner(*channel)),
+            LinkMessage::Admission { client, .. } | LinkMessage::OriginGone { client } => {
+                Some(Address::Shard(client.session, client.shard))
             }
             LinkMessage::Deliver { to, .. }
-            | LinkMessage::Turns { to, .. }
-            | LinkMessage::Kept { to, .. }
+            | LinkMessage::Assigned { to, .. }
+            | LinkMessage::Committed { to, .. }
             | LinkMessage::Page { to, .. }
             | LinkMessage::Fetch { to, .. }
             | LinkMessage::Piece { to, .. }
-            | LinkMessage::Copy { to, .. }
-            | LinkMessage::Copied { to, .. }
+            | LinkMessage::Replicate { to, .. }
+            | LinkMessage::Replicated { to, .. }
             | LinkMessage::Drop { to, .. }
             | LinkMessage::Dropped { to, .. }
-            | LinkMessage::Marks { to, .. }
-            | LinkMessage::Mark { to, .. }
-            | LinkMessage::Marked { to, .. }
+            | LinkMessage::Offsets { to, .. }
+            | LinkMessage::ReplicateOffset { to, .. }
+            | LinkMessage::OffsetReplicated { to, .. }
             | LinkMessage::HookStates { to, .. }
-            | LinkMessage::Word { to, .. }
+            | LinkMessage::EncodedUnicast { to, .. }
             | LinkMessage::Trip { to, .. } => Some(Address::Shard(to.0, to.1)),
             // A message for several shards goes to shard 0 of their node, which distributes it.
             LinkMessage::Live { live, .. } => match live.shards[..] {
@@ -469,19 +469,19 @@ impl LinkMessage {
     #[inline]
     pub fn asked_in(&self) -> Option<u64> {
         match self {
-            LinkMessage::Ask { epoch, .. }
-            | LinkMessage::Seat { epoch, .. }
+            LinkMessage::Assign { epoch, .. }
+            | LinkMessage::Admit { epoch, .. }
             | LinkMessage::Put { epoch, .. }
             | LinkMessage::Read { epoch, .. }
-            | LinkMessage::AskHooks { epoch, .. }
+            | LinkMessage::QueryHooks { epoch, .. }
             | LinkMessage::Unfollow { epoch, .. } => Some(*epoch),
             _ => None,
         }
     }
 
     /// Returns whether the message is void once the node's session ends. Those that always need a response are not.
-    pub fn is_of_a_life(&self) -> bool {
-        !matches!(self, LinkMessage::Survey { .. } | LinkMessage::Surveyed { .. } | LinkMessage::Credit { .. })
+    pub fn ends_with_session(&self) -> bool {
+        !matches!(self, LinkMessage::QueryActivity { .. } | LinkMessage::Activities { .. } | LinkMessage::Credit { .. })
     }
 
     /// Returns the cost of a message with client data in a flow control window: its payload plus a fixed queue
@@ -490,8 +490,8 @@ impl LinkMessage {
         const ASSIGNED_MESSAGE_WEIGHT: usize = size_of::<AssignedMessage>();
         match self {
             LinkMessage::Publish { frames, .. } => Some(QUEUE_OVERHEAD + frames.len()),
-            LinkMessage::Deliver { parcel: assigned, .. } => {
-                let weights = assigned.handed.iter().map(|part| part.end - part.start + ASSIGNED_MESSAGE_WEIGHT);
+            LinkMessage::Deliver { assigned, .. } => {
+                let weights = assigned.messages.iter().map(|part| part.end - part.start + ASSIGNED_MESSAGE_WEIGHT);
                 Some(QUEUE_OVERHEAD + weights.sum::<usize>())
             }
             _ => self.payload().map(|frames| QUEUE_OVERHEAD + frames.len()),
@@ -505,8 +505,8 @@ impl LinkMessage {
             LinkMessage::Page { page, .. } => Some(&page.frames),
             LinkMessage::Live { live, .. } => Some(&live.frames),
             LinkMessage::Piece { piece, .. } => Some(&piece.frames),
-            LinkMessage::Copy { run, .. } => Some(&run.put.frames),
-            LinkMessage::Whisper { note, .. } | LinkMessage::Word { note, .. } => Some(note),
+            LinkMessage::Replicate { batch, .. } => Some(&batch.put.frames),
+            LinkMessage::EncodedBroadcast { note, .. } | LinkMessage::EncodedUnicast { note, .. } => Some(note),
             _ => None,
         }
     }
@@ -521,7 +521,7 @@ impl LinkMessage {
         self.write_fields(now, out);
         Some(match self {
             LinkMessage::Publish { frames, .. } => Payload::Whole(frames.clone()),
-            LinkMessage::Deliver { parcel: AssignedBatch { handed: recipients, frames, .. }, .. } => {
+            LinkMessage::Deliver { assigned: AssignedBatch { messages: recipients, frames, .. }, .. } => {
                 match recipients.as_slice() {
                     [one] => Payload::Whole(one.frame(frames)),
                     recipients => Payload::Parts(frames, recipients),

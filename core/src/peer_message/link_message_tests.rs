@@ -1,6 +1,6 @@
 use proptest::prelude::*;
 
-use super::super::{LINK_LIST_MAX, SubscriptionRequest, Taken};
+use super::super::{Assignments, LINK_LIST_MAX, SubscriptionRequest};
 use super::*;
 use crate::codec::compact::put_number;
 use crate::codec::frame;
@@ -13,7 +13,7 @@ fn number() -> impl Strategy<Value = u64> {
 
 fn client() -> impl Strategy<Value = ClientId> {
     (any::<u64>(), any::<u16>(), 0u64..1 << 48).prop_map(|(node_session, shard, serial)| ClientId {
-        life: NodeSession(node_session),
+        session: NodeSession(node_session),
         shard: ShardId(shard),
         serial,
     })
@@ -34,17 +34,18 @@ fn payload() -> impl Strategy<Value = Bytes> {
 fn ledger() -> impl Strategy<Value = Ledger> {
     use prop::collection::vec;
     let subscription = (client(), channel(), prop::option::of(number()));
-    let subscription = subscription.prop_map(|(client, channel, stamp)| SubscriptionRequest { client, channel, stamp });
+    let subscription =
+        subscription.prop_map(|(client, channel, position)| SubscriptionRequest { client, channel, position });
     (vec(subscription, 0..4), vec(channel(), 0..4)).prop_map(|(subscriptions, interests)| Ledger {
-        seats: subscriptions,
+        subscriptions,
         interests,
-        copies: Vec::new(),
+        logs: Vec::new(),
     })
 }
 
 fn verdict() -> impl Strategy<Value = Verdict> {
-    use Verdict::{Absent, AddressFull, ChannelFull, NodeFull, Seated, Undecided};
-    prop::sample::select(vec![Seated, NodeFull, ChannelFull, AddressFull, Absent, Undecided])
+    use Verdict::{Absent, AddressFull, Admitted, ChannelFull, NodeFull, Undecided};
+    prop::sample::select(vec![Admitted, NodeFull, ChannelFull, AddressFull, Absent, Undecided])
 }
 
 fn rule() -> impl Strategy<Value = AssignmentRule> {
@@ -56,15 +57,18 @@ fn rule() -> impl Strategy<Value = AssignmentRule> {
     ])
 }
 
-fn turns() -> impl Strategy<Value = Turns> {
+fn result() -> impl Strategy<Value = AssignmentResult> {
     use prop::collection::vec;
-    let shards = vec(client().prop_map(|client| (client.life, client.shard)), 1..4);
-    let turns = vec((any::<prop::sample::Index>(), number(), number()), 0..5);
-    let taken = (shards, turns, prop::option::of(number())).prop_map(|(shards, turns, passed)| {
-        let turns = turns.into_iter().map(|(at, serial, stamp)| (at.index(shards.len()), serial, stamp));
-        Turns::Taken(Taken::read(shards.clone(), turns.collect(), passed).unwrap())
+    let shards = vec(client().prop_map(|client| (client.session, client.shard)), 1..4);
+    let result = vec((any::<prop::sample::Index>(), number(), number()), 0..5);
+    let assignments = (shards, result, prop::option::of(number())).prop_map(|(shards, result, passed)| {
+        let result = result.into_iter().map(|(at, serial, position)| (at.index(shards.len()), serial, position));
+        AssignmentResult::Assigned(Assignments::read(shards.clone(), result.collect(), passed).unwrap())
     });
-    prop_oneof![taken, prop::sample::select(vec![Turns::Back, Turns::Nobody, Turns::Gone])]
+    prop_oneof![
+        assignments,
+        prop::sample::select(vec![AssignmentResult::Back, AssignmentResult::Nobody, AssignmentResult::Gone])
+    ]
 }
 
 fn deliver() -> impl Strategy<Value = LinkMessage> {
@@ -72,37 +76,38 @@ fn deliver() -> impl Strategy<Value = LinkMessage> {
     let parts = (channel(), client(), client(), prop::option::of(number()), recipients);
     parts.prop_map(|(channel, from, to, epoch, parts)| {
         let (mut frames, mut recipients) = (BytesMut::new(), Vec::new());
-        for (serial, stamp, payload) in parts {
+        for (serial, position, payload) in parts {
             let start = frames.len();
             frame::encode(&mut frames, frame::OpCode::Text, &payload);
-            let stamp = if epoch.is_some() { stamp } else { 0 };
-            recipients.push(AssignedMessage { serial, stamp, start, end: frames.len() });
+            let position = if epoch.is_some() { position } else { 0 };
+            recipients.push(AssignedMessage { serial, position, start, end: frames.len() });
         }
-        let assigned = AssignedBatch { epoch, handed: recipients, frames: frames.freeze() };
-        LinkMessage::Deliver { channel, from, to: (to.life, to.shard), parcel: assigned }
+        let assigned = AssignedBatch { epoch, messages: recipients, frames: frames.freeze() };
+        LinkMessage::Deliver { channel, from, to: (to.session, to.shard), assigned }
     })
 }
 
 fn subscription() -> impl Strategy<Value = LinkMessage> {
     use prop::option::of;
     prop_oneof![
-        (client(), channel(), any::<bool>(), number()).prop_map(|(client, channel, pull, epoch)| LinkMessage::Seat {
+        (client(), channel(), any::<bool>(), number()).prop_map(|(client, channel, pull, epoch)| LinkMessage::Admit {
             client,
             channel,
             pull,
             epoch
         }),
-        (client(), verdict(), number(), of(number()))
-            .prop_map(|(client, verdict, epoch, stamp)| { LinkMessage::Seated { client, verdict, epoch, stamp } }),
+        (client(), verdict(), number(), of(number())).prop_map(|(client, verdict, epoch, position)| {
+            LinkMessage::Admission { client, verdict, epoch, position }
+        }),
         (client(), channel()).prop_map(|(client, channel)| LinkMessage::Leave { client, channel }),
         channel().prop_map(|channel| LinkMessage::Interest { channel }),
         channel().prop_map(|channel| LinkMessage::InterestNoted { channel }),
         (channel(), past()).prop_map(|(channel, active)| LinkMessage::Disinterest { channel, active }),
         (number(), prop::collection::vec(channel(), 0..5))
-            .prop_map(|(ticket, channels)| LinkMessage::Survey { ticket: Ticket(ticket), channels }),
-        (number(), prop::collection::vec((number(), past()), 0..5)).prop_map(|(ticket, tallies)| {
-            let tallies = tallies.into_iter().map(|(clients, active)| Tally { clients, active }).collect();
-            LinkMessage::Surveyed { ticket: Ticket(ticket), tallies }
+            .prop_map(|(ticket, channels)| LinkMessage::QueryActivity { ticket: Ticket(ticket), channels }),
+        (number(), prop::collection::vec((number(), past()), 0..5)).prop_map(|(ticket, activities)| {
+            let activities = activities.into_iter().map(|(clients, active)| Activity { clients, active }).collect();
+            LinkMessage::Activities { ticket: Ticket(ticket), activities }
         }),
         (number(), ledger(), any::<bool>())
             .prop_map(|(epoch, ledger, more)| { LinkMessage::Reported { epoch, ledger: Box::new(ledger), more } }),
@@ -115,17 +120,18 @@ fn data() -> impl Strategy<Value = LinkMessage> {
             .prop_map(|(channel, frames, from, back)| LinkMessage::Publish { channel, frames, from, back }),
         (channel(), client(), rule(), 1..=LINK_LIST_MAX, number(), number()).prop_map(
             |(channel, from, rule, count, number, epoch)| {
-                LinkMessage::Ask { channel, from, wish: rule, count: Count(count), number, epoch }
+                LinkMessage::Assign { channel, from, rule, count: Count(count), number, epoch }
             }
         ),
-        (client(), number(), number(), turns()).prop_map(|(to, number, epoch, turns)| {
-            LinkMessage::Turns { to: (to.life, to.shard), number, epoch, turns }
+        (client(), number(), number(), result()).prop_map(|(to, number, epoch, result)| {
+            LinkMessage::Assigned { to: (to.session, to.shard), number, epoch, result }
         }),
         deliver(),
         client().prop_map(|client| LinkMessage::OriginGone { client }),
         any::<u32>().prop_map(|bytes| LinkMessage::Credit { bytes: bytes as usize }),
-        (prop::sample::select(vec![Step::Decide, Step::Send]), 1..=u64::MAX, number())
-            .prop_map(|(step, node_session, epoch)| LinkMessage::Held { step, life: NodeSession(node_session), epoch }),
+        (prop::sample::select(vec![Step::Decide, Step::Send]), 1..=u64::MAX, number()).prop_map(
+            |(step, node_session, epoch)| LinkMessage::Held { step, session: NodeSession(node_session), epoch }
+        ),
     ]
 }
 
@@ -187,7 +193,7 @@ fn the_smallest_ages_keep_their_encoding() {
 
 #[test]
 fn a_payload_is_not_copied_by_encoding_or_decoding() {
-    let client = ClientId { life: NodeSession(1), shard: ShardId(2), serial: 3 };
+    let client = ClientId { session: NodeSession(1), shard: ShardId(2), serial: 3 };
     let frames = Bytes::from(vec![7; 100]);
     let channel = ChannelId::from_bits(9, 4);
     let message = LinkMessage::Publish { channel, frames: frames.clone(), from: client, back: true };
@@ -202,17 +208,17 @@ fn a_payload_is_not_copied_by_encoding_or_decoding() {
 
 #[test]
 fn a_delivery_encodes_only_the_frames_for_its_shard() {
-    let client = ClientId { life: NodeSession(1), shard: ShardId(2), serial: 3 };
+    let client = ClientId { session: NodeSession(1), shard: ShardId(2), serial: 3 };
     let (mut frames, mut ends) = (BytesMut::new(), vec![0]);
     for payload in [b"a", b"b", b"c"] {
         frame::encode(&mut frames, frame::OpCode::Text, payload);
         ends.push(frames.len());
     }
-    let part = |at: usize| AssignedMessage { serial: at as u64, stamp: 7, start: ends[at], end: ends[at + 1] };
-    let assigned = AssignedBatch { epoch: Some(1), handed: vec![part(0), part(2)], frames: frames.freeze() };
+    let part = |at: usize| AssignedMessage { serial: at as u64, position: 7, start: ends[at], end: ends[at + 1] };
+    let assigned = AssignedBatch { epoch: Some(1), messages: vec![part(0), part(2)], frames: frames.freeze() };
     let channel = ChannelId::from_bits(9, 4);
-    let message = LinkMessage::Deliver { channel, from: client, to: (NodeSession(1), ShardId(0)), parcel: assigned };
-    let Some(LinkMessage::Deliver { parcel: AssignedBatch { frames, handed: recipients, .. }, .. }) =
+    let message = LinkMessage::Deliver { channel, from: client, to: (NodeSession(1), ShardId(0)), assigned };
+    let Some(LinkMessage::Deliver { assigned: AssignedBatch { frames, messages: recipients, .. }, .. }) =
         LinkMessage::decode(bytes(&message).unwrap(), NOW)
     else {
         panic!()
@@ -224,8 +230,8 @@ fn a_delivery_encodes_only_the_frames_for_its_shard() {
 /// Nodes of different releases share a cluster, so the bytes of a message never change.
 #[test]
 fn every_message_has_the_bytes_of_the_first_release() {
-    let client = ClientId { life: NodeSession(0x1122_3344_5566_7788), shard: ShardId(300), serial: 9 };
-    let other = ClientId { life: NodeSession(7), shard: ShardId(1), serial: 2 };
+    let client = ClientId { session: NodeSession(0x1122_3344_5566_7788), shard: ShardId(300), serial: 9 };
+    let other = ClientId { session: NodeSession(7), shard: ShardId(1), serial: 2 };
     let channel = ChannelId::from_bits(0xAB_CDEF, 4);
     let to = (NodeSession(7), ShardId(1));
     let epoch = 200;
@@ -237,38 +243,41 @@ fn every_message_has_the_bytes_of_the_first_release() {
     frame::encode(&mut frames, frame::OpCode::Text, b"bc");
     let frames = frames.freeze();
     let recipients = vec![
-        AssignedMessage { serial: 5, stamp: 70, start: 0, end },
-        AssignedMessage { serial: 6, stamp: 300, start: end, end: frames.len() },
+        AssignedMessage { serial: 5, position: 70, start: 0, end },
+        AssignedMessage { serial: 6, position: 300, start: end, end: frames.len() },
     ];
-    let taken = Taken::read(vec![to], vec![(0, 5, 70), (0, 6, 300)], Some(4)).unwrap();
+    let assignments = Assignments::read(vec![to], vec![(0, 5, 70), (0, 6, 300)], Some(4)).unwrap();
     let subscriptions = vec![
-        SubscriptionRequest { client, channel, stamp: Some(3) },
-        SubscriptionRequest { client: other, channel, stamp: None },
+        SubscriptionRequest { client, channel, position: Some(3) },
+        SubscriptionRequest { client: other, channel, position: None },
     ];
-    let ledger = Box::new(Ledger { seats: subscriptions, interests: vec![channel], copies: Vec::new() });
-    let assigned = AssignedBatch { epoch: Some(epoch), handed: recipients, frames: frames.clone() };
-    let turns = Turns::Taken(taken);
+    let ledger = Box::new(Ledger { subscriptions, interests: vec![channel], logs: Vec::new() });
+    let assigned = AssignedBatch { epoch: Some(epoch), messages: recipients, frames: frames.clone() };
+    let result = AssignmentResult::Assigned(assignments);
     for (message, wanted) in [
-        (LinkMessage::Seat { client, channel, pull: true, epoch }, "018877665544332211ac0209ef9baf0501c801"),
+        (LinkMessage::Admit { client, channel, pull: true, epoch }, "018877665544332211ac0209ef9baf0501c801"),
         (
-            LinkMessage::Seated { client, verdict: Verdict::Undecided, epoch, stamp: Some(1) },
+            LinkMessage::Admission { client, verdict: Verdict::Undecided, epoch, position: Some(1) },
             "028877665544332211ac020905c8010101",
         ),
         (LinkMessage::Leave { client, channel }, "038877665544332211ac0209ef9baf05"),
         (LinkMessage::Interest { channel }, "04ef9baf05"),
         (LinkMessage::InterestNoted { channel }, "05ef9baf05"),
         (LinkMessage::Disinterest { channel, active }, "06ef9baf05c0843d"),
-        (LinkMessage::Survey { ticket: Ticket(8), channels: vec![channel] }, "070801ef9baf05"),
-        (LinkMessage::Surveyed { ticket: Ticket(8), tallies: vec![Tally { clients: 2, active }] }, "08080102c0843d"),
+        (LinkMessage::QueryActivity { ticket: Ticket(8), channels: vec![channel] }, "070801ef9baf05"),
+        (
+            LinkMessage::Activities { ticket: Ticket(8), activities: vec![Activity { clients: 2, active }] },
+            "08080102c0843d",
+        ),
         (
             LinkMessage::Publish { channel, from: client, back: true, frames },
             "09ef9baf058877665544332211ac02090181016181026263",
         ),
         (
-            LinkMessage::Ask {
+            LinkMessage::Assign {
                 channel,
                 from: client,
-                wish: AssignmentRule::WholeRequest,
+                rule: AssignmentRule::WholeRequest,
                 count: Count(2),
                 number: 5,
                 epoch,
@@ -276,11 +285,11 @@ fn every_message_has_the_bytes_of_the_first_release() {
             "0aef9baf058877665544332211ac0209010205c801",
         ),
         (
-            LinkMessage::Turns { to, number: 5, epoch, turns },
+            LinkMessage::Assigned { to, number: 5, epoch, result },
             "0b07000000000000000105c80100010700000000000000010104020005460006e601",
         ),
         (
-            LinkMessage::Deliver { channel, from: client, to, parcel: assigned },
+            LinkMessage::Deliver { channel, from: client, to, assigned },
             "0cef9baf058877665544332211ac020907000000000000000101c80102054606e60181016181026263",
         ),
         (LinkMessage::OriginGone { client }, "0d8877665544332211ac0209"),
@@ -289,7 +298,7 @@ fn every_message_has_the_bytes_of_the_first_release() {
             "0ec801028877665544332211ac0209ef9baf05010307000000000000000102ef9baf050001ef9baf0501",
         ),
         (LinkMessage::Credit { bytes: 1_000 }, "0fe807"),
-        (LinkMessage::Held { step: Step::Send, life: NodeSession(7), epoch }, "10010700000000000000c801"),
+        (LinkMessage::Held { step: Step::Send, session: NodeSession(7), epoch }, "10010700000000000000c801"),
     ] {
         let mut out = BytesMut::new();
         let payload = message.encode(now, &mut out).unwrap();
@@ -304,8 +313,8 @@ fn every_message_has_the_bytes_of_the_first_release() {
 #[test]
 fn a_list_beyond_its_limit_is_neither_written_nor_read() {
     let ids = |count| vec![ChannelId::from_bits(1, 4); count];
-    assert!(bytes(&LinkMessage::Survey { ticket: Ticket(1), channels: ids(LINK_LIST_MAX) }).is_some());
-    assert!(bytes(&LinkMessage::Survey { ticket: Ticket(1), channels: ids(LINK_LIST_MAX + 1) }).is_none());
+    assert!(bytes(&LinkMessage::QueryActivity { ticket: Ticket(1), channels: ids(LINK_LIST_MAX) }).is_some());
+    assert!(bytes(&LinkMessage::QueryActivity { ticket: Ticket(1), channels: ids(LINK_LIST_MAX + 1) }).is_none());
     let mut long = BytesMut::new();
     long.put_u8(7);
     put_number(&mut long, 1);

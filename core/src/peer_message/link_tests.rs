@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use wrs_storage::protocol::{self as stored, Input, Leadership, Output, Refusal, Response, ShardAddr, Status};
 
 use super::directory::Usage;
-use super::ephemeral::{EphemeralBroadcast, EphemeralUnicast, RoomView, Rooms};
+use super::ephemeral::{ChannelFilter, EphemeralBroadcast, EphemeralUnicast, PusherChannelView};
 use super::feeds::{FeedMessage, Report, Watch};
 use super::field::Tagged;
 use super::operator::{ConnectionOrder, Failure, Operation, OperatorMessage, Part, RowFilter};
@@ -32,7 +32,7 @@ use crate::webhook::{self, ConsumerOffset, Contents, HookId};
 
 const NOW: Time = Time::from_millis(1_000);
 const EARLIER: Time = Time::from_millis(999);
-const CLIENT: ClientId = ClientId { life: NodeSession(0x1122_3344_5566_7788), shard: ShardId(300), serial: 9 };
+const CLIENT: ClientId = ClientId { session: NodeSession(0x1122_3344_5566_7788), shard: ShardId(300), serial: 9 };
 const TO: (NodeSession, ShardId) = (NodeSession(7), ShardId(1));
 const FROM: (NodeSession, ShardId) = (NodeSession(8), ShardId(2));
 
@@ -85,85 +85,94 @@ fn link_message() -> Vec<(&'static str, LinkMessage)> {
     let (client, channel, to, from, reply_to, epoch, ticket) = (CLIENT, channel(), TO, FROM, FROM, 200, Ticket(3));
     let (plain, annotated) = (frames(MetaRef::default()), frames(MetaRef { user: Some("ada"), name: Some("chat") }));
     let (log_id, hook, note) = (LogId::of_bits(77), HookId(0x0102), Bytes::from_static(b"\xfe\x01"));
-    let (before, end) = (Cursor { edition: log_id, offset: 4 }, Cursor { edition: log_id, offset: 500 });
-    let recipients = vec![AssignedMessage { serial: 5, stamp: 70, start: 0, end: plain.len() }];
-    let assigned = AssignedBatch { epoch: Some(epoch), handed: recipients, frames: plain.clone() };
-    let turns = Turns::Taken(Taken::read(vec![to], vec![(0, 5, 70), (0, 6, 300)], Some(4)).unwrap());
-    let subscriptions = vec![SubscriptionRequest { client, channel, stamp: Some(3) }];
-    let ledger = Box::new(Ledger { seats: subscriptions, interests: vec![channel], copies: Vec::new() });
-    let put = Put { from: client, number: 12, heard: 11, key: Some(1 << 70), frames: plain.clone() };
+    let (before, end) = (Cursor { log_id, offset: 4 }, Cursor { log_id, offset: 500 });
+    let recipients = vec![AssignedMessage { serial: 5, position: 70, start: 0, end: plain.len() }];
+    let assigned = AssignedBatch { epoch: Some(epoch), messages: recipients, frames: plain.clone() };
+    let result =
+        AssignmentResult::Assigned(Assignments::read(vec![to], vec![(0, 5, 70), (0, 6, 300)], Some(4)).unwrap());
+    let subscriptions = vec![SubscriptionRequest { client, channel, position: Some(3) }];
+    let ledger = Box::new(Ledger { subscriptions, interests: vec![channel], logs: Vec::new() });
+    let put = Put { from: client, number: 12, confirmed: 11, key: Some(1 << 70), frames: plain.clone() };
     let wanted = Wanted { since: Since::Cursor(before), before: Some(end), limit: 10, newest: false, follow: true };
-    let runs = vec![PageRun { from: client, time: 600, born: EARLIER, bytes: plain.len() }];
+    let batches = vec![PageBatch { from: client, time: 600, born: EARLIER, bytes: plain.len() }];
     let resume = Resume::Gap(Some(2));
-    let page =
-        Page { ticket, resume, before, end, more: true, follows: false, runs: runs.clone(), frames: plain.clone() };
+    let page = Page {
+        ticket,
+        resume,
+        before,
+        end,
+        more: true,
+        follows: false,
+        batches: batches.clone(),
+        frames: plain.clone(),
+    };
     let live = Live { to: to.0, shards: vec![to.1, from.1], before, time: 600, from: client, frames: plain.clone() };
     let piece = Piece {
-        edition: log_id,
+        log_id,
         last: 500,
         after: 4,
         is_first: true,
         is_last: false,
-        seen: vec![SeenAt { place: from, newest: 12, offsets: vec![(12, 5)] }],
+        seen: vec![SeenAt { addr: from, newest: 12, offsets: vec![(12, 5)] }],
         keys: vec![Key { key: 1 << 70, offset: 5, since: EARLIER }],
-        runs,
+        batches,
         frames: plain.clone(),
     };
-    let run =
-        Box::new(ReplicatedBatch { home: reply_to, before, first: 1, time: 600, born: EARLIER, put: put.clone() });
+    let batch =
+        Box::new(ReplicatedBatch { primary: reply_to, before, first: 1, time: 600, born: EARLIER, put: put.clone() });
     let next = Some(webhook::DeliveryRange { end, what: Contents::Gap(Some(2)) });
     let consumer_offset =
-        WebhookOffset { hook, mark: ConsumerOffset { turn: 6, at: before, next, failing_since: 700 } };
+        WebhookOffset { hook, consumer_offset: ConsumerOffset { turn: 6, at: before, next, failing_since: 700 } };
     let state = HookState { hook, at: before, lag: 8, status: Some(503), reason: "busy".to_owned(), next_ms: Some(9) };
     vec![
-        ("Seat", LinkMessage::Seat { client, channel, pull: true, epoch }),
-        ("Seated", LinkMessage::Seated { client, verdict: Verdict::Undecided, epoch, stamp: Some(1) }),
+        ("Admit", LinkMessage::Admit { client, channel, pull: true, epoch }),
+        ("Admission", LinkMessage::Admission { client, verdict: Verdict::Undecided, epoch, position: Some(1) }),
         ("Leave", LinkMessage::Leave { client, channel }),
         ("Interest", LinkMessage::Interest { channel }),
         ("InterestNoted", LinkMessage::InterestNoted { channel }),
         ("Disinterest", LinkMessage::Disinterest { channel, active: EARLIER }),
-        ("Survey", LinkMessage::Survey { ticket, channels: vec![channel] }),
-        ("Surveyed", LinkMessage::Surveyed { ticket, tallies: vec![Tally { clients: 2, active: EARLIER }] }),
+        ("QueryActivity", LinkMessage::QueryActivity { ticket, channels: vec![channel] }),
+        ("Activities", LinkMessage::Activities { ticket, activities: vec![Activity { clients: 2, active: EARLIER }] }),
         ("Publish", LinkMessage::Publish { channel, from: client, back: true, frames: plain }),
         ("Publish with metadata", LinkMessage::Publish { channel, from: client, back: true, frames: annotated }),
         (
-            "Ask",
-            LinkMessage::Ask {
+            "Assign",
+            LinkMessage::Assign {
                 channel,
                 from: client,
-                wish: AssignmentRule::WholeRequest,
+                rule: AssignmentRule::WholeRequest,
                 count: Count(2),
                 number: 12,
                 epoch,
             },
         ),
-        ("Turns", LinkMessage::Turns { to, number: 12, epoch, turns }),
-        ("Deliver", LinkMessage::Deliver { channel, from: client, to, parcel: assigned }),
+        ("Assigned", LinkMessage::Assigned { to, number: 12, epoch, result }),
+        ("Deliver", LinkMessage::Deliver { channel, from: client, to, assigned }),
         ("OriginGone", LinkMessage::OriginGone { client }),
         ("Reported", LinkMessage::Reported { epoch, ledger, more: true }),
         ("Credit", LinkMessage::Credit { bytes: 70_000 }),
-        ("Held", LinkMessage::Held { step: Step::Send, life: to.0, epoch }),
+        ("Held", LinkMessage::Held { step: Step::Send, session: to.0, epoch }),
         ("Put", LinkMessage::Put { channel, epoch, put: Box::new(put) }),
-        ("Kept", LinkMessage::Kept { to, channel, number: 12, end }),
+        ("Committed", LinkMessage::Committed { to, channel, number: 12, end }),
         ("Read", LinkMessage::Read { channel, epoch, question: Box::new(Question { from, ticket, wanted }) }),
         ("Page", LinkMessage::Page { to, channel, epoch, page: Box::new(page) }),
         ("Live", LinkMessage::Live { channel, epoch, live: Box::new(live) }),
         ("Unfollow", LinkMessage::Unfollow { channel, from, epoch, ticket }),
-        ("Copies", LinkMessage::Copies { epoch, copies: vec![LogReport { channel, place: from, end }] }),
-        ("Fetch", LinkMessage::Fetch { to, home: reply_to, channel, epoch }),
+        ("Logs", LinkMessage::Logs { epoch, logs: vec![LogReport { channel, addr: from, end }] }),
+        ("Fetch", LinkMessage::Fetch { to, primary: reply_to, channel, epoch }),
         ("Piece", LinkMessage::Piece { to, from, channel, epoch, piece: Box::new(piece) }),
-        ("Copy", LinkMessage::Copy { to, channel, epoch, run }),
-        ("Copied", LinkMessage::Copied { to, channel, epoch, end }),
-        ("Drop", LinkMessage::Drop { to, home: reply_to, channel, epoch }),
+        ("Replicate", LinkMessage::Replicate { to, channel, epoch, batch }),
+        ("Replicated", LinkMessage::Replicated { to, channel, epoch, end }),
+        ("Drop", LinkMessage::Drop { to, primary: reply_to, channel, epoch }),
         ("Dropped", LinkMessage::Dropped { to, from, channel, epoch }),
-        ("Trip", LinkMessage::Trip { to, home: reply_to, ticket }),
-        ("Marks", LinkMessage::Marks { to, channel, epoch, marks: vec![consumer_offset] }),
-        ("Mark", LinkMessage::Mark { to, home: reply_to, channel, epoch, mark: consumer_offset }),
-        ("Marked", LinkMessage::Marked { to, channel, epoch, hook }),
-        ("AskHooks", LinkMessage::AskHooks { channel, epoch, from, ticket }),
+        ("Trip", LinkMessage::Trip { to, origin: reply_to, ticket }),
+        ("Offsets", LinkMessage::Offsets { to, channel, epoch, offsets: vec![consumer_offset] }),
+        ("ReplicateOffset", LinkMessage::ReplicateOffset { to, primary: reply_to, channel, epoch, consumer_offset }),
+        ("OffsetReplicated", LinkMessage::OffsetReplicated { to, channel, epoch, hook }),
+        ("QueryHooks", LinkMessage::QueryHooks { channel, epoch, from, ticket }),
         ("HookStates", LinkMessage::HookStates { to, ticket, states: vec![state] }),
-        ("Whisper", LinkMessage::Whisper { channel, from: client, note: note.clone() }),
-        ("Word", LinkMessage::Word { to, from, note }),
+        ("EncodedBroadcast", LinkMessage::EncodedBroadcast { channel, from: client, note: note.clone() }),
+        ("EncodedUnicast", LinkMessage::EncodedUnicast { to, from, note }),
     ]
 }
 
@@ -182,26 +191,29 @@ fn ephemeral_unicasts() -> Vec<(&'static str, EphemeralUnicast)> {
     let (channel, payload) = (channel(), Bytes::from_static(b"hi"));
     let (app, name, user) = (|| "app".to_owned(), || "room".to_owned(), || "ada".to_owned());
     vec![
-        ("unicast AskWho", EphemeralUnicast::AskWho(300, channel)),
+        ("unicast QueryMembers", EphemeralUnicast::QueryMembers(300, channel)),
         (
             "unicast Who",
             EphemeralUnicast::Who(300, channel, true, vec![(CLIENT, member(None)), (CLIENT, member(Some("{}")))]),
         ),
-        ("unicast AskRooms by prefix", EphemeralUnicast::AskRooms(300, app(), Rooms::From(name()))),
-        ("unicast AskRooms by name", EphemeralUnicast::AskRooms(300, app(), Rooms::Named(vec![name(), user()]))),
+        ("unicast QueryChannels by prefix", EphemeralUnicast::QueryChannels(300, app(), ChannelFilter::From(name()))),
         (
-            "unicast AreRooms",
-            EphemeralUnicast::AreRooms(300, true, vec![RoomView { name: name(), clients: 2, users: 1 }]),
+            "unicast QueryChannels by name",
+            EphemeralUnicast::QueryChannels(300, app(), ChannelFilter::Named(vec![name(), user()])),
+        ),
+        (
+            "unicast Channels",
+            EphemeralUnicast::Channels(300, true, vec![PusherChannelView { name: name(), clients: 2, users: 1 }]),
         ),
         ("unicast Keep", EphemeralUnicast::Keep(channel, 600, payload.clone())),
-        ("unicast AskKept", EphemeralUnicast::AskKept(300, channel)),
-        ("unicast Kept", EphemeralUnicast::Kept(300, channel, 600, payload.clone())),
+        ("unicast QueryCached", EphemeralUnicast::QueryCached(300, channel)),
+        ("unicast Cached", EphemeralUnicast::Cached(300, channel, 600, payload.clone())),
         ("unicast Give", EphemeralUnicast::Give(300, true, payload)),
         ("unicast Occupies", EphemeralUnicast::Occupies(channel, true, app(), name())),
         ("unicast Vacates", EphemeralUnicast::Vacates(channel)),
         ("unicast Came", EphemeralUnicast::Came(channel, true, CLIENT, user())),
         ("unicast Went", EphemeralUnicast::Went(channel, CLIENT)),
-        ("unicast WentWithHome", EphemeralUnicast::WentWithHome(channel, user())),
+        ("unicast LostWithOwner", EphemeralUnicast::LostWithOwner(channel, user())),
     ]
 }
 
@@ -326,7 +338,7 @@ fn messages_about_feeds_keep_their_bytes() {
     let samples = [
         (
             "feed Positions",
-            FeedMessage::Positions(feed, vec![(channel(), Cursor { edition: LogId::of_bits(5), offset: 7 })]),
+            FeedMessage::Positions(feed, vec![(channel(), Cursor { log_id: LogId::of_bits(5), offset: 7 })]),
         ),
         ("feed Watch", FeedMessage::Watch(feed, Watch { epoch: 200, round: 9, is_primary: true })),
         ("feed Report", FeedMessage::Report(feed, Box::new(report))),
@@ -341,8 +353,8 @@ fn messages_about_feeds_keep_their_bytes() {
 #[test]
 fn messages_about_wildcards_keep_their_bytes() {
     let (name, pattern) = (ChannelName::parse("a:b").unwrap(), ChannelName::parse_wildcard("a:*").unwrap());
-    let (before, frames) = (Cursor { edition: LogId::of_bits(5), offset: 7 }, Bytes::from_static(b"\x81\x01x"));
-    let from = ClientId { life: NodeSession(1), shard: ShardId(2), serial: 3 };
+    let (before, frames) = (Cursor { log_id: LogId::of_bits(5), offset: 7 }, Bytes::from_static(b"\x81\x01x"));
+    let from = ClientId { session: NodeSession(1), shard: ShardId(2), serial: 3 };
     let batch = |origin| Box::new(Matched { name: name.clone(), origin, time: 4, frames: frames.clone() });
     let committed = batch(Origin::Committed { channel: channel(), epoch: 200, before, from });
     let value = Value { channel: channel(), before, time: 4, frame: frames.clone() };

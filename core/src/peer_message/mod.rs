@@ -58,13 +58,15 @@ pub use message::PeerMessage;
 pub(crate) use table::{Broadcast, Unicast};
 pub(crate) use webhooks::WebhookWait;
 
-pub(crate) use history::{Key, Live, LogReport, Page, PageRun, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted};
+pub(crate) use history::{
+    Key, Live, LogReport, Page, PageBatch, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted,
+};
 pub use link_message::LinkMessage;
 pub(crate) use link_message::{Address, Payload};
-pub(crate) use node_command::{NodeCommand, Paced, RateUse, RoomFor};
+pub(crate) use node_command::{CrowdWork, NodeCommand, RateUse, RoomFor};
 pub(crate) use parts::{
-    AssignedBatch, AssignedMessage, AssignmentRule, Count, LINK_LIST_MAX, Ledger, Step, SubscriptionRequest, Taken,
-    Tally, Turns,
+    Activity, AssignedBatch, AssignedMessage, AssignmentResult, AssignmentRule, Assignments, Count, LINK_LIST_MAX,
+    Ledger, Step, SubscriptionRequest,
 };
 pub(crate) use webhooks::{HookState, REASON_BYTES_MAX, WebhookOffset};
 

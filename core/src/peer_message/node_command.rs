@@ -51,7 +51,7 @@ impl RoomFor {
 
 /// Work that a crowd causes, and that a shard sends shard 0 at the pace of its acknowledgements.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Paced {
+pub(crate) enum CrowdWork {
     /// The announcements and admissions of new subscriptions.
     Arrivals,
     Departures,
@@ -84,7 +84,7 @@ pub(crate) enum NodeCommand {
         /// Whether it joins the round-robin queue.
         pull: bool,
         /// Whether it counts towards the channel's client limit. Publish-only clients do not.
-        sits: bool,
+        is_subscriber: bool,
         /// The epoch of the client's shard, which repeats the request in a later epoch.
         epoch: u64,
     },
@@ -97,8 +97,8 @@ pub(crate) enum NodeCommand {
     /// To shard 0: several `Uncount` and `UserLeft` commands.
     Releases(Vec<NodeCommand>),
     /// To shard 0: follows the messages of a batch of work. `BatchHandled` follows.
-    BatchSent(Paced),
-    BatchHandled(Paced),
+    BatchSent(CrowdWork),
+    BatchHandled(CrowdWork),
     /// To all shards: the node is out of file descriptors, so each evicts a batch of connections.
     MakeRoom(RoomFor),
     /// To the siblings: messages that count towards a namespace's `maxMessageRate`.
@@ -124,7 +124,7 @@ pub(crate) enum NodeCommand {
     /// clients are closed. Later messages from the sender belong to the next node session.
     Out(u64),
     /// From shard 0: the node's new session.
-    Life(NodeSession),
+    Session(NodeSession),
     /// From shard 0: the disk problem that prevents storing changes, if any.
     Disk(Option<DiskTrouble>),
     /// From shard 0: the membership table from the snapshot at this index.

@@ -31,46 +31,46 @@ use crate::codec::compact::Reader;
 table! {
     // The first byte of a message. A node closes the link at one that it does not know, so add new messages to the enums below.
     link {
-        1 Seat { client, channel, pull, epoch }
-        2 Seated { client, verdict, epoch, stamp }
+        1 Admit { client, channel, pull, epoch }
+        2 Admission { client, verdict, epoch, position }
         3 Leave { client, channel }
         4 Interest { channel }
         5 InterestNoted { channel }
         6 Disinterest { channel, active }
-        7 Survey { ticket, channels }
-        8 Surveyed { ticket, tallies }
+        7 QueryActivity { ticket, channels }
+        8 Activities { ticket, activities }
         9 Publish { channel, from, back, frames }
-        10 Ask { channel, from, wish, count, number, epoch }
-        11 Turns { to, number, epoch, turns }
-        12 Deliver { channel, from, to, parcel }
+        10 Assign { channel, from, rule, count, number, epoch }
+        11 Assigned { to, number, epoch, result }
+        12 Deliver { channel, from, to, assigned }
         13 OriginGone { client }
         14 Reported { epoch, ledger, more }
         15 Credit { bytes }
-        16 Held { step, life, epoch }
+        16 Held { step, session, epoch }
         17 Put { channel, epoch, put }
-        18 Kept { to, channel, number, end }
+        18 Committed { to, channel, number, end }
         19 Read { channel, epoch, question }
         20 Page { to, channel, epoch, page }
         21 Live { channel, epoch, live }
         22 Unfollow { channel, from, epoch, ticket }
-        23 Copies { epoch, copies }
-        24 Fetch { to, home, channel, epoch }
+        23 Logs { epoch, logs }
+        24 Fetch { to, primary, channel, epoch }
         25 Piece { to, from, channel, epoch, piece }
-        26 Copy { to, channel, epoch, run }
-        27 Copied { to, channel, epoch, end }
-        28 Drop { to, home, channel, epoch }
+        26 Replicate { to, channel, epoch, batch }
+        27 Replicated { to, channel, epoch, end }
+        28 Drop { to, primary, channel, epoch }
         29 Dropped { to, from, channel, epoch }
-        30 Trip { to, home, ticket }
-        31 Marks { to, channel, epoch, marks }
-        32 Mark { to, home, channel, epoch, mark }
-        33 Marked { to, channel, epoch, hook }
-        34 AskHooks { channel, epoch, from, ticket }
+        30 Trip { to, origin, ticket }
+        31 Offsets { to, channel, epoch, offsets }
+        32 ReplicateOffset { to, primary, channel, epoch, consumer_offset }
+        33 OffsetReplicated { to, channel, epoch, hook }
+        34 QueryHooks { channel, epoch, from, ticket }
         35 HookStates { to, ticket, states }
-        36 Whisper { channel, from, note }
-        37 Word { to, from, note }
+        36 EncodedBroadcast { channel, from, note }
+        37 EncodedUnicast { to, from, note }
     }
 
-    /// A message to one shard. On a link it is the payload of a `LinkMessage::Word`.
+    /// A message to one shard. On a link it is the payload of a `LinkMessage::EncodedUnicast`.
     enum Unicast {
         /// Closes all connections of the Pusher user with this `#server-to-user-` channel.
         [0x0E] TerminateUser(user: ChannelId)
@@ -105,19 +105,19 @@ table! {
         [0xE0] Summary(summary: NodeSummary)
     } groups {
         Named(EphemeralUnicast) {
-            [0x01] AskWho(id, channel)
+            [0x01] QueryMembers(id, channel)
             [0x02] Who(id, channel, more, members)
-            [0x03] AskRooms(id, app, channels)
-            [0x04] AreRooms(id, more, channels)
+            [0x03] QueryChannels(id, app, channels)
+            [0x04] Channels(id, more, channels)
             [0x05] Keep(channel, time, frame)
-            [0x06] AskKept(id, channel)
-            [0x07] Kept(id, channel, time, frame)
+            [0x06] QueryCached(id, channel)
+            [0x07] Cached(id, channel, time, frame)
             [0x08] Give(serial, is_last, lines)
             [0x09] Occupies(channel, is_known, app, name)
             [0x0A] Vacates(channel)
             [0x0B] Came(channel, is_known, client, user)
             [0x0C] Went(channel, client)
-            [0x0D] WentWithHome(channel, user)
+            [0x0D] LostWithOwner(channel, user)
         }
         Presence(PresenceUnicast) {
             [0x42] Request(request)
@@ -153,7 +153,7 @@ table! {
         }
     }
 
-    /// A message to every shard with subscribers on a channel. On a link it is the payload of a `LinkMessage::Whisper`.
+    /// A message to every shard with subscribers on a channel. On a link it is the payload of a `LinkMessage::EncodedBroadcast`.
     enum Broadcast {
         /// From a bridged channel's owner: messages may be missing.
         [0xB0, 7] BridgeGap
@@ -182,7 +182,7 @@ impl Unicast {
         to: (NodeSession, ShardId),
         from: (NodeSession, ShardId),
     ) -> Option<LinkMessage> {
-        Some(LinkMessage::Word { to, from, note: self.try_to_bytes()? })
+        Some(LinkMessage::EncodedUnicast { to, from, note: self.try_to_bytes()? })
     }
 }
 
@@ -190,6 +190,6 @@ impl Broadcast {
     /// Encodes the message for a link. That cannot fail, because no broadcast has a list.
     pub(crate) fn to_link_message(&self, channel: ChannelId, from: ClientId) -> LinkMessage {
         debug_assert_eq!(self.size().longest_list, None);
-        LinkMessage::Whisper { channel, from, note: self.to_bytes() }
+        LinkMessage::EncodedBroadcast { channel, from, note: self.to_bytes() }
     }
 }

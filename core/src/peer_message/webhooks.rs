@@ -20,7 +20,7 @@ pub struct WebhookOffset {
     /// The webhook.
     pub hook: HookId,
     /// The webhook's consumer offset.
-    pub mark: ConsumerOffset,
+    pub consumer_offset: ConsumerOffset,
 }
 
 /// The status of a webhook, as the channel's primary reports it.
@@ -88,7 +88,7 @@ impl Part for DeliveryRange {
 
 impl Part for WebhookOffset {
     fn put(&self, now: Time, out: &mut BytesMut) {
-        let ConsumerOffset { turn, at, next, failing_since } = self.mark;
+        let ConsumerOffset { turn, at, next, failing_since } = self.consumer_offset;
         self.hook.put(now, out);
         put_number(out, turn);
         at.put(now, out);
@@ -103,7 +103,7 @@ impl Part for WebhookOffset {
         let hook = Part::read(reader, now)?;
         let (turn, at, failing_since) = (reader.number()?, Part::read(reader, now)?, reader.number()?);
         let next = if reader.flag()? { Some(Part::read(reader, now)?) } else { None };
-        Some(WebhookOffset { hook, mark: ConsumerOffset { turn, at, next, failing_since } })
+        Some(WebhookOffset { hook, consumer_offset: ConsumerOffset { turn, at, next, failing_since } })
     }
 }
 
@@ -178,7 +178,7 @@ mod tests {
     use crate::peer_message::{LinkMessage, Ticket};
 
     fn cursor() -> impl Strategy<Value = Cursor> {
-        any::<(u64, u64)>().prop_map(|(bits, offset)| Cursor { edition: LogId::of_bits(bits), offset })
+        any::<(u64, u64)>().prop_map(|(bits, offset)| Cursor { log_id: LogId::of_bits(bits), offset })
     }
 
     fn consumer_offset() -> impl Strategy<Value = WebhookOffset> {
@@ -186,7 +186,7 @@ mod tests {
         let next = proptest::option::of((cursor(), what).prop_map(|(end, what)| DeliveryRange { end, what }));
         (any::<[u64; 3]>(), cursor(), next).prop_map(|([hook, turn, failing_since], at, next)| WebhookOffset {
             hook: HookId(hook),
-            mark: ConsumerOffset { turn, at, next, failing_since },
+            consumer_offset: ConsumerOffset { turn, at, next, failing_since },
         })
     }
 
@@ -205,20 +205,25 @@ mod tests {
     fn link_message() -> impl Strategy<Value = LinkMessage> {
         let (to, channel) = ((NodeSession(7), ShardId(1)), ChannelId::from_bits(5, 4));
         prop_oneof![
-            prop::collection::vec(consumer_offset(), 0..4).prop_map(move |consumer_offsets| LinkMessage::Marks {
+            prop::collection::vec(consumer_offset(), 0..4).prop_map(move |consumer_offsets| LinkMessage::Offsets {
                 to,
                 channel,
                 epoch: 9,
-                marks: consumer_offsets
+                offsets: consumer_offsets
             }),
-            consumer_offset().prop_map(move |consumer_offset| LinkMessage::Mark {
+            consumer_offset().prop_map(move |consumer_offset| LinkMessage::ReplicateOffset {
                 to,
-                home: to,
+                primary: to,
                 channel,
                 epoch: 9,
-                mark: consumer_offset
+                consumer_offset
             }),
-            any::<u64>().prop_map(move |hook| LinkMessage::Marked { to, channel, epoch: 9, hook: HookId(hook) }),
+            any::<u64>().prop_map(move |hook| LinkMessage::OffsetReplicated {
+                to,
+                channel,
+                epoch: 9,
+                hook: HookId(hook)
+            }),
             prop::collection::vec(state(), 0..4).prop_map(move |states| LinkMessage::HookStates {
                 to,
                 ticket: Ticket(3),

@@ -110,14 +110,14 @@ pub(crate) trait Adapter {
 
     /// The channels that a client uses by the rights of its JWT. The default is for a client of a single channel.
     fn rights_in_use(&self, io: &Io, client: ClientInfo) -> Vec<(ChannelName, Intent)> {
-        let intent = if client.sender.form.is_stream() { Intent::Subscribe } else { Intent::Connect };
+        let intent = if client.sender.encoding.is_stream() { Intent::Subscribe } else { Intent::Connect };
         io.broker.channel_by_rights(&client.sender).map(|name| (name.clone(), intent)).into_iter().collect()
     }
 
     /// The rules of the namespaces have changed. Passes what a client uses by its JWT to `Broker::review_right`. The default is for a
     /// client of a single channel.
     fn review_rights(&mut self, io: &mut Io, client: ClientInfo) {
-        let Sender { conn, channel, form: encoding, .. } = client.sender;
+        let Sender { conn, channel, encoding, .. } = client.sender;
         let may_send = !encoding.is_stream() && io.transport.restriction(conn) != Some(Only::Receives);
         io.broker.review_grant(conn, channel, may_send);
     }

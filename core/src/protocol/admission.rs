@@ -71,7 +71,7 @@ impl<T: Boxable> Handshakes<T> {
                 &mut pending.timer,
                 self.adapter,
                 AdapterTimer::Handshake(key),
-                Some(io.cx.now + io.cx.config.seat_timeout),
+                Some(io.cx.now + io.cx.config.admission_timeout),
             );
         }
     }

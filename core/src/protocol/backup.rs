@@ -100,7 +100,7 @@ fn describe(error: BackupError) -> &'static str {
 
 /// Writes the head of the response.
 fn begin(io: &mut Io, stream: StreamId, out: &mut BytesMut) -> BodyStream {
-    io.broker.metrics_mut().answered(200);
+    io.broker.metrics_mut().count_response(200);
     let date = io.transport.date();
     let head = ResponseHead::begin(out, Dated { terms: stream.framing(), date: &date }, StatusCode::OK)
         .header("Content-Type", "application/octet-stream")

@@ -69,7 +69,7 @@ impl Io<'_> {
     pub(super) fn client_details(&self, client: ClientInfo) -> Option<ClientDetails> {
         let conn = client.sender.conn;
         let state = self.transport.connection_state(conn)?;
-        let transport = match client.sender.form {
+        let transport = match client.sender.encoding {
             _ if is_emulated(conn) => "sockjs",
             Encoding::Grpc { .. } => "grpc",
             Encoding::Lines { .. } if state.is_stream => "ndjson",

@@ -19,7 +19,7 @@ use crate::broker::history::page::StoredBatch;
 use crate::broker::router::Sender;
 use crate::broker::router::table::Receiver;
 use crate::client_memory::{ClientMemory, Exhausted};
-use crate::codec::encoding::{Encoding, Place};
+use crate::codec::encoding::{Encoding, HistoryPosition};
 use crate::codec::frame;
 use crate::codec::frame::CloseCode;
 use crate::codec::meta;
@@ -199,11 +199,11 @@ impl Io<'_> {
 
     /// Sends a page of the history to a subscriber with a direct sink. Returns the number of bytes.
     pub(super) fn replay(&mut self, replay: &Replay) -> usize {
-        let Replay { channel, subscriber: Receiver { conn, form: encoding, .. }, ref page, is_live, .. } = *replay;
+        let Replay { channel, subscriber: Receiver { conn, encoding, .. }, ref page, is_live, .. } = *replay;
         self.transport.set_steady(conn, is_live);
         let encode = |broker: &mut Broker, mut batch: StoredBatch| {
-            let place = Place::Kept { before: batch.before, time: batch.time };
-            broker.encoder().write(Some(&channel), &mut batch.frames, encoding, place);
+            let position = HistoryPosition::Stored { before: batch.before, time: batch.time };
+            broker.encoder().write(Some(&channel), &mut batch.frames, encoding, position);
             batch.frames
         };
         if page.frames.len() < SHARED_MIN || replay.skips_any() {
@@ -273,7 +273,7 @@ impl Io<'_> {
 
     /// For an error that is already recorded, or that is not a refusal.
     pub(super) fn respond_unrecorded(&mut self, stream: StreamId, response: Result<Response, Problem>) {
-        self.conns().respond(stream, &response.unwrap_or_else(|problem| problem.answer()));
+        self.conns().respond(stream, &response.unwrap_or_else(|problem| problem.into_response()));
     }
 
     /// Lets a request about a channel wait until `deadline`. It is cancelled if its client, its token or the channel goes away.

@@ -18,7 +18,7 @@ use crate::api::problem::Problem;
 use crate::api::queue::DELAY;
 use crate::api::reason::Reason;
 use crate::api::request_warnings::refuse_task_parameters;
-use crate::api::{AskWorker, Posted, RETRY_AFTER, Receipts, Response};
+use crate::api::{Posted, RETRY_AFTER, Receipts, Response, WorkerRequest};
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
@@ -142,7 +142,7 @@ impl Publishers {
                 return Ok(Some(Response::echoed(&posted)));
             }
             FirstHop::Envelopes(_) => posted.require_replies()?,
-            FirstHop::Plain(_) | FirstHop::Kept => {}
+            FirstHop::Plain(_) | FirstHop::Store => {}
         }
         let task = if is_queue(io.broker, id) {
             posted.use_as_tasks()?;
@@ -190,7 +190,8 @@ impl Publishers {
     pub(super) fn request(&mut self, io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
         let meta = request.message_meta(io, grant.identity())?;
-        let AskWorker { question: body, replies: wanted, wait } = AskWorker::parse(request.query(), request.body)?;
+        let WorkerRequest { question: body, replies: wanted, wait } =
+            WorkerRequest::parse(request.query(), request.body)?;
         refuse_queue(io.broker, id)?;
         if !channel(io.broker, id)?.pattern.has_requests() {
             return Err(Problem::no_requests());

@@ -30,7 +30,7 @@ use crate::api::problem::Problem;
 use crate::api::queue::QueueCall;
 use crate::api::route::{ChannelCall, Route};
 use crate::api::routes::{Checks, Needs};
-use crate::api::{Cors, Response, StreamTiming, StreamWishes, Warnings};
+use crate::api::{Cors, Response, StreamOptions, StreamTiming, Warnings};
 use crate::auth::admission::{Credentials, client_address};
 use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
@@ -226,7 +226,7 @@ impl Adapters {
         match step {
             Step::More => {}
             Step::Continue => {
-                io.broker.metrics_mut().answered(100);
+                io.broker.metrics_mut().count_response(100);
                 io.conns().send_part(conn, Bytes::from_static(http::CONTINUE));
             }
             Step::Request(request) => self.on_request(io, conn, &request),
@@ -626,7 +626,7 @@ impl Adapters {
         match format {
             Some(format) => self.streams.subscribe(io, request, grant, format),
             None => {
-                StreamWishes::parse(request.query())?;
+                StreamOptions::parse(request.query())?;
                 let lacks_room = self.evictions.is_reserved_against(io, request.conn());
                 self.polls.poll(io, request, grant, lacks_room)
             }

@@ -8,7 +8,7 @@ use super::io::{AdapterTimer, Io};
 use super::request::{HttpRequest, SHUTTING_DOWN};
 use super::streaming::{self, EventSource};
 use crate::api::problem::Problem;
-use crate::api::{Response, StreamWishes};
+use crate::api::{Response, StreamOptions};
 use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
@@ -48,8 +48,8 @@ impl Streams {
         grant: Grant,
         format: Format,
     ) -> Result<Option<Response>, Problem> {
-        let (StreamWishes { format: events, beats }, in_chunks) =
-            (StreamWishes::parse(request.query())?, request.allows_chunks());
+        let (StreamOptions { format: events, beats }, in_chunks) =
+            (StreamOptions::parse(request.query())?, request.allows_chunks());
         let (encoding, content_type) = match format {
             Format::Events => (Encoding::Events { format: events, in_chunks }, "text/event-stream"),
             Format::Ndjson => (Encoding::Lines { in_chunks }, "application/x-ndjson"),
@@ -114,14 +114,14 @@ impl Adapter for Streams {
 
     fn on_stream_end(&mut self, io: &mut Io, conn: ConnId, _subscriber: Key, end: Cursor) {
         let Some(client) = io.transport.client(conn) else { return };
-        if matches!(client.sender.form, Encoding::Events { .. }) {
-            streaming::send_id(io, conn, client.sender.form, end);
+        if matches!(client.sender.encoding, Encoding::Events { .. }) {
+            streaming::send_id(io, conn, client.sender.encoding, end);
         }
         self.close(io, client, CloseCode::STREAM_CLOSED, STREAM_CLOSED);
     }
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, _reason: &str) {
         io.release_client(client, Some(code));
-        streaming::end(io, client.sender.conn, client.sender.form, code);
+        streaming::end(io, client.sender.conn, client.sender.encoding, code);
     }
 }

@@ -155,7 +155,7 @@ fn cursor_list(head: &RequestHead) -> Option<Box<str>> {
 /// Makes an `EventSource` reconnect later. After any status but 200 it would give up for good.
 pub(super) fn retry_later(io: &mut Io, stream: StreamId, client: EventSource) {
     let encoding = Encoding::Events { format: EventFormat::Plain, in_chunks: !stream.framing().http_1_0 };
-    io.broker.metrics_mut().answered(200);
+    io.broker.metrics_mut().count_response(200);
     send_head(io, stream, encoding, io.broker.client(Key(0)), None);
     // Some libraries resume from the id of the last event, even if it is empty.
     if let Some(id) = client.id {

@@ -88,7 +88,7 @@ impl Reader {
     }
 
     /// Reads a session id, which is never 0.
-    pub(crate) fn life(&mut self) -> Option<NodeSession> {
+    pub(crate) fn session(&mut self) -> Option<NodeSession> {
         self.u64().filter(|id| *id != 0).map(NodeSession)
     }
 
@@ -108,7 +108,7 @@ impl Reader {
             address: self.address()?,
             shards: self.u16().filter(|shards| (1..=SHARDS_MAX).contains(shards))?,
             version: self.u8()?,
-            life: match self.option()? {
+            session: match self.option()? {
                 Some(0) => return None,
                 node_session => node_session.map(NodeSession),
             },
@@ -150,5 +150,5 @@ pub(crate) fn put_member(out: &mut BytesMut, member: &Member) {
     put_address(out, &member.address);
     out.put_u16_le(member.shards);
     out.put_u8(member.version);
-    put_option(out, member.life.map(|node_session| node_session.0));
+    put_option(out, member.session.map(|node_session| node_session.0));
 }

@@ -60,7 +60,7 @@ pub(crate) fn put_hook(out: &mut BytesMut, hook: &Hook) {
     if let Some(batch) = hook.batch {
         out.put_u64_le(batch.delay_ms);
     }
-    for number in [hook.start.edition.bits(), hook.start.offset, hook.version, hook.turn] {
+    for number in [hook.start.log_id.bits(), hook.start.offset, hook.version, hook.turn] {
         out.put_u64_le(number);
     }
     out.put_u8(u8::from(hook.is_disabled));
@@ -87,7 +87,7 @@ pub(crate) fn read_hook(reader: &mut Reader) -> Option<Hook> {
         key,
         old_key,
         batch,
-        start: Cursor { edition: log_id, offset: reader.u64()? },
+        start: Cursor { log_id, offset: reader.u64()? },
         version: reader.u64()?,
         turn: reader.u64()?,
         is_disabled: reader.flag()?,
@@ -114,7 +114,7 @@ pub(crate) mod tests {
                 key,
                 old_key,
                 batch,
-                start: Cursor { edition: LogId::of_bits(bits), offset },
+                start: Cursor { log_id: LogId::of_bits(bits), offset },
                 version,
                 turn,
                 is_disabled,

@@ -52,7 +52,7 @@ pub(crate) use jwt::{JWT_SECRET_BYTES_MIN, JwtSettings, NamespaceSource};
 pub use listener::Listener;
 pub(crate) use listener::{AxonSocket, Protocol};
 pub use listing::settings;
-pub use open_files::{OPEN_FILES_FOR_VISITORS, ReservedFiles, clients_max_by_open_files};
+pub use open_files::{OPEN_FILES_FOR_OVERFLOW, ReservedFiles, clients_max_by_open_files};
 pub use parse::Command;
 pub(crate) use parse::{Invocation, load, load_test_server, parse};
 pub use proxy::Proxy;

@@ -7,7 +7,7 @@ pub(crate) const OPEN_FILES_OF_SHARD: u64 = 8;
 /// One file descriptor in this many is left for REST requests, handshakes and refusals.
 pub(crate) const OPEN_FILES_SHARE_OF_REST: u64 = 16;
 /// The last file descriptors are for connections that get one response, such as health checks and refusals.
-pub const OPEN_FILES_FOR_VISITORS: u64 = 16;
+pub const OPEN_FILES_FOR_OVERFLOW: u64 = 16;
 /// The file descriptors that are reserved for the data directory.
 const OPEN_FILES_FOR_DATA: u64 = 32;
 /// Clients per node where the machine sets no limit on open files.

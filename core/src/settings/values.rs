@@ -170,7 +170,7 @@ pub(crate) struct Config {
     /// The most bytes of one read from a socket.
     pub(crate) read_buffer_bytes: usize,
     /// How long a client may wait for its subscription before it gets 503.
-    pub(crate) seat_timeout: Duration,
+    pub(crate) admission_timeout: Duration,
     /// How long connecting to another node may take, including the name lookup.
     pub(crate) dial_timeout: Duration,
     /// The newest cluster protocol version of this node. Tests lower it to get a cluster of mixed versions.
@@ -180,7 +180,7 @@ pub(crate) struct Config {
     /// Unacknowledged bytes between two shards. Beyond it, their publishers are paused.
     pub(crate) peer_window_bytes: usize,
     /// Messages of one shard that wait for a recipient to be assigned. Beyond it, their publishers are paused.
-    pub(crate) asks_max: usize,
+    pub(crate) pending_assignments_max: usize,
     /// The time between heartbeats on a stream. Proxies close connections that are silent for 30 seconds or more.
     pub(crate) beat_interval: Duration,
     /// How long a socket stays open after our close frame, or after its client was found too slow.
@@ -188,7 +188,7 @@ pub(crate) struct Config {
     /// How long input is read and discarded after a response that ends its connection.
     pub(crate) discard_timeout: Duration,
     /// The least rate at which a client must read a response, in bytes per second over each `keepalive_timeout`.
-    pub(crate) answer_rate_min: u64,
+    pub(crate) response_rate_min: u64,
     /// Channels in one chunk of a streamed `GET /channels`.
     pub(crate) list_chunk: usize,
     /// Addresses that one shard remembers for the limits per address.
@@ -274,16 +274,16 @@ impl Default for Config {
             pusher_client_events: true,
             is_test_server: false,
             read_buffer_bytes: 64 * KIB,
-            seat_timeout: Duration::from_secs(10),
+            admission_timeout: Duration::from_secs(10),
             dial_timeout: Duration::from_secs(3),
             protocol: PROTOCOL,
             unproven_links_max: 64,
             peer_window_bytes: 4 * MIB,
-            asks_max: 65_536,
+            pending_assignments_max: 65_536,
             beat_interval: Duration::from_secs(25),
             close_timeout: Duration::from_secs(5),
             discard_timeout: Duration::from_secs(1),
-            answer_rate_min: 256,
+            response_rate_min: 256,
             list_chunk: 256,
             addresses_max: 65_536,
         }
@@ -292,9 +292,9 @@ impl Default for Config {
 
 impl Config {
     /// The bytes of a response that a client must read within `keepalive_timeout`, unless less is left. It is at least 1.
-    pub(crate) fn answer_bytes_min(&self) -> usize {
+    pub(crate) fn response_bytes_min(&self) -> usize {
         let millis = u64::try_from(self.keepalive_timeout.as_millis()).unwrap_or(u64::MAX);
-        let bytes = self.answer_rate_min.saturating_mul(millis) / 1_000;
+        let bytes = self.response_rate_min.saturating_mul(millis) / 1_000;
         usize::try_from(bytes).unwrap_or(usize::MAX).max(1)
     }
 

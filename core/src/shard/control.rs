@@ -86,11 +86,11 @@ impl Control {
             stored: boot.stored.clone(),
             founders: boot.founders.clone(),
         };
-        let mut cluster = Cluster::with_config(config, start, Time::ZERO).map_err(|error| error.to_string())?;
+        let mut cluster = Cluster::new(config, start, Time::ZERO).map_err(|error| error.to_string())?;
         cluster.replicated(0);
         cluster.replay_log();
         Ok(Control {
-            links: PeerLinks::with_config(
+            links: PeerLinks::new(
                 config.clone(),
                 cluster.introduction().clone(),
                 Random::stream(boot.key, LINKS_STREAM),
@@ -328,7 +328,7 @@ impl Control {
         if self.loading.is_paused() {
             return self.continue_loading(io);
         }
-        if let Some(event) = self.links.next_heard() {
+        if let Some(event) = self.links.next_event() {
             self.on_link_event(io, event);
             return true;
         }
@@ -386,8 +386,8 @@ impl Control {
         }
         let mut unsent = None;
         while let Some((node, link_message)) = io.broker.outbox().pop_front() {
-            if !self.links.mail(io.cx.now, node, &link_message) && io.broker.members().node_of(node).is_some() {
-                io.broker.metrics_mut().increase(Counter::Unmailed, 1);
+            if !self.links.send_message(io.cx.now, node, &link_message) && io.broker.members().node_of(node).is_some() {
+                io.broker.metrics_mut().increase(Counter::MessageUnsendable, 1);
                 unsent = Some(node);
                 // The node will give no credit for it, and the window would shrink for good.
                 if let Some(bytes) = link_message.data() {
@@ -396,7 +396,7 @@ impl Control {
             }
         }
         if let Some(node_session) = unsent {
-            io.cx.report(Event::Unmailed { life: node_session });
+            io.cx.report(Event::MessageUnsendable { session: node_session });
         }
         self.links.flush(io.cx.now, io.cx.out);
         self.update_deadline();
@@ -409,20 +409,22 @@ impl Control {
     }
 
     fn on_link_event(&mut self, io: &mut Io, event: LinkEvent) {
-        self.has_cluster_work |= !matches!(event, LinkEvent::Mail(..));
+        self.has_cluster_work |= !matches!(event, LinkEvent::Message(..));
         let now = io.cx.now;
         let cluster = &mut self.cluster;
         match event {
-            LinkEvent::Up { life: node_session, introduction, from } => {
+            LinkEvent::Up { session: node_session, introduction, from } => {
                 cluster.link_up(now, node_session, &introduction, from)
             }
-            LinkEvent::Succeeded { life: node_session, introduction, .. } => {
+            LinkEvent::Succeeded { session: node_session, introduction, .. } => {
                 cluster.succeeded(now, node_session, &introduction)
             }
-            LinkEvent::Told { life: node_session, introduction } => cluster.link_told(now, node_session, &introduction),
-            LinkEvent::Down { life: node_session } => cluster.link_down(now, node_session),
-            LinkEvent::Post(node_session, bytes) => cluster.heard(now, node_session, &bytes),
-            LinkEvent::Mail(node_session, link_message) => {
+            LinkEvent::Reintroduced { session: node_session, introduction } => {
+                cluster.link_reintroduced(now, node_session, &introduction)
+            }
+            LinkEvent::Down { session: node_session } => cluster.link_down(now, node_session),
+            LinkEvent::Post(node_session, bytes) => cluster.on_message(now, node_session, &bytes),
+            LinkEvent::Message(node_session, link_message) => {
                 io.broker.on_link_message(&mut io.cx, PeerId::Node(node_session), link_message)
             }
             LinkEvent::Met { dial, introduction, from, .. } => {
@@ -511,7 +513,9 @@ impl Control {
             }
             // The siblings are notified once this shard has handled it.
             Directive::Out => broker.send_command(cx, FIRST_SHARD, NodeCommand::Out(broker.evictions() + 1)),
-            Directive::NodeSession(node_session) => broker.send_command_to_all(cx, || NodeCommand::Life(node_session)),
+            Directive::NodeSession(node_session) => {
+                broker.send_command_to_all(cx, || NodeCommand::Session(node_session))
+            }
             Directive::Introduce(introduction) => {
                 broker.set_cluster(cx, introduction.cluster);
                 self.links.set_introduction(now, introduction, cx.out)

@@ -1,6 +1,6 @@
 //! Shutting a shard down.
 
-use super::pacing::Pacing;
+use super::close_batches::CloseBatches;
 use crate::base::time::Time;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -9,9 +9,9 @@ pub(super) enum Drain {
     /// The shard serves until then, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Announced(Time),
     /// The shard refuses new clients, and closes its clients in batches. It still serves the others and their requests, and stops by `until`.
-    Pacing {
+    ClosingInBatches {
         until: Time,
-        pacing: Pacing,
+        close_batches: CloseBatches,
         /// Where the next batch begins in the table of connections.
         position: usize,
     },
@@ -45,7 +45,7 @@ impl Drain {
     pub(super) fn deadline(self) -> Option<Time> {
         match self {
             Drain::Announced(at) | Drain::Waiting { latest: at, .. } => Some(at),
-            Drain::Pacing { pacing, .. } => Some(pacing.deadline()),
+            Drain::ClosingInBatches { close_batches, .. } => Some(close_batches.deadline()),
             Drain::Until { next, .. } => next.map(|(at, _)| at),
             Drain::No | Drain::Done => None,
         }

@@ -6,12 +6,12 @@
 //! A shard owns three layers: the transport, the protocol adapters and the broker. Calls go down, events come up, and the shard only
 //! dispatches. Shard 0 also runs the control plane.
 
+mod close_batches;
 mod control;
 mod dispatch;
 mod drain;
 mod loading;
 mod operator;
-mod pacing;
 mod shutdown;
 mod stalls;
 #[cfg(test)]
@@ -266,9 +266,10 @@ fn first_router(
     }
     if founders.is_none() && config.seeds.is_empty() && config.data_dir.is_none() {
         let address = NodeAddress { host: "127.0.0.1".to_owned(), port: Some(config.node_port) };
-        let member = members::Member { incarnation: 0, address, shards: config.shards, version: VERSION, life: None };
+        let member =
+            members::Member { incarnation: 0, address, shards: config.shards, version: VERSION, session: None };
         router.membership.apply(&NodeChange::Join { node, member });
-        router.membership.apply(&NodeChange::Live { node, life: node_session });
+        router.membership.apply(&NodeChange::Live { node, session: node_session });
         router.authority = Authority::unlimited(router.membership.epoch());
     }
     router

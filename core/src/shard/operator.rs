@@ -124,7 +124,7 @@ fn view(now: Time, cluster: &Cluster, peer_links: &PeerLinks, not_ready: Option<
         id: node.to_string(),
         address: cluster.has_cluster_port().then(|| member.address.to_string()),
         role: cluster.role_of(node).as_str(),
-        live: has_leader && member.life.is_some(),
+        live: has_leader && member.session.is_some(),
         version: member.version,
         applied: cluster.applied_of(node),
     });

@@ -1,8 +1,8 @@
 //! The steps of a drain.
 
+use super::close_batches::CloseBatches;
 use super::dispatch::Dispatcher;
 use super::drain::{Drain, Step};
-use super::pacing::Pacing;
 use crate::base::allowance::{next_iteration, scaled};
 use crate::base::id::FIRST_SHARD;
 use crate::base::time::Time;
@@ -51,10 +51,12 @@ impl Dispatcher<'_> {
         let config = self.io.cx.config;
         match &mut *self.drain {
             Drain::Announced(_) => {
-                let pacing = Pacing::new(now, config, self.io.transport.client_count());
-                self.close_batch(now + config.drain_timeout, pacing, 0);
+                let close_batches = CloseBatches::new(now, config, self.io.transport.client_count());
+                self.close_batch(now + config.drain_timeout, close_batches, 0);
             }
-            &mut Drain::Pacing { until, pacing, position } => self.close_batch(until, pacing, position),
+            &mut Drain::ClosingInBatches { until, close_batches, position } => {
+                self.close_batch(until, close_batches, position)
+            }
             &mut Drain::Waiting { until, .. } => self.close_last_batch(until),
             Drain::Until { until, next: next @ Some((_, Step::LastCall)) } if now < *until => {
                 // These responses need only to be written, so the departure gets most of the remaining time.
@@ -85,20 +87,20 @@ impl Dispatcher<'_> {
     fn can_pace(&self) -> bool {
         let (broker, now) = (&*self.io.broker, self.io.cx.now);
         let (members, own) = (broker.members(), broker.addr().0);
-        let has_other_node = members.lives().any(|node| node != own && !members.stopping().contains(&node));
+        let has_other_node = members.live_sessions().any(|node| node != own && !members.stopping().contains(&node));
         let has_other_relay =
             broker.leases().nodes().iter().any(|node| *node != own && members.node_of(*node).is_none());
         broker.is_serving(now) && (has_other_node || has_other_relay)
     }
 
     /// Closes the next batch of clients. All shards close their last one together.
-    fn close_batch(&mut self, until: Time, mut pacing: Pacing, position: usize) {
+    fn close_batch(&mut self, until: Time, mut close_batches: CloseBatches, position: usize) {
         let can_pace = self.can_pace();
-        let batch_size = pacing.next_batch().filter(|_| can_pace);
+        let batch_size = close_batches.next_batch().filter(|_| can_pace);
         let io = &mut self.io;
-        io.cx.env.phase = context::Phase::Pacing;
+        io.cx.env.phase = context::Phase::ClosingInBatches;
         if let Some(position) = batch_size.and_then(|size| protocol::drain_clients(io, position, size)) {
-            *self.drain = Drain::Pacing { until, pacing, position };
+            *self.drain = Drain::ClosingInBatches { until, close_batches, position };
             return;
         }
         io.broker.send_command_to_siblings(&mut io.cx, || NodeCommand::AtLastBatch);

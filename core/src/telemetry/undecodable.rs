@@ -51,10 +51,15 @@ impl UndecodableLog {
         let (node_session, kind, bytes) = (message.from, message.kind, message.bytes as u64);
         if message.is_unknown {
             metrics.increase(Counter::UnknownMessages, 1);
-            self.unknown.record(now).map(|times| Event::MessageUnknown { life: node_session, kind, bytes, times })
+            self.unknown.record(now).map(|times| Event::MessageUnknown { session: node_session, kind, bytes, times })
         } else {
             metrics.increase(Counter::MalformedMessages, 1);
-            self.malformed.record(now).map(|times| Event::MessageUndecodable { life: node_session, kind, bytes, times })
+            self.malformed.record(now).map(|times| Event::MessageUndecodable {
+                session: node_session,
+                kind,
+                bytes,
+                times,
+            })
         }
     }
 }

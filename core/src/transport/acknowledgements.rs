@@ -52,7 +52,7 @@ impl Transport {
             }
             Phase::Head { idle: true, .. } if session.role == Role::Http2Connection => {
                 let progress = self.http2.record_acknowledged(conn, bytes);
-                if unsent > 0 && progress >= cx.config.answer_bytes_min() as u64 {
+                if unsent > 0 && progress >= cx.config.response_bytes_min() as u64 {
                     session.read_rate.restart(cx.now);
                 }
             }

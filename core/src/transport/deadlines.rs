@@ -117,12 +117,12 @@ impl Connections<'_> {
             // Its pongs are not read while it is paused.
             client.hear(now);
         }
-        let silence = now.since(client.heard);
+        let silence = now.since(client.active_at);
         // Behind a proxy, a client has two intervals for its pong. Silence is checked once per interval, and a pong arrives just after
         // a check, so a limit of three whole intervals would keep a vanished client for four.
         let has_more_time = session.read_rate.outflow.is_proxied() && silence < interval.unwrap_or_default() * 5 / 2;
         let is_silent = client.lost(interval).is_some() && !has_more_time;
-        let encoding = client.sender.form;
+        let encoding = client.sender.encoding;
         let has_tagged_beats = client.beats && encoding == Encoding::Tagged;
         client.pinged = now;
         client.silent = true;
@@ -151,14 +151,15 @@ impl Connections<'_> {
     fn heartbeat(&mut self, session: &mut Session, has_stalled: bool) {
         let (Phase::Stream(client) | Phase::Client(client)) = &mut session.phase else { return };
         // `taken` stays 0 if the system does not report acknowledgements.
-        let is_lost =
-            client.silent && client.taken > 0 && self.cx.now.since(client.heard) >= self.cx.config.keepalive_timeout;
+        let is_lost = client.silent
+            && client.taken > 0
+            && self.cx.now.since(client.active_at) >= self.cx.config.keepalive_timeout;
         client.pinged = self.cx.now;
         client.silent = true;
         if is_lost && !has_stalled {
             return self.emit(TransportEvent::Close(session.conn, CloseCode::TOO_SLOW, ""));
         }
-        let encoding = client.sender.form;
+        let encoding = client.sender.encoding;
         let is_visible = client.beats
             || matches!(encoding, Encoding::Grpc { .. } | Encoding::Lines { .. } | Encoding::Quoted { .. });
         let silent = || encoding.piece(SILENT_HEARTBEAT.len(), |out| out.extend_from_slice(SILENT_HEARTBEAT));

@@ -71,7 +71,7 @@ impl Connections<'_> {
     }
 
     pub(super) fn respond_on(&mut self, session: &mut Session, framing: ResponseFraming, response: &Response) {
-        self.metrics.answered(response.status.as_u16());
+        self.metrics.count_response(response.status.as_u16());
         // On a new connection, the retry of a refused client can reach another node.
         let is_refused = self.cx.has_drain_deadline() && response.status == http::StatusCode::SERVICE_UNAVAILABLE;
         let framing = if self.cx.is_draining() || is_refused { framing.closing() } else { framing };
@@ -158,12 +158,12 @@ impl Connections<'_> {
     pub(super) fn interrupt(&mut self, session: &mut Session, problem: Problem) {
         session.cors = Cors::Silent;
         self.emit(TransportEvent::Refused(session.conn, Box::new(problem.clone())));
-        self.respond_on(session, session.late_terms(), &problem.answer());
+        self.respond_on(session, session.late_terms(), &problem.into_response());
     }
 
     fn end_response(&mut self, session: &mut Session, keep_alive: bool) {
         if keep_alive {
-            session.answered(self.cx.now);
+            session.on_response(self.cx.now);
             self.continue_input(session);
         } else {
             self.finish_session(session);

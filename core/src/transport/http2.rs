@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ::http::request::Parts;
 
-use super::session::{Phase, Role, Session, Step, UploadPace};
+use super::session::{Phase, Role, Session, Step, UploadRate};
 use super::{Connections, Translation, Transport};
 use crate::auth::admission::MessageRate;
 use crate::base::boxed_map::BoxedMap;
@@ -137,8 +137,8 @@ impl Transport {
     /// A client may open many streams and send their bodies one after another, so the progress of an upload also counts for the
     /// later ones on its connection. It does not count for earlier ones, or a busy connection could keep a stalled stream forever.
     /// Streams that hold more memory share the new `bytes`, so that they need the same total rate as on separate connections.
-    pub(super) fn excuse_later_uploads(&mut self, now: Time, stream: ConnId, pace: UploadPace, bytes: usize) {
-        if now.since(pace.started) < QUICK_UPLOAD {
+    pub(super) fn excuse_later_uploads(&mut self, now: Time, stream: ConnId, rate: UploadRate, bytes: usize) {
+        if now.since(rate.started) < QUICK_UPLOAD {
             return;
         }
         let Some(connection) = self.http2.connections.get(&self.socket_of(stream)) else { return };
@@ -148,9 +148,9 @@ impl Transport {
         for other in others() {
             let Some(other) = self.sessions.get_mut(other) else { continue };
             let is_large = is_large(other);
-            match other.upload_pace().filter(|other| other.started >= pace.started) {
+            match other.upload_rate().filter(|other| other.started >= rate.started) {
                 Some(other) if is_large => other.count(now, bytes / large.max(1)),
-                Some(other) => other.kept_until = other.kept_until.max(pace.kept_until),
+                Some(other) => other.kept_until = other.kept_until.max(rate.kept_until),
                 None => {}
             }
         }
@@ -165,7 +165,7 @@ impl Connections<'_> {
                 return;
             }
             session.role = Role::Http2Connection;
-            session.answered(this.cx.now);
+            session.on_response(this.cx.now);
             let connection =
                 Connection { streams: BTreeSet::new(), cancellations: MessageRate::new(), acknowledged: 0 };
             this.state.http2.connections.insert(conn, connection);
@@ -187,13 +187,13 @@ impl Connections<'_> {
             return None;
         };
         parent.phase = Phase::Asked;
-        if parent.is_visitor {
+        if parent.is_overflow {
             self.cx.out.emit(Effect::Finish { conn });
         }
         let mut session = Box::new(Session::new(self.cx.now, stream, parent.from));
         session.phase = Phase::Asked;
         session.role = Role::Http2Stream { is_request_complete: !has_body };
-        session.is_visitor = parent.is_visitor;
+        session.is_overflow = parent.is_overflow;
         session.connected = *seconds;
         let mut charge = self.cx.env.memory.empty_charge();
         let is_charged = charge.try_grow(STREAM_BYTES).is_ok();
@@ -273,7 +273,7 @@ impl Connections<'_> {
         if connection.streams.is_empty() {
             self.with(conn, |_, parent| {
                 parent.owes_from(now);
-                parent.answered(now);
+                parent.on_response(now);
             });
             if self.cx.is_draining() {
                 self.drain_http2(conn);

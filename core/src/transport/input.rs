@@ -75,9 +75,9 @@ impl Transport {
                 Parsed::End(bytes.len())
             }
             Phase::Head { .. } | Phase::Body(_) if session.unsent <= cx.config.send_buffer_bytes_max => {
-                let pace = session.upload_pace().map(|pace| {
-                    pace.count(cx.now, bytes.len());
-                    *pace
+                let rate = session.upload_rate().map(|rate| {
+                    rate.count(cx.now, bytes.len());
+                    *rate
                 });
                 let mut trust = session.framing.trust();
                 let (used, step) = session.read_request(cx.now, bytes, &self.http_limits, |head| {
@@ -86,8 +86,8 @@ impl Transport {
                     limit
                 });
                 session.framing.set_trust(trust);
-                if let Some(pace) = pace {
-                    self.excuse_later_uploads(cx.now, conn, pace, used);
+                if let Some(rate) = rate {
+                    self.excuse_later_uploads(cx.now, conn, rate, used);
                 }
                 Parsed::Http(used, step)
             }

@@ -494,7 +494,7 @@ impl<'a> Connections<'a> {
                 this.state.http2.release_charge(conn);
                 session.heartbeat_seconds = this.state.response_options.timing(conn).heartbeat_seconds;
             }
-            this.metrics.answered(if options.is_stream { 200 } else { 101 });
+            this.metrics.count_response(if options.is_stream { 200 } else { 101 });
             session.phase = if options.is_stream { Phase::Stream(client) } else { Phase::Client(client) };
             session.cors = Cors::Silent;
             session.connected = this.state.seconds;

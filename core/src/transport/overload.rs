@@ -20,7 +20,7 @@ use crate::codec::frame::CloseCode;
 use crate::context::Cx;
 use crate::effect::Effect;
 use crate::peer_message::RoomFor;
-use crate::settings::OPEN_FILES_FOR_VISITORS;
+use crate::settings::OPEN_FILES_FOR_OVERFLOW;
 use crate::telemetry::event::{Event, LIMIT_SILENCE};
 use crate::telemetry::metrics::{Counter, Gauge, Limit};
 
@@ -31,7 +31,7 @@ const DOUBLINGS_MAX: u32 = 30;
 /// Unsent output counts as a large backlog from this fraction of `WRS_MAX_UNSENT`.
 const LARGE_BACKLOG_SHARE: usize = 8;
 /// The most overflow connections. The other reserved files are for those that arrive meanwhile.
-const OVERFLOW_MAX: usize = OPEN_FILES_FOR_VISITORS as usize / 2;
+const OVERFLOW_MAX: usize = OPEN_FILES_FOR_OVERFLOW as usize / 2;
 /// How many of them the API token can keep open, so that health checks still get their turn.
 const OPERATORS_MAX: usize = OVERFLOW_MAX / 2;
 /// How long an evicted connection has to write its last bytes. Its descriptor must be free before a retry after one second.
@@ -77,7 +77,7 @@ impl Transport {
     }
 
     pub(crate) fn is_overflow(&self, conn: ConnId) -> bool {
-        self.sessions.get(conn).is_some_and(|session| session.is_visitor)
+        self.sessions.get(conn).is_some_and(|session| session.is_overflow)
     }
 
     /// Whether a connection, or the one that carries a stream, has had a request with the API token.
@@ -96,7 +96,7 @@ impl Transport {
     pub(crate) fn evictable(&self, conn: ConnId) -> Option<Activity> {
         let session = self.sessions.get(conn)?;
         match (session.role, &session.phase) {
-            _ if session.is_visitor || session.framing.has_shown_api_token() => None,
+            _ if session.is_overflow || session.framing.has_shown_api_token() => None,
             (Role::Socket, Phase::Asked) => Some(Activity::AwaitsResponse),
             // An HTTP/2 connection is not idle while it has streams.
             (Role::Socket | Role::Http2Connection, _) => session.idle_since().map(Activity::IdleSince),
@@ -270,7 +270,7 @@ impl Connections<'_> {
         self.opened(conn, from);
         let Transport { sessions, overload, .. } = &mut *self.state;
         let Some(session) = sessions.get_mut(conn) else { return };
-        session.is_visitor = true;
+        session.is_overflow = true;
         overload.overflow.retain(|conn| sessions.get(*conn).is_some());
         overload.overflow.push_back(conn);
         if overload.overflow.len() <= OVERFLOW_MAX {

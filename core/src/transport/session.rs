@@ -2,7 +2,7 @@
 //!
 //! A session parses requests but does not interpret them. It enforces three rules. Every phase has a deadline, except
 //! while this node is preparing a response. A client must send request bodies at [`UPLOAD_RATE_MIN`], and read responses at
-//! [`Config::answer_rate_min`] or faster. Deferred input is bounded by one read plus one request head.
+//! [`Config::response_rate_min`] or faster. Deferred input is bounded by one read plus one request head.
 
 use std::net::IpAddr;
 use std::num::NonZeroU8;
@@ -98,18 +98,18 @@ pub(crate) struct Request<H = Head> {
 pub(crate) struct Arriving {
     head: RequestHead,
     body: Body,
-    pace: UploadPace,
+    rate: UploadRate,
 }
 
 /// Measures a request body against [`UPLOAD_RATE_MIN`]. The request times out once it is `WRS_HANDSHAKE_TIMEOUT` behind.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct UploadPace {
+pub(super) struct UploadRate {
     pub(super) started: Time,
     /// The time up to which the client has kept that rate. It is never in the future, so a fast start does not pay for a later silence.
     pub(super) kept_until: Time,
 }
 
-impl UploadPace {
+impl UploadRate {
     pub(super) fn count(&mut self, now: Time, bytes: usize) {
         self.kept_until = now.min(self.kept_until + Duration::from_secs(bytes as u64) / UPLOAD_RATE_MIN);
     }
@@ -165,7 +165,7 @@ pub(crate) struct Client {
     /// On an HTTP stream, whether heartbeats are sent as events.
     pub beats: bool,
     /// When it last showed activity by sending data or by reading it.
-    pub heard: Time,
+    pub active_at: Time,
     /// When it was last pinged, or when it joined.
     pub pinged: Time,
     /// The low 32 bits of its acknowledged byte count at that time. Only differences matter, and this saves memory.
@@ -189,7 +189,7 @@ pub(crate) struct Closing {
     /// Whether frames may be compressed.
     pub inflates: bool,
     /// Whether the client's close frame has arrived.
-    pub answered: bool,
+    pub has_peer_closed: bool,
 }
 
 /// The phase of a connection.
@@ -323,7 +323,7 @@ pub(crate) struct Session {
     pub spared: bool,
     /// Whether this is an overflow connection, accepted near the file descriptor limit. It is closed after one
     /// response.
-    pub is_visitor: bool,
+    pub is_overflow: bool,
     /// Whether this is a live subscriber, for which write progress needs no further action.
     pub is_steady: bool,
     pub(crate) input: InputState,
@@ -352,7 +352,7 @@ impl Session {
             pauses: Pauses::default(),
             ended: false,
             spared: false,
-            is_visitor: false,
+            is_overflow: false,
             is_steady: false,
             input: InputState::Untracked,
             role: Role::Socket,
@@ -422,8 +422,8 @@ impl Session {
     /// Ends a wait for memory. Its duration does not count towards the deadline of a request body.
     pub(crate) fn stop_waiting(&mut self, waited: Duration) {
         self.input = InputState::Tracked;
-        if let Some(pace) = self.upload_pace() {
-            pace.kept_until = pace.kept_until + waited;
+        if let Some(rate) = self.upload_rate() {
+            rate.kept_until = rate.kept_until + waited;
         }
     }
 
@@ -439,8 +439,8 @@ impl Session {
 
     /// Returns `None` unless a request body is being read.
     #[inline]
-    pub(super) fn upload_pace(&mut self) -> Option<&mut UploadPace> {
-        if let Phase::Body(arriving) = &mut self.phase { Some(&mut arriving.pace) } else { None }
+    pub(super) fn upload_rate(&mut self) -> Option<&mut UploadRate> {
+        if let Phase::Body(arriving) = &mut self.phase { Some(&mut arriving.rate) } else { None }
     }
 
     /// Returns the client state, if the connection has joined a channel.
@@ -460,7 +460,7 @@ impl Session {
         self.read_rate.restart(now);
         match &mut self.phase {
             Phase::Head { since, .. } => *since = now,
-            Phase::Body(arriving) => arriving.pace.kept_until = now,
+            Phase::Body(arriving) => arriving.rate.kept_until = now,
             Phase::Discarding(Some(until)) => *until = now + config.discard_timeout,
             Phase::Closing(closing) => closing.until = now + config.close_timeout,
             Phase::Asked | Phase::Listing(..) | Phase::Discarding(None) | Phase::Client(_) | Phase::Stream(_) => {}
@@ -481,7 +481,7 @@ impl Session {
         let taken = self.unsent.saturating_sub(unsent);
         self.unsent = unsent;
         self.read_rate.taken = self.read_rate.taken.saturating_add(u32::try_from(taken).unwrap_or(u32::MAX));
-        if taken > 0 && (unsent == 0 || self.read_rate.taken as usize >= config.answer_bytes_min()) {
+        if taken > 0 && (unsent == 0 || self.read_rate.taken as usize >= config.response_bytes_min()) {
             self.read_rate.restart(now);
         }
     }
@@ -503,7 +503,7 @@ impl Session {
     }
 
     /// Prepares for the next request.
-    pub(crate) fn answered(&mut self, now: Time) {
+    pub(crate) fn on_response(&mut self, now: Time) {
         self.spared = false;
         self.phase = Phase::Head { scan: HeadScan::default(), since: now, idle: true };
     }
@@ -577,8 +577,8 @@ impl Session {
                 (used + length, Step::Request(Box::new(Request { head, body: Ok(body.into_bytes()) })))
             }
             Ok(_) | Err(_) => {
-                let pace = UploadPace { started: now, kept_until: now };
-                self.phase = Phase::Body(Box::new(Arriving { head, body, pace }));
+                let rate = UploadRate { started: now, kept_until: now };
+                self.phase = Phase::Body(Box::new(Arriving { head, body, rate }));
                 (used, if expects_continue { Step::Continue } else { Step::More })
             }
         }
@@ -616,8 +616,8 @@ impl Session {
         self.input.complete();
         match std::mem::replace(&mut self.phase, Phase::Asked) {
             Phase::Body(arriving) => {
-                let Arriving { head, body, pace } = *arriving;
-                let steps = pace.kept_until.since(pace.started).as_secs().div_ceil(UPLOAD_STEP_SECONDS.into());
+                let Arriving { head, body, rate } = *arriving;
+                let steps = rate.kept_until.since(rate.started).as_secs().div_ceil(UPLOAD_STEP_SECONDS.into());
                 self.read_rate.upload_steps = u8::try_from(steps).unwrap_or(u8::MAX);
                 Step::Request(Box::new(Request { head, body: read.map(|()| body.into_bytes()) }))
             }
@@ -652,7 +652,7 @@ impl Session {
     pub(crate) fn is_over(&self) -> bool {
         let is_finished = match &self.phase {
             Phase::Discarding(_) => self.ended,
-            Phase::Closing(closing) => self.ended || closing.answered,
+            Phase::Closing(closing) => self.ended || closing.has_peer_closed,
             Phase::Head { .. }
             | Phase::Body(_)
             | Phase::Asked
@@ -673,7 +673,7 @@ impl Session {
             Phase::Listing(..) => Some(self.read_rate.since + config.keepalive_timeout.max(PART_TIMEOUT_MIN)),
             Phase::Head { since, .. } => Some(*since + config.handshake_timeout),
             Phase::Body(_) if self.is_waiting() => None,
-            Phase::Body(arriving) => Some(arriving.pace.kept_until + config.handshake_timeout),
+            Phase::Body(arriving) => Some(arriving.rate.kept_until + config.handshake_timeout),
             Phase::Asked => None,
             Phase::Discarding(Some(until)) => return Some(*until),
             Phase::Closing(closing) => return Some(if self.is_over() { Time::ZERO } else { closing.until }),
@@ -699,7 +699,7 @@ impl Client {
             inflates,
             only: None,
             beats: false,
-            heard: now,
+            active_at: now,
             pinged: now,
             taken: 0,
             silent: false,
@@ -716,7 +716,7 @@ impl Client {
 
     /// Records activity from the client.
     pub(crate) fn hear(&mut self, now: Time) {
-        self.heard = now;
+        self.active_at = now;
         self.silent = false;
     }
 
@@ -724,7 +724,7 @@ impl Client {
     pub(crate) fn took(&mut self, now: Time, bytes: u64) {
         let bytes = bytes as u32;
         // A stream's client sends nothing, so acknowledging a heartbeat also counts as activity.
-        let is_stream = self.sender.form.is_stream();
+        let is_stream = self.sender.encoding.is_stream();
         if bytes.wrapping_sub(self.taken) > if is_stream { 0 } else { PING_BYTES_MAX } {
             self.hear(now);
         }
@@ -746,12 +746,12 @@ mod tests {
     use super::*;
 
     fn responding() -> (Config, Session) {
-        let config = Config { keepalive_timeout: Duration::from_secs(10), answer_rate_min: 10, ..Config::default() };
+        let config = Config { keepalive_timeout: Duration::from_secs(10), response_rate_min: 10, ..Config::default() };
         let conn = ConnId { index: 0, generation: 0 };
         let mut session = Session::new(Time::ZERO, conn, IpAddr::from([127, 0, 0, 1]));
         session.owes_from(Time::from_millis(1_000));
         session.unsent = 1_000;
-        session.answered(Time::from_millis(1_000));
+        session.on_response(Time::from_millis(1_000));
         (config, session)
     }
 
@@ -759,7 +759,7 @@ mod tests {
     fn response_deadline_restarts_after_enough_progress() {
         let (config, mut session) = responding();
         let at = |session: &Session| session.next_deadline(&config).unwrap();
-        assert_eq!(config.answer_bytes_min(), 100);
+        assert_eq!(config.response_bytes_min(), 100);
         session.on_flushed(Time::from_millis(3_000), 901, &config);
         assert_eq!(at(&session), Time::from_millis(11_000), "one byte short");
         session.on_flushed(Time::from_millis(4_000), 900, &config);
@@ -777,7 +777,7 @@ mod tests {
         let limits = Limits::default();
         for seconds in [5, 10] {
             session.read_request(Time::from_millis(seconds * 1_000), b"GET /", &limits, |_| 0);
-            session.answered(Time::from_millis(seconds * 1_000));
+            session.on_response(Time::from_millis(seconds * 1_000));
         }
         session.read_request(Time::from_millis(10_500), b"GET /", &limits, |_| 0);
         assert_eq!(session.next_deadline(&config), Some(Time::from_millis(11_000)));

@@ -224,7 +224,7 @@ impl Connections<'_> {
             let reader = std::mem::replace(&mut client.reader, message::Reader::new());
             let inflates = client.inflates;
             let until = this.close_deadline(code);
-            session.phase = Phase::Closing(Box::new(Closing { until, reader, inflates, answered: is_reply }));
+            session.phase = Phase::Closing(Box::new(Closing { until, reader, inflates, has_peer_closed: is_reply }));
             let mut bytes = BytesMut::new();
             match code {
                 NO_STATUS => frame::encode(&mut bytes, OpCode::Close, &[]),
@@ -248,7 +248,7 @@ pub(super) fn read_closing(session: &mut Session, inflate: &mut Inflate, config:
     let mut input = message::Input::new(bytes);
     loop {
         match closing.reader.read(&mut input, &limits(config), closing.inflates.then_some(&mut *inflate)) {
-            Ok(Some(Found::Close(..))) => closing.answered = true,
+            Ok(Some(Found::Close(..))) => closing.has_peer_closed = true,
             Ok(Some(Found::Message(..) | Found::Ping(_) | Found::Pong(_))) => {}
             // After a fault the frame boundaries are unknown, so only the end of the connection is awaited.
             Ok(None) | Err(_) => return closing.reader.discard_payload(),

@@ -12,7 +12,7 @@ macro_rules! export {
 }
 
 export! {
-    api = api { AskWorker, Posted, PusherCall, PusherOperation, ReadHistory, StreamWishes }
+    api = api { WorkerRequest, Posted, PusherCall, PusherOperation, ReadHistory, StreamOptions }
     backup = backup { Contents, MAGIC, Reader }
     channel_settings = model::settings { QUEUE_FIELDS, SETTING_NAMES }
     control_plane = control_plane { Founders, VERSION }
@@ -59,7 +59,7 @@ pub mod link {
 
     /// Creates a node's links.
     pub fn peer_links(config: &Config, introduction: Introduction, random: Random) -> PeerLinks {
-        PeerLinks::with_config(config.to_internal().into(), introduction, random)
+        PeerLinks::new(config.to_internal().into(), introduction, random)
     }
 }
 
@@ -102,7 +102,7 @@ pub mod invariants {
 
     /// The node sessions that a shard regards as live.
     pub fn live_sessions(shard: &Shard) -> impl Iterator<Item = super::id::NodeSession> {
-        shard.members().lives()
+        shard.members().live_sessions()
     }
 
     /// The number of the last change of the catalogue that a node's first shard has applied. It is 0 on the other shards.
@@ -138,7 +138,7 @@ pub mod settings {
     pub use crate::settings::help::settings_help;
     pub use crate::settings::listing::aliases;
     pub use crate::settings::{
-        FIRST_MESSAGE, OPEN_FILES_FOR_VISITORS, PROTOCOL, PROTOCOL_MIN, ReservedFiles, VERSION,
+        FIRST_MESSAGE, OPEN_FILES_FOR_OVERFLOW, PROTOCOL, PROTOCOL_MIN, ReservedFiles, VERSION,
         clients_max_by_open_files, help_of, settings,
     };
 }

@@ -42,7 +42,7 @@ pub fn observe(message: &PeerMessage) -> Observed {
     match message.0 {
         Message::Link(LinkMessage::Credit { bytes }) => Observed::Credit(bytes),
         Message::Command(NodeCommand::Lease(until)) => Observed::Lease(until),
-        Message::Command(NodeCommand::Life(session)) => Observed::Session(session),
+        Message::Command(NodeCommand::Session(session)) => Observed::Session(session),
         Message::Command(NodeCommand::Sealed(..)) => Observed::Sealed,
         _ => Observed::Other,
     }

@@ -223,7 +223,7 @@ fn explain(
 
 fn by_channel_token(current: Current, principal: &Principal, id: ChannelId, intent: Intent) -> Result<Grant, Denied> {
     let own = &current.catalogue.get(id).ok_or(Denied::NoChannel)?.channel.token;
-    let tokens = ChannelTokens { channel: id, own, scoped: current.catalogue.passes(), millis: current.millis };
+    let tokens = ChannelTokens { channel: id, own, scoped: current.catalogue.scoped_tokens(), millis: current.millis };
     Grant::authorize_hashes(tokens, &principal.channel_tokens, intent)
 }
 
@@ -281,7 +281,7 @@ mod tests {
             );
             for (serial, token, until) in [(1, "receive", None), (2, "expired", Some(NOW * 1_000))] {
                 let scoped_token =
-                    ScopedToken { id: ScopedTokenId(serial), token: TokenHash::of(token), may: RECEIVE, until };
+                    ScopedToken { id: ScopedTokenId(serial), token: TokenHash::of(token), permissions: RECEIVE, until };
                 catalogue.apply(Time::ZERO, 0, &Command::Admit { channel: id, scoped_token, at: 0 });
             }
         }

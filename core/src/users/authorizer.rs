@@ -61,7 +61,7 @@ impl<'a> Authorizer<'a> {
         let Current { catalogue, millis, .. } = self.current;
         let channel = catalogue.channel(id).ok_or(Denied::NoChannel)?;
         if channel.name.is_none() {
-            let tokens = ChannelTokens { channel: id, own: &channel.token, scoped: catalogue.passes(), millis };
+            let tokens = ChannelTokens { channel: id, own: &channel.token, scoped: catalogue.scoped_tokens(), millis };
             return Grant::authorize(tokens, credentials, intent);
         }
         match self.access(&ChannelRef::Id(id), credentials, intent)? {

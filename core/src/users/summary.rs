@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::backend::{Endpoint, EndpointSummary};
 use super::namespaces::{Directions, Namespace};
 use super::rules::Rules;
-use super::survey::Differing;
+use super::scan::Differing;
 use crate::model::catalogue::Catalogue;
 use crate::model::pattern::Pattern;
 use crate::model::settings::PartialSettings;

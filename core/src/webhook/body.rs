@@ -15,17 +15,17 @@ use crate::codec::source::Source;
 /// The start of the names of a feed's own records. No client can publish under such a name.
 const FEED_PREFIX: &[u8] = b"wrs.feed.";
 
-/// Encodes the messages after `before` in the format of a long poll. Each batch in `runs` has its arrival time in milliseconds since
+/// Encodes the messages after `before` in the format of a long poll. Each batch in `batches` has its arrival time in milliseconds since
 /// 1970. If `as_list` is set, `data` is an array, even for a single message.
-pub(crate) fn put_messages(before: Cursor, runs: &[(u64, Bytes)], as_list: bool) -> BytesMut {
+pub(crate) fn put_messages(before: Cursor, batches: &[(u64, Bytes)], as_list: bool) -> BytesMut {
     let mut out = BytesMut::with_capacity(256);
     // The timestamp is the same in every attempt, so the whole body is too.
-    let newest = runs.last().map_or(0, |(time, _)| *time);
+    let newest = batches.last().map_or(0, |(time, _)| *time);
     put_head(&mut out, if as_list { "messages" } else { "message" }, newest);
     if as_list {
         out.put_u8(b'[');
     }
-    let batches = runs.iter().map(|(time, frames)| (*time, &frames[..]));
+    let batches = batches.iter().map(|(time, frames)| (*time, &frames[..]));
     for (index, message) in object::stored_messages(before, batches).enumerate() {
         if index > 0 {
             out.put_u8(b',');
@@ -122,14 +122,14 @@ mod tests {
 
     #[test]
     fn messages_have_the_same_format_as_in_a_poll() {
-        let mut run = BytesMut::new();
-        frame::encode(&mut run, OpCode::Text, "é\"".as_bytes());
-        frame::encode(&mut run, OpCode::Binary, b"\xFF");
+        let mut batch = BytesMut::new();
+        frame::encode(&mut batch, OpCode::Text, "é\"".as_bytes());
+        frame::encode(&mut batch, OpCode::Binary, b"\xFF");
         let before = Cursor::parse("q8Zt1LmC-4").unwrap();
         let first = json!({"cursor": "q8Zt1LmC-5", "time": 5, "type": "text", "data": "é\""});
         let second = json!({"cursor": "q8Zt1LmC-6", "time": 5, "type": "binary", "data": "/w=="});
         let read = |bytes: BytesMut| serde_json::from_slice::<Value>(&bytes).unwrap();
-        let both = [(5, run.freeze())];
+        let both = [(5, batch.freeze())];
         assert_eq!(
             read(put_messages(before, &both, true)),
             json!({"type": "messages", "timestamp": "1970-01-01T00:00:00.005Z", "data": [first, second]})

@@ -41,8 +41,8 @@ pub(crate) struct Ahead {
 pub(crate) enum Step {
     /// Wait until the given time, if any, or until the next event.
     Rest(Option<Time>),
-    /// Replicate the offset, and call [`Delivery::marked`] once the replica has it.
-    Mark,
+    /// Replicate the offset, and call [`Delivery::on_offset_replicated`] once the replica has it.
+    ReplicateOffset,
     /// Send a request for this range, and call [`Delivery::answered`] with the result.
     Call(DeliveryRange),
     /// Delete the webhook, because its receiver has responded with 410.
@@ -89,7 +89,7 @@ enum Stage {
 #[derive(Debug)]
 pub(crate) struct Delivery {
     /// The delivery progress.
-    pub mark: ConsumerOffset,
+    pub consumer_offset: ConsumerOffset,
     /// Whether the replica has the current offset.
     is_replicated: bool,
     stage: Stage,
@@ -120,7 +120,7 @@ impl Delivery {
         let size = hook.batch.map_or(1, |batch| batch.size);
         offset.next = offset.next.filter(|range| message_count(offset.at, range) <= size);
         Delivery {
-            mark: offset,
+            consumer_offset: offset,
             // The stored offset may not have reached the replica.
             is_replicated: false,
             stage: Stage::Idle,
@@ -137,9 +137,11 @@ impl Delivery {
 
     /// Returns how many messages to read after the webhook's cursor.
     pub(crate) fn lookahead(&self, hook: &Hook) -> u64 {
-        match self.mark.next {
+        match self.consumer_offset.next {
             // A retry repeats the planned request, so it must not include newer messages.
-            Some(DeliveryRange { end, what: Contents::Messages }) => end.offset.saturating_sub(self.mark.at.offset),
+            Some(DeliveryRange { end, what: Contents::Messages }) => {
+                end.offset.saturating_sub(self.consumer_offset.at.offset)
+            }
             _ => hook.batch.map_or(1, |batch| batch.size.min(self.size_limit)),
         }
     }
@@ -156,7 +158,7 @@ impl Delivery {
 
     /// Returns whether the last request failed.
     pub(crate) fn is_failing(&self) -> bool {
-        self.mark.failing_since > 0
+        self.consumer_offset.failing_since > 0
     }
 
     /// Returns whether `next_step` can make progress with messages up to the offset `last`. If not, the history need not be read.
@@ -169,7 +171,7 @@ impl Delivery {
         }
     }
 
-    /// Returns the next action after an event or a timeout. `ahead` describes the messages after [`Mark::at`], up to the number that
+    /// Returns the next action after an event or a timeout. `ahead` describes the messages after [`ReplicateOffset::at`], up to the number that
     /// [`Delivery::lookahead`] returns.
     pub(crate) fn next_step(&mut self, now: Time, hook: &Hook, ahead: &Ahead) -> Step {
         match self.stage {
@@ -179,19 +181,19 @@ impl Delivery {
             Stage::Idle | Stage::Gathering(..) | Stage::Waiting(_) => {}
         }
 
-        let planned = self.mark.next.filter(|range| match range.what {
+        let planned = self.consumer_offset.next.filter(|range| match range.what {
             Contents::Messages => ahead.resume == Resume::Exact && ahead.end == range.end,
             Contents::Gap(_) => true,
         });
         match planned.map_or_else(|| self.plan(now, hook, ahead), Ok) {
-            Ok(range) if self.is_replicated && self.mark.next == Some(range) => {
+            Ok(range) if self.is_replicated && self.consumer_offset.next == Some(range) => {
                 self.stage = Stage::Calling;
                 return Step::Call(range);
             }
-            Ok(range) => self.mark.next = Some(range),
+            Ok(range) => self.consumer_offset.next = Some(range),
             // The messages that failed have expired, and the format has no request for their gap. A later failure starts a new series.
             Err(None) if self.is_failing() => {
-                self.mark = ConsumerOffset { next: None, failing_since: 0, ..self.mark };
+                self.consumer_offset = ConsumerOffset { next: None, failing_since: 0, ..self.consumer_offset };
                 self.failures = 0;
             }
             Err(until) if self.is_replicated => {
@@ -199,12 +201,12 @@ impl Delivery {
                 self.stage = until.map_or(Stage::Idle, |until| Stage::Gathering(until, full));
                 return Step::Rest(until);
             }
-            Err(_) => self.mark.next = None,
+            Err(_) => self.consumer_offset.next = None,
         }
 
         self.stage = Stage::Replicating;
         self.is_replicated = false;
-        Step::Mark
+        Step::ReplicateOffset
     }
 
     /// Plans the next request. If none is due, the error holds the deadline of the incomplete batch, or `None` without messages.
@@ -232,7 +234,7 @@ impl Delivery {
     }
 
     /// Records that the replica has the offset. The caller should then determine the next step.
-    pub(crate) fn marked(&mut self) {
+    pub(crate) fn on_offset_replicated(&mut self) {
         if self.stage == Stage::Replicating {
             self.stage = Stage::Idle;
             self.is_replicated = true;
@@ -252,8 +254,8 @@ impl Delivery {
 
     /// Moves past a [`Step::Call`] without sending it.
     pub(crate) fn skip(&mut self) {
-        if let Some(range) = self.mark.next.take() {
-            self.mark.at = range.end;
+        if let Some(range) = self.consumer_offset.next.take() {
+            self.consumer_offset.at = range.end;
             self.is_replicated = false;
             self.stage = Stage::Idle;
         }
@@ -261,14 +263,15 @@ impl Delivery {
 
     /// Handles the outcome of a request. `wall` is the current time in milliseconds since 1970, and `random` is a random number.
     /// After [`Step::Rest`], the caller should determine the next step.
-    pub(crate) fn answered(&mut self, now: Time, wall: u64, outcome: RequestOutcome, random: u64) -> Step {
+    pub(crate) fn on_response(&mut self, now: Time, wall: u64, outcome: RequestOutcome, random: u64) -> Step {
         if !self.is_calling() {
             return Step::Rest(None);
         }
-        let Some(range) = self.mark.next else { return Step::Rest(None) };
+        let Some(range) = self.consumer_offset.next else { return Step::Rest(None) };
         let (status, error, retry_after) = match outcome {
             RequestOutcome::Status(status, _) if (200..300).contains(&status) => {
-                self.mark = ConsumerOffset { at: range.end, next: None, failing_since: 0, ..self.mark };
+                self.consumer_offset =
+                    ConsumerOffset { at: range.end, next: None, failing_since: 0, ..self.consumer_offset };
                 self.is_replicated = false;
                 self.stage = Stage::Idle;
                 self.failures = 0;
@@ -280,13 +283,13 @@ impl Delivery {
                 }
                 return Step::Rest(None);
             }
-            RequestOutcome::Status(413, retry_after) if message_count(self.mark.at, &range) > 1 => {
+            RequestOutcome::Status(413, retry_after) if message_count(self.consumer_offset.at, &range) > 1 => {
                 // The endpoint has processed none of the messages, so they can be sent in smaller batches with new ids.
-                self.size_limit = message_count(self.mark.at, &range) / 2;
+                self.size_limit = message_count(self.consumer_offset.at, &range) / 2;
                 self.successes = 0;
                 self.last = LastTry { status: Some(413), error: Some(describe_status(413)) };
                 let until = retry_after.map(|wait| now + wait.min(RETRY_AFTER_MAX));
-                self.mark.next = None;
+                self.consumer_offset.next = None;
                 self.is_replicated = false;
                 self.stage = until.map_or(Stage::Idle, Stage::Waiting);
                 return Step::Rest(until);
@@ -303,10 +306,10 @@ impl Delivery {
             self.first_failure = now;
         }
         self.failures += 1;
-        if self.mark.failing_since == 0 {
-            self.mark.failing_since = wall.max(1);
+        if self.consumer_offset.failing_since == 0 {
+            self.consumer_offset.failing_since = wall.max(1);
             self.is_replicated = false;
-        } else if wall.saturating_sub(self.mark.failing_since) >= FAILING_MS_MAX
+        } else if wall.saturating_sub(self.consumer_offset.failing_since) >= FAILING_MS_MAX
             && now.since(self.first_failure) >= FAILING_MIN
         {
             self.stage = Stage::Ending;

@@ -21,7 +21,7 @@ fn hook(batch: Option<Batch>) -> Hook {
 }
 
 fn at(offset: u64) -> Cursor {
-    Cursor { edition: LogId::of_bits(7), offset }
+    Cursor { log_id: LogId::of_bits(7), offset }
 }
 
 fn secs(secs: u64) -> Time {
@@ -37,7 +37,7 @@ struct History {
 
 impl History {
     fn ahead(self, delivery: &Delivery, hook: &Hook) -> Ahead {
-        let place = delivery.mark.at.offset;
+        let place = delivery.consumer_offset.at.offset;
         let lost = self.evicted.saturating_sub(place);
         let resume = if lost > 0 { Resume::Gap(Some(lost)) } else { Resume::Exact };
         let (before, reach) = (place + lost, delivery.lookahead(hook));
@@ -54,7 +54,7 @@ impl History {
     fn step(self, now: Time, delivery: &mut Delivery, hook: &Hook) -> Step {
         loop {
             match self.next_step(now, delivery, hook) {
-                Step::Mark => delivery.marked(),
+                Step::ReplicateOffset => delivery.on_offset_replicated(),
                 step => return step,
             }
         }
@@ -70,23 +70,27 @@ fn messages_are_sent_one_at_a_time_after_the_replica_has_the_offset() {
     let (hook, now) = (hook(None), secs(1));
     let mut delivery = Delivery::resume(&hook, None);
     let history = History { evicted: 0, last: 2 };
-    assert_eq!(history.next_step(now, &mut delivery, &hook), Step::Mark);
+    assert_eq!(history.next_step(now, &mut delivery, &hook), Step::ReplicateOffset);
     assert_eq!(
         history.next_step(now, &mut delivery, &hook),
         Step::Rest(None),
         "the replica has not acknowledged the offset"
     );
-    delivery.marked();
+    delivery.on_offset_replicated();
     assert_eq!(history.next_step(now, &mut delivery, &hook), messages(1));
     assert_eq!(history.next_step(now, &mut delivery, &hook), Step::Rest(None), "a request is in flight");
-    assert_eq!(delivery.answered(now, 1, RequestOutcome::Status(204, None), 0), Step::Rest(None));
-    assert_eq!(delivery.mark.at, at(1));
+    assert_eq!(delivery.on_response(now, 1, RequestOutcome::Status(204, None), 0), Step::Rest(None));
+    assert_eq!(delivery.consumer_offset.at, at(1));
     assert_eq!(history.step(now, &mut delivery, &hook), messages(2));
-    delivery.answered(now, 1, RequestOutcome::Status(200, None), 0);
-    assert_eq!(history.next_step(now, &mut delivery, &hook), Step::Mark, "the final offset is replicated too");
-    delivery.marked();
+    delivery.on_response(now, 1, RequestOutcome::Status(200, None), 0);
+    assert_eq!(
+        history.next_step(now, &mut delivery, &hook),
+        Step::ReplicateOffset,
+        "the final offset is replicated too"
+    );
+    delivery.on_offset_replicated();
     assert_eq!(history.next_step(now, &mut delivery, &hook), Step::Rest(None));
-    assert_eq!((delivery.mark.at, delivery.mark.next), (at(2), None));
+    assert_eq!((delivery.consumer_offset.at, delivery.consumer_offset.next), (at(2), None));
 }
 
 #[test]
@@ -99,7 +103,7 @@ fn a_failed_request_is_retried_with_backoff_for_a_day() {
     let end = loop {
         assert_eq!(history.step(now, &mut delivery, &hook), messages(1), "{waits:?}");
         let wall = began + now.as_nanos() / 1_000_000;
-        match delivery.answered(now, wall, RequestOutcome::Status(500, None), 20) {
+        match delivery.on_response(now, wall, RequestOutcome::Status(500, None), 20) {
             Step::Rest(Some(until)) => {
                 assert_eq!(
                     history.next_step(now, &mut delivery, &hook),
@@ -133,15 +137,15 @@ fn a_receiver_can_delay_retries_and_delete_the_webhook() {
     let mut delivery = Delivery::resume(&hook, None);
     history.step(now, &mut delivery, &hook);
     let wait = |seconds| RequestOutcome::Status(429, Some(Duration::from_secs(seconds)));
-    assert_eq!(delivery.answered(now, 1, wait(60), 20), Step::Rest(Some(secs(70))));
+    assert_eq!(delivery.on_response(now, 1, wait(60), 20), Step::Rest(Some(secs(70))));
     history.step(secs(70), &mut delivery, &hook);
     assert_eq!(
-        delivery.answered(secs(70), 1, wait(1), 20),
+        delivery.on_response(secs(70), 1, wait(1), 20),
         Step::Rest(Some(secs(72))),
         "a Retry-After shorter than the backoff is ignored"
     );
     history.step(secs(72), &mut delivery, &hook);
-    assert_eq!(delivery.answered(secs(72), 1, RequestOutcome::Status(410, None), 0), Step::Delete);
+    assert_eq!(delivery.on_response(secs(72), 1, RequestOutcome::Status(410, None), 0), Step::Delete);
     assert_eq!(history.next_step(secs(99), &mut delivery, &hook), Step::Rest(None));
     delivery.goes_on(secs(100));
     assert_eq!(history.step(secs(100), &mut delivery, &hook), messages(1), "delivery resumes if the deletion fails");
@@ -152,7 +156,7 @@ fn a_redirect_is_a_failure() {
     let (hook, now) = (hook(None), secs(10));
     let mut delivery = Delivery::resume(&hook, None);
     History { evicted: 0, last: 1 }.step(now, &mut delivery, &hook);
-    assert!(matches!(delivery.answered(now, 1, RequestOutcome::Status(307, None), 0), Step::Rest(Some(_))));
+    assert!(matches!(delivery.on_response(now, 1, RequestOutcome::Status(307, None), 0), Step::Rest(Some(_))));
     assert_eq!(delivery.last.status, Some(307));
     assert!(delivery.last.error.as_deref().is_some_and(|why| why.contains("not followed")));
 }
@@ -169,9 +173,9 @@ fn a_batch_waits_for_its_delay_or_until_it_is_full() {
         "the delay starts with the first message"
     );
     assert_eq!(few.step(secs(3), &mut delivery, &hook), messages(2));
-    delivery.answered(secs(3), 1, RequestOutcome::Status(200, None), 0);
+    delivery.on_response(secs(3), 1, RequestOutcome::Status(200, None), 0);
     assert_eq!(History { evicted: 0, last: 9 }.step(secs(3), &mut delivery, &hook), messages(5));
-    delivery.answered(secs(3), 1, RequestOutcome::Status(200, None), 0);
+    delivery.on_response(secs(3), 1, RequestOutcome::Status(200, None), 0);
     assert_eq!(History { evicted: 0, last: 9 }.step(secs(3), &mut delivery, &hook), messages(8));
 }
 
@@ -180,11 +184,11 @@ fn a_retry_keeps_its_range_when_more_messages_arrive() {
     let hook = hook(Some(Batch { size: 10, delay_ms: 0 }));
     let mut delivery = Delivery::resume(&hook, None);
     assert_eq!(History { evicted: 0, last: 2 }.step(secs(1), &mut delivery, &hook), messages(2));
-    delivery.answered(secs(1), 1, RequestOutcome::Nothing("no response".to_owned()), 20);
+    delivery.on_response(secs(1), 1, RequestOutcome::Nothing("no response".to_owned()), 20);
     let more = History { evicted: 0, last: 9 };
     assert_eq!(more.step(secs(2), &mut delivery, &hook), messages(2));
     // The primary fails, and the replica takes over.
-    let mut replica = Delivery::resume(&hook, Some(delivery.mark));
+    let mut replica = Delivery::resume(&hook, Some(delivery.consumer_offset));
     assert_eq!(more.step(secs(2), &mut replica, &hook), messages(2));
 }
 
@@ -193,16 +197,16 @@ fn evicted_messages_are_reported_as_a_gap() {
     let hook = hook(None);
     let mut delivery = Delivery::resume(&hook, None);
     History { evicted: 0, last: 2 }.step(secs(1), &mut delivery, &hook);
-    delivery.answered(secs(1), 1, RequestOutcome::Status(500, None), 20);
+    delivery.on_response(secs(1), 1, RequestOutcome::Status(500, None), 20);
     let gap = Step::Call(DeliveryRange { end: at(5), what: Contents::Gap(Some(5)) });
     assert_eq!(History { evicted: 5, last: 7 }.step(secs(2), &mut delivery, &hook), gap);
-    delivery.answered(secs(2), 1, RequestOutcome::Status(500, None), 20);
+    delivery.on_response(secs(2), 1, RequestOutcome::Status(500, None), 20);
     assert_eq!(
         History { evicted: 6, last: 7 }.step(secs(4), &mut delivery, &hook),
         gap,
         "a retry keeps its range and its id"
     );
-    delivery.answered(secs(4), 1, RequestOutcome::Status(200, None), 0);
+    delivery.on_response(secs(4), 1, RequestOutcome::Status(200, None), 0);
     let rest = Step::Call(DeliveryRange { end: at(6), what: Contents::Gap(Some(1)) });
     assert_eq!(History { evicted: 6, last: 7 }.step(secs(4), &mut delivery, &hook), rest);
 }
@@ -211,10 +215,10 @@ fn evicted_messages_are_reported_as_a_gap() {
 fn a_new_start_cursor_discards_the_stored_offset() {
     let mut hook = hook(None);
     let offset = ConsumerOffset { at: at(5), ..ConsumerOffset::initial(&hook) };
-    assert_eq!(Delivery::resume(&hook, Some(offset)).mark.at, at(5));
+    assert_eq!(Delivery::resume(&hook, Some(offset)).consumer_offset.at, at(5));
     hook.turn = 1;
     hook.start = at(2);
-    assert_eq!(Delivery::resume(&hook, Some(offset)).mark.at, at(2));
+    assert_eq!(Delivery::resume(&hook, Some(offset)).consumer_offset.at, at(2));
     hook.is_disabled = true;
     let step = History { evicted: 0, last: 9 }.step(secs(1), &mut Delivery::resume(&hook, None), &hook);
     assert_eq!(step, Step::Rest(None));
@@ -259,7 +263,7 @@ proptest! {
         let mut history = History::default();
         let mut now = secs(1);
         // The replica's offset, and the offset that is in flight to it.
-        let mut replica = delivery.mark;
+        let mut replica = delivery.consumer_offset;
         let mut sent = None;
         // The offset that the receiver has reached, and the last request.
         let mut known = 0;
@@ -273,8 +277,8 @@ proptest! {
                 Event::Arrive(count) => history.last += count,
                 Event::Expire(count) => history.evicted = (history.evicted + count).min(history.last),
                 Event::Respond(_) | Event::Lose => if let Some(range) = calling.take() {
-                    let name = delivery.mark.name(HookId(1), &range);
-                    let place = delivery.mark.at.offset;
+                    let name = delivery.consumer_offset.name(HookId(1), &range);
+                    let place = delivery.consumer_offset.at.offset;
                     let is_repeat = last.as_ref() == Some(&(name.clone(), range));
                     let is_replacement = range.what != Contents::Messages && place == began;
                     prop_assert!(is_repeat || is_replacement || place == known, "{:?} after {}", range, known);
@@ -289,7 +293,7 @@ proptest! {
 last = Some((name, range));
 began = place;
                     }
-                    delivery.answered(now, 1, outcome, 7);
+                    delivery.on_response(now, 1, outcome, 7);
                 },
                 Event::Die(arrives) => {
                     replica = sent.take().filter(|_| arrives).unwrap_or(replica);
@@ -300,14 +304,14 @@ calling = None;
                     now = now + Duration::from_secs(301);
                     if let Some(offset) = sent.take() {
                         replica = offset;
-                        delivery.marked();
+                        delivery.on_offset_replicated();
                     }
                 }
             }
             match history.next_step(now, &mut delivery, &hook) {
-                Step::Mark => sent = Some(delivery.mark),
+                Step::ReplicateOffset => sent = Some(delivery.consumer_offset),
                 Step::Call(range) => {
-                    prop_assert_eq!(replica, delivery.mark, "the replica lacks the offset of the request");
+                    prop_assert_eq!(replica, delivery.consumer_offset, "the replica lacks the offset of the request");
                     prop_assert!(calling.is_none());
                     calling = Some(range);
                 }

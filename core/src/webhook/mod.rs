@@ -10,7 +10,7 @@
 //! | `address` | the addresses that may be called, which keeps requests out of private networks |
 //! | `agreed` | all webhooks, as stored in the catalogue |
 //! | `options` | custom headers, Basic auth and the body format |
-//! | `pacing` | how fast a work queue's webhook sends, and how it waits out an outage |
+//! | `push_rate` | how fast a work queue's webhook sends, and how it waits out an outage |
 //! | `pusher_urls` | the URLs in `WRS_PUSHER_HOOK` |
 //! | `signing` | keys and signatures according to Standard Webhooks 1.0 |
 //! | `body`, `request` | the requests and their bodies |
@@ -37,7 +37,7 @@ mod body;
 mod catalogue;
 mod delivery;
 mod options;
-mod pacing;
+mod push_rate;
 mod pusher_urls;
 mod request;
 mod retry;
@@ -55,7 +55,7 @@ pub(crate) use catalogue::{HookChange, Hooks};
 pub(crate) use delivery::{Ahead, Delivery, LastTry, RequestOutcome, Step};
 pub(crate) use delivery::{RETRY, RETRY_AFTER_MAX, describe_status};
 pub(crate) use options::{BasicAuth, BodyFormat, Headers, PushOptions, RequestOptions};
-pub(crate) use pacing::{Attempt, Pacing};
+pub(crate) use push_rate::{Attempt, PushRate};
 pub(crate) use pusher_urls::pusher_urls;
 pub use request::{CALL_PROGRESS_BYTES, CALL_TIMEOUT, CallId, Callable, RESPONSE_BYTES_MAX, UrlRequest, UrlResponse};
 pub(crate) use retry::retry_after;
@@ -129,7 +129,7 @@ pub(crate) struct Hook {
 impl Hook {
     /// A new webhook with the default settings. Its start is set later.
     pub(crate) fn new(url: Url, key: Key) -> Self {
-        let (start, options) = (Cursor { edition: LogId::of_bits(0), offset: 0 }, Default::default());
+        let (start, options) = (Cursor { log_id: LogId::of_bits(0), offset: 0 }, Default::default());
         Hook { url, key, old_key: None, batch: None, start, version: 0, turn: 0, is_disabled: false, options }
     }
 

@@ -41,12 +41,12 @@ pub(super) fn place(socket: Socket, purpose: Purpose, limit: Option<u64>) -> io:
     use std::os::fd::{AsRawFd, RawFd};
 
     use rustix::io::{Errno, fcntl_dupfd_cloexec};
-    use wrs_core::unstable::settings::{OPEN_FILES_FOR_VISITORS, ReservedFiles};
+    use wrs_core::unstable::settings::{OPEN_FILES_FOR_OVERFLOW, ReservedFiles};
 
     let Some(limit) = limit else { return Ok((socket, false)) };
     let number = |socket: &Socket| u64::from(socket.as_raw_fd().unsigned_abs());
     let reserved = ReservedFiles::for_limit(limit);
-    let overflow = limit.saturating_sub(OPEN_FILES_FOR_VISITORS);
+    let overflow = limit.saturating_sub(OPEN_FILES_FOR_OVERFLOW);
     if number(&socket) + reserved.total() < overflow {
         return Ok((socket, false));
     }

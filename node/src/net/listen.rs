@@ -50,7 +50,7 @@ pub struct AcceptedSocket {
     /// The peer's address.
     pub from: SocketAddr,
     /// Whether it is an overflow connection: it uses one of the last file descriptors, so it must be closed soon.
-    pub is_visitor: bool,
+    pub is_overflow: bool,
 }
 
 /// Accepts the pending connections of a listening socket, up to the limit per iteration.
@@ -74,9 +74,9 @@ pub(super) fn accept_for(socket: &Socket, purpose: Purpose) -> Accepted {
             break;
         }
         match tcp::accept(socket).and_then(|(socket, from)| Ok((descriptors::place(socket, purpose, files)?, from))) {
-            Ok(((socket, is_visitor), from)) => {
-                overflow += usize::from(is_visitor);
-                accepted.connections.push(AcceptedSocket { socket, from, is_visitor });
+            Ok(((socket, is_overflow), from)) => {
+                overflow += usize::from(is_overflow);
+                accepted.connections.push(AcceptedSocket { socket, from, is_overflow });
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
             Err(error) if is_transient(&error) => {}

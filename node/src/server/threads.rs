@@ -128,7 +128,7 @@ impl ShardSetup {
         begin();
         let driver = Driver::new(Parts {
             machine: make(self.here, self.boot),
-            hands: ShardIo::new(self.here, self.mesh, (services, self.calls), self.log, self.meter)
+            host: ShardIo::new(self.here, self.mesh, (services, self.calls), self.log, self.meter)
                 .with_storage(self.storage),
             watcher,
             inbox: self.inbox,

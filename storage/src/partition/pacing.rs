@@ -18,7 +18,7 @@ const HELD_BYTES_MAX: u64 = 64 << 20;
 
 /// Which writes may enter the log. Reads and heartbeats always continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Pace {
+pub(super) enum AdmittedWrites {
     All,
     NoAppends,
     NoWrites,
@@ -40,15 +40,15 @@ pub(super) fn percent(part: u64, whole: u64) -> u64 {
 }
 
 impl Backlog {
-    pub(super) fn pace(&self) -> Pace {
+    pub(super) fn admitted_writes(&self) -> AdmittedWrites {
         let checkpoint_limit =
             self.checkpoint_progress.map(|progress| FREE_PERCENT + progress.min(100) * (100 - FREE_PERCENT) / 100);
         if self.checkpoint_progress.is_some() && self.fill >= STOP_PERCENT {
-            Pace::NoWrites
+            AdmittedWrites::NoWrites
         } else if checkpoint_limit.into_iter().chain(self.merge_progress).any(|limit| self.fill >= limit) {
-            Pace::NoAppends
+            AdmittedWrites::NoAppends
         } else {
-            Pace::All
+            AdmittedWrites::All
         }
     }
 }
@@ -69,8 +69,8 @@ fn payload_bytes(message: &Message) -> Option<u64> {
 
 impl HeldAppends {
     /// Whether a message has to wait. Appends keep their order.
-    pub(super) fn must_hold(&self, message: &Message, pace: Pace) -> bool {
-        payload_bytes(message).is_some() && (pace == Pace::NoWrites || !self.messages.is_empty())
+    pub(super) fn must_hold(&self, message: &Message, admitted_writes: AdmittedWrites) -> bool {
+        payload_bytes(message).is_some() && (admitted_writes == AdmittedWrites::NoWrites || !self.messages.is_empty())
     }
 
     /// Returns false if there is no room. Raft repeats a lost message.
@@ -83,8 +83,8 @@ impl HeldAppends {
         has_room
     }
 
-    pub(super) fn can_release(&self, pace: Pace) -> bool {
-        pace != Pace::NoWrites && !self.messages.is_empty()
+    pub(super) fn can_release(&self, admitted_writes: AdmittedWrites) -> bool {
+        admitted_writes != AdmittedWrites::NoWrites && !self.messages.is_empty()
     }
 
     pub(super) fn release(&mut self) -> VecDeque<Message> {
@@ -96,20 +96,20 @@ impl HeldAppends {
 mod tests {
     use super::*;
 
-    fn pace(fill: u64, checkpoint_progress: Option<u64>) -> Pace {
-        Backlog { fill, checkpoint_progress, merge_progress: None }.pace()
+    fn admitted_writes(fill: u64, checkpoint_progress: Option<u64>) -> AdmittedWrites {
+        Backlog { fill, checkpoint_progress, merge_progress: None }.admitted_writes()
     }
 
     #[test]
     fn nothing_waits_while_a_checkpoint_can_start() {
-        assert_eq!(pace(1_000, None), Pace::All);
+        assert_eq!(admitted_writes(1_000, None), AdmittedWrites::All);
     }
 
     #[test]
     fn appends_follow_the_progress_of_the_checkpoint() {
         for (progress, limit) in [(0, 50), (10, 55), (50, 75), (100, 100), (130, 100)] {
-            assert_eq!(pace(limit - 1, Some(progress)), Pace::All);
-            assert_eq!(pace(limit, Some(progress)), Pace::NoAppends);
+            assert_eq!(admitted_writes(limit - 1, Some(progress)), AdmittedWrites::All);
+            assert_eq!(admitted_writes(limit, Some(progress)), AdmittedWrites::NoAppends);
         }
     }
 
@@ -127,22 +127,30 @@ mod tests {
             body: Body::Append { prev_index, prev_term: 1, commit: 0, entries: std::iter::empty().collect() },
         };
         let mut held = HeldAppends::default();
-        assert!(!held.must_hold(&append(0), Pace::NoAppends) && held.must_hold(&append(0), Pace::NoWrites));
+        assert!(
+            !held.must_hold(&append(0), AdmittedWrites::NoAppends)
+                && held.must_hold(&append(0), AdmittedWrites::NoWrites)
+        );
         assert!((0..HELD_MESSAGES_MAX as u64).all(|index| held.push(append(index))) && !held.push(append(0)));
-        assert!(held.must_hold(&append(0), Pace::All) && !held.can_release(Pace::NoWrites));
+        assert!(held.must_hold(&append(0), AdmittedWrites::All) && !held.can_release(AdmittedWrites::NoWrites));
         assert_eq!(held.release().len(), HELD_MESSAGES_MAX);
-        assert!(!held.can_release(Pace::All));
+        assert!(!held.can_release(AdmittedWrites::All));
     }
 
     #[test]
     fn late_merges_slow_only_appends() {
-        let pace = |fill, progress| Backlog { fill, checkpoint_progress: None, merge_progress: Some(progress) }.pace();
-        assert_eq!([pace(9, 10), pace(10, 10), pace(500, 10)], [Pace::All, Pace::NoAppends, Pace::NoAppends]);
+        let admitted_writes = |fill, progress| {
+            Backlog { fill, checkpoint_progress: None, merge_progress: Some(progress) }.admitted_writes()
+        };
+        assert_eq!(
+            [admitted_writes(9, 10), admitted_writes(10, 10), admitted_writes(500, 10)],
+            [AdmittedWrites::All, AdmittedWrites::NoAppends, AdmittedWrites::NoAppends]
+        );
     }
 
     #[test]
     fn other_writes_stop_at_twice_the_limit() {
-        assert_eq!(pace(199, Some(0)), Pace::NoAppends);
-        assert_eq!(pace(200, Some(100)), Pace::NoWrites);
+        assert_eq!(admitted_writes(199, Some(0)), AdmittedWrites::NoAppends);
+        assert_eq!(admitted_writes(200, Some(100)), AdmittedWrites::NoWrites);
     }
 }

@@ -13,7 +13,7 @@ use super::catchup::Log;
 use super::checkpoint::{Checkpoint, LogState, Position};
 use super::context::Context;
 use super::files;
-use super::pacing::{Backlog, HeldAppends, Pace, percent};
+use super::pacing::{AdmittedWrites, Backlog, HeldAppends, percent};
 use super::peer::{Holding, Inventory, PeerMessage, Report};
 use super::scrub::Scrub;
 use super::service::Service;
@@ -63,7 +63,7 @@ pub(super) struct Replica {
     next_checkpoint: Option<PendingCheckpoint>,
     checkpoint_at: Option<u64>,
     campaign_at: Option<u64>,
-    pace: Pace,
+    admitted_writes: AdmittedWrites,
     held_appends: HeldAppends,
     /// Committed entries that the machine has not applied yet. It is empty between steps.
     unapplied: Vec<Entries>,
@@ -147,7 +147,7 @@ impl Replica {
             next_checkpoint: None,
             checkpoint_at: None,
             campaign_at: None,
-            pace: Pace::All,
+            admitted_writes: AdmittedWrites::All,
             held_appends: HeldAppends::default(),
             unapplied: Vec::new(),
             stored_bytes,
@@ -255,7 +255,7 @@ impl Replica {
         let is_alone = supervisor.is_some() && self.raft.progress().iter().count() == 1;
         let checkpoint_at = self.checkpoint_at.filter(|_| self.store.is_checked());
         let deadlines = [
-            (self.wal.needs_sync() || self.held_appends.can_release(self.pace)).then_some(0),
+            (self.wal.needs_sync() || self.held_appends.can_release(self.admitted_writes)).then_some(0),
             self.raft.deadline().filter(|_| !is_alone).map(|time| time.as_nanos().div_ceil(1_000_000)),
             supervisor.map(Supervisor::deadline),
             self.service.as_ref().and_then(Service::deadline),
@@ -335,7 +335,7 @@ impl Replica {
     pub(super) fn on_raft_message(&mut self, cx: &mut Context<'_>, encoded: &Blob) {
         let report = |error: &_| (cx.output)(protocol::Output::Undecodable(format!("Raft: {error}")));
         let Ok(message) = wrs_raft::wire::decode(&encoded.0).inspect_err(report) else { return };
-        if !self.held_appends.must_hold(&message, self.pace) {
+        if !self.held_appends.must_hold(&message, self.admitted_writes) {
             self.receive(cx, message);
         } else if !self.held_appends.push(message) {
             cx.warn("a checkpoint is late, so the leader has to send some entries again".to_owned());
@@ -348,15 +348,16 @@ impl Replica {
     }
 
     /// Decides which writes may enter the log, from the work that waits for the disk.
-    fn update_pace(&mut self, cx: &Context<'_>) {
+    fn update_admitted_writes(&mut self, cx: &Context<'_>) {
         // A checkpoint starts when the segment is full, and the segment is replaced when the checkpoint ends.
         let log_fill = percent(self.wal.segment_bytes().saturating_sub(cx.segment_size()), cx.segment_size());
         let fill = percent(self.store.changed_bytes(), cx.sizes.changes).max(log_fill);
         let merged_bytes = self.store.merged_while_behind();
         let merge_progress = merged_bytes.map(|bytes| percent(bytes, MERGE_AMPLIFICATION * cx.sizes.changes));
-        self.pace = Backlog { fill, checkpoint_progress: self.store.commit_progress(), merge_progress }.pace();
+        self.admitted_writes =
+            Backlog { fill, checkpoint_progress: self.store.commit_progress(), merge_progress }.admitted_writes();
         if let Some(service) = &mut self.service {
-            service.set_pace(self.pace);
+            service.set_admitted_writes(self.admitted_writes);
         }
     }
 
@@ -423,7 +424,7 @@ impl Replica {
         {
             self.step_raft(cx, Input::Campaign);
         }
-        if self.held_appends.can_release(self.pace) {
+        if self.held_appends.can_release(self.admitted_writes) {
             for message in self.held_appends.release() {
                 self.receive(cx, message);
             }
@@ -467,7 +468,7 @@ impl Replica {
         self.perform_actions(cx)?;
         loop {
             self.apply_and_respond(cx)?;
-            self.update_pace(cx);
+            self.update_admitted_writes(cx);
             let own_capacity = self.capacity(cx, cx.sizes.low_disk);
             if let (Some(service), Some((_, supervisor))) = (&mut self.service, &mut self.supervisor) {
                 let capacity = own_capacity.min(supervisor.membership().majority_capacity(cx, &self.raft));

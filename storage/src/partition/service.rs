@@ -3,7 +3,7 @@
 use wrs_raft::{Input, Raft, ReadToken, Ticket};
 
 use super::context::Context;
-use super::pacing::Pace;
+use super::pacing::AdmittedWrites;
 use super::throttle::Throttle;
 use crate::leader::Leader;
 use crate::machine::{Machine, Map, StoreError};
@@ -24,14 +24,14 @@ pub(super) struct Service {
     leadership: Leadership,
     leader: Leader,
     read: Option<PendingRead>,
-    pace: Pace,
+    admitted_writes: AdmittedWrites,
 }
 
 impl Service {
     /// The machine must have applied the whole log.
     pub(super) fn start(cx: &Context<'_>, leadership: Leadership, machine: &Machine) -> Service {
         let leader = Leader::new(cx.now, machine, cx.view.bytes_max);
-        let mut service = Service { leadership, leader, read: None, pace: Pace::All };
+        let mut service = Service { leadership, leader, read: None, admitted_writes: AdmittedWrites::All };
         service.on_view(cx);
         service
     }
@@ -44,9 +44,9 @@ impl Service {
         self.leader.deadline()
     }
 
-    pub(super) fn set_pace(&mut self, pace: Pace) {
-        self.pace = pace;
-        self.leader.hold_appends(pace != Pace::All);
+    pub(super) fn set_admitted_writes(&mut self, admitted_writes: AdmittedWrites) {
+        self.admitted_writes = admitted_writes;
+        self.leader.hold_appends(admitted_writes != AdmittedWrites::All);
     }
 
     pub(super) fn postpone(&mut self, stall_ms: u64) {
@@ -111,7 +111,7 @@ impl Service {
     /// stored bytes that the disks can hold.
     pub(super) fn propose(&mut self, cx: &mut Context<'_>, raft: &mut Raft, throttle: &mut Throttle, capacity: u64) {
         self.leader.set_bytes_max(cx.view.bytes_max.min(capacity));
-        while self.pace != Pace::NoWrites
+        while self.admitted_writes != AdmittedWrites::NoWrites
             && throttle.admits(cx.now)
             && let Some(payload) = self.leader.proposal(cx.now)
         {

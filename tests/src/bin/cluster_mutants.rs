@@ -99,9 +99,11 @@ fn mutants() -> Vec<Mutant> {
                 Mutation::EvictsLastCopy => |index| wrs_tests::swarm_sim::run_with_stalls(index).err(),
                 Mutation::KeepsPusherChannels => |seed| wrs_tests::stopping_sim::pusher::run(seed).err(),
                 Mutation::ReadyEarly => |seed| races::a_shard_opens_late(seed).err(),
-                Mutation::TakesOldLifeForNew => |seed| races::an_evicted_node_returns(seed).err(),
+                Mutation::TakesOldSessionForNew => |seed| races::an_evicted_node_returns(seed).err(),
                 Mutation::AnswersForTheDead => |seed| races::a_decision_is_for_a_failed_node(seed).err(),
-                Mutation::HearsEarlierLives => |seed| races::a_shard_reads_announcements_after_an_eviction(seed).err(),
+                Mutation::HearsEarlierSessions => {
+                    |seed| races::a_shard_reads_announcements_after_an_eviction(seed).err()
+                }
                 Mutation::TrustsOldMeetings => |seed| races::a_new_voter_is_cut_off(seed).err(),
                 Mutation::NotesInterestEarly => |seed| races::a_publisher_hangs_during_a_subscription(seed).err(),
                 Mutation::AcknowledgesBanEarly => |seed| accounts::ban_a_crowd(seed).err(),

@@ -345,7 +345,7 @@ impl World {
         let shard = all[shard_index];
         let max = all.iter().copied().max().unwrap_or_default();
         let node = all.iter().sum();
-        if shard > 0 || self.processes[slot][shard_index].metrics().gauge_value(Gauge::Unsent) > 0 {
+        if shard > 0 || self.processes[slot][shard_index].metrics().gauge(Gauge::Unsent) > 0 {
             if let Some(strict) = &mut self.state.model.strict {
                 strict.exceeded_max_unsent |= node > strict.config.unsent_bytes_max;
             }

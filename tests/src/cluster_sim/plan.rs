@@ -193,7 +193,7 @@ impl Plan {
             header_bytes_max: 2_000,
             read_buffer_bytes: pick(random, &[500, 4_096, 65_536]),
             peer_window_bytes: pick(random, &[1_000, 4_000, 30_000, 1 << 20]),
-            asks_max: pick(random, &[8, 100, 16_384]),
+            pending_assignments_max: pick(random, &[8, 100, 16_384]),
             // It also sets the size of a step after a membership change: 16, 4 or 1.
             list_chunk: pick(&mut Random::new(seed).branch(9), &[4, 4, 2, 1]),
             ping_interval: None,
@@ -279,7 +279,7 @@ impl Plan {
             link_window: pick(random, &[4_000, 100_000, 1 << 20]),
             alone: None,
             // A long timeout exposes a subscription that would otherwise wait forever.
-            config: Config { seat_timeout: ms(pick(random, &[10_000, 300_000])), ..config },
+            config: Config { admission_timeout: ms(pick(random, &[10_000, 300_000])), ..config },
         }
     }
 
@@ -342,7 +342,7 @@ impl Plan {
             address: Plan::address(slot),
             shards: self.shards[slot],
             version: if self.aim.upgrade { PROTOCOL_MIN } else { VERSION },
-            life: None,
+            session: None,
         };
         let members = (0..self.nodes).map(|slot| (id(slot), member(slot))).collect();
         Founders { cluster: 1 + self.seed, own: id(slot), members }

@@ -696,7 +696,7 @@ impl Host for SimHost<'_> {
         for (log_index, change) in applied_changes(&message) {
             self.check_applied(log_index, to, &change);
             match change {
-                Change::Node(NodeChange::Gone { life: session, closed: false }) => self.check_eviction(session),
+                Change::Node(NodeChange::Gone { session, closed: false }) => self.check_eviction(session),
                 Change::Node(NodeChange::Closed(session)) => {
                     self.state.model.closed_at.entry(session).or_insert(self.state.agenda.now());
                 }
@@ -786,7 +786,7 @@ impl Host for SimHost<'_> {
                 self.state.model.record_expiry(&channel.display(4).to_string());
             }
             CoreEvent::DrainTimedOut => self.state.check_drain_timeout(self.slot, self.shard),
-            CoreEvent::LifeEnded { life: session } => {
+            CoreEvent::SessionEnded { session } => {
                 self.state.nodes[self.slot].evictions += 1;
                 self.state.model.ended_sessions.insert(format!("{:016x}", session.0));
                 self.state.start_burst();

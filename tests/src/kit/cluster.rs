@@ -108,7 +108,10 @@ impl Cluster {
         };
         let member = |node: usize| {
             let (incarnation, shards) = (node as u64 + 1, config.shards);
-            (NodeId(incarnation), Member { incarnation, address: address(node), shards, version: PROTOCOL, life: None })
+            (
+                NodeId(incarnation),
+                Member { incarnation, address: address(node), shards, version: PROTOCOL, session: None },
+            )
         };
         let common = Boot::new(Arc::new(config.clone()), [0; 32], 8080, None);
         let start_node = |node: usize| {
@@ -162,7 +165,7 @@ impl Cluster {
             .nodes
             .iter()
             .flat_map(|shards| shards.iter())
-            .map(|shard| shard.metrics().counter_value(Counter::PeerMessages));
+            .map(|shard| shard.metrics().counter(Counter::PeerMessages));
         sent.sum::<u64>() - self.lease_messages
     }
 

@@ -346,17 +346,17 @@ pub(crate) fn primary_of(cluster: &Cluster, channel: &Channel) -> usize {
     let probe = cluster.node(0).channel("echo");
     let mut members = Members::new();
     for index in cluster.up() {
-        let node_session = ClientId::parse(&cluster.node(index).join(&probe).id()).unwrap().life;
+        let node_session = ClientId::parse(&cluster.node(index).join(&probe).id()).unwrap().session;
         let node = NodeId(index as u64);
         let address = NodeAddress::parse("127.0.0.1:1").unwrap();
         members.apply(&NodeChange::Join {
             node,
-            member: Member { incarnation: 1, address, shards: 1, version: 1, life: None },
+            member: Member { incarnation: 1, address, shards: 1, version: 1, session: None },
         });
-        members.apply(&NodeChange::Live { node, life: node_session });
+        members.apply(&NodeChange::Live { node, session: node_session });
     }
     let id = ChannelId::parse(&channel.id, channel.id.len() / 2).unwrap();
-    members.node_of(members.home(id).unwrap()).unwrap().0 as usize
+    members.node_of(members.owner_node(id).unwrap()).unwrap().0 as usize
 }
 
 /// Repeatedly kills the channel's primary with SIGKILL, one node at a time. Meanwhile, readers on all transports

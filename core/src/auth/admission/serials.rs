@@ -72,7 +72,7 @@ mod tests {
         let all: BTreeSet<u64> = counters.flat_map(|counter| [counter, cipher.encrypt(counter)]).collect();
         assert_eq!(all.len(), 20_000);
         for serial in all {
-            let id = ClientId { life: NodeSession(1), shard: ShardId(2), serial };
+            let id = ClientId { session: NodeSession(1), shard: ShardId(2), serial };
             assert!(!id.is_once() && ClientId::parse(&id.to_string()) == Some(id), "{serial:x}");
         }
     }

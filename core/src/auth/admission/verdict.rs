@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// The client is admitted and, if it pulls, appended to the round-robin queue.
-    Seated,
+    Admitted,
     /// The node has reached its client limit.
     NodeFull,
     /// The channel has reached its client limit.

@@ -48,7 +48,7 @@ impl RecheckRequests {
         let key = caller.key;
         let user = scope.user.as_deref().map(str::to_owned);
 
-        let nodes: PendingPeers<NodeSession> = bus.members().lives().collect();
+        let nodes: PendingPeers<NodeSession> = bus.members().live_sessions().collect();
         for node in nodes.iter() {
             bus.unicast(None, (node, FIRST_SHARD), Unicast::Recheck(key.0, user.clone(), scope.channel.clone()));
         }

@@ -84,7 +84,7 @@ impl TokenUsers {
 
     fn arm(&mut self, bus: &mut Bus, channel: ChannelId, token: ScopedTokenId) {
         let (now, millis) = (bus.now, bus.millis());
-        let at = match bus.catalogue.passes().get(channel, token) {
+        let at = match bus.catalogue.scoped_tokens().get(channel, token) {
             Some(token) => token.until.map(|until| now + Duration::from_millis(until.saturating_sub(millis))),
             None => Some(now),
         };
@@ -97,7 +97,7 @@ impl TokenUsers {
         if let Some(users) = self.by_token.get_mut(&(channel, token)) {
             users.expiry = None;
         }
-        match bus.catalogue.passes().get(channel, token) {
+        match bus.catalogue.scoped_tokens().get(channel, token) {
             // The wall clock has been set back.
             Some(known) if !known.is_over(bus.millis()) => self.arm(bus, channel, token),
             _ => _ = self.end(bus, channel, token),

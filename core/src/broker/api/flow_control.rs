@@ -18,7 +18,7 @@ impl Broker {
     pub(crate) fn has_pause_cause(&self, conn: ConnId) -> bool {
         let router = &self.shared.router;
         router.windows.has_pause_cause(conn)
-            || router.asks.has_pause_cause(conn)
+            || router.pending_assignments.has_pause_cause(conn)
             || router.outgoing.has_pause_cause(conn)
     }
 

@@ -13,7 +13,7 @@ use crate::broker::store;
 use crate::context::Cx;
 use crate::model::catalogue::Command;
 use crate::model::operator::Operation;
-use crate::peer_message::Tally;
+use crate::peer_message::Activity;
 use crate::webhook::{CallId, UrlRequest};
 
 impl Broker {
@@ -37,7 +37,7 @@ impl Broker {
 
     /// Like [`Broker::describe`], for a channel that was just created and has no subscribers.
     pub(crate) fn describe_new(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
-        let count = Tally { clients: 0, active: cx.now };
+        let count = Activity { clients: 0, active: cx.now };
         self.statistics.add_history_ends(
             &mut self.shared.bus(cx),
             &mut self.readers,

@@ -122,7 +122,7 @@ impl Broker {
         if self.shared.common.quotas.limits_messages() {
             return;
         }
-        self.shared.router.extend_run(|| next(quotas::SIZE_DEFAULT), cx.out);
+        self.shared.router.extend_batch(|| next(quotas::SIZE_DEFAULT), cx.out);
         if !self.shared.router.refused.is_empty() {
             self.shared.bus(cx).report_refusals();
         }

@@ -118,7 +118,7 @@ impl Broker {
     /// If the scoped token that a connection uses has ended: whether it was revoked, and has not merely expired.
     pub(crate) fn is_token_revoked(&self, conn: ConnId) -> Option<bool> {
         let (channel, id) = self.token_users.ended_token_of(conn)?;
-        Some(self.catalogue().passes().get(channel, id).is_none())
+        Some(self.catalogue().scoped_tokens().get(channel, id).is_none())
     }
 
     pub(crate) fn unwatch_token(&mut self, conn: ConnId) {

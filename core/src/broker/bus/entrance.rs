@@ -13,7 +13,7 @@ use super::pacing::BatchWindow;
 use crate::auth::account::Account;
 use crate::auth::account_queue::AccountQueue;
 use crate::base::id::{ChannelId, FIRST_SHARD};
-use crate::peer_message::{NodeCommand, Paced};
+use crate::peer_message::{CrowdWork, NodeCommand};
 
 /// The announcements and admissions in a batch. Each can cause dozens of messages between nodes.
 const STEPS_PER_BATCH: usize = 16;
@@ -71,7 +71,7 @@ impl Bus<'_> {
     pub(in crate::broker) fn count_arrival(&mut self, steps: usize) {
         let batch_size = self.scaled(STEPS_PER_BATCH);
         if !self.is_first_shard() && self.common.entrance.window.add(steps, batch_size) {
-            self.send_to_shard(FIRST_SHARD, NodeCommand::BatchSent(Paced::Arrivals));
+            self.send_to_shard(FIRST_SHARD, NodeCommand::BatchSent(CrowdWork::Arrivals));
         }
     }
 }

@@ -6,7 +6,7 @@
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
-use crate::peer_message::{Tally, Ticket};
+use crate::peer_message::{Activity, Ticket};
 
 /// Why a channel may be deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,7 +25,7 @@ pub(in crate::broker) struct Fenced {
     /// When the first shard was asked.
     pub(in crate::broker) asked: Time,
     /// Its `clients` is 1 if anybody waits. `None` if some shard has not responded.
-    pub(in crate::broker) tally: Option<Tally>,
+    pub(in crate::broker) activity: Option<Activity>,
 }
 
 #[derive(Debug, Default)]

@@ -14,12 +14,12 @@ use crate::auth::identity::TokenError;
 use crate::auth::tokens::Permissions;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Gap, Resume, Since};
+pub(crate) use crate::base::id::ShardAddr;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::history::page::{StoredBatch, batches};
 use crate::broker::history::page_share::PageShare;
 use crate::broker::history::stream_end::resumes_at_end;
 use crate::broker::router::Sender;
-pub(crate) use crate::broker::router::membership::ShardAddr;
 use crate::broker::router::table::{Receiver, SlotIndex};
 use crate::client_memory::Charge;
 use crate::codec::encoding::Encoding;
@@ -37,7 +37,7 @@ use crate::peer_message::ephemeral::{CacheMiss, EphemeralBroadcast, EphemeralUni
 use crate::peer_message::operator::OperatorMessage;
 use crate::peer_message::relay::Responses;
 use crate::peer_message::rights::RecheckCounts;
-use crate::peer_message::{HookState, Page, RoomFor, Tally, Ticket};
+use crate::peer_message::{Activity, HookState, Page, RoomFor, Ticket};
 use crate::telemetry::metrics::Metrics;
 use crate::webhook::UrlResponse;
 
@@ -91,13 +91,19 @@ impl Sink {
     /// An entry of the subscription table that delivers to this sink.
     pub(in crate::broker) fn receiver(self) -> Receiver {
         let encoding = if let Sink::Direct { encoding, .. } = self { encoding } else { Encoding::Held };
-        Receiver { conn: self.conn().unwrap_or(NO_CONNECTION), echo: false, form: encoding, seated: false, stamp: None }
+        Receiver {
+            conn: self.conn().unwrap_or(NO_CONNECTION),
+            echo: false,
+            encoding,
+            is_admitted: false,
+            position: None,
+        }
     }
 
     /// The handle of a client that is subscribed to no channel of the catalogue. `label` appears as its channel in the log.
     pub(crate) fn detached(self, client: ClientId, label: ChannelId) -> Sender {
-        let Receiver { conn, form: encoding, .. } = self.receiver();
-        Sender { client, conn, channel: label, slot: SlotIndex::MAX, form: encoding }
+        let Receiver { conn, encoding, .. } = self.receiver();
+        Sender { client, conn, channel: label, slot: SlotIndex::MAX, encoding }
     }
 }
 
@@ -246,7 +252,7 @@ impl Replay {
 
     /// Whether the page has messages of its own that it does not want.
     pub(crate) fn skips_any(&self) -> bool {
-        !self.page.runs.iter().all(|batch| self.is_wanted(batch.from))
+        !self.page.batches.iter().all(|batch| self.is_wanted(batch.from))
     }
 }
 
@@ -270,7 +276,7 @@ pub(crate) struct NewMessages {
 pub(crate) struct Description {
     pub(crate) channels: Vec<ChannelId>,
     /// The subscribers and the last activity of each channel.
-    pub(crate) counts: Vec<Tally>,
+    pub(crate) counts: Vec<Activity>,
     /// The end of each history.
     pub(crate) ends: BTreeMap<ChannelId, Cursor>,
     /// The channels whose stream is closed.

@@ -36,7 +36,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
-use crate::codec::encoding::{Encoding, Place};
+use crate::codec::encoding::{Encoding, HistoryPosition};
 use crate::codec::frame;
 use crate::codec::frame::OpCode;
 use crate::codec::object::Label;
@@ -477,7 +477,7 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn client(&self, key: Key) -> ClientId {
-        ClientId { life: self.node_session(), shard: self.shard(), serial: key.0 }
+        ClientId { session: self.node_session(), shard: self.shard(), serial: key.0 }
     }
 
     pub(super) fn next_client(&mut self) -> ClientId {
@@ -506,8 +506,8 @@ impl<'a> Bus<'a> {
     /// The channel's slot in the subscription table, which is created if necessary. `None` if there is no such channel.
     pub(super) fn slot(&mut self, channel: ChannelId) -> Option<SlotIndex> {
         match self.catalogue.get(channel) {
-            Some(entry) => Some(self.router.place(self.catalogue, channel, entry)),
-            None => self.is_ephemeral(channel).then(|| self.router.table.place_named(channel)),
+            Some(entry) => Some(self.router.slot_for(self.catalogue, channel, entry)),
+            None => self.is_ephemeral(channel).then(|| self.router.table.slot_for_ephemeral(channel)),
         }
     }
 
@@ -576,7 +576,9 @@ impl<'a> Bus<'a> {
     pub(super) fn begin_request(&mut self, channel: ChannelId, key: Key) -> Option<SlotIndex> {
         let slot = self.slot(channel)?;
         let is_tracked = self.membership().tracks_route(channel);
-        if let Some(entry) = self.router.table.at(slot).filter(|entry| !is_tracked || entry.way == FirstHop::Kept) {
+        if let Some(entry) =
+            self.router.table.at(slot).filter(|entry| !is_tracked || entry.first_hop == FirstHop::Store)
+        {
             entry.add_request(key.0);
         }
         Some(slot)
@@ -725,7 +727,7 @@ impl<'a> Bus<'a> {
                 return self.notify(Tag { adapter, key }, Notification::Refused(refusal));
             }
             (Some(Recipient { sink: Sink::Direct { conn, encoding }, .. }), _)
-            | (None, Some(&Receiver { conn, form: encoding, .. })) => (conn, encoding),
+            | (None, Some(&Receiver { conn, encoding, .. })) => (conn, encoding),
             (None, None) => return,
         };
         self.emit(BrokerEvent::MessageRefused(conn, refusal));
@@ -779,7 +781,7 @@ impl<'a> Bus<'a> {
     }
 
     pub(super) fn write(&mut self, conn: ConnId, channel: Option<ChannelId>, encoding: Encoding, mut bytes: Bytes) {
-        self.router.encoder.write(channel.as_ref(), &mut bytes, encoding, Place::Passing);
+        self.router.encoder.write(channel.as_ref(), &mut bytes, encoding, HistoryPosition::Unstored);
         self.out.emit(Effect::Send { conn, bytes });
     }
 }

@@ -6,7 +6,7 @@
 
 use super::Bus;
 use crate::base::id::FIRST_SHARD;
-use crate::peer_message::{NodeCommand, Paced};
+use crate::peer_message::{CrowdWork, NodeCommand};
 
 /// The departures in a batch.
 pub(in crate::broker) const DEPARTURES: usize = 64;
@@ -51,7 +51,7 @@ impl Bus<'_> {
     pub(in crate::broker) fn count_departure(&mut self) {
         let batch_size = self.scaled(DEPARTURES);
         if !self.is_first_shard() && self.common.departure_window.add(1, batch_size) {
-            self.send_to_shard(FIRST_SHARD, NodeCommand::BatchSent(Paced::Departures));
+            self.send_to_shard(FIRST_SHARD, NodeCommand::BatchSent(CrowdWork::Departures));
         }
     }
 }

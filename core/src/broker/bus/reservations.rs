@@ -30,7 +30,7 @@ impl Resource {
     pub(super) fn room(self, catalogue: &Catalogue, limit: u64) -> u64 {
         let used = match self {
             Resource::Channel => catalogue.len(),
-            Resource::Token => catalogue.passes().count(),
+            Resource::Token => catalogue.scoped_tokens().count(),
         };
         limit.saturating_sub(used as u64)
     }

@@ -73,7 +73,7 @@ pub(in crate::broker) fn webhook_changes(
 /// The changes that turn the catalogue's scoped tokens into `wanted`.
 pub(in crate::broker) fn token_changes(catalogue: &Catalogue, wanted: Vec<(ChannelId, ScopedToken)>) -> Vec<Command> {
     let wanted: BoxedMap<_, _> = wanted.into_iter().map(|(channel, token)| ((channel, token.id), token)).collect();
-    let known = catalogue.passes();
+    let known = catalogue.scoped_tokens();
     let removed = known.iter().filter(|(channel, token)| wanted.get(&(*channel, token.id)) != Some(token));
     let mut changes: Vec<_> =
         removed.map(|(channel, token)| Command::Revoke { channel, scoped_token: token.id }).collect();

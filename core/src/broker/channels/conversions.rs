@@ -68,7 +68,7 @@ impl Conversions {
         let runs = bus.is_first_shard()
             && bus.is_epoch_open()
             && bus.common.durable_namespaces.is_agreed()
-            && bus.members().lives().next() == Some(bus.node_session());
+            && bus.members().live_sessions().next() == Some(bus.node_session());
         let names = bus.common.durable_namespaces.names().filter(|name| runs && bus.catalogue.namespace_len(name) > 0);
         self.remaining = names.cloned().collect();
         (self.after, self.is_incomplete) = (None, false);

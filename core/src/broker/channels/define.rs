@@ -129,9 +129,14 @@ impl NewChannel {
         in_store: Option<Existence>,
     ) -> Result<Progress, DefineError> {
         let catalogue = bus.catalogue;
-        let placement =
-            store::place(catalogue, parts.namespaces, &mut self.channel, self.has_own_settings, &mut self.warnings)
-                .map_err(DefineError::Unsupported)?;
+        let placement = store::choose_store(
+            catalogue,
+            parts.namespaces,
+            &mut self.channel,
+            self.has_own_settings,
+            &mut self.warnings,
+        )
+        .map_err(DefineError::Unsupported)?;
         if !store::is_available(bus, &self.channel) {
             return Err(DefineError::NotCreated(CreateError::NeedsDataDir));
         }

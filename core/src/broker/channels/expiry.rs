@@ -104,7 +104,7 @@ pub(in crate::broker) fn start(bus: &mut Bus, channel: ChannelId) {
 /// When a channel times out. `active` is its last use on other shards.
 pub(in crate::broker) fn deadline(bus: &Bus, channel: ChannelId, active: Time) -> Option<Time> {
     let timeout = bus.catalogue.channel(channel).and_then(usage::timeout)?;
-    let active = active.max(usage::local_tally(bus, channel).active);
+    let active = active.max(usage::local_activity(bus, channel).active);
     Some(active + timeout).filter(|deadline| *deadline < Time::MAX)
 }
 

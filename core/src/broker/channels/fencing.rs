@@ -23,7 +23,7 @@ use crate::broker::bus::fences::{Cause, Fenced};
 use crate::broker::bus::{Bus, Deferred, Timer};
 use crate::model::catalogue::{Command, Outcome, Removal};
 use crate::peer_message::directory::LocalUse;
-use crate::peer_message::{Tally, Ticket, Unicast};
+use crate::peer_message::{Activity, Ticket, Unicast};
 use crate::telemetry::event::Event;
 
 /// The channels of a round stay if no node has responded for this long.
@@ -70,7 +70,7 @@ pub(in crate::broker) struct Fencing {
 /// Sends a message to all live nodes, and returns them.
 fn send_to_all(bus: &mut Bus, message: &Unicast) -> Vec<NodeSession> {
     let own = bus.node_session();
-    let nodes: Vec<_> = bus.members().lives().filter(|node| *node != own).chain([own]).collect();
+    let nodes: Vec<_> = bus.members().live_sessions().filter(|node| *node != own).chain([own]).collect();
     for node in &nodes {
         bus.unicast(None, (*node, FIRST_SHARD), message.clone());
     }
@@ -213,10 +213,10 @@ impl Fencing {
         let Some(Round { started, channels, uses, .. }) = self.round.take() else { return };
         self.is_stalled &= !is_complete;
         let results = channels.into_iter().zip(uses).filter_map(|(channel, KnownUse { has_waiters, last })| {
-            let tally = Tally { clients: has_waiters.into(), active: last.unwrap_or(Time::ZERO) };
+            let activity = Activity { clients: has_waiters.into(), active: last.unwrap_or(Time::ZERO) };
             let (cause, stage) = self.attempts.get_mut(&channel)?;
             *stage = Stage::Fenced;
-            Some(Fenced { channel, cause: *cause, asked: started, tally: is_complete.then_some(tally) })
+            Some(Fenced { channel, cause: *cause, asked: started, activity: is_complete.then_some(activity) })
         });
         bus.defer(Deferred::Fenced(results.collect()));
     }

@@ -5,11 +5,11 @@ use crate::base::time::Time;
 use crate::broker::bus::{Bus, Timer};
 use crate::telemetry::event::Event;
 use crate::users::namespaces::Namespaces;
-use crate::users::survey::{Differing, Survey};
+use crate::users::scan::{Differing, NamespaceScan};
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct NamespaceCheck {
-    survey: Option<Box<Survey>>,
+    scan: Option<Box<NamespaceScan>>,
     timer: Option<Time>,
 }
 
@@ -18,7 +18,7 @@ impl NamespaceCheck {
     pub(in crate::broker) fn start(&mut self, bus: &mut Bus, namespaces: &Namespaces) {
         if bus.is_first_shard() {
             let used = namespaces.iter().map(|(name, _)| name).filter(|name| bus.catalogue.namespace_len(name) > 0);
-            self.survey = Some(Box::new(Survey::new(used)));
+            self.scan = Some(Box::new(NamespaceScan::new(used)));
             self.step(bus, namespaces);
         }
     }
@@ -29,14 +29,13 @@ impl NamespaceCheck {
     }
 
     fn step(&mut self, bus: &mut Bus, namespaces: &Namespaces) {
-        if let Some(found) = self.survey.as_mut().and_then(|survey| survey.step(namespaces, bus.catalogue, bus.config))
-        {
-            self.survey = None;
+        if let Some(found) = self.scan.as_mut().and_then(|scan| scan.step(namespaces, bus.catalogue, bus.config)) {
+            self.scan = None;
             for (namespace, differing) in found {
                 bus.report(event(namespace, differing));
             }
         }
-        let at = self.survey.as_ref().map(|_| next_iteration(bus.now));
+        let at = self.scan.as_ref().map(|_| next_iteration(bus.now));
         bus.set_timer(&mut self.timer, Timer::NamespaceCheck, at);
     }
 }

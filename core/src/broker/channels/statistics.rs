@@ -14,13 +14,13 @@ use crate::base::time::Time;
 use crate::broker::bus::interface::{Description, Notification, Tag};
 use crate::broker::bus::{Bus, Deferred};
 use crate::broker::consumers::readers::{Reader, Readers};
-use crate::broker::directory::usage::{is_live, local_tally};
+use crate::broker::directory::usage::{is_live, local_activity};
 use crate::broker::history::event::HistorySummary;
 use crate::broker::history::request::position_of;
 use crate::broker::store;
 use crate::codec::end::has_end;
 use crate::model::members::Members;
-use crate::peer_message::{LinkMessage, Page, PeerId, Tally, Ticket};
+use crate::peer_message::{Activity, LinkMessage, Page, PeerId, Ticket};
 
 /// Whom a query is for.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ struct Query {
     purpose: Purpose,
     account: Option<Account>,
     channels: Vec<ChannelId>,
-    counts: Vec<Tally>,
+    counts: Vec<Activity>,
     /// The indexes of the channels that each peer has yet to report.
     missing: BTreeMap<PeerId, Vec<usize>>,
 }
@@ -80,7 +80,7 @@ fn peers_to_ask(bus: &Bus, purpose: Purpose, channels: &[ChannelId]) -> BTreeMap
         let entry = bus.router.table.get(*channel);
         let directory = bus.membership().directory(*channel);
         // The directory records the activity of shards without subscribers.
-        let shards = entry.iter().flat_map(|entry| &entry.elsewhere).copied().filter(|shard| *shard != directory);
+        let shards = entry.iter().flat_map(|entry| &entry.siblings).copied().filter(|shard| *shard != directory);
         for shard in shards.chain((directory != FIRST_SHARD).then_some(directory)) {
             ask(PeerId::Shard(shard));
         }
@@ -122,8 +122,8 @@ impl Statistics {
         channels: Vec<ChannelId>,
     ) {
         // Shard 0 includes the subscribers of the sibling that asks it.
-        let own = |count: Tally| if bus.is_first_shard() { count } else { Tally { clients: 0, ..count } };
-        let counts = channels.iter().map(|channel| own(local_tally(bus, *channel))).collect();
+        let own = |count: Activity| if bus.is_first_shard() { count } else { Activity { clients: 0, ..count } };
+        let counts = channels.iter().map(|channel| own(local_activity(bus, *channel))).collect();
         let query = Query { purpose, account, counts, missing: peers_to_ask(bus, purpose, &channels), channels };
         if query.missing.is_empty() {
             return self.complete(bus, readers, query);
@@ -131,12 +131,12 @@ impl Statistics {
         let ticket = bus.next_ticket();
         for (peer, indexes) in &query.missing {
             let channels = indexes.iter().filter_map(|index| query.channels.get(*index).copied()).collect();
-            bus.send_to(*peer, LinkMessage::Survey { ticket, channels });
+            bus.send_to(*peer, LinkMessage::QueryActivity { ticket, channels });
         }
         self.queries.insert(ticket, query);
     }
 
-    /// Handles `LinkMessage::Survey`. Shard 0 includes its siblings, and for a sibling also the other nodes.
+    /// Handles `LinkMessage::QueryActivity`. Shard 0 includes its siblings, and for a sibling also the other nodes.
     pub(in crate::broker) fn on_query(
         &mut self,
         bus: &mut Bus,
@@ -148,18 +148,18 @@ impl Statistics {
         if bus.is_first_shard() {
             return self.query(bus, readers, Purpose::Peer { peer, ticket }, channels);
         }
-        let tallies = channels.into_iter().map(|channel| local_tally(bus, channel)).collect();
-        bus.send_to(peer, LinkMessage::Surveyed { ticket, tallies });
+        let activities = channels.into_iter().map(|channel| local_activity(bus, channel)).collect();
+        bus.send_to(peer, LinkMessage::Activities { ticket, activities });
     }
 
-    /// Handles `LinkMessage::Surveyed`.
+    /// Handles `LinkMessage::Activities`.
     pub(in crate::broker) fn on_response(
         &mut self,
         bus: &mut Bus,
         readers: &mut Readers,
         peer: PeerId,
         ticket: Ticket,
-        counts: &[Tally],
+        counts: &[Activity],
     ) {
         let Some(query) = self.queries.get_mut(&ticket) else { return };
         for (index, count) in query.missing.remove(&peer).unwrap_or_default().into_iter().zip(counts) {
@@ -194,7 +194,7 @@ impl Statistics {
             let Some(query) = self.queries.get(&ticket) else { continue };
             let channel_count = query.missing.get(&peer).map_or(0, Vec::len);
             // The node was asked because it had subscribers, so its departure counts as a use.
-            let counts = vec![Tally { clients: 0, active: bus.now }; channel_count];
+            let counts = vec![Activity { clients: 0, active: bus.now }; channel_count];
             self.on_response(bus, readers, peer, ticket, &counts);
         }
     }
@@ -216,7 +216,7 @@ impl Statistics {
         match purpose {
             Purpose::Describe(_) => self.add_history_ends(bus, readers, account, purpose, channels, counts),
             Purpose::Inspect(_) => report(bus, purpose, Description { channels, counts, ..Description::default() }),
-            Purpose::Peer { peer, ticket } => bus.send_to(peer, LinkMessage::Surveyed { ticket, tallies: counts }),
+            Purpose::Peer { peer, ticket } => bus.send_to(peer, LinkMessage::Activities { ticket, activities: counts }),
             Purpose::Expire(asked) => {
                 for (channel, count) in channels.into_iter().zip(counts) {
                     bus.defer(Deferred::Expire { channel, asked, active: count.active });
@@ -233,7 +233,7 @@ impl Statistics {
         account: Option<Account>,
         purpose: Purpose,
         channels: Vec<ChannelId>,
-        counts: Vec<Tally>,
+        counts: Vec<Activity>,
     ) {
         // A channel whose messages stay can be evicted whatever its history has.
         let is_skipped = |channel| matches!(purpose, Purpose::Inspect(_)) && !store::deletes_messages(bus, channel);

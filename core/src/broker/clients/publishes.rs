@@ -17,6 +17,7 @@ use crate::auth::admission::MessageRate;
 use crate::auth::grant::Grant;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
+use crate::base::id::ShardAddr;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::name::ChannelName;
 use crate::base::serial_map::SerialMap;
@@ -29,7 +30,6 @@ use crate::broker::directory::{forwarding, usage};
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::stream_end::{REFUSED_OFFSET, outcome_unknown};
 use crate::broker::router::export::export;
-use crate::broker::router::membership::ShardAddr;
 use crate::broker::router::table::FirstHop;
 use crate::broker::router::{BatchOptions, NewMessage, Sender};
 use crate::codec::batch_keys::BatchKeys;
@@ -107,10 +107,10 @@ impl Stage {
     /// for whichever part can still refuse a message.
     #[inline]
     fn first(bus: &Bus, client: ClientId, is_subscriber: bool, first_hop: FirstHop, awaited_shards: usize) -> Self {
-        if first_hop == FirstHop::Kept {
+        if first_hop == FirstHop::Store {
             // A subscriber can have several batches in flight, which only their numbers tell apart.
             if is_subscriber { Stage::SubscriberStorage(bus.router.outgoing.last_number()) } else { Stage::Storage }
-        } else if bus.router.asks.has_of(client) {
+        } else if bus.router.pending_assignments.has_of(client) {
             // The channel's owner may find no recipient.
             Stage::Assignment(Key::of(client))
         } else if awaited_shards > 0 {
@@ -170,14 +170,14 @@ fn open(bus: &mut Bus, publisher: &Publisher) -> Option<(Sender, FirstHop)> {
     debug_assert!(grant.permissions().send, "the grant was not requested for publishing");
     let channel = grant.channel();
     let slot = bus.begin_request(channel, tag.key)?;
-    let first_hop = bus.router.table.at(slot)?.way;
+    let first_hop = bus.router.table.at(slot)?.first_hop;
     quotas::add_request(bus, tag.key.0, grant, from);
-    if !matches!(first_hop, FirstHop::Kept | FirstHop::Plain(To::Everyone | To::Others)) {
+    if !matches!(first_hop, FirstHop::Store | FirstHop::Plain(To::Everyone | To::Others)) {
         bus.common
             .recipients
             .insert(tag.key, Recipient { adapter: tag.adapter, sink: Sink::Adapter(None), added_to: None });
     }
-    Some((Sender { client: bus.client(tag.key), conn, channel, slot, form: Encoding::Frames }, first_hop))
+    Some((Sender { client: bus.client(tag.key), conn, channel, slot, encoding: Encoding::Frames }, first_hop))
 }
 
 /// Passes a batch to the router. Returns the other shards that must have handled it before its receipt: those that get one of its
@@ -194,12 +194,12 @@ fn route<'m>(
     let mut shards = BTreeSet::new();
     let has_envelopes = matches!(first_hop, FirstHop::Envelopes(_));
     // Each envelope has its own recipient. Without a store, a subscriber's messages take the same path as those without a receipt.
-    if has_envelopes || is_subscriber && first_hop != FirstHop::Kept {
+    if has_envelopes || is_subscriber && first_hop != FirstHop::Store {
         for message in messages {
             let result = bus.router.publish_message(bus.now, &sender, message, bus.out);
             bus.report_in_order(sender.client, result);
             if has_envelopes && let Ok(Envelope::Reply(reply)) = envelope::parse(message.payload) {
-                shards.extend(ClientId::parse(reply.origin()).map(|origin| (origin.life, origin.shard)));
+                shards.extend(ClientId::parse(reply.origin()).map(|origin| (origin.session, origin.shard)));
             }
         }
         shards.remove(&bus.addr());
@@ -283,7 +283,7 @@ impl Publishes {
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
-        let needs_check = !matches!(first_hop, FirstHop::Kept | FirstHop::Plain(To::Sender));
+        let needs_check = !matches!(first_hop, FirstHop::Store | FirstHop::Plain(To::Sender));
         match needs_check && (options.has_keys() || self.has_waiting(sender.conn)) {
             true => self.publish_once(bus, tag, Target::Channel(sender), options, messages),
             false => self.send(bus, tag, sender, first_hop, options, messages),
@@ -306,7 +306,7 @@ impl Publishes {
             return;
         }
         // `closable` may have been turned off since the request was checked.
-        debug_assert!(first_hop == FirstHop::Kept, "the channel has no history");
+        debug_assert!(first_hop == FirstHop::Store, "the channel has no history");
         bus.flush();
         let Some(pattern) = bus.router.table.at(sender.slot).map(|entry| entry.pattern) else { return };
         let mut frames = options.start_frames();
@@ -329,7 +329,7 @@ impl Publishes {
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
-        let first_hop = bus.router.table.at(sender.slot)?.way;
+        let first_hop = bus.router.table.at(sender.slot)?.first_hop;
         if refuse_until_converted(bus, publisher.tag, sender.channel)
             || !options.is_counted && !publisher.is_within_quotas(bus, messages.clone())
         {
@@ -437,7 +437,7 @@ impl Publishes {
             Stage::Assignment(client) => _ = self.by_client.insert((client, tag.key)),
             Stage::RoundTrips(_) => {
                 for to in &awaited_shards {
-                    bus.send(LinkMessage::Trip { to: *to, home: bus.addr(), ticket: Ticket(tag.key.0) });
+                    bus.send(LinkMessage::Trip { to: *to, origin: bus.addr(), ticket: Ticket(tag.key.0) });
                 }
             }
         }
@@ -468,7 +468,7 @@ impl Publishes {
         }
         let Some(matched) = recipients.map(|recipients| (name, recipients)) else { return false };
         let Some(to) = forwarding::publish(bus, matched, conn, frames.freeze()) else { return false };
-        bus.send(LinkMessage::Trip { to, home: bus.addr(), ticket: Ticket(tag.key.0) });
+        bus.send(LinkMessage::Trip { to, origin: bus.addr(), ticket: Ticket(tag.key.0) });
         let (channel, stage, count) = (ChannelId::NONE, Stage::RoundTrips(1), Count::Known(0));
         self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
         true
@@ -572,7 +572,7 @@ impl Publishes {
 
     /// A batch of this client was assigned. Returns its receipts if all its messages have their recipients now.
     pub(in crate::broker) fn take_assigned(&mut self, bus: &Bus, client: ClientId) -> Vec<Sent> {
-        if self.by_client.is_empty() || bus.router.asks.has_of(client) {
+        if self.by_client.is_empty() || bus.router.pending_assignments.has_of(client) {
             return Vec::new();
         }
         let own = (Key::of(client), Key(0))..=(Key::of(client), Key(u64::MAX));

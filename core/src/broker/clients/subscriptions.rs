@@ -164,7 +164,7 @@ impl Subscriptions {
     /// The id for a new client of a channel. It is unguessable if replies can be addressed to it.
     pub(in crate::broker) fn next_client(&mut self, bus: &mut Bus, slot: SlotIndex) -> ClientId {
         let mut client = bus.next_client();
-        if bus.router.table.at(slot).is_some_and(|entry| matches!(entry.way, FirstHop::Envelopes(_))) {
+        if bus.router.table.at(slot).is_some_and(|entry| matches!(entry.first_hop, FirstHop::Envelopes(_))) {
             client.serial =
                 self.cipher.get_or_insert_with(|| SerialCipher::new(&mut bus.env.random)).encrypt(client.serial);
         }
@@ -337,20 +337,18 @@ impl Subscriptions {
             pending.asked = Some(epoch);
             let (client, channel, is_subscriber) = (pending.client, grant.channel(), pending.is_subscriber());
             match pending.role {
-                Role::Client => bus.count_towards_limit(NodeCommand::Count {
-                    client,
-                    channel,
-                    from,
-                    pull,
-                    sits: is_subscriber,
-                    epoch,
-                }),
+                Role::Client => {
+                    bus.count_towards_limit(NodeCommand::Count { client, channel, from, pull, is_subscriber, epoch })
+                }
                 Role::Added if is_subscriber && is_decided_by_owner(bus, channel, pull) => {
-                    bus.send(LinkMessage::Seat { client, channel, pull, epoch })
+                    bus.send(LinkMessage::Admit { client, channel, pull, epoch })
                 }
-                Role::Added => {
-                    bus.send(LinkMessage::Seated { client, verdict: Verdict::Seated, epoch: ANY_EPOCH, stamp: None })
-                }
+                Role::Added => bus.send(LinkMessage::Admission {
+                    client,
+                    verdict: Verdict::Admitted,
+                    epoch: ANY_EPOCH,
+                    position: None,
+                }),
             }
         }
     }
@@ -360,21 +358,21 @@ impl Subscriptions {
         let CountRequest { client, channel, from, pull, is_subscriber, epoch } = request;
         debug_assert!(self.count.is_some(), "only shard 0 counts clients");
         let counted = self.count.as_mut().map_or(Ok(()), |count| count.enter(from));
-        if client.life != bus.node_session() {
+        if client.session != bus.node_session() {
             // Its shard rejects it when it handles the node's eviction.
             return;
         }
 
         let verdict = match (counted, bus.catalogue.get(channel)) {
             (Err(verdict), _) => verdict,
-            (Ok(()), None) if bus.is_ephemeral(channel) || channel == ChannelId::NONE => Verdict::Seated,
+            (Ok(()), None) if bus.is_ephemeral(channel) || channel == ChannelId::NONE => Verdict::Admitted,
             (Ok(()), None) => Verdict::Absent,
-            (Ok(()), Some(entry)) if !(is_subscriber && needs_approval(&entry.channel, pull)) => Verdict::Seated,
+            (Ok(()), Some(entry)) if !(is_subscriber && needs_approval(&entry.channel, pull)) => Verdict::Admitted,
             // Its shard asks the owner itself when the new epoch opens.
             (Ok(()), Some(_)) if epoch < bus.epoch() => return,
-            (Ok(()), Some(_)) => return bus.send(LinkMessage::Seat { client, channel, pull, epoch }),
+            (Ok(()), Some(_)) => return bus.send(LinkMessage::Admit { client, channel, pull, epoch }),
         };
-        bus.send(LinkMessage::Seated { client, verdict, epoch: ANY_EPOCH, stamp: None });
+        bus.send(LinkMessage::Admission { client, verdict, epoch: ANY_EPOCH, position: None });
     }
 
     /// On shard 0: whether the node's limits would admit a client from this address.
@@ -396,20 +394,20 @@ impl Subscriptions {
     pub(in crate::broker) fn decide(bus: &mut Bus, client: ClientId, channel: ChannelId, pull: bool, epoch: u64) {
         // Clients of a node that has left may still be connected, and count towards the limit.
         let is_uncertain = bus.members().lingering().next().is_some();
-        let (verdict, stamp) = match (bus.catalogue.get(channel), bus.owner_state(channel)) {
+        let (verdict, position) = match (bus.catalogue.get(channel), bus.owner_state(channel)) {
             (Some(entry), Some(_)) if entry.channel.client_limit.is_some() && is_uncertain => {
                 (Verdict::Undecided, None)
             }
             (Some(entry), Some(owner)) => match owner.admit(&entry.channel, client, pull) {
-                Ok(position) => (Verdict::Seated, position),
+                Ok(position) => (Verdict::Admitted, position),
                 Err(_) => (Verdict::ChannelFull, None),
             },
             _ => (Verdict::Absent, None),
         };
-        bus.send(LinkMessage::Seated { client, verdict, epoch, stamp });
+        bus.send(LinkMessage::Admission { client, verdict, epoch, position });
     }
 
-    /// Handles `LinkMessage::Seated`.
+    /// Handles `LinkMessage::Admission`.
     pub(in crate::broker) fn on_decision(
         &mut self,
         bus: &mut Bus,
@@ -436,9 +434,14 @@ impl Subscriptions {
             return false;
         }
         let mut any = false;
-        for &AssignedMessage { serial, stamp, .. } in &assigned.handed {
+        for &AssignedMessage { serial, position, .. } in &assigned.messages {
             if self.pending.get(&Key(serial)).is_some_and(|pending| pending.asked.is_some()) {
-                self.settle(bus, readers, Key(serial), Decision { position: Some(stamp), ..Verdict::Seated.into() });
+                self.settle(
+                    bus,
+                    readers,
+                    Key(serial),
+                    Decision { position: Some(position), ..Verdict::Admitted.into() },
+                );
                 any = true;
             }
         }
@@ -460,7 +463,7 @@ impl Subscriptions {
             Verdict::ChannelFull => Rejection::ChannelFull,
             Verdict::Undecided if decision.error == Some(StorageError::RelayOverloaded) => Rejection::RelayOverloaded,
             Verdict::Undecided => Rejection::Unavailable,
-            Verdict::Seated => {
+            Verdict::Admitted => {
                 // The workers of a queue lease their tasks instead.
                 let needs_page = pending.is_subscriber()
                     && pending.slot.is_some_and(|slot| has_history(bus, slot))
@@ -493,7 +496,7 @@ impl Subscriptions {
             }
             bus.notify(Tag { adapter, key }, Notification::Rejected(rejection));
         }
-        if decision.verdict == Verdict::Seated && is_decided_by_owner(bus, channel, pending.request.pull) {
+        if decision.verdict == Verdict::Admitted && is_decided_by_owner(bus, channel, pending.request.pull) {
             bus.send(LinkMessage::Leave { client: pending.client, channel });
         }
         if pending.role == Role::Client
@@ -525,7 +528,7 @@ impl Subscriptions {
         let (grant, millis) = (&pending.request.grant, bus.millis());
         if let Some(token) = grant.token()
             && bus.catalogue.get(grant.channel()).is_some()
-            && bus.catalogue.passes().get(grant.channel(), token).is_none_or(|token| token.is_over(millis))
+            && bus.catalogue.scoped_tokens().get(grant.channel(), token).is_none_or(|token| token.is_over(millis))
             && let Some(adapter) = pending.adapter.take()
         {
             bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::TokenEnded));
@@ -555,7 +558,7 @@ impl Subscriptions {
             let pull = pending.request.pull;
             if is_decided_by_owner(bus, channel, pull) {
                 pending.is_granted = false;
-                bus.send(LinkMessage::Seat { client: pending.client, channel, pull, epoch });
+                bus.send(LinkMessage::Admit { client: pending.client, channel, pull, epoch });
             } else if bus.catalogue.get(channel).is_none() {
                 absent.push(*key);
             }
@@ -604,7 +607,7 @@ impl Subscriptions {
         if bus.router.table.find(channel) != Some(slot) {
             return;
         }
-        if bus.router.table.receiver(client.serial).is_some_and(|subscriber| subscriber.seated) {
+        if bus.router.table.receiver(client.serial).is_some_and(|subscriber| subscriber.is_admitted) {
             bus.send(LinkMessage::Leave { client, channel });
         }
         let before = subscriber_count(bus, slot);
@@ -625,7 +628,7 @@ impl Subscriptions {
             match withdrawal {
                 Withdrawal::Member(channel, client) => {
                     // The members of an ended node session have been removed everywhere.
-                    if client.life == bus.node_session() {
+                    if client.session == bus.node_session() {
                         bus.broadcast(None, channel, client, PresenceBroadcast::Left);
                     }
                     bus.count_departure();
@@ -739,7 +742,7 @@ pub(in crate::broker) fn activate(
     }
     let Some(slot) = slot else { return (sink.detached(client, channel), None) };
     let sender = Sender { slot, ..sink.detached(client, channel) };
-    if sender.form.is_tagged() {
+    if sender.encoding.is_tagged() {
         bus.add_label(channel);
     }
     if !is_subscriber {
@@ -748,8 +751,8 @@ pub(in crate::broker) fn activate(
         return (sender, None);
     }
     let is_admitted = is_decided_by_owner(bus, channel, request.pull);
-    let subscriber = Receiver { echo: request.echo, seated: is_admitted, stamp: position, ..sink.receiver() };
-    bus.router.table.seat(slot, key.0, subscriber);
+    let subscriber = Receiver { echo: request.echo, is_admitted, position, ..sink.receiver() };
+    bus.router.table.activate(slot, key.0, subscriber);
     counts::on_local_change(bus, channel, subscriber_count(bus, slot));
     let mut replay = page.map(|page| readers.replay(bus, channel, key, subscriber, page));
     if let Some(replay) = replay.as_mut().filter(|_| role == Role::Added) {

@@ -76,7 +76,7 @@ impl Barrier {
 
     /// On shard 0: true once per epoch, when all other nodes have reached it.
     pub(in crate::broker) fn take_cluster_report(&mut self, own: Position, members: &Members) -> bool {
-        let mut others = members.lives().filter(|node| *node != own.node);
+        let mut others = members.live_sessions().filter(|node| *node != own.node);
         others.all(|node| self.nodes.get(&node).is_some_and(|epoch| *epoch >= own.epoch))
             && self.reported_to_shards.replace(own) != Some(own)
     }
@@ -95,11 +95,11 @@ mod tests {
 
     fn members(count: u64) -> Members {
         let address = NodeAddress::parse("127.0.0.1:4000").unwrap();
-        let member = Member { incarnation: 1, address, shards: 2, version: 1, life: None };
+        let member = Member { incarnation: 1, address, shards: 2, version: 1, session: None };
         let mut members = Members::new();
         for n in 1..=count {
             members.apply(&NodeChange::Join { node: NodeId(n), member: member.clone() });
-            members.apply(&NodeChange::Live { node: NodeId(n), life: NodeSession(n) });
+            members.apply(&NodeChange::Live { node: NodeId(n), session: NodeSession(n) });
         }
         members
     }
@@ -142,7 +142,7 @@ mod tests {
     fn a_dead_node_is_not_waited_for() {
         let (mut barrier, mut members) = (Barrier::default(), members(2));
         assert!(!barrier.take_cluster_report(at(1, members.epoch()), &members));
-        members.apply(&NodeChange::Gone { life: NodeSession(2), closed: true });
+        members.apply(&NodeChange::Gone { session: NodeSession(2), closed: true });
         assert!(barrier.take_cluster_report(at(1, members.epoch()), &members));
     }
 }

@@ -40,7 +40,7 @@ impl Summaries {
     /// Whether all live nodes have this node's namespaces. `None` if none is known to differ, but some have not reported theirs.
     pub(in crate::broker) fn have_same_namespaces(&self, bus: &Bus) -> Option<bool> {
         let mut result = Some(true);
-        for node in bus.members().lives().filter(|node| *node != bus.node_session()) {
+        for node in bus.members().live_sessions().filter(|node| *node != bus.node_session()) {
             match self.of(node) {
                 Some(summary) if summary.namespaces != self.own.namespaces => return Some(false),
                 Some(_) => {}
@@ -78,7 +78,7 @@ impl Summaries {
 
     fn announce(&mut self, bus: &mut Bus) {
         let (own, nodes): (Vec<NodeSession>, Vec<NodeSession>) =
-            bus.members().lives().partition(|node| *node == bus.addr().0);
+            bus.members().live_sessions().partition(|node| *node == bus.addr().0);
         if bus.shard() == FIRST_SHARD && !own.is_empty() {
             for node in nodes {
                 bus.unicast(None, (node, FIRST_SHARD), Unicast::Summary(self.own.clone()));

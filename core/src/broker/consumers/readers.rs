@@ -256,7 +256,7 @@ impl Readers {
 
     fn query_for_subscriber(&mut self, bus: &mut Bus, channel: ChannelId, key: Key, at: Cursor) {
         if let Some((reading, _)) = reading(bus, channel) {
-            reading.apart.insert(key.0, CatchingUp { at, standing: CatchUpState::Asked });
+            reading.catching_up.insert(key.0, CatchingUp { at, standing: CatchUpState::Asked });
             let limit = match self.page_sizes.get_mut(&key) {
                 _ if needs_small_pages(bus) => self.share_of(key).limit(SMALL_PAGE_MESSAGES, SMALL_PAGE_BYTES),
                 Some(size) => size.next_limit(bus.now, bus.config.send_buffer_bytes_max),
@@ -444,13 +444,13 @@ impl Readers {
         }
         let (end, mut is_live) = (after(page.before, &page.frames), false);
         if let Some((reading, subscribers)) = reading(bus, channel) {
-            reading.apart.remove(&key.0);
+            reading.catching_up.remove(&key.0);
             let others = reading.members(subscribers).saturating_sub(1);
             let is_first = others == 0 && reading.polls.is_empty();
             is_live = page.follows && reading.admits(end, others);
             if !is_live {
                 let standing = if page.follows { CatchUpState::Parked } else { CatchUpState::Slow };
-                reading.apart.insert(key.0, CatchingUp { at: end, standing });
+                reading.catching_up.insert(key.0, CatchingUp { at: end, standing });
             } else if is_first {
                 self.unpark(bus, channel);
             }
@@ -496,7 +496,7 @@ impl Readers {
     /// Repeats the queries of readers that could not join the group while it was at another cursor.
     fn unpark(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some((reading, _)) = reading(bus, channel) else { return };
-        let parked = reading.apart.iter().filter(|(_, catching_up)| catching_up.standing == CatchUpState::Parked);
+        let parked = reading.catching_up.iter().filter(|(_, catching_up)| catching_up.standing == CatchUpState::Parked);
         let subscribers: Vec<(Key, Cursor)> =
             parked.map(|(serial, catching_up)| (Key(*serial), catching_up.at)).collect();
         let reads = std::mem::take(&mut reading.parked);
@@ -525,12 +525,12 @@ impl Readers {
         let Some(reading) = entry.and_then(|entry| entry.reading.as_deref_mut()) else {
             return if is_behind { Backlog::TooSlow } else { Backlog::Accepted };
         };
-        match (reading.apart.get(&key.0).copied(), reading.at) {
+        match (reading.catching_up.get(&key.0).copied(), reading.at) {
             (Some(CatchingUp { at, standing: CatchUpState::Slow }), _) if wants_page => {
                 self.query_for_subscriber(bus, channel, key, at);
             }
             (None, Some(at)) if is_behind => {
-                reading.apart.insert(key.0, CatchingUp { at, standing: CatchUpState::Slow });
+                reading.catching_up.insert(key.0, CatchingUp { at, standing: CatchUpState::Slow });
                 bus.metrics().increase(Counter::FellBehind, 1);
                 self.unfollow_if_idle(bus, channel);
                 return Backlog::FellBehind;
@@ -564,7 +564,8 @@ fn new_messages(bus: &mut Bus, before: Cursor, batches: Vec<(u64, Bytes)>, close
 /// The subscribers that are not catching up.
 fn live_group(bus: &Bus, channel: ChannelId) -> Vec<(Key, Receiver)> {
     let Some(entry) = bus.router.table.get(channel) else { return Vec::new() };
-    let is_live = |serial: &u64| entry.reading.as_ref().is_some_and(|reading| !reading.apart.contains_key(serial));
+    let is_live =
+        |serial: &u64| entry.reading.as_ref().is_some_and(|reading| !reading.catching_up.contains_key(serial));
     entry.receivers.iter().filter(|(serial, _)| is_live(serial)).map(|(serial, to)| (Key(*serial), *to)).collect()
 }
 
@@ -572,7 +573,7 @@ fn live_group(bus: &Bus, channel: ChannelId) -> Vec<(Key, Receiver)> {
 /// therefore after the pending events with its last messages.
 fn end_subscriber(bus: &mut Bus, channel: ChannelId, key: Key, subscriber: Receiver, end: Cursor) {
     if let Some((reading, _)) = reading(bus, channel) {
-        reading.apart.insert(key.0, CatchingUp { at: end, standing: CatchUpState::Asked });
+        reading.catching_up.insert(key.0, CatchingUp { at: end, standing: CatchUpState::Asked });
     }
     bus.emit(BrokerEvent::StreamEnded { conn: subscriber.conn, subscriber: key, end });
 }
@@ -580,7 +581,7 @@ fn end_subscriber(bus: &mut Bus, channel: ChannelId, key: Key, subscriber: Recei
 /// Tells a subscriber that messages are missing. Returns false if its encoding cannot say so.
 pub(in crate::broker) fn send_gap(bus: &mut Bus, channel: ChannelId, key: Key, subscriber: Receiver, gap: Gap) -> bool {
     bus.metrics().increase(Counter::Gaps, 1);
-    if let Some(bytes) = bus.router.encoder.gap(channel, subscriber.form, gap) {
+    if let Some(bytes) = bus.router.encoder.gap(channel, subscriber.encoding, gap) {
         bus.out.emit(Effect::Send { conn: subscriber.conn, bytes });
     } else if let Some(&Recipient { adapter, added_to: Some(_), .. }) = bus.common.recipients.get(&key) {
         bus.notify(Tag { adapter, key }, Notification::Gap(gap));
@@ -610,7 +611,7 @@ fn report_gap(
         return true;
     }
     if let Some((reading, _)) = reading(bus, channel) {
-        reading.apart.insert(key.0, CatchingUp { at, standing: CatchUpState::Asked });
+        reading.catching_up.insert(key.0, CatchingUp { at, standing: CatchUpState::Asked });
     }
     bus.emit(BrokerEvent::Gap(subscriber.conn));
     false

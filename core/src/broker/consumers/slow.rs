@@ -60,8 +60,8 @@ fn resume(bus: &mut Bus, sender: &Sender, subscriber: Receiver, Missed { lost, n
         send_gap(bus, channel, key, subscriber, Gap { lost: Some(lost), ..Gap::default() });
     }
     bus.metrics().messages_out(1, frames.len());
-    if subscriber.form != Encoding::Held {
-        bus.router.encoder.write_delayed(&channel, &mut frames, subscriber.form, time);
+    if subscriber.encoding != Encoding::Held {
+        bus.router.encoder.write_delayed(&channel, &mut frames, subscriber.encoding, time);
         bus.out.emit(Effect::Send { conn: subscriber.conn, bytes: frames });
     } else if let Some(&Recipient { adapter, .. }) = bus.common.recipients.get(&key) {
         let batch = Batch { frames, before: None, time, is_repeated: false };

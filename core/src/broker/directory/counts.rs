@@ -17,19 +17,19 @@ use crate::peer_message::{Message, PeerId, Unicast};
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) fn is_alone(bus: &Bus) -> bool {
-    bus.members().lives().nth(1).is_none()
+    bus.members().live_sessions().nth(1).is_none()
 }
 
 fn on_this_node(entry: &ChannelEntry) -> u64 {
     let additional = entry.registrations().map_or(0, Registrations::additional_on_shards);
-    (entry.receivers.len() + entry.elsewhere.len()) as u64 + additional
+    (entry.receivers.len() + entry.siblings.len()) as u64 + additional
 }
 
 /// At the directory: the channel's subscribers in the whole cluster.
 pub(in crate::broker) fn total(bus: &Bus, channel: ChannelId) -> u64 {
     let Some(entry) = bus.router.table.get(channel) else { return 0 };
     let remote = 1 + entry.registrations().map_or(0, Registrations::additional_remote);
-    on_this_node(entry) + if entry.abroad { remote } else { 0 }
+    on_this_node(entry) + if entry.has_remote_subscribers { remote } else { 0 }
 }
 
 // From the shards to the directory.
@@ -130,7 +130,7 @@ pub(in crate::broker) fn on_directory_report(bus: &mut Bus, list: Vec<Usage>) {
         let Some(entry) = bus.entry_or_insert(usage.channel) else { continue };
         entry.active = entry.active.max(Time::from_nanos(usage.active));
         // Other nodes ask a node with subscribers for its last use.
-        let is_unwatched = entry.nodes.as_ref().is_none_or(|nodes| nodes.told == InterestState::No);
+        let is_unwatched = entry.nodes.as_ref().is_none_or(|nodes| nodes.announcement == InterestState::No);
         if is_unwatched || usage.clients.is_some() {
             news.push(Usage { active: now.as_nanos().saturating_sub(entry.active.as_nanos()), ..usage });
         }

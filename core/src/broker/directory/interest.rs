@@ -78,8 +78,8 @@ pub(in crate::broker) fn withdraw(bus: &mut Bus, channel: ChannelId) {
         && let Some(entry) = bus.entry(channel).filter(|entry| !entry.is_routed_everywhere())
     {
         // The directory no longer updates this copy.
-        entry.elsewhere = Default::default();
-        entry.abroad = false;
+        entry.siblings = Default::default();
+        entry.has_remote_subscribers = false;
     }
     bus.remove_if_idle(channel);
 }
@@ -95,7 +95,7 @@ pub(in crate::broker) fn release(bus: &mut Bus, channel: ChannelId, slot: SlotIn
 pub(in crate::broker) fn on_interest(bus: &mut Bus, peer: PeerId, channel: ChannelId) {
     match peer {
         PeerId::Shard(shard) => {
-            let exists = bus.entry_or_insert(channel).map(|entry| entry.elsewhere.insert(shard)).is_some();
+            let exists = bus.entry_or_insert(channel).map(|entry| entry.siblings.insert(shard)).is_some();
             if bus.membership().is_directory(channel) {
                 counts::on_node_change(bus, channel);
             }
@@ -126,7 +126,7 @@ pub(in crate::broker) fn on_interest(bus: &mut Bus, peer: PeerId, channel: Chann
 /// On shard 0: acknowledges the interest of `shard` once all other nodes know of it.
 fn announce_to_nodes(bus: &mut Bus, shard: ShardId, channel: ChannelId) {
     let Some(entry) = bus.slot(channel).and_then(|slot| bus.router.table.at(slot)) else { return };
-    let is_known = match &mut entry.nodes().told {
+    let is_known = match &mut entry.nodes().announcement {
         InterestState::Yes => true,
         InterestState::Under(_, waiting) => {
             waiting.push(shard);
@@ -155,7 +155,7 @@ pub(in crate::broker) fn introduce(bus: &mut Bus, slots: Range<SlotIndex>) -> Ve
     let mut by_directory = vec![Vec::new(); bus.shards().into()];
     for slot in slots {
         let Some(entry) = bus.router.table.at(slot).filter(|entry| entry.is_wanted_here()) else { continue };
-        let state = &mut entry.nodes().told;
+        let state = &mut entry.nodes().announcement;
         if *state == InterestState::No {
             *state = InterestState::Yes;
         }
@@ -174,11 +174,11 @@ pub(in crate::broker) fn introduce(bus: &mut Bus, slots: Range<SlotIndex>) -> Ve
 /// On shard 0: a node has acknowledged this node's interest, or has left.
 pub(in crate::broker) fn on_node_acknowledged(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
     let Some(entry) = bus.entry(channel) else { return };
-    let InterestState::Under(missing, waiting) = &mut entry.nodes().told else { return };
+    let InterestState::Under(missing, waiting) = &mut entry.nodes().announcement else { return };
     missing.remove(&node);
     if missing.is_empty() {
         let waiting = std::mem::take(waiting);
-        entry.nodes().told = InterestState::Yes;
+        entry.nodes().announcement = InterestState::Yes;
         bus.router.table.set_awaiting_nodes(channel, false);
         for shard in waiting {
             bus.send_to_shard(shard, LinkMessage::InterestNoted { channel });
@@ -193,7 +193,7 @@ pub(in crate::broker) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: Ch
     entry.active = entry.active.max(active);
     match peer {
         PeerId::Shard(shard) => {
-            entry.elsewhere.remove(&shard);
+            entry.siblings.remove(&shard);
             if bus.membership().is_directory(channel) {
                 counts::on_shard_count(bus, shard, channel, 0);
             }
@@ -204,7 +204,7 @@ pub(in crate::broker) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: Ch
         }
         PeerId::Node(node) => {
             entry.nodes().interested.remove(&node);
-            if entry.nodes().interested.is_empty() && std::mem::take(&mut entry.abroad) {
+            if entry.nodes().interested.is_empty() && std::mem::take(&mut entry.has_remote_subscribers) {
                 send_remote_interest(bus, channel, false);
             }
             counts::update_remote(bus, channel);
@@ -217,9 +217,9 @@ fn withdraw_from_nodes(bus: &mut Bus, channel: ChannelId) {
     if bus.is_first_shard()
         && let Some(entry) = bus.entry(channel)
         && !entry.is_wanted_here()
-        && let Some(nodes) = entry.nodes.as_mut().filter(|nodes| nodes.told == InterestState::Yes)
+        && let Some(nodes) = entry.nodes.as_mut().filter(|nodes| nodes.announcement == InterestState::Yes)
     {
-        nodes.told = InterestState::No;
+        nodes.announcement = InterestState::No;
         let active = entry.active;
         send_to_nodes(bus, || LinkMessage::Disinterest { channel, active });
     }
@@ -229,7 +229,7 @@ fn withdraw_from_nodes(bus: &mut Bus, channel: ChannelId) {
 pub(in crate::broker) fn add_node(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
     let Some(entry) = bus.entry_or_insert(channel) else { return };
     entry.nodes().interested.insert(node);
-    if !std::mem::replace(&mut entry.abroad, true) {
+    if !std::mem::replace(&mut entry.has_remote_subscribers, true) {
         let notified = send_remote_interest(bus, channel, true);
         if let Some(entry) = bus.entry(channel) {
             entry.nodes().siblings_left += notified;
@@ -254,7 +254,7 @@ fn send_remote_interest(bus: &mut Bus, channel: ChannelId, is_interested: bool) 
 /// Shard 0 reports whether other nodes have subscribers on a channel.
 pub(in crate::broker) fn on_remote_interest(bus: &mut Bus, channel: ChannelId, is_interested: bool) {
     if let Some(entry) = bus.entry_or_insert(channel) {
-        entry.abroad = is_interested;
+        entry.has_remote_subscribers = is_interested;
     }
     if updates_copies(bus, channel) {
         super::publish_change(bus, channel, Change::Remote(is_interested));

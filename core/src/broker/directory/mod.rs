@@ -29,7 +29,7 @@ use crate::peer_message::{LinkMessage, NodeCommand};
 /// The other shards that may have subscribers according to a route.
 pub(super) fn shards_in(bus: &Bus, route: &Route) -> Vec<ShardAddr> {
     let members = bus.members().iter().filter(|_| route.has_remote);
-    let nodes = members.filter_map(|(_, member)| Some((member.life?, member.shards.max(1))));
+    let nodes = members.filter_map(|(_, member)| Some((member.session?, member.shards.max(1))));
     let others = nodes.filter(|(node, _)| *node != bus.node_session());
     let remote = others.flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard))));
     route.shards.iter().map(|shard| (bus.node_session(), *shard)).chain(remote).collect()
@@ -39,8 +39,8 @@ pub(super) fn shards_in(bus: &Bus, route: &Route) -> Vec<ShardAddr> {
 fn route_for(bus: &Bus, channel: ChannelId, to: ShardId) -> Route {
     let Some(entry) = bus.router.table.get(channel) else { return Route::default() };
     let own = entry.is_announced().then_some(bus.shard());
-    let shards = entry.elsewhere.iter().copied().chain(own).filter(|shard| *shard != to).collect();
-    Route { shards, has_remote: entry.abroad }
+    let shards = entry.siblings.iter().copied().chain(own).filter(|shard| *shard != to).collect();
+    Route { shards, has_remote: entry.has_remote_subscribers }
 }
 
 /// At the directory: sends a change to the copies of the route. After an addition, `interest` has its acknowledgement once all
@@ -52,7 +52,7 @@ pub(super) fn publish_change(bus: &mut Bus, channel: ChannelId, change: Change) 
     };
     let has_copy = |shard: &ShardId| *shard != FIRST_SHARD && Waiter::Shard(*shard) != waiter;
     let entry = bus.router.table.get(channel);
-    let copies: Vec<ShardId> = entry.iter().flat_map(|entry| &entry.elsewhere).copied().filter(has_copy).collect();
+    let copies: Vec<ShardId> = entry.iter().flat_map(|entry| &entry.siblings).copied().filter(has_copy).collect();
     let is_waiting = entry.and_then(ChannelEntry::registrations).is_some_and(Registrations::is_waiting);
     for shard in &copies {
         bus.send_to_shard(*shard, DirectoryMessage::Changed(channel, change));
@@ -94,8 +94,8 @@ pub(super) fn on_change_applied(bus: &mut Bus, channel: ChannelId) {
 /// Handles [`DirectoryMessage::Registered`]. It replaces whatever changes have arrived before it.
 pub(super) fn on_registered(bus: &mut Bus, channel: ChannelId, route: Route) {
     if let Some(entry) = bus.entry(channel).filter(|entry| entry.is_announced()) {
-        entry.elsewhere = route.shards.into_iter().collect();
-        entry.abroad = route.has_remote;
+        entry.siblings = route.shards.into_iter().collect();
+        entry.has_remote_subscribers = route.has_remote;
     }
 }
 
@@ -103,9 +103,9 @@ pub(super) fn on_registered(bus: &mut Bus, channel: ChannelId, route: Route) {
 pub(super) fn on_changed(bus: &mut Bus, channel: ChannelId, change: Change) {
     if let Some(entry) = bus.entry(channel).filter(|entry| entry.is_announced()) {
         match change {
-            Change::Shard(shard, true) => _ = entry.elsewhere.insert(shard),
-            Change::Shard(shard, false) => _ = entry.elsewhere.remove(&shard),
-            Change::Remote(has_subscribers) => entry.abroad = has_subscribers,
+            Change::Shard(shard, true) => _ = entry.siblings.insert(shard),
+            Change::Shard(shard, false) => _ = entry.siblings.remove(&shard),
+            Change::Remote(has_subscribers) => entry.has_remote_subscribers = has_subscribers,
         }
     }
     if change.is_addition() {
@@ -116,8 +116,10 @@ pub(super) fn on_changed(bus: &mut Bus, channel: ChannelId, change: Change) {
 /// The route, if this shard knows it: it is the directory or shard 0, or its interest is acknowledged.
 pub(super) fn known_route(bus: &Bus, channel: ChannelId) -> Option<Route> {
     let entry = bus.router.table.get(channel);
-    let route =
-        |entry: &ChannelEntry| Route { shards: entry.elsewhere.iter().copied().collect(), has_remote: entry.abroad };
+    let route = |entry: &ChannelEntry| Route {
+        shards: entry.siblings.iter().copied().collect(),
+        has_remote: entry.has_remote_subscribers,
+    };
     (bus.membership().tracks_route(channel) || entry.is_some_and(ChannelEntry::is_acknowledged))
         .then(|| entry.map(route).unwrap_or_default())
 }

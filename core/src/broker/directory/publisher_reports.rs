@@ -34,7 +34,7 @@ impl PublisherReports {
     /// Reports the use of a channel, and repeats that while it has such clients on this shard.
     pub(in crate::broker) fn report(&mut self, bus: &mut Bus, channel: ChannelId) {
         let mut timer = self.timers.remove(&channel).flatten();
-        let has_publishers = bus.router.table.get(channel).is_some_and(|table_entry| table_entry.guests.is_some());
+        let has_publishers = bus.router.table.get(channel).is_some_and(|table_entry| table_entry.publishers.is_some());
         let is_due = has_publishers || has_long_wait(bus, channel);
         let lifetime = if is_due { bus.catalogue.channel(channel).and_then(usage::lifetime) } else { None };
         let at = lifetime.map(|lifetime| bus.now + lifetime.max(usage::NAMED_TIMEOUT_MIN) / 2);

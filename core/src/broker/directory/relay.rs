@@ -15,7 +15,7 @@ pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -
     let is_for_others = matches!(payload, Relayed::FramesForOthers(_));
     // Shard 0 has a route of its own, so the way to other nodes is never the one that is left out.
     debug_assert!(!is_for_others || origin != FIRST_SHARD, "shard 0 publishes directly");
-    let is_left_out = is_for_others && bus.router.table.at(slot)?.elsewhere.remove(&origin);
+    let is_left_out = is_for_others && bus.router.table.at(slot)?.siblings.remove(&origin);
     match payload {
         Relayed::Broadcast(message) => {
             bus.router.broadcast(slot, (channel, from), &message.clone().into(), None, bus.out);
@@ -36,7 +36,7 @@ pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -
         }
     }
     let full = bus.router.full_peer_of(slot);
-    bus.router.table.at(slot)?.elsewhere.extend(is_left_out.then_some(origin));
+    bus.router.table.at(slot)?.siblings.extend(is_left_out.then_some(origin));
     full
 }
 

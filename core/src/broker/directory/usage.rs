@@ -13,7 +13,7 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Key;
 use crate::broker::router::table::ChannelEntry;
 use crate::model::channel::Channel;
-use crate::peer_message::Tally;
+use crate::peer_message::Activity;
 use crate::peer_message::directory::DirectoryMessage;
 
 /// How long an empty channel without a timeout must be unused before the sweep deletes it. This equals the default timeout in a
@@ -92,7 +92,7 @@ pub(in crate::broker) fn record_publish(bus: &mut Bus, channel: ChannelId, recei
 /// At the directory: a channel was used at this time.
 pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
     let Some(entry) = bus.catalogue.get(channel) else { return };
-    let slot = bus.router.place(bus.catalogue, channel, entry);
+    let slot = bus.router.slot_for(bus.catalogue, channel, entry);
     let Some(table_entry) = bus.router.table.at(slot) else { return };
     let previous = table_entry.active;
     table_entry.active = previous.max(at);
@@ -150,7 +150,7 @@ pub(in crate::broker) fn has_waiters(bus: &Bus, channel: ChannelId) -> bool {
 
 /// Whether publish-only clients of this shard stop the countdown of a named channel.
 fn is_kept_by_publishers(bus: &Bus, channel: ChannelId) -> bool {
-    bus.router.table.get(channel).is_some_and(|entry| entry.guests.is_some())
+    bus.router.table.get(channel).is_some_and(|entry| entry.publishers.is_some())
         && bus.catalogue.is(channel, |settings| settings.name.is_some() && timeout(settings).is_some())
 }
 
@@ -186,10 +186,10 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
 }
 
 /// This shard's subscribers of a channel, and its last use. The creation or a change of the channel counts as one.
-pub(in crate::broker) fn local_tally(bus: &Bus, channel: ChannelId) -> Tally {
+pub(in crate::broker) fn local_activity(bus: &Bus, channel: ChannelId) -> Activity {
     let changed = bus.catalogue.get(channel).map_or(Time::ZERO, |entry| entry.since);
     // The clients that an outage has closed need time to reconnect, and an evicted node has forgotten all uses.
     let start = changed.max(bus.last_outage());
     let active = last_use(bus, channel).unwrap_or(Time::ZERO).max(with_unreported_uses(bus, channel, start));
-    Tally { clients: bus.subscriber_count(channel) as u64, active }
+    Activity { clients: bus.subscriber_count(channel) as u64, active }
 }

@@ -16,9 +16,9 @@ pub(in crate::broker) fn wake_cluster(bus: &mut Bus, channel: ChannelId) {
     let nodes = bus.router.table.get(channel).and_then(|entry| entry.nodes.as_deref());
     let may_be_interested =
         |node: &NodeSession| !bus.authority().knows_routes() || nodes.is_some_and(|it| it.interested.contains(node));
-    let others = bus.members().lives().filter(|node| *node != bus.node_session());
+    let others = bus.members().live_sessions().filter(|node| *node != bus.node_session());
     for to in others.filter(may_be_interested).collect::<Vec<_>>() {
-        let (before, from) = (Cursor { edition: LogId::of_bits(0), offset: 0 }, bus.client(Key(0)));
+        let (before, from) = (Cursor { log_id: LogId::of_bits(0), offset: 0 }, bus.client(Key(0)));
         let live = Box::new(Live { to, shards: Vec::new(), before, time: 0, from, frames: Bytes::new() });
         bus.send(LinkMessage::Live { channel, epoch: bus.epoch(), live });
     }
@@ -34,7 +34,7 @@ pub(in crate::broker) fn is_wake_up(live: &Live) -> bool {
 pub(in crate::broker) fn wake_node(bus: &mut Bus, channel: ChannelId) {
     let Some(entry) = bus.router.table.get(channel) else { return };
     let own = entry.is_announced().then_some(bus.shard());
-    for shard in entry.elsewhere.iter().copied().chain(own).collect::<Vec<_>>() {
+    for shard in entry.siblings.iter().copied().chain(own).collect::<Vec<_>>() {
         bus.send_to_shard(shard, NodeCommand::WakeGroup(channel));
     }
 }

@@ -20,7 +20,7 @@ use crate::peer_message::{Broadcast, Message, PeerId, Unicast};
 use crate::telemetry::undecodable::Undecodable;
 
 impl Broker {
-    /// Handles the payload of a `LinkMessage::Word`.
+    /// Handles the payload of a `LinkMessage::EncodedUnicast`.
     pub(super) fn on_encoded_unicast(
         &mut self,
         cx: &mut Cx,
@@ -35,7 +35,7 @@ impl Broker {
         }
     }
 
-    /// Handles the payload of a `LinkMessage::Whisper`.
+    /// Handles the payload of a `LinkMessage::EncodedBroadcast`.
     pub(super) fn on_encoded_broadcast(
         &mut self,
         cx: &mut Cx,
@@ -45,8 +45,10 @@ impl Broker {
     ) -> Handled {
         match Broadcast::from_bytes(payload) {
             Some(body) => self.on_broadcast(cx, channel, from, body),
-            None => self
-                .drop_undecodable(cx, Undecodable::new(from.life, "broadcast", payload, Broadcast::is_known(payload))),
+            None => self.drop_undecodable(
+                cx,
+                Undecodable::new(from.session, "broadcast", payload, Broadcast::is_known(payload)),
+            ),
         }
     }
 

@@ -18,7 +18,7 @@ impl Broker {
     /// Handles a message from any peer, and gives credit for its data.
     pub(crate) fn on_link_message(&mut self, cx: &mut Cx, peer: PeerId, link_message: LinkMessage) {
         let data = link_message.data().filter(|_| peer != PeerId::Shard(self.shared.router.membership.shard()));
-        let is_stale = link_message.is_of_a_life() && self.status.is_behind(peer);
+        let is_stale = link_message.ends_with_session() && self.status.is_behind(peer);
         let handled = if is_stale { Handled::Done } else { self.route(cx, peer, link_message) };
         self.give_credit(cx, peer, data, handled);
     }
@@ -43,10 +43,10 @@ impl Broker {
                 next.is_none() && (router.authority.opened() != epoch || !self.postponed.is_empty())
             }
             // The payload is decoded where it enters the node.
-            (None, &LinkMessage::Word { to, from, ref note }) => {
+            (None, &LinkMessage::EncodedUnicast { to, from, ref note }) => {
                 return self.on_encoded_unicast(cx, peer, to, from, note);
             }
-            (None, &LinkMessage::Whisper { channel, from, ref note }) => {
+            (None, &LinkMessage::EncodedBroadcast { channel, from, ref note }) => {
                 return self.on_encoded_broadcast(cx, channel, from, note);
             }
             (None, _) => false,
@@ -67,10 +67,13 @@ impl Broker {
             }
             Some(_) => Handled::Done,
             None if is_for_ended_node() => {
-                if let LinkMessage::Deliver { from, to: (node_session, shard), parcel: assigned, .. } = link_message {
-                    for AssignedMessage { serial, .. } in assigned.handed {
-                        let to = ClientId { life: node_session, shard, serial };
-                        router.miss(Addressing { slot: None, from, to, tell: assigned.epoch.is_none() }, cx.out);
+                if let LinkMessage::Deliver { from, to: (node_session, shard), assigned, .. } = link_message {
+                    for AssignedMessage { serial, .. } in assigned.messages {
+                        let to = ClientId { session: node_session, shard, serial };
+                        router.miss(
+                            Addressing { slot: None, from, to, notifies_publisher: assigned.epoch.is_none() },
+                            cx.out,
+                        );
                     }
                     self.shared.bus(cx).report_refusals();
                 }
@@ -86,16 +89,16 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         match link_message {
             // Subscriptions.
-            LinkMessage::Seat { client, channel, pull, epoch } => {
+            LinkMessage::Admit { client, channel, pull, epoch } => {
                 Subscriptions::decide(bus, client, channel, pull, epoch)
             }
-            LinkMessage::Seated { client, verdict, epoch, stamp } => {
+            LinkMessage::Admission { client, verdict, epoch, position } => {
                 subscriptions.on_decision(
                     bus,
                     readers,
                     Key::of(client),
                     epoch,
-                    Decision { position: stamp, ..verdict.into() },
+                    Decision { position, ..verdict.into() },
                 );
             }
             LinkMessage::Leave { client, channel } => {
@@ -114,27 +117,31 @@ impl Broker {
                 }
                 interest::on_disinterest(bus, peer, channel, active)
             }
-            LinkMessage::Survey { ticket, channels } => statistics.on_query(bus, readers, peer, ticket, channels),
-            LinkMessage::Surveyed { ticket, tallies } => statistics.on_response(bus, readers, peer, ticket, &tallies),
+            LinkMessage::QueryActivity { ticket, channels } => {
+                statistics.on_query(bus, readers, peer, ticket, channels)
+            }
+            LinkMessage::Activities { ticket, activities } => {
+                statistics.on_response(bus, readers, peer, ticket, &activities)
+            }
 
             // Messages.
             LinkMessage::Publish { channel, from, back, frames } => {
                 return bus.router.land(channel, &frames, from, back, bus.out).into();
             }
-            LinkMessage::Ask { channel, from, wish: rule, count, number, epoch } => {
+            LinkMessage::Assign { channel, from, rule, count, number, epoch } => {
                 bus.owner_state(channel);
-                bus.router.ask((channel, rule), from, count.0, (number, epoch), bus.out)
+                bus.router.on_assignment_request((channel, rule), from, count.0, (number, epoch), bus.out)
             }
-            LinkMessage::Turns { number, epoch, turns, .. } => {
-                let publisher = bus.router.asks.turns(number).map(|(batch, ..)| batch.from);
-                bus.router.taken(number, epoch, &turns, bus.out);
+            LinkMessage::Assigned { number, epoch, result, .. } => {
+                let publisher = bus.router.pending_assignments.awaited(number).map(|(batch, ..)| batch.from);
+                bus.router.on_assigned(number, epoch, &result, bus.out);
                 bus.report_refusals();
-                let resumed = bus.router.asks.resumed();
+                let resumed = bus.router.pending_assignments.resumed();
                 bus.unthrottle(resumed);
                 let sent = publisher.map(|client| self.publishes.take_assigned(bus, client)).unwrap_or_default();
                 self.send_receipts(cx, sent);
             }
-            LinkMessage::Deliver { channel, from, to, parcel: assigned } => {
+            LinkMessage::Deliver { channel, from, to, assigned } => {
                 if subscriptions.admit_recipients(bus, readers, &assigned) {
                     // Their adapters activate them first.
                     bus.defer(Deferred::Deliver { channel, from, to, assigned: Box::new(assigned) });
@@ -143,8 +150,8 @@ impl Broker {
                 }
             }
             LinkMessage::OriginGone { client } => bus.refuse(client, PublishError::OriginGone),
-            LinkMessage::Trip { to, home: reply_to, ticket } if to != reply_to => {
-                bus.send(LinkMessage::Trip { to: reply_to, home: reply_to, ticket })
+            LinkMessage::Trip { to, origin: reply_to, ticket } if to != reply_to => {
+                bus.send(LinkMessage::Trip { to: reply_to, origin: reply_to, ticket })
             }
             LinkMessage::Trip { ticket, .. } => {
                 let sent = self.publishes.on_round_trip(ticket);
@@ -156,7 +163,7 @@ impl Broker {
             }
 
             // Epochs.
-            LinkMessage::Held { step, life: node_session, epoch } => {
+            LinkMessage::Held { step, session: node_session, epoch } => {
                 self.epochs.on_held(bus, peer, step, Position { node: node_session, epoch });
                 self.seal_if_ready(cx);
             }
@@ -164,27 +171,27 @@ impl Broker {
                 self.epochs.on_report(bus, peer, epoch, *ledger, more);
                 self.schedule_steps(cx);
             }
-            LinkMessage::Copies { epoch, copies: log_reports } => self.epochs.on_logs_reported(bus, epoch, log_reports),
+            LinkMessage::Logs { epoch, logs: log_reports } => self.epochs.on_logs_reported(bus, epoch, log_reports),
 
             // Histories.
             LinkMessage::Live { channel, ref live, .. } if wake_ups::is_wake_up(live) => {
                 wake_ups::wake_node(bus, channel)
             }
             LinkMessage::Put { .. }
-            | LinkMessage::Kept { .. }
+            | LinkMessage::Committed { .. }
             | LinkMessage::Read { .. }
             | LinkMessage::Page { .. }
             | LinkMessage::Live { .. }
             | LinkMessage::Unfollow { .. }
             | LinkMessage::Fetch { .. }
             | LinkMessage::Piece { .. }
-            | LinkMessage::Copy { .. }
-            | LinkMessage::Copied { .. }
+            | LinkMessage::Replicate { .. }
+            | LinkMessage::Replicated { .. }
             | LinkMessage::Drop { .. }
             | LinkMessage::Dropped { .. }
-            | LinkMessage::Marks { .. }
-            | LinkMessage::Mark { .. }
-            | LinkMessage::Marked { .. } => {
+            | LinkMessage::Offsets { .. }
+            | LinkMessage::ReplicateOffset { .. }
+            | LinkMessage::OffsetReplicated { .. } => {
                 let LinkMessageOutcome { event, full } = store.on_history_link_message(bus, link_message);
                 if let Some(event) = event {
                     self.on_store_event(cx, event);
@@ -193,12 +200,14 @@ impl Broker {
             }
 
             // Webhooks.
-            LinkMessage::AskHooks { channel, from, ticket, .. } => {
+            LinkMessage::QueryHooks { channel, from, ticket, .. } => {
                 webhooks.report_states(bus, store, channel, from, ticket)
             }
             LinkMessage::HookStates { ticket, states, .. } => webhooks.on_states(bus, ticket, states),
 
-            LinkMessage::Whisper { .. } | LinkMessage::Word { .. } => debug_assert!(false, "it was not decoded"),
+            LinkMessage::EncodedBroadcast { .. } | LinkMessage::EncodedUnicast { .. } => {
+                debug_assert!(false, "it was not decoded")
+            }
         }
         Handled::Done
     }

@@ -153,6 +153,6 @@ impl Broker {
 }
 
 fn deliver(bus: &mut Bus, channel: ChannelId, from: ClientId, to: ShardAddr, assigned: AssignedBatch) {
-    bus.router.deliver((channel, from), assigned.epoch, (to, assigned.handed), &assigned.frames, bus.out);
+    bus.router.deliver((channel, from), assigned.epoch, (to, assigned.messages), &assigned.frames, bus.out);
     bus.report_refusals();
 }

@@ -14,7 +14,7 @@ use crate::broker::directory::{interest, wake_ups};
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
 use crate::peer_message::relay::RelayResponse;
-use crate::peer_message::{NodeCommand, Paced, Ticket};
+use crate::peer_message::{CrowdWork, NodeCommand, Ticket};
 use crate::redis::Content;
 use crate::telemetry::metrics::Metrics;
 
@@ -115,8 +115,8 @@ impl Broker {
                 self.expiries.finish(bus, channel);
                 expiry::check_by(bus, channel, next_check);
             }
-            NodeCommand::Count { client, channel, from, pull, sits, epoch } => {
-                self.subscriptions.count(bus, CountRequest { client, channel, from, pull, is_subscriber: sits, epoch });
+            NodeCommand::Count { client, channel, from, pull, is_subscriber, epoch } => {
+                self.subscriptions.count(bus, CountRequest { client, channel, from, pull, is_subscriber, epoch });
             }
             NodeCommand::UserJoined(user, conn) => quotas::on_user_joined(bus, from, user, conn),
             NodeCommand::UserLeft(user, conn) => bus.common.quotas.leave(&user, (from, conn)),
@@ -139,7 +139,7 @@ impl Broker {
                 self.apply_releases(cx);
             }
             NodeCommand::BatchSent(kind) => bus.send_to_shard(from, NodeCommand::BatchHandled(kind)),
-            NodeCommand::BatchHandled(Paced::Arrivals) => {
+            NodeCommand::BatchHandled(CrowdWork::Arrivals) => {
                 bus.common.entrance.on_batch_handled();
                 while let Some(arrival) = bus.common.entrance.pop() {
                     match arrival {
@@ -148,7 +148,7 @@ impl Broker {
                     }
                 }
             }
-            NodeCommand::BatchHandled(Paced::Departures) => {
+            NodeCommand::BatchHandled(CrowdWork::Departures) => {
                 bus.common.departure_window.on_handled();
                 Subscriptions::continue_withdrawing(bus, &mut self.readers);
             }
@@ -165,7 +165,7 @@ impl Broker {
             NodeCommand::Distance(distance) => bus.common.distance = distance,
             NodeCommand::LeaseAcknowledged => bus.request_control(ControlRequest::SiblingResponded(from)),
             NodeCommand::Out(evictions) => self.on_evicted(cx, from, evictions),
-            NodeCommand::Life(node_session) => bus.router.membership.start_session(node_session),
+            NodeCommand::Session(node_session) => bus.router.membership.start_session(node_session),
             NodeCommand::Disk(trouble) => self.status.set_disk_trouble(trouble),
             NodeCommand::Serves => _ = self.status.set_serving(from),
             NodeCommand::AtLastBatch => bus.request_control(ControlRequest::SiblingAtLastBatch),

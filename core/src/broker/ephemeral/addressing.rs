@@ -10,7 +10,7 @@ use crate::peer_message::ephemeral::EphemeralBroadcast;
 
 /// Every live node, and its number of shards.
 pub(crate) fn nodes(members: &Members) -> impl Iterator<Item = (NodeSession, u16)> {
-    members.iter().filter_map(|(_, member)| Some((member.life?, member.shards.max(1))))
+    members.iter().filter_map(|(_, member)| Some((member.session?, member.shards.max(1))))
 }
 
 /// Every shard of those nodes.
@@ -19,7 +19,7 @@ pub(crate) fn shards(members: &Members) -> impl Iterator<Item = ShardAddr> {
 }
 
 pub(super) fn owner_of(members: &Members, channel: ChannelId) -> Option<ShardAddr> {
-    let owner = members.home(channel)?;
+    let owner = members.owner_node(channel)?;
     nodes(members).find(|(node, _)| *node == owner).map(|(node, shards)| (node, owner_shard(channel, shards)))
 }
 

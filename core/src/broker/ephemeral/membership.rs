@@ -113,10 +113,10 @@ impl EphemeralChannels {
         };
         ephemeral.generation = *generation;
         let dead = ephemeral.list.on_nodes_ended(|node| ended.contains(&node));
-        let alive: Vec<_> = ephemeral.list.present().filter(|(client, _)| !ended.contains(&client.life)).collect();
+        let alive: Vec<_> = ephemeral.list.present().filter(|(client, _)| !ended.contains(&client.session)).collect();
         let work = dead.len() + alive.len();
         // If the owner has died too, its successor never knew the users who were lost. One shard tells it.
-        let is_oldest = alive.first().is_some_and(|(client, _)| (client.life, client.shard) == bus.addr());
+        let is_oldest = alive.first().is_some_and(|(client, _)| (client.session, client.shard) == bus.addr());
         let mut lost = BTreeSet::new();
         if is_oldest && ephemeral.owner.is_some_and(|(node, _)| ended.contains(&node)) {
             lost.extend(dead.iter().map(|(_, member)| member.user.clone()));
@@ -140,7 +140,7 @@ impl EphemeralChannels {
             self.report_to_owner(bus, channel);
         }
         for user in lost {
-            self.send_to_owner(bus, channel, || EphemeralUnicast::WentWithHome(channel, user));
+            self.send_to_owner(bus, channel, || EphemeralUnicast::LostWithOwner(channel, user));
         }
         work
     }

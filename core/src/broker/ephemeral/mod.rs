@@ -162,7 +162,7 @@ impl EphemeralChannel {
 
     /// The members who are connected to one shard.
     pub(crate) fn members_on(&self, shard: ShardAddr) -> Vec<(ClientId, Arc<Member>)> {
-        let members = self.list.present().filter(|(client, _)| (client.life, client.shard) == shard);
+        let members = self.list.present().filter(|(client, _)| (client.session, client.shard) == shard);
         members.map(|(client, member)| (client, Arc::clone(member))).collect()
     }
 
@@ -362,7 +362,7 @@ impl EphemeralChannels {
         let Some(waiting) = waiting else { return self.release(bus, channel) };
         // Earlier messages are not for this subscriber.
         bus.flush();
-        bus.router.table.seat(ephemeral.slot, key.0, waiting.sink.receiver());
+        bus.router.table.activate(ephemeral.slot, key.0, waiting.sink.receiver());
         if let Some(encoding) = ephemeral.encoding {
             send_frames(bus, &waiting, &text_frame(&encoding.subscribed(&ephemeral.name, None)));
         }
@@ -439,7 +439,7 @@ impl EphemeralChannels {
             bus.flush();
         }
         let sender =
-            Sender { client: from, conn: source.unwrap_or(NO_CONNECTION), channel, slot, form: Encoding::Frames };
+            Sender { client: from, conn: source.unwrap_or(NO_CONNECTION), channel, slot, encoding: Encoding::Frames };
         let result = bus.router.publish_borrowed(bus.now, &sender, Kind::Text, text, bus.out);
         debug_assert!(result.is_ok(), "pub-sub refuses nothing");
     }
@@ -467,7 +467,7 @@ impl EphemeralChannels {
 
     pub(super) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, unicast: EphemeralUnicast) {
         match unicast {
-            EphemeralUnicast::AskWho(ticket, channel) => self.send_members(bus, from, ticket, channel),
+            EphemeralUnicast::QueryMembers(ticket, channel) => self.send_members(bus, from, ticket, channel),
             EphemeralUnicast::Who(presence::SYNC_TICKET, channel, more, members) => {
                 self.on_sync_response(bus, from, channel, more, members)
             }
@@ -475,17 +475,17 @@ impl EphemeralChannels {
             | EphemeralUnicast::Vacates(_)
             | EphemeralUnicast::Came(..)
             | EphemeralUnicast::Went(..)
-            | EphemeralUnicast::WentWithHome(..) => {
+            | EphemeralUnicast::LostWithOwner(..) => {
                 if let Some(occupancy) = &mut self.occupancy {
                     occupancy.on_report(bus, self.sweep.changes(), from, unicast);
                 }
             }
             EphemeralUnicast::Who(..)
-            | EphemeralUnicast::AskRooms(..)
-            | EphemeralUnicast::AreRooms(..)
+            | EphemeralUnicast::QueryChannels(..)
+            | EphemeralUnicast::Channels(..)
             | EphemeralUnicast::Keep(..)
-            | EphemeralUnicast::AskKept(..)
-            | EphemeralUnicast::Kept(..)
+            | EphemeralUnicast::QueryCached(..)
+            | EphemeralUnicast::Cached(..)
             | EphemeralUnicast::Give(..) => {
                 bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::Unicast(from, unicast)));
             }

@@ -104,7 +104,7 @@ impl Occupancy {
         | EphemeralUnicast::Vacates(channel)
         | EphemeralUnicast::Came(channel, ..)
         | EphemeralUnicast::Went(channel, _)
-        | EphemeralUnicast::WentWithHome(channel, _)) = report
+        | EphemeralUnicast::LostWithOwner(channel, _)) = report
         else {
             return debug_assert!(false, "{report:?} is not about occupancy");
         };
@@ -139,7 +139,7 @@ impl Occupancy {
             EphemeralUnicast::Went(_, client) => {
                 occupied.members.leave(client).map(|member| OccupancyChange::UserRemoved(member.user.clone()))
             }
-            EphemeralUnicast::WentWithHome(_, user) => {
+            EphemeralUnicast::LostWithOwner(_, user) => {
                 (!occupied.members.has(&user)).then_some(OccupancyChange::UserRemoved(user))
             }
             _ => return self.remove_shards(bus, channel, |shard| shard == from),
@@ -199,7 +199,7 @@ mod tests {
             let bus = &mut broker.shared.bus(cx);
             for (node_session, user, is_known) in [(NodeSession(1), "anna", false), (NodeSession(2), "ben", true)] {
                 let from = (node_session, ShardId(0));
-                let client = ClientId { life: node_session, shard: ShardId(0), serial: 1 };
+                let client = ClientId { session: node_session, shard: ShardId(0), serial: 1 };
                 for occupied in occupancy.channels.values_mut() {
                     occupied.has_moved = true;
                 }

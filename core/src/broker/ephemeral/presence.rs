@@ -75,7 +75,7 @@ impl EphemeralChannels {
         let others = ephemeral.list.start_sync(shards_in(bus, &route).into_iter(), bus.addr());
         self.scheduler.spend(bus.now, others.len() * broadcast_work(bus));
         for shard in others {
-            bus.unicast(None, shard, EphemeralUnicast::AskWho(SYNC_TICKET, channel));
+            bus.unicast(None, shard, EphemeralUnicast::QueryMembers(SYNC_TICKET, channel));
         }
         if ephemeral.complete_sync() {
             self.schedule(bus, Task::Admit(channel));
@@ -205,7 +205,7 @@ impl EphemeralChannels {
         for (member, waiting) in admitted {
             let client = waiting.client;
             bus.flush();
-            bus.router.table.seat(slot, client.serial, waiting.sink.receiver());
+            bus.router.table.activate(slot, client.serial, waiting.sink.receiver());
             self.send_to_owner(bus, channel, || EphemeralUnicast::Came(channel, false, client, member.user.clone()));
             bus.broadcast(None, channel, client, EphemeralBroadcast::Joined(Arc::clone(member)));
             if let Some(list) = &list {

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use super::Place;
+use super::ShardAddr;
 use crate::base::id::{NodeSession, ShardId};
 use crate::peer_message::{LINK_LIST_MAX, SeenAt};
 
@@ -23,7 +23,7 @@ struct Sender {
 }
 
 impl Sender {
-    fn place(&self) -> Place {
+    fn addr(&self) -> ShardAddr {
         (self.node, self.shard)
     }
 
@@ -62,8 +62,8 @@ impl Senders {
     }
 
     /// Returns `None` for a new batch. For a known one, it returns its last offset if that is still recorded.
-    pub(super) fn find(&self, place: Place, number: u64) -> Option<Option<u64>> {
-        let sender = self.0.get(self.0.binary_search_by_key(&place, Sender::place).ok()?)?;
+    pub(super) fn find(&self, addr: ShardAddr, number: u64) -> Option<Option<u64>> {
+        let sender = self.0.get(self.0.binary_search_by_key(&addr, Sender::addr).ok()?)?;
         if number >= sender.newest.0 {
             return (number == sender.newest.0).then_some(Some(sender.newest.1));
         }
@@ -72,8 +72,8 @@ impl Senders {
     }
 
     /// Records a batch, and forgets those of its sender up to the number `confirmed`.
-    pub(super) fn record(&mut self, place: Place, number: u64, offset: u64, confirmed: u64) {
-        match self.0.binary_search_by_key(&place, Sender::place) {
+    pub(super) fn record(&mut self, addr: ShardAddr, number: u64, offset: u64, confirmed: u64) {
+        match self.0.binary_search_by_key(&addr, Sender::addr) {
             Ok(at) => {
                 if let Some(sender) = self.0.get_mut(at) {
                     sender.record((number, offset), confirmed);
@@ -81,7 +81,7 @@ impl Senders {
             }
             Err(at) => self.edit(|senders| {
                 senders.reserve_exact(1);
-                senders.insert(at, Sender { node: place.0, shard: place.1, newest: (number, offset), earlier: None });
+                senders.insert(at, Sender { node: addr.0, shard: addr.1, newest: (number, offset), earlier: None });
             }),
         }
     }
@@ -100,7 +100,7 @@ impl Senders {
     pub(super) fn export(&self) -> Vec<SeenAt> {
         let export = |sender: &Sender| {
             let excess = sender.offsets().count().saturating_sub(LINK_LIST_MAX);
-            SeenAt { place: sender.place(), newest: sender.newest.0, offsets: sender.offsets().skip(excess).collect() }
+            SeenAt { addr: sender.addr(), newest: sender.newest.0, offsets: sender.offsets().skip(excess).collect() }
         };
         self.0.iter().map(export).collect()
     }
@@ -108,10 +108,10 @@ impl Senders {
     /// `last` stands in for the offset of a sender's newest batch if the list lacks it.
     pub(super) fn import(list: &[SeenAt], last: u64) -> Self {
         let mut senders = Senders::default();
-        for SeenAt { place, newest, offsets } in list {
-            senders.record(*place, *newest, last, 0);
+        for SeenAt { addr, newest, offsets } in list {
+            senders.record(*addr, *newest, last, 0);
             for (number, offset) in offsets {
-                senders.record(*place, *number, *offset, 0);
+                senders.record(*addr, *number, *offset, 0);
             }
         }
         senders
@@ -131,13 +131,13 @@ mod tests {
         fn every_unconfirmed_batch_keeps_its_offset(steps in prop::collection::vec((0u16..3, 0u64..4), 1..60)) {
             let (mut senders, mut unconfirmed) = (Senders::default(), BTreeMap::new());
             for (number, (shard, lag)) in (1u64..).zip(steps) {
-                let (place, confirmed) = ((NodeSession(1), ShardId(shard)), (number - 1).saturating_sub(lag * 3));
-                prop_assert_eq!(senders.find(place, number), None);
-                senders.record(place, number, number * 10, confirmed);
-                unconfirmed.retain(|(from, number), _| *from != place || *number > confirmed);
-                unconfirmed.insert((place, number), number * 10);
-                for ((place, number), offset) in &unconfirmed {
-                    prop_assert_eq!(senders.find(*place, *number), Some(Some(*offset)));
+                let (addr, confirmed) = ((NodeSession(1), ShardId(shard)), (number - 1).saturating_sub(lag * 3));
+                prop_assert_eq!(senders.find(addr, number), None);
+                senders.record(addr, number, number * 10, confirmed);
+                unconfirmed.retain(|(from, number), _| *from != addr || *number > confirmed);
+                unconfirmed.insert((addr, number), number * 10);
+                for ((addr, number), offset) in &unconfirmed {
+                    prop_assert_eq!(senders.find(*addr, *number), Some(Some(*offset)));
                 }
                 prop_assert_eq!(senders.entries(), senders.0.len() + unconfirmed.len());
                 prop_assert_eq!(&Senders::import(&senders.export(), 0), &senders);

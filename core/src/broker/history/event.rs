@@ -6,7 +6,7 @@ use wrs_storage::protocol::{QueueStats, Size};
 
 use super::latest::{HistoryRef, LatestValue, Listed};
 use super::page::StoredBatch;
-use super::{NumberedBatch, Place};
+use super::{NumberedBatch, ShardAddr};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
@@ -113,7 +113,7 @@ pub(in crate::broker) enum ConsumerEvent {
     /// The history may have messages up to this offset.
     Advanced(u64),
     /// For the query of another shard.
-    Extent(Place, Ticket, Option<Extent>),
+    Extent(ShardAddr, Ticket, Option<Extent>),
 }
 
 /// For the wildcards of a shard.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use wrs_storage::protocol::{PAGE_BYTES, PageLimit, Verdict};
 
-use super::Place;
+use super::ShardAddr;
 use super::duplicates::Senders;
 use super::keys::Keys;
 use super::usage::Footprint;
@@ -21,7 +21,7 @@ use crate::codec::batch_keys::BatchKeys;
 use crate::codec::end::{END_BYTES, END_FRAME, has_end, is_end};
 use crate::codec::frame;
 use crate::model::channel::Retention;
-use crate::peer_message::{Key, Page, PageRun, Piece, Ticket, Wanted};
+use crate::peer_message::{Key, Page, PageBatch, Piece, Ticket, Wanted};
 
 /// How long an idle history retains its sender counters. They detect retried batches, which arrive within seconds of a
 /// failover.
@@ -42,18 +42,18 @@ const ENTRY_OVERHEAD: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Origin {
     /// The publisher's shard.
-    pub place: Place,
+    pub addr: ShardAddr,
     /// The batch's sequence number on that shard. Later batches have higher numbers.
     pub number: u64,
     /// The publisher's shard has received confirmations for all batches up to this number.
-    pub heard: u64,
+    pub confirmed: u64,
     /// The digest of the publisher's idempotency key, if any.
     pub key: Option<u128>,
 }
 
 /// A stored batch of messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Run {
+pub(crate) struct LoggedBatch {
     /// The offset of the first remaining message.
     pub first: u64,
     /// The offset of the last message.
@@ -70,7 +70,7 @@ pub(crate) struct Run {
     allocated: usize,
 }
 
-impl Run {
+impl LoggedBatch {
     /// Drops the first message and returns its size.
     fn drop_first(&mut self) -> u64 {
         let size = self.sizes().next().unwrap_or(0);
@@ -96,10 +96,10 @@ impl Run {
 #[derive(Clone, Debug)]
 pub(crate) struct HistoryLog {
     /// The log id.
-    pub edition: LogId,
+    pub log_id: LogId,
     /// The offset of the newest message, or 0 before the first.
     pub last: u64,
-    batches: VecDeque<Run>,
+    batches: VecDeque<LoggedBatch>,
     /// The total size of the stored payloads and their metadata.
     payload: u64,
     /// The memory that backs the batches.
@@ -120,7 +120,7 @@ impl HistoryLog {
     /// Creates an empty log.
     pub(crate) fn new(log_id: LogId) -> Self {
         HistoryLog {
-            edition: log_id,
+            log_id,
             last: 0,
             batches: VecDeque::new(),
             payload: 0,
@@ -141,7 +141,7 @@ impl HistoryLog {
 
     /// Returns the cursor for an offset in this log.
     pub(crate) fn at(&self, offset: u64) -> Cursor {
-        Cursor { edition: self.edition, offset }
+        Cursor { log_id: self.log_id, offset }
     }
 
     /// Returns the offset of the oldest stored message, or the next offset if the log is empty.
@@ -197,7 +197,7 @@ impl HistoryLog {
     /// Returns the last offset of a batch that was already appended, or `None` for a new batch.
     pub(crate) fn find(&self, origin: &Origin) -> Option<u64> {
         // A shard only retries unconfirmed batches, whose offsets are still recorded.
-        let by_number = || Some(self.senders.find(origin.place, origin.number)?.unwrap_or(self.last));
+        let by_number = || Some(self.senders.find(origin.addr, origin.number)?.unwrap_or(self.last));
         origin.key.and_then(|key| self.keys.find(key)).or_else(by_number)
     }
 
@@ -213,7 +213,7 @@ impl HistoryLog {
             None if keys.digests().any(|digest| self.keys.find(digest).is_some()) => Verdict::PartlyKnown,
             None => Verdict::New,
         };
-        match self.senders.find(origin.place, origin.number) {
+        match self.senders.find(origin.addr, origin.number) {
             None => by_keys(),
             Some(Some(last)) => Verdict::Stored(last),
             // The shard sends a batch again that was not appended. Later ones were, so it is too late to append this one.
@@ -232,7 +232,7 @@ impl HistoryLog {
         frames: &[u8],
         born: Time,
         time: u64,
-    ) -> Option<&Run> {
+    ) -> Option<&LoggedBatch> {
         let (keys, frames) = BatchKeys::split(frames);
         let count = frame::count(frames) as u64;
         if count == 0 {
@@ -243,7 +243,8 @@ impl HistoryLog {
         self.last += count;
         // Copy the frames, which are often a small slice of a large buffer.
         let frames = Bytes::copy_from_slice(frames);
-        let batch = Run { first, last: self.last, from, time, born, allocated: BATCH_OVERHEAD + frames.len(), frames };
+        let batch =
+            LoggedBatch { first, last: self.last, from, time, born, allocated: BATCH_OVERHEAD + frames.len(), frames };
         self.push(batch);
 
         for (key, offset) in keys.digests().zip(first..=self.last) {
@@ -269,7 +270,7 @@ impl HistoryLog {
     }
 
     /// Adds a batch that already has offsets.
-    fn push(&mut self, batch: Run) {
+    fn push(&mut self, batch: LoggedBatch) {
         self.payload += batch.payload();
         self.allocated += batch.allocated;
         if self.batches.len() == self.batches.capacity() {
@@ -291,7 +292,7 @@ impl HistoryLog {
     }
 
     fn record_origin(&mut self, origin: &Origin, now: Time) {
-        self.senders.record(origin.place, origin.number, self.last, origin.heard);
+        self.senders.record(origin.addr, origin.number, self.last, origin.confirmed);
         self.keep_senders(now);
         self.keys.expire(now);
     }
@@ -386,7 +387,7 @@ impl HistoryLog {
     }
 
     /// Iterates over the batches that contain messages after `offset`.
-    pub(crate) fn runs_behind(&self, offset: u64) -> impl Iterator<Item = &Run> {
+    pub(crate) fn batches_after(&self, offset: u64) -> impl Iterator<Item = &LoggedBatch> {
         let at = self.batches.partition_point(|batch| batch.last <= offset);
         self.batches.range(at..)
     }
@@ -407,7 +408,7 @@ impl HistoryLog {
     fn page_within(&self, bytes_max: usize, ticket: Ticket, wanted: &Wanted, end: u64, now: Time) -> Page {
         let before_first = (self.first() - 1).min(end);
         let (resume, start) = match wanted.since {
-            Since::Cursor(cursor) if cursor.edition == self.edition && cursor.offset <= end => {
+            Since::Cursor(cursor) if cursor.log_id == self.log_id && cursor.offset <= end => {
                 let lost = before_first.saturating_sub(cursor.offset);
                 (if lost > 0 { Resume::Gap(Some(lost)) } else { Resume::Exact }, cursor.offset + lost)
             }
@@ -416,20 +417,20 @@ impl HistoryLog {
             Since::All => (Resume::New, before_first),
             Since::Last(count) => (Resume::New, end.saturating_sub(count).max(before_first)),
             Since::Age(millis) => {
-                let is_old = |batch: &Run| now.since(batch.born) > Duration::from_millis(millis);
+                let is_old = |batch: &LoggedBatch| now.since(batch.born) > Duration::from_millis(millis);
                 let young = self.batches.partition_point(is_old);
                 (Resume::New, self.batches.get(young).map_or(end, |batch| batch.first - 1).min(end))
             }
         };
 
-        let upto = wanted.before.map_or(end, |before| match before.edition == self.edition {
+        let upto = wanted.before.map_or(end, |before| match before.log_id == self.log_id {
             true => before.offset.saturating_sub(1).clamp(start, end),
             false => start,
         });
-        let (runs, frames, given) = self.copy_range(start, upto, wanted.limit, bytes_max, wanted.newest);
+        let (batches, frames, given) = self.copy_range(start, upto, wanted.limit, bytes_max, wanted.newest);
         let more = if wanted.newest { given.0 > start } else { given.1 < upto };
         let follows = wanted.follow && given.1 == end;
-        Page { ticket, resume, before: self.at(given.0), end: self.at(end), more, follows, runs, frames }
+        Page { ticket, resume, before: self.at(given.0), end: self.at(end), more, follows, batches, frames }
     }
 
     /// Copies as many messages in `(start, end]` as fit into a page, from the end if `newest` is set. Also returns the
@@ -441,13 +442,13 @@ impl HistoryLog {
         limit: u64,
         bytes_max: usize,
         newest: bool,
-    ) -> (Vec<PageRun>, Bytes, (u64, u64)) {
+    ) -> (Vec<PageBatch>, Bytes, (u64, u64)) {
         let limit = PageLimit::decode(limit);
         let start = if newest { start.max(end.saturating_sub(limit.messages())) } else { start };
         let end = end.min(start.saturating_add(limit.messages()));
         let size = |range: &std::ops::Range<usize>| range.end - range.start;
         let mut frames = Vec::with_capacity(end.saturating_sub(start).min(CHUNK_MESSAGES) as usize);
-        for batch in self.runs_behind(start).take_while(|batch| batch.first <= end) {
+        for batch in self.batches_after(start).take_while(|batch| batch.first <= end) {
             if batch.first == batch.last {
                 // Reading its header would wait for memory that is rarely in the CPU's cache.
                 debug_assert_eq!(frame::count(&batch.frames), 1);
@@ -475,31 +476,31 @@ impl HistoryLog {
             return (Vec::new(), Bytes::new(), (start, start));
         };
         let parts = || frames.chunk_by(|(one, _), (next, _)| one.first == next.first);
-        let (mut runs, mut out) = (Vec::with_capacity(parts().count()), BytesMut::with_capacity(bytes));
+        let (mut batches, mut out) = (Vec::with_capacity(parts().count()), BytesMut::with_capacity(bytes));
         for part in parts() {
             let [(batch, (from, _)), ..] = part else { continue };
             let to = part.last().map_or(from.end, |(_, (range, _))| range.end);
             let part = batch.frames.get(from.start..to).unwrap_or_default();
-            runs.push(PageRun { from: batch.from, time: batch.time, born: batch.born, bytes: part.len() });
+            batches.push(PageBatch { from: batch.from, time: batch.time, born: batch.born, bytes: part.len() });
             out.extend_from_slice(part);
         }
-        (runs, out.freeze(), (first - 1, *last))
+        (batches, out.freeze(), (first - 1, *last))
     }
 
     /// Returns the chunk of a log transfer that follows `sent`. The first chunk includes the deduplication state.
     pub(crate) fn piece(&self, sent: Option<u64>) -> Piece {
         let after = sent.unwrap_or(self.first() - 1);
-        let (runs, frames, (after, upto)) = self.copy_range(after, self.last, CHUNK_MESSAGES, PAGE_BYTES, false);
+        let (batches, frames, (after, upto)) = self.copy_range(after, self.last, CHUNK_MESSAGES, PAGE_BYTES, false);
         let (seen, keys) =
             if sent.is_none() { (self.senders.export(), self.keys.export()) } else { Default::default() };
         // The remaining messages may have expired during the transfer.
         let (is_first, is_last) = (sent.is_none(), upto == self.last || frames.is_empty());
-        Piece { edition: self.edition, last: self.last, after, is_first, is_last, seen, keys, runs, frames }
+        Piece { log_id: self.log_id, last: self.last, after, is_first, is_last, seen, keys, batches, frames }
     }
 
     /// Creates a log from the first chunk of a transfer. `records` have arrived before it.
     pub(crate) fn of_piece(piece: &Piece, records: Keys) -> Self {
-        let mut log = HistoryLog::new(piece.edition);
+        let mut log = HistoryLog::new(piece.log_id);
         log.keys = records;
         log.last = piece.after;
         log.senders = Senders::import(&piece.seen, piece.last);
@@ -515,14 +516,14 @@ impl HistoryLog {
             self.discard_through(piece.after);
         }
         let mut at = 0;
-        for PageRun { from, time, born, bytes } in &piece.runs {
+        for PageBatch { from, time, born, bytes } in &piece.batches {
             let frames = piece.frames.get(at..at + bytes).unwrap_or_default();
             at += bytes;
             let count = frame::count(frames) as u64;
             let (first, frames) = (self.last + 1, Bytes::copy_from_slice(frames));
             self.last += count;
             let allocated = BATCH_OVERHEAD + frames.len();
-            self.push(Run { first, last: self.last, from: *from, time: *time, born: *born, allocated, frames });
+            self.push(LoggedBatch { first, last: self.last, from: *from, time: *time, born: *born, allocated, frames });
         }
         if piece.is_last && piece.last != self.last {
             self.discard_through(piece.last);
@@ -548,20 +549,20 @@ mod tests {
     use crate::broker::history::keys::KEY_AGE_MAX;
     use crate::codec::frame::OpCode;
 
-    const PLACE: Place = (NodeSession(7), ShardId(1));
-    const FROM: ClientId = ClientId { life: NodeSession(7), shard: ShardId(1), serial: 3 };
+    const SHARD: ShardAddr = (NodeSession(7), ShardId(1));
+    const FROM: ClientId = ClientId { session: NodeSession(7), shard: ShardId(1), serial: 3 };
 
     fn at(millis: u64) -> Time {
         Time::from_millis(millis)
     }
 
     /// Appends a batch whose payloads are their own offsets.
-    fn append(log: &mut HistoryLog, number: u64, count: u64, now: Time) -> Option<Run> {
+    fn append(log: &mut HistoryLog, number: u64, count: u64, now: Time) -> Option<LoggedBatch> {
         let mut frames = BytesMut::new();
         for n in 1..=count {
             frame::encode(&mut frames, OpCode::Text, (log.last + n).to_string().as_bytes());
         }
-        let origin = Origin { place: PLACE, number, heard: number.saturating_sub(2), key: None };
+        let origin = Origin { addr: SHARD, number, confirmed: number.saturating_sub(2), key: None };
         log.append_batch(&origin, FROM, &frames, now, 0).cloned()
     }
 
@@ -581,7 +582,7 @@ mod tests {
     fn numbers(page: &Page) -> Vec<u64> {
         let text = |payload: &[u8]| std::str::from_utf8(payload).unwrap().parse().unwrap();
         let numbers: Vec<u64> = frame::own(&page.frames).map(|(_, payload)| text(payload)).collect();
-        assert_eq!(page.runs.iter().map(|batch| batch.bytes).sum::<usize>(), page.frames.len());
+        assert_eq!(page.batches.iter().map(|batch| batch.bytes).sum::<usize>(), page.frames.len());
         assert!(numbers.iter().copied().eq((page.before.offset + 1..).take(numbers.len())), "{page:?}");
         numbers
     }
@@ -621,7 +622,7 @@ mod tests {
         let batches = [batch(&[1, 2]), batch(&[3, 2]), batch(&[4, 5])];
         for is_resent in [false, true] {
             for ((number, frames), is_refused) in (1..).zip(&batches).zip([false, true, false]) {
-                let origin = Origin { place: PLACE, number, heard: 0, key: None };
+                let origin = Origin { addr: SHARD, number, confirmed: 0, key: None };
                 let verdict = log.check(&origin, BatchKeys::split(frames).0, at(0));
                 assert_eq!(verdict == Verdict::PartlyKnown, is_refused, "{number}, {is_resent}");
                 if !is_refused && !is_resent {
@@ -636,7 +637,7 @@ mod tests {
         let mut log = log(&[3, 1, 4, 2]);
         log.trim(Retention { size: 6, ..ALL }, at(5_000), 10, usize::MAX);
         let cursor = |offset| Since::Cursor(log.at(offset));
-        let other = Since::Cursor(Cursor { edition: LogId::of_bits(6), offset: 7 });
+        let other = Since::Cursor(Cursor { log_id: LogId::of_bits(6), offset: 7 });
         for (since, resume, first) in [
             (cursor(7), Resume::Exact, 8),
             (cursor(9), Resume::Exact, 10),
@@ -696,7 +697,7 @@ mod tests {
         for number in 1..=3 {
             let mut frames = BytesMut::new();
             frame::encode(&mut frames, OpCode::Binary, &vec![0; PAGE_BYTES]);
-            let origin = Origin { place: PLACE, number, heard: 0, key: None };
+            let origin = Origin { addr: SHARD, number, confirmed: 0, key: None };
             log.append_batch(&origin, FROM, &frames, Time::ZERO, 0);
         }
         for (newest, before) in [(false, 0), (true, 2)] {
@@ -708,18 +709,18 @@ mod tests {
     #[test]
     fn retried_batch_keeps_its_offsets() {
         let mut log = log(&[3, 1, 4]);
-        let origin = |number, key| Origin { place: PLACE, number, heard: 1, key };
+        let origin = |number, key| Origin { addr: SHARD, number, confirmed: 1, key };
         assert_eq!([1, 2, 3].map(|number| log.find(&origin(number, None))), [Some(8), Some(4), Some(8)]);
         assert_eq!(log.find(&origin(4, None)), None);
         assert_eq!(
-            log.find(&Origin { place: (NodeSession(8), ShardId(1)), ..origin(1, None) }),
+            log.find(&Origin { addr: (NodeSession(8), ShardId(1)), ..origin(1, None) }),
             None,
             "another node session"
         );
         let mut frames = BytesMut::new();
         frame::encode(&mut frames, OpCode::Text, b"x");
         log.append_batch(&origin(4, Some(99)), FROM, &frames, at(4_000), 0);
-        let other_node = Origin { place: (NodeSession(8), ShardId(0)), number: 77, heard: 0, key: Some(99) };
+        let other_node = Origin { addr: (NodeSession(8), ShardId(0)), number: 77, confirmed: 0, key: Some(99) };
         assert_eq!(log.find(&other_node), Some(9), "the same key through another node");
         log.expire(u64::MAX, at(4_000) + KEY_AGE_MAX, 9);
         assert_eq!(log.find(&other_node), None);
@@ -752,7 +753,7 @@ mod tests {
             if keyed {
                 let mut frames = BytesMut::new();
                 frame::encode(&mut frames, OpCode::Text, b"x");
-                let origin = Origin { place: PLACE, number: 100, heard: 3, key: Some(5) };
+                let origin = Origin { addr: SHARD, number: 100, confirmed: 3, key: Some(5) };
                 whole.append_batch(&origin, FROM, &frames, at(20_000), 9);
             }
             whole.trim(Retention { size, ..ALL }, at(20_000), whole.last, usize::MAX);

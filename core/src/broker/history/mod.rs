@@ -50,20 +50,19 @@ pub(crate) use reading::{CatchUpState, CatchingUp, Reading};
 pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication};
 use usage::{Footprint, Usage, Victim};
 
-use crate::base::id::{ChannelId, NodeSession, ShardId};
+use crate::base::id::ChannelId;
 use crate::base::time::Time;
 
 /// In place of the generation in which a primary became idle: its state is freed soon.
 const LINGERING: u32 = u32::MAX;
 
-/// A shard address: the node session and the shard.
-pub(crate) type Place = (NodeSession, ShardId);
+pub(crate) use crate::base::id::ShardAddr;
 
 /// A log transfer to another shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Move {
     /// The destination.
-    pub to: Place,
+    pub to: ShardAddr,
     /// The channel whose log is transferred.
     pub channel: ChannelId,
     /// The offset of the last message sent, or `None` before the first chunk.
@@ -74,9 +73,9 @@ pub(crate) struct Move {
 #[derive(Debug)]
 pub(crate) struct Histories {
     /// The logs for which this shard is primary or replica, and former ones until their handover completes.
-    pub copies: BTreeMap<ChannelId, HistoryLog>,
+    pub logs: BTreeMap<ChannelId, HistoryLog>,
     /// The primary's state for channels owned here, created on first use. An idle primary has none.
-    pub keepers: BTreeMap<ChannelId, PrimaryState>,
+    pub primaries: BTreeMap<ChannelId, PrimaryState>,
     /// Logs that are being received in chunks.
     pub arriving: BTreeMap<ChannelId, HistoryLog>,
     /// Outbound transfers, which are sent one at a time.
@@ -98,8 +97,8 @@ impl Histories {
     /// Creates an empty set with a soft memory limit of `bytes_max`.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Histories {
-            copies: BTreeMap::new(),
-            keepers: BTreeMap::new(),
+            logs: BTreeMap::new(),
+            primaries: BTreeMap::new(),
             arriving: BTreeMap::new(),
             moving: VecDeque::new(),
             stalled: BTreeSet::new(),
@@ -113,28 +112,28 @@ impl Histories {
     }
 
     /// Returns a channel's log.
-    pub(crate) fn copy(&self, channel: ChannelId) -> Option<&HistoryLog> {
-        self.copies.get(&channel)
+    pub(crate) fn log(&self, channel: ChannelId) -> Option<&HistoryLog> {
+        self.logs.get(&channel)
     }
 
     /// Frees the state of a primary that serves and has nothing in progress. All of it follows from the log and the epoch. If it
     /// `lingers`, that waits for [`Histories::end_lingering`].
     pub(crate) fn set_idle_unless(&mut self, channel: ChannelId, lingers: impl FnOnce() -> bool) {
-        let Some(log) = self.copies.get_mut(&channel).filter(|log| log.idle_in != LINGERING) else { return };
-        if !self.keepers.get(&channel).is_some_and(PrimaryState::is_idle) {
+        let Some(log) = self.logs.get_mut(&channel).filter(|log| log.idle_in != LINGERING) else { return };
+        if !self.primaries.get(&channel).is_some_and(PrimaryState::is_idle) {
             return;
         }
         if lingers() {
             log.idle_in = LINGERING;
             return;
         }
-        self.keepers.remove(&channel);
+        self.primaries.remove(&channel);
         log.idle_in = self.generation;
         self.idle_primaries += 1;
     }
 
     pub(crate) fn end_lingering(&mut self, channel: ChannelId) {
-        if let Some(log) = self.copies.get_mut(&channel).filter(|log| log.idle_in == LINGERING) {
+        if let Some(log) = self.logs.get_mut(&channel).filter(|log| log.idle_in == LINGERING) {
             log.idle_in = 0;
             self.set_idle_unless(channel, || false);
         }
@@ -142,36 +141,36 @@ impl Histories {
 
     /// Returns the log of an idle primary. All its messages are committed.
     pub(crate) fn idle_log(&self, channel: ChannelId) -> Option<&HistoryLog> {
-        (self.idle_primaries > 0).then(|| self.copy(channel))?.filter(|log| log.idle_in == self.generation)
+        (self.idle_primaries > 0).then(|| self.log(channel))?.filter(|log| log.idle_in == self.generation)
     }
 
     /// Restores the state of an idle primary.
-    pub(crate) fn wake(&mut self, channel: ChannelId, replica: Option<Place>) {
-        if let Some(log) = self.copies.get_mut(&channel).filter(|log| log.idle_in == self.generation) {
+    pub(crate) fn wake(&mut self, channel: ChannelId, replica: Option<ShardAddr>) {
+        if let Some(log) = self.logs.get_mut(&channel).filter(|log| log.idle_in == self.generation) {
             log.idle_in = 0;
             self.idle_primaries -= 1;
-            let (stage, released, copied) = (Stage::Open, log.last, log.last);
-            self.keepers.insert(
+            let (stage, committed, copied) = (Stage::Open, log.last, log.last);
+            self.primaries.insert(
                 channel,
-                PrimaryState { stage, released, copied, ..PrimaryState::new(replica, BTreeMap::new()) },
+                PrimaryState { stage, committed, copied, ..PrimaryState::new(replica, BTreeMap::new()) },
             );
         }
     }
 
     /// Records whether a history's readers have been woken in this epoch. Returns whether that has changed.
     pub(crate) fn set_readers_woken(&mut self, channel: ChannelId, are_woken: bool) -> bool {
-        let log = self.copies.get_mut(&channel);
+        let log = self.logs.get_mut(&channel);
         log.is_some_and(|log| std::mem::replace(&mut log.has_woken_readers, are_woken) != are_woken)
     }
 
     /// The number of histories whose primary is this shard.
     pub(crate) fn primaries(&self) -> usize {
-        self.keepers.len() + self.idle_primaries
+        self.primaries.len() + self.idle_primaries
     }
 
     /// Modifies a channel's log and updates the memory accounting.
     pub(crate) fn change<T>(&mut self, channel: ChannelId, change: impl FnOnce(&mut HistoryLog) -> T) -> Option<T> {
-        let log = self.copies.get_mut(&channel)?;
+        let log = self.logs.get_mut(&channel)?;
         let before = log.footprint();
         let changed = change(log);
         self.usage.update(channel, before, log.footprint());
@@ -186,16 +185,16 @@ impl Histories {
         channel: ChannelId,
         change: impl FnOnce(&mut HistoryLog, Option<&PrimaryState>) -> Option<T>,
     ) -> Option<T> {
-        let log = self.copies.get_mut(&channel)?;
+        let log = self.logs.get_mut(&channel)?;
         let primary = match log.idle_in == self.generation {
             true => None,
-            false => Some(self.keepers.get_mut(&channel).filter(|primary| primary.is_settled())?),
+            false => Some(self.primaries.get_mut(&channel).filter(|primary| primary.is_settled())?),
         };
         let before = log.footprint();
         let changed = change(log, primary.as_deref());
         self.usage.update(channel, before, log.footprint());
         if let Some(primary) = primary {
-            primary.released = log.last;
+            primary.committed = log.last;
             primary.copied = log.last;
         }
         changed
@@ -204,7 +203,7 @@ impl Histories {
     /// Inserts a complete log, replacing any existing one.
     pub(crate) fn insert(&mut self, channel: ChannelId, log: HistoryLog) {
         let footprint = log.footprint();
-        if let Some(replaced) = self.copies.insert(channel, log) {
+        if let Some(replaced) = self.logs.insert(channel, log) {
             self.on_removed(channel, &replaced);
         }
         self.usage.update(channel, Footprint::default(), footprint);
@@ -212,7 +211,7 @@ impl Histories {
 
     /// Removes a channel's log.
     pub(crate) fn remove(&mut self, channel: ChannelId) -> Option<HistoryLog> {
-        let log = self.copies.remove(&channel)?;
+        let log = self.logs.remove(&channel)?;
         self.on_removed(channel, &log);
         Some(log)
     }
@@ -226,7 +225,7 @@ impl Histories {
     pub(crate) fn take_logs(&mut self) -> BTreeMap<ChannelId, HistoryLog> {
         self.usage = Usage::default();
         self.idle_primaries = 0;
-        std::mem::take(&mut self.copies)
+        std::mem::take(&mut self.logs)
     }
 
     /// Returns the memory used by all logs, in bytes.
@@ -251,7 +250,7 @@ impl Histories {
                 }
                 Victim::Messages(channel) => self.evict_messages(channel).map(|count| evicted += count),
             };
-            // `copies` is public, so a caller may have removed a log without updating the accounting.
+            // `logs` is public, so a caller may have removed a log without updating the accounting.
             if is_known.is_none() {
                 break;
             }
@@ -281,12 +280,12 @@ impl Histories {
 
     /// Returns the committed offset. A replica does not track it and may evict any message.
     fn committed(&self, channel: ChannelId) -> u64 {
-        self.keepers.get(&channel).map_or(u64::MAX, |primary| primary.released)
+        self.primaries.get(&channel).map_or(u64::MAX, |primary| primary.committed)
     }
 
     /// Stops serving and transferring at an epoch change, until all shards have reported their logs.
     pub(crate) fn hold(&mut self) {
-        self.keepers.clear();
+        self.primaries.clear();
         self.generation += 1;
         self.idle_primaries = 0;
         self.arriving.clear();
@@ -323,8 +322,9 @@ mod tests {
         for (number, messages) in [(1, 3), (2, 60), (3, 5)] {
             histories.insert(channel(number), HistoryLog::new(LogId::of_bits(number as u64)));
             for count in 1..=messages {
-                let from = ClientId { life: NodeSession(1), shard: ShardId(0), serial: 1 };
-                let origin = Origin { place: (NodeSession(1), ShardId(0)), number: count, heard: count - 1, key: None };
+                let from = ClientId { session: NodeSession(1), shard: ShardId(0), serial: 1 };
+                let origin =
+                    Origin { addr: (NodeSession(1), ShardId(0)), number: count, confirmed: count - 1, key: None };
                 let mut frames = BytesMut::new();
                 frame::encode(&mut frames, OpCode::Binary, &[0; 1_000]);
                 let appended = histories.change(channel(number), |log| {
@@ -339,9 +339,9 @@ mod tests {
             "{evicted} were evicted, {} bytes are left",
             histories.bytes()
         );
-        let first = |number| histories.copy(channel(number)).map(HistoryLog::first);
+        let first = |number| histories.log(channel(number)).map(HistoryLog::first);
         assert_eq!([first(1), first(2), first(3)], [Some(1), Some(evicted + 1), Some(1)]);
-        let sum: usize = histories.copies.values().map(HistoryLog::bytes).sum();
+        let sum: usize = histories.logs.values().map(HistoryLog::bytes).sum();
         assert_eq!(sum, histories.bytes());
         assert!([1, 2, 3].iter().all(|number| histories.remove(channel(*number)).is_some()));
         assert_eq!(histories.bytes(), 0);

@@ -239,7 +239,7 @@ mod tests {
     }
 
     fn batch(serial: u64, bytes: usize) -> Batch {
-        let from = ClientId { life: NodeSession(1), shard: ShardId(0), serial };
+        let from = ClientId { session: NodeSession(1), shard: ShardId(0), serial };
         Batch { from, key: None, frames: Bytes::from(vec![0; bytes]) }
     }
 

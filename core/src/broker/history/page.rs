@@ -6,7 +6,7 @@ use crate::base::cursor::Cursor;
 use crate::base::id::ClientId;
 use crate::codec::frame;
 use crate::codec::object::{self, Message};
-use crate::peer_message::{Page, PageRun};
+use crate::peer_message::{Page, PageBatch};
 
 /// Messages of one publisher that were stored together.
 #[derive(Debug)]
@@ -46,23 +46,23 @@ pub(crate) fn after(before: Cursor, frames: &Bytes) -> Cursor {
 pub(crate) fn batches(page: &Page) -> impl Iterator<Item = StoredBatch> + '_ {
     let mut start = 0;
     let mut next = page.before;
-    page.runs.iter().map(move |run| {
-        let end = (start + run.bytes).min(page.frames.len());
+    page.batches.iter().map(move |batch| {
+        let end = (start + batch.bytes).min(page.frames.len());
         let frames = page.frames.slice(start.min(end)..end);
         let before = next;
         start = end;
         next = after(before, &frames);
-        StoredBatch { before, time: run.time, from: run.from, frames }
+        StoredBatch { before, time: batch.time, from: batch.from, frames }
     })
 }
 
 /// The time and the frames of each batch. Unlike [`batches`], this neither counts messages nor clones `Bytes`.
 pub(crate) fn timed_frames(page: &Page) -> impl Iterator<Item = (u64, &[u8])> + Clone {
     let mut rest = &page.frames[..];
-    page.runs.iter().map(move |run| {
-        let (frames, later) = rest.split_at_checked(run.bytes).unwrap_or((rest, &[]));
+    page.batches.iter().map(move |batch| {
+        let (frames, later) = rest.split_at_checked(batch.bytes).unwrap_or((rest, &[]));
         rest = later;
-        (run.time, frames)
+        (batch.time, frames)
     })
 }
 
@@ -76,13 +76,13 @@ fn fitting_length(frames: &[u8], messages: usize, bytes: usize) -> usize {
 pub(in crate::broker) fn first_messages(page: &Page, messages: usize, bytes: usize) -> Page {
     let length = fitting_length(&page.frames, messages, bytes);
     let (is_whole, mut left) = (length == page.frames.len(), length);
-    let runs = page.runs.iter().map_while(|run| {
-        let bytes = run.bytes.min(left);
+    let batches = page.batches.iter().map_while(|batch| {
+        let bytes = batch.bytes.min(left);
         left -= bytes;
-        (bytes > 0).then_some(PageRun { bytes, ..*run })
+        (bytes > 0).then_some(PageBatch { bytes, ..*batch })
     });
     let (more, follows) = (page.more || !is_whole, page.follows && is_whole);
-    Page { more, follows, runs: runs.collect(), frames: page.frames.slice(..length), ..*page }
+    Page { more, follows, batches: batches.collect(), frames: page.frames.slice(..length), ..*page }
 }
 
 /// Shortens a page to its [`first_messages`], and frees the rest.
@@ -98,9 +98,9 @@ pub(in crate::broker) fn skip(page: &mut Page, messages: usize) {
     let skipped = page.frames.split_to(fitting_length(&page.frames, messages, usize::MAX));
     page.before = after(page.before, &skipped);
     let mut left = skipped.len();
-    page.runs.retain_mut(|run| {
-        let bytes = run.bytes.min(left);
-        (run.bytes, left) = (run.bytes - bytes, left - bytes);
-        run.bytes > 0
+    page.batches.retain_mut(|batch| {
+        let bytes = batch.bytes.min(left);
+        (batch.bytes, left) = (batch.bytes - bytes, left - bytes);
+        batch.bytes > 0
     });
 }

@@ -82,13 +82,13 @@ mod tests {
     /// Reads a page for each pair of added messages and milliseconds of writing. Returns each size after it, in ordinary pages.
     fn sizes(send_buffer: usize, rounds: &[(u64, u64)]) -> Vec<u64> {
         let (mut size, mut millis, mut limit) = (PageSize::default(), 0, PAGE_MESSAGES);
-        let mut end = Cursor { edition: LogId::of_bits(1), offset: 0 };
+        let mut end = Cursor { log_id: LogId::of_bits(1), offset: 0 };
         let round = |&(added, writing): &(u64, u64)| {
             let mut frames = BytesMut::new();
             (0..limit).for_each(|_| frame::encode(&mut frames, OpCode::Binary, b"x"));
             (end.offset, millis) = (end.offset + added, millis + 10);
-            let (ticket, resume, runs, frames) = (Ticket(0), Resume::Exact, Vec::new(), frames.freeze());
-            let page = Page { ticket, resume, before: end, end, more: true, follows: false, runs, frames };
+            let (ticket, resume, batches, frames) = (Ticket(0), Resume::Exact, Vec::new(), frames.freeze());
+            let page = Page { ticket, resume, before: end, end, more: true, follows: false, batches, frames };
             size.on_page(Time::from_millis(millis), &page);
             millis += writing;
             limit = size.next_limit(Time::from_millis(millis), send_buffer);

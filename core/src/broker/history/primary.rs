@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::Place;
+use super::ShardAddr;
 use crate::base::cursor::Cursor;
 use crate::peer_message::{LinkMessage, Ticket};
 
@@ -18,7 +18,7 @@ pub(crate) enum Stage {
     /// Waiting until the replica has an identical log.
     Giving,
     /// Waiting for these shards to drop their logs.
-    Dropping(BTreeSet<Place>),
+    Dropping(BTreeSet<ShardAddr>),
     /// Serving.
     Open,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Numbered {
     /// The offset of its last message.
     pub last: u64,
     /// The publisher's shard.
-    pub place: Place,
+    pub addr: ShardAddr,
     /// The batch's sequence number on that shard.
     pub number: u64,
 }
@@ -41,13 +41,13 @@ pub(crate) type Repeat = Numbered;
 #[derive(Debug)]
 pub(crate) struct PrimaryState {
     /// The replica, or `None` on a single node.
-    pub heir: Option<Place>,
+    pub replica: Option<ShardAddr>,
     /// The progress of the handover.
     pub stage: Stage,
     /// The shards that had a log at the start of the epoch, and the end of each log.
-    pub copies: BTreeMap<Place, Cursor>,
+    pub logs: BTreeMap<ShardAddr, Cursor>,
     /// The committed offset. Clients may see messages up to it.
-    pub released: u64,
+    pub committed: u64,
     /// The offset up to which the replica has the messages.
     pub copied: u64,
     /// Uncommitted batches, in order.
@@ -55,7 +55,7 @@ pub(crate) struct PrimaryState {
     /// Retries of uncommitted batches.
     pub repeats: Vec<Repeat>,
     /// The shards that receive each committed message, with the latest request by which each subscribed.
-    pub followers: BTreeMap<Place, Ticket>,
+    pub followers: BTreeMap<ShardAddr, Ticket>,
     /// Peer messages that arrived before the primary began serving, and batches that wait until the end of the
     /// stream is committed.
     pub waiting: Vec<LinkMessage>,
@@ -63,12 +63,12 @@ pub(crate) struct PrimaryState {
 
 impl PrimaryState {
     /// Creates a primary at the start of its handover.
-    pub(crate) fn new(replica: Option<Place>, copies: BTreeMap<Place, Cursor>) -> Self {
+    pub(crate) fn new(replica: Option<ShardAddr>, logs: BTreeMap<ShardAddr, Cursor>) -> Self {
         PrimaryState {
-            heir: replica,
+            replica,
             stage: Stage::Fetching,
-            copies,
-            released: 0,
+            logs,
+            committed: 0,
             copied: 0,
             open: VecDeque::new(),
             repeats: Vec::new(),
@@ -93,13 +93,13 @@ impl PrimaryState {
     }
 
     /// Returns whether the replica's log ended at `end` when the epoch began, or there is no replica.
-    pub(crate) fn heir_has(&self, end: Cursor) -> bool {
-        self.heir.is_none_or(|replica| self.copies.get(&replica) == Some(&end))
+    pub(crate) fn replica_has(&self, end: Cursor) -> bool {
+        self.replica.is_none_or(|replica| self.logs.get(&replica) == Some(&end))
     }
 
     /// Returns the shards other than the primary and the replica that have a log.
-    pub(crate) fn others(&self, primary: Place) -> BTreeSet<Place> {
-        self.copies.keys().copied().filter(|shard| *shard != primary && Some(*shard) != self.heir).collect()
+    pub(crate) fn others(&self, primary: ShardAddr) -> BTreeSet<ShardAddr> {
+        self.logs.keys().copied().filter(|shard| *shard != primary && Some(*shard) != self.replica).collect()
     }
 
     /// Returns whether the replica has the oldest uncommitted batch.
@@ -108,8 +108,8 @@ impl PrimaryState {
     }
 
     /// Removes and returns the retries whose batches are now committed.
-    pub(crate) fn released_repeats(&mut self) -> Vec<Repeat> {
-        let committed = self.released;
+    pub(crate) fn committed_repeats(&mut self) -> Vec<Repeat> {
+        let committed = self.committed;
         self.repeats.extract_if(.., |repeat| repeat.last <= committed).collect()
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct Reading {
     /// The latest request whose response confirmed that the primary pushes messages.
     pub followed: Ticket,
     /// The subscribers that are catching up, by serial number.
-    pub apart: BTreeMap<u64, CatchingUp>,
+    pub catching_up: BTreeMap<u64, CatchingUp>,
     /// Serial numbers of the long polls in the live group.
     pub polls: BTreeSet<u64>,
     /// Long polls that wait for the response to the group's page request.
@@ -62,7 +62,7 @@ impl Reading {
 
     /// Returns the size of the live group, given the total number of subscribers.
     pub(crate) fn members(&self, subscribers: usize) -> usize {
-        subscribers.saturating_sub(self.apart.len())
+        subscribers.saturating_sub(self.catching_up.len())
     }
 
     /// Returns whether the live group is empty, given the total number of subscribers.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::Place;
+use super::ShardAddr;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
@@ -18,7 +18,7 @@ use crate::model::members::Members;
 const WINDOW_TIME_MAX: Duration = Duration::from_millis(25);
 
 /// The end of each log that the shards have reported.
-pub(crate) type ReportedLogs = BTreeMap<(ChannelId, Place), Cursor>;
+pub(crate) type ReportedLogs = BTreeMap<(ChannelId, ShardAddr), Cursor>;
 
 /// The handover of the histories whose primary is this shard in the current epoch.
 #[derive(Debug, Default)]
@@ -66,9 +66,9 @@ impl ShardReplication {
     }
 
     /// Returns the location and end of each log of a history whose handover has not started.
-    pub(crate) fn log_ends(&self, channel: ChannelId) -> BTreeMap<Place, Cursor> {
+    pub(crate) fn log_ends(&self, channel: ChannelId) -> BTreeMap<ShardAddr, Cursor> {
         let logs = self.unstarted.range((channel, (NodeSession(0), ShardId(0)))..);
-        logs.take_while(|((of, _), _)| *of == channel).map(|((_, place), end)| (*place, *end)).collect()
+        logs.take_while(|((of, _), _)| *of == channel).map(|((_, addr), end)| (*addr, *end)).collect()
     }
 
     /// Records that the handover of a history with `log_ends` logs is waiting for other shards.
@@ -156,7 +156,7 @@ impl ClusterReplication {
         self.notified.retain(|node_session, _| members.node_of(*node_session).is_some());
         self.nodes.retain(|node_session, _| members.node_of(*node_session).is_some());
         members
-            .lives()
+            .live_sessions()
             .filter(|node_session| *node_session != own)
             .filter(|node_session| self.notified.insert(*node_session, members.epoch()) != Some(members.epoch()))
             .collect()
@@ -165,7 +165,7 @@ impl ClusterReplication {
     /// Returns whether all other nodes have reported the current epoch.
     pub(crate) fn are_others_done(&self, own: NodeSession, members: &Members) -> bool {
         members
-            .lives()
+            .live_sessions()
             .all(|node_session| node_session == own || self.nodes.get(&node_session) == Some(&members.epoch()))
     }
 
@@ -183,9 +183,9 @@ mod tests {
 
     fn join(members: &mut Members, number: u64) {
         let (node, address) = (NodeId(number), NodeAddress::parse("127.0.0.1:4000").unwrap());
-        let member = Member { incarnation: 1, address, shards: 1, version: PROTOCOL, life: None };
+        let member = Member { incarnation: 1, address, shards: 1, version: PROTOCOL, session: None };
         members.apply(&NodeChange::Join { node, member });
-        members.apply(&NodeChange::Live { node, life: NodeSession(number) });
+        members.apply(&NodeChange::Live { node, session: NodeSession(number) });
     }
 
     #[test]

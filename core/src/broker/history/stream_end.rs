@@ -17,12 +17,12 @@ use crate::peer_message::{Page, Wanted};
 pub(in crate::broker) const REFUSED_OFFSET: u64 = 0;
 
 pub(in crate::broker) fn refusal() -> Cursor {
-    Cursor { edition: LogId::of_bits(0), offset: REFUSED_OFFSET }
+    Cursor { log_id: LogId::of_bits(0), offset: REFUSED_OFFSET }
 }
 
 /// The confirmation that refuses a batch because an earlier attempt may have been stored.
 pub(in crate::broker) fn outcome_unknown() -> Cursor {
-    Cursor { edition: LogId::of_bits(1), offset: REFUSED_OFFSET }
+    Cursor { log_id: LogId::of_bits(1), offset: REFUSED_OFFSET }
 }
 
 /// What a primary confirms for a new batch once `end` is committed. Closing again without a message gets the first receipt.
@@ -64,10 +64,10 @@ pub(crate) fn take_end(page: &mut Page) -> Option<Cursor> {
     if !take_end_of_batch(&mut page.frames) {
         return None;
     }
-    if let Some(batch) = page.runs.last_mut() {
+    if let Some(batch) = page.batches.last_mut() {
         batch.bytes = batch.bytes.saturating_sub(END_FRAME.len());
     }
-    page.runs.pop_if(|batch| batch.bytes == 0);
+    page.batches.pop_if(|batch| batch.bytes == 0);
     let last = after(page.before, &page.frames);
     Some(Cursor { offset: last.offset + 1, ..last })
 }

@@ -14,7 +14,7 @@ use crate::peer_message::{Ledger, NodeCommand, Step};
 impl Broker {
     /// Applies a committed membership change to this shard's table.
     pub(crate) fn change_members(&mut self, cx: &mut Cx, change: &NodeChange) {
-        let before: Vec<NodeSession> = self.members().lives().collect();
+        let before: Vec<NodeSession> = self.members().live_sessions().collect();
         if self.shared.router.membership.apply(change) {
             self.begin_epoch(cx, &before);
         }
@@ -26,8 +26,8 @@ impl Broker {
     pub(crate) fn set_members(&mut self, cx: &mut Cx, members: Members, switched: bool) {
         let previous = self.shared.router.membership.replace_members(members);
         // Another cluster's epochs have the same numbers.
-        if self.members().epoch() != previous.epoch() || !self.members().lives().eq(previous.lives()) {
-            let before = if switched { Vec::new() } else { previous.lives().collect() };
+        if self.members().epoch() != previous.epoch() || !self.members().live_sessions().eq(previous.live_sessions()) {
+            let before = if switched { Vec::new() } else { previous.live_sessions().collect() };
             self.begin_epoch(cx, &before);
         }
         self.store.on_members_changed(&mut self.shared.bus(cx));
@@ -75,7 +75,7 @@ impl Broker {
             ephemeral.on_epoch_ended(bus, &ended);
         }
         bus.router.authority.begin(bus.epoch());
-        bus.router.asks.hold(true);
+        bus.router.pending_assignments.hold(true);
         epochs.on_epoch_ended();
         store.on_epoch_ended(bus, retired);
         adoption.on_epoch_ended();
@@ -146,7 +146,7 @@ impl Broker {
         store.on_epoch_opened(bus, logs);
         subscriptions.on_epoch_opened(bus, readers);
         self.retry_postponed(cx);
-        self.shared.router.ask_again(cx.out);
+        self.shared.router.repeat_assignment_requests(cx.out);
         self.resume_background(cx);
         self.resume_histories(cx);
         self.warn_about_feed_sources(cx);

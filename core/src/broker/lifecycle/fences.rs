@@ -20,17 +20,17 @@ impl Broker {
     }
 
     pub(in crate::broker) fn on_fenced(&mut self, cx: &mut Cx, results: Vec<Fenced>) {
-        for Fenced { channel, cause, asked, tally } in results {
+        for Fenced { channel, cause, asked, activity } in results {
             let bus = &mut self.shared.bus(cx);
             let owner = match cause {
                 Cause::Timeout(owner) => owner,
                 Cause::Inspection(id) => {
-                    self.with_unused(cx, |unused, bus, parts| unused.on_fenced(bus, parts, id, channel, tally));
+                    self.with_unused(cx, |unused, bus, parts| unused.on_fenced(bus, parts, id, channel, activity));
                     continue;
                 }
             };
-            let next_check = match tally {
-                Some(tally) => expiry::deadline(bus, channel, tally.active),
+            let next_check = match activity {
+                Some(activity) => expiry::deadline(bus, channel, activity.active),
                 None => Some(expiry::retry_time(bus.now)),
             };
             if next_check.is_some_and(|deadline| deadline <= asked) {

@@ -127,7 +127,7 @@ impl Broker {
                 bus.give_credit(credit);
             }
         }
-        let paused = bus.router.asks.clear();
+        let paused = bus.router.pending_assignments.clear();
         bus.unthrottle(paused);
         webhooks.on_epoch_ended(bus, store);
         store.reset(bus, retired);

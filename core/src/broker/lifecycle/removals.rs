@@ -104,7 +104,7 @@ impl Broker {
         for serial in entry.waiting() {
             self.subscriptions.settle(bus, &mut self.readers, Key(*serial), verdict.into());
         }
-        let publishers = entry.guests.iter().flat_map(|keys| keys.iter());
+        let publishers = entry.publishers.iter().flat_map(|keys| keys.iter());
         let publishers = publishers.filter_map(|serial| bus.common.recipients.get(&Key(*serial))?.sink.conn());
         let subscribers =
             entry.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);

@@ -63,7 +63,7 @@ impl Broker {
 
     /// A live node's release, and the settings in which it differs from this node. `None` if it has not reported them.
     pub(crate) fn release_and_differences(&self, node: NodeId) -> Option<(&str, Vec<&'static str>)> {
-        let node_session = self.members().get(node)?.life?;
+        let node_session = self.members().get(node)?.session?;
         let own = self.summaries.own();
         let (own_session, _) = self.addr();
         let summary = if node_session == own_session { own } else { self.summaries.of(node_session)? };

@@ -151,17 +151,17 @@ impl PresenceChannel {
         }
         let (node_session, shard) = from;
         for (serial, attendee) in response.members {
-            self.users.join(ClientId { life: node_session, shard, serial }, attendee);
+            self.users.join(ClientId { session: node_session, shard, serial }, attendee);
         }
         for (serial, state) in states {
-            self.on_state(ClientId { life: node_session, shard, serial }, state);
+            self.on_state(ClientId { session: node_session, shard, serial }, state);
         }
     }
 
     /// Applies rows of the engine, apart from those of this shard. Returns the clients that linger.
     pub(super) fn on_rows(&mut self, bus: &mut Bus, rows: &[StoredRow], is_complete: bool) -> Vec<ClientId> {
         let (here, mut lingering) = (bus.addr(), Vec::new());
-        for row in rows.iter().filter(|row| (row.client().life, row.client().shard) != here) {
+        for row in rows.iter().filter(|row| (row.client().session, row.client().shard) != here) {
             let client = row.client();
             match member_in(bus, row) {
                 Some((attendee, state)) => {
@@ -260,7 +260,7 @@ impl PresenceChannel {
         let ready = match is_synced {
             true => self.watchers.waiting(),
             false => {
-                batch.arrived.into_iter().filter(|client| (client.life, client.shard) == here).map(Key::of).collect()
+                batch.arrived.into_iter().filter(|client| (client.session, client.shard) == here).map(Key::of).collect()
             }
         };
         work += ready.len();

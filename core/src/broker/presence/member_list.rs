@@ -157,7 +157,7 @@ impl MemberList {
         if let SyncState::Waiting(missing) = &mut self.sync {
             missing.on_nodes_ended(&has_ended);
         }
-        let dead = self.present().filter(|(client, _)| has_ended(client.life));
+        let dead = self.present().filter(|(client, _)| has_ended(client.session));
         dead.map(|(client, member)| (client, Arc::clone(member))).collect()
     }
 }

@@ -266,7 +266,7 @@ impl Presence {
     pub(super) fn on_broadcast(&mut self, bus: &mut Bus, id: ChannelId, client: ClientId, message: PresenceBroadcast) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         match message {
-            PresenceBroadcast::Joined(_) if has_left_cluster(bus, client.life) => {}
+            PresenceBroadcast::Joined(_) if has_left_cluster(bus, client.session) => {}
             PresenceBroadcast::Joined(attendee) => channel.on_joined(client, attendee),
             PresenceBroadcast::State(state) => channel.on_state(client, state),
             PresenceBroadcast::Left => {

@@ -52,7 +52,7 @@ pub(super) fn has_left_cluster(bus: &Bus, node: NodeSession) -> bool {
 pub(super) fn member_in(bus: &mut Bus, row: &StoredRow) -> Option<(Attendee, Option<State>)> {
     let member = decode_member(row.key(), row.value()?);
     if member.is_none() {
-        let reason = format!("a member on node {} is malformed", row.client().life);
+        let reason = format!("a member on node {} is malformed", row.client().session);
         bus.report(Event::EngineError { reason, times: 1 });
     }
     member
@@ -133,7 +133,7 @@ impl Peers {
 
     /// Whether to apply a broadcast about a client.
     pub(super) fn accepts(&self, client: ClientId) -> bool {
-        matches!(self, Peers::Shards { unsynced } if !unsynced.contains(&(client.life, client.shard)))
+        matches!(self, Peers::Shards { unsynced } if !unsynced.contains(&(client.session, client.shard)))
     }
 
     /// Whether a node's members must be removed. The link removes the rows of ended nodes, which arrives like any other departure.

@@ -128,7 +128,7 @@ impl Queries {
         let mut states = BoxedMap::from_iter(states);
         let (node_session, shard) = from;
         for (serial, attendee) in members {
-            query.add(ClientId { life: node_session, shard, serial }, attendee, states.remove(&serial));
+            query.add(ClientId { session: node_session, shard, serial }, attendee, states.remove(&serial));
         }
         if let Some(after) = next.filter(|after| query.needs_more(after.user.as_bytes())) {
             return query.request(bus, from, channel, after);

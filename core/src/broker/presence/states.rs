@@ -68,7 +68,7 @@ impl States {
 
     /// The members that the watchers know are removed later, in batches.
     pub(super) fn on_nodes_ended(&mut self, has_ended: impl Fn(NodeSession) -> bool) {
-        self.early.retain(|client, _| !has_ended(client.life));
+        self.early.retain(|client, _| !has_ended(client.session));
     }
 
     pub(super) fn has_pending_changes(&self) -> bool {

@@ -13,7 +13,7 @@ use crate::model::presence::{Attendee, PresenceChange, PresenceSet};
 
 /// Approximate size of an encoded change, apart from the user id and the info.
 const CHANGE_BYTES: usize = 64;
-const LAST_CLIENT: ClientId = ClientId { life: NodeSession(u64::MAX), shard: ShardId(u16::MAX), serial: u64::MAX };
+const LAST_CLIENT: ClientId = ClientId { session: NodeSession(u64::MAX), shard: ShardId(u16::MAX), serial: u64::MAX };
 
 /// The result of applying one batch.
 #[derive(Debug, Default)]
@@ -123,7 +123,7 @@ impl Users {
 
     /// The clients of ended nodes depart at once, apart from those that had left before: their users may be reconnecting.
     pub(super) fn on_nodes_ended(&mut self, has_ended: impl Fn(NodeSession) -> bool) {
-        self.arrivals.retain(|client, _| !has_ended(client.life));
+        self.arrivals.retain(|client, _| !has_ended(client.session));
         for (client, _) in self.list.on_nodes_ended(has_ended) {
             if !self.lingering.contains(&client) {
                 self.list.depart(client);

@@ -232,7 +232,7 @@ mod tests {
         }
 
         fn toggle(&mut self, serial: u64) {
-            let client = ClientId { life: NodeSession(1), shard: ShardId(0), serial };
+            let client = ClientId { session: NodeSession(1), shard: ShardId(0), serial };
             let member = Arc::new(Member { user: format!("u{serial}"), info: None });
             let change = match self.users.leave(client) {
                 Some(member) => PresenceChange::Leave(member),

@@ -9,12 +9,12 @@ use super::{Addressing, Router, Sender};
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::time::Time;
 use crate::base::versions::PARTIAL_ASSIGNMENTS_SINCE;
-use crate::broker::router::assignments::{Awaited, Run};
+use crate::broker::router::assignments::{Awaited, WaitingBatch};
 use crate::codec::frame;
 use crate::effect::{Actions, Effect};
 use crate::model::pattern::queue::Queue;
 use crate::model::refusal::PublishError;
-use crate::peer_message::{AssignmentRule, Count, LinkMessage, Taken, Turns};
+use crate::peer_message::{AssignmentResult, AssignmentRule, Assignments, Count, LinkMessage};
 use crate::telemetry::metrics::Counter;
 
 impl Router {
@@ -29,30 +29,33 @@ impl Router {
         out: &mut Actions,
     ) {
         let Sender { client: from, conn, channel, .. } = sender;
-        let batch = Run { channel, from, awaited: Awaited::Turns(kind), frames };
-        if self.membership.is_owner(channel) && self.may_decide(now) && !self.asks.is_held() && !self.asks.has_of(from)
+        let batch = WaitingBatch { channel, from, awaited: Awaited::Assignment(kind), frames };
+        if self.membership.is_owner(channel)
+            && self.may_decide(now)
+            && !self.pending_assignments.is_held()
+            && !self.pending_assignments.has_of(from)
         {
             let memory = std::mem::take(&mut self.assignments);
-            let turns = self.next_assignments(channel, kind, from, count, memory);
+            let result = self.next_assignments(channel, kind, from, count, memory);
             // The channel may only lack its owner's state, which a request creates.
-            if !matches!(turns, Turns::Gone) {
-                self.deliver_assigned(&batch, &turns, self.authority.opened(), out);
-                if let Turns::Taken(taken) = turns {
-                    self.assignments = taken;
+            if !matches!(result, AssignmentResult::Gone) {
+                self.deliver_assigned(&batch, &result, self.authority.opened(), out);
+                if let AssignmentResult::Assigned(assignments) = result {
+                    self.assignments = assignments;
                 }
                 return;
             }
         }
-        let number = self.asks.add(batch, count);
+        let number = self.pending_assignments.add(batch, count);
         self.pause_if_full(conn, out);
-        if !self.asks.is_held() {
+        if !self.pending_assignments.is_held() {
             self.request_assignment(number, out);
         }
     }
 
     /// Sends a batch's assignment request. If the channel has no owner, the batch waits for the next epoch.
     fn request_assignment(&mut self, number: u64, out: &mut Actions) {
-        let pending = self.asks.turns(number);
+        let pending = self.pending_assignments.awaited(number);
         debug_assert!(pending.is_some(), "batch {number} is not awaiting assignment");
         let Some((batch, kind, count)) = pending else { return };
         let (channel, from, epoch) = (batch.channel, batch.from, self.membership.members().epoch());
@@ -60,7 +63,7 @@ impl Router {
         if let Some(owner) = self.membership.owner(channel) {
             self.forward(
                 owner,
-                LinkMessage::Ask { channel, from, wish: kind, count: Count(count), number, epoch },
+                LinkMessage::Assign { channel, from, rule: kind, count: Count(count), number, epoch },
                 None,
                 out,
             );
@@ -68,15 +71,15 @@ impl Router {
     }
 
     /// Resends all pending assignment requests in order. Call this when a new epoch opens.
-    pub(crate) fn ask_again(&mut self, out: &mut Actions) {
-        self.asks.hold(false);
-        for number in self.asks.open() {
+    pub(crate) fn repeat_assignment_requests(&mut self, out: &mut Actions) {
+        self.pending_assignments.hold(false);
+        for number in self.pending_assignments.open() {
             self.request_assignment(number, out);
         }
     }
 
     /// On the owner, assigns the next `count` messages and sends the result to the shard of `from`, which holds them.
-    pub(crate) fn ask(
+    pub(crate) fn on_assignment_request(
         &mut self,
         (channel, kind): (ChannelId, AssignmentRule),
         from: ClientId,
@@ -84,10 +87,10 @@ impl Router {
         (number, epoch): (u64, u64),
         out: &mut Actions,
     ) {
-        let turns = self.next_assignments(channel, kind, from, count, Taken::default());
-        if let Some(requester) = self.membership.toward(from.life, from.shard) {
-            let to = (from.life, from.shard);
-            self.forward(requester, LinkMessage::Turns { to, number, epoch, turns }, None, out);
+        let result = self.next_assignments(channel, kind, from, count, Assignments::default());
+        if let Some(requester) = self.membership.toward(from.session, from.shard) {
+            let to = (from.session, from.shard);
+            self.forward(requester, LinkMessage::Assigned { to, number, epoch, result }, None, out);
         }
     }
 
@@ -97,16 +100,16 @@ impl Router {
         kind: AssignmentRule,
         from: ClientId,
         count: usize,
-        taken: Taken,
-    ) -> Turns {
-        let Some(owner) = self.owners.get_mut(&channel) else { return Turns::Gone };
-        let taken = assign_from_queue(&mut owner.queue, kind, from, count, taken);
-        let assigned = taken.turns().len();
+        assignments: Assignments,
+    ) -> AssignmentResult {
+        let Some(owner) = self.owners.get_mut(&channel) else { return AssignmentResult::Gone };
+        let assignments = assign_from_queue(&mut owner.queue, kind, from, count, assignments);
+        let assigned = assignments.entries().len();
         if assigned == count || assigned > 0 && kind != kind.whole() {
-            return Turns::Taken(taken);
+            return AssignmentResult::Assigned(assignments);
         }
         // The polls that were chosen get nothing, and wait again.
-        for (client, _) in taken.iter().filter(|(client, _)| client.is_once()) {
+        for (client, _) in assignments.iter().filter(|(client, _)| client.is_once()) {
             owner.queue.to_tail(client);
         }
         unassigned(kind)
@@ -114,13 +117,13 @@ impl Router {
 
     /// Handles the owner's response to an assignment request. A failed owner's response can arrive while the queue is
     /// being handed over to the next owner. It is then ignored, and the request is repeated.
-    pub(crate) fn taken(&mut self, number: u64, epoch: u64, turns: &Turns, out: &mut Actions) {
+    pub(crate) fn on_assigned(&mut self, number: u64, epoch: u64, result: &AssignmentResult, out: &mut Actions) {
         if epoch < self.authority.spent() {
             return;
         }
-        for batch in self.asks.take(number) {
+        for batch in self.pending_assignments.take(number) {
             match &batch.awaited {
-                Awaited::Turns(_) => self.deliver_assigned(&batch, turns, epoch, out),
+                Awaited::Assignment(_) => self.deliver_assigned(&batch, result, epoch, out),
                 Awaited::Earlier(origins) => {
                     self.send_replies(batch.channel, batch.from, origins, &batch.frames, None, out);
                 }
@@ -129,29 +132,29 @@ impl Router {
     }
 
     /// Delivers a batch according to its assignments.
-    fn deliver_assigned(&mut self, batch: &Run, turns: &Turns, epoch: u64, out: &mut Actions) {
-        let Run { channel, from, frames, .. } = batch;
+    fn deliver_assigned(&mut self, batch: &WaitingBatch, result: &AssignmentResult, epoch: u64, out: &mut Actions) {
+        let WaitingBatch { channel, from, frames, .. } = batch;
         let (channel, from, slot) = (*channel, *from, self.table.find(*channel));
-        match turns {
-            Turns::Taken(taken) => {
-                let end = self.distribute(BatchHeader { channel, from, slot }, taken, frames, epoch, out);
-                if let &Awaited::Turns(kind) = &batch.awaited
+        match result {
+            AssignmentResult::Assigned(assignments) => {
+                let end = self.distribute(BatchHeader { channel, from, slot }, assignments, frames, epoch, out);
+                if let &Awaited::Assignment(kind) = &batch.awaited
                     && end < frames.len()
                 {
-                    let rest = Run { frames: frames.slice(end..), ..batch.clone() };
+                    let rest = WaitingBatch { frames: frames.slice(end..), ..batch.clone() };
                     self.deliver_assigned(&rest, &unassigned(kind), epoch, out);
                 }
             }
-            Turns::Back => {
-                let address = Addressing { slot, from, to: from, tell: false };
+            AssignmentResult::Back => {
+                let address = Addressing { slot, from, to: from, notifies_publisher: false };
                 self.deliver_local(address, None, frames.clone(), frame::count(frames), out);
             }
-            Turns::Nobody => {
+            AssignmentResult::Nobody => {
                 let refused = std::iter::repeat_n((from, PublishError::NoRecipient), frame::count(frames));
                 self.refused.extend(refused);
             }
             // The channel was deleted. Its clients are about to be disconnected with a close code.
-            Turns::Gone => self.metrics.increase(Counter::Undelivered, frame::count(frames) as u64),
+            AssignmentResult::Gone => self.metrics.increase(Counter::Undelivered, frame::count(frames) as u64),
         }
     }
 
@@ -159,9 +162,10 @@ impl Router {
     pub(super) fn reply(&mut self, sender: Sender, frames: Bytes, out: &mut Actions) {
         let Sender { client: from, conn, channel, .. } = sender;
         let mut origins = std::mem::take(&mut self.origins);
-        if self.asks.has_of(from) {
+        if self.pending_assignments.has_of(from) {
             let count = origins.len();
-            self.asks.add(Run { channel, from, awaited: Awaited::Earlier(origins), frames }, count);
+            self.pending_assignments
+                .add(WaitingBatch { channel, from, awaited: Awaited::Earlier(origins), frames }, count);
             return self.pause_if_full(conn, out);
         }
         self.send_replies(channel, from, &origins, &frames, Some(conn), out);
@@ -170,7 +174,7 @@ impl Router {
     }
 
     fn pause_if_full(&mut self, conn: ConnId, out: &mut Actions) {
-        if self.asks.is_full() && self.asks.pause(conn) {
+        if self.pending_assignments.is_full() && self.pending_assignments.pause(conn) {
             self.metrics.increase(Counter::Paused, 1);
             out.emit(Effect::Pause { conn });
         }
@@ -178,32 +182,38 @@ impl Router {
 }
 
 /// What becomes of messages for which there is no recipient.
-fn unassigned(kind: AssignmentRule) -> Turns {
-    if kind.whole() == AssignmentRule::WholePull { Turns::Back } else { Turns::Nobody }
+fn unassigned(kind: AssignmentRule) -> AssignmentResult {
+    if kind.whole() == AssignmentRule::WholePull { AssignmentResult::Back } else { AssignmentResult::Nobody }
 }
 
-/// Assigns the next `count` messages of `from`, reusing the memory of `taken`. Polls take one each, so the recipients can run out.
-fn assign_from_queue(queue: &mut Queue, kind: AssignmentRule, from: ClientId, count: usize, mut taken: Taken) -> Taken {
-    taken.clear(count);
+/// Assigns the next `count` messages of `from`, reusing the memory of `assignments`. Polls take one each, so the recipients can run out.
+fn assign_from_queue(
+    queue: &mut Queue,
+    kind: AssignmentRule,
+    from: ClientId,
+    count: usize,
+    mut assignments: Assignments,
+) -> Assignments {
+    assignments.clear(count);
     let (clients, mut first) = (queue.len(), None);
-    while taken.turns().len() < count {
-        let turn = match kind {
+    while assignments.entries().len() < count {
+        let assignment = match kind {
             AssignmentRule::Pull | AssignmentRule::WholePull => queue.choose(from),
             AssignmentRule::Request | AssignmentRule::WholeRequest => queue.choose_other(from),
         };
-        let Some(turn) = turn else { break };
-        let before = taken.turns().len();
-        taken.push(turn);
+        let Some(assignment) = assignment else { break };
+        let before = assignments.entries().len();
+        assignments.push(assignment);
         if before == 0 {
-            first = Some(turn.client);
-        } else if first.take_if(|first| *first == turn.client).is_some() && queue.len() == clients {
+            first = Some(assignment.client);
+        } else if first.take_if(|first| *first == assignment.client).is_some() && queue.len() == clients {
             // A full round is complete and no subscriber left the queue, so all further rounds are identical.
             let times = (count - before - 1) / before;
-            taken.repeat(before, times, clients as u64);
+            assignments.repeat(before, times, clients as u64);
             queue.skip_rounds(times);
         }
     }
-    taken
+    assignments
 }
 
 #[cfg(test)]
@@ -221,7 +231,7 @@ mod tests {
     use crate::codec::frame::OpCode;
     use crate::model::channel::{Channel, Properties};
     use crate::model::pattern::Pattern;
-    use crate::model::pattern::queue::Turn;
+    use crate::model::pattern::queue::Assignment;
     use crate::peer_message::AssignedMessage;
     use crate::peer_message::{Message, PeerMessage};
     use crate::settings::Config;
@@ -235,13 +245,13 @@ mod tests {
         let node_session = NodeSession(1);
         let mut router =
             Router::new(Membership::new(ShardId(0), 1, node_session, Default::default()), &Config::default());
-        let client = ClientId { life: node_session, shard: ShardId(0), serial: 2 };
+        let client = ClientId { session: node_session, shard: ShardId(0), serial: 2 };
         let (pattern, token) = (Pattern::PushPull, TokenHash::of("t"));
         let entry = Channel::from(Properties { token, ..Properties::new(pattern) });
         let slot = router.table.find_or_insert(channel(), &entry, Time::ZERO);
         let conn = ConnId { index: 0, generation: 0 };
-        let receiver = Receiver { conn, echo: true, form: Encoding::Frames, seated: true, stamp: Some(5) };
-        router.table.seat(slot, client.serial, receiver);
+        let receiver = Receiver { conn, echo: true, encoding: Encoding::Frames, is_admitted: true, position: Some(5) };
+        router.table.activate(slot, client.serial, receiver);
         router.authority.seal(3);
         (router, client)
     }
@@ -254,14 +264,14 @@ mod tests {
         frames.freeze()
     }
 
-    fn deliver(router: &mut Router, to: ClientId, epoch: Option<u64>, stamp: u64) -> (usize, Option<u64>) {
+    fn deliver(router: &mut Router, to: ClientId, epoch: Option<u64>, position: u64) -> (usize, Option<u64>) {
         let mut out = Actions::new();
-        let from = ClientId { life: NodeSession(9), ..to };
+        let from = ClientId { session: NodeSession(9), ..to };
         let frames = frames(1);
-        let recipients = vec![AssignedMessage { serial: to.serial, stamp, start: 0, end: frames.len() }];
-        router.deliver((channel(), from), epoch, ((to.life, to.shard), recipients), &frames, &mut out);
+        let recipients = vec![AssignedMessage { serial: to.serial, position, start: 0, end: frames.len() }];
+        router.deliver((channel(), from), epoch, ((to.session, to.shard), recipients), &frames, &mut out);
         let sent = out.drain_effects().filter(|action| matches!(action, Effect::Send { .. })).count();
-        (sent, router.table.receiver(to.serial).and_then(|receiver| receiver.stamp))
+        (sent, router.table.receiver(to.serial).and_then(|receiver| receiver.position))
     }
 
     #[test]
@@ -278,17 +288,17 @@ mod tests {
         let slot = router.table.find(channel()).unwrap();
         let two = ClientId { serial: 7, ..one };
         let conn = ConnId { index: 1, generation: 0 };
-        let receiver = Receiver { conn, echo: true, form: Encoding::Frames, seated: true, stamp: Some(6) };
-        router.table.seat(slot, two.serial, receiver);
-        let (mut batch, mut taken) = (BytesMut::new(), Taken::default());
+        let receiver = Receiver { conn, echo: true, encoding: Encoding::Frames, is_admitted: true, position: Some(6) };
+        router.table.activate(slot, two.serial, receiver);
+        let (mut batch, mut assignments) = (BytesMut::new(), Assignments::default());
         for (n, client) in [two, one, two, one, two].into_iter().enumerate() {
             frame::encode(&mut batch, OpCode::Binary, &[n as u8]);
-            taken.push(Turn { client, stamp: 10 + n as u64, passed: None });
+            assignments.push(Assignment { client, position: 10 + n as u64, passed: None });
         }
         let mut out = Actions::new();
         router.distribute(
             BatchHeader { channel: channel(), from: one, slot: Some(slot) },
-            &taken,
+            &assignments,
             &batch.freeze(),
             3,
             &mut out,
@@ -298,12 +308,12 @@ mod tests {
             other => panic!("{other:?}"),
         });
         assert_eq!(sent.collect::<Vec<(u32, Vec<u8>)>>(), [(1, vec![0, 2, 4]), (0, vec![1, 3])]);
-        assert_eq!([one, two].map(|to| router.table.receiver(to.serial).unwrap().stamp), [Some(13), Some(14)]);
+        assert_eq!([one, two].map(|to| router.table.receiver(to.serial).unwrap().position), [Some(13), Some(14)]);
     }
 
     /// Spreads clients over three shards of one node.
     fn client(serial: u64) -> ClientId {
-        ClientId { life: NodeSession(1), shard: ShardId(serial as u16 % 3), serial }
+        ClientId { session: NodeSession(1), shard: ShardId(serial as u16 % 3), serial }
     }
 
     /// Generates a queue with client 0 as a permanent subscriber, and others that may be one-shot.
@@ -319,11 +329,11 @@ mod tests {
     fn shard(here: u16, clients: &[ClientId]) -> Router {
         let mut router =
             Router::new(Membership::new(ShardId(here), 3, NodeSession(1), Default::default()), &Config::default());
-        let slot = router.table.place_named(channel());
+        let slot = router.table.slot_for_ephemeral(channel());
         for client in clients.iter().filter(|client| client.shard.0 == here) {
             let conn = ConnId { index: client.serial as u32, generation: 0 };
-            let receiver = Receiver { conn, echo: true, form: Encoding::Frames, seated: true, stamp: None };
-            router.table.seat(slot, client.serial, receiver);
+            let receiver = Receiver { conn, echo: true, encoding: Encoding::Frames, is_admitted: true, position: None };
+            router.table.activate(slot, client.serial, receiver);
         }
         router
     }
@@ -336,12 +346,12 @@ mod tests {
         ) {
             let mut slow = queue.clone();
             for (sender, count) in batches {
-                let mut expected = Taken::default();
+                let mut expected = Assignments::default();
                 for _ in 0..count {
                     expected.push(slow.choose(client(sender)).unwrap());
                 }
-                let turns = assign_from_queue(&mut queue, AssignmentRule::Pull, client(sender), count, Taken::default());
-                prop_assert_eq!(turns, expected);
+                let result = assign_from_queue(&mut queue, AssignmentRule::Pull, client(sender), count, Assignments::default());
+                prop_assert_eq!(result, expected);
             }
         }
 
@@ -350,8 +360,8 @@ mod tests {
             mut queue in queue(),
             sizes in vec(prop_oneof![6 => 1..9_usize, 1 => 500..520_usize, 1 => 4_080..4_100_usize], 1..40),
         ) {
-            let taken = assign_from_queue(&mut queue, AssignmentRule::Pull, client(3), sizes.len(), Taken::default());
-            let clients: Vec<ClientId> = taken.iter().map(|(client, _)| client).collect();
+            let assignments = assign_from_queue(&mut queue, AssignmentRule::Pull, client(3), sizes.len(), Assignments::default());
+            let clients: Vec<ClientId> = assignments.iter().map(|(client, _)| client).collect();
             let (mut batch, mut expected, mut got) = (BytesMut::new(), Vec::new(), Vec::new());
             for ((size, to), n) in sizes.into_iter().zip(&clients).zip(0..) {
                 frame::encode(&mut batch, OpCode::Binary, &vec![n; size]);
@@ -359,11 +369,11 @@ mod tests {
             }
             let (mut first, mut out, mut sends) = (shard(0, &clients), Actions::new(), Actions::new());
             let header = BatchHeader { channel: channel(), from: client(3), slot: first.table.find(channel()) };
-            first.distribute(header, &taken, &batch.freeze(), 3, &mut out);
+            first.distribute(header, &assignments, &batch.freeze(), 3, &mut out);
             for action in out.drain_effects() {
-                if let Effect::Forward { message: PeerMessage(Message::Link(LinkMessage::Deliver { from, to, parcel: assigned, .. })), peer } = action {
+                if let Effect::Forward { message: PeerMessage(Message::Link(LinkMessage::Deliver { from, to, assigned, .. })), peer } = action {
                     let mut other = shard(peer.0, &clients);
-                    other.deliver((channel(), from), assigned.epoch, (to, assigned.handed), &assigned.frames, &mut sends);
+                    other.deliver((channel(), from), assigned.epoch, (to, assigned.messages), &assigned.frames, &mut sends);
                 } else {
                     sends.emit(action);
                 }
@@ -389,31 +399,31 @@ mod tests {
     fn assignments_are_accepted_until_all_owners_have_stopped() {
         let (mut router, client) = router();
         let ask = |router: &mut Router| {
-            let batch = Run {
+            let batch = WaitingBatch {
                 channel: channel(),
                 from: client,
-                awaited: Awaited::Turns(AssignmentRule::Pull),
+                awaited: Awaited::Assignment(AssignmentRule::Pull),
                 frames: frames(1),
             };
-            router.asks.add(batch, 1)
+            router.pending_assignments.add(batch, 1)
         };
         let mut out = Actions::new();
         let number = ask(&mut router);
-        router.asks.hold(true);
-        router.taken(number, 2, &Turns::Back, &mut out);
+        router.pending_assignments.hold(true);
+        router.on_assigned(number, 2, &AssignmentResult::Back, &mut out);
         assert_eq!(
-            (out.drain_effects().count(), router.asks.is_empty()),
+            (out.drain_effects().count(), router.pending_assignments.is_empty()),
             (1, true),
             "the owner assigned it before stopping"
         );
         let number = ask(&mut router);
         router.authority.spend(3);
-        router.taken(number, 2, &Turns::Back, &mut out);
+        router.on_assigned(number, 2, &AssignmentResult::Back, &mut out);
         assert!(
-            out.drain_effects().next().is_none() && router.asks.open() == [number],
+            out.drain_effects().next().is_none() && router.pending_assignments.open() == [number],
             "a failed owner's late response is ignored"
         );
-        router.taken(number, 3, &Turns::Back, &mut out);
-        assert_eq!((out.drain_effects().count(), router.asks.is_empty()), (1, true));
+        router.on_assigned(number, 3, &AssignmentResult::Back, &mut out);
+        assert_eq!((out.drain_effects().count(), router.pending_assignments.is_empty()), (1, true));
     }
 }

@@ -16,7 +16,7 @@ const BATCH_OVERHEAD: usize = 128;
 
 #[cfg(test)]
 thread_local! {
-    /// The calls of [`Assignments::has_of`].
+    /// The calls of [`PendingAssignments::has_of`].
     pub(in crate::broker) static LOOKUPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
@@ -24,14 +24,14 @@ thread_local! {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Awaited {
     /// An assignment for each message.
-    Turns(AssignmentRule),
+    Assignment(AssignmentRule),
     /// The publisher's earlier messages. The list has the recipient of each reply.
     Earlier(Vec<ClientId>),
 }
 
 /// A batch of consecutive messages from one client.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Run {
+pub(crate) struct WaitingBatch {
     /// The channel they were published to.
     pub channel: ChannelId,
     /// The publisher.
@@ -44,7 +44,7 @@ pub(crate) struct Run {
 
 #[derive(Debug)]
 struct Pending {
-    batch: Run,
+    batch: WaitingBatch,
     count: usize,
     /// The number of the same publisher's next batch.
     next: Option<u64>,
@@ -52,7 +52,7 @@ struct Pending {
 
 /// A shard's pending batches, indexed by number.
 #[derive(Debug)]
-pub(crate) struct Assignments {
+pub(crate) struct PendingAssignments {
     /// Starts at the oldest pending batch. Completed batches are `None`.
     batches: VecDeque<Option<Pending>>,
     /// The number of the first entry.
@@ -69,7 +69,7 @@ pub(crate) struct Assignments {
     held: bool,
 }
 
-impl Assignments {
+impl PendingAssignments {
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.batches.is_empty()
@@ -77,7 +77,7 @@ impl Assignments {
 
     /// Creates an empty list with soft limits of `bytes_max` bytes and `messages_max` messages.
     pub(crate) fn new(bytes_max: usize, messages_max: usize) -> Self {
-        Assignments {
+        PendingAssignments {
             batches: VecDeque::new(),
             first: 1,
             newest: BTreeMap::new(),
@@ -96,7 +96,7 @@ impl Assignments {
     }
 
     /// Adds a batch of `count` messages and returns its number.
-    pub(crate) fn add(&mut self, batch: Run, count: usize) -> u64 {
+    pub(crate) fn add(&mut self, batch: WaitingBatch, count: usize) -> u64 {
         let number = self.first + self.batches.len() as u64;
         self.bytes += BATCH_OVERHEAD + batch.frames.len();
         self.messages += count;
@@ -109,19 +109,19 @@ impl Assignments {
     }
 
     /// Returns a batch with its assignment kind and message count, or `None` if it is not awaiting assignment.
-    pub(crate) fn turns(&self, number: u64) -> Option<(&Run, AssignmentRule, usize)> {
+    pub(crate) fn awaited(&self, number: u64) -> Option<(&WaitingBatch, AssignmentRule, usize)> {
         let at = number.checked_sub(self.first).and_then(|at| usize::try_from(at).ok())?;
         let pending = self.batches.get(at)?.as_ref()?;
         match pending.batch.awaited {
-            Awaited::Turns(kind) => Some((&pending.batch, kind, pending.count)),
+            Awaited::Assignment(kind) => Some((&pending.batch, kind, pending.count)),
             Awaited::Earlier(_) => None,
         }
     }
 
     /// Removes an assigned batch. Returns it, followed by its publisher's replies that were waiting only for it.
-    pub(crate) fn take(&mut self, number: u64) -> Vec<Run> {
+    pub(crate) fn take(&mut self, number: u64) -> Vec<WaitingBatch> {
         let mut batches = Vec::with_capacity(1);
-        let mut next = self.turns(number).map(|_| number);
+        let mut next = self.awaited(number).map(|_| number);
         while let Some(number) = next {
             let Some(Pending { batch, count, next: following }) = self.get_mut(number).and_then(Option::take) else {
                 break;
@@ -132,7 +132,7 @@ impl Assignments {
                 self.newest.remove(&batch.from.serial);
             }
             batches.push(batch);
-            next = following.filter(|following| self.turns(*following).is_none());
+            next = following.filter(|following| self.awaited(*following).is_none());
         }
         while self.batches.pop_front_if(|batch| batch.is_none()).is_some() {
             self.first += 1;
@@ -143,7 +143,7 @@ impl Assignments {
     /// Returns the numbers of the batches that await assignment, in order.
     pub(crate) fn open(&self) -> Vec<u64> {
         let numbers = self.first..self.first + self.batches.len() as u64;
-        numbers.filter(|number| self.turns(*number).is_some()).collect()
+        numbers.filter(|number| self.awaited(*number).is_some()).collect()
     }
 
     /// Returns whether a local client has a pending batch.
@@ -222,83 +222,83 @@ mod tests {
     use crate::codec::frame::{self, OpCode};
 
     fn client(serial: u64) -> ClientId {
-        ClientId { life: NodeSession(1), shard: ShardId(0), serial }
+        ClientId { session: NodeSession(1), shard: ShardId(0), serial }
     }
 
     /// Returns a batch of `count` messages of `bytes` bytes each.
-    fn batch(serial: u64, awaited: Awaited, count: usize, bytes: usize) -> Run {
+    fn batch(serial: u64, awaited: Awaited, count: usize, bytes: usize) -> WaitingBatch {
         let mut frames = BytesMut::new();
         for _ in 0..count {
             frame::encode(&mut frames, OpCode::Binary, &vec![0; bytes]);
         }
-        Run { channel: ChannelId::from_bits(1, 4), from: client(serial), awaited, frames: frames.freeze() }
+        WaitingBatch { channel: ChannelId::from_bits(1, 4), from: client(serial), awaited, frames: frames.freeze() }
     }
 
-    fn add(asks: &mut Assignments, batch: Run) -> u64 {
+    fn add(pending: &mut PendingAssignments, batch: WaitingBatch) -> u64 {
         let count = frame::count(&batch.frames);
-        asks.add(batch, count)
+        pending.add(batch, count)
     }
 
-    fn pull(serial: u64) -> Run {
-        batch(serial, Awaited::Turns(AssignmentRule::Pull), 1, 1)
+    fn pull(serial: u64) -> WaitingBatch {
+        batch(serial, Awaited::Assignment(AssignmentRule::Pull), 1, 1)
     }
 
-    fn replies(serial: u64) -> Run {
+    fn replies(serial: u64) -> WaitingBatch {
         batch(serial, Awaited::Earlier(vec![client(9)]), 1, 1)
     }
 
     #[test]
     fn batches_are_taken_once_in_any_order() {
-        let mut asks = Assignments::new(1_000_000, 100);
-        let numbers: Vec<u64> = (0..3).map(|_| add(&mut asks, pull(1))).collect();
-        assert_eq!((numbers, asks.open()), (vec![1, 2, 3], vec![1, 2, 3]));
-        assert_eq!(asks.take(2).len(), 1);
-        assert!(asks.take(2).is_empty() && asks.take(0).is_empty() && asks.take(4).is_empty());
-        assert_eq!(asks.open(), [1, 3]);
-        assert!(asks.has_of(client(1)) && !asks.has_of(client(2)));
-        asks.take(1);
-        asks.take(3);
-        assert!(asks.is_empty() && !asks.has_of(client(1)));
-        assert_eq!(add(&mut asks, pull(1)), 4);
-        asks.clear();
-        assert_eq!(add(&mut asks, pull(1)), 5);
+        let mut pending = PendingAssignments::new(1_000_000, 100);
+        let numbers: Vec<u64> = (0..3).map(|_| add(&mut pending, pull(1))).collect();
+        assert_eq!((numbers, pending.open()), (vec![1, 2, 3], vec![1, 2, 3]));
+        assert_eq!(pending.take(2).len(), 1);
+        assert!(pending.take(2).is_empty() && pending.take(0).is_empty() && pending.take(4).is_empty());
+        assert_eq!(pending.open(), [1, 3]);
+        assert!(pending.has_of(client(1)) && !pending.has_of(client(2)));
+        pending.take(1);
+        pending.take(3);
+        assert!(pending.is_empty() && !pending.has_of(client(1)));
+        assert_eq!(add(&mut pending, pull(1)), 4);
+        pending.clear();
+        assert_eq!(add(&mut pending, pull(1)), 5);
     }
 
     #[test]
     fn replies_wait_for_earlier_messages_of_their_publisher() {
-        let mut asks = Assignments::new(1_000_000, 100);
-        let first = add(&mut asks, pull(1));
-        add(&mut asks, pull(2));
-        add(&mut asks, replies(1));
-        add(&mut asks, replies(1));
-        let last = add(&mut asks, pull(1));
-        add(&mut asks, replies(1));
-        assert_eq!(asks.open(), [first, 2, last]);
-        assert!(asks.take(3).is_empty(), "replies are never assigned");
-        assert_eq!(asks.take(first), [pull(1), replies(1), replies(1)]);
-        assert_eq!(asks.take(last), [pull(1), replies(1)]);
-        assert!(!asks.has_of(client(1)) && asks.has_of(client(2)));
+        let mut pending = PendingAssignments::new(1_000_000, 100);
+        let first = add(&mut pending, pull(1));
+        add(&mut pending, pull(2));
+        add(&mut pending, replies(1));
+        add(&mut pending, replies(1));
+        let last = add(&mut pending, pull(1));
+        add(&mut pending, replies(1));
+        assert_eq!(pending.open(), [first, 2, last]);
+        assert!(pending.take(3).is_empty(), "replies are never assigned");
+        assert_eq!(pending.take(first), [pull(1), replies(1), replies(1)]);
+        assert_eq!(pending.take(last), [pull(1), replies(1)]);
+        assert!(!pending.has_of(client(1)) && pending.has_of(client(2)));
     }
 
     #[test]
     fn sources_pause_at_the_limit_and_resume_at_half() {
         let conn = ConnId { index: 1, generation: 0 };
-        let mut asks = Assignments::new(1_000, 100);
-        let big = || batch(1, Awaited::Turns(AssignmentRule::Pull), 2, 200);
-        add(&mut asks, big());
-        assert!(!asks.is_full());
-        add(&mut asks, big());
-        assert!(asks.is_full());
-        assert!(asks.pause(conn));
-        assert!(asks.resumed().is_empty());
-        asks.take(1);
-        assert!(asks.resumed().is_empty(), "half of it is {} bytes", asks.bytes_max / 2);
-        asks.take(2);
-        assert_eq!(asks.resumed().into_iter().collect::<Vec<_>>(), [conn]);
-        let mut asks = Assignments::new(1_000_000, 4);
-        add(&mut asks, batch(1, Awaited::Turns(AssignmentRule::Pull), 3, 1));
-        assert!(!asks.is_full());
-        add(&mut asks, pull(1));
-        assert!(asks.is_full());
+        let mut pending = PendingAssignments::new(1_000, 100);
+        let big = || batch(1, Awaited::Assignment(AssignmentRule::Pull), 2, 200);
+        add(&mut pending, big());
+        assert!(!pending.is_full());
+        add(&mut pending, big());
+        assert!(pending.is_full());
+        assert!(pending.pause(conn));
+        assert!(pending.resumed().is_empty());
+        pending.take(1);
+        assert!(pending.resumed().is_empty(), "half of it is {} bytes", pending.bytes_max / 2);
+        pending.take(2);
+        assert_eq!(pending.resumed().into_iter().collect::<Vec<_>>(), [conn]);
+        let mut pending = PendingAssignments::new(1_000_000, 4);
+        add(&mut pending, batch(1, Awaited::Assignment(AssignmentRule::Pull), 3, 1));
+        assert!(!pending.is_full());
+        add(&mut pending, pull(1));
+        assert!(pending.is_full());
     }
 }

@@ -101,7 +101,12 @@ pub(in crate::broker) fn export(name: &ChannelName, key: Option<u128>, frames: &
 impl Router {
     /// The slot of a channel of the catalogue, which is allocated if necessary.
     #[inline]
-    pub(in crate::broker) fn place(&mut self, catalogue: &Catalogue, channel: ChannelId, entry: &Entry) -> SlotIndex {
+    pub(in crate::broker) fn slot_for(
+        &mut self,
+        catalogue: &Catalogue,
+        channel: ChannelId,
+        entry: &Entry,
+    ) -> SlotIndex {
         self.table.find(channel).unwrap_or_else(|| {
             let slot = self.table.find_or_insert(channel, &entry.channel, entry.since);
             if let Some(exports) = &mut self.exports {

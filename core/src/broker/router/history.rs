@@ -12,7 +12,7 @@ use crate::broker::history::Batch;
 use crate::broker::history::request::{StoreRequest, TaskOptions};
 use crate::broker::router::table::SlotIndex;
 use crate::codec::batch_keys::BatchKeys;
-use crate::codec::encoding::{Encoding, Place};
+use crate::codec::encoding::{Encoding, HistoryPosition};
 use crate::codec::trace::TraceContext;
 use crate::codec::{frame, meta};
 use crate::effect::{Actions, Effect};
@@ -174,7 +174,7 @@ impl Router {
         let (Some((Batch { from, key, frames }, confirmed)), Some(primary)) = (batch, primary) else {
             return;
         };
-        let put = Box::new(Put { from: *from, number, heard: confirmed, key: *key, frames: frames.clone() });
+        let put = Box::new(Put { from: *from, number, confirmed, key: *key, frames: frames.clone() });
         self.forward(primary, LinkMessage::Put { channel, epoch, put }, source, out);
     }
 
@@ -195,7 +195,7 @@ impl Router {
         out: &mut Actions,
     ) -> Vec<u64> {
         let mut held = Vec::new();
-        let own = (from.life == self.membership.node_session() && from.shard == self.membership.shard())
+        let own = (from.session == self.membership.node_session() && from.shard == self.membership.shard())
             .then_some(from.serial);
         let Some(entry) = self.table.at(slot) else { return held };
         let Some(reading) = entry.reading.as_deref() else { return held };
@@ -206,22 +206,26 @@ impl Router {
         } else {
             frames
         };
-        let mut copies =
-            self.encoder.copies(Some(&entry.id), frames, Place::Kept { before, time }, entry.receivers.len());
+        let mut cache = self.encoder.cache(
+            Some(&entry.id),
+            frames,
+            HistoryPosition::Stored { before, time },
+            entry.receivers.len(),
+        );
         let mut receivers = 0;
         for (serial, receiver) in entry.receivers.iter() {
             let is_unwanted = Some(*serial) == own && !receiver.echo;
-            if is_unwanted || reading.apart.contains_key(serial) {
+            if is_unwanted || reading.catching_up.contains_key(serial) {
                 continue;
             }
             receivers += 1;
-            let bytes = match receiver.form {
+            let bytes = match receiver.encoding {
                 Encoding::Frames => plain.clone(),
                 Encoding::Held => {
                     held.push(*serial);
                     continue;
                 }
-                encoding => copies.get(encoding),
+                encoding => cache.get(encoding),
             };
             out.emit(Effect::Send { conn: receiver.conn, bytes });
         }

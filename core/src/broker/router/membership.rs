@@ -1,12 +1,9 @@
 //! A shard's view of the cluster: its own address, the live nodes, and which shard is responsible for a channel.
 
 use super::owner::owner_shard;
-use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardId};
+use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession, ShardAddr, ShardId};
 use crate::model::members::{Members, NodeChange};
 use crate::peer_message::{Address, LinkMessage, PeerId};
-
-/// A shard of a node in one node session.
-pub(crate) type ShardAddr = (NodeSession, ShardId);
 
 /// Every shard has its own copy, and changes it when shard 0 reports a committed change.
 #[derive(Clone, Debug)]
@@ -86,12 +83,12 @@ impl Membership {
 
     /// The next hop to a channel's owner, or `None` while no node is live.
     pub(crate) fn owner(&self, channel: ChannelId) -> Option<PeerId> {
-        self.toward(self.members.home(channel)?, owner_shard(channel, self.shards))
+        self.toward(self.members.owner_node(channel)?, owner_shard(channel, self.shards))
     }
 
     /// The address of a channel's owner, whose node may have another number of shards.
     pub(crate) fn owner_address(&self, channel: ChannelId) -> Option<(NodeSession, ShardId)> {
-        let node_session = self.members.home(channel)?;
+        let node_session = self.members.owner_node(channel)?;
         let shards = if node_session == self.node_session {
             self.shards
         } else {
@@ -119,7 +116,7 @@ impl Membership {
     #[inline]
     pub(crate) fn next_hop(&self, message: &LinkMessage) -> Option<PeerId> {
         let hop = match message.address()? {
-            Address::Home(channel) => self.owner(channel),
+            Address::Owner(channel) => self.owner(channel),
             Address::Shard(node_session, shard) => self.toward(node_session, shard),
         };
         hop.filter(|peer| *peer != PeerId::Shard(self.here))

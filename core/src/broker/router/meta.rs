@@ -35,7 +35,7 @@ impl Router {
         }
         let Some(entry) = self.table.at(sender.slot) else { return Ok(()) };
         entry.active = now;
-        let (pattern, first_hop) = (entry.pattern, entry.way);
+        let (pattern, first_hop) = (entry.pattern, entry.first_hop);
         self.metrics.message_in(pattern, payload.len());
         let route = self.route_of(sender, first_hop, payload)?;
         self.open_batch(now, sender, route, out);

@@ -37,13 +37,13 @@ use crate::base::id::{ChannelId, ClientId, ConnId, FIRST_SHARD, NodeSession, Sha
 use crate::base::time::Time;
 use crate::broker::history::Outgoing;
 use crate::broker::history::request::StoreRequest;
-use crate::broker::router::assignments::Assignments;
+use crate::broker::router::assignments::PendingAssignments;
 use crate::broker::router::authority::Authority;
 use crate::broker::router::flow_control::Windows;
 use crate::broker::router::membership::Membership;
 use crate::broker::router::owner::Owners;
 use crate::broker::router::table::{ChannelEntry, FirstHop, SlotIndex, SubscriptionTable};
-use crate::codec::encoding::{Encoder, Encoding, Place};
+use crate::codec::encoding::{Encoder, Encoding, HistoryPosition};
 use crate::codec::frame;
 use crate::codec::message::Kind;
 use crate::codec::meta::strip;
@@ -54,7 +54,7 @@ use crate::model::pattern::envelope::{self, Envelope};
 use crate::model::refusal::PublishError;
 use crate::model::wildcard_table::WildcardTable;
 use crate::peer_message::wildcards::WildcardCommand;
-use crate::peer_message::{AssignmentRule, LinkMessage, Message, NodeCommand, PeerId, PeerMessage, Taken};
+use crate::peer_message::{AssignmentRule, Assignments, LinkMessage, Message, NodeCommand, PeerId, PeerMessage};
 use crate::settings::Config;
 use crate::telemetry::metrics::{Counter, Metrics};
 
@@ -81,7 +81,7 @@ pub(crate) struct Sender {
     /// The channel's slot in the subscription table.
     pub slot: SlotIndex,
     /// The encoding of messages that are sent back to the client.
-    pub form: Encoding,
+    pub encoding: Encoding,
 }
 
 /// Addressing of a message with a single recipient.
@@ -94,7 +94,7 @@ pub(crate) struct Addressing {
     /// The recipient.
     pub to: ClientId,
     /// Whether to notify the publisher if the recipient has disconnected.
-    pub tell: bool,
+    pub notifies_publisher: bool,
 }
 
 /// The destination of a batch.
@@ -128,7 +128,7 @@ pub(crate) struct Router {
     /// Flow control windows to other shards and nodes.
     pub(crate) windows: Windows,
     /// Locally published messages that await a round-robin assignment.
-    pub(crate) asks: Assignments,
+    pub(crate) pending_assignments: PendingAssignments,
     /// Locally published messages that their primaries have not confirmed.
     pub(crate) outgoing: Outgoing,
     /// Peer messages that this shard has addressed to itself.
@@ -163,7 +163,7 @@ pub(crate) struct Router {
     /// Scratch space for splitting a batch by destination shard.
     shares: Shares,
     /// Scratch space for assignments that are made locally.
-    assignments: Taken,
+    assignments: Assignments,
     /// Scratch space for adding the origin to a request. Grows to the size of the longest request.
     request: BytesMut,
 }
@@ -186,7 +186,7 @@ impl Router {
             table: SubscriptionTable::new(),
             owners: Owners::new(),
             windows: Windows::new(shards, window),
-            asks: Assignments::new(window, config.asks_max),
+            pending_assignments: PendingAssignments::new(window, config.pending_assignments_max),
             outgoing: Outgoing::new(window / 4),
             inbox: VecDeque::new(),
             outbox: VecDeque::new(),
@@ -204,7 +204,7 @@ impl Router {
             largest_batch: 0,
             origins: Vec::new(),
             shares: Shares::default(),
-            assignments: Taken::default(),
+            assignments: Assignments::default(),
             request: BytesMut::new(),
         }
     }
@@ -231,7 +231,7 @@ impl Router {
     ) -> Result<(), PublishError> {
         let Some(entry) = self.table.at(sender.slot) else { return Ok(()) };
         entry.active = now;
-        let (pattern, first_hop) = (entry.pattern, entry.way);
+        let (pattern, first_hop) = (entry.pattern, entry.first_hop);
         self.metrics.message_in(pattern, payload.len());
         let route = self.route_of(sender, first_hop, payload)?;
         self.open_batch(now, sender, route, out);
@@ -250,7 +250,7 @@ impl Router {
         Ok(match first_hop {
             FirstHop::Plain(to) => Route::To(to),
             FirstHop::Envelopes(requests) => self.read_envelope(sender, requests, payload)?,
-            FirstHop::Kept => Route::Primary,
+            FirstHop::Store => Route::Primary,
         })
     }
 
@@ -280,12 +280,12 @@ impl Router {
         out: &mut Actions,
     ) -> Result<(), PublishError> {
         let Some(entry) = self.table.at(sender.slot) else { return Ok(()) };
-        let route = match (entry.way, payload.len()) {
+        let route = match (entry.first_hop, payload.len()) {
             (FirstHop::Envelopes(_), _) | (_, ..BUFFER) => {
                 return self.publish_borrowed(now, sender, kind, &payload, out);
             }
             (FirstHop::Plain(to), _) => Route::To(to),
-            (FirstHop::Kept, _) => Route::Primary,
+            (FirstHop::Store, _) => Route::Primary,
         };
         entry.active = now;
         self.metrics.message_in(entry.pattern, payload.len());
@@ -297,9 +297,11 @@ impl Router {
     /// Appends more messages from the last publisher to the open batch, if their route does not depend on their
     /// content. May stop before `next` is exhausted. Pass the remaining messages to [`Router::publish_borrowed`].
     #[inline(never)]
-    pub(crate) fn extend_run<'m>(&mut self, mut next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
+    pub(crate) fn extend_batch<'m>(&mut self, mut next: impl FnMut() -> Option<(Kind, &'m [u8])>, out: &mut Actions) {
         let entry = self.batch.as_ref().and_then(|batch| self.table.at(batch.sender.slot));
-        let Some(&mut ChannelEntry { pattern, way: FirstHop::Plain(_) | FirstHop::Kept, .. }) = entry else { return };
+        let Some(&mut ChannelEntry { pattern, first_hop: FirstHop::Plain(_) | FirstHop::Store, .. }) = entry else {
+            return;
+        };
         let (before, mut bytes) = (self.messages, 0);
         while !self.is_batch_full()
             && let Some((kind, payload)) = next()
@@ -383,12 +385,14 @@ impl Router {
             Route::To(To::NextOther) => self.assign(since, sender, AssignmentRule::Request, frames, messages, out),
             Route::To(To::Sender) => {
                 self.metrics.messages_out(messages as u64, frames.len());
-                match sender.form {
+                match sender.encoding {
                     Encoding::Frames if !frame::is_annotated(&frames) => {}
                     Encoding::Held => {
                         return self.inbox.push_back(NodeCommand::Caught(sender.client.serial, frames).into());
                     }
-                    encoding => self.encoder.write(Some(&sender.channel), &mut frames, encoding, Place::Passing),
+                    encoding => {
+                        self.encoder.write(Some(&sender.channel), &mut frames, encoding, HistoryPosition::Unstored)
+                    }
                 }
                 out.emit(Effect::Send { conn: sender.conn, bytes: frames });
             }
@@ -460,13 +464,15 @@ impl Router {
         source: Option<ConnId>,
         out: &mut Actions,
     ) {
-        let Some(entry) = self.table.at(slot).filter(|entry| entry.abroad || !entry.elsewhere.is_empty()) else {
+        let Some(entry) =
+            self.table.at(slot).filter(|entry| entry.has_remote_subscribers || !entry.siblings.is_empty())
+        else {
             return;
         };
         let channel = entry.id;
         // Moved out instead of cloned. Forwarding does not modify the set.
-        let siblings = std::mem::take(&mut entry.elsewhere);
-        let has_remote = entry.abroad;
+        let siblings = std::mem::take(&mut entry.siblings);
+        let has_remote = entry.has_remote_subscribers;
         for shard in &siblings {
             to_sibling(self, *shard, out);
         }
@@ -476,7 +482,7 @@ impl Router {
             to_sibling(self, FIRST_SHARD, out);
         }
         if let Some(entry) = self.table.at(slot) {
-            entry.elsewhere = siblings;
+            entry.siblings = siblings;
         }
     }
 
@@ -508,7 +514,7 @@ impl Router {
         out: &mut Actions,
         mut holds_back: impl FnMut(u64, ConnId) -> bool,
     ) {
-        let own = (from.life == self.membership.node_session() && from.shard == self.membership.shard())
+        let own = (from.session == self.membership.node_session() && from.shard == self.membership.shard())
             .then_some(from.serial);
         let Some(entry) = self.table.at(slot) else { return };
         let stripped;
@@ -518,20 +524,20 @@ impl Router {
         } else {
             frames
         };
-        let mut copies = self.encoder.copies(Some(&entry.id), frames, Place::Passing, entry.receivers.len());
+        let mut cache = self.encoder.cache(Some(&entry.id), frames, HistoryPosition::Unstored, entry.receivers.len());
         let mut receivers = 0;
         for (serial, receiver) in entry.receivers.iter() {
             if Some(*serial) == own && !(back && receiver.echo) || holds_back(*serial, receiver.conn) {
                 continue;
             }
             receivers += 1;
-            let bytes = match receiver.form {
+            let bytes = match receiver.encoding {
                 Encoding::Frames => plain.clone(),
                 Encoding::Held => {
                     self.inbox.push_back(NodeCommand::Caught(*serial, frames.clone()).into());
                     continue;
                 }
-                encoding => copies.get(encoding),
+                encoding => cache.get(encoding),
             };
             out.emit(Effect::Send { conn: receiver.conn, bytes });
         }
@@ -579,7 +585,7 @@ impl Router {
         self.fan_out(slot, frames, messages, from, back, out);
         self.relay_to_peers(
             slot,
-            from.life,
+            from.session,
             || LinkMessage::Publish { channel, frames: frames.clone(), from, back },
             out,
         )
@@ -617,7 +623,7 @@ impl Router {
             let channel = entry.id;
             return self.forward_to_nodes(channel, for_nodes, None, out);
         }
-        let siblings: Vec<ShardId> = entry.elsewhere.iter().copied().collect();
+        let siblings: Vec<ShardId> = entry.siblings.iter().copied().collect();
         let mut full = None;
         for shard in siblings {
             let peer = PeerId::Shard(shard);
@@ -627,32 +633,32 @@ impl Router {
         full
     }
 
-    /// Delivers `count` messages to a local client and advances its queue position to `stamp`.
+    /// Delivers `count` messages to a local client and advances its queue position to `position`.
     fn deliver_local(
         &mut self,
         address: Addressing,
-        stamp: Option<u64>,
+        position: Option<u64>,
         mut frames: Bytes,
         count: usize,
         out: &mut Actions,
     ) {
         let Addressing { slot, to, .. } = address;
         let entry = slot
-            .filter(|_| to.shard == self.membership.shard() && to.life == self.membership.node_session())
+            .filter(|_| to.shard == self.membership.shard() && to.session == self.membership.node_session())
             .and_then(|slot| self.table.at(slot));
         let receiver = entry.and_then(|entry| entry.receivers.get_mut(&to.serial)).map(|receiver| {
-            receiver.stamp = receiver.stamp.max(stamp);
+            receiver.position = receiver.position.max(position);
             *receiver
         });
         match receiver {
             Some(receiver) => {
                 self.metrics.messages_out(count as u64, frames.len());
-                match receiver.form {
+                match receiver.encoding {
                     Encoding::Frames if !frame::is_annotated(&frames) => {}
                     Encoding::Held => return self.inbox.push_back(NodeCommand::Caught(to.serial, frames).into()),
                     encoding => {
                         let channel = slot.and_then(|slot| self.table.at(slot)).map(|entry| &entry.id);
-                        self.encoder.write(channel, &mut frames, encoding, Place::Passing);
+                        self.encoder.write(channel, &mut frames, encoding, HistoryPosition::Unstored);
                     }
                 }
                 out.emit(Effect::Send { conn: receiver.conn, bytes: frames });
@@ -670,8 +676,8 @@ impl Router {
 
     /// Handles a message whose recipient has disconnected.
     pub(crate) fn miss(&mut self, address: Addressing, out: &mut Actions) {
-        let Addressing { from, tell: notifies, .. } = address;
-        match self.membership.toward(from.life, from.shard).filter(|_| notifies) {
+        let Addressing { from, notifies_publisher: notifies, .. } = address;
+        match self.membership.toward(from.session, from.shard).filter(|_| notifies) {
             Some(PeerId::Shard(shard)) if shard == self.membership.shard() => {
                 self.refused.push((from, PublishError::OriginGone))
             }
@@ -705,7 +711,7 @@ impl Router {
 
     /// Returns whether a connection is paused because too much of its data is in flight.
     pub(crate) fn is_paused(&self, conn: ConnId) -> bool {
-        self.windows.is_paused(conn) || self.asks.is_paused(conn) || self.outgoing.is_paused(conn)
+        self.windows.is_paused(conn) || self.pending_assignments.is_paused(conn) || self.outgoing.is_paused(conn)
     }
 
     /// Returns whether the window of the next hop to a shard has capacity.
@@ -716,13 +722,13 @@ impl Router {
     /// Returns the bytes of published messages that wait for another shard or node.
     #[inline]
     pub(crate) fn bytes_in_transit(&self) -> usize {
-        self.windows.excess() + self.asks.bytes() + self.outgoing.bytes()
+        self.windows.excess() + self.pending_assignments.bytes() + self.outgoing.bytes()
     }
 
     /// Removes a closed connection from all pause lists.
     pub(crate) fn forget(&mut self, conn: ConnId) {
         self.windows.forget(conn);
-        self.asks.forget(conn);
+        self.pending_assignments.forget(conn);
         self.outgoing.forget(conn);
         self.skipping.forget(conn);
     }

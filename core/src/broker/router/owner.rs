@@ -1,6 +1,6 @@
 //! The state of a channel's owner: the client limit, the round-robin queue and the idle timeout.
 //!
-//! Each channel is owned by one shard of one live node. [`crate::model::members::Members::home`] selects the node, and the
+//! Each channel is owned by one shard of one live node. [`crate::model::members::Members::primary`] selects the node, and the
 //! channel id alone selects the shard, so every shard can compute the owner locally. This module sends no messages.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,7 +101,7 @@ mod tests {
             token: TokenHash::of("t"),
             ..Properties::new(Pattern::PushPull)
         });
-        let client = |serial| ClientId { life: NodeSession(0), shard: ShardId(0), serial };
+        let client = |serial| ClientId { session: NodeSession(0), shard: ShardId(0), serial };
         let mut owner = OwnerState::default();
         assert_eq!(owner.admit(&channel, client(1), true), Ok(Some(0)));
         assert_eq!(owner.admit(&channel, client(1), true), Ok(Some(1)), "an admitted client stays admitted");

@@ -26,8 +26,8 @@ impl Router {
 
     #[cold]
     fn report_unsendable(&mut self, node_session: NodeSession, out: &mut Actions) {
-        self.metrics.increase(Counter::Unmailed, 1);
-        out.log(Event::Unmailed { life: node_session });
+        self.metrics.increase(Counter::MessageUnsendable, 1);
+        out.log(Event::MessageUnsendable { session: node_session });
     }
 
     pub(super) fn send_within_node(
@@ -92,6 +92,6 @@ impl Router {
         let to_sibling = |router: &mut Router, shard: ShardId, out: &mut Actions| {
             router.send_within_node(shard, Message::Broadcast { channel, from, body: body.clone() }, None, out)
         };
-        self.relay_on_first_shard(slot, from.life, to_sibling, || (*message).clone(), out)
+        self.relay_on_first_shard(slot, from.session, to_sibling, || (*message).clone(), out)
     }
 }

@@ -16,33 +16,36 @@ impl Router {
     /// Registers a publish-only client that waits for replies.
     pub(crate) fn admit(&mut self, slot: SlotIndex, serial: u64) {
         if let Some(entry) = self.table.at(slot) {
-            entry.guests.get_or_insert_default().insert(serial);
+            entry.publishers.get_or_insert_default().insert(serial);
         }
     }
 
     /// Unregisters a publish-only client.
     pub(crate) fn dismiss(&mut self, channel: ChannelId, serial: u64) {
         if let Some(entry) = self.table.find(channel).and_then(|slot| self.table.at(slot))
-            && let Some(publishers) = &mut entry.guests
+            && let Some(publishers) = &mut entry.publishers
         {
             publishers.remove(&serial);
             if publishers.is_empty() {
-                entry.guests = None;
+                entry.publishers = None;
             }
         }
     }
 
     /// Returns whether a client is registered as a publish-only client of a channel.
     pub(crate) fn is_admitted(&self, channel: ChannelId, serial: u64) -> bool {
-        let publishers = self.table.get(channel).and_then(|entry| entry.guests.as_ref());
+        let publishers = self.table.get(channel).and_then(|entry| entry.publishers.as_ref());
         publishers.is_some_and(|publishers| publishers.contains(&serial))
     }
 
     /// Returns whether the recipient is a publish-only client of this shard.
     pub(super) fn is_publish_only(&mut self, address: Addressing) -> bool {
-        let is_here = (address.to.life, address.to.shard) == (self.membership.node_session(), self.membership.shard());
+        let is_here =
+            (address.to.session, address.to.shard) == (self.membership.node_session(), self.membership.shard());
         let entry = address.slot.filter(|_| is_here).and_then(|slot| self.table.at(slot));
-        entry.and_then(|entry| entry.guests.as_ref()).is_some_and(|publishers| publishers.contains(&address.to.serial))
+        entry
+            .and_then(|entry| entry.publishers.as_ref())
+            .is_some_and(|publishers| publishers.contains(&address.to.serial))
     }
 
     /// Publishes the messages of one request as one batch. On a round-robin channel they are assigned like requests,
@@ -60,7 +63,7 @@ impl Router {
             return;
         };
         match first_hop {
-            FirstHop::Kept => self.store(sender, options, frames, out),
+            FirstHop::Store => self.store(sender, options, frames, out),
             FirstHop::Plain(To::Next | To::NextOther) => {
                 self.assign(now, sender, AssignmentRule::WholeRequest, frames, count, out)
             }

@@ -18,7 +18,7 @@ impl Router {
     pub(super) fn publishes_directly(&self, sender: &Sender) -> bool {
         self.membership.shard() == FIRST_SHARD
             || self.table.in_slot(sender.slot).is_some_and(|entry| {
-                !sender.form.is_tagged() && entry.receivers.contains_key(&sender.client.serial)
+                !sender.encoding.is_tagged() && entry.receivers.contains_key(&sender.client.serial)
                     || entry.is_routed_everywhere()
             })
             || self.membership.is_directory(sender.channel)
@@ -42,7 +42,12 @@ impl Router {
     /// Returns a peer in a channel's route whose window is full.
     pub(crate) fn full_peer_of(&self, slot: SlotIndex) -> Option<PeerId> {
         let entry = self.table.in_slot(slot)?;
-        let shards = entry.elsewhere.iter().copied().chain(entry.abroad.then_some(FIRST_SHARD)).map(PeerId::Shard);
+        let shards = entry
+            .siblings
+            .iter()
+            .copied()
+            .chain(entry.has_remote_subscribers.then_some(FIRST_SHARD))
+            .map(PeerId::Shard);
         let nodes = entry.nodes.iter().flat_map(|nodes| &nodes.interested).map(|node| PeerId::Node(*node));
         shards.chain(nodes).find(|peer| self.windows.is_full(*peer))
     }

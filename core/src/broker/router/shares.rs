@@ -13,7 +13,7 @@ use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::broker::router::table::SlotIndex;
 use crate::codec::frame;
 use crate::effect::Actions;
-use crate::peer_message::{AssignedBatch, AssignedMessage, LinkMessage, Taken};
+use crate::peer_message::{AssignedBatch, AssignedMessage, Assignments, LinkMessage};
 use crate::telemetry::metrics::Counter;
 
 /// Frames of at least this many bytes get their own share, so that sending them to another node does not copy them.
@@ -103,25 +103,25 @@ impl Router {
     pub(super) fn distribute(
         &mut self,
         BatchHeader { channel, from, slot }: BatchHeader,
-        taken: &Taken,
+        assignments: &Assignments,
         frames: &Bytes,
         epoch: u64,
         out: &mut Actions,
     ) -> usize {
-        if let Some(stamp) = taken.passed {
-            self.table.stamp(from.serial, stamp);
+        if let Some(position) = assignments.passed {
+            self.table.position(from.serial, position);
         }
         let mut ranges = std::mem::take(&mut self.shares.ranges);
         ranges.extend(frame::ranges(frames));
-        let (turns, round) = (taken.turns(), taken.round());
-        for (first, (to, _)) in taken.iter().take(round).enumerate() {
+        let (entries, round) = (assignments.entries(), assignments.round());
+        for (first, (to, _)) in assignments.iter().take(round).enumerate() {
             let parts = (first..).step_by(round).map_while(|at| {
-                let (&(_, serial, stamp), &Range { start, end }) = turns.get(at).zip(ranges.get(at))?;
-                Some(AssignedMessage { serial, stamp, start, end })
+                let (&(_, serial, position), &Range { start, end }) = entries.get(at).zip(ranges.get(at))?;
+                Some(AssignedMessage { serial, position, start, end })
             });
-            self.share(to, parts, turns.len().div_ceil(taken.shards().len()));
+            self.share(to, parts, entries.len().div_ceil(assignments.shards().len()));
         }
-        let end = ranges.get(turns.len()).map_or(frames.len(), |unassigned| unassigned.start);
+        let end = ranges.get(entries.len()).map_or(frames.len(), |unassigned| unassigned.start);
         ranges.clear();
         self.shares.ranges = ranges;
         self.send_shares(BatchHeader { channel, from, slot }, Some(epoch), frames, None, out);
@@ -142,13 +142,13 @@ impl Router {
         let mut ranges = frame::ranges(frames);
         for same in origins.chunk_by(ClientId::eq) {
             let Some(&to) = same.first() else { continue };
-            let part = |Range { start, end }| AssignedMessage { serial: to.serial, stamp: 0, start, end };
+            let part = |Range { start, end }| AssignedMessage { serial: to.serial, position: 0, start, end };
             let parts = ranges.by_ref().take(same.len()).map(part);
-            match self.membership.toward(to.life, to.shard) {
+            match self.membership.toward(to.session, to.shard) {
                 Some(_) => self.share(to, parts, same.len()),
                 None => {
                     for _ in parts {
-                        self.miss(Addressing { slot, from, to, tell: true }, out);
+                        self.miss(Addressing { slot, from, to, notifies_publisher: true }, out);
                     }
                 }
             }
@@ -159,10 +159,10 @@ impl Router {
     /// Adds frames to the share of the recipient's shard.
     #[inline]
     fn share(&mut self, to: ClientId, parts: impl Iterator<Item = AssignedMessage>, expected: usize) {
-        if (to.life, to.shard) == (self.membership.node_session(), self.membership.shard()) {
+        if (to.session, to.shard) == (self.membership.node_session(), self.membership.shard()) {
             self.shares.own.extend(parts);
         } else {
-            self.shares.add((to.life, to.shard), parts, expected);
+            self.shares.add((to.session, to.shard), parts, expected);
         }
     }
 
@@ -176,8 +176,14 @@ impl Router {
         out: &mut Actions,
     ) {
         let mut own = std::mem::take(&mut self.shares.own);
-        let to = ClientId { life: self.membership.node_session(), shard: self.membership.shard(), serial: 0 };
-        self.deliver_share(Addressing { slot, from, to, tell: epoch.is_none() }, epoch.is_some(), &own, frames, out);
+        let to = ClientId { session: self.membership.node_session(), shard: self.membership.shard(), serial: 0 };
+        self.deliver_share(
+            Addressing { slot, from, to, notifies_publisher: epoch.is_none() },
+            epoch.is_some(),
+            &own,
+            frames,
+            out,
+        );
         own.clear();
         self.shares.own = own;
         if self.shares.others.is_empty() {
@@ -190,8 +196,8 @@ impl Router {
                 self.metrics.increase(Counter::Undelivered, recipients.len() as u64);
                 continue;
             };
-            let assigned = AssignedBatch { epoch, handed: recipients, frames: frames.clone() };
-            self.forward(peer, LinkMessage::Deliver { channel, from, to, parcel: assigned }, source, out);
+            let assigned = AssignedBatch { epoch, messages: recipients, frames: frames.clone() };
+            self.forward(peer, LinkMessage::Deliver { channel, from, to, assigned }, source, out);
         }
         self.shares.others = others;
     }
@@ -205,10 +211,16 @@ impl Router {
         frames: &Bytes,
         out: &mut Actions,
     ) {
-        let (slot, to) = (self.table.find(channel), ClientId { life: node_session, shard, serial: 0 });
+        let (slot, to) = (self.table.find(channel), ClientId { session: node_session, shard, serial: 0 });
         // Ignore queue positions from an epoch whose state this shard has already handed over.
         let moves = epoch.is_some_and(|epoch| epoch >= self.authority.sealed());
-        self.deliver_share(Addressing { slot, from, to, tell: epoch.is_none() }, moves, &recipients, frames, out);
+        self.deliver_share(
+            Addressing { slot, from, to, notifies_publisher: epoch.is_none() },
+            moves,
+            &recipients,
+            frames,
+            out,
+        );
     }
 
     /// Delivers a share to clients of the shard in `address`. Updates their queue positions if `moves` is set.
@@ -227,7 +239,7 @@ impl Router {
             let Some(last) = parts.last() else { continue };
             address.to.serial = last.serial;
             let bytes = self.shares.coalesce(parts, batch);
-            self.deliver_local(address, moves.then_some(last.stamp), bytes, parts.len(), out);
+            self.deliver_local(address, moves.then_some(last.position), bytes, parts.len(), out);
         }
     }
 }

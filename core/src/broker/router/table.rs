@@ -26,11 +26,11 @@ pub(crate) struct Receiver {
     /// Whether it receives its own messages on a broadcast channel.
     pub echo: bool,
     /// The encoding of its messages.
-    pub form: Encoding,
+    pub encoding: Encoding,
     /// Whether the channel's owner admitted it.
-    pub seated: bool,
+    pub is_admitted: bool,
     /// The last queue position that the owner assigned to it, if it is in the queue.
-    pub stamp: Option<u64>,
+    pub position: Option<u64>,
 }
 
 /// The state of this shard's interest in a channel, as known to the other shards.
@@ -54,7 +54,7 @@ pub(crate) struct Nodes {
     /// The nodes to acknowledge once all siblings have done so.
     pub to_note: Vec<NodeSession>,
     /// The state of this node's own announcement.
-    pub told: InterestState,
+    pub announcement: InterestState,
 }
 
 /// The state of this node's interest in a channel, as known to the other nodes.
@@ -77,14 +77,14 @@ pub(crate) enum FirstHop {
     /// Requests go to the recipients that the pattern selects, and replies go to their origins.
     Envelopes(To),
     /// Messages go to the primary, which stores and distributes them.
-    Kept,
+    Store,
 }
 
 impl FirstHop {
     /// Returns the routing of a channel.
     pub(crate) fn for_channel(channel: &Channel) -> Self {
         match channel.pattern.rules().messages {
-            _ if channel.history.is_some() => FirstHop::Kept,
+            _ if channel.history.is_some() => FirstHop::Store,
             Messages::Plain(to) => FirstHop::Plain(to),
             Messages::Envelopes { requests } => FirstHop::Envelopes(requests),
         }
@@ -99,18 +99,18 @@ pub(crate) struct ChannelEntry {
     /// The pattern under which its messages are counted.
     pub pattern: Routing,
     /// The first routing step for its messages.
-    pub way: FirstHop,
+    pub first_hop: FirstHop,
     /// The subscribers' positions, if the channel has a history.
     pub reading: Option<Box<Reading>>,
     /// Serial numbers of the publish-only clients that wait for replies.
-    pub guests: Option<Box<BTreeSet<u64>>>,
+    pub publishers: Option<Box<BTreeSet<u64>>>,
     /// The local subscribers, by serial number.
     pub receivers: DenseMap<u64, Receiver>,
-    /// The sibling shards that have subscribers. This and `abroad` are the channel's *route*. Only its directory, shard 0 and
+    /// The sibling shards that have subscribers. This and `has_remote_subscribers` are the channel's *route*. Only its directory, shard 0 and
     /// shards with subscribers know it.
-    pub elsewhere: BTreeSet<ShardId>,
+    pub siblings: BTreeSet<ShardId>,
     /// Whether remote nodes have subscribers.
-    pub abroad: bool,
+    pub has_remote_subscribers: bool,
     /// Interest between this node and others. Used on shard 0 only.
     pub nodes: Option<Box<Nodes>>,
     /// When a message was last published here, or on a shard that has since reported it.
@@ -177,7 +177,7 @@ impl ChannelEntry {
     /// Returns whether every shard has the route. A request to all other clients is refused at once if there are none.
     #[inline]
     pub(in crate::broker) fn is_routed_everywhere(&self) -> bool {
-        matches!(self.way, FirstHop::Envelopes(To::Others) | FirstHop::Plain(To::Others))
+        matches!(self.first_hop, FirstHop::Envelopes(To::Others) | FirstHop::Plain(To::Others))
     }
 
     pub(in crate::broker) fn registrations(&self) -> Option<&Registrations> {
@@ -223,14 +223,14 @@ impl ChannelEntry {
     pub(in crate::broker) fn is_unused(&self) -> bool {
         let is_reading = |reading: &Reading| reading.followed.0 != 0 || reading.asked.is_some();
         self.is_idle()
-            && self.guests.is_none()
+            && self.publishers.is_none()
             && self.requests.is_empty()
             && self.registrations.is_none()
             && !self.reading.as_deref().is_some_and(is_reading)
     }
 
     pub(in crate::broker) fn is_freeable(&self) -> bool {
-        self.way == FirstHop::Kept && self.is_unused() && !self.has_several
+        self.first_hop == FirstHop::Store && self.is_unused() && !self.has_several
     }
 
     /// Returns the serial numbers of the clients that wait for this shard's interest to be acknowledged.
@@ -255,7 +255,7 @@ impl ChannelEntry {
 
     /// Returns whether any shard of this node has active or pending subscriptions.
     pub(crate) fn is_wanted_here(&self) -> bool {
-        self.is_announced() || !self.elsewhere.is_empty()
+        self.is_announced() || !self.siblings.is_empty()
     }
 
     /// Returns whether the channel has no subscriptions or outstanding announcements anywhere.
@@ -264,16 +264,16 @@ impl ChannelEntry {
             nodes.interested.is_empty()
                 && nodes.siblings_left == 0
                 && nodes.to_note.is_empty()
-                && nodes.told == InterestState::No
+                && nodes.announcement == InterestState::No
         };
         let is_empty = self.receivers.is_empty() && self.pending == 0 && self.awaiting_acks.is_empty();
-        is_empty && !self.is_wanted_here() && !self.abroad && self.nodes.as_deref().is_none_or(is_quiet)
+        is_empty && !self.is_wanted_here() && !self.has_remote_subscribers && self.nodes.as_deref().is_none_or(is_quiet)
     }
 
     /// Returns whether the channel may have a subscriber other than `sender`.
     pub(crate) fn has_others(&self, sender: ClientId, here: ShardId) -> bool {
         let own = sender.shard == here && self.receivers.contains_key(&sender.serial);
-        self.receivers.len() > usize::from(own) || !self.elsewhere.is_empty() || self.abroad
+        self.receivers.len() > usize::from(own) || !self.siblings.is_empty() || self.has_remote_subscribers
     }
 }
 
@@ -408,7 +408,7 @@ impl SubscriptionTable {
     }
 
     /// Like [`SubscriptionTable::find_or_insert`], for a broadcast channel that is not in the catalogue.
-    pub(crate) fn place_named(&mut self, id: ChannelId) -> SlotIndex {
+    pub(crate) fn slot_for_ephemeral(&mut self, id: ChannelId) -> SlotIndex {
         let (pattern, first_hop) = (Routing::PubSub, FirstHop::Plain(To::Everyone));
         self.find(id).unwrap_or_else(|| self.open(id, pattern, first_hop, false, Time::ZERO))
     }
@@ -424,12 +424,12 @@ impl SubscriptionTable {
         let table_entry = ChannelEntry {
             id,
             pattern,
-            way: first_hop,
+            first_hop,
             reading: has_history.then(Box::default),
-            guests: None,
+            publishers: None,
             receivers: DenseMap::default(),
-            elsewhere: BTreeSet::new(),
-            abroad: false,
+            siblings: BTreeSet::new(),
+            has_remote_subscribers: false,
             nodes: None,
             active: self.last_uses.remove(&id).map_or(since, |last_use| last_use.max(since)),
             pending: 0,
@@ -468,10 +468,10 @@ impl SubscriptionTable {
     }
 
     /// Advances a client's queue position. Earlier positions are ignored.
-    pub(crate) fn stamp(&mut self, serial: u64, stamp: u64) {
+    pub(crate) fn position(&mut self, serial: u64, position: u64) {
         let slot = self.by_client.get(&serial).copied();
         if let Some(receiver) = slot.and_then(|slot| self.at(slot)?.receivers.get_mut(&serial)) {
-            receiver.stamp = receiver.stamp.max(Some(stamp));
+            receiver.position = receiver.position.max(Some(position));
         }
     }
 
@@ -546,7 +546,7 @@ impl SubscriptionTable {
     }
 
     /// Activates a pending subscription.
-    pub(crate) fn seat(&mut self, slot: SlotIndex, serial: u64, receiver: Receiver) {
+    pub(crate) fn activate(&mut self, slot: SlotIndex, serial: u64, receiver: Receiver) {
         if let Some(entry) = self.at(slot) {
             entry.pending = entry.pending.saturating_sub(1);
             entry.receivers.insert(serial, receiver);
@@ -554,7 +554,7 @@ impl SubscriptionTable {
             if !self.by_client.contains_key(&serial) {
                 self.by_client.insert(serial, slot);
             }
-            if receiver.seated {
+            if receiver.is_admitted {
                 self.with_admitted.insert(slot);
             }
         }
@@ -564,7 +564,7 @@ impl SubscriptionTable {
     pub(crate) fn mark_admitted(&mut self, slot: SlotIndex, serials: &[u64]) {
         for serial in serials {
             if let Some(subscriber) = self.at(slot).and_then(|entry| entry.receivers.get_mut(serial)) {
-                subscriber.seated = true;
+                subscriber.is_admitted = true;
                 self.with_admitted.insert(slot);
             }
         }
@@ -589,7 +589,7 @@ impl SubscriptionTable {
         }
         let Some(entry) = self.at(slot) else { return false };
         if let Some(reading) = &mut entry.reading {
-            reading.apart.remove(&serial);
+            reading.catching_up.remove(&serial);
         }
         entry.receivers.remove(&serial).is_some() && entry.withdraw()
     }
@@ -618,7 +618,7 @@ mod tests {
 
     fn receiver() -> Receiver {
         let conn = ConnId { index: 0, generation: 0 };
-        Receiver { conn, echo: true, form: Encoding::Frames, seated: false, stamp: None }
+        Receiver { conn, echo: true, encoding: Encoding::Frames, is_admitted: false, position: None }
     }
 
     #[test]
@@ -641,8 +641,8 @@ mod tests {
         for serial in [1, 2, 3] {
             assert_eq!(table.enter(slot, serial, 0), Entry::Ready);
         }
-        table.seat(slot, 1, receiver());
-        table.seat(slot, 2, receiver());
+        table.activate(slot, 1, receiver());
+        table.activate(slot, 2, receiver());
         assert!(!table.leave(slot, 1));
         assert!(!table.leave(slot, 1), "leaving twice has no effect");
         assert!(!table.leave(slot, 2), "one subscription is still pending");

@@ -89,7 +89,7 @@ fn has_shared_sources(namespaces: &Namespaces, feed: &Feed) -> Result<bool, Unsu
 }
 
 /// Chooses the store of a new channel, and adapts the channel to it. `has_own_settings`: the request has set any.
-pub(in crate::broker) fn place(
+pub(in crate::broker) fn choose_store(
     catalogue: &Catalogue,
     namespaces: &Namespaces,
     channel: &mut Channel,

@@ -10,19 +10,19 @@ use crate::base::id::{ClientId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::broker::history::page::StoredBatch;
 use crate::broker::history::stream_end::wanted_when_closed;
-use crate::peer_message::{Page, PageRun, Ticket, Wanted};
+use crate::peer_message::{Page, PageBatch, Ticket, Wanted};
 
 pub(super) fn cursor(cursor: stored::Cursor) -> Cursor {
-    Cursor { edition: LogId::of_bits(cursor.log), offset: cursor.offset }
+    Cursor { log_id: LogId::of_bits(cursor.log), offset: cursor.offset }
 }
 
 pub(super) fn stored_cursor(cursor: Cursor) -> stored::Cursor {
-    stored::Cursor { log: cursor.edition.bits(), offset: cursor.offset }
+    stored::Cursor { log: cursor.log_id.bits(), offset: cursor.offset }
 }
 
 pub(super) fn client(publisher: stored::Publisher) -> ClientId {
     ClientId {
-        life: NodeSession(publisher.shard.session),
+        session: NodeSession(publisher.shard.session),
         shard: ShardId(publisher.shard.shard),
         serial: publisher.serial,
     }
@@ -43,18 +43,18 @@ pub(super) fn wanted(wanted: Wanted) -> stored::Wanted {
 
 pub(super) fn page(ticket: Ticket, page: stored::Page, now: Time) -> Page {
     let mut frames = BytesMut::with_capacity(page.batches.iter().map(|batch| batch.frames.0.len()).sum());
-    let run = |batch: stored::Batch| {
+    let convert = |batch: stored::Batch| {
         frames.extend_from_slice(&batch.frames.0);
-        PageRun { from: client(batch.publisher), time: batch.time, born: now, bytes: batch.frames.0.len() }
+        PageBatch { from: client(batch.publisher), time: batch.time, born: now, bytes: batch.frames.0.len() }
     };
-    let runs = page.batches.into_iter().map(run).collect();
+    let batches = page.batches.into_iter().map(convert).collect();
     let resume = match page.resume {
         stored::Resume::New => Resume::New,
         stored::Resume::Exact => Resume::Exact,
         stored::Resume::Gap(lost) => Resume::Gap(lost),
     };
     let (before, end, frames) = (cursor(page.before), cursor(page.end), frames.freeze());
-    Page { ticket, resume, before, end, more: page.more, follows: page.follows, runs, frames }
+    Page { ticket, resume, before, end, more: page.more, follows: page.follows, batches, frames }
 }
 
 /// What a reader needs instead of this page, if its stream is closed and the page does not show that properly.
@@ -70,6 +70,6 @@ pub(super) fn batch(before: stored::Cursor, batch: stored::Batch) -> StoredBatch
 
 /// The page of a work queue, whose tasks cannot be read without a lease.
 pub(super) fn empty_page(ticket: Ticket, end: stored::Cursor) -> Page {
-    let (end, runs, frames) = (cursor(end), Vec::new(), Default::default());
-    Page { ticket, resume: Resume::New, before: end, end, more: false, follows: true, runs, frames }
+    let (end, batches, frames) = (cursor(end), Vec::new(), Default::default());
+    Page { ticket, resume: Resume::New, before: end, end, more: false, follows: true, batches, frames }
 }

@@ -119,7 +119,7 @@ impl HistoryStore {
         bus: &mut Bus,
         message: LinkMessage,
     ) -> LinkMessageOutcome {
-        let LinkMessage::Marked { channel, hook, epoch, .. } = message else {
+        let LinkMessage::OffsetReplicated { channel, hook, epoch, .. } = message else {
             return self.memory.on_link_message(bus, message);
         };
         // The replica's acknowledgement has no ticket.

@@ -5,7 +5,7 @@
 //!
 //! | Module | Calls | Used by |
 //! |---|---|---|
-//! | `channels` | `open`, `place`, `propose`, `deletion_steps` | `broker/channels` |
+//! | `channels` | `open`, `choose_store`, `propose`, `deletion_steps` | `broker/channels` |
 //! | `requests` | `append`, `read`, `unfollow`, `describe`, `close_if_empty` | publishers, readers, statistics, eviction |
 //! | `consumers` | `consume`, `read_next`, `set_offset` | webhooks |
 //! | `feeds` | `backlog`, `confirm`, `occupancy` | feeds |

@@ -33,11 +33,11 @@ struct Position {
 }
 
 fn store_cursor(cursor: Cursor) -> StoredCursor {
-    (cursor.edition.bits(), cursor.offset)
+    (cursor.log_id.bits(), cursor.offset)
 }
 
 fn load_cursor((log, offset): StoredCursor) -> Cursor {
-    Cursor { edition: LogId::of_bits(log), offset }
+    Cursor { log_id: LogId::of_bits(log), offset }
 }
 
 pub(super) fn encode_offset(bus: &Bus, hook: &Hook, offset: Offset) -> Option<Blob> {

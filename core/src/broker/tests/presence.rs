@@ -50,7 +50,7 @@ fn broadcast(rig: &mut Rig, serial: usize, joins: bool) {
     let member = Arc::new(presence::Member { user: format!("u{serial}"), info: None });
     let message =
         if joins { PresenceBroadcast::Joined(Attendee { member, issued: 0 }) } else { PresenceBroadcast::Left };
-    let from = ClientId { life: NodeSession(2), shard: ShardId(0), serial: serial as u64 };
+    let from = ClientId { session: NodeSession(2), shard: ShardId(0), serial: serial as u64 };
     let link_message = crate::peer_message::Broadcast::Presence(message).to_link_message(channel_id(), from);
     rig.call(|broker, cx| broker.on_link_message(cx, PeerId::Node(NodeSession(2)), link_message));
 }

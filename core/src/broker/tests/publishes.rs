@@ -3,7 +3,7 @@
 use super::*;
 use crate::broker::router::assignments::LOOKUPS;
 use crate::model::channel::Properties;
-use crate::peer_message::Turns;
+use crate::peer_message::AssignmentResult;
 
 #[test]
 fn an_assignment_looks_only_at_the_receipts_of_its_publisher() {
@@ -24,8 +24,8 @@ fn an_assignment_looks_only_at_the_receipts_of_its_publisher() {
     LOOKUPS.set(0);
     let (to, epoch) = (rig.broker.addr(), rig.broker.members().epoch());
     for number in 1..=PUBLISHERS as u64 {
-        let turns = LinkMessage::Turns { to, number, epoch, turns: Turns::Gone };
-        rig.call(|broker, cx| broker.on_link_message(cx, PeerId::Node(NodeSession(2)), turns));
+        let result = LinkMessage::Assigned { to, number, epoch, result: AssignmentResult::Gone };
+        rig.call(|broker, cx| broker.on_link_message(cx, PeerId::Node(NodeSession(2)), result));
         assert!(matches!(rig.notifications()[..], [Notification::Published { .. }]), "receipt {number}");
     }
     assert_eq!(LOOKUPS.get(), PUBLISHERS);

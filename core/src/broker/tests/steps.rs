@@ -50,12 +50,12 @@ impl Rig {
     /// Makes a node live, and lets all other nodes pass both barriers.
     fn add_node(&mut self, number: u64) {
         let (node, member) = (NodeId(number), self.broker.members().get(NodeId(1)).unwrap().clone());
-        self.change(Command::Node(NodeChange::Join { node, member: Member { life: None, ..member } }));
-        self.change(Command::Node(NodeChange::Live { node, life: NodeSession(number) }));
+        self.change(Command::Node(NodeChange::Join { node, member: Member { session: None, ..member } }));
+        self.change(Command::Node(NodeChange::Live { node, session: NodeSession(number) }));
         let epoch = self.broker.members().epoch();
         for node_session in (2..=number).map(NodeSession) {
             for step in [Step::Decide, Step::Send] {
-                self.receive(PeerId::Node(node_session), LinkMessage::Held { step, life: node_session, epoch });
+                self.receive(PeerId::Node(node_session), LinkMessage::Held { step, session: node_session, epoch });
             }
         }
     }
@@ -149,7 +149,7 @@ fn subscriptions_are_reported_in_steps() {
     rig.add_node(2);
     let moved = rig.owned_by_other(&grants);
     assert!(moved > 2 * STEP);
-    rig.finish_in_steps(moved, |rig, _| rig.reports(NodeSession(2)).map(|(part, _)| part.seats.len()).sum());
+    rig.finish_in_steps(moved, |rig, _| rig.reports(NodeSession(2)).map(|(part, _)| part.subscriptions.len()).sum());
     rig.iterations_until(|rig| rig.has_reported(NodeSession(2)));
     assert_eq!(
         rig.reports(NodeSession(2)).skip_while(|(_, more)| *more).count(),
@@ -168,7 +168,7 @@ fn logs_are_reported_in_steps() {
     rig.add_node(2);
     rig.finish_in_steps(rig.owned_by_other(&grants), |rig, _| {
         let count = |(_, message): &(NodeSession, LinkMessage)| {
-            if let LinkMessage::Copies { copies: log_reports, .. } = message { log_reports.len() } else { 0 }
+            if let LinkMessage::Logs { logs: log_reports, .. } = message { log_reports.len() } else { 0 }
         };
         rig.broker.shared.router.outbox.iter().map(count).sum()
     });
@@ -207,14 +207,14 @@ fn an_owner_is_restored_in_steps_and_in_the_order_of_its_queue() {
     rig.iterations_until(|rig| rig.has_reported(NodeSession(2)));
     let channel =
         grants.iter().map(Grant::channel).find(|id| rig.broker.shared.router.membership.is_owner(*id)).unwrap();
-    let client = |serial| ClientId { life: NodeSession(2), shard: ShardId(0), serial };
+    let client = |serial| ClientId { session: NodeSession(2), shard: ShardId(0), serial };
     let subscriptions = (1..=MANY as u64).map(|serial| SubscriptionRequest {
         client: client(serial),
         channel,
-        stamp: Some(1_000 - serial),
+        position: Some(1_000 - serial),
     });
     let (epoch, ledger) =
-        (rig.broker.members().epoch(), Ledger { seats: subscriptions.collect(), ..Ledger::default() });
+        (rig.broker.members().epoch(), Ledger { subscriptions: subscriptions.collect(), ..Ledger::default() });
     rig.receive(OTHER, LinkMessage::Reported { epoch, ledger: Box::new(ledger), more: false });
     rig.finish_in_steps(MANY, |rig, _| {
         let restored = rig.broker.shared.router.owners[&channel].queue.len();
@@ -233,12 +233,12 @@ fn the_interests_of_a_failed_node_are_dropped_in_steps_and_nothing_waits_for_it(
     for grant in &grants {
         rig.receive(OTHER, LinkMessage::Interest { channel: grant.channel() });
     }
-    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    rig.change(Command::Node(NodeChange::Gone { session: NodeSession(2), closed: true }));
     let last = grants.last().unwrap();
-    assert!(rig.broker.entry(last.channel()).unwrap().abroad);
+    assert!(rig.broker.entry(last.channel()).unwrap().has_remote_subscribers);
     let notifications = rig.publish(last.clone(), "hi");
     assert!(matches!(notifications[..], [Notification::Published { .. }]), "{notifications:?}");
-    rig.finish_in_steps(MANY, |rig, _| rig.broker.entries().filter(|entry| !entry.abroad).count());
+    rig.finish_in_steps(MANY, |rig, _| rig.broker.entries().filter(|entry| !entry.has_remote_subscribers).count());
     assert_eq!(rig.broker.shared.router.windows.nodes().count(), 0);
     let notifications = rig.publish(last.clone(), "hi");
     assert!(matches!(notifications[..], [Notification::Published { clients: 0, .. }]), "{notifications:?}");
@@ -256,7 +256,7 @@ fn a_subscription_that_awaits_a_failed_node_continues_before_the_pass_reaches_it
     let request = Subscribe { grant, from: FROM, echo: true, pull: false, since: Since::Now, once: false };
     rig.call(|broker, cx| broker.subscribe(cx, ADAPTER, request));
     assert!(rig.notifications().is_empty());
-    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    rig.change(Command::Node(NodeChange::Gone { session: NodeSession(2), closed: true }));
     let notifications = rig.notifications();
     assert!(matches!(notifications[..], [Notification::Admitted(_)]), "{notifications:?}");
 }
@@ -309,7 +309,7 @@ fn live_groups_resume_in_steps_and_miss_nothing() {
     rig.subscribe_each(&grants);
     let old = rig.call(|broker, cx| broker.shared.bus(cx).last_ticket());
     rig.add_node(2);
-    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    rig.change(Command::Node(NodeChange::Gone { session: NodeSession(2), closed: true }));
     rig.iterations_until(|rig| rig.broker.shared.router.authority.is_open(rig.broker.members().epoch()));
     let mut received = messages(&rig.publish(grants.last().unwrap().clone(), "hi")).len();
     rig.finish_in_steps(MANY, |rig, notifications| {
@@ -327,7 +327,7 @@ fn an_epoch_opens_before_the_passes_through_the_routes_and_the_catalogue() {
     for grant in &grants {
         rig.receive(OTHER, LinkMessage::Interest { channel: grant.channel() });
     }
-    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    rig.change(Command::Node(NodeChange::Gone { session: NodeSession(2), closed: true }));
     let iterations =
         rig.iterations_until(|rig| rig.broker.shared.router.authority.is_open(rig.broker.members().epoch()));
     assert!(iterations <= rig.broker.shared.router.owners.len() / STEP, "{iterations} iterations");
@@ -344,7 +344,7 @@ fn subscribers_that_a_new_client_limit_has_counted_are_sealed() {
     let limited = Channel::from(Properties { client_limit: Some(1), ..Properties::clone(&old) });
     rig.change(Command::update(grant.channel(), &old, limited));
     rig.add_node(2);
-    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    rig.change(Command::Node(NodeChange::Gone { session: NodeSession(2), closed: true }));
     rig.iterations_until(|rig| rig.broker.shared.router.authority.is_open(rig.broker.members().epoch()));
     assert_eq!(rig.subscribe(grant, Sink::Adapter(None)).err(), Some(Rejection::ChannelFull));
 }
@@ -356,9 +356,9 @@ fn the_interests_of_a_failed_node_are_dropped_even_if_the_epoch_does_not_open() 
     for grant in &grants {
         rig.receive(OTHER, LinkMessage::Interest { channel: grant.channel() });
     }
-    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    rig.change(Command::Node(NodeChange::Gone { session: NodeSession(2), closed: true }));
     rig.now = rig.now + Duration::from_millis(250);
-    rig.finish_in_steps(MANY, |rig, _| rig.broker.entries().filter(|entry| !entry.abroad).count());
+    rig.finish_in_steps(MANY, |rig, _| rig.broker.entries().filter(|entry| !entry.has_remote_subscribers).count());
     assert!(!rig.broker.shared.router.authority.is_open(rig.broker.members().epoch()));
 }
 
@@ -375,12 +375,12 @@ fn a_new_node_opens_its_epoch_before_it_has_the_interests_and_serves_clients_aft
     rig.change(Command::Delete { id: channels[1], why: Removal::Deleted });
     rig.change(Command::create(channels[1], rig.broker.catalogue().channel(channels[0]).unwrap().clone()));
     rig.finish_in_steps(MANY - 2, |rig, _| {
-        let known = rig.broker.entries().filter(|entry| entry.abroad).count();
+        let known = rig.broker.entries().filter(|entry| entry.has_remote_subscribers).count();
         assert!(known == MANY - 2 || !rig.broker.is_serving(rig.now), "it serves with {known} interests");
         known
     });
     rig.iterations_until(|rig| rig.broker.is_serving(rig.now));
-    assert_eq!(rig.broker.entries().filter(|entry| entry.abroad).count(), MANY - 2);
+    assert_eq!(rig.broker.entries().filter(|entry| entry.has_remote_subscribers).count(), MANY - 2);
 }
 
 #[test]
@@ -418,9 +418,9 @@ fn a_distant_node_gets_a_larger_window() {
 fn subscribers_that_arrive_between_epochs_get_their_first_pages_in_turns_on_a_quiet_shard() {
     let mut rig = Rig::with_small_steps(1);
     let mut grants = rig.create_many(Pattern::PubSub, HISTORY);
-    let member = Member { life: None, ..rig.broker.members().get(NodeId(1)).unwrap().clone() };
+    let member = Member { session: None, ..rig.broker.members().get(NodeId(1)).unwrap().clone() };
     rig.change(Command::Node(NodeChange::Join { node: NodeId(2), member }));
-    rig.change(Command::Node(NodeChange::Live { node: NodeId(2), life: NodeSession(2) }));
+    rig.change(Command::Node(NodeChange::Live { node: NodeId(2), session: NodeSession(2) }));
     grants.retain(|grant| !rig.broker.shared.router.membership.is_owner(grant.channel()));
     for grant in grants.iter().cloned() {
         let request = Subscribe { grant, from: FROM, echo: true, pull: false, since: Since::Now, once: false };
@@ -467,7 +467,7 @@ fn pending_reads_are_repeated_in_steps() {
             broker.read(cx, tag, &grant, history::request::position_of(Since::All));
         });
     }
-    rig.change(Command::Node(NodeChange::Gone { life: NodeSession(2), closed: true }));
+    rig.change(Command::Node(NodeChange::Gone { session: NodeSession(2), closed: true }));
     let mut pages = 0;
     rig.finish_in_steps(MANY, |_, notifications| {
         pages += notifications.iter().filter(|one| matches!(one, Notification::Page(..))).count();

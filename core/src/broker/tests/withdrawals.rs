@@ -151,7 +151,7 @@ impl Node {
     fn confirm(&mut self, channel: ChannelId) {
         let (to, epoch) = (self.shards[0].broker.addr(), self.shards[0].broker.members().epoch());
         if let Some(end) = self.shards[0].broker.store.log(channel).map(|log| log.end()) {
-            self.receive(LinkMessage::Copied { to, channel, epoch, end });
+            self.receive(LinkMessage::Replicated { to, channel, epoch, end });
         }
     }
 
@@ -248,13 +248,13 @@ fn shard_0_applies_releases_in_steps_and_refuses_nobody_because_of_them() {
     let command =
         |rig: &mut Rig, command: NodeCommand| rig.call(|broker, cx| broker.on_message(cx, ShardId(1), command.into()));
     let count = |number| {
-        let client = ClientId { life: NodeSession(1), shard: ShardId(1), serial: number as u64 };
+        let client = ClientId { session: NodeSession(1), shard: ShardId(1), serial: number as u64 };
         NodeCommand::Count {
             client,
             channel: ChannelId::NONE,
             from: address(number),
             pull: false,
-            sits: false,
+            is_subscriber: false,
             epoch: 0,
         }
     };

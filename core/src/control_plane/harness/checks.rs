@@ -27,7 +27,7 @@ impl Sim {
         for n in self.nodes.keys() {
             let peer = &self.nodes[n];
             assert!(
-                peer.cluster.life() != session || !self.has_lease(*n),
+                peer.cluster.session() != session || !self.has_lease(*n),
                 "node {n} holds a lease of {:?} and was ended",
                 peer.lease.since(self.local_time(*n))
             );

@@ -63,7 +63,7 @@ pub(super) struct Harness {
 pub(super) fn introduction(n: u64) -> Introduction {
     Introduction {
         node: NodeId(n),
-        life: NodeSession(100 + n),
+        session: NodeSession(100 + n),
         incarnation: 1,
         cluster: None,
         id_length: 4,
@@ -88,7 +88,7 @@ fn config(secret: &str) -> Arc<Config> {
 
 pub(super) fn links(n: usize, secret: &str) -> PeerLinks {
     let random = Random::stream([n as u8; 32], 7);
-    PeerLinks::with_config(config(secret), introduction(n as u64), random)
+    PeerLinks::new(config(secret), introduction(n as u64), random)
 }
 
 impl Harness {
@@ -104,7 +104,7 @@ impl Harness {
         Harness {
             now: Time::from_millis(1),
             reported: nodes.iter().map(|_| Vec::new()).collect(),
-            sessions: nodes.iter().map(|links| links.introduction().life).collect(),
+            sessions: nodes.iter().map(|links| links.introduction().session).collect(),
             timers: nodes.iter().map(|_| None).collect(),
             nodes,
             messages: BTreeMap::new(),
@@ -126,9 +126,9 @@ impl Harness {
         let result = act(&mut self.nodes[node], self.now, &mut out);
         self.nodes[node].flush(self.now, &mut out);
         self.perform(node, &mut out);
-        while let Some(link_event) = self.nodes[node].next_heard() {
+        while let Some(link_event) = self.nodes[node].next_event() {
             match link_event {
-                LinkEvent::Mail(from, message) => self.messages.entry((n, from)).or_default().push(message),
+                LinkEvent::Message(from, message) => self.messages.entry((n, from)).or_default().push(message),
                 link_event => self.reported[node].push(link_event),
             }
         }
@@ -336,7 +336,7 @@ impl Harness {
             1..4 => 500,
             _ => 0,
         };
-        let client = ClientId { life: to, shard: ShardId(0), serial: number };
+        let client = ClientId { session: to, shard: ShardId(0), serial: number };
         let message = match bytes {
             0 => LinkMessage::OriginGone { client },
             _ => LinkMessage::Publish {
@@ -346,7 +346,7 @@ impl Harness {
                 back: true,
             },
         };
-        assert!(self.at(from, |links, now, _| links.mail(now, to, &message)));
+        assert!(self.at(from, |links, now, _| links.send_message(now, to, &message)));
     }
 
     /// Returns the numbers that node `n` received from session `from` for session `to`. Asserts that each payload is
@@ -361,7 +361,7 @@ impl Harness {
                 }
                 other => panic!("{other:?}"),
             };
-            (client.life == to).then_some(client.serial)
+            (client.session == to).then_some(client.serial)
         };
         self.messages.get(&(n, from)).map_or(Vec::new(), |message| message.iter().filter_map(number).collect())
     }
@@ -374,8 +374,8 @@ impl Harness {
     /// Returns the link events of node `n`: `true` for up and `false` for down, with the peer's session.
     pub(super) fn link_events(&self, n: usize) -> Vec<(bool, NodeSession)> {
         let link = |link_event: &LinkEvent| match link_event {
-            LinkEvent::Up { life: session, .. } => Some((true, *session)),
-            LinkEvent::Down { life: session } => Some((false, *session)),
+            LinkEvent::Up { session, .. } => Some((true, *session)),
+            LinkEvent::Down { session } => Some((false, *session)),
             _ => None,
         };
         self.reported[n - 1].iter().filter_map(link).collect()

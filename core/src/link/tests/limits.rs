@@ -6,7 +6,7 @@ use crate::link::frame::{ACK, INTRODUCTION, URGENT};
 
 /// A message whose encoding has this many bytes.
 fn message_of(bytes: usize) -> LinkMessage {
-    let (channel, from) = (ChannelId::from_bits(7, 4), ClientId { life: session(1), shard: ShardId(0), serial: 1 });
+    let (channel, from) = (ChannelId::from_bits(7, 4), ClientId { session: session(1), shard: ShardId(0), serial: 1 });
     let publish = |frames| LinkMessage::Publish { channel, from, back: true, frames };
     let mut head = BytesMut::new();
     publish(Bytes::new()).encode(Time::ZERO, &mut head).unwrap();
@@ -18,8 +18,8 @@ fn check_lengths(seed: u64, lengths: &[usize]) {
     let (mut harness, mut expected, mut posted) = (pair(seed), Vec::new(), Vec::new());
     for (number, length) in (1..).zip(lengths.iter().copied()) {
         let (message, post) = (message_of(length), Bytes::from(vec![length as u8; length]));
-        let accepted =
-            harness.at(1, |links, now, _| [links.mail(now, session(2), &message), links.post(session(2), &post)]);
+        let accepted = harness
+            .at(1, |links, now, _| [links.send_message(now, session(2), &message), links.post(session(2), &post)]);
         assert_eq!(accepted, [length < FRAME_BYTES_MIN; 2], "{length} bytes");
         expected.extend(accepted[0].then_some(message));
         posted.extend(accepted[1].then_some(post));

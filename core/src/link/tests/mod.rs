@@ -88,9 +88,9 @@ fn messages_of_newer_versions_are_queued_without_a_link() {
             assert!(down.is_some());
         }
         // Older protocol versions do not have this message.
-        let place = (session(2), crate::base::id::ShardId(0));
-        let trip = LinkMessage::Trip { to: place, home: place, ticket: crate::peer_message::Ticket(7) };
-        assert!(harness.at(1, |links, now, _| links.mail(now, session(2), &trip)));
+        let addr = (session(2), crate::base::id::ShardId(0));
+        let trip = LinkMessage::Trip { to: addr, origin: addr, ticket: crate::peer_message::Ticket(7) };
+        assert!(harness.at(1, |links, now, _| links.send_message(now, session(2), &trip)));
         harness.expect(1, &[2]);
         harness.run_until(5_000);
         assert_eq!(harness.messages.get(&(2, session(1))), Some(&vec![trip]));
@@ -199,7 +199,7 @@ fn discovering_a_linked_node_keeps_the_link() {
         harness.run_until(3_000);
         let dial = harness.at(n, |links, _, _| links.meet(address(3 - n)));
         harness.run_until(5_000);
-        let met = |link_event: &LinkEvent| matches!(link_event, LinkEvent::Met { dial: of, life: met, .. } if *of == dial && *met == session(3 - n));
+        let met = |link_event: &LinkEvent| matches!(link_event, LinkEvent::Met { dial: of, session: met, .. } if *of == dial && *met == session(3 - n));
         assert!(harness.reported[n - 1].iter().any(met), "{:?}", harness.reported[n - 1]);
         assert_eq!((harness.link_events(1).len(), harness.link_events(2).len(), harness.open_wires().len()), (1, 1, 1));
         assert!(harness.events.iter().all(|event| matches!(event, Event::LinkUp { .. })), "{:?}", harness.events);
@@ -388,7 +388,7 @@ fn an_unauthenticated_peer_gets_a_hello_but_no_proof() {
         ] if why == "the peer has a different WRS_CLUSTER_SECRET"),
         "{actions:?}"
     );
-    assert!(links.next_heard().is_none());
+    assert!(links.next_event().is_none());
     // The connection lingers so that the peer can read the reason, and is then closed.
     links.timeout(Time::from_millis(1_000), &mut out);
     assert!(matches!(out.drain_effects().next(), Some(Effect::Close { .. })) && !links.has(conn));
@@ -407,7 +407,7 @@ fn a_reflected_handshake_is_rejected() {
             .collect();
         peer_links.received(Time::ZERO, conn, &sent.concat(), &mut out);
     }
-    let link_event = peer_links.next_heard();
+    let link_event = peer_links.next_event();
     assert!(
         matches!(link_event, Some(LinkEvent::Unmet { why: LinkEnd::Fault(LinkFault::Secret), .. })),
         "{link_event:?}"
@@ -441,7 +441,7 @@ fn an_ended_session_exchanges_only_best_effort_messages() {
     harness.write(2, 1, 1);
     harness.run_until(600);
     harness.at(1, |links, now, out| links.forget(now, session(2), out));
-    assert!(!harness.at(1, |links, now, _| links.mail(
+    assert!(!harness.at(1, |links, now, _| links.send_message(
         now,
         session(2),
         &LinkMessage::Interest { channel: crate::base::id::ChannelId::from_bits(1, 4) }
@@ -460,7 +460,7 @@ fn a_new_session_resets_links_and_reliable_messages() {
     let mut harness = pair(1);
     harness.write(1, 2, 1);
     harness.run_until(600);
-    let new = Introduction { life: NodeSession(500), ..introduction(1) };
+    let new = Introduction { session: NodeSession(500), ..introduction(1) };
     harness.at(1, |links, now, out| links.set_introduction(now, new, out));
     harness.run_until(3_000);
     assert!(
@@ -469,13 +469,13 @@ fn a_new_session_resets_links_and_reliable_messages() {
             && !harness.nodes[1].is_up(session(1))
     );
     let interest = LinkMessage::Interest { channel: crate::base::id::ChannelId::from_bits(1, 4) };
-    assert!(harness.at(1, |links, now, _| links.mail(now, session(2), &interest)));
+    assert!(harness.at(1, |links, now, _| links.send_message(now, session(2), &interest)));
     harness.run_until(3_100);
     assert_eq!(harness.messages[&(2, NodeSession(500))].len(), 1);
     // A dial for the old session finds the new one.
     let succeeded = harness.reported[1]
         .iter()
-        .any(|link_event| matches!(link_event, LinkEvent::Succeeded { life: old, .. } if *old == session(1)));
+        .any(|link_event| matches!(link_event, LinkEvent::Succeeded { session: old, .. } if *old == session(1)));
     assert!(succeeded, "{:?}", harness.reported[1]);
 }
 
@@ -486,7 +486,7 @@ fn an_updated_introduction_is_sent_to_peers() {
     harness.at(1, |links, now, out| links.set_introduction(now, new.clone(), out));
     harness.run_until(600);
     let announced = harness.reported[1].iter().find_map(|link_event| match link_event {
-        LinkEvent::Told { life: session, introduction } => Some((*session, introduction.clone())),
+        LinkEvent::Reintroduced { session, introduction } => Some((*session, introduction.clone())),
         _ => None,
     });
     assert_eq!(announced, Some((session(1), new)));
@@ -543,10 +543,10 @@ fn best_effort_and_urgent_messages_overtake_large_ones() {
     let mut harness = Harness::new(2, 1);
     harness.expect(1, &[2]);
     harness.run_until(1_000);
-    let from = |serial| crate::base::id::ClientId { life: session(2), shard: crate::base::id::FIRST_SHARD, serial };
+    let from = |serial| crate::base::id::ClientId { session: session(2), shard: crate::base::id::FIRST_SHARD, serial };
     let (channel, frames) = (crate::base::id::ChannelId::from_bits(7, 4), Bytes::from(vec![1; 3 << 20]));
     harness.at(1, |links, now, _| {
-        links.mail(now, session(2), &LinkMessage::Publish { channel, frames, from: from(1), back: true })
+        links.send_message(now, session(2), &LinkMessage::Publish { channel, frames, from: from(1), back: true })
     });
     harness.at(1, |links, now, _| {
         links.post(session(2), &Bytes::from_static(b"heartbeat"));
@@ -642,7 +642,7 @@ fn session_restarts(seed: u64) {
                     NodeSession(1_000_000 - next_session)
                 };
                 let old = std::mem::replace(&mut harness.sessions[n - 1], new);
-                let introduction = Introduction { life: new, ..introduction(n as u64) };
+                let introduction = Introduction { session: new, ..introduction(n as u64) };
                 harness.at(n, |links, now, out| links.set_introduction(now, introduction, out));
                 for other in others(n) {
                     harness.at(other, |links, now, out| links.forget(now, old, out));
@@ -685,7 +685,7 @@ fn an_oversized_frame_closes_the_link_and_both_nodes_log_it() {
     harness.run_until(530);
     let why = |n: usize| {
         harness.events.iter().find_map(|event| match event {
-            Event::LinkDown { life: of, why, .. } if *of == session(n) => Some(why.as_str()),
+            Event::LinkDown { session: of, why, .. } if *of == session(n) => Some(why.as_str()),
             _ => None,
         })
     };
@@ -696,9 +696,9 @@ fn an_oversized_frame_closes_the_link_and_both_nodes_log_it() {
     );
     let mut metrics = crate::telemetry::metrics::Metrics::default();
     harness.nodes[1].count(&mut metrics);
-    assert_eq!(metrics.counter_value(crate::telemetry::metrics::Counter::LinkFaults), 1);
-    assert_eq!(metrics.gauge_value(crate::telemetry::metrics::Gauge::Links), 0);
-    assert!(metrics.counter_value(crate::telemetry::metrics::Counter::LinkBytesIn) > 100);
+    assert_eq!(metrics.counter(crate::telemetry::metrics::Counter::LinkFaults), 1);
+    assert_eq!(metrics.gauge(crate::telemetry::metrics::Gauge::Links), 0);
+    assert!(metrics.counter(crate::telemetry::metrics::Counter::LinkBytesIn) > 100);
 }
 
 #[test]
@@ -708,7 +708,7 @@ fn known_and_ended_sessions_are_bounded() {
         harness.nodes[0].peers.insert(NodeSession(1_000 + n), Peer::default());
     }
     let interest = LinkMessage::Interest { channel: crate::base::id::ChannelId::from_bits(1, 4) };
-    assert!(!harness.at(1, |links, now, _| links.mail(now, session(2), &interest)));
+    assert!(!harness.at(1, |links, now, _| links.send_message(now, session(2), &interest)));
     harness.at(2, |links, _, _| links.meet(address(1)));
     harness.run_until(500);
     assert!(harness.link_events(1).is_empty() && !harness.nodes[1].is_up(session(1)));
@@ -764,11 +764,11 @@ fn sessions_whose_end_nobody_reports_do_not_accumulate() {
         harness.run_until(restart * 70_000);
         let new = NodeSession(1_000 + restart);
         harness.sessions[1] = new;
-        let introduction = Introduction { life: new, ..introduction(2) };
+        let introduction = Introduction { session: new, ..introduction(2) };
         harness.at(2, |links, now, out| links.set_introduction(now, introduction, out));
         harness.expect(1, &[2]);
         harness.run_until(restart * 70_000 + 5_000);
-        let current: Vec<_> = harness.nodes[0].current_views().map(|view| (view.life, view.up.is_some())).collect();
+        let current: Vec<_> = harness.nodes[0].current_views().map(|view| (view.session, view.up.is_some())).collect();
         assert_eq!(current, [(new, true)]);
         assert_eq!(harness.nodes[0].views().count(), 2, "only the previous session keeps its reliable messages");
     }

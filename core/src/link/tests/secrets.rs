@@ -7,7 +7,7 @@ use super::*;
 fn links(n: usize, secret: &str, old: Option<&str>) -> PeerLinks {
     let (cluster_secret, cluster_secret_old) = (Some(Secret::new(secret)), old.map(Secret::new));
     let config = Arc::new(Config { cluster_secret, cluster_secret_old, ..Config::default() });
-    PeerLinks::with_config(config, introduction(n as u64), Random::stream([n as u8; 32], 7))
+    PeerLinks::new(config, introduction(n as u64), Random::stream([n as u8; 32], 7))
 }
 
 /// Dials the second node from the first. Returns whether they linked, and the logged rejection reasons.
@@ -68,7 +68,7 @@ fn a_node_with_an_api_token_and_no_secret_links_with_nobody() {
     let links = |n: usize, has_token: bool| {
         let auth = has_token.then(|| crate::settings::Auth { token: Secret::new("token"), rules: Default::default() });
         let config = Arc::new(Config { auth, ..Config::default() });
-        PeerLinks::with_config(config, introduction(n as u64), Random::stream([n as u8; 32], 7))
+        PeerLinks::new(config, introduction(n as u64), Random::stream([n as u8; 32], 7))
     };
     for tokens in [[false, false], [false, true], [true, false], [true, true]] {
         let mut harness = Harness::with(vec![links(1, tokens[0]), links(2, tokens[1])], 1);

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-const SENDER: ClientId = ClientId { life: NodeSession(0xABCD), shard: ShardId(3), serial: 7 };
+const SENDER: ClientId = ClientId { session: NodeSession(0xABCD), shard: ShardId(3), serial: 7 };
 
 fn forwarded(message: &str) -> String {
     let Ok(Envelope::Request(request)) = parse(message.as_bytes()) else { panic!("no request: {message}") };
@@ -333,8 +333,8 @@ proptest! {
 
     #[test]
     fn origin_matches_the_displayed_client_id(node: u64, shard: u16, serial: u64) {
-        let client = ClientId { life: NodeSession(node), shard: ShardId(shard), serial };
-        prop_assert_eq!(client.to_string(), format!("{}{:04x}{:012x}", client.life, client.shard.0, client.serial & 0xFFFF_FFFF_FFFF));
+        let client = ClientId { session: NodeSession(node), shard: ShardId(shard), serial };
+        prop_assert_eq!(client.to_string(), format!("{}{:04x}{:012x}", client.session, client.shard.0, client.serial & 0xFFFF_FFFF_FFFF));
     }
 
     #[test]

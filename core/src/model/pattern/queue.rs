@@ -9,11 +9,11 @@ use crate::base::id::ClientId;
 
 /// The assignment of one message, with the resulting queue positions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Turn {
+pub struct Assignment {
     /// The recipient.
     pub client: ClientId,
     /// The recipient's new position.
-    pub stamp: u64,
+    pub position: u64,
     /// The sender's new position, if it was at the head and was moved to the tail first.
     pub passed: Option<u64>,
 }
@@ -37,8 +37,8 @@ impl Queue {
     pub(crate) fn restore(mut stamped: Vec<(u64, ClientId)>) -> Self {
         stamped.sort_unstable();
         let mut queue = Queue::default();
-        for (stamp, client) in stamped {
-            queue.restore_next(client, stamp);
+        for (position, client) in stamped {
+            queue.restore_next(client, position);
         }
         queue
     }
@@ -64,12 +64,12 @@ impl Queue {
 
     /// Assigns the next message of `sender`, or returns `None` if the queue is empty. A sender at the head moves to the
     /// tail first, so it receives its own message only if it is the only member.
-    pub(crate) fn choose(&mut self, sender: ClientId) -> Option<Turn> {
+    pub(crate) fn choose(&mut self, sender: ClientId) -> Option<Assignment> {
         self.0.as_mut()?.choose(sender)
     }
 
     /// Assigns the next request of `sender` to another client. Returns `None` if there is none.
-    pub(crate) fn choose_other(&mut self, sender: ClientId) -> Option<Turn> {
+    pub(crate) fn choose_other(&mut self, sender: ClientId) -> Option<Assignment> {
         let list = self.0.as_mut()?;
         if list.index.len() == 1 && list.head()?.1 == sender {
             return None;
@@ -123,18 +123,18 @@ impl List {
         }
     }
 
-    fn choose(&mut self, sender: ClientId) -> Option<Turn> {
+    fn choose(&mut self, sender: ClientId) -> Option<Assignment> {
         let (mut at, mut client) = self.head()?;
         let mut passed = None;
         if client == sender && self.index.len() > 1 {
             passed = Some(self.move_to_tail(at));
             (at, client) = self.head()?;
         }
-        let stamp = self.move_to_tail(at);
+        let position = self.move_to_tail(at);
         if client.is_once() {
             self.remove(client);
         }
-        Some(Turn { client, stamp, passed })
+        Some(Assignment { client, position, passed })
     }
 
     fn head(&self) -> Option<(usize, ClientId)> {
@@ -169,9 +169,9 @@ impl List {
         if let Some(node) = self.nodes.get_mut(at) {
             *node = Node { client: node.client, prev, next: None };
         }
-        let stamp = self.next_position;
-        self.next_position = stamp.saturating_add(1);
-        stamp
+        let position = self.next_position;
+        self.next_position = position.saturating_add(1);
+        position
     }
 }
 
@@ -185,7 +185,7 @@ mod tests {
     use crate::base::id::{NodeSession, ShardId};
 
     fn client(serial: u64) -> ClientId {
-        ClientId { life: NodeSession(1), shard: ShardId(0), serial }
+        ClientId { session: NodeSession(1), shard: ShardId(0), serial }
     }
 
     #[test]
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn a_sender_gets_its_own_message_only_when_alone() {
         let mut queue = Queue::default();
-        let chosen = |turn: Option<Turn>| turn.map(|turn| turn.client);
+        let chosen = |assignment: Option<Assignment>| assignment.map(|assignment| assignment.client);
         assert_eq!(queue.choose(client(1)), None);
         queue.to_tail(client(1));
         assert_eq!(chosen(queue.choose(client(1))), Some(client(1)));
@@ -228,16 +228,16 @@ mod tests {
     #[test]
     fn new_owner_restores_the_order_from_positions() {
         let mut queue = Queue::default();
-        let mut stamps: BTreeMap<ClientId, u64> = (0..5).map(|n| (client(n), queue.to_tail(client(n)))).collect();
+        let mut positions: BTreeMap<ClientId, u64> = (0..5).map(|n| (client(n), queue.to_tail(client(n)))).collect();
         for step in 0..100u64 {
             let sender = client(step % 7);
-            let turn = queue.choose(sender).unwrap();
-            stamps.insert(turn.client, turn.stamp);
-            if let Some(stamp) = turn.passed {
+            let assignment = queue.choose(sender).unwrap();
+            positions.insert(assignment.client, assignment.position);
+            if let Some(position) = assignment.passed {
                 // If the sender is also the recipient, the recipient's position is the later one.
-                stamps.entry(sender).and_modify(|old| *old = stamp.max(*old));
+                positions.entry(sender).and_modify(|old| *old = position.max(*old));
             }
-            let mut other = Queue::restore(stamps.iter().map(|(client, stamp)| (*stamp, *client)).collect());
+            let mut other = Queue::restore(positions.iter().map(|(client, position)| (*position, *client)).collect());
             assert_eq!(other.choose(client(99)).unwrap().client, queue.clone().choose(client(99)).unwrap().client);
         }
     }
@@ -246,8 +246,8 @@ mod tests {
     fn duplicate_positions_lose_no_client() {
         let mut queue = Queue::restore(vec![(7, client(2)), (3, client(1)), (7, client(3))]);
         let served: Vec<_> = (0..4).filter_map(|_| queue.choose(client(99))).collect();
-        assert_eq!(served.iter().map(|turn| turn.client.serial).collect::<Vec<_>>(), [1, 2, 3, 1]);
-        assert!(served.iter().all(|turn| turn.stamp > 8), "{served:?}");
+        assert_eq!(served.iter().map(|assignment| assignment.client.serial).collect::<Vec<_>>(), [1, 2, 3, 1]);
+        assert!(served.iter().all(|assignment| assignment.position > 8), "{served:?}");
     }
 
     proptest! {
@@ -265,7 +265,7 @@ mod tests {
                         if model.len() > 1 && model.front() == Some(&who) { model.rotate_left(1); }
                         let expected = model.front().copied();
                         if !model.is_empty() { model.rotate_left(1); }
-                        prop_assert_eq!(queue.choose(who).map(|turn| turn.client), expected);
+                        prop_assert_eq!(queue.choose(who).map(|assignment| assignment.client), expected);
                     }
                 }
                 prop_assert_eq!(queue.len(), model.len());

@@ -284,7 +284,7 @@ impl Batch {
                 return Ok(Started::Done(NOBODY));
             }
             FirstHop::Envelopes(_) => check_reply(payload)?,
-            FirstHop::Plain(_) | FirstHop::Kept => {}
+            FirstHop::Plain(_) | FirstHop::Store => {}
         }
 
         append.has_group = group.is_some();

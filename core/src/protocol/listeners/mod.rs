@@ -154,8 +154,11 @@ impl Listeners {
     /// Starts or restarts the timeout of a pending connection.
     fn wait(&mut self, io: &mut Io, key: Key, mut pending: Pending) {
         let config = io.cx.config;
-        let timeout =
-            if self.handshaking.contains_key(&pending.conn) { config.handshake_timeout } else { config.seat_timeout };
+        let timeout = if self.handshaking.contains_key(&pending.conn) {
+            config.handshake_timeout
+        } else {
+            config.admission_timeout
+        };
         io.set_timer(&mut pending.timer, ID, AdapterTimer::Handshake(key), Some(io.cx.now + timeout));
         self.pending.insert(key, pending);
     }

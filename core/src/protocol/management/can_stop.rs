@@ -30,7 +30,7 @@ impl StopQuery {
     /// Whether a member runs, and will keep running.
     fn remains(&self, broker: &Broker, node: NodeId) -> bool {
         let members = broker.members();
-        let node_session = members.get(node).and_then(|member| member.life);
+        let node_session = members.get(node).and_then(|member| member.session);
         !self.nodes.contains(&node)
             && node_session.is_some_and(|node_session| !members.stopping().contains(&node_session))
     }
@@ -44,15 +44,15 @@ impl StopQuery {
     }
 
     fn check_histories(&mut self, broker: &Broker, metrics: &Metrics) {
-        if metrics.gauge_value(Gauge::HistoriesReplicating) > 0 {
+        if metrics.gauge(Gauge::HistoriesReplicating) > 0 {
             self.reasons.push("histories are still being replicated".to_owned());
         }
         // Histories are spread evenly, and each has two copies. So one node can hold them all if each of two does.
         let members = broker.members();
         let before = members.live_count() as u64;
         let after = members.iter().filter(|(node, _)| self.remains(broker, *node)).count() as u64;
-        let needed = metrics.gauge_value(Gauge::History).saturating_mul(before) / after.max(2);
-        if needed > metrics.gauge_value(Gauge::HistoryLimitBytes) && after < before {
+        let needed = metrics.gauge(Gauge::History).saturating_mul(before) / after.max(2);
+        if needed > metrics.gauge(Gauge::HistoryLimitBytes) && after < before {
             self.reasons.push(format!(
                 "each remaining node would need about {} MiB for histories, which exceeds WRS_HISTORY_MEMORY",
                 needed.div_ceil(1 << 20)

@@ -23,7 +23,7 @@ use crate::model::channel::Channel;
 use crate::model::feed::{Feed, FeedKey};
 use crate::model::name::ChannelName;
 use crate::model::settings::{Context, PartialSettings, UpdateError};
-use crate::peer_message::Tally;
+use crate::peer_message::Activity;
 use crate::protocol::io::Io;
 use crate::protocol::outcomes::CATALOGUE_FULL;
 use crate::protocol::outcomes::add_warnings;
@@ -53,7 +53,7 @@ fn object<'a>(
     io: &Io,
     id: ChannelId,
     channel: &'a Channel,
-    count: Tally,
+    count: Activity,
     description: &Description,
 ) -> ChannelObject<'a> {
     let is_stopped = count.clients > 0 && channel.name.is_some();
@@ -280,7 +280,7 @@ impl Management {
         let left = if body.is_silent() { 0 } else { limit.map_or(u64::MAX, u64::from) };
         let listing = Listing { after, left, first: true, stream: body };
         chunk(&listing, &mut bytes, api::put_list_begin);
-        io.broker.metrics_mut().answered(200);
+        io.broker.metrics_mut().count_response(200);
         io.conns().send_list_part(stream.conn(), listing, bytes.freeze());
     }
 
@@ -304,7 +304,7 @@ impl Management {
     pub(super) fn on_described(&mut self, io: &mut Io, stream: StreamId, pending: Pending, description: &Description) {
         match pending {
             Pending::Created(CreatedChannel { id, new, shows_token }) => {
-                let count = Tally { clients: 0, active: io.cx.now };
+                let count = Activity { clients: 0, active: io.cx.now };
                 let object = ChannelObject { size: None, ..object(io, id, &new.channel, count, description) };
                 let response = match new.token.as_deref() {
                     Some(_) if !shows_token => object.created(None, self.rendering),

@@ -193,7 +193,7 @@ impl Adapter for Management {
     fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
         match self.pending.remove(&key).filter(|(stream, _)| io.transport.contains(stream.conn())) {
             Some((stream, Pending::Search(search))) => self.continue_search(io, stream, search),
-            Some((stream, Pending::Namespaces(request))) => self.continue_survey(io, stream, request),
+            Some((stream, Pending::Namespaces(request))) => self.continue_scan(io, stream, request),
             _ => 0,
         }
     }

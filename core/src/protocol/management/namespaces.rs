@@ -14,10 +14,10 @@ use crate::protocol::tasks::Task;
 use crate::transport::http1::StreamId;
 use crate::users::NamespaceSummary;
 use crate::users::namespaces::Namespace;
-use crate::users::survey::{Differing, SURVEY_STEP, Survey};
+use crate::users::scan::{Differing, NamespaceScan, SCAN_STEP};
 
 /// The work of one step, in the copied bytes that tasks are measured in.
-const STEP_WORK: usize = SURVEY_STEP << 11;
+const STEP_WORK: usize = SCAN_STEP << 11;
 
 #[derive(Debug, Serialize)]
 struct NamespaceList<'a> {
@@ -55,7 +55,7 @@ impl Page {
 #[derive(Debug)]
 pub(super) struct SurveyedPage {
     page: Page,
-    survey: Survey,
+    scan: NamespaceScan,
 }
 
 impl Management {
@@ -71,14 +71,14 @@ impl Management {
         if !wants_differing(query)? {
             return Ok(Some(page.response(io, None)));
         }
-        let survey = Survey::new(page.namespaces(io).take(page.limit).map(|(name, _)| name));
-        io.spawn(Task::Adapter(self.wait(stream, Pending::Namespaces(SurveyedPage { page, survey }))));
+        let scan = NamespaceScan::new(page.namespaces(io).take(page.limit).map(|(name, _)| name));
+        io.spawn(Task::Adapter(self.wait(stream, Pending::Namespaces(SurveyedPage { page, scan }))));
         Ok(None)
     }
 
     /// Runs one step of a survey. Returns the work done.
-    pub(super) fn continue_survey(&mut self, io: &mut Io, stream: StreamId, mut request: SurveyedPage) -> usize {
-        match request.survey.step(io.broker.namespaces(), io.broker.catalogue(), io.cx.config) {
+    pub(super) fn continue_scan(&mut self, io: &mut Io, stream: StreamId, mut request: SurveyedPage) -> usize {
+        match request.scan.step(io.broker.namespaces(), io.broker.catalogue(), io.cx.config) {
             None => io.spawn(Task::Adapter(self.wait(stream, Pending::Namespaces(request)))),
             found => {
                 let response = request.page.response(io, found);

@@ -34,8 +34,7 @@ impl Management {
     ) -> Result<(), Problem> {
         authorize_manager(io, request, channel)?;
         io.broker.check_tokens(channel)?;
-        let CreateScopedToken { may: permissions, ttl_ms } =
-            CreateScopedToken::parse(&request.head.headers, request.body)?;
+        let CreateScopedToken { permissions, ttl_ms } = CreateScopedToken::parse(&request.head.headers, request.body)?;
         check_disk(io.broker)?;
         let at = io.broker.millis();
         if ttl_ms.is_some() && at == 0 {
@@ -47,7 +46,7 @@ impl Management {
         let token = ScopedToken {
             id: ScopedTokenId(io.cx.env.random.bits()),
             token: TokenHash::of(&secret),
-            may: permissions,
+            permissions,
             until,
         };
         self.propose(
@@ -64,7 +63,7 @@ impl Management {
         channel: ChannelId,
     ) -> Result<Response, Problem> {
         authorize_manager(io, request, channel)?;
-        Ok(Response::passes(io.broker.catalogue().passes().of(channel), io.broker.millis()))
+        Ok(Response::scoped_tokens(io.broker.catalogue().scoped_tokens().of(channel), io.broker.millis()))
     }
 
     pub(in crate::protocol) fn revoke_token(
@@ -75,7 +74,7 @@ impl Management {
         id: ScopedTokenId,
     ) -> Result<(), Problem> {
         authorize_manager(io, request, channel)?;
-        io.broker.catalogue().passes().get(channel, id).ok_or_else(|| Problem::no_token(id))?;
+        io.broker.catalogue().scoped_tokens().get(channel, id).ok_or_else(|| Problem::no_token(id))?;
         self.propose(io, request.stream, Pending::RevokeToken(id), Command::Revoke { channel, scoped_token: id })
     }
 }
@@ -90,7 +89,7 @@ pub(super) fn created(
     match outcome {
         Outcome::Noted => {
             let location = format!("/channels/{}/tokens/{}", channel.display(io.cx.config.id_length), token.id);
-            Ok(Response::pass_created(token, secret, location, io.broker.millis()))
+            Ok(Response::token_created(token, secret, location, io.broker.millis()))
         }
         Outcome::Absent => Err(Problem::no_channel()),
         _ => {

@@ -207,7 +207,7 @@ impl Session<'_, '_> {
     /// Handles the broker's response to a request.
     pub(super) fn on_response(&mut self, key: Key, notification: Notification) {
         if let Notification::CatchingUp = notification {
-            return self.set_timeout(key, self.io.cx.config.seat_timeout);
+            return self.set_timeout(key, self.io.cx.config.admission_timeout);
         }
         let Some(stage) = self.take_request(key) else { return };
         let lane = stage.channel().cloned();
@@ -274,7 +274,7 @@ impl Session<'_, '_> {
         if self.deadline(key).is_some_and(|at| is_overdue(self.io.cx.now, at))
             && self.io.transport.extend_after_stall(&self.io.cx, self.client.conn())
         {
-            return self.set_timeout(key, self.io.cx.config.seat_timeout);
+            return self.set_timeout(key, self.io.cx.config.admission_timeout);
         }
         self.cancel_wildcard(key);
         let cause = self.io.broker.cause_of_timeout(key);

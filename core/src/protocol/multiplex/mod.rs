@@ -159,7 +159,7 @@ impl Multiplex {
         let channel = subscription.channel;
         let token = subscription.token_grant.as_ref().and_then(|grant| grant.token());
         // An expired token stays in the catalogue for a while.
-        let is_known = token.is_some_and(|id| io.broker.catalogue().passes().get(channel, id).is_some());
+        let is_known = token.is_some_and(|id| io.broker.catalogue().scoped_tokens().get(channel, id).is_some());
         self.end_later(io, conn, Ended::Token(channel, if is_known { TOKEN_EXPIRED } else { TOKEN_REVOKED }));
         Some(())
     }

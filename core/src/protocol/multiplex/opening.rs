@@ -35,7 +35,7 @@ impl Held {
     fn bytes(&self) -> usize {
         let content = match self {
             Held::Pieces(_, pieces) => pieces.iter().map(|piece| piece.bytes.len() + size_of::<Piece>()).sum(),
-            Held::Page(_, Replay { page, .. }) => page.frames.len() + size_of_val(page.runs.as_slice()),
+            Held::Page(_, Replay { page, .. }) => page.frames.len() + size_of_val(page.batches.as_slice()),
         };
         size_of::<Held>() + content
     }

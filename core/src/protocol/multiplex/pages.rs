@@ -51,7 +51,7 @@ impl Session<'_, '_> {
     /// Returns the number of bytes.
     pub(super) fn write_page(&mut self, label: &str, replay: &Replay) -> usize {
         let format = self.client.format;
-        let encoding = self.client.info.sender.form;
+        let encoding = self.client.info.sender.encoding;
         let conn = self.client.conn();
         let key = Key::of(replay.client);
         let page = &replay.page;

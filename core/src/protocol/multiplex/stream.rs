@@ -95,9 +95,9 @@ impl Session<'_, '_> {
         // This also ends the watch of the request's token.
         self.io.remove_request(conn);
         self.watch_user();
-        streaming::send_head(self.io, stream, info.sender.form, info.sender.client, None);
+        streaming::send_head(self.io, stream, info.sender.encoding, info.sender.client, None);
         if self.client.format.is_duplex {
-            self.io.broker.metrics_mut().answered(200);
+            self.io.broker.metrics_mut().count_response(200);
             self.io.conns().start_raw(info, ClientOptions { heartbeat_events: true, ..Default::default() });
         } else {
             self.io.conns().start_client(
@@ -171,7 +171,7 @@ impl Session<'_, '_> {
             return self.hold(Held::Pieces(key, pieces.to_vec()));
         }
         let conn = self.client.conn();
-        let encoding = self.client.info.sender.form;
+        let encoding = self.client.info.sender.encoding;
         let parts = match &mut self.client.positions {
             Some(positions) => positions.write(encoding, self.client.format.has_event_ids, key, pieces),
             None => {

@@ -85,7 +85,7 @@ impl Session<'_, '_> {
             has_token,
             omits_namespace,
         };
-        self.begin_request(key, stage, true, self.io.cx.config.seat_timeout);
+        self.begin_request(key, stage, true, self.io.cx.config.admission_timeout);
         Ok(Started::Done)
     }
 
@@ -169,7 +169,7 @@ impl Session<'_, '_> {
         let conn = self.client.conn();
         let key = Key::of(admitted.client());
         let sink = match self.client.format.is_direct {
-            true => Sink::Direct { conn, encoding: self.client.info.sender.form },
+            true => Sink::Direct { conn, encoding: self.client.info.sender.encoding },
             false => Sink::Adapter(Some(conn)),
         };
         let (sender, replay) = self.io.broker.activate(&mut self.io.cx, ID, admitted, sink);

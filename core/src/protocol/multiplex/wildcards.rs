@@ -113,7 +113,7 @@ impl Session<'_, '_> {
         self.update_coverage(key);
         let (reply, channel) = (Self::take_reply(operation), operation.channel.clone());
         let stage = Stage::Subscribing { reply, channel, has_token: false, omits_namespace: false };
-        self.begin_request(request, stage, true, self.io.cx.config.seat_timeout);
+        self.begin_request(request, stage, true, self.io.cx.config.admission_timeout);
         Ok(Started::Done)
     }
 

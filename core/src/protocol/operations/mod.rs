@@ -75,7 +75,7 @@ fn ask_nodes(
         shards.extend((0..count.clamp(1, shards_max)).map(|shard| ((node_session, ShardId(shard)), node)));
     };
     for (node, member) in io.broker.members().iter().filter(|(node, _)| only.is_none_or(|only| only == node.0)) {
-        match member.life {
+        match member.session {
             Some(node_session) => add(node_session, member.shards, Some(node)),
             None => _ = missing.insert(node),
         }
@@ -95,13 +95,13 @@ fn ask_nodes(
 /// A request for the shard of one client, in this cluster or on another relay.
 fn ask_client(io: &Io, client: ClientId, operation: Operation, message: &'static str) -> Result<NewQuery, Problem> {
     let members = io.broker.members();
-    let node = members.node_of(client.life);
+    let node = members.node_of(client.session);
     match node.and_then(|node| members.get(node)) {
         Some(member) if client.shard.0 < member.shards => {
-            let shards = vec![((client.life, client.shard), node)];
+            let shards = vec![((client.session, client.shard), node)];
             Ok(NewQuery { operation, shards, reply: Reply::Confirmation, message })
         }
-        None if io.cx.config.engine.is_some() && client.life != io.broker.addr().0 => {
+        None if io.cx.config.engine.is_some() && client.session != io.broker.addr().0 => {
             Ok(NewQuery { operation, shards: Vec::new(), reply: Reply::OfRelay(client), message })
         }
         _ => Err(client_not_found()),
@@ -207,7 +207,7 @@ fn refusal_rows(io: &Io, filter: &RowFilter, reason: Option<&str>, limit: usize)
         let (user, channel, address) =
             (subject.user.as_deref(), subject.channel.as_deref(), subject.address.to_canonical());
         // The number of a client id serves to make the rank unique. Both parts are inverted, so that the newest comes first.
-        let rank = (!millis, !client_number(ClientId { life: node_session, shard, serial: *sequence }));
+        let rank = (!millis, !client_number(ClientId { session: node_session, shard, serial: *sequence }));
         let wanted =
             [(filter.user.as_deref(), user), (filter.channel.as_deref(), channel), (reason, Some(incident.reason))];
         if !rows.wants(rank)

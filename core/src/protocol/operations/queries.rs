@@ -184,7 +184,7 @@ impl Queries {
         let caller = io.services.refusals.caller(stream.conn()).cloned().unwrap_or_default();
         let (waiting, until) = (BoxedMap::new(), io.cx.now + WAIT_MAX);
         let mut query = Query { pool, stream, caller, reply, message, waiting, until, failure: None };
-        if let Reply::OfRelay(ClientId { life: node_session, shard, .. }) = query.reply {
+        if let Reply::OfRelay(ClientId { session: node_session, shard, .. }) = query.reply {
             let tag = Tag { adapter: ID, key: Key(self.last_request) };
             let request = RelayRequest::Connection { shard: shard.0, operation };
             io.broker.ask_relay(&mut io.cx, tag, account, node_session, request);

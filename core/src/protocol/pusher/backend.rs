@@ -33,7 +33,7 @@ use crate::codec::frame;
 use crate::codec::http::RequestHead;
 use crate::model::presence::Member;
 use crate::peer_message::Unicast;
-use crate::peer_message::ephemeral::{EphemeralUnicast, RoomView, Rooms};
+use crate::peer_message::ephemeral::{ChannelFilter, EphemeralUnicast, PusherChannelView};
 use crate::protocol::io::Io;
 use crate::protocol::request::HttpRequest;
 use crate::settings::{Config, PusherApp};
@@ -66,7 +66,7 @@ pub(super) enum Shape {
 
 /// What all shards are asked for.
 pub(super) enum Subject {
-    Channels(Rooms),
+    Channels(ChannelFilter),
     Users(ChannelId),
 }
 
@@ -123,11 +123,11 @@ impl Query {
         Some(json!({ "data": event.get("data"), "ttl": time_to_live(*time, now).as_secs() }))
     }
 
-    pub(super) fn add_channels(&mut self, channels: Vec<RoomView>) {
+    pub(super) fn add_channels(&mut self, channels: Vec<PusherChannelView>) {
         if let Shape::Search(page) = &mut self.shape {
             return page.add(&channels);
         }
-        for RoomView { name, clients, users } in channels {
+        for PusherChannelView { name, clients, users } in channels {
             // Libraries subscribe to a user's channel on their own at sign-in.
             if matches!(self.shape, Shape::List(_)) && name.starts_with(codec::USER_PREFIX) {
                 continue;
@@ -241,12 +241,16 @@ pub(in crate::protocol) fn is_signed_by_backend(config: &Config, broker: &Broker
 }
 
 /// What this shard reports about a channel, if it has subscribers here.
-fn view(broker: &Broker, id: ChannelId, channel: &EphemeralChannel) -> Option<RoomView> {
+fn view(broker: &Broker, id: ChannelId, channel: &EphemeralChannel) -> Option<PusherChannelView> {
     let clients = broker.entry(id)?.receivers.len() as u64;
-    (clients > 0).then(|| RoomView { name: channel.name().to_owned(), clients, users: channel.user_count() as u64 })
+    (clients > 0).then(|| PusherChannelView {
+        name: channel.name().to_owned(),
+        clients,
+        users: channel.user_count() as u64,
+    })
 }
 
-fn views_by_name(broker: &Broker, app: &PusherApp, names: &[String]) -> Vec<RoomView> {
+fn views_by_name(broker: &Broker, app: &PusherApp, names: &[String]) -> Vec<PusherChannelView> {
     let ids: BTreeSet<ChannelId> = names.iter().map(|name| channel_id(app, name)).collect();
     ids.into_iter().filter_map(|id| view(broker, id, broker.ephemeral().get(id)?)).collect()
 }
@@ -276,7 +280,10 @@ impl Pusher {
                 if event.info.is_empty() {
                     return Ok(Some(empty_object()));
                 }
-                (Subject::Channels(Rooms::Named(event.channels.clone())), Shape::Triggered(event.channels, event.info))
+                (
+                    Subject::Channels(ChannelFilter::Named(event.channels.clone())),
+                    Shape::Triggered(event.channels, event.info),
+                )
             }
             PusherOperation::TriggerAll => {
                 let events = read_batch(request.body).map_err(Problem::bad_request)?;
@@ -289,7 +296,7 @@ impl Pusher {
                     .map(|event| (event.channels.into_iter().next().unwrap_or_default(), event.info))
                     .collect();
                 (
-                    Subject::Channels(Rooms::Named(events.iter().map(|(name, _)| name.clone()).collect())),
+                    Subject::Channels(ChannelFilter::Named(events.iter().map(|(name, _)| name.clone()).collect())),
                     Shape::Batch(events),
                 )
             }
@@ -301,7 +308,7 @@ impl Pusher {
                         "user_count is only available for presence channels. Add filter_by_prefix=presence-.",
                     ));
                 }
-                (Subject::Channels(Rooms::From(prefix)), Shape::List(info))
+                (Subject::Channels(ChannelFilter::From(prefix)), Shape::List(info))
             }
             PusherOperation::Show(name) if info().contains("user_count") && !is_presence(&name) => {
                 return Err(Problem::bad_request("user_count is only available for presence channels."));
@@ -310,7 +317,7 @@ impl Pusher {
                 return Err(Problem::bad_request("The attribute \"cache\" is only available for cache channels."));
             }
             PusherOperation::Show(name) => {
-                (Subject::Channels(Rooms::Named(vec![name.clone()])), Shape::One(name, info()))
+                (Subject::Channels(ChannelFilter::Named(vec![name.clone()])), Shape::One(name, info()))
             }
             PusherOperation::ListUsers(name) if is_presence(&name) => {
                 (Subject::Users(channel_id(app, &name)), Shape::Users)
@@ -408,23 +415,23 @@ impl Pusher {
             query.add_cached(time, frame);
             // Each store responds to this before it responds to the query below.
             for store in stores(io.broker, channel).into_iter().filter(|store| *store != here) {
-                send_unicast(io, store, EphemeralUnicast::AskKept(key.0, channel));
+                send_unicast(io, store, EphemeralUnicast::QueryCached(key.0, channel));
             }
         }
         let unicast = match subject {
             Subject::Channels(wanted) => {
                 match &wanted {
-                    Rooms::Named(names) => query.add_channels(views_by_name(io.broker, app, names)),
+                    ChannelFilter::Named(names) => query.add_channels(views_by_name(io.broker, app, names)),
                     // A list takes several steps, so this shard responds to itself like any other.
-                    Rooms::From(_) => query.missing.add(here),
+                    ChannelFilter::From(_) => query.missing.add(here),
                 }
-                EphemeralUnicast::AskRooms(key.0, app.id.clone(), wanted)
+                EphemeralUnicast::QueryChannels(key.0, app.id.clone(), wanted)
             }
             Subject::Users(channel) => {
                 query.add_users(
                     &io.broker.ephemeral().get(channel).map(|channel| channel.members_on(here)).unwrap_or_default(),
                 );
-                EphemeralUnicast::AskWho(key.0, channel)
+                EphemeralUnicast::QueryMembers(key.0, channel)
             }
         };
         if query.missing.is_empty() {
@@ -439,18 +446,25 @@ impl Pusher {
     }
 
     /// Responds to another shard's query about channels.
-    pub(super) fn report_channels(&mut self, io: &mut Io, to: ShardAddr, ticket: u64, app: &str, wanted: Rooms) {
+    pub(super) fn report_channels(
+        &mut self,
+        io: &mut Io,
+        to: ShardAddr,
+        ticket: u64,
+        app: &str,
+        wanted: ChannelFilter,
+    ) {
         let views = match (wanted, io.cx.config.pusher.iter().find(|known| known.id == app)) {
-            (Rooms::From(prefix), Some(_)) => {
+            (ChannelFilter::From(prefix), Some(_)) => {
                 return self.schedule(
                     io,
                     Job::List(Box::new(Listing { to, ticket, app: app.to_owned(), prefix, after: Bound::Unbounded })),
                 );
             }
-            (Rooms::Named(names), Some(app)) => views_by_name(io.broker, app, &names),
+            (ChannelFilter::Named(names), Some(app)) => views_by_name(io.broker, app, &names),
             (_, None) => Vec::new(),
         };
-        send_unicast(io, to, EphemeralUnicast::AreRooms(ticket, false, views));
+        send_unicast(io, to, EphemeralUnicast::Channels(ticket, false, views));
     }
 
     /// Runs [`Job::List`]. Returns the work done.
@@ -467,7 +481,7 @@ impl Pusher {
         let work = visited.len() + views.len() * usize::from(io.cx.config.shards);
         let last = visited.get(codec::LIST_MAX - 1).map(|(id, _)| *id);
         if last.is_none() || !views.is_empty() {
-            send_unicast(io, listing.to, EphemeralUnicast::AreRooms(listing.ticket, last.is_some(), views));
+            send_unicast(io, listing.to, EphemeralUnicast::Channels(listing.ticket, last.is_some(), views));
         }
         if let Some(last) = last {
             listing.after = Bound::Excluded(last);

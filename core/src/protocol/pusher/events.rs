@@ -86,7 +86,7 @@ impl Pusher {
         let Publication { channel, name, text, except, source } = event;
         publish_to_tap(io, source, channel, text);
         // Other nodes take the publisher's node for the origin of a message, so a remote client cannot stand as the publisher.
-        if !is_cached(name) && except.life == io.broker.addr().0 {
+        if !is_cached(name) && except.session == io.broker.addr().0 {
             return io.broker.publish_ephemeral(
                 &mut io.cx,
                 EphemeralMessage { channel, from: except, text, source, is_direct: false },
@@ -122,7 +122,7 @@ impl Pusher {
             let ticket = io.broker.next_key(&mut io.cx);
             let stores = stores(io.broker, channel);
             for store in &stores {
-                send_unicast(io, *store, EphemeralUnicast::AskKept(ticket.0, channel));
+                send_unicast(io, *store, EphemeralUnicast::QueryCached(ticket.0, channel));
             }
             CacheQuery { ticket, subscribers: BTreeSet::new(), missing: stores.into_iter().collect(), latest: None }
         });

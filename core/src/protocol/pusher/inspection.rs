@@ -13,7 +13,7 @@ use crate::api::problem::Problem;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
 use crate::base::text;
-use crate::peer_message::ephemeral::Rooms;
+use crate::peer_message::ephemeral::ChannelFilter;
 use crate::protocol::io::Io;
 use crate::protocol::request::HttpRequest;
 use crate::settings::Config;
@@ -49,7 +49,13 @@ impl Pusher {
             PusherInspection::Apps => Ok(Some(apps(config))),
             PusherInspection::Channels { app } => {
                 let (app, page) = (find_app(app)?, ChannelPage::read(query)?);
-                self.query(io, request.stream, app, Subject::Channels(Rooms::From(String::new())), Shape::Search(page))
+                self.query(
+                    io,
+                    request.stream,
+                    app,
+                    Subject::Channels(ChannelFilter::From(String::new())),
+                    Shape::Search(page),
+                )
             }
             PusherInspection::Presence { app, channel } => {
                 let (app, page) = (find_app(app)?, PresencePage::read(query)?);

@@ -261,8 +261,10 @@ impl Pusher {
 
     fn on_unicast(&mut self, io: &mut Io, from: ShardAddr, unicast: EphemeralUnicast) {
         match unicast {
-            EphemeralUnicast::AskRooms(ticket, app, wanted) => self.report_channels(io, from, ticket, &app, wanted),
-            EphemeralUnicast::AreRooms(ticket, more, channels) => {
+            EphemeralUnicast::QueryChannels(ticket, app, wanted) => {
+                self.report_channels(io, from, ticket, &app, wanted)
+            }
+            EphemeralUnicast::Channels(ticket, more, channels) => {
                 self.on_query_response(io, Key(ticket), from, more, |query| query.add_channels(channels))
             }
             EphemeralUnicast::Who(ticket, _, more, members) => {
@@ -271,21 +273,21 @@ impl Pusher {
             EphemeralUnicast::Keep(channel, time, frame) => {
                 self.stored.insert(io.cx.now, channel, time, &frame, CacheLimit::store(io.cx.config.shards))
             }
-            EphemeralUnicast::AskKept(ticket, channel) => {
+            EphemeralUnicast::QueryCached(ticket, channel) => {
                 let (time, frame) = self.stored.get(io.cx.now, channel).unwrap_or_default();
-                send_unicast(io, from, EphemeralUnicast::Kept(ticket, channel, time, frame));
+                send_unicast(io, from, EphemeralUnicast::Cached(ticket, channel, time, frame));
             }
-            EphemeralUnicast::Kept(ticket, channel, time, frame) => match self.queries.get_mut(&Key(ticket)) {
+            EphemeralUnicast::Cached(ticket, channel, time, frame) => match self.queries.get_mut(&Key(ticket)) {
                 Some(query) => query.add_cached(time, frame),
                 None => self.on_stored_event(io, from, Key(ticket), channel, time, frame),
             },
             EphemeralUnicast::Give(key, is_last, lines) => requests::on_lines(self, io, Key(key), is_last, lines),
-            EphemeralUnicast::AskWho(..)
+            EphemeralUnicast::QueryMembers(..)
             | EphemeralUnicast::Occupies(..)
             | EphemeralUnicast::Vacates(_)
             | EphemeralUnicast::Came(..)
             | EphemeralUnicast::Went(..)
-            | EphemeralUnicast::WentWithHome(..) => {
+            | EphemeralUnicast::LostWithOwner(..) => {
                 debug_assert!(false, "the broker handles {unicast:?}");
             }
         }
@@ -394,7 +396,7 @@ impl Adapter for Pusher {
     }
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
-        let Sender { conn, form: encoding, .. } = client.sender;
+        let Sender { conn, encoding, .. } = client.sender;
         // Only an operator closes a fallback session in this way.
         if self.sessions.get(Key::of(client.sender.client)).is_some() {
             return session::close_unrecorded(self, io, Key::of(client.sender.client), code, CLOSED_BY_OPERATOR);
@@ -411,7 +413,7 @@ impl Adapter for Pusher {
 
     fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {
         // The stream of a fallback session is not a client of the broker. Its session is.
-        match client.sender.form.is_stream() {
+        match client.sender.encoding.is_stream() {
             true if self.watchers.release(io, client, None) => {}
             true => requests::on_aborted(self, io, Key::of(client.sender.client)),
             false => self.release(io, client, None),

@@ -41,7 +41,7 @@ impl Pusher {
                 skipped: 0,
             },
             None if self.watchers.channel_of(key).is_some() => io.client_details(client)?,
-            None if client.sender.form.is_stream() => return None,
+            None if client.sender.encoding.is_stream() => return None,
             None => ClientDetails { transport: "pusher", ..io.client_details(client)? },
         };
         Some(ClientDetails { user: self.user_of(key), ..details })

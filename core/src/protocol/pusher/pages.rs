@@ -14,7 +14,7 @@ use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::ClientId;
 use crate::codec::http::Query;
 use crate::model::presence::Member;
-use crate::peer_message::ephemeral::RoomView;
+use crate::peer_message::ephemeral::PusherChannelView;
 
 /// The first rows after a position, by name. Shards report in any order, and only one page is kept.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl ChannelPage {
         Ok(ChannelPage { search: SearchText::read(query)?, page: Page::read(query)? })
     }
 
-    pub(super) fn add(&mut self, channels: &[RoomView]) {
+    pub(super) fn add(&mut self, channels: &[PusherChannelView]) {
         for channel in channels.iter().filter(|channel| self.search.matches(&channel.name)) {
             // Each shard counts its own clients, but knows all users.
             self.page.update(&channel.name, Occupancy::default, |total| {

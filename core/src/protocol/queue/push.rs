@@ -25,7 +25,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::protocol::request::SHUTTING_DOWN;
 use crate::telemetry::metrics::{Counter, Limit};
-use crate::webhook::{Attempt, CallId, Hook, HookChange, HookId, Pacing};
+use crate::webhook::{Attempt, CallId, Hook, HookChange, HookId, PushRate};
 
 /// The most requests in flight on a node, and for one queue.
 const NODE_REQUESTS_MAX: usize = 1_024;
@@ -48,9 +48,9 @@ struct Webhook {
     /// The key of its timer.
     key: Key,
     timer: Option<Time>,
-    /// The version that `pacing` is about.
+    /// The version that `push_rate` is about.
     version: u64,
-    pacing: Pacing,
+    push_rate: PushRate,
     not_before: Time,
     /// The webhook's request for tasks.
     take: Option<Key>,
@@ -122,13 +122,13 @@ impl Pushes {
     /// A queue's webhooks or its owner may have changed.
     pub(super) fn on_changed(&mut self, io: &mut Io, queue: ChannelId) {
         let describe = |(id, hook): (HookId, &Hook)| {
-            ((queue, id), hook.version, Pacing::new(hook.options.push.map_or(1, |push| push.concurrency)))
+            ((queue, id), hook.version, PushRate::new(hook.options.push.map_or(1, |push| push.concurrency)))
         };
         let current: Vec<_> = io.broker.catalogue().hooks().of(queue).map(describe).collect();
-        for (id, version, pacing) in current {
+        for (id, version, push_rate) in current {
             if let Some(webhook) = self.webhooks.get_mut(&id) {
                 if std::mem::replace(&mut webhook.version, version) != version {
-                    webhook.pacing = pacing;
+                    webhook.push_rate = push_rate;
                     // It asks for tasks with the earlier concurrency and timeout.
                     if let Some(take) = webhook.take {
                         io.broker.cancel_take(&mut io.cx, tag(take));
@@ -145,7 +145,7 @@ impl Pushes {
                     key,
                     timer,
                     version,
-                    pacing,
+                    push_rate,
                     not_before,
                     take,
                     in_flight,
@@ -165,7 +165,7 @@ impl Pushes {
         let webhook =
             self.webhooks.get(&id).filter(|_| enabled(io, id).is_some_and(|hook| hook.options.push.is_some()))?;
         let may_send = !webhook.is_ending && !io.cx.has_drain_deadline() && io.cx.now >= webhook.not_before;
-        webhook.pacing.free_slots(io.cx.now, webhook.in_flight).filter(|_| may_send)
+        webhook.push_rate.free_slots(io.cx.now, webhook.in_flight).filter(|_| may_send)
     }
 
     /// How many requests the node may have in flight when a webhook sends another, and how many more the queue may have.
@@ -185,7 +185,7 @@ impl Pushes {
         let room = if io.broker.is_serving(now) { queue_room.min(node_room as u32) } else { 0 };
         let timeout_ms = enabled(io, id).and_then(|hook| hook.options.push).map_or(0, |push| push.timeout_ms);
         let Some(webhook) = self.webhooks.get_mut(&id) else { return };
-        let mut wake_at = webhook.pacing.paused_until(now).max(Some(webhook.not_before).filter(|time| now < *time));
+        let mut wake_at = webhook.push_rate.paused_until(now).max(Some(webhook.not_before).filter(|time| now < *time));
         match (webhook.take, free) {
             (Some(take), None) => io.broker.cancel_take(&mut io.cx, tag(take)),
             (None, Some(1..)) if room == 0 => wake_at = Some(now + RECHECK_AFTER),
@@ -214,8 +214,8 @@ impl Pushes {
         let attempts = io.broker.catalogue().channel(id.0).and_then(|channel| channel.queue()?.attempts);
         let (is_retry, is_last) = (task.attempt > 1, attempts.is_some_and(|attempts| task.attempt >= attempts));
         // A paused webhook delays no task, because another worker could take it and `Retry-After` can last a day.
-        let webhook = self.webhooks.get_mut(&id).filter(|webhook| webhook.pacing.paused_until(io.cx.now).is_none());
-        let delay = webhook.and_then(|webhook| webhook.pacing.defer(io.cx.now, is_retry, is_last));
+        let webhook = self.webhooks.get_mut(&id).filter(|webhook| webhook.push_rate.paused_until(io.cx.now).is_none());
+        let delay = webhook.and_then(|webhook| webhook.push_rate.defer(io.cx.now, is_retry, is_last));
         if delay.is_some() || self.send(io, id, task, timeout, is_last).is_none() {
             let delay_ms = delay.unwrap_or_default().as_micros().div_ceil(1_000) as u64;
             self.write(io, id.0, Operation::GiveBack { lease: task.lease, delay_ms });
@@ -239,7 +239,7 @@ impl Pushes {
         let call = io.broker.push_task(&mut io.cx, tag(key), request);
         io.set_timer(&mut timer, ID, AdapterTimer::Client(key), Some(io.cx.now + timeout));
         io.count(Counter::HookCalls);
-        let (version, attempt, lease) = (webhook.version, webhook.pacing.on_send(io.cx.now, is_last), task.lease);
+        let (version, attempt, lease) = (webhook.version, webhook.push_rate.on_send(io.cx.now, is_last), task.lease);
         let delivery =
             Delivery { webhook: id, version, attempt, lease, call, timeout, timer, _reserved: (charge, slot) };
         self.pending.insert(key, Pending::Delivery(delivery));
@@ -281,11 +281,11 @@ impl Pushes {
             let change = match result.endpoint {
                 Endpoint::Gone => Some(HookChange::Gone(version)),
                 Endpoint::Unavailable => webhook
-                    .pacing
+                    .push_rate
                     .on_unavailable(io.cx.now, attempt, webhook.in_flight, result.retry_after)
                     .then_some(HookChange::Disable(version)),
                 Endpoint::Available => {
-                    webhook.pacing.on_available(io.cx.now, attempt);
+                    webhook.push_rate.on_available(io.cx.now, attempt);
                     None
                 }
             };
@@ -312,7 +312,7 @@ impl Pushes {
             reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
             let at = Cursor { offset: webhook.map_or(0, |webhook| webhook.in_flight.into()), ..record.start };
             let next_ms = webhook
-                .and_then(|webhook| webhook.pacing.paused_until(io.cx.now))
+                .and_then(|webhook| webhook.push_rate.paused_until(io.cx.now))
                 .map(|until| until.since(io.cx.now).as_millis() as u64);
             HookState {
                 hook,
@@ -339,7 +339,7 @@ impl Pushes {
             (Some(Pending::Ending(id)), _) => {
                 if let Some(webhook) = self.webhooks.get_mut(&id) {
                     webhook.is_ending = false;
-                    webhook.pacing.end_probe();
+                    webhook.push_rate.end_probe();
                     webhook.not_before = io.cx.now + RECHECK_AFTER;
                 }
                 self.advance(io, id);

@@ -120,7 +120,7 @@ pub(in crate::protocol) fn attach<O: Owner>(
     receiver: Receiver,
 ) {
     let (conn, key, in_chunks) = (stream.conn(), io.broker.next_key(&mut io.cx), !stream.framing().http_1_0);
-    let (id, encoding) = (io.broker.client(key), receiver.form(in_chunks));
+    let (id, encoding) = (io.broker.client(key), receiver.encoding(in_chunks));
     let client = encoding.zip(io.transport.peer_address(conn)).map(|(encoding, from)| ClientInfo {
         adapter: O::ID,
         sender: Sink::Direct { conn, encoding }.detached(id, inbox),
@@ -129,10 +129,10 @@ pub(in crate::protocol) fn attach<O: Owner>(
     let wait = if O::DIALECT == Dialect::SockJs { SILENCE_MAX } else { HEARTBEAT_INTERVAL };
     let mut attached = Attached { inbox, conn, receiver, stream: encoding, timer: None };
     if let Some(client) = client {
-        streaming::send_head(io, stream, client.sender.form, id, None);
+        streaming::send_head(io, stream, client.sender.encoding, id, None);
         io.conns().start_client(conn, client, ClientOptions { is_stream: true, ..Default::default() });
         if O::DIALECT == Dialect::SockJs {
-            send_part(io, conn, client.sender.form, attached.receiver.prelude());
+            send_part(io, conn, client.sender.encoding, attached.receiver.prelude());
             io.set_timer(&mut attached.timer, O::ID, AdapterTimer::Client(key), Some(io.cx.now + wait));
         }
     } else {

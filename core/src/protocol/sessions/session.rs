@@ -121,7 +121,7 @@ fn send_lines(io: &mut Io, request: ClientId, is_last: bool, lines: Bytes) {
     io.broker.unicast(
         &mut io.cx,
         None,
-        (request.life, request.shard),
+        (request.session, request.shard),
         EphemeralUnicast::Give(request.serial, is_last, lines),
     );
 }
@@ -298,7 +298,7 @@ pub(in crate::protocol) fn deliver<O: Owner>(owner: &mut O, io: &mut Io, key: Ke
     let reader = session.reader.as_mut().filter(|reader| reader.sent <= STREAM_CHARS)?;
     let request = reader.request;
     // While the peer's window is full, the lines wait in the queue, where they are shared and limited.
-    let has_room = io.broker.has_room_toward((request.life, request.shard));
+    let has_room = io.broker.has_room_toward((request.session, request.shard));
     let lines = match O::DIALECT {
         _ if !has_room => Bytes::new(),
         Dialect::Pusher => session.outbound.take(&mut reader.sent),
@@ -324,7 +324,7 @@ pub(in crate::protocol) fn deliver<O: Owner>(owner: &mut O, io: &mut Io, key: Ke
 /// A node has left, and its requests with it.
 pub(in crate::protocol) fn forget_requests_on<O: Owner>(owner: &mut O, io: &mut Io, node: NodeSession) {
     let lost = |session: &Session| {
-        Some((session.inbox, session.reader.as_ref()?.request)).filter(|(_, request)| request.life == node)
+        Some((session.inbox, session.reader.as_ref()?.request)).filter(|(_, request)| request.session == node)
     };
     for (inbox, request) in owner.sessions().sessions.values().filter_map(lost).collect::<Vec<_>>() {
         on_inbox(owner, io, inbox, EphemeralBroadcast::TakesNoMore(request, O::DIALECT == Dialect::SockJs));

@@ -191,7 +191,7 @@ impl Adapter for SockJs {
 
     fn close(&mut self, io: &mut Io, client: ClientInfo, code: CloseCode, reason: &str) {
         let key = Key::of(client.sender.client);
-        if client.sender.form.is_stream() {
+        if client.sender.encoding.is_stream() {
             return requests::close_stream(self, io, key, code, reason);
         }
         // The end of the emulated connection records a drain.
@@ -203,7 +203,7 @@ impl Adapter for SockJs {
 
     fn on_disconnected(&mut self, io: &mut Io, client: ClientInfo) {
         let key = Key::of(client.sender.client);
-        if client.sender.form.is_stream() { requests::on_aborted(self, io, key) } else { self.remove_link(io, key) }
+        if client.sender.encoding.is_stream() { requests::on_aborted(self, io, key) } else { self.remove_link(io, key) }
     }
 
     /// The emulated connection is the client.

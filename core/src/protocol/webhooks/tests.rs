@@ -125,7 +125,7 @@ fn a_late_acknowledgement_of_the_replica_neither_ends_a_request_nor_prolongs_it(
     for lease in [node.now, Time::MAX] {
         for message in [
             PeerMessage::new(NodeCommand::Lease(lease)),
-            PeerMessage::new(LinkMessage::Marked { to, channel, epoch, hook }),
+            PeerMessage::new(LinkMessage::OffsetReplicated { to, channel, epoch, hook }),
         ] {
             node.shard.handle(node.now, Input::Peer { peer: to.1, message }, &mut Actions::new());
         }

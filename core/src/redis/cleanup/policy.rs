@@ -8,16 +8,20 @@ use crate::redis::state::context::Context;
 
 /// The speed of a scan, which takes up to four steps a second.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct ScanRate {
     pub(super) step_keys: usize,
     /// The time from the end of one scan to the start of the next. Each fruitless scan in a row doubles it, up to `pause_max`.
     pause: Duration,
     pause_max: Duration,
 }
 
-impl Pace {
+impl ScanRate {
     const fn new(step_keys: usize, pause_seconds: u64, pause_seconds_max: u64) -> Self {
-        Pace { step_keys, pause: Duration::from_secs(pause_seconds), pause_max: Duration::from_secs(pause_seconds_max) }
+        ScanRate {
+            step_keys,
+            pause: Duration::from_secs(pause_seconds),
+            pause_max: Duration::from_secs(pause_seconds_max),
+        }
     }
 
     pub(super) fn pause_after(self, fruitless_scans: u32) -> Duration {
@@ -27,10 +31,10 @@ impl Pace {
 
 #[derive(Debug)]
 pub(super) struct Limits {
-    usual_pace: Pace,
-    short_pace: Pace,
+    usual_rate: ScanRate,
+    short_rate: ScanRate,
     /// Publishes may be waiting for messages to expire, so the pause stays short.
-    nearly_full_pace: Pace,
+    nearly_full_rate: ScanRate,
     /// The most tasks in flight.
     pub(super) tasks: usize,
     /// The most marks that one call removes. Each can have 100 deleted histories.
@@ -42,18 +46,18 @@ pub(super) struct Limits {
 }
 
 const LIMITS: Limits = Limits {
-    usual_pace: Pace::new(256, 60, 3_600),
-    short_pace: Pace::new(1_024, 5, 600),
-    nearly_full_pace: Pace::new(1_024, 5, 60),
+    usual_rate: ScanRate::new(256, 60, 3_600),
+    short_rate: ScanRate::new(1_024, 5, 600),
+    nearly_full_rate: ScanRate::new(1_024, 5, 60),
     tasks: 256,
     step_marks: 32,
     backlog_grace: Duration::from_secs(30),
     orphan_grace: Duration::from_secs(60),
 };
 const SMALL_LIMITS: Limits = Limits {
-    usual_pace: Pace::new(4, 5, 15),
-    short_pace: Pace::new(6, 1, 8),
-    nearly_full_pace: Pace::new(6, 1, 4),
+    usual_rate: ScanRate::new(4, 5, 15),
+    short_rate: ScanRate::new(6, 1, 8),
+    nearly_full_rate: ScanRate::new(6, 1, 4),
     tasks: 3,
     step_marks: 2,
     backlog_grace: Duration::from_secs(15),
@@ -85,11 +89,11 @@ impl Pressure {
         }
     }
 
-    pub(super) fn pace(self, cx: &Context) -> Pace {
+    pub(super) fn rate(self, cx: &Context) -> ScanRate {
         match self {
-            Pressure::Low => limits(cx).usual_pace,
-            Pressure::Short => limits(cx).short_pace,
-            Pressure::NearlyFull | Pressure::Overdue => limits(cx).nearly_full_pace,
+            Pressure::Low => limits(cx).usual_rate,
+            Pressure::Short => limits(cx).short_rate,
+            Pressure::NearlyFull | Pressure::Overdue => limits(cx).nearly_full_rate,
         }
     }
 }

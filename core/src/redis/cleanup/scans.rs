@@ -174,14 +174,14 @@ impl KeyScans {
 
     /// Sends a primary's next step if that is due.
     fn advance(&mut self, cx: &mut Context, primary: &Address, tag: &str, scan: &mut Scan) {
-        let pace = scan.pressure.pace(cx);
-        if matches!(scan.stage, Stage::Paused(end) if cx.now.since(end) >= pace.pause_after(scan.fruitless_in_a_row()))
+        let rate = scan.pressure.rate(cx);
+        if matches!(scan.stage, Stage::Paused(end) if cx.now.since(end) >= rate.pause_after(scan.fruitless_in_a_row()))
         {
             scan.start(false);
         }
         if let Stage::Ready(cursor) = &mut scan.stage {
             let (serial, cursor) = (cx.next_serial(), std::mem::take(cursor));
-            self.port.call(cx, tag, Step { primary: primary.clone(), serial, cursor, keys: pace.step_keys });
+            self.port.call(cx, tag, Step { primary: primary.clone(), serial, cursor, keys: rate.step_keys });
             scan.stage = Stage::Waiting(serial);
         }
     }

@@ -215,7 +215,7 @@ mod tests {
     use crate::base::id::{ClientId, NodeSession};
 
     fn row(generation: u32) -> StoredRow {
-        let client = ClientId { life: NodeSession(7), shard: ShardId(0), serial: 1 };
+        let client = ClientId { session: NodeSession(7), shard: ShardId(0), serial: 1 };
         StoredRow::new(b"ada", client, generation, Some(b""))
     }
 

@@ -32,7 +32,7 @@ impl OwnId {
     }
 
     fn row(&self, writer: Writer, value: Option<&[u8]>) -> StoredRow {
-        let client = ClientId { life: writer.node, shard: self.shard, serial: self.serial };
+        let client = ClientId { session: writer.node, shard: self.shard, serial: self.serial };
         StoredRow::new(&self.key, client, writer.generation, value)
     }
 }

@@ -14,14 +14,14 @@ use crate::model::row_set::StoredRow;
 
 /// Whether the node of a row that arrived at `seen` has ended. `None` until the next renewal can tell.
 pub(super) fn has_ended(leases: &Leases, row: &StoredRow, seen: Time) -> Option<bool> {
-    if leases.has_ended(row.client().life, seen) {
+    if leases.has_ended(row.client().session, seen) {
         return Some(true);
     }
     (leases.read_at() > seen || is_listed(leases, row)).then_some(false)
 }
 
 fn is_listed(leases: &Leases, row: &StoredRow) -> bool {
-    leases.nodes().binary_search(&row.client().life).is_ok()
+    leases.nodes().binary_search(&row.client().session).is_ok()
 }
 
 #[derive(Debug)]

@@ -12,9 +12,9 @@ use crate::base::id::{ChannelId, ClientId, NodeId, NodeSession};
 use crate::model::pattern::Pattern;
 use crate::telemetry::metrics::Limit;
 
-/// Defines [`Event`] from rows of the form `Level "name" Variant { field: Type }`.
+/// Defines [`Event`] from rows of the form `Level "name" Variant { field: Type }`. `field as "key"` gives a field another name in the log.
 macro_rules! events {
-    ($($(#[$doc:meta])* $level:ident $name:literal $variant:ident $({ $($field:ident: $type:ty),* })?)*) => {
+    ($($(#[$doc:meta])* $level:ident $name:literal $variant:ident $({ $($field:ident $(as $key:literal)?: $type:ty),* })?)*) => {
         /// Something that an operator may want to know.
         #[derive(Clone, PartialEq, Eq, Debug)]
         #[allow(missing_docs, reason = "each row describes its fields")]
@@ -40,7 +40,8 @@ macro_rules! events {
                 match self {
                     $(Event::$variant $({ $($field),* })? => {
                         $($(if let Some(field) = $field.as_field() {
-                            each(stringify!($field), field)?;
+                            let [name, ..] = [$($key,)? stringify!($field)];
+                            each(name, field)?;
                         })*)?
                     })*
                 }
@@ -88,9 +89,9 @@ events! {
     /// A TLS handshake or record was invalid.
     Debug "tls-fault" TlsFault { from: IpAddr, why: String }
     /// A link to another node is open, with this protocol version.
-    Info "link-up" LinkUp { node: NodeId, life: NodeSession, address: SocketAddr, version: u8 }
+    Info "link-up" LinkUp { node: NodeId, session as "life": NodeSession, address: SocketAddr, version: u8 }
     /// A link has closed.
-    Info "link-down" LinkDown { node: NodeId, life: NodeSession, why: String }
+    Info "link-down" LinkDown { node: NodeId, session as "life": NodeSession, why: String }
     /// A connection on the cluster port was refused. `others` counts the refusals that were not logged before it.
     Warn "link-refused" LinkRefused { from: SocketAddr, why: String, others: u64 }
     /// Lines before this one were dropped, because the log was not read fast enough.
@@ -128,17 +129,17 @@ events! {
     /// This node has had no lease for so long that it may have been evicted. It closes its clients, and keeps its histories.
     Warn "node-lease-lost" NodeLeaseLost
     /// This node was evicted. It closes its clients and starts a new node session.
-    Warn "life-ended" LifeEnded { life: NodeSession }
+    Warn "life-ended" SessionEnded { session as "life": NodeSession }
     /// A node of another cluster is at `address`. Both clusters have channels, so they are not merged.
     Warn "clusters-apart" ClustersApart { address: String }
     /// This cluster has no channels, so the node moves to the other cluster behind `WRS_DOMAIN`.
     Info "cluster-yields" ClusterYields { address: String }
     /// `times` messages from other nodes were dropped because they are malformed. The other fields describe the last one.
-    Warn "message-undecodable" MessageUndecodable { life: NodeSession, kind: String, bytes: u64, times: u64 }
+    Warn "message-undecodable" MessageUndecodable { session as "life": NodeSession, kind: String, bytes: u64, times: u64 }
     /// `times` messages from other nodes were dropped because this version does not know them.
-    Warn "message-unknown" MessageUnknown { life: NodeSession, kind: String, bytes: u64, times: u64 }
+    Warn "message-unknown" MessageUnknown { session as "life": NodeSession, kind: String, bytes: u64, times: u64 }
     /// Messages for a node were dropped because they exceed its frame size or list limit. `WRS_MAX_MESSAGE_SIZE` must be the same on all nodes.
-    Warn "message-unsendable" Unmailed { life: NodeSession }
+    Warn "message-unsendable" MessageUnsendable { session as "life": NodeSession }
     /// The cluster continues under a new id without its lost majority. Changes that only those nodes had are lost.
     Warn "cluster-recovered" ClusterRecovered { cluster: Plain }
     /// The node has started, and accepts at most this many clients.

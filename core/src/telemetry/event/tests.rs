@@ -13,7 +13,7 @@ const CHANNEL: u128 = 0xD679_05F5;
 
 fn all() -> Vec<LogEvent> {
     let (channel, from) = (ChannelId::from_bits(CHANNEL, 4), IpAddr::from([192, 0, 2, 1]));
-    let client = ClientId { life: NodeSession(1), shard: ShardId(2), serial: 3 };
+    let client = ClientId { session: NodeSession(1), shard: ShardId(2), serial: 3 };
     let why = || "line one\nline \"two\"\u{1b}[0m".to_owned();
     [
         Event::Listening {
@@ -34,8 +34,8 @@ fn all() -> Vec<LogEvent> {
         Event::LimitReached { limit: Limit::Clients, times: 6 },
         Event::HttpFault { from, status: 400, why: "no HTTP" },
         Event::TlsFault { from, why: why() },
-        Event::LinkUp { node: NodeId(7), life: NodeSession(8), address: SocketAddr::new(from, 4000), version: 1 },
-        Event::LinkDown { node: NodeId(7), life: NodeSession(8), why: why() },
+        Event::LinkUp { node: NodeId(7), session: NodeSession(8), address: SocketAddr::new(from, 4000), version: 1 },
+        Event::LinkDown { node: NodeId(7), session: NodeSession(8), why: why() },
         Event::LinkRefused { from: SocketAddr::new(from, 4000), why: why(), others: 9 },
         Event::LogLinesDropped { lines: 7 },
         Event::AcceptPaused { why: why() },
@@ -51,10 +51,10 @@ fn all() -> Vec<LogEvent> {
         Event::ClusterEntered { cluster: Plain("00000000000000aa".to_owned()), node: NodeId(7) },
         Event::NotReady { why: why() },
         Event::Ready,
-        Event::LifeEnded { life: NodeSession(8) },
+        Event::SessionEnded { session: NodeSession(8) },
         Event::ClustersApart { address: "10.0.0.1:4000".to_owned() },
         Event::ClusterYields { address: "10.0.0.1:4000".to_owned() },
-        Event::Unmailed { life: NodeSession(9) },
+        Event::MessageUnsendable { session: NodeSession(9) },
         Event::ClusterRecovered { cluster: Plain("00000000000000ab".to_owned()) },
     ]
     .map(LogEvent)
@@ -96,7 +96,7 @@ fn fields_are_logged_in_their_familiar_notation() {
     }
     let event = LogEvent(Event::ClientLeft {
         channel: ChannelId::from_bits(CHANNEL, 4),
-        client: ClientId { life: NodeSession(1), shard: ShardId(2), serial: 3 },
+        client: ClientId { session: NodeSession(1), shard: ShardId(2), serial: 3 },
         code: 1000,
     });
     assert_eq!(

@@ -115,12 +115,12 @@ impl Metrics {
     }
 
     /// The value of a counter.
-    pub fn counter_value(&self, counter: Counter) -> u64 {
+    pub fn counter(&self, counter: Counter) -> u64 {
         self.counters.get(counter as usize).copied().unwrap_or_default()
     }
 
     /// The value of a gauge.
-    pub fn gauge_value(&self, gauge: Gauge) -> u64 {
+    pub fn gauge(&self, gauge: Gauge) -> u64 {
         self.gauges.get(gauge as usize).copied().unwrap_or_default()
     }
 
@@ -144,12 +144,12 @@ impl Metrics {
     /// Counts a client that has connected.
     pub fn joined(&mut self) {
         self.increase(Counter::ClientsJoined, 1);
-        self.set_gauge(Gauge::Clients, self.gauge_value(Gauge::Clients).saturating_add(1));
+        self.set_gauge(Gauge::Clients, self.gauge(Gauge::Clients).saturating_add(1));
     }
 
     /// Counts a client that has disconnected.
     pub fn left(&mut self) {
-        self.set_gauge(Gauge::Clients, self.gauge_value(Gauge::Clients).saturating_sub(1));
+        self.set_gauge(Gauge::Clients, self.gauge(Gauge::Clients).saturating_sub(1));
     }
 
     /// Counts a close code. It is 1006 if there was no close frame (RFC 6455, section 7.1.5).
@@ -163,7 +163,7 @@ impl Metrics {
     }
 
     /// Counts a response.
-    pub fn answered(&mut self, status: u16) {
+    pub fn count_response(&mut self, status: u16) {
         add_at(&mut self.responses, usize::from(status / 100).wrapping_sub(1), 1);
     }
 
@@ -321,8 +321,8 @@ mod tests {
         metrics.closed(4999);
         metrics.refused(429);
         metrics.refused(418);
-        metrics.answered(204);
-        metrics.answered(7);
+        metrics.count_response(204);
+        metrics.count_response(7);
         metrics.count_limit(Limit::ClientMemory);
         metrics.count_limit(Limit::OpenFiles);
         metrics.set_gauge(Gauge::Channels, 9);
@@ -358,7 +358,7 @@ mod tests {
         one.count_refusal("slow-reader");
         one.closed(1000);
         one.refused(404);
-        one.answered(404);
+        one.count_response(404);
         one.count_limit(Limit::Clients);
         let mut two = one.clone();
         two.merge(&one);

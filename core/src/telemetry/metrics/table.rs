@@ -62,7 +62,7 @@ table! {
         LinkBytesIn => series("wrs_link_received_bytes_total", "Bytes received from other nodes, excluding TLS overhead."),
         LinkBytesOut => series("wrs_link_sent_bytes_total", "Bytes queued for other nodes, excluding TLS overhead."),
         LogWrites => series("wrs_log_writes_total", "Completed writes to the data directory."),
-        Unmailed => series("wrs_link_unsendable_total", "Messages dropped because they were too large to send to another node."),
+        MessageUnsendable => series("wrs_link_unsendable_total", "Messages dropped because they were too large to send to another node."),
         MalformedMessages => labelled("wrs_link_undecodable_total", "reason=\"malformed\"", "Messages from other nodes that were dropped because they could not be decoded."),
         UnknownMessages => labelled("wrs_link_undecodable_total", "reason=\"unknown\"", ""),
         FellBehind => series("wrs_readers_behind_total", "Times that a slow subscriber fell back to reading from the history."),

@@ -24,14 +24,14 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Handles the plaintext of a socket that speaks HTTP/2 or may turn out to.
     #[inline(never)]
     pub(super) fn receive_any(&mut self, now: Time, id: ConnId, bytes: &mut [u8]) {
-        let Some(conn) = self.hands.conns.get(id) else { return };
+        let Some(conn) = self.host.conns.get(id) else { return };
         match (conn.protocol, conn.protocol.detect(bytes), self.http2_limits) {
             (Protocol::Http2, ..) => self.receive_frames(now, id, bytes),
             (Protocol::Undecided(_), Detected::Nothing, _) => {}
             (_, Detected::Http2(withheld), Some(limits)) => {
                 let mut connection = Connection::new(limits);
                 connection.push_input(withheld);
-                self.hands.http2.connections.insert(id, connection);
+                self.host.http2.connections.insert(id, connection);
                 self.handle_http2(now, Http2Event::Connected { conn: id });
                 self.receive_frames(now, id, bytes);
             }
@@ -47,11 +47,11 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 
     fn handle_http2(&mut self, now: Time, event: Http2Event<'_>) {
         self.machine.http2(now, event, &mut self.actions);
-        perform(&mut self.actions, &mut self.hands);
+        perform(&mut self.actions, &mut self.host);
     }
 
     fn connection(&mut self, id: ConnId) -> Option<&mut Connection> {
-        self.hands.http2.connections.get(id)
+        self.host.http2.connections.get(id)
     }
 
     fn receive_frames(&mut self, now: Time, id: ConnId, bytes: &[u8]) {
@@ -61,16 +61,16 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             while self.accept_stream(now, id).is_some() {}
             self.serve_woken(now, id, true);
         }
-        self.hands.schedule_write(id);
+        self.host.schedule_write(id);
     }
 
     fn accept_stream(&mut self, now: Time, id: ConnId) -> Option<()> {
         let (request, response) = self.connection(id)?.accept()?;
-        self.hands.conns.get(id)?.new_reads = 0;
-        let ((head, body), stream) = (request.into_parts(), self.hands.reserve());
+        self.host.conns.get(id)?.new_reads = 0;
+        let ((head, body), stream) = (request.into_parts(), self.host.reserve());
         let (has_body, waker) = (!body.is_end_stream(), self.connection(id)?.add_stream(stream));
         waker.wake_by_ref();
-        self.hands.http2.streams.insert(stream, Stream::new(id, waker, has_body.then_some(body), response));
+        self.host.http2.streams.insert(stream, Stream::new(id, waker, has_body.then_some(body), response));
         self.handle_http2(now, Http2Event::Stream { conn: id, stream, head: &head, has_body });
         Some(())
     }
@@ -84,8 +84,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         let mut has_changed = may_have_released || !connection.has_settled_windows();
         for stream in woken {
             // `h2` wakes a stream whenever it writes. Without new input there is no reset or request to find.
-            if !has_input && self.hands.http2.streams.get(stream).is_some_and(|state| state.is_only_sending()) {
-                self.hands.http2.schedule_unsent(stream);
+            if !has_input && self.host.http2.streams.get(stream).is_some_and(|state| state.is_only_sending()) {
+                self.host.http2.schedule_unsent(stream);
                 if let Some(connection) = self.connection(id) {
                     connection.defer(stream);
                 }
@@ -94,8 +94,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             }
         }
         if has_changed {
-            self.hands.http2.update_windows(id);
-            let bytes = self.hands.http2.held_input(id);
+            self.host.http2.update_windows(id);
+            let bytes = self.host.http2.held_input(id);
             if self.connection(id).is_some_and(|connection| connection.set_reported_input(bytes)) {
                 self.report_buffered(now, id);
             }
@@ -104,25 +104,25 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 
     /// Returns whether the stream affects its connection: it still holds input, or a large body has begun.
     fn serve_stream(&mut self, now: Time, id: ConnId) -> Option<bool> {
-        if !self.hands.http2.streams.get(id)?.poll() {
+        if !self.host.http2.streams.get(id)?.poll() {
             self.end_stream(now, id);
             return None;
         }
-        let had_large_body = self.hands.http2.streams.get(id)?.has_large_body();
-        while let Some(mut bytes) = self.hands.http2.streams.get(id)?.take_input(self.read_buffer.max(1)) {
+        let had_large_body = self.host.http2.streams.get(id)?.has_large_body();
+        while let Some(mut bytes) = self.host.http2.streams.get(id)?.take_input(self.read_buffer.max(1)) {
             self.handle(now, Input::Received { conn: id, bytes: &mut bytes });
         }
-        if self.hands.http2.streams.get(id)?.take_end() {
+        if self.host.http2.streams.get(id)?.take_end() {
             self.handle(now, Input::Ended { conn: id });
         }
-        self.hands.http2.schedule_unsent(id);
-        let stream = self.hands.http2.streams.get(id)?;
+        self.host.http2.schedule_unsent(id);
+        let stream = self.host.http2.streams.get(id)?;
         Some(stream.holds_input() || (stream.has_large_body() && !had_large_body))
     }
 
     fn end_stream(&mut self, now: Time, id: ConnId) {
-        if self.hands.http2.remove_stream(id).is_some() {
-            self.hands.conns.remove(id);
+        if self.host.http2.remove_stream(id).is_some() {
+            self.host.conns.remove(id);
             self.handle(now, Input::Closed { conn: id });
         }
     }
@@ -144,10 +144,10 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             self.handle_http2(now, Http2Event::Violation { conn: id, why });
         }
         for (stream, progress) in served {
-            match self.hands.http2.streams.get(stream) {
+            match self.host.http2.streams.get(stream) {
                 Some(_) if progress == Progress::Ended => self.end_stream(now, stream),
                 Some(state) => {
-                    state.hold_up(&mut self.hands.backlog);
+                    state.hold_up(&mut self.host.backlog);
                     let unsent = state.unsent();
                     self.handle(now, Input::Flushed { conn: stream, unsent });
                 }
@@ -159,18 +159,18 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Lists the streams that have left the queue of writable ones. Returns `None` if the socket must be dropped.
     fn flush_streams(&mut self, now: Time, id: ConnId, served: &mut Vec<(ConnId, Progress)>) -> Option<()> {
         for _ in 0..FILLS_MAX {
-            if self.hands.conns.get(id)?.line.unsent() == 0 {
+            if self.host.conns.get(id)?.line.unsent() == 0 {
                 self.fill(id, served);
             }
-            let (conn, connection) = (self.hands.conns.get(id)?, self.hands.http2.connections.get(id)?);
+            let (conn, connection) = (self.host.conns.get(id)?, self.host.http2.connections.get(id)?);
             let output = connection.take_output();
             if !output.is_empty() {
-                conn.line.push_shared(output, &mut self.hands.backlog);
+                conn.line.push_shared(output, &mut self.host.backlog);
             }
             if connection.is_closed() {
                 conn.line.finish();
             }
-            let is_open = conn.flush(&mut self.scratch, &mut self.hands.backlog);
+            let is_open = conn.flush(&mut self.scratch, &mut self.host.backlog);
             let (unsent, has_more) = (conn.line.unsent(), connection.writable().len() > 0);
             if !is_open || unsent > QUEUE_BYTES_MAX {
                 return None;
@@ -180,14 +180,14 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
                 return Some(());
             }
         }
-        self.hands.schedule_write(id);
+        self.host.schedule_write(id);
         Some(())
     }
 
     /// Gives the writable streams their turns.
     fn fill(&mut self, id: ConnId, served: &mut Vec<(ConnId, Progress)>) {
         let limit = if self.machine.has_large_backlog() { SMALL_FILL_BYTES } else { FILL_BYTES };
-        let http2 = &mut self.hands.http2;
+        let http2 = &mut self.host.http2;
         let (Some(connection), mut filled) = (http2.connections.get(id), 0) else { return };
         while filled < limit
             && let Some(id) = connection.next_writable()

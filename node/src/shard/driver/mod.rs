@@ -46,7 +46,7 @@ pub struct Driver<M, W: Watcher> {
     machine: M,
     actions: Actions,
     /// Performs the shard's actions.
-    pub hands: ShardIo<W::Socket>,
+    pub host: ShardIo<W::Socket>,
     watcher: W,
     inbox: Receiver<Envelope>,
     listeners: Listeners<W::Listener>,
@@ -75,7 +75,7 @@ pub struct Parts<M, W: Watcher> {
     /// The state machine, usually a `Shard`.
     pub machine: M,
     /// Performs the shard's actions.
-    pub hands: ShardIo<W::Socket>,
+    pub host: ShardIo<W::Socket>,
     /// Monitors the shard's sockets.
     pub watcher: W,
     /// Messages from the other threads of the process.
@@ -95,7 +95,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         Driver {
             machine: parts.machine,
             actions: Actions::new(),
-            hands: parts.hands,
+            host: parts.host,
             watcher: parts.watcher,
             inbox: parts.inbox,
             listeners: parts.doors,
@@ -134,8 +134,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Returns until when the loop may block after an iteration that began at `now`, or `None` if it must not block.
     pub fn wait_deadline(&self, now: Time) -> Option<Time> {
         if self.has_unread_inbox
-            || !self.hands.outbox.is_empty()
-            || !self.hands.resumed.is_empty()
+            || !self.host.outbox.is_empty()
+            || !self.host.resumed.is_empty()
             || !self.writes.is_empty()
             || !self.newcomers.is_empty()
         {
@@ -156,11 +156,11 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         }
         self.bytes_read = 0;
         let (mut opened, mut bytes) = (0, 0);
-        for reload in self.hands.take_reloads() {
+        for reload in self.host.take_reloads() {
             self.machine.reload(now, reload, &mut self.actions);
-            perform(&mut self.actions, &mut self.hands);
+            perform(&mut self.actions, &mut self.host);
         }
-        while let Some((attempt, result)) = self.hands.connector.next_finished() {
+        while let Some((attempt, result)) = self.host.connector.next_finished() {
             self.open_outgoing(now, attempt, result);
         }
         while opened < ENVELOPES_PER_ITERATION
@@ -189,7 +189,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         match envelope {
             Envelope::Peer(peer, message) => self.handle(now, Input::Peer { peer, message }),
             Envelope::Connection(socket, from) => {
-                let conn = self.hands.conns.reserve();
+                let conn = self.host.conns.reserve();
                 self.open_client(now, conn, socket, Input::Opened { conn, from: from.ip() });
             }
             Envelope::News(Completion::Fact(input)) => self.handle(now, input),
@@ -198,7 +198,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
                 self.certificates = certificates.with_http2(self.http2_limits.is_some())
             }
             Envelope::Drain => self.handle(now, Input::Drain),
-            Envelope::Stopped => self.hands.stopped += 1,
+            Envelope::Stopped => self.host.stopped += 1,
         }
     }
 
@@ -209,7 +209,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             self.end_wait(now, conn);
         }
         self.machine.handle(now, input, &mut self.actions);
-        perform(&mut self.actions, &mut self.hands);
+        perform(&mut self.actions, &mut self.host);
     }
 
     /// Returns the sockets whose deadline has passed. The loop must read them before [`Driver::handle_timeouts`], so
@@ -235,14 +235,14 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             // Output that is still coalescing in the outbox has not been offered to the socket yet.
             let has_output =
                 |conn: &mut Conn<_>| conn.waiting.take() || conn.is_blocked() || conn.defer_state.is_deferred();
-            if self.hands.conns.get(id).is_some_and(has_output) {
+            if self.host.conns.get(id).is_some_and(has_output) {
                 self.write(now, id);
             }
-            let socket = self.hands.http2.streams.get(id).map_or(id, |stream| stream.socket());
-            match self.hands.conns.get(socket).map(|conn| (conn.bytes_acked(), conn.unsent_in_kernel())) {
+            let socket = self.host.http2.streams.get(id).map_or(id, |stream| stream.socket());
+            match self.host.conns.get(socket).map(|conn| (conn.bytes_acked(), conn.unsent_in_kernel())) {
                 Some((bytes, Some(unsent))) => {
                     self.machine.acknowledged(now, id, bytes, unsent, &mut self.actions);
-                    perform(&mut self.actions, &mut self.hands);
+                    perform(&mut self.actions, &mut self.host);
                 }
                 Some((bytes, None)) => self.handle(now, Input::Taken { conn: id, bytes }),
                 None => {}
@@ -262,12 +262,12 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Ends an iteration: reports the backlog, wakes the shards that have new messages, and closes or resumes
     /// listeners.
     pub fn end_iteration(&mut self, now: Time) {
-        if let Some(update) = self.hands.backlogs.take_update() {
+        if let Some(update) = self.host.backlogs.take_update() {
             self.handle(now, update);
         }
-        self.hands.release_memory();
-        self.hands.wake_pending();
-        if !self.hands.listening {
+        self.host.release_memory();
+        self.host.wake_pending();
+        if !self.host.listening {
             self.listeners.close_to_clients();
         }
         for _ in 0..self.listeners.resume(now) {
@@ -281,12 +281,12 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         if let Some(error) = accepted.exhausted {
             self.handle(now, Input::AcceptPaused { why: error.to_string() });
         }
-        for AcceptedSocket { socket, from, is_visitor } in accepted.connections {
+        for AcceptedSocket { socket, from, is_overflow } in accepted.connections {
             match port {
                 Port::Links => self.open_link(now, socket, from),
-                Port::Clients if is_visitor => {
+                Port::Clients if is_overflow => {
                     // Overflow connections stay on this shard, so that one shard tracks all of them.
-                    let conn = self.hands.reserve();
+                    let conn = self.host.reserve();
                     self.open_client(now, conn, socket, Input::OpenedLast { conn, from: from.ip() });
                 }
                 Port::Clients => self.assign_client(now, socket, from),
@@ -302,8 +302,8 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         }
         for arrival in accepted.connections {
             // An overflow connection is refused here. In the queue of a busy shard, it would keep health checks out.
-            let shard = if arrival.is_visitor {
-                self.hands.count_connection();
+            let shard = if arrival.is_overflow {
+                self.host.count_connection();
                 0
             } else {
                 self.choose_shard()
@@ -311,7 +311,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             match &self.handoffs {
                 Some(handoffs) if shard != 0 => {
                     handoffs.send(shard, Handoff { arrival, listener });
-                    self.hands.wake_later(shard);
+                    self.host.wake_later(shard);
                 }
                 _ => self.open_handoff(now, Handoff { arrival, listener }),
             }
@@ -319,20 +319,20 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     }
 
     fn open_handoff(&mut self, now: Time, Handoff { arrival, listener }: Handoff) {
-        let id = self.hands.conns.reserve();
+        let id = self.host.conns.reserve();
         let is_tls = self.handoffs.as_ref().is_some_and(|handoffs| handoffs.is_tls(listener));
         let (Some(line), Ok(())) = (self.certificates.for_listener(is_tls), enable_keepalive(&arrival.socket)) else {
-            self.hands.conns.remove(id);
+            self.host.conns.remove(id);
             return;
         };
         if self.adopt(id, arrival.socket, Ok(line), false)
-            && let Some(conn) = self.hands.conns.get(id)
+            && let Some(conn) = self.host.conns.get(id)
         {
             conn.reports_handshake = is_tls;
             let mut accepted = Accepted::new(id, arrival.from.ip(), listener);
-            accepted.is_last = arrival.is_visitor;
+            accepted.is_last = arrival.is_overflow;
             self.machine.accepted(now, accepted, &mut self.actions);
-            perform(&mut self.actions, &mut self.hands);
+            perform(&mut self.actions, &mut self.host);
         }
     }
 
@@ -340,17 +340,17 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     fn open_outgoing(&mut self, now: Time, attempt: u64, result: Result<(Socket, SocketAddr), String>) {
         let result = result.and_then(|(socket, peer)| {
             enable_keepalive(&socket).map_err(|error| error.to_string())?;
-            let id = self.hands.reserve();
+            let id = self.host.reserve();
             let is_adopted = self.adopt(id, socket, Ok(Line::plain()), false);
             is_adopted.then_some((id, peer.ip())).ok_or_else(|| "out of memory for a new connection".to_owned())
         });
         self.machine.connected(now, attempt, result, &mut self.actions);
-        perform(&mut self.actions, &mut self.hands);
+        perform(&mut self.actions, &mut self.host);
     }
 
     /// Returns the shard for a new client connection, and counts the connection there.
     fn choose_shard(&mut self) -> usize {
-        let shard = self.hands.choose_from(usize::from(self.machine.is_reserved_for_links()), self.next_shard);
+        let shard = self.host.choose_from(usize::from(self.machine.is_reserved_for_links()), self.next_shard);
         self.next_shard = shard + 1;
         shard
     }
@@ -360,14 +360,14 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         if shard == 0 {
             self.handle_envelope(now, Envelope::Connection(socket, from));
         } else {
-            self.hands.send_to_shard(shard, Envelope::Connection(socket, from));
+            self.host.send_to_shard(shard, Envelope::Connection(socket, from));
         }
     }
 
     /// Registers a client connection, and announces it to the shard with `opened`.
     fn open_client(&mut self, now: Time, id: ConnId, socket: Socket, opened: Input<'_>) {
         if self.adopt(id, socket, self.certificates.for_client(), false) {
-            if let Some(conn) = self.hands.conns.get(id).filter(|_| self.http2_limits.is_some()) {
+            if let Some(conn) = self.host.conns.get(id).filter(|_| self.http2_limits.is_some()) {
                 conn.protocol = Protocol::Undecided(0);
             }
             self.handle(now, opened);
@@ -375,7 +375,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     }
 
     fn open_link(&mut self, now: Time, socket: Socket, from: SocketAddr) {
-        let conn = self.hands.reserve();
+        let conn = self.host.reserve();
         if self.adopt(conn, socket, self.certificates.for_link(), true) {
             self.handle(now, Input::Linked { conn, from, dial: None });
         }
@@ -384,10 +384,10 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Registers the socket of a successful dial.
     fn connected(&mut self, now: Time, connected: Connected) {
         let Connected { dial, socket, from, host, over } = connected;
-        let id = self.hands.reserve();
+        let id = self.host.reserve();
         if self.adopt(id, socket, self.certificates.for_dialed(&host, over), true) {
             // With TLS, this end has to send the first handshake message.
-            self.hands.schedule_write(id);
+            self.host.schedule_write(id);
             self.handle(now, Input::Linked { conn: id, from, dial: Some(dial) });
         } else {
             self.handle(now, Input::DialFailed { dial, why: "out of memory for a new connection".to_owned() });
@@ -400,24 +400,24 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             crate::net::tcp::limit_unsent(&socket);
         }
         let (Ok(line), Ok(watched)) = (line, self.watcher.watch(socket, id)) else {
-            self.hands.conns.remove(id);
+            self.host.conns.remove(id);
             return false;
         };
-        self.hands.conns.insert(id, Conn::new(watched, line, is_link));
+        self.host.conns.insert(id, Conn::new(watched, line, is_link));
         true
     }
 
     /// Passes the bytes that were read from a socket to the shard, after decrypting them if it uses TLS.
     #[inline]
     pub fn received(&mut self, now: Time, id: ConnId, bytes: &mut [u8]) {
-        match self.hands.conns.get(id).is_some_and(|conn| conn.new_reads > 0) {
+        match self.host.conns.get(id).is_some_and(|conn| conn.new_reads > 0) {
             true => self.receive_from_newcomer(now, id, bytes),
             false => self.receive(now, id, bytes),
         }
     }
 
     fn receive(&mut self, now: Time, id: ConnId, bytes: &mut [u8]) {
-        let Some(conn) = self.hands.conns.get(id) else { return };
+        let Some(conn) = self.host.conns.get(id) else { return };
         conn.defer_state.note_read();
         self.bytes_read = self.bytes_read.saturating_add(bytes.len());
         if bytes.len() >= self.read_buffer {
@@ -439,13 +439,13 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             conn.reports_handshake && !matches!(incoming, Incoming::Broken(_)) && !conn.line.is_handshaking();
         conn.reports_handshake &= !is_established;
         conn.new_reads = conn.new_reads.saturating_sub((is_request && !self.plain.is_empty()).into());
-        self.hands.schedule_write(id);
+        self.host.schedule_write(id);
         if is_unencrypted {
             self.machine.unencrypted(now, id, &mut self.actions);
-            perform(&mut self.actions, &mut self.hands);
+            perform(&mut self.actions, &mut self.host);
         } else if is_established {
             self.machine.secured(now, id, &mut self.actions);
-            perform(&mut self.actions, &mut self.hands);
+            perform(&mut self.actions, &mut self.host);
         }
         let mut plain = std::mem::take(&mut self.plain);
         for bytes in plain.chunks_mut(self.read_buffer.max(1)) {
@@ -457,10 +457,10 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
             Incoming::Open => {}
             Incoming::Ended => self.handle(now, Input::Ended { conn: id }),
             Incoming::Broken(why) => {
-                if let Some(conn) = self.hands.conns.get(id) {
+                if let Some(conn) = self.host.conns.get(id) {
                     // Send the TLS alert, as far as the socket takes it.
-                    conn.flush(&mut self.scratch, &mut self.hands.backlog);
-                    self.hands.remove(id);
+                    conn.flush(&mut self.scratch, &mut self.host.backlog);
+                    self.host.remove(id);
                     self.handle(now, Input::Broken { conn: id, why });
                 }
             }
@@ -477,19 +477,19 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 
     /// Tells the shard how much input is held for a socket outside of it: see [`Machine::buffered`].
     pub fn report_buffered(&mut self, now: Time, id: ConnId) {
-        if let Some(conn) = self.hands.conns.get(id).filter(|conn| !conn.is_link) {
-            let in_streams = self.hands.http2.connections.get(id).map_or(0, |connection| connection.reported_input());
+        if let Some(conn) = self.host.conns.get(id).filter(|conn| !conn.is_link) {
+            let in_streams = self.host.http2.connections.get(id).map_or(0, |connection| connection.reported_input());
             let bytes = conn.line.buffered_input() + conn.watched.kept_bytes() + in_streams;
             self.machine.buffered(now, id, bytes, &mut self.actions);
-            perform(&mut self.actions, &mut self.hands);
+            perform(&mut self.actions, &mut self.host);
         }
     }
 
     /// Removes a socket that has failed or was reset, and reports `Input::Closed`.
     pub fn on_closed(&mut self, now: Time, id: ConnId) {
         self.end_wait(now, id);
-        if self.hands.conns.get(id).is_some() {
-            self.hands.remove(id);
+        if self.host.conns.get(id).is_some() {
+            self.host.remove(id);
             self.handle(now, Input::Closed { conn: id });
         }
     }
@@ -497,9 +497,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Lists the sockets to write at the end of an iteration that had `inputs` inputs. Once all shards have stopped, no
     /// output is held back for coalescing.
     pub fn take_due(&mut self, inputs: usize, into: &mut Vec<ConnId>) {
-        self.hands.outbox.take_due(if self.hands.all_stopped() { 0 } else { inputs }, into);
+        self.host.outbox.take_due(if self.host.all_stopped() { 0 } else { inputs }, into);
         self.defer_excess(into);
-        let (conns, has_large_backlog) = (&mut self.hands.conns, self.machine.has_large_backlog());
+        let (conns, has_large_backlog) = (&mut self.host.conns, self.machine.has_large_backlog());
         self.writes.end_iteration(|id| {
             let conn = conns.get(id)?;
             conn.defer_state.dequeue().then(|| {
@@ -513,13 +513,13 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 
     /// Lists the sockets that have so much output that they are written before the next read.
     pub fn take_full(&mut self, into: &mut Vec<ConnId>) {
-        self.hands.outbox.take_full(into);
+        self.host.outbox.take_full(into);
         self.defer_excess(into);
     }
 
     /// Removes the sockets from the list that exceed the iteration's quota. Later iterations write them.
     fn defer_excess(&mut self, sockets: &mut Vec<ConnId>) {
-        let (ShardIo { conns, backlog, .. }, has_large_backlog) = (&mut self.hands, self.machine.has_large_backlog());
+        let (ShardIo { conns, backlog, .. }, has_large_backlog) = (&mut self.host, self.machine.has_large_backlog());
         sockets.retain(|id| {
             let Some(conn) = conns.get(*id).filter(|conn| conn.waiting.is_set()) else { return false };
             if conn.waiting.has_output() {
@@ -541,13 +541,13 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Writes a socket's queued output and reports the result to the shard. Output that the shard adds in response is
     /// written in the next iteration.
     pub fn write(&mut self, now: Time, id: ConnId) {
-        let Some(conn) = self.hands.conns.get(id) else { return };
+        let Some(conn) = self.host.conns.get(id) else { return };
         conn.defer_state.note_write();
         if conn.protocol == Protocol::Http2 {
             self.write_http2(now, id);
             return self.report_surge(now);
         }
-        if conn.flush(&mut self.scratch, &mut self.hands.backlog) {
+        if conn.flush(&mut self.scratch, &mut self.host.backlog) {
             let unsent = conn.line.unsent();
             self.handle(now, Input::Flushed { conn: id, unsent });
             if unsent > 0 {
@@ -560,11 +560,11 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 
     /// Tells the shard about its backlog if that grows too fast to wait for the end of the iteration.
     fn report_surge(&mut self, now: Time) {
-        if self.hands.backlogs.is_surging()
-            && let Some(update) = self.hands.backlogs.take_update()
+        if self.host.backlogs.is_surging()
+            && let Some(update) = self.host.backlogs.take_update()
         {
             self.handle(now, update);
-            self.hands.wake_pending();
+            self.host.wake_pending();
         }
     }
 }

@@ -96,7 +96,7 @@ impl Model {
         let now = self.now.time;
         let client = &self.clients[client_index];
         let period = strict.config.keepalive_timeout;
-        let bytes_min = strict.config.answer_bytes_min();
+        let bytes_min = strict.config.response_bytes_min();
         let is_api_client = client.behavior.is_api_client();
         let meets_rate =
             client.flow.progress.as_ref().is_some_and(|progress| progress.meets_recent_rate(now, period, bytes_min));
@@ -149,7 +149,7 @@ impl World {
             return Err(format!("has no response to {:?}", request.kind));
         }
         let period = config.keepalive_timeout;
-        let bytes_min = config.answer_bytes_min();
+        let bytes_min = config.response_bytes_min();
         // After a stall, a node gives each client its full timeout again.
         let since = now.saturating_sub(nanos(period) + SLACK);
         let is_too_slow =
@@ -196,7 +196,7 @@ impl World {
 
     fn check_gauges(&mut self) {
         for (shard_index, shard) in self.processes[0].iter().enumerate() {
-            let read_gauge = |gauge| shard.metrics().gauge_value(gauge) as usize;
+            let read_gauge = |gauge| shard.metrics().gauge(gauge) as usize;
             // Count all accepted sockets, because the node also connects to itself when it polls its domain.
             let accepted = || {
                 self.state.nodes[0].workers[shard_index]

@@ -136,9 +136,9 @@ fn undecodable_messages_are_counted_and_logged() {
     // Two truncated reports in the encoding of links. A client's id contains the node's session, which they are addressed to.
     let mut socket = app.socket("/connect", API_TOKEN);
     let client = ClientId::parse(app.frames(&mut socket)[0]["client"].as_str().unwrap()).unwrap();
-    let to = (client.life, shard);
+    let to = (client.session, shard);
     for note in [&b"\x71\x0a"[..], b"\x71\x0a\x1d"] {
-        app.node.send_to_shard(shard, from_link(LinkMessage::Word { to, from: to, note: note.into() }));
+        app.node.send_to_shard(shard, from_link(LinkMessage::EncodedUnicast { to, from: to, note: note.into() }));
     }
     let metrics = app.request("GET", "/metrics", API_TOKEN, "", "").body;
     assert!(String::from_utf8_lossy(&metrics).contains("\nwrs_storage_undecodable_total 3\n"));

@@ -17,8 +17,8 @@ fn sender() -> ClientId {
 }
 
 fn send_unicast(node: &mut Node, payload: &'static [u8]) {
-    let from = (sender().life, ShardId(0));
-    node.send_to_shard(ShardId(0), from_link(LinkMessage::Word { to: from, from, note: payload.into() }));
+    let from = (sender().session, ShardId(0));
+    node.send_to_shard(ShardId(0), from_link(LinkMessage::EncodedUnicast { to: from, from, note: payload.into() }));
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn undecodable_messages_are_counted_and_logged_at_a_limited_rate() {
     }
     node.advance(Duration::from_secs(10));
     let (channel, note) = (ChannelId::from_bits(1, 4), b"\x40"[..].into());
-    node.send_to_shard(ShardId(0), from_link(LinkMessage::Whisper { channel, from: sender(), note }));
+    node.send_to_shard(ShardId(0), from_link(LinkMessage::EncodedBroadcast { channel, from: sender(), note }));
 
     let lines: Vec<_> = node.lines.iter().filter(|line| line.contains("message-")).collect();
     let expected = [

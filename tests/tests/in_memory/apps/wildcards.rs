@@ -396,7 +396,7 @@ fn a_subscription_that_is_not_confirmed_in_time_leaves_nothing() {
     let mut socket = app.socket("/connect", API_TOKEN);
     app.node.holds_messages = true;
     assert_eq!(call(&mut app, &mut socket, &json!({"op": "subscribe", "channel": "live:*"})), [""; 0]);
-    app.wait(Config::default().seat_timeout + Duration::from_secs(1));
+    app.wait(Config::default().admission_timeout + Duration::from_secs(1));
     app.node.holds_messages = false;
     assert_eq!(lines(&mut app, &mut socket), ["error live:* unavailable"]);
     assert_eq!(app.metric("wrs_wildcard_subscriptions"), 0);

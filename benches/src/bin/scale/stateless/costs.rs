@@ -4,7 +4,7 @@ use std::io;
 
 use wrs_benches::report::{summary, two_decimals};
 
-use super::operations::{Pace, Rooms, Visit, occupy, publish};
+use super::operations::{Concurrency, Rooms, Visit, occupy, publish};
 use super::service::{Cost, Namespace, Service};
 use crate::run::{Run, print_row};
 
@@ -42,7 +42,7 @@ pub(crate) fn run(run: &Run, program: &str) -> io::Result<()> {
         print(bound, &rounds.iter().filter_map(|round| round.get(index).copied()).collect::<Vec<_>>())?;
     }
     // A renewal arrives alone, so it is compared with such a publish.
-    let single = publish(&mut service, Namespace::Plain, run.shared_channels(), Pace::Single)?;
+    let single = publish(&mut service, Namespace::Plain, run.shared_channels(), Concurrency::Single)?;
     drop(service);
     for (count, cpu) in [(8, 0.5), (run.idle_relays(), 6.5)] {
         let second = Service::start(run, program, count)?.idle_second().per(count as f64);
@@ -56,18 +56,19 @@ pub(crate) fn run(run: &Run, program: &str) -> io::Result<()> {
 /// Joins and occupancy changes are measured as the difference from the same subscriptions without that feature.
 fn round(service: &mut Service, channels: usize) -> io::Result<Vec<Comparison>> {
     let few = channels.div_ceil(SINGLE_DIVISOR);
-    let spread = publish(service, Namespace::Plain, channels, Pace::Spread)?;
-    let single = publish(service, Namespace::Plain, few, Pace::Single)?;
-    let mut results = vec![(spread, spread), (publish(service, Namespace::Copied, channels, Pace::Spread)?, spread)];
+    let spread = publish(service, Namespace::Plain, channels, Concurrency::Spread)?;
+    let single = publish(service, Namespace::Plain, few, Concurrency::Single)?;
+    let mut results =
+        vec![(spread, spread), (publish(service, Namespace::Copied, channels, Concurrency::Spread)?, spread)];
     for visit in [Visit::spread(channels), Visit::batched(channels)] {
         let subscription = Rooms::open(service, Namespace::Plain, visit)?.join(service)?;
         let rooms = Rooms::open(service, Namespace::Room, visit)?;
         let costs = [rooms.join(service)?.minus(subscription), rooms.set_state(service)?, rooms.leave(service)?];
         results.extend(costs.map(|cost| (cost, spread)));
     }
-    for (count, pace, publish) in [(few, Pace::Single, single), (channels, Pace::Spread, spread)] {
-        let subscription = occupy(service, Namespace::Plain, count, pace)?;
-        results.push((occupy(service, Namespace::Watched, count, pace)?.minus(subscription), publish));
+    for (count, concurrency, publish) in [(few, Concurrency::Single, single), (channels, Concurrency::Spread, spread)] {
+        let subscription = occupy(service, Namespace::Plain, count, concurrency)?;
+        results.push((occupy(service, Namespace::Watched, count, concurrency)?.minus(subscription), publish));
     }
     Ok(results)
 }

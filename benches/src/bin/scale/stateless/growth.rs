@@ -4,7 +4,7 @@ use std::io;
 
 use wrs_benches::report::{summary, two_decimals};
 
-use super::operations::{Pace, Rooms, Visit, publish};
+use super::operations::{Concurrency, Rooms, Visit, publish};
 use super::service::{Cost, Namespace, Service};
 use crate::run::{Run, print_row};
 
@@ -21,7 +21,7 @@ pub(crate) fn run(run: &Run, program: &str) -> io::Result<()> {
     }
     let join = |service: &mut Service| Rooms::open(service, Namespace::Room, Visit::spread(channels))?.join(service);
     print("Subscription and join", &run.repeat(|| services.iter_mut().map(join).collect())?)?;
-    let copy = |service: &mut Service| publish(service, Namespace::Copied, channels, Pace::Spread);
+    let copy = |service: &mut Service| publish(service, Namespace::Copied, channels, Concurrency::Spread);
     print("Publish and feed record", &run.repeat(|| services.iter_mut().map(copy).collect())?)
 }
 

@@ -17,17 +17,17 @@ const REPEATS: usize = 4;
 
 /// How many operations are in flight together.
 #[derive(Clone, Copy)]
-pub(crate) enum Pace {
+pub(crate) enum Concurrency {
     Single,
     /// One on each channel.
     Spread,
 }
 
-impl Pace {
+impl Concurrency {
     fn wave(self, channels: usize) -> usize {
         match self {
-            Pace::Single => 1,
-            Pace::Spread => channels,
+            Concurrency::Single => 1,
+            Concurrency::Spread => channels,
         }
     }
 }
@@ -67,8 +67,13 @@ fn subscriptions(clients: &[Client], channels: &[String]) -> Vec<Operation> {
 }
 
 /// A publish to a full history with one subscriber. It includes the copy, if the namespace has a feed.
-pub(crate) fn publish(service: &mut Service, namespace: Namespace, count: usize, pace: Pace) -> io::Result<Cost> {
-    let (channels, wave) = (service.new_channels(namespace, count), pace.wave(count));
+pub(crate) fn publish(
+    service: &mut Service,
+    namespace: Namespace,
+    count: usize,
+    concurrency: Concurrency,
+) -> io::Result<Cost> {
+    let (channels, wave) = (service.new_channels(namespace, count), concurrency.wave(count));
     let (publishers, subscribers) =
         (connect_groups(service, GROUPS, 0, None)?, connect_groups(service, GROUPS, 1, None)?);
     let is_open = |client, frame: &str| subscribers.contains(&client) && event_of(frame) == "open";
@@ -171,10 +176,15 @@ impl Rooms {
 }
 
 /// The first subscription to a channel. It includes the record `occupied`, if the namespace has a feed.
-pub(crate) fn occupy(service: &mut Service, namespace: Namespace, count: usize, pace: Pace) -> io::Result<Cost> {
+pub(crate) fn occupy(
+    service: &mut Service,
+    namespace: Namespace,
+    count: usize,
+    concurrency: Concurrency,
+) -> io::Result<Cost> {
     let (channels, clients) = (service.new_channels(namespace, count), connect_groups(service, GROUPS, 0, None)?);
     let (operations, frames) =
         (subscriptions(&clients, &channels), 1 + usize::from(service.feed_reader(namespace).is_some()));
     let counts = |_, frame: &str| event_of(frame) == "open" || frame.contains("wrs.feed.occupied");
-    service.measure(count, |crowd| in_waves(crowd, &operations, pace.wave(count), frames, counts))
+    service.measure(count, |crowd| in_waves(crowd, &operations, concurrency.wave(count), frames, counts))
 }

@@ -23,7 +23,7 @@ const TIMEOUT_MEMORY: Duration = Duration::from_secs(60);
 
 /// When a user's request may start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Pace {
+pub(super) enum RequestStart {
     AtOnce,
     AfterGathering,
     Refused,
@@ -70,14 +70,14 @@ pub(super) struct UserRates(UserTimes);
 
 impl UserRates {
     /// Counts a request, unless it is refused.
-    pub(super) fn take(&mut self, now: Time, user: &Arc<str>) -> Pace {
+    pub(super) fn take(&mut self, now: Time, user: &Arc<str>) -> RequestStart {
         let full_at = self.0.entry(now, user);
         let used = full_at.since(now) + INTERVAL;
         if used > INTERVAL * BURST {
-            return Pace::Refused;
+            return RequestStart::Refused;
         }
         *full_at = now + used;
-        if used > INTERVAL * PROMPT_REQUESTS { Pace::AfterGathering } else { Pace::AtOnce }
+        if used > INTERVAL * PROMPT_REQUESTS { RequestStart::AfterGathering } else { RequestStart::AtOnce }
     }
 }
 

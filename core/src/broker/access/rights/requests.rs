@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::limits::{FailureLog, Pace, TimedOutUsers, UserRates};
+use super::limits::{FailureLog, RequestStart, TimedOutUsers, UserRates};
 use super::places::{Kind, Places, Start};
 use super::questions::WAIT_MAX;
 use super::{cache_response, send, unavailable};
@@ -181,7 +181,7 @@ impl Requests {
         let number = match shared.min_by_key(|(_, request)| !request.channels.contains_key(&channel)) {
             Some((number, _)) => number,
             None => match self.admit(bus, identity, waiter, is_metered) {
-                Ok(pace) => self.create(bus, identity, &endpoint.url, waiter.deadline, pace),
+                Ok(start) => self.create(bus, identity, &endpoint.url, waiter.deadline, start),
                 Err(error) => return waiter.respond(bus, &channel, Err(error), bus.now),
             },
         };
@@ -206,20 +206,27 @@ impl Requests {
         identity: &Identity,
         waiter: Waiter,
         is_metered: bool,
-    ) -> Result<Pace, BackendError> {
+    ) -> Result<RequestStart, BackendError> {
         if bus.config.authorize.current.is_none() {
             return Err(unavailable(bus, &"WRS_AUTHORIZE_SECRET is not set".into()));
         }
         if waiter.deadline.is_some_and(|deadline| deadline <= bus.now) {
             return Err(unavailable(bus, &not_started()));
         }
-        match if is_metered { self.rates.take(bus.now, identity.user()) } else { Pace::AtOnce } {
-            Pace::Refused => Err(BackendError::TooOften),
-            pace => Ok(pace),
+        match if is_metered { self.rates.take(bus.now, identity.user()) } else { RequestStart::AtOnce } {
+            RequestStart::Refused => Err(BackendError::TooOften),
+            start => Ok(start),
         }
     }
 
-    fn create(&mut self, bus: &Bus, identity: &Arc<Identity>, url: &Url, deadline: Option<Time>, pace: Pace) -> u64 {
+    fn create(
+        &mut self,
+        bus: &Bus,
+        identity: &Arc<Identity>,
+        url: &Url,
+        deadline: Option<Time>,
+        start: RequestStart,
+    ) -> u64 {
         self.last += 1;
         let mut request = Request {
             identity: identity.clone(),
@@ -234,7 +241,7 @@ impl Requests {
         self.timers.set(&mut request.timer, self.last, Some(bus.now + GATHER_TIME));
         self.by_token.insert((identity.token(), self.last));
         self.all.insert(self.last, request);
-        if pace == Pace::AtOnce {
+        if start == RequestStart::AtOnce {
             self.enqueue(bus.now, self.last);
         }
         self.last

@@ -15,7 +15,7 @@ use crate::broker::channels::statistics::Purpose;
 use crate::broker::directory::usage;
 use crate::broker::store;
 use crate::model::inheritance::Comparison;
-use crate::peer_message::{Tally, Ticket};
+use crate::peer_message::{Activity, Ticket};
 use crate::users::namespaces::{Namespace, Namespaces};
 
 /// The most channels of one inspection.
@@ -57,12 +57,15 @@ pub(super) fn is_candidate(bus: &Bus, namespaces: &Namespaces, channel: ChannelI
         let comparison = || Comparison::new(&namespace.settings, bus.config.send_buffer_bytes_max);
         settings.revision > 0 && !comparison().difference(settings).fields.is_empty()
     };
-    !bus.router.table.get(channel).is_some_and(|table_entry| table_entry.is_wanted_here() || table_entry.abroad)
-        && bus.now.since(usage::local_tally(bus, channel).active) >= idle_min
+    !bus.router
+        .table
+        .get(channel)
+        .is_some_and(|table_entry| table_entry.is_wanted_here() || table_entry.has_remote_subscribers)
+        && bus.now.since(usage::local_activity(bus, channel).active) >= idle_min
         && catalogue.is_confirmed(channel)
         && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some() && !has_own_settings(namespace))
         && catalogue.hooks().of(channel).next().is_none()
-        && catalogue.passes().of(channel).next().is_none()
+        && catalogue.scoped_tokens().of(channel).next().is_none()
 }
 
 impl Inspection {
@@ -106,8 +109,8 @@ impl Inspection {
             }
             Stage::Usage => {
                 let mut unused: Vec<_> = channels.zip(description.counts.iter().copied()).collect();
-                unused.retain(|(channel, tally)| self.is_unused(bus, parts, *channel, *tally));
-                unused.sort_by_key(|(_, tally)| tally.active);
+                unused.retain(|(channel, activity)| self.is_unused(bus, parts, *channel, *activity));
+                unused.sort_by_key(|(_, activity)| activity.active);
                 self.spare = unused.into_iter().rev().map(|(channel, _)| channel).collect();
                 let fenced = (0..self.wanted).take_while(|_| self.fence_next(parts)).count();
                 self.stage = Stage::Deleting(fenced);
@@ -117,10 +120,10 @@ impl Inspection {
     }
 
     /// A use since the start may have been a message, which the end of the history did not show.
-    pub(super) fn is_unused(&self, bus: &Bus, parts: &Parts, channel: ChannelId, tally: Tally) -> bool {
-        tally.clients == 0
-            && tally.active < self.started
-            && bus.now.since(tally.active) >= self.idle_min
+    pub(super) fn is_unused(&self, bus: &Bus, parts: &Parts, channel: ChannelId, activity: Activity) -> bool {
+        activity.clients == 0
+            && activity.active < self.started
+            && bus.now.since(activity.active) >= self.idle_min
             && is_candidate(bus, parts.namespaces, channel, self.idle_min)
     }
 

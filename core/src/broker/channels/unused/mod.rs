@@ -21,7 +21,7 @@ use crate::broker::consumers::readers::Readers;
 use crate::broker::store::{self, HistoryStore};
 use crate::model::catalogue::Command;
 use crate::model::channel::Channel;
-use crate::peer_message::{Tally, Ticket};
+use crate::peer_message::{Activity, Ticket};
 use crate::users::namespaces::Namespaces;
 use inspection::Inspection;
 use search::Search;
@@ -103,17 +103,17 @@ impl UnusedChannels {
         }
     }
 
-    /// A channel of an inspection has its fence. `tally` is `None` if its use is unknown.
+    /// A channel of an inspection has its fence. `activity` is `None` if its use is unknown.
     pub(in crate::broker) fn on_fenced(
         &mut self,
         bus: &mut Bus,
         parts: &mut Parts,
         id: Ticket,
         channel: ChannelId,
-        tally: Option<Tally>,
+        activity: Option<Activity>,
     ) {
-        let inspection = self.inspection(id).zip(tally);
-        if inspection.is_some_and(|(inspection, tally)| inspection.is_unused(bus, parts, channel, tally)) {
+        let inspection = self.inspection(id).zip(activity);
+        if inspection.is_some_and(|(inspection, activity)| inspection.is_unused(bus, parts, channel, activity)) {
             parts.store.close_if_empty(bus, id, channel);
         } else {
             self.on_closed(bus, parts, id, channel, false);

@@ -208,7 +208,7 @@ impl Imports {
 fn publish(bus: &mut Bus, channel: ChannelId, key: Option<u128>, frames: Bytes) {
     let Some(slot) = bus.slot(channel) else { return debug_assert!(false, "{channel:?} is not in the catalogue") };
     bus.flush();
-    let sender = Sender { client: bus.client(Key(BRIDGE)), conn: LINK, channel, slot, form: Encoding::Frames };
+    let sender = Sender { client: bus.client(Key(BRIDGE)), conn: LINK, channel, slot, encoding: Encoding::Frames };
     let (count, bytes) =
         frame::own(&frames).fold((0, 0), |(count, bytes), (_, payload)| (count + 1, bytes + payload.len()));
     bus.metrics().messages_in(Routing::PubSub, count as u64, bytes);

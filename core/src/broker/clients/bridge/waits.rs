@@ -42,7 +42,7 @@ impl Waits {
         self.deadlines.insert((deadline, channel));
         self.set_timer(bus);
         let members = bus.members();
-        let owner = ephemeral::nodes(members).find(|(node, _)| Some(*node) == members.home(channel));
+        let owner = ephemeral::nodes(members).find(|(node, _)| Some(*node) == members.owner_node(channel));
         if let Some((node, shards)) = owner {
             bus.unicast(None, (node, owner_shard(channel, shards)), Unicast::BridgeQuery(name.clone()));
         }

@@ -268,9 +268,9 @@ impl Publishes {
 
 /// Returns the sender with the slot that its channel has now.
 fn current_sender(bus: &mut Bus, sender: Sender) -> Option<(Sender, FirstHop)> {
-    if sender.client.life != bus.node_session() {
+    if sender.client.session != bus.node_session() {
         return None;
     }
     let slot = bus.slot(sender.channel)?;
-    Some((Sender { slot, ..sender }, bus.router.table.at(slot)?.way))
+    Some((Sender { slot, ..sender }, bus.router.table.at(slot)?.first_hop))
 }

@@ -62,9 +62,9 @@ pub(in crate::broker) struct Epochs {
 }
 
 fn append(ledger: &mut Ledger, mut other: Ledger) {
-    ledger.seats.append(&mut other.seats);
+    ledger.subscriptions.append(&mut other.subscriptions);
     ledger.interests.append(&mut other.interests);
-    ledger.copies.append(&mut other.copies);
+    ledger.logs.append(&mut other.logs);
 }
 
 /// Takes a part that fits into one message.
@@ -72,17 +72,21 @@ fn take_part(ledger: &mut Ledger) -> Ledger {
     fn some<T>(from: &mut Vec<T>) -> Vec<T> {
         from.split_off(from.len().saturating_sub(REPORT_ITEMS))
     }
-    Ledger { seats: some(&mut ledger.seats), interests: some(&mut ledger.interests), copies: some(&mut ledger.copies) }
+    Ledger {
+        subscriptions: some(&mut ledger.subscriptions),
+        interests: some(&mut ledger.interests),
+        logs: some(&mut ledger.logs),
+    }
 }
 
 /// Splits subscriptions and logs by the owner of their channel.
 fn by_owner<K: Ord>(ledger: Ledger, owner: impl Fn(ChannelId) -> K) -> BoxedMap<K, Ledger> {
     let mut parts: BoxedMap<K, Ledger> = BoxedMap::new();
-    for subscription in ledger.seats {
-        parts.entry(owner(subscription.channel)).or_default().seats.push(subscription);
+    for subscription in ledger.subscriptions {
+        parts.entry(owner(subscription.channel)).or_default().subscriptions.push(subscription);
     }
-    for log in ledger.copies {
-        parts.entry(owner(log.channel)).or_default().copies.push(log);
+    for log in ledger.logs {
+        parts.entry(owner(log.channel)).or_default().logs.push(log);
     }
     parts
 }
@@ -94,7 +98,7 @@ fn position(bus: &Bus) -> Position {
 /// Announces that this shard has reached a barrier.
 pub(in crate::broker) fn announce(bus: &mut Bus, step: Step) {
     let Position { node: node_session, epoch } = position(bus);
-    bus.send_to_all_shards(|| LinkMessage::Held { step, life: node_session, epoch });
+    bus.send_to_all_shards(|| LinkMessage::Held { step, session: node_session, epoch });
 }
 
 impl Epochs {
@@ -159,8 +163,8 @@ impl Epochs {
             return;
         }
         if barrier.take_node_report(own, bus.shards()) {
-            for node in bus.members().lives().filter(|node| *node != own.node).collect::<Vec<_>>() {
-                bus.send_to(PeerId::Node(node), LinkMessage::Held { step, life: own.node, epoch: own.epoch });
+            for node in bus.members().live_sessions().filter(|node| *node != own.node).collect::<Vec<_>>() {
+                bus.send_to(PeerId::Node(node), LinkMessage::Held { step, session: own.node, epoch: own.epoch });
             }
         }
         if barrier.take_cluster_report(own, bus.members()) {
@@ -201,7 +205,7 @@ impl Epochs {
 
         self.newcomers.retain(|node| bus.members().node_of(*node).is_some());
         let membership = &bus.router.membership;
-        for node in membership.members().lives().filter(|node| *node != membership.node_session()) {
+        for node in membership.members().live_sessions().filter(|node| *node != membership.node_session()) {
             if bus.common.known_nodes.insert(node) {
                 self.newcomers.insert(node);
             }
@@ -216,8 +220,8 @@ impl Epochs {
         let Some(reporting) = &mut self.reporting else { return };
         let (mut all, more) = reporting.next_part(bus, !self.newcomers.is_empty());
         let interests = std::mem::take(&mut all.interests);
-        let mut parts = by_owner(all, |channel| bus.members().home(channel));
-        for node in bus.members().lives().collect::<Vec<_>>() {
+        let mut parts = by_owner(all, |channel| bus.members().owner_node(channel));
+        for node in bus.members().live_sessions().collect::<Vec<_>>() {
             let mut part = parts.remove(&Some(node)).unwrap_or_default();
             if self.newcomers.contains(&node) {
                 part.interests.clone_from(&interests);
@@ -256,17 +260,18 @@ impl Epochs {
         }
     }
 
-    /// On shard 0: handles `LinkMessage::Copies`, which precedes a report.
+    /// On shard 0: handles `LinkMessage::Logs`, which precedes a report.
     pub(in crate::broker) fn on_logs_reported(&mut self, bus: &Bus, epoch: u64, logs: Vec<LogReport>) {
         if epoch >= bus.epoch() {
-            self.reports.entry(epoch).or_default().add(bus, Ledger { copies: logs, ..Ledger::default() });
+            self.reports.entry(epoch).or_default().add(bus, Ledger { logs, ..Ledger::default() });
         }
     }
 
     fn open_if_complete(&mut self, bus: &mut Bus) {
         let epoch = bus.epoch();
         self.reports.retain(|of, _| *of >= epoch);
-        let is_complete = |reports: &Reports| bus.members().lives().all(|node| reports.complete.contains(&node));
+        let is_complete =
+            |reports: &Reports| bus.members().live_sessions().all(|node| reports.complete.contains(&node));
         if self.reports.get(&epoch).is_some_and(is_complete)
             && let Some(Reports { by_shard: mut parts, .. }) = self.reports.remove(&epoch)
         {
@@ -285,9 +290,9 @@ impl Epochs {
 fn report(bus: &mut Bus, node: NodeSession, mut rest: Ledger, more: bool) {
     loop {
         let mut ledger = Box::new(take_part(&mut rest));
-        let (epoch, log_reports) = (bus.epoch(), std::mem::take(&mut ledger.copies));
+        let (epoch, log_reports) = (bus.epoch(), std::mem::take(&mut ledger.logs));
         if !log_reports.is_empty() {
-            bus.send_to(PeerId::Node(node), LinkMessage::Copies { epoch, copies: log_reports });
+            bus.send_to(PeerId::Node(node), LinkMessage::Logs { epoch, logs: log_reports });
         }
         bus.send_to(PeerId::Node(node), LinkMessage::Reported { epoch, ledger, more: more || !rest.is_empty() });
         if rest.is_empty() {

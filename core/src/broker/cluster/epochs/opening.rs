@@ -23,10 +23,10 @@ impl Opening {
     /// Returns the logs once the owners have all subscriptions.
     pub(super) fn step(&mut self, bus: &mut Bus) -> Option<ReportedLogs> {
         for _ in 0..bus.urgent_step_size() {
-            if let Some(log) = self.unsorted.copies.pop() {
-                self.logs.insert((log.channel, log.place), log.end);
-            } else if let Some(subscription) = self.unsorted.seats.pop() {
-                self.subscriptions.insert((subscription.channel, subscription.stamp, subscription.client));
+            if let Some(log) = self.unsorted.logs.pop() {
+                self.logs.insert((log.channel, log.addr), log.end);
+            } else if let Some(subscription) = self.unsorted.subscriptions.pop() {
+                self.subscriptions.insert((subscription.channel, subscription.position, subscription.client));
             } else if let Some((channel, position, client)) = self.subscriptions.pop_first() {
                 if let Some(owner) = bus.owner_state(channel) {
                     owner.restore_next(client, position);

@@ -18,7 +18,7 @@ pub(super) struct Reporting {
 
 impl Reporting {
     pub(super) fn new(sealed: impl Iterator<Item = Ledger>) -> Self {
-        let (subscriptions, logs): (Vec<_>, Vec<_>) = sealed.map(|ledger| (ledger.seats, ledger.copies)).unzip();
+        let (subscriptions, logs): (Vec<_>, Vec<_>) = sealed.map(|ledger| (ledger.subscriptions, ledger.logs)).unzip();
         Reporting { subscriptions: subscriptions.into_iter().flatten(), logs: logs.into_iter().flatten(), slot: 0 }
     }
 
@@ -26,11 +26,11 @@ impl Reporting {
     pub(super) fn next_part(&mut self, bus: &mut Bus, with_interests: bool) -> (Ledger, bool) {
         let size = bus.urgent_step_size();
         let mut part = Ledger {
-            seats: self.subscriptions.by_ref().take(size).collect(),
-            copies: self.logs.by_ref().take(size).collect(),
+            subscriptions: self.subscriptions.by_ref().take(size).collect(),
+            logs: self.logs.by_ref().take(size).collect(),
             interests: Vec::new(),
         };
-        let mut more = part.seats.len() == size || part.copies.len() == size;
+        let mut more = part.subscriptions.len() == size || part.logs.len() == size;
         if with_interests {
             let slots = self.slot..bus.router.table.slot_count().min(self.slot + size);
             self.slot = slots.end;

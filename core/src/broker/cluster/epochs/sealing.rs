@@ -38,11 +38,11 @@ impl Sealing {
                 }
                 left -= 1;
                 self.last_subscriber = Some(*serial);
-                if subscriber.seated {
-                    self.ledger.seats.push(SubscriptionRequest {
+                if subscriber.is_admitted {
+                    self.ledger.subscriptions.push(SubscriptionRequest {
                         client: bus.client(Key(*serial)),
                         channel: entry.id,
-                        stamp: subscriber.stamp,
+                        position: subscriber.position,
                     });
                 }
             }
@@ -59,8 +59,8 @@ impl Sealing {
 
     fn add_logs(&mut self, bus: &Bus, store: &HistoryStore) -> bool {
         let mut logs = store.inventory(bus, self.last_log);
-        self.ledger.copies.extend(logs.by_ref().take(bus.urgent_step_size()));
-        self.last_log = self.ledger.copies.last().map(|log| log.channel);
+        self.ledger.logs.extend(logs.by_ref().take(bus.urgent_step_size()));
+        self.last_log = self.ledger.logs.last().map(|log| log.channel);
         logs.next().is_none()
     }
 }

@@ -140,7 +140,7 @@ impl Collector {
     }
 
     fn start_round(&mut self, bus: &mut Bus, is_primary: bool) {
-        let nodes = bus.members().iter().filter_map(|(_, member)| Some((member.life?, member.shards)));
+        let nodes = bus.members().iter().filter_map(|(_, member)| Some((member.session?, member.shards)));
         let nodes = nodes.map(|(node, shards)| (node, if node == bus.node_session() { bus.shards() } else { shards }));
         self.incomplete =
             nodes.flat_map(|(node, shards)| (0..shards).map(move |shard| (node, ShardId(shard)))).collect();

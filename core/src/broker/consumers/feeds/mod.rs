@@ -137,7 +137,7 @@ impl Feeds {
     /// Whether a stopping node has to wait for this shard, because another node can take over what it knows.
     pub(in crate::broker) fn is_handing_over(&self, members: &Members, own: NodeSession) -> bool {
         self.lanes.values().any(|lane| lane.is_handing_over())
-            && members.lives().any(|other| other != own && !members.stopping().contains(&other))
+            && members.live_sessions().any(|other| other != own && !members.stopping().contains(&other))
     }
 
     /// The node was evicted. Its logs and its clients are gone.

@@ -89,7 +89,7 @@ fn set_lag(bus: &mut Bus, total: &mut u64, delivery: &mut Delivery, lag: u64) {
 
 fn send_query(bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
     if bus.is_epoch_open() {
-        bus.send(LinkMessage::AskHooks { channel, epoch: bus.epoch(), from: bus.addr(), ticket });
+        bus.send(LinkMessage::QueryHooks { channel, epoch: bus.epoch(), from: bus.addr(), ticket });
     }
 }
 
@@ -103,7 +103,7 @@ fn build_request(hook: &Hook, name: String, range: &DeliveryRange, page: &Page, 
     let body = match (raw, range.what) {
         (Some((annotations, _, payload)), _) => raw_body(annotations, payload),
         (None, Contents::Messages) if is_end(&page.frames) => {
-            put_closed(range.end, page.runs.first().map_or(0, |end| end.time))
+            put_closed(range.end, page.batches.first().map_or(0, |end| end.time))
         }
         (None, Contents::Messages) => {
             let batches: Vec<_> = batches(page).map(|batch| (batch.time, batch.frames)).collect();
@@ -185,7 +185,7 @@ impl Webhooks {
             ConsumerEvent::Page(id, page) => self.advance(bus, store, (channel, id), Some(page)),
             ConsumerEvent::OffsetStored(id, _) => {
                 if let Some(delivery) = self.deliveries.get_mut(&(channel, id)) {
-                    delivery.marked();
+                    delivery.on_offset_replicated();
                     self.advance(bus, store, (channel, id), None);
                 }
             }
@@ -195,7 +195,12 @@ impl Webhooks {
                     if delivery.is_curious(bus.now, offset) {
                         due.push(*webhook);
                     } else if offset != u64::MAX {
-                        set_lag(bus, &mut self.lag, delivery, offset.saturating_sub(delivery.mark.at.offset));
+                        set_lag(
+                            bus,
+                            &mut self.lag,
+                            delivery,
+                            offset.saturating_sub(delivery.consumer_offset.at.offset),
+                        );
                     }
                 }
                 for webhook in due {
@@ -235,7 +240,7 @@ impl Webhooks {
         if store.may_deliver(bus, channel) && self.open(bus, store, channel) {
             let old = self.deliveries.get(&(channel, id));
             // After a change, the webhook may fail for another day.
-            let offset = old.map(|old| ConsumerOffset { failing_since: 0, ..old.mark });
+            let offset = old.map(|old| ConsumerOffset { failing_since: 0, ..old.consumer_offset });
             let mut delivery = Delivery::resume(hook, offset);
             // A disabled webhook still shows why its requests failed.
             delivery.last = old.filter(|_| hook.is_disabled).map(|old| old.last.clone()).unwrap_or_default();
@@ -328,10 +333,10 @@ impl Webhooks {
             return bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), Some(now + RECHECK_AFTER));
         }
 
-        let ConsumerOffset { at, next: planned, .. } = delivery.mark;
+        let ConsumerOffset { at, next: planned, .. } = delivery.consumer_offset;
         let limit = delivery.lookahead(hook);
         if let Some(page) = &page {
-            let done = if at.edition == page.end.edition { at } else { page.before };
+            let done = if at.log_id == page.end.log_id { at } else { page.before };
             let lag = if hook.is_disabled { 0 } else { page.end.offset.saturating_sub(done.offset) };
             set_lag(bus, &mut self.lag, delivery, lag);
         }
@@ -354,21 +359,26 @@ impl Webhooks {
             Ahead { resume: page.resume, before: page.before, end: after(page.before, &page.frames), more: page.more };
         let until = match delivery.next_step(now, hook, &ahead) {
             Step::Rest(until) => until,
-            Step::Mark => {
+            Step::ReplicateOffset => {
                 if let Some(DeliveryRange { what: Contents::Gap(lost), .. }) =
-                    delivery.mark.next.filter(|next| Some(*next) != planned)
+                    delivery.consumer_offset.next.filter(|next| Some(*next) != planned)
                 {
                     bus.metrics().increase(Counter::HookGaps, 1);
                     self.log.record(bus, channel, id, DeliveryEvent::Gap(lost));
                 }
-                return store.set_offset(bus, channel, id, Offset { consumer_offset: Some(delivery.mark), wait: None });
+                return store.set_offset(
+                    bus,
+                    channel,
+                    id,
+                    Offset { consumer_offset: Some(delivery.consumer_offset), wait: None },
+                );
             }
             Step::Call(_) if !self.calls.has_room(delivery.is_failing()) => {
                 delivery.postpone(now + RECHECK_AFTER);
                 Some(now + RECHECK_AFTER)
             }
             Step::Call(range) => {
-                let name = delivery.mark.name(id, &range);
+                let name = delivery.consumer_offset.name(id, &range);
                 let Some(request) = build_request(hook, name, &range, &page, bus.millis()) else {
                     delivery.skip();
                     return self.advance(bus, store, webhook, None);
@@ -411,7 +421,7 @@ impl Webhooks {
         let Some(delivery) = self.deliveries.get_mut(&(channel, id)) else { return };
         delivery.call = None;
         let (has_retry_after, previous) = (matches!(result, RequestOutcome::Status(_, Some(_))), delivery.last.clone());
-        let step = delivery.answered(bus.now, millis, result, jitter);
+        let step = delivery.on_response(bus.now, millis, result, jitter);
         if delivery.is_failing() {
             // The retry may be a day later, and reads what the history has then.
             self.read_ahead.remove((channel, id));
@@ -427,12 +437,14 @@ impl Webhooks {
         let version = bus.catalogue.hooks().get(channel, id).map_or(0, |hook| hook.version);
         if has_retry_after {
             let wait = delivery.next_try().zip(delivery.last.status);
-            store.set_offset(bus, channel, id, Offset { consumer_offset: Some(delivery.mark), wait });
+            store.set_offset(bus, channel, id, Offset { consumer_offset: Some(delivery.consumer_offset), wait });
         }
         let change = match step {
             Step::Delete => HookChange::Gone(version),
             Step::Disable => HookChange::Disable(version),
-            Step::Rest(_) | Step::Mark | Step::Call(_) => return self.advance(bus, store, (channel, id), None),
+            Step::Rest(_) | Step::ReplicateOffset | Step::Call(_) => {
+                return self.advance(bus, store, (channel, id), None);
+            }
         };
         bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), None);
         store::propose(bus, control, Proposer::Webhook(channel, id), Command::Hook { channel, id, change }, None);
@@ -492,7 +504,7 @@ impl Webhooks {
         }
     }
 
-    /// On the owner: responds to `LinkMessage::AskHooks`.
+    /// On the owner: responds to `LinkMessage::QueryHooks`.
     pub(in crate::broker) fn report_states(
         &mut self,
         bus: &mut Bus,
@@ -520,11 +532,11 @@ impl Webhooks {
             let own = self.deliveries.get(&(channel, id));
             let Progress { at, translated, status: Status { last, next_try } } =
                 consumers.remove(&id).unwrap_or_else(|| Progress {
-                    at: own.map_or(hook.start, |delivery| delivery.mark.at),
+                    at: own.map_or(hook.start, |delivery| delivery.consumer_offset.at),
                     translated: None,
                     status: own.map(status_of).unwrap_or_default(),
                 });
-            let offset = if keeps_offsets || at.edition == end.edition { Some(at.offset) } else { translated };
+            let offset = if keeps_offsets || at.log_id == end.log_id { Some(at.offset) } else { translated };
             let lag = offset.map_or(stored, |offset| end.offset.saturating_sub(offset).min(stored));
             let next_ms = next_try.map(|at| u64::try_from(at.since(bus.now).as_millis()).unwrap_or(u64::MAX));
             let reason = last.error.unwrap_or_default();

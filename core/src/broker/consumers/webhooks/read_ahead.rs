@@ -13,7 +13,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::{Cursor, Resume};
 use crate::base::time::Time;
 use crate::broker::history::page::{first_messages, skip};
-use crate::peer_message::{Page, PageRun};
+use crate::peer_message::{Page, PageBatch};
 use crate::webhook::Delivery;
 
 /// No further copy is made once those of a shard take this much memory.
@@ -35,7 +35,7 @@ impl Held {
     fn advance(&mut self, at: Cursor) -> bool {
         if at != self.at {
             let before = self.page.before;
-            if at.edition != before.edition {
+            if at.log_id != before.log_id {
                 return false;
             }
             skip(&mut self.page, at.offset.saturating_sub(before.offset) as usize);
@@ -100,8 +100,8 @@ impl ReadAhead {
 
         let first = first_messages(&page, limit as usize, PAGE_BYTES);
         if has_room {
-            let bytes = page.frames.len() + page.runs.len() * size_of::<PageRun>();
-            behind.held = Some(Held { at: delivery.mark.at, page, since: now, bytes });
+            let bytes = page.frames.len() + page.batches.len() * size_of::<PageBatch>();
+            behind.held = Some(Held { at: delivery.consumer_offset.at, page, since: now, bytes });
             self.bytes += bytes;
         }
         Next::Deliver(Box::new(first))

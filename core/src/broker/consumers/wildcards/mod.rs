@@ -289,7 +289,7 @@ impl Wildcards {
 
     fn deliver_committed(&mut self, bus: &mut Bus, name: &ChannelName, batch: StoredBatch) {
         let StoredBatch { before, time, from, frames } = batch;
-        let publisher = ((from.life, from.shard) == bus.addr()).then(|| Publication::Key(Key::of(from)));
+        let publisher = ((from.session, from.shard) == bus.addr()).then(|| Publication::Key(Key::of(from)));
         self.deliver_batch(bus, name, publisher, Batch { frames, before: Some(before), time, is_repeated: false });
     }
 

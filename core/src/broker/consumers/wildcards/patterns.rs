@@ -100,7 +100,7 @@ impl Patterns {
         }
 
         let ticket = bus.next_ticket().0;
-        let nodes = bus.members().lives().collect::<Vec<_>>();
+        let nodes = bus.members().live_sessions().collect::<Vec<_>>();
         for node in &nodes {
             bus.unicast(None, (*node, FIRST_SHARD), WildcardMessage::Announce(bus.epoch(), ticket, changes.clone()));
         }

@@ -47,7 +47,7 @@ fn own_node(bus: &Bus) -> Option<u64> {
 }
 
 fn other_nodes(bus: &Bus) -> Vec<NodeSession> {
-    bus.members().lives().filter(|node| *node != bus.node_session()).collect()
+    bus.members().live_sessions().filter(|node| *node != bus.node_session()).collect()
 }
 
 /// Makes every node mark a member as leaving, so that any leader takes it out of the partition.
@@ -116,8 +116,8 @@ impl Coordinator {
         let listed = members.iter().filter(|(_, member)| member.has_data_dir());
         let listed = listed.map(|(id, member)| Member {
             node: id.0,
-            session: member.life.map(|node_session| node_session.0),
-            is_stopping: member.life.is_some_and(|node_session| members.stopping().contains(&node_session)),
+            session: member.session.map(|node_session| node_session.0),
+            is_stopping: member.session.is_some_and(|node_session| members.stopping().contains(&node_session)),
             is_leaving: self.removing.contains_key(&id.0),
         });
         let is_serving = own.is_some() && now < bus.authority().lease() && bus.env.phase == Phase::Serving;

@@ -17,7 +17,7 @@
 //! | `messages` | messages between shards, nodes and storage threads |
 //! | `lease_key` | the key that makes leases unguessable |
 //! | `settings_sync` | on shard 0: changed settings, and the groups of quotas |
-//! | `survey` | on shard 0: finds unreported dead letters and the largest queues |
+//! | `queue_scan` | on shard 0: finds unreported dead letters and the largest queues |
 
 mod backlog;
 mod backups;
@@ -28,12 +28,12 @@ pub(super) mod messages;
 mod monitor;
 mod offsets;
 mod operations;
+mod queue_scan;
 mod records;
 mod requests;
 mod responses;
 mod session;
 mod settings_sync;
-mod survey;
 mod tombstones;
 mod turns;
 mod wildcards;
@@ -68,9 +68,9 @@ use backups::Backups;
 use coordinator::Coordinator;
 
 use following::Following;
+use queue_scan::QueueScan;
 use session::Session;
 use settings_sync::SettingsSync;
-use survey::Survey;
 
 use wildcards::FollowsAll;
 
@@ -111,7 +111,7 @@ enum Query {
     Watch,
     Latest(u64, ChannelId),
     /// With the queues that it asks about.
-    Survey(Vec<ChannelId>),
+    QueueScan(Vec<ChannelId>),
     Client(Tag, ChannelKey),
 }
 
@@ -143,7 +143,7 @@ pub(in crate::broker) struct Disk {
     responses: VecDeque<(Leadership, Response)>,
 
     settings_sync: SettingsSync,
-    survey: Survey,
+    queue_scan: QueueScan,
     /// The reasons for which messages were dropped.
     undecodable: Unlogged<String>,
     timer: Option<Time>,
@@ -259,9 +259,9 @@ impl Disk {
             for (id, key, operation) in self.settings_sync.step(bus, self.coordinator.overview().local.leadership) {
                 self.write(bus, key, operation, Write::Configure(id));
             }
-            for (ticket, request, channels) in self.survey.step(bus, &self.coordinator.overview().local) {
+            for (ticket, request, channels) in self.queue_scan.step(bus, &self.coordinator.overview().local) {
                 self.session.report_clock(bus);
-                self.query(bus, ticket, request, Query::Survey(channels));
+                self.query(bus, ticket, request, Query::QueueScan(channels));
             }
         }
         for purpose in self.session.expire_writes(bus.now) {
@@ -284,7 +284,7 @@ impl Disk {
             | Query::Awaited(..)
             | Query::Tombstone(_)
             | Query::Latest(..)
-            | Query::Survey(_)
+            | Query::QueueScan(_)
             | Query::Client(..) => false,
         };
         for (ticket, purpose) in self.session.expire_queries(bus.now, persists) {
@@ -334,7 +334,7 @@ impl Disk {
         self.session.reset();
         self.coordinator.reset();
         self.settings_sync = SettingsSync::default();
-        self.survey = Survey::default();
+        self.queue_scan = QueueScan::default();
         self.backlogs.clear();
         self.requests.clear();
         self.takes.clear();

@@ -99,7 +99,7 @@ impl Disk {
             Query::Latest(step, channel) => {
                 bus.report_store(StoreEvent::Watch(WatchEvent::latest(step, Vec::new(), vec![channel])))
             }
-            Query::Survey(_) => self.survey.on_failed(),
+            Query::QueueScan(_) => self.queue_scan.on_failed(),
             Query::Tombstone(key) => self.on_tombstone_checked(bus, key, true),
         }
     }
@@ -230,7 +230,7 @@ impl Disk {
                 }
                 None => StoreEvent::ReadFailed(read.ticket, StorageError::Unavailable),
             },
-            (Query::Survey(channels), response) => return self.survey.on_response(bus, channels, response),
+            (Query::QueueScan(channels), response) => return self.queue_scan.on_response(bus, channels, response),
             (Query::Client(tag, _), Response::QueuesDescribed { queues, .. }) => {
                 let response = queues.first().map(|(_, stats)| StorageResponse::Queue(*stats));
                 return self.respond(bus, tag, response.unwrap_or(StorageResponse::Failed(StorageError::Unavailable)));

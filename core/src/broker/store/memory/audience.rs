@@ -4,12 +4,12 @@ use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
 use crate::broker::directory::forwarding::Recipients;
-use crate::broker::history::{HistoryLog, Place, PrimaryState};
+use crate::broker::history::{HistoryLog, PrimaryState, ShardAddr};
 use crate::peer_message::wildcards::{Matched, Origin};
 use crate::peer_message::{LinkMessage, Live};
 
 /// The shards with a live group, ordered by node. An idle primary has no state, and no such shards.
-fn followers(primary: Option<&PrimaryState>) -> impl Iterator<Item = Place> {
+fn followers(primary: Option<&PrimaryState>) -> impl Iterator<Item = ShardAddr> {
     primary.map(|primary| primary.followers.keys()).unwrap_or_default().copied()
 }
 
@@ -32,7 +32,7 @@ impl<'a> Audience<'a> {
 
     /// Sends the batch after the offset `before`.
     pub(super) fn send(&self, bus: &mut Bus, primary: Option<&PrimaryState>, log: &HistoryLog, before: u64) {
-        let Some(batch) = log.runs_behind(before).next() else { return };
+        let Some(batch) = log.batches_after(before).next() else { return };
         let (channel, epoch, before) = (self.channel, bus.epoch(), log.at(before));
         let mut followers = followers(primary).peekable();
         while let Some((to, shard)) = followers.next() {

@@ -48,7 +48,7 @@ impl Backlog {
     /// The position after the last message that the feed has taken. `None` if the feed has no position in the source.
     fn next(&self, memory: &Memory, source: ChannelId) -> Option<Cursor> {
         let stored = memory.position(source, self.feed)?;
-        let queued = self.queued.get(&source).filter(|queued| queued.edition == stored.edition);
+        let queued = self.queued.get(&source).filter(|queued| queued.log_id == stored.log_id);
         Some(queued.map_or(stored, |queued| stored.max(*queued)))
     }
 

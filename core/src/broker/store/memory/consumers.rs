@@ -74,12 +74,12 @@ impl Memory {
         }
         self.offsets.extend(offset.consumer_offset.map(|consumer_offset| ((channel, hook), consumer_offset)));
         match replica.zip(offset.consumer_offset) {
-            Some((to, consumer_offset)) => bus.send(LinkMessage::Mark {
+            Some((to, consumer_offset)) => bus.send(LinkMessage::ReplicateOffset {
                 to,
-                home: bus.addr(),
+                primary: bus.addr(),
                 channel,
                 epoch: bus.epoch(),
-                mark: WebhookOffset { hook, mark: consumer_offset },
+                consumer_offset: WebhookOffset { hook, consumer_offset },
             }),
             None => bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(hook, ticket))),
         }
@@ -101,7 +101,7 @@ impl Memory {
     ) {
         let epoch = bus.epoch();
         if let Some(queue) = self.request_queue(bus, channel) {
-            return queue.push(LinkMessage::AskHooks { channel, epoch, from: to, ticket });
+            return queue.push(LinkMessage::QueryHooks { channel, epoch, from: to, ticket });
         }
         let extent = self.log(channel).map(|log| (log.first(), log.at(self.committed(channel).unwrap_or(0))));
         bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Extent(to, ticket, extent.map(Extent::new))));
@@ -124,11 +124,11 @@ impl Memory {
         self.offsets.extract_if(of_channel(channel), |_, _| true).for_each(drop);
     }
 
-    /// Handles `LinkMessage::Marks`, which precedes a log.
+    /// Handles `LinkMessage::Offsets`, which precedes a log.
     pub(in crate::broker::store) fn replace_offsets(&mut self, channel: ChannelId, offsets: Vec<WebhookOffset>) {
         self.remove_offsets(channel);
         self.offsets.extend(
-            offsets.into_iter().map(|WebhookOffset { hook, mark: consumer_offset }| ((channel, hook), consumer_offset)),
+            offsets.into_iter().map(|WebhookOffset { hook, consumer_offset }| ((channel, hook), consumer_offset)),
         );
     }
 
@@ -139,7 +139,7 @@ impl Memory {
         let offsets = self
             .offsets
             .range(of_channel(channel))
-            .map(|((_, hook), consumer_offset)| WebhookOffset { hook: *hook, mark: *consumer_offset });
+            .map(|((_, hook), consumer_offset)| WebhookOffset { hook: *hook, consumer_offset: *consumer_offset });
         let exists =
             |entry: &WebhookOffset| hooks.get(channel, entry.hook).is_some() || feeds.has(FeedKey(entry.hook.0));
         has_consumers(bus, channel).then(|| offsets.filter(exists).collect())
@@ -149,7 +149,7 @@ impl Memory {
     pub(in crate::broker::store) fn position(&self, channel: ChannelId, feed: FeedKey) -> Option<Cursor> {
         let (at, log) = (self.offsets.get(&(channel, consumer(feed)))?.at, self.log(channel)?);
         // A history that was reset since has only messages that the feed needs.
-        Some(if at.edition == log.edition { at } else { log.at(0) })
+        Some(if at.log_id == log.log_id { at } else { log.at(0) })
     }
 
     /// The committed messages of a served history that a feed does not have.
@@ -159,9 +159,9 @@ impl Memory {
     }
 
     pub(in crate::broker::store) fn advance_position(&mut self, channel: ChannelId, feed: FeedKey, at: Cursor) {
-        let log = self.histories.copy(channel).filter(|log| log.edition == at.edition);
+        let log = self.histories.log(channel).filter(|log| log.log_id == at.log_id);
         if let Some(offset) = log.and_then(|_| self.offsets.get_mut(&(channel, consumer(feed)))) {
-            offset.at = if offset.at.edition == at.edition { offset.at.max(at) } else { at };
+            offset.at = if offset.at.log_id == at.log_id { offset.at.max(at) } else { at };
         }
     }
 
@@ -210,12 +210,12 @@ impl Memory {
             self.offsets.insert((channel, hook), consumer_offset);
             // After a failover, the feed continues from the replica's position.
             if let Some(to) = self.replica(bus, channel) {
-                bus.send(LinkMessage::Mark {
+                bus.send(LinkMessage::ReplicateOffset {
                     to,
-                    home: bus.addr(),
+                    primary: bus.addr(),
                     channel,
                     epoch: bus.epoch(),
-                    mark: WebhookOffset { hook, mark: consumer_offset },
+                    consumer_offset: WebhookOffset { hook, consumer_offset },
                 });
             }
         }
@@ -224,7 +224,7 @@ impl Memory {
     /// Passes the committed batch after offset `before` to the feeds. Retention may remove it before they could read the log.
     pub(super) fn offer_to_feeds(&self, bus: &mut Bus, channel: ChannelId, before: u64) {
         let log = self.offsets.range(of_channel(channel)).next().and_then(|_| self.log(channel));
-        if let Some((log, batch)) = log.and_then(|log| Some((log, log.runs_behind(before).next()?))) {
+        if let Some((log, batch)) = log.and_then(|log| Some((log, log.batches_after(before).next()?))) {
             let batch = StoredBatch {
                 before: log.at(before),
                 time: batch.time,

@@ -25,7 +25,7 @@ impl Memory {
     /// Starts a history from the logs that were reported for it, if this shard is its primary and has not started it yet.
     /// Returns whether it has done so.
     pub(super) fn start(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
-        let is_started = self.histories.keepers.contains_key(&channel) || self.histories.idle_log(channel).is_some();
+        let is_started = self.histories.primaries.contains_key(&channel) || self.histories.idle_log(channel).is_some();
         if is_started || bus.retention(channel).is_none() || !bus.catalogue.is(channel, |channel| channel.has_primary())
         {
             return false;
@@ -43,9 +43,9 @@ impl Memory {
         let count = logs.len();
         let source = logs.keys().next().copied();
         let has_log = logs.contains_key(&here) && self.log(channel).is_some();
-        self.histories.keepers.insert(channel, PrimaryState::new(replica, logs));
+        self.histories.primaries.insert(channel, PrimaryState::new(replica, logs));
         match source {
-            Some(to) if !has_log => bus.send(LinkMessage::Fetch { to, home: here, channel, epoch: bus.epoch() }),
+            Some(to) if !has_log => bus.send(LinkMessage::Fetch { to, primary: here, channel, epoch: bus.epoch() }),
             Some(_) => self.replicate(bus, channel),
             None => {
                 // The history may have been lost. With a new id, its old cursors cannot match the new log.
@@ -64,23 +64,23 @@ impl Memory {
     /// The primary has a log, and any log contains all committed messages. The replica gets the same one.
     fn replicate(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(end) = self.log(channel).map(HistoryLog::end) else { return };
-        let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
-        if primary.heir_has(end) {
+        let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
+        if primary.replica_has(end) {
             return self.drop_other_logs(bus, channel);
         }
         // The whole log counts as committed once it is served, so the replica must confirm it first.
         primary.stage = Stage::Giving;
-        if let Some(replica) = primary.heir {
+        if let Some(replica) = primary.replica {
             self.send_log(bus, replica, channel);
         }
     }
 
     /// An old log on another shard could later be mistaken for the newest.
     pub(super) fn drop_other_logs(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
+        let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
         let others = primary.others(bus.addr());
         for to in &others {
-            bus.send(LinkMessage::Drop { to: *to, home: bus.addr(), channel, epoch: bus.epoch() });
+            bus.send(LinkMessage::Drop { to: *to, primary: bus.addr(), channel, epoch: bus.epoch() });
         }
         let is_done = others.is_empty();
         primary.stage = Stage::Dropping(others);
@@ -105,7 +105,7 @@ impl Memory {
 
     /// Handles `LinkMessage::Dropped`.
     pub(in crate::broker::store) fn on_dropped(&mut self, bus: &mut Bus, from: ShardAddr, channel: ChannelId) {
-        if let Some(PrimaryState { stage: Stage::Dropping(others), .. }) = self.histories.keepers.get_mut(&channel) {
+        if let Some(PrimaryState { stage: Stage::Dropping(others), .. }) = self.histories.primaries.get_mut(&channel) {
             others.remove(&from);
             if others.is_empty() {
                 self.serve(bus, channel);
@@ -116,10 +116,10 @@ impl Memory {
     /// Opens a history. Everything in its log counts as committed.
     fn serve(&mut self, bus: &mut Bus, channel: ChannelId) {
         let last = self.log(channel).map(|log| log.last);
-        let primary = self.histories.keepers.get_mut(&channel).filter(|primary| !primary.is_open());
+        let primary = self.histories.primaries.get_mut(&channel).filter(|primary| !primary.is_open());
         let (Some(last), Some(primary)) = (last, primary) else { return };
         primary.stage = Stage::Open;
-        primary.released = last;
+        primary.committed = last;
         primary.copied = last;
         let requests = std::mem::take(&mut primary.waiting);
         self.histories.set_readers_woken(channel, false);
@@ -132,7 +132,7 @@ impl Memory {
                 LinkMessage::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
                 LinkMessage::Read { epoch, question, .. } => self.request_page(bus, channel, epoch, question),
                 // It arrives again once the deliveries have started.
-                LinkMessage::AskHooks { .. } => bus.send(request),
+                LinkMessage::QueryHooks { .. } => bus.send(request),
                 other => debug_assert!(false, "{other:?} is not a request to a primary"),
             }
         }
@@ -147,7 +147,7 @@ impl Memory {
     /// Sends the queued logs piece by piece while the windows have room.
     pub(super) fn send_logs(&mut self, bus: &mut Bus) {
         while let Some(Move { to, channel, sent }) = self.histories.moving.front().copied() {
-            let (Some(hop), Some(log)) = (bus.membership().toward(to.0, to.1), self.histories.copy(channel)) else {
+            let (Some(hop), Some(log)) = (bus.membership().toward(to.0, to.1), self.histories.log(channel)) else {
                 self.histories.moving.pop_front();
                 continue;
             };
@@ -160,7 +160,7 @@ impl Memory {
             if sent.is_none() {
                 send_records(bus, to, channel, log.keys());
                 if let Some(offsets) = self.offsets_to_send(bus, channel) {
-                    bus.send(LinkMessage::Marks { to, channel, epoch, marks: offsets });
+                    bus.send(LinkMessage::Offsets { to, channel, epoch, offsets });
                     self.retry_afters.send_all(bus, to, channel);
                 }
             }
@@ -208,9 +208,9 @@ impl Memory {
         log.forget_ended(|node| bus.members().node_of(node).is_some());
         self.insert_log(bus, channel, log);
         self.evict(bus);
-        match self.histories.keepers.get(&channel) {
+        match self.histories.primaries.get(&channel) {
             Some(primary) if primary.stage == Stage::Fetching => self.replicate(bus, channel),
-            _ => bus.send(LinkMessage::Copied { to: from, channel, epoch, end }),
+            _ => bus.send(LinkMessage::Replicated { to: from, channel, epoch, end }),
         }
     }
 }

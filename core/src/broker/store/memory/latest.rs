@@ -28,7 +28,7 @@ impl Memory {
             }
 
             // A history that has no log anywhere is not started.
-            if !self.histories.keepers.contains_key(&channel) && !self.shard.log_ends(channel).is_empty() {
+            if !self.histories.primaries.contains_key(&channel) && !self.shard.log_ends(channel).is_empty() {
                 self.start(bus, channel);
             }
             match self.committed(channel) {
@@ -42,7 +42,7 @@ impl Memory {
                     values.extend(value);
                 }
                 // The history is still moving to this primary, so its latest message is not known yet.
-                None if self.histories.keepers.contains_key(&channel) => again.push(channel),
+                None if self.histories.primaries.contains_key(&channel) => again.push(channel),
                 None => {}
             }
         }

@@ -52,7 +52,7 @@ pub(super) fn trim_log(
 
 impl Memory {
     pub(super) fn arm_expiry(&mut self, bus: &mut Bus, channel: ChannelId, not_before: Time) {
-        if let Some(log) = self.histories.copies.get_mut(&channel) {
+        if let Some(log) = self.histories.logs.get_mut(&channel) {
             arm_log_expiry(bus, channel, log, bus.retention(channel), not_before);
         }
     }
@@ -63,7 +63,7 @@ impl Memory {
             self.histories.expire(channel, bus.retention(channel).map_or(0, |limits| limits.ttl_ms), now);
         // Unconfirmed batches are sent again when an epoch opens or resumes, and wait until the primary serves.
         let is_served =
-            self.histories.keepers.get(&channel).is_none_or(|primary| primary.is_open() && primary.open.is_empty());
+            self.histories.primaries.get(&channel).is_none_or(|primary| primary.is_open() && primary.open.is_empty());
         let is_stable = is_served && bus.router.may_decide(now);
         let stable_since = if is_stable { self.shard.opened().max(bus.last_outage()) } else { now };
         self.histories.change(channel, |log| {
@@ -79,7 +79,7 @@ impl Memory {
     /// At the primary: applies the limits of the channel and of the node. Returns whether a later iteration continues that.
     pub(super) fn trim(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
         let Some(limits) = bus.retention(channel) else { return false };
-        let committed = self.histories.keepers.get(&channel).map_or(u64::MAX, |primary| primary.released);
+        let committed = self.histories.primaries.get(&channel).map_or(u64::MAX, |primary| primary.committed);
         let continues =
             self.histories.change(channel, |log| trim_log(bus, channel, log, limits, committed)) == Some(true);
         self.evict(bus);
@@ -88,9 +88,9 @@ impl Memory {
 
     /// A history's timer has fired, or its limits have changed.
     pub(in crate::broker::store) fn apply_limits(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let Some(log) = self.histories.copies.get_mut(&channel) else { return };
+        let Some(log) = self.histories.logs.get_mut(&channel) else { return };
         bus.set_timer(&mut log.timer, Timer::Store(StoreTimer::Retention(channel)), None);
-        let is_primary = self.histories.keepers.contains_key(&channel) || self.histories.idle_log(channel).is_some();
+        let is_primary = self.histories.primaries.contains_key(&channel) || self.histories.idle_log(channel).is_some();
         if !(is_primary && self.trim(bus, channel)) {
             self.expire(bus, channel);
         }

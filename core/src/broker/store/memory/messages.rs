@@ -40,15 +40,15 @@ impl Memory {
     ) -> LinkMessageOutcome {
         match message {
             LinkMessage::Put { channel, epoch, put } => match refusal_by_feed(bus, channel, put.from) {
-                Some(end) => bus.send(LinkMessage::Kept {
-                    to: (put.from.life, put.from.shard),
+                Some(end) => bus.send(LinkMessage::Committed {
+                    to: (put.from.session, put.from.shard),
                     channel,
                     number: put.number,
                     end,
                 }),
                 None => self.append(bus, channel, epoch, put),
             },
-            LinkMessage::Kept { channel, number, end, .. } => {
+            LinkMessage::Committed { channel, number, end, .. } => {
                 // A batch that was sent again can be confirmed twice.
                 let batch = bus.router.outgoing.take(channel, number);
                 let event = batch.map(|batch| stored(bus, NumberedBatch { channel, number, batch }, Ok(end)));
@@ -66,31 +66,31 @@ impl Memory {
             // A command from before the last seal is void, and so is a response from another epoch.
             LinkMessage::Fetch { epoch, .. }
             | LinkMessage::Piece { epoch, .. }
-            | LinkMessage::Copy { epoch, .. }
+            | LinkMessage::Replicate { epoch, .. }
             | LinkMessage::Drop { epoch, .. }
-            | LinkMessage::Marks { epoch, .. }
-            | LinkMessage::Mark { epoch, .. }
+            | LinkMessage::Offsets { epoch, .. }
+            | LinkMessage::ReplicateOffset { epoch, .. }
                 if bus.is_stale(epoch) => {}
-            LinkMessage::Copied { epoch, .. } | LinkMessage::Dropped { epoch, .. } if !bus.is_current(epoch) => {}
+            LinkMessage::Replicated { epoch, .. } | LinkMessage::Dropped { epoch, .. } if !bus.is_current(epoch) => {}
 
-            LinkMessage::Fetch { home: primary, channel, .. } => self.send_log(bus, primary, channel),
+            LinkMessage::Fetch { primary, channel, .. } => self.send_log(bus, primary, channel),
             LinkMessage::Piece { from, channel, epoch, piece, .. } => self.on_piece(bus, from, channel, epoch, &piece),
-            LinkMessage::Copy { channel, epoch, run, .. } => self.append_to_replica(bus, channel, epoch, &run),
-            LinkMessage::Copied { channel, end, .. } => self.on_replicated(bus, channel, end),
-            LinkMessage::Drop { home: primary, channel, epoch, .. } => self.on_drop(bus, primary, channel, epoch),
+            LinkMessage::Replicate { channel, epoch, batch, .. } => self.append_to_replica(bus, channel, epoch, &batch),
+            LinkMessage::Replicated { channel, end, .. } => self.on_replicated(bus, channel, end),
+            LinkMessage::Drop { primary, channel, epoch, .. } => self.on_drop(bus, primary, channel, epoch),
             LinkMessage::Dropped { from, channel, .. } => self.on_dropped(bus, from, channel),
-            LinkMessage::Marks { channel, marks: offsets, .. } => self.replace_offsets(channel, offsets),
-            LinkMessage::Mark {
-                home: primary,
+            LinkMessage::Offsets { channel, offsets, .. } => self.replace_offsets(channel, offsets),
+            LinkMessage::ReplicateOffset {
+                primary,
                 channel,
                 epoch,
-                mark: WebhookOffset { hook, mark: consumer_offset },
+                consumer_offset: WebhookOffset { hook, consumer_offset },
                 ..
             } => {
                 if bus.retention(channel).is_some() {
                     self.offsets.insert((channel, hook), consumer_offset);
                 }
-                bus.send(LinkMessage::Marked { to: primary, channel, epoch, hook });
+                bus.send(LinkMessage::OffsetReplicated { to: primary, channel, epoch, hook });
             }
             other => debug_assert!(false, "{other:?} is not about histories"),
         }

@@ -32,7 +32,7 @@ use crate::broker::bus::interface::ControlRequest;
 use crate::broker::bus::lingering::Idle;
 use crate::broker::bus::retired::Retired;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
-use crate::broker::history::{Budget, ClusterReplication, Histories, HistoryLog, Keys, Place, ShardReplication};
+use crate::broker::history::{Budget, ClusterReplication, Histories, HistoryLog, Keys, ShardAddr, ShardReplication};
 use crate::model::feed::FeedKey;
 use crate::peer_message::{LinkMessage, LogReport};
 use crate::settings::Config;
@@ -81,21 +81,21 @@ impl Memory {
     }
 
     pub(super) fn log(&self, channel: ChannelId) -> Option<&HistoryLog> {
-        self.histories.copy(channel)
+        self.histories.log(channel)
     }
 
     /// The committed offset of a history that this shard serves.
     fn committed(&self, channel: ChannelId) -> Option<u64> {
-        match self.histories.keepers.get(&channel) {
-            Some(primary) => primary.is_open().then_some(primary.released),
+        match self.histories.primaries.get(&channel) {
+            Some(primary) => primary.is_open().then_some(primary.committed),
             None => self.histories.idle_log(channel).map(|log| log.last),
         }
     }
 
     /// The replica of a history that this shard serves.
-    fn replica(&self, bus: &Bus, channel: ChannelId) -> Option<Place> {
-        match self.histories.keepers.get(&channel) {
-            Some(primary) => primary.heir.filter(|_| primary.is_open()),
+    fn replica(&self, bus: &Bus, channel: ChannelId) -> Option<ShardAddr> {
+        match self.histories.primaries.get(&channel) {
+            Some(primary) => primary.replica.filter(|_| primary.is_open()),
             None => self.histories.idle_log(channel).and_then(|_| bus.membership().placement(channel)?.1),
         }
     }
@@ -103,7 +103,7 @@ impl Memory {
     /// Frees the state of a primary that has nothing to do, now or soon, unless the shard has so few that restoring it would cost more.
     #[inline]
     fn free_if_idle(&mut self, bus: &mut Bus, channel: ChannelId) {
-        if self.histories.keepers.len() > bus.idle_entries_max() {
+        if self.histories.primaries.len() > bus.idle_entries_max() {
             self.histories.set_idle_unless(channel, || bus.linger(Idle::Primary(channel)));
         }
     }
@@ -118,23 +118,23 @@ impl Memory {
         bus: &Bus,
         after: Option<ChannelId>,
     ) -> impl Iterator<Item = LogReport> {
-        let (start, place) = (after.map_or(Bound::Unbounded, Bound::Excluded), bus.addr());
-        let logs = self.histories.copies.range((start, Bound::Unbounded));
-        logs.map(move |(channel, log)| LogReport { channel: *channel, place, end: log.end() })
+        let (start, addr) = (after.map_or(Bound::Unbounded, Bound::Excluded), bus.addr());
+        let logs = self.histories.logs.range((start, Bound::Unbounded));
+        logs.map(move |(channel, log)| LogReport { channel: *channel, addr, end: log.end() })
     }
 
     /// Starts a history if necessary. Returns the queue for its requests while it is not served yet.
     ///
     /// Queued requests are credited at once, because the log may have to come the other way. Their senders have their own limits.
     fn request_queue(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<&mut Vec<LinkMessage>> {
-        if self.histories.keepers.get(&channel).is_some_and(|primary| primary.is_open()) {
+        if self.histories.primaries.get(&channel).is_some_and(|primary| primary.is_open()) {
             return None;
         }
         self.start(bus, channel);
         if self.histories.idle_log(channel).is_some() {
             self.histories.wake(channel, self.replica(bus, channel));
         }
-        let primary = self.histories.keepers.get_mut(&channel)?;
+        let primary = self.histories.primaries.get_mut(&channel)?;
         (!primary.is_open()).then_some(&mut primary.waiting)
     }
 
@@ -156,7 +156,7 @@ impl Memory {
         self.remove_log(bus, channel);
         self.remove_offsets(channel);
         self.retry_afters.remove_channel(channel);
-        self.histories.keepers.remove(&channel);
+        self.histories.primaries.remove(&channel);
         self.histories.arriving.remove(&channel);
         self.arriving_records.remove(&channel);
         self.histories.stalled.remove(&channel);
@@ -177,7 +177,7 @@ impl Memory {
 
     /// A new epoch begins, and no history is served.
     pub(in crate::broker::store) fn on_epoch_ended(&mut self, retired: &mut Retired) {
-        retired.add(std::mem::take(&mut self.histories.keepers));
+        retired.add(std::mem::take(&mut self.histories.primaries));
         self.histories.hold();
         self.arriving_records.clear();
         self.shard = ShardReplication::default();

@@ -122,15 +122,15 @@ impl Memory {
         let Question { from, ticket, wanted } = *question;
         self.trim(bus, channel);
         let (Some(primary), Some(log)) =
-            (self.histories.keepers.get_mut(&channel), self.histories.copies.get(&channel))
+            (self.histories.primaries.get_mut(&channel), self.histories.logs.get(&channel))
         else {
             return 0;
         };
-        let wanted = match log.closed_at().filter(|_| primary.released == log.last) {
+        let wanted = match log.closed_at().filter(|_| primary.committed == log.last) {
             Some(closed) => wanted_when_closed(wanted, log.end(), bus.now.since(closed)),
             None => wanted,
         };
-        let page = Box::new(log.capped_page(ticket, &wanted, primary.released, bus.now));
+        let page = Box::new(log.capped_page(ticket, &wanted, primary.committed, bus.now));
         if page.follows {
             let newest = primary.followers.entry(from).or_insert(ticket);
             *newest = ticket.max(*newest);

@@ -18,13 +18,13 @@ use crate::peer_message::{LinkMessage, NodeCommand, Put, ReplicatedBatch, Ticket
 
 /// Confirms a stored batch to its publisher's shard.
 fn confirm(bus: &mut Bus, histories: &Histories, channel: ChannelId, batch: Numbered) {
-    if let Some(end) = histories.copy(channel).map(|log| log.at(batch.last)) {
-        bus.send(LinkMessage::Kept { to: batch.place, channel, number: batch.number, end });
+    if let Some(end) = histories.log(channel).map(|log| log.at(batch.last)) {
+        bus.send(LinkMessage::Committed { to: batch.addr, channel, number: batch.number, end });
     }
 }
 
 fn origin_of(put: &Put) -> Origin {
-    Origin { place: (put.from.life, put.from.shard), number: put.number, heard: put.heard, key: put.key }
+    Origin { addr: (put.from.session, put.from.shard), number: put.number, confirmed: put.confirmed, key: put.key }
 }
 
 impl Memory {
@@ -46,7 +46,7 @@ impl Memory {
             log.remove_displaced(limits, messages);
             log.append_batch(&origin, put.from, &put.frames, bus.now, bus.millis())?;
             audience.send(bus, primary, log, before);
-            bus.send(LinkMessage::Kept { to: origin.place, channel, number: origin.number, end: log.end() });
+            bus.send(LinkMessage::Committed { to: origin.addr, channel, number: origin.number, end: log.end() });
             trim_log(bus, channel, log, limits, log.last);
             arm_log_expiry(bus, channel, log, Some(limits), Time::ZERO);
             Some(primary.is_some_and(|primary| primary.followers.is_empty()))
@@ -61,7 +61,7 @@ impl Memory {
     /// Handles `LinkMessage::Put`.
     pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, put: Box<Put>) {
         // The first message of a history needs a second attempt.
-        while bus.members().lives().nth(1).is_none() && !has_consumers(bus, channel) {
+        while bus.members().live_sessions().nth(1).is_none() && !has_consumers(bus, channel) {
             if self.commit_directly(bus, channel, &put).is_some() {
                 return;
             }
@@ -83,13 +83,13 @@ impl Memory {
         let verdict = log.check(&origin, keys, bus.now);
         let before = log.end();
         let is_closed = log.closed_at().is_some();
-        let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
+        let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
 
-        let reply = |end| LinkMessage::Kept { to: origin.place, channel, number: origin.number, end };
-        let numbered = |last| Numbered { last, place: origin.place, number: origin.number };
+        let reply = |end| LinkMessage::Committed { to: origin.addr, channel, number: origin.number, end };
+        let numbered = |last| Numbered { last, addr: origin.addr, number: origin.number };
         match verdict {
             // A batch that is sent again gets its original offsets. Its confirmation still waits until it is committed.
-            Verdict::Stored(last) if last <= primary.released => {
+            Verdict::Stored(last) if last <= primary.committed => {
                 return confirm(bus, &self.histories, channel, numbered(last));
             }
             Verdict::Stored(last) => return primary.repeats.push(numbered(last)),
@@ -97,7 +97,7 @@ impl Memory {
             Verdict::Unknown => return bus.send(reply(outcome_unknown())),
             Verdict::New if !is_closed => {}
             // The end can still be lost in a failover, and the stream is then open.
-            Verdict::New if primary.released < before.offset => {
+            Verdict::New if primary.committed < before.offset => {
                 return primary.waiting.push(LinkMessage::Put { channel, epoch, put });
             }
             Verdict::New => return bus.send(reply(confirmation_after_end(messages, before))),
@@ -114,20 +114,20 @@ impl Memory {
         let Some((last, first)) = self.histories.change(channel, append).flatten() else { return };
 
         // The batch is delivered and confirmed only when the replica has it, so that a failover cannot lose it afterwards.
-        let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
+        let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
         primary.open.push_back(numbered(last));
-        match primary.heir {
+        match primary.replica {
             None => primary.copied = last,
             Some(to) => {
-                let run = Box::new(ReplicatedBatch { home: bus.addr(), before, first, time, born, put: *put });
-                bus.send(LinkMessage::Copy { to, channel, epoch: bus.epoch(), run });
+                let batch = Box::new(ReplicatedBatch { primary: bus.addr(), before, first, time, born, put: *put });
+                bus.send(LinkMessage::Replicate { to, channel, epoch: bus.epoch(), batch });
             }
         }
         self.commit(bus, channel);
         self.arm_expiry(bus, channel, Time::ZERO);
     }
 
-    /// At the replica: handles `LinkMessage::Copy`.
+    /// At the replica: handles `LinkMessage::Replicate`.
     pub(in crate::broker::store) fn append_to_replica(
         &mut self,
         bus: &mut Bus,
@@ -135,7 +135,7 @@ impl Memory {
         epoch: u64,
         batch: &ReplicatedBatch,
     ) {
-        let ReplicatedBatch { home: reply_to, before, first, time, born, put } = batch;
+        let ReplicatedBatch { primary: reply_to, before, first, time, born, put } = batch;
         // Without a log the channel is deleted here, and will be at the primary.
         let Some(end) = self.log(channel).map(HistoryLog::end) else { return };
         debug_assert!(end == *before, "a log has a hole: {end}, then {before}");
@@ -150,13 +150,13 @@ impl Memory {
         self.evict(bus);
         self.arm_expiry(bus, channel, Time::ZERO);
         if let Some(end) = end {
-            bus.send(LinkMessage::Copied { to: *reply_to, channel, epoch, end });
+            bus.send(LinkMessage::Replicated { to: *reply_to, channel, epoch, end });
         }
     }
 
-    /// Handles `LinkMessage::Copied`: the replica has everything up to `end`.
+    /// Handles `LinkMessage::Replicated`: the replica has everything up to `end`.
     pub(in crate::broker::store) fn on_replicated(&mut self, bus: &mut Bus, channel: ChannelId, end: Cursor) {
-        let Some(primary) = self.histories.keepers.get_mut(&channel) else { return };
+        let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
         match primary.stage {
             Stage::Giving => self.drop_other_logs(bus, channel),
             Stage::Open => {
@@ -170,7 +170,7 @@ impl Memory {
     /// Delivers and confirms, in order, what the replica has.
     pub(super) fn commit(&mut self, bus: &mut Bus, channel: ChannelId) {
         let audience = Audience::of(bus, channel);
-        while let Some(primary) = self.histories.keepers.get_mut(&channel)
+        while let Some(primary) = self.histories.primaries.get_mut(&channel)
             && primary.has_copied()
         {
             if !audience.has_room(bus, Some(primary)) {
@@ -178,8 +178,8 @@ impl Memory {
                 break;
             }
             let Some(batch) = primary.open.pop_front() else { break };
-            let before = std::mem::replace(&mut primary.released, batch.last);
-            if let Some(log) = self.histories.copies.get(&channel) {
+            let before = std::mem::replace(&mut primary.committed, batch.last);
+            if let Some(log) = self.histories.logs.get(&channel) {
                 audience.send(bus, Some(primary), log, before);
             }
             if !bus.catalogue.feeds().is_empty() {
@@ -188,10 +188,10 @@ impl Memory {
             confirm(bus, &self.histories, channel, batch);
         }
 
-        if let Some(primary) = self.histories.keepers.get_mut(&channel) {
+        if let Some(primary) = self.histories.primaries.get_mut(&channel) {
             let is_settled = !primary.waiting.is_empty() && primary.is_open() && primary.open.is_empty();
             let after_end = if is_settled { std::mem::take(&mut primary.waiting) } else { Vec::new() };
-            for duplicate in primary.released_repeats() {
+            for duplicate in primary.committed_repeats() {
                 confirm(bus, &self.histories, channel, duplicate);
             }
             for message in after_end {
@@ -211,7 +211,7 @@ impl Memory {
 
     /// Handles `LinkMessage::Unfollow`. A later request of the same shard takes precedence.
     pub(in crate::broker::store) fn on_unfollow(&mut self, channel: ChannelId, from: ShardAddr, ticket: Ticket) {
-        if let Some(primary) = self.histories.keepers.get_mut(&channel)
+        if let Some(primary) = self.histories.primaries.get_mut(&channel)
             && primary.followers.get(&from).is_some_and(|newest| *newest <= ticket)
         {
             primary.followers.remove(&from);

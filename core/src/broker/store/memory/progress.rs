@@ -49,7 +49,7 @@ impl Memory {
 
     fn start_next(&mut self, bus: &mut Bus) {
         let window = bus.handover_window();
-        let average_bytes = self.histories.bytes().checked_div(self.histories.copies.len());
+        let average_bytes = self.histories.bytes().checked_div(self.histories.logs.len());
         let beyond =
             average_bytes.map_or(0, |bytes| BEYOND_WINDOW_BYTES_MAX / usize::from(bus.shards()) / bytes.max(1));
         for _ in 0..bus.background_step_size() {

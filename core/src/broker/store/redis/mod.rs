@@ -16,7 +16,7 @@ use std::time::Duration;
 use consumers::Consumers;
 use generations::{Ancestry, Next};
 use wildcards::Watches;
-use wrs_storage::protocol::{APPEND_BYTES_MAX, Publisher, Resume, ShardAddr};
+use wrs_storage::protocol::{APPEND_BYTES_MAX, Publisher, Resume};
 
 use super::{Kind, convert, finish_append};
 use crate::auth::account::Account;
@@ -28,7 +28,7 @@ use crate::base::serial_map::SerialMap;
 use crate::broker::bus::Bus;
 use crate::broker::history::event::{ConsumerEvent, Extent, HistorySummary, Progress, StoreEvent};
 use crate::broker::history::request::Read;
-use crate::broker::history::{NumberedBatch, Place};
+use crate::broker::history::{NumberedBatch, ShardAddr};
 use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::{Existence, FollowId, HistoryMessage, HistoryState, OpenCaller, SharedPage};
@@ -52,7 +52,7 @@ enum Purpose {
     /// A consumer in an earlier generation, with what it has asked for and that generation's log id.
     OldMessages(HookId, Wanted, u64),
     /// The query of a shard, with what it has read so far.
-    Extent(Place, Ticket, BoxedMap<HookId, Progress>),
+    Extent(ShardAddr, Ticket, BoxedMap<HookId, Progress>),
 }
 
 #[derive(Debug)]
@@ -132,7 +132,7 @@ impl Redis {
         if account.is_some() && bus.is_withheld(history.name.namespace()) {
             return finish_append(bus, pending, Err(StorageError::RelayWithoutLease));
         }
-        let shard = ShardAddr { session: batch.from.life.0, shard: batch.from.shard.0 };
+        let shard = wrs_storage::protocol::ShardAddr { session: batch.from.session.0, shard: batch.from.shard.0 };
         let publisher = Publisher { shard, serial: batch.from.serial };
         bus.send_to_engine(Content::Append(Append {
             history,

@@ -69,7 +69,7 @@ impl Behavior for Grpc {
     }
 
     fn close(&self, io: &mut Io, client: &Client, code: CloseCode, reason: &str) {
-        streaming::end_call(io, client.conn(), client.info.sender.form, code, reason);
+        streaming::end_call(io, client.conn(), client.info.sender.encoding, code, reason);
     }
 }
 

@@ -59,6 +59,6 @@ impl Behavior for Sse {
     }
 
     fn close(&self, io: &mut Io, client: &Client, code: CloseCode, _: &str) {
-        streaming::end(io, client.conn(), client.info.sender.form, code);
+        streaming::end(io, client.conn(), client.info.sender.encoding, code);
     }
 }

@@ -24,14 +24,18 @@ use crate::base::id::{ClientId, NodeSession, ShardId};
 
 /// Formats a client id as a Pusher socket id. Pusher's libraries require the form `digits.digits`.
 pub(crate) fn socket_id(client: ClientId) -> String {
-    format!("{}.{}", client.life.0, (u64::from(client.shard.0) << 48) | client.serial)
+    format!("{}.{}", client.session.0, (u64::from(client.shard.0) << 48) | client.serial)
 }
 
 /// Parses the output of [`socket_id`].
 pub(crate) fn read_socket_id(text: &str) -> Option<ClientId> {
     let (session, rest) = text.split_once('.')?;
     let (session, rest): (u64, u64) = (session.parse().ok()?, rest.parse().ok()?);
-    Some(ClientId { life: NodeSession(session), shard: ShardId((rest >> 48) as u16), serial: rest & 0xFFFF_FFFF_FFFF })
+    Some(ClientId {
+        session: NodeSession(session),
+        shard: ShardId((rest >> 48) as u16),
+        serial: rest & 0xFFFF_FFFF_FFFF,
+    })
 }
 
 #[cfg(test)]
@@ -40,7 +44,7 @@ mod tests {
 
     #[test]
     fn socket_id_is_numeric_and_round_trips() {
-        let client = ClientId { life: NodeSession(u64::MAX), shard: ShardId(1_023), serial: 77 };
+        let client = ClientId { session: NodeSession(u64::MAX), shard: ShardId(1_023), serial: 77 };
         let text = socket_id(client);
         assert!(text.split('.').count() == 2 && text.bytes().all(|b| b.is_ascii_digit() || b == b'.'), "{text}");
         assert_eq!(read_socket_id(&text), Some(client));

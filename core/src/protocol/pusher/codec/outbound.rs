@@ -139,9 +139,9 @@ mod tests {
         assert_eq!(data(ServerEvent::Added("presence-a", &member)), json!({"user_id": "a\"b", "user_info": {"n": 1}}));
         assert_eq!(data(ServerEvent::Removed("presence-a", &member)), json!({"user_id": "a\"b"}));
         let mut members = PresenceSet::default();
-        members.enter(ClientId { life: NodeSession(1), shard: ShardId(0), serial: 1 }, Arc::new(member));
+        members.enter(ClientId { session: NodeSession(1), shard: ShardId(0), serial: 1 }, Arc::new(member));
         members.enter(
-            ClientId { life: NodeSession(1), shard: ShardId(0), serial: 2 },
+            ClientId { session: NodeSession(1), shard: ShardId(0), serial: 2 },
             Arc::new(Member { user: "c".into(), info: None }),
         );
         let wanted = json!({"presence": {"ids": ["a\"b", "c"], "hash": {"a\"b": {"n": 1}, "c": {}}, "count": 2}});

@@ -27,7 +27,7 @@ impl Node {
     }
 
     fn clients(&self) -> u64 {
-        self.shards.iter().map(|shard| shard.metrics().gauge_value(Gauge::Clients)).sum()
+        self.shards.iter().map(|shard| shard.metrics().gauge(Gauge::Clients)).sum()
     }
 }
 

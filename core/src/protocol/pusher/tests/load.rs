@@ -212,14 +212,14 @@ fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
     node.advance(SECOND);
     let (dead, out) = (NodeSession(99), &mut Actions::new());
     let member = |serial| {
-        let client = ClientId { life: dead, shard: ShardId(0), serial };
+        let client = ClientId { session: dead, shard: ShardId(0), serial };
         (client, Arc::new(Member { user: format!("u{serial}"), info: None }))
     };
     // Ten of its users are on the surviving node too.
     let members: Vec<_> = (10..2_520).map(member).collect();
     for part in members.chunks(codec::LIST_MAX) {
         let note = EphemeralUnicast::Who(0, channel_id(&app(), ROOM), true, part.to_vec()).to_bytes();
-        let message = PeerMessage::new(LinkMessage::Word {
+        let message = PeerMessage::new(LinkMessage::EncodedUnicast {
             to: node.shards[0].layers().1.addr(),
             from: (dead, ShardId(0)),
             note,

@@ -20,7 +20,7 @@ const LARGEST_MAX: usize = 100;
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct QueueScan {
     pending: usize,
     next_step: Time,
     /// The last queue that had unreported dead letters, so that all get their turn.
@@ -37,7 +37,7 @@ fn size(stats: &QueueStats) -> u64 {
     ready + delayed + leased + dead + stats.blocked
 }
 
-impl Survey {
+impl QueueScan {
     /// Returns the next requests, each with its ticket and the queues that it asks about.
     pub(super) fn step(&mut self, bus: &mut Bus, local: &Status) -> Vec<(u64, Request, Vec<ChannelId>)> {
         let mut requests = Vec::new();

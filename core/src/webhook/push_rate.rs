@@ -42,7 +42,7 @@ struct Outage {
 }
 
 #[derive(Debug)]
-pub(crate) struct Pacing {
+pub(crate) struct PushRate {
     /// The webhook's setting.
     concurrency: u32,
     /// Twice the limit of requests in flight, so that it can grow by a half.
@@ -56,10 +56,10 @@ pub(crate) struct Pacing {
     outage: Option<Outage>,
 }
 
-impl Pacing {
+impl PushRate {
     pub(crate) fn new(concurrency: u32) -> Self {
         let half_slots = concurrency.saturating_mul(2);
-        Pacing { concurrency, half_slots, resume_at: Time::ZERO, hold_until: Time::ZERO, successes: 0, outage: None }
+        PushRate { concurrency, half_slots, resume_at: Time::ZERO, hold_until: Time::ZERO, successes: 0, outage: None }
     }
 
     fn limit(&self) -> u32 {
@@ -168,57 +168,57 @@ mod tests {
     }
 
     /// Fails the only request in flight. Returns whether the webhook is to be disabled.
-    fn fail(pacing: &mut Pacing, now: Time) -> bool {
-        let attempt = pacing.on_send(now, false);
-        pacing.on_unavailable(now, attempt, 0, None)
+    fn fail(push_rate: &mut PushRate, now: Time) -> bool {
+        let attempt = push_rate.on_send(now, false);
+        push_rate.on_unavailable(now, attempt, 0, None)
     }
 
     #[test]
     fn a_failure_lowers_the_limit_by_one_and_a_success_raises_it_by_a_half() {
-        let (mut pacing, now) = (Pacing::new(3), secs(1));
+        let (mut push_rate, now) = (PushRate::new(3), secs(1));
         let lowered = [(); 3].map(|()| {
-            pacing.on_unavailable(now, REGULAR, 1, None);
-            pacing.free_slots(now, 0).unwrap()
+            push_rate.on_unavailable(now, REGULAR, 1, None);
+            push_rate.free_slots(now, 0).unwrap()
         });
         let raised = [(); 6].map(|()| {
-            pacing.on_available(now, REGULAR);
-            pacing.free_slots(now, 0).unwrap()
+            push_rate.on_available(now, REGULAR);
+            push_rate.free_slots(now, 0).unwrap()
         });
         assert_eq!((lowered, raised), ([2, 1, 1], [1, 2, 2, 3, 3, 3]));
     }
 
     #[test]
     fn a_failure_starts_no_outage_if_another_request_has_succeeded_meanwhile() {
-        let (mut pacing, now) = (Pacing::new(4), secs(1));
-        let [accepted, refused] = [(); 2].map(|()| pacing.on_send(now, false));
-        pacing.on_available(now, accepted);
-        pacing.on_unavailable(now, refused, 0, None);
-        assert_eq!(pacing.free_slots(now, 0), Some(3));
-        fail(&mut pacing, now);
-        assert_eq!(pacing.free_slots(now, 0), None);
+        let (mut push_rate, now) = (PushRate::new(4), secs(1));
+        let [accepted, refused] = [(); 2].map(|()| push_rate.on_send(now, false));
+        push_rate.on_available(now, accepted);
+        push_rate.on_unavailable(now, refused, 0, None);
+        assert_eq!(push_rate.free_slots(now, 0), Some(3));
+        fail(&mut push_rate, now);
+        assert_eq!(push_rate.free_slots(now, 0), None);
     }
 
     #[test]
     fn a_failed_last_attempt_starts_an_outage_that_only_a_probe_ends() {
-        let mut pacing = Pacing::new(8);
-        let last = pacing.on_send(secs(0), true);
-        pacing.on_unavailable(secs(0), last, 1, None);
-        pacing.on_available(secs(0), REGULAR);
-        assert_eq!([0, 1].map(|second| pacing.free_slots(secs(second), 0)), [None, Some(1)]);
-        let probe = pacing.on_send(secs(1), true);
-        assert_eq!(pacing.free_slots(secs(1), 1), Some(0));
-        pacing.on_available(secs(1), probe);
-        assert_eq!(pacing.free_slots(secs(1), 0), Some(8));
+        let mut push_rate = PushRate::new(8);
+        let last = push_rate.on_send(secs(0), true);
+        push_rate.on_unavailable(secs(0), last, 1, None);
+        push_rate.on_available(secs(0), REGULAR);
+        assert_eq!([0, 1].map(|second| push_rate.free_slots(secs(second), 0)), [None, Some(1)]);
+        let probe = push_rate.on_send(secs(1), true);
+        assert_eq!(push_rate.free_slots(secs(1), 1), Some(0));
+        push_rate.on_available(secs(1), probe);
+        assert_eq!(push_rate.free_slots(secs(1), 0), Some(8));
     }
 
     #[test]
     fn an_outage_has_up_to_sixteen_probes_and_one_retry_per_retry_delay() {
-        let (mut pacing, mut now, mut probes, mut retries) = (Pacing::new(4), secs(0), 0, Vec::new());
+        let (mut push_rate, mut now, mut probes, mut retries) = (PushRate::new(4), secs(0), 0, Vec::new());
         while now < secs(127) {
-            retries.extend(pacing.defer(now, true, false).is_none().then_some(now));
-            assert_eq!(pacing.defer(now, false, false), None);
-            fail(&mut pacing, now);
-            (now, probes) = (pacing.paused_until(now).unwrap(), probes + 1);
+            retries.extend(push_rate.defer(now, true, false).is_none().then_some(now));
+            assert_eq!(push_rate.defer(now, false, false), None);
+            fail(&mut push_rate, now);
+            (now, probes) = (push_rate.paused_until(now).unwrap(), probes + 1);
         }
         assert_eq!(retries, [0, 1, 3, 7, 15, 31, 63].map(secs));
         assert_eq!(probes, 1 + 2 + 4 + 8 + 3 * 16);
@@ -226,34 +226,34 @@ mod tests {
 
     #[test]
     fn a_deferred_retry_waits_alone_but_an_only_attempt_pauses_the_webhook() {
-        let mut pacing = Pacing::new(4);
-        fail(&mut pacing, secs(0));
-        fail(&mut pacing, secs(1));
-        assert_eq!((pacing.defer(secs(2), true, true), pacing.paused_until(secs(2))), (Some(SECOND), None));
-        assert_eq!(pacing.defer(secs(2), false, true), Some(Duration::ZERO));
-        assert_eq!(pacing.paused_until(secs(2)), Some(secs(3)));
+        let mut push_rate = PushRate::new(4);
+        fail(&mut push_rate, secs(0));
+        fail(&mut push_rate, secs(1));
+        assert_eq!((push_rate.defer(secs(2), true, true), push_rate.paused_until(secs(2))), (Some(SECOND), None));
+        assert_eq!(push_rate.defer(secs(2), false, true), Some(Duration::ZERO));
+        assert_eq!(push_rate.paused_until(secs(2)), Some(secs(3)));
     }
 
     #[test]
     fn retry_after_pauses_the_webhook_and_holds_only_a_full_limit() {
         for (in_flight, limits) in [(3, [3, 3, 4]), (2, [4, 4, 4])] {
-            let mut pacing = Pacing::new(4);
-            pacing.on_unavailable(secs(0), REGULAR, in_flight, Some(2 * SECOND));
+            let mut push_rate = PushRate::new(4);
+            push_rate.on_unavailable(secs(0), REGULAR, in_flight, Some(2 * SECOND));
             let succeed_twice = |second| {
-                (0..2).for_each(|_| pacing.on_available(secs(second), REGULAR));
-                pacing.limit()
+                (0..2).for_each(|_| push_rate.on_available(secs(second), REGULAR));
+                push_rate.limit()
             };
             assert_eq!([1, 19, 20].map(succeed_twice), limits);
-            assert_eq!(pacing.paused_until(secs(1)), Some(secs(2)));
+            assert_eq!(push_rate.paused_until(secs(1)), Some(secs(2)));
         }
     }
 
     #[test]
     fn only_a_continuous_outage_of_a_day_disables() {
-        let mut pacing = Pacing::new(4);
-        fail(&mut pacing, secs(0));
+        let mut push_rate = PushRate::new(4);
+        fail(&mut push_rate, secs(0));
         // A single task with the longest default backoff.
-        let disabled = (0..200).find(|step| fail(&mut pacing, secs(90_000 + step * 900)));
+        let disabled = (0..200).find(|step| fail(&mut push_rate, secs(90_000 + step * 900)));
         assert_eq!(disabled, Some(96));
     }
 }

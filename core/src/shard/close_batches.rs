@@ -17,19 +17,19 @@ pub(super) const BATCH_MIN: usize = 250;
 
 /// The batches that are still to come. The last one is left to the drain, which closes all remaining connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Pacing {
+pub(super) struct CloseBatches {
     batch_size: usize,
     batches_left: usize,
     next_at: Time,
 }
 
-impl Pacing {
+impl CloseBatches {
     /// Plans the batches so that the last is due within half of `WRS_DRAIN_TIMEOUT`. The other half is for slow clients and for
     /// leaving the cluster.
     pub(super) fn new(now: Time, config: &Config, clients: usize) -> Self {
         let batches_max = 1 + (config.drain_timeout / 2).div_duration_f64(INTERVAL) as usize;
         let batch_size = clients.div_ceil(batches_max).max(scaled(BATCH_MIN, config.list_chunk));
-        Pacing { batch_size, batches_left: clients.div_ceil(batch_size), next_at: now }
+        CloseBatches { batch_size, batches_left: clients.div_ceil(batch_size), next_at: now }
     }
 
     pub(super) fn deadline(self) -> Time {
@@ -52,10 +52,10 @@ mod tests {
     fn batches(clients: usize, timeout_ms: u64) -> (Vec<usize>, u128) {
         let config = Config { drain_timeout: Duration::from_millis(timeout_ms), ..Config::default() };
         let start = Time::from_millis(1);
-        let (mut pacing, mut sizes) = (Pacing::new(start, &config, clients), Vec::new());
+        let (mut close_batches, mut sizes) = (CloseBatches::new(start, &config, clients), Vec::new());
         loop {
-            let elapsed = pacing.deadline().since(start).as_millis();
-            let Some(size) = pacing.next_batch() else { return (sizes, elapsed) };
+            let elapsed = close_batches.deadline().since(start).as_millis();
+            let Some(size) = close_batches.next_batch() else { return (sizes, elapsed) };
             sizes.push(size);
         }
     }

@@ -12,7 +12,7 @@ use crate::model::name::ChannelName;
 use crate::settings::Config;
 
 /// The channels and namespaces that one step examines.
-pub(crate) const SURVEY_STEP: usize = 1_024;
+pub(crate) const SCAN_STEP: usize = 1_024;
 
 /// The channels of one namespace that differ from it.
 #[derive(Clone, Default, Debug, Serialize)]
@@ -24,7 +24,7 @@ pub(crate) struct Differing {
 }
 
 #[derive(Debug)]
-pub(crate) struct Survey {
+pub(crate) struct NamespaceScan {
     /// The namespaces that are not complete yet. The last one is in progress.
     remaining: Vec<String>,
     /// The last channel of that one that was examined.
@@ -32,9 +32,9 @@ pub(crate) struct Survey {
     found: BoxedMap<String, Differing>,
 }
 
-impl Survey {
+impl NamespaceScan {
     pub(crate) fn new<'a>(namespaces: impl Iterator<Item = &'a str>) -> Self {
-        Survey { remaining: namespaces.map(str::to_owned).collect(), after: None, found: BoxedMap::new() }
+        NamespaceScan { remaining: namespaces.map(str::to_owned).collect(), after: None, found: BoxedMap::new() }
     }
 
     /// Examines the next channels. Once the survey is complete, it returns the namespaces in which some differ.
@@ -44,7 +44,7 @@ impl Survey {
         catalogue: &Catalogue,
         config: &Config,
     ) -> Option<BoxedMap<String, Differing>> {
-        let mut left = SURVEY_STEP;
+        let mut left = SCAN_STEP;
         while let Some(name) = self.remaining.last() {
             if let Some(namespace) = namespaces.get(name) {
                 let comparison = Comparison::new(&namespace.settings, config.send_buffer_bytes_max);
