@@ -96,7 +96,7 @@ fn a_rolling_upgrade_adds_each_run_once_needs_released() {
             await_run(cluster.node(index), 2 + index as u64);
         }
         clock.set(hour(5));
-        assert_eq!(await_run(cluster.node(1), 5), "blocked");
+        assert_eq!(await_run(cluster.node(1), 5), "ready");
         assert_eq!(queue(cluster.node(0))["totals"]["added"], 5);
 
         // The released version continues from a backup, and can be upgraded again.
