@@ -86,7 +86,6 @@ faults! {
 
     /// Faults that need more histories and interests than one step or window holds, with their descriptions.
     OF_HANDOVERS {
-        ForgetsDeferredGroups, "a live group that is not woken never asks the new primary";
         ForgetsEntrance, "a subscription that waits at the entrance never gets its turn";
         SendsNoWakeUps, "a message waits until it is the turn of its channel's live groups";
         ServesBeforeRoutes, "a new node admits clients before it knows the interests of the other nodes";

@@ -317,7 +317,7 @@ fn lowering_the_bytes_of_a_feed_replaces_waiting_records_with_notices() {
 }
 
 #[test]
-fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost() {
+fn a_source_does_not_expire_under_a_message_that_is_being_confirmed() {
     let mut app = start(json!({"history": true, "timeout": "2s"}), &["WRS_CLIENT_MEMORY=16MiB"]);
     let settings = json!({"pattern": "work-queue", "queue": {"size": 1}, "feed": {"channels": "room:*"}});
     app.manage("PUT", FEED, &settings.to_string());
@@ -359,6 +359,25 @@ fn a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_a
     assert_eq!((metric(&mut app, "wrs_feed_lost_total"), metric(&mut app, "wrs_feed_lag_messages")), (0, 0));
 }
 
+/// Only a durable source has data that can outlast it.
+fn the_data_of_an_overdue_source_stays_until_it_is_copied() {
+    let mut app = start(json!({"history": {"ttl": "7d"}, "timeout": "2s"}), &["WRS_CLIENT_MEMORY=16MiB"]);
+    let settings = json!({"pattern": "work-queue", "queue": {"size": 1}, "feed": {"channels": "room:*"}});
+    app.manage("PUT", FEED, &settings.to_string());
+    // These fill the queue and the outbox of each shard.
+    for number in 0..12 {
+        publish(&mut app, &format!("room:large{number}"), &"x".repeat(150 << 10));
+        app.wait(MOMENT);
+    }
+    publish(&mut app, "room:a", "waiting");
+    app.wait(20 * SECOND);
+    app.node.advance(25 * 3_600 * SECOND);
+    app.wait(60 * SECOND);
+    assert_eq!(outcome(&mut app, "GET", "/channels/room:a", API_TOKEN, ""), "404 no-channel");
+    assert!(work(&mut app).iter().any(|task| summary(task) == "room:a waiting"));
+    assert_eq!(metric(&mut app, "wrs_feed_lost_total"), 0);
+}
+
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn durable_sources_and_feeds_behave_the_same() {
@@ -371,7 +390,8 @@ fn durable_sources_and_feeds_behave_the_same() {
             a_webhook_gets_the_messages_of_a_source_that_expires_and_is_created_again,
             a_deleted_feed_leaves_nothing_behind,
             lowering_the_bytes_of_a_feed_replaces_waiting_records_with_notices,
-            a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost,
+            a_source_does_not_expire_under_a_message_that_is_being_confirmed,
+            the_data_of_an_overdue_source_stays_until_it_is_copied,
         ],
     );
 }
@@ -383,11 +403,7 @@ fn these_tests_notice_each_mutant_of_expiry() {
     use wrs_tests::mutation::{Mutation::*, switch_on};
     let scenarios: [(_, _, fn()); _] = [
         (ExpiresAwaitedSource, Store::Memory, messages_wait_for_a_full_queue_and_keep_their_source_from_expiring),
-        (
-            PurgesAwaitedSource,
-            Store::Disk,
-            a_message_that_is_confirmed_as_its_source_expires_is_copied_and_not_counted_as_lost,
-        ),
+        (PurgesAwaitedSource, Store::Disk, the_data_of_an_overdue_source_stays_until_it_is_copied),
     ];
     for (fault, store, scenario) in scenarios {
         switch_on(Some(fault));

@@ -1,6 +1,6 @@
 //! On shard 0 of the leader's node: decides when the data of a channel that has left the catalogue is deleted.
 //!
-//! A node without fences can confirm a message between the last check of an expiring channel and its removal. Its data therefore stays
+//! A source can expire although messages still wait for a feed, because they delay that only for a limited time. Its data therefore stays
 //! until the feeds have copied it. The partition is asked about that once every node has applied the removal, because no publisher gets a
 //! receipt after that. Only a channel that a client has deleted is purged at once.
 
