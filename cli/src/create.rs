@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::stdio::Output;
 
 /// The grammar of `create`.
-pub const GRAMMAR: Grammar = Grammar {
+pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "create PATTERN [--name NAME] [--history] [--timeout TIME] [--json]",
     about: "Creates a channel and prints ID TOKEN (or NAME TOKEN) for the other commands. PATTERN is \
             {{patterns: or}}.",
@@ -60,10 +60,6 @@ fn history(arguments: &Arguments) -> Result<Option<Value>, Failure> {
     Ok((arguments.has("--history") || !given.is_empty()).then_some(Value::Object(given)))
 }
 
-/// The settings that an older server ignores, and their flags.
-const CONFIRMED_SETTINGS: [(&str, &str); 3] =
-    [("closable", "--closable"), ("durable", "--durable"), ("presenceState", "--presence-state")];
-
 /// Reads `--queue`. The node checks the values.
 fn queue(arguments: &Arguments) -> Result<Option<Value>, Failure> {
     let Some(text) = arguments.text("--queue") else { return Ok(None) };
@@ -89,35 +85,8 @@ fn feed(arguments: &Arguments) -> Result<Option<Value>, Failure> {
     }
 }
 
-/// Fails if the node has ignored a setting, and deletes the channel if this command has created it.
-async fn check_settings(
-    arguments: &Arguments,
-    node: &Node,
-    response: &Value,
-    channel: &Channel,
-) -> Result<(), Failure> {
-    let is_set = |field| {
-        response.get("data").and_then(|data| data.get(field)).is_some_and(|value| *value == true || value.is_object())
-    };
-    // A feed with shared sources is stored in the engine, and the response warns of that.
-    let is_applied = |field| is_set(field) || field == "durable" && is_set("shared");
-    let ignored = CONFIRMED_SETTINGS
-        .into_iter()
-        .chain([("feed", "--feed")])
-        .find(|(field, flag)| arguments.has(flag) && !is_applied(*field));
-    let Some((_, flag)) = ignored else { return Ok(()) };
-    let is_deleted = !channel.token.is_empty()
-        && node
-            .ask("DELETE", &format!("/channels/{}", channel.id), None)
-            .await
-            .is_ok_and(|response| response.json().is_ok());
-    let outcome =
-        if is_deleted { "no channel was created".to_owned() } else { format!("channel {} lacks it", channel.id) };
-    Err(Failure::refused(format!("the node does not support {flag} and must be upgraded; {outcome}")))
-}
-
 /// Reads the flags for the settings that `update` can change later.
-pub fn changeable_settings(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
+pub(crate) fn changeable_settings(arguments: &Arguments) -> Result<Map<String, Value>, Failure> {
     let mut wanted = Map::new();
     if let Some(limit) = arguments.number("--client-limit", -1..=LARGEST)? {
         wanted.insert("clientLimit".to_owned(), Value::from(limit));
@@ -150,14 +119,14 @@ fn all_settings(arguments: &mut Arguments) -> Result<Map<String, Value>, Failure
     wanted.insert("pattern".to_owned(), Value::from(pattern));
     wanted.extend(presence_flag(arguments).map(|_| ("presence".to_owned(), true.into())));
     wanted.extend(feed(arguments)?.map(|feed| ("feed".to_owned(), feed)));
-    for (field, flag) in CONFIRMED_SETTINGS {
+    for (field, flag) in [("closable", "--closable"), ("durable", "--durable"), ("presenceState", "--presence-state")] {
         wanted.extend(arguments.has(flag).then(|| (field.to_owned(), true.into())));
     }
     Ok(wanted)
 }
 
 /// Creates a channel.
-pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
     let wanted = all_settings(&mut arguments)?;
     let (method, path) = match arguments.text("--name") {
         Some(name) if is_name(name) => ("PUT", format!("/channels/{name}")),
@@ -167,9 +136,8 @@ pub async fn run(mut arguments: Arguments, node: Node) -> Result<(), Failure> {
             None => ("POST", "/channels".to_owned()),
         },
     };
-    let response = node.ask(method, &path, Some(&Value::Object(wanted).to_string())).await?.success()?;
+    let response = node.request(method, &path, Some(&Value::Object(wanted).to_string())).await?.success()?;
     let channel = Channel::created(&response)?;
-    check_settings(&arguments, &node, &response, &channel).await?;
     let line = match arguments.has("--json") {
         true => response.to_string(),
         false if channel.token.is_empty() => channel.id,

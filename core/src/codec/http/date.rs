@@ -3,27 +3,31 @@
 //! This module reads no clock. The host supplies the time, and the header line is formatted once per update, so that a response
 //! only copies it. As the RFC requires, the header is omitted while the time is unknown.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::{BufMut, BytesMut};
 
 use super::ResponseFraming;
-use crate::base::time::http_date;
 
 /// The length of `Date: Sun, 06 Nov 1994 08:49:37 GMT` plus CRLF.
 const LINE_BYTES: usize = 37;
+/// The Unix time from which `httpdate` panics.
+const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 
 /// A preformatted `Date` header.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Date(Option<[u8; LINE_BYTES]>);
+pub(crate) struct Date(Option<[u8; LINE_BYTES]>);
 
 impl Date {
     /// The time is unknown, so responses have no `Date` header.
-    pub const UNKNOWN: Date = Date(None);
+    pub(crate) const UNKNOWN: Date = Date(None);
 
     /// Formats a Unix time. The result is unknown if the year has more than four digits.
-    pub fn at(since_epoch: Duration) -> Date {
-        Date(format!("Date: {}\r\n", http_date(since_epoch)).into_bytes().try_into().ok())
+    pub(crate) fn at(since_epoch: Duration) -> Date {
+        if since_epoch >= YEAR_10000 {
+            return Date::UNKNOWN;
+        }
+        Date(format!("Date: {}\r\n", httpdate::fmt_http_date(UNIX_EPOCH + since_epoch)).into_bytes().try_into().ok())
     }
 
     /// The header line, which is empty if the time is unknown.
@@ -32,7 +36,7 @@ impl Date {
     }
 
     /// Inserts the header at the end of the complete response head in `out`. Does nothing if the head is incomplete.
-    pub fn add_to_head(&self, out: &mut BytesMut) {
+    pub(crate) fn add_to_head(&self, out: &mut BytesMut) {
         if let Some(fields) = out.len().checked_sub(2).filter(|_| out.ends_with(b"\r\n\r\n")) {
             out.truncate(fields);
             out.put_slice(self.line());
@@ -43,7 +47,7 @@ impl Date {
 
 /// The framing and date of a response. Converting from [`ResponseFraming`] gives a response without a date.
 #[derive(Clone, Copy, Debug)]
-pub struct Dated<'d> {
+pub(crate) struct Dated<'d> {
     /// The framing that the request determines.
     pub terms: ResponseFraming,
     /// The time of the response.
