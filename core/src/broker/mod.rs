@@ -16,6 +16,7 @@ mod dispatch;
 pub(crate) mod ephemeral;
 pub(crate) mod history;
 mod lifecycle;
+mod parts;
 pub(crate) mod presence;
 pub(crate) mod router;
 #[expect(clippy::disallowed_fields, clippy::disallowed_methods, reason = "the store decides where a channel is kept")]
@@ -23,7 +24,6 @@ pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::base::id::{ChannelId, ClientId};
@@ -35,57 +35,24 @@ use crate::model::catalogue::Catalogue;
 use crate::model::members::Members;
 use crate::model::operator::DiskTrouble;
 use crate::model::revocations::EngineRevocations;
-use crate::peer_message::{LinkMessage, PeerId};
-use crate::settings::{Config, JwtSettings};
+use crate::settings::Config;
 use crate::telemetry::metrics::Metrics;
 use crate::users::authenticator::{Authenticator, Current};
 use crate::users::namespaces::Namespaces;
 use crate::users::schedules::Schedules;
 use crate::users::{Reload, digest};
-use access::key_waiters::KeyWaiters;
-use access::recheck::RecheckRequests;
-use access::revocation::TokenUsers;
-use access::rights::BackendRights;
-use access::users::UserConnections;
-use bus::control::ControlRequests;
 use bus::interface::{Key, ShardAddr};
-use bus::relays::RelayRequests;
 use bus::retired::Retired;
-use bus::withdrawals::ReceivedReleases;
 use bus::{Bus, Common};
-use channels::acknowledgements::Acknowledgements;
-use channels::conversions::Conversions;
-use channels::define::DefineRequests;
-use channels::delete::DeleteRequests;
-use channels::expiry::Expiries;
-use channels::fence_requests::FenceRequests;
-use channels::fencing::Fencing;
-use channels::namespace_check::NamespaceCheck;
-use channels::open::Openings;
-use channels::removals::Removals;
-use channels::statistics::Statistics;
-use channels::unused::UnusedChannels;
-use channels::updates::Unshared;
-use clients::bridge::Imports;
-use clients::publishes::Publishes;
-use clients::subscriptions::Subscriptions;
-use cluster::epochs::Epochs;
-use cluster::rebalance::{Adoption, Release};
 use cluster::status::Status;
 use cluster::summaries::Summaries;
-use consumers::feeds::Feeds;
-use consumers::readers::Readers;
 use consumers::webhooks::Webhooks;
-use consumers::wildcards::Wildcards;
-use directory::departures::Departures;
-use directory::publisher_reports::PublisherReports;
-use directory::recounts::Recounts;
 use ephemeral::EphemeralChannels;
 pub(crate) use lifecycle::restoration::Restoration;
-use presence::Presence;
+use parts::{CatalogueWork, Clients, EpochParts, Requests, SessionParts, Settings};
 use router::Router;
 use router::table::ChannelEntry;
-use store::{AppliedDefinitions, EntryUpdates, HistoryStore};
+use store::HistoryStore;
 
 /// The optional capabilities that the adapters of a node need.
 #[derive(Clone, Copy, Default, Debug)]
@@ -121,59 +88,24 @@ impl Shared {
     }
 }
 
-/// The broker of one shard. The functions in `lifecycle` name every field.
+/// The broker of one shard. A new part belongs in one of the groups of `parts`.
 pub(crate) struct Broker {
+    settings: Settings,
+    changes: CatalogueWork,
+    requests: Requests,
+    clients: Clients,
+    session: SessionParts,
+    epoch: EpochParts,
+    // These have state of several lifetimes, so `lifecycle` reports each event to them.
     shared: Shared,
-    subscriptions: Subscriptions,
-    authenticator: Box<Authenticator>,
-    namespaces: Arc<Namespaces>,
-    schedules: Arc<Schedules>,
-    rights: Box<BackendRights>,
-    rechecks: RecheckRequests,
-    key_waiters: KeyWaiters,
-    token_users: TokenUsers,
-    users: UserConnections,
-    acknowledgements: Acknowledgements,
-    publishes: Publishes,
-    readers: Readers,
     store: HistoryStore,
     webhooks: Webhooks,
-    feeds: Feeds,
-    wildcards: Box<Wildcards>,
-    imports: Imports,
-    ephemeral: EphemeralChannels,
-    presence: Presence,
-    statistics: Statistics,
-    control: ControlRequests,
-    relays: RelayRequests,
-    openings: Openings,
-    defines: DefineRequests,
-    deletes: DeleteRequests,
-    entry_updates: EntryUpdates,
-    definitions: Box<AppliedDefinitions>,
-    expiries: Expiries,
-    fencing: Fencing,
-    fence_requests: FenceRequests,
-    unused: UnusedChannels,
-    publisher_reports: PublisherReports,
-    epochs: Epochs,
-    release: Release,
-    adoption: Adoption,
-    departures: Departures,
-    recounts: Recounts,
-    releases: ReceivedReleases,
-    removals: Removals,
-    unshared: Unshared,
+    status: Status,
+    /// Collections of earlier epochs and node sessions, which are dropped in steps.
     retired: Retired,
     step_timer: Option<Time>,
     /// When the background jobs continue, if the epoch has not opened by then.
     background_pause: Option<Time>,
-    status: Status,
-    summaries: Summaries,
-    namespace_check: NamespaceCheck,
-    conversions: Conversions,
-    /// Peer messages for owners that may not decide yet.
-    postponed: VecDeque<(PeerId, LinkMessage)>,
 }
 
 impl Broker {
@@ -181,71 +113,39 @@ impl Broker {
     pub(crate) fn new(router: Router, config: &Config, hash_key: &HashKey, capabilities: Capabilities) -> Self {
         let is_alone = router.authority.opened() > 0;
         Broker {
-            subscriptions: Subscriptions::new(router.membership.shard(), config),
+            settings: Settings::new(config),
+            changes: CatalogueWork::default(),
+            requests: Requests::new(config, hash_key),
+            clients: Clients::new(router.membership.shard(), config),
+            session: SessionParts::new(capabilities.occupancy),
+            epoch: EpochParts::default(),
             shared: Shared {
                 router,
                 catalogue: Catalogue::new(),
                 common: Common::new(capabilities.ephemeral_channels),
             },
-            authenticator: Box::new(Authenticator::new(config, &JwtSettings::default())),
-            namespaces: Arc::default(),
-            rights: Box::default(),
-            rechecks: RecheckRequests::default(),
-            key_waiters: KeyWaiters::default(),
-            token_users: TokenUsers::default(),
-            users: UserConnections::default(),
-            acknowledgements: Acknowledgements::default(),
-            publishes: Publishes::default(),
-            readers: Readers::default(),
             store: HistoryStore::new(config, is_alone),
             webhooks: Webhooks::default(),
-            feeds: Feeds::default(),
-            wildcards: Box::default(),
-            imports: Default::default(),
-            ephemeral: EphemeralChannels::new(capabilities.occupancy),
-            presence: Presence::default(),
-            statistics: Statistics::default(),
-            control: ControlRequests::new(config, hash_key),
-            relays: RelayRequests::default(),
-            openings: Openings::new(hash_key),
-            defines: DefineRequests::default(),
-            deletes: DeleteRequests::default(),
-            entry_updates: EntryUpdates::default(),
-            definitions: Box::default(),
-            expiries: Expiries::default(),
-            fencing: Fencing::default(),
-            fence_requests: FenceRequests::default(),
-            unused: UnusedChannels::default(),
-            publisher_reports: PublisherReports::default(),
-            epochs: Epochs::default(),
-            release: Release::default(),
-            adoption: Adoption::default(),
-            departures: Departures::default(),
-            recounts: Recounts::default(),
-            releases: ReceivedReleases::default(),
-            removals: Removals::default(),
-            unshared: Unshared::default(),
+            status: Status::new(is_alone, config.shards),
             retired: Retired::default(),
             step_timer: None,
             background_pause: None,
-            status: Status::new(is_alone, config.shards),
-            schedules: Arc::default(),
-            summaries: Summaries::new(0, 0, 0),
-            namespace_check: NamespaceCheck::default(),
-            conversions: Conversions::default(),
-            postponed: VecDeque::new(),
         }
     }
 
     pub(crate) fn configure(&mut self, config: &Config) {
-        *self.authenticator = Authenticator::new(config, &config.jwt);
-        self.namespaces = Arc::new(Namespaces::of(config));
-        self.shared.common.quotas.set_namespaces(&self.namespaces);
-        self.shared.common.leased_namespaces = store::leased_namespaces(&self.namespaces);
-        self.schedules = Arc::new(Schedules::of(config));
-        self.summaries = Summaries::new(self.namespaces.digest(), self.schedules.digest(), digest::of_jwt(&config.jwt));
+        *self.settings.authenticator = Authenticator::new(config, &config.jwt);
+        self.settings.namespaces = Arc::new(Namespaces::of(config));
+        self.shared.common.quotas.set_namespaces(&self.settings.namespaces);
+        self.shared.common.leased_namespaces = store::leased_namespaces(&self.settings.namespaces);
+        self.settings.schedules = Arc::new(Schedules::of(config));
+        self.settings.summaries = Summaries::new(
+            self.settings.namespaces.digest(),
+            self.settings.schedules.digest(),
+            digest::of_jwt(&config.jwt),
+        );
         self.store.configure(config);
-        self.store.configure_namespaces(&mut self.shared.common, &self.namespaces);
+        self.store.configure_namespaces(&mut self.shared.common, &self.settings.namespaces);
         self.configure_bridge(config);
         if config.engine.is_some() {
             self.shared.common.engine_revocations = EngineRevocations::Loading;
@@ -253,29 +153,37 @@ impl Broker {
     }
 
     pub(crate) fn reload(&mut self, cx: &mut Cx, reload: Reload) {
-        let before = self.namespaces.clone();
+        let before = self.settings.namespaces.clone();
         if let Some(schedules) = reload.schedules() {
-            self.schedules = schedules;
+            self.settings.schedules = schedules;
         }
-        if reload.apply(cx.now, &mut self.namespaces, &mut self.authenticator) {
-            self.key_waiters.on_loaded(&mut self.shared.bus(cx));
+        if reload.apply(cx.now, &mut self.settings.namespaces, &mut self.settings.authenticator) {
+            self.requests.key_waiters.on_loaded(&mut self.shared.bus(cx));
         }
-        if !Arc::ptr_eq(&before, &self.namespaces) {
-            self.shared.common.leased_namespaces = store::leased_namespaces(&self.namespaces);
+        if !Arc::ptr_eq(&before, &self.settings.namespaces) {
+            self.shared.common.leased_namespaces = store::leased_namespaces(&self.settings.namespaces);
             self.store.on_leases(&mut self.shared.bus(cx));
-            self.rights.clear(&mut self.shared.bus(cx), &self.namespaces);
-            self.rights.review(&mut self.shared.bus(cx), &self.users);
+            self.clients.rights.clear(&mut self.shared.bus(cx), &self.settings.namespaces);
+            self.clients.rights.review(&mut self.shared.bus(cx), &self.clients.users);
             self.warn_about_feed_sources(cx);
-            self.store.on_namespaces_reloaded(&mut self.shared.bus(cx), &self.namespaces);
-            store::announce_retentions(&mut self.shared.bus(cx), &self.namespaces);
-            self.entry_updates.start(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
-            self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
+            self.store.on_namespaces_reloaded(&mut self.shared.bus(cx), &self.settings.namespaces);
+            store::announce_retentions(&mut self.shared.bus(cx), &self.settings.namespaces);
+            self.changes.entry_updates.start(
+                &mut self.shared.bus(cx),
+                &mut self.requests.control,
+                &self.settings.namespaces,
+            );
+            self.changes.namespace_check.start(&mut self.shared.bus(cx), &self.settings.namespaces);
         }
         self.update_bridged_namespaces(cx);
-        if self.shared.common.quotas.set_namespaces(&self.namespaces) {
+        if self.shared.common.quotas.set_namespaces(&self.settings.namespaces) {
             self.store.partition_mut().on_namespaces_changed(&mut self.shared.bus(cx));
         }
-        self.summaries.set_namespaces(&mut self.shared.bus(cx), self.namespaces.digest(), self.schedules.digest());
+        self.settings.summaries.set_namespaces(
+            &mut self.shared.bus(cx),
+            self.settings.namespaces.digest(),
+            self.settings.schedules.digest(),
+        );
         self.review_conversions(cx);
     }
 
@@ -288,7 +196,7 @@ impl Broker {
     }
 
     pub(crate) fn ephemeral(&self) -> &EphemeralChannels {
-        &self.ephemeral
+        &self.session.ephemeral
     }
 
     /// A channel's entry in this shard's subscription table.

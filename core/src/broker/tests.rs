@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::bus::interface::{Notification, Rejection};
+use super::clients::subscriptions::Subscriptions;
 use super::router::NewMessage;
 use super::router::authority::Authority;
 use super::router::membership::Membership;
@@ -40,6 +41,7 @@ use crate::model::members::{Member, NodeChange};
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
+use crate::peer_message::{LinkMessage, PeerId};
 use crate::settings::NodeAddress;
 
 const ADAPTER: AdapterId = AdapterId(9);
@@ -62,7 +64,7 @@ impl Broker {
     }
 
     pub(crate) fn remove_members_of(&mut self, cx: &mut Cx, node: NodeSession) {
-        self.ephemeral.on_epoch_ended(&mut self.shared.bus(cx), &[node]);
+        self.session.ephemeral.on_epoch_ended(&mut self.shared.bus(cx), &[node]);
     }
 }
 

@@ -96,7 +96,10 @@ const BROKER_LAYERS: [&str; 15] = [
 #[test]
 fn no_layer_of_the_broker_imports_a_higher_one() {
     let broker = sources("broker");
-    for (path, text) in broker.iter().filter(|(path, _)| !is_test(path) && *path != "broker/mod.rs") {
+    for (path, text) in broker
+        .iter()
+        .filter(|(path, _)| !is_test(path) && !["broker/mod.rs", "broker/parts.rs"].contains(&path.as_str()))
+    {
         let layer = BROKER_LAYERS.iter().position(|layer| path.starts_with(&format!("broker/{layer}/")));
         assert!(layer.is_some(), "{path} is in no layer");
         let up = "super::".repeat(path.matches('/').count() - usize::from(path.ends_with("/mod.rs")));

@@ -22,18 +22,18 @@ impl Broker {
     /// After `Access::Create`: finds or creates the channel of a name. `Notification::Opened` follows once every node knows it.
     pub(crate) fn open(&mut self, cx: &mut Cx, tag: Tag, name: &ChannelName, opener: Opener) {
         let bus = &mut self.shared.bus(cx);
-        self.openings.add(bus, tag, name, opener);
-        self.openings.advance(bus, &mut self.control, &self.namespaces);
+        self.requests.openings.add(bus, tag, name, opener);
+        self.requests.openings.advance(bus, &mut self.requests.control, &self.settings.namespaces);
     }
 
     /// Why a name has no channel, if that is known without [`Broker::open`].
     pub(crate) fn known_absence(&self, name: &ChannelName) -> Option<Denied> {
-        open::known_absence(self.shared.current(), &self.namespaces, name)
+        open::known_absence(self.shared.current(), &self.settings.namespaces, name)
     }
 
     /// Whether a new webhook creates the channel of a name.
     pub(crate) fn is_created_by_webhook(&self, name: &ChannelName) -> bool {
-        store::is_created_by_webhook(&self.namespaces, name)
+        store::is_created_by_webhook(&self.settings.namespaces, name)
     }
 
     /// `Notification::Defined` follows.
@@ -53,7 +53,7 @@ impl Broker {
         given: &mut PartialSettings,
         inherits: bool,
     ) -> Result<Vec<Warning>, Unsupported> {
-        store::check_update(&self.namespaces, channel, given, inherits)
+        store::check_update(&self.settings.namespaces, channel, given, inherits)
     }
 
     /// Checks that a channel can have scoped tokens.

@@ -26,11 +26,11 @@ impl Broker {
     /// Asks for a subscription. Returns `None` if the channel does not exist.
     pub(crate) fn subscribe(&mut self, cx: &mut Cx, adapter: AdapterId, request: Subscribe) -> Option<Subscribing> {
         let bus = &mut self.shared.bus(cx);
-        match self.presence.reject_if_full(bus, adapter, &request, Role::Client) {
+        match self.session.presence.reject_if_full(bus, adapter, &request, Role::Client) {
             Some(key) => Some(Subscribing::Pending(key)),
             None => {
-                let has_waited = self.openings.has_just_opened(bus.now, request.grant.channel());
-                self.subscriptions.subscribe(bus, adapter, request, Role::Client, has_waited)
+                let has_waited = self.requests.openings.has_just_opened(bus.now, request.grant.channel());
+                self.clients.subscriptions.subscribe(bus, adapter, request, Role::Client, has_waited)
             }
         }
     }
@@ -39,11 +39,11 @@ impl Broker {
     /// `Notification::Rejected` follows. Returns `None` if the channel does not exist.
     pub(crate) fn add_subscription(&mut self, cx: &mut Cx, adapter: AdapterId, request: Subscribe) -> Option<Key> {
         let bus = &mut self.shared.bus(cx);
-        if let Some(key) = self.presence.reject_if_full(bus, adapter, &request, Role::Added) {
+        if let Some(key) = self.session.presence.reject_if_full(bus, adapter, &request, Role::Added) {
             return Some(key);
         }
-        let has_waited = self.openings.has_just_opened(bus.now, request.grant.channel());
-        match self.subscriptions.subscribe(bus, adapter, request, Role::Added, has_waited)? {
+        let has_waited = self.requests.openings.has_just_opened(bus.now, request.grant.channel());
+        match self.clients.subscriptions.subscribe(bus, adapter, request, Role::Added, has_waited)? {
             Subscribing::Pending(key) => Some(key),
             Subscribing::Admitted(_) => None,
         }
@@ -53,34 +53,34 @@ impl Broker {
     pub(crate) fn remove_subscription(&mut self, cx: &mut Cx, sender: &Sender) {
         let bus = &mut self.shared.bus(cx);
         bus.flush();
-        self.token_users.unwatch_subscription(bus, Key::of(sender.client));
-        self.rights.holds_mut().remove(sender.conn, Some(Key::of(sender.client)));
-        self.presence.unsubscribe(bus, sender);
-        self.feeds.remove_subscriber(bus, sender);
-        Subscriptions::unsubscribe(bus, &mut self.readers, sender);
+        self.clients.token_users.unwatch_subscription(bus, Key::of(sender.client));
+        self.clients.rights.holds_mut().remove(sender.conn, Some(Key::of(sender.client)));
+        self.session.presence.unsubscribe(bus, sender);
+        self.session.feeds.remove_subscriber(bus, sender);
+        Subscriptions::unsubscribe(bus, &mut self.clients.readers, sender);
     }
 
     /// Asks for the admission of a client that subscribes later. `label` is [`ChannelId::NONE`] or an ephemeral channel's id, which stands
     /// for it in the log.
     pub(crate) fn connect(&mut self, cx: &mut Cx, adapter: AdapterId, label: ChannelId, from: IpAddr) -> Subscribing {
-        Subscribing::Pending(self.subscriptions.connect(&mut self.shared.bus(cx), adapter, label, from))
+        Subscribing::Pending(self.clients.subscriptions.connect(&mut self.shared.bus(cx), adapter, label, from))
     }
 
     /// What a pending subscription has asked for.
     pub(crate) fn pending_request(&self, key: Key) -> Option<&Subscribe> {
-        self.subscriptions.request(key)
+        self.clients.subscriptions.request(key)
     }
 
     /// Why a pending subscription has not been admitted in time. Call this before [`Broker::cancel`].
     pub(crate) fn cause_of_timeout(&self, key: Key) -> Rejection {
-        self.subscriptions.cause_of_timeout(key)
+        self.clients.subscriptions.cause_of_timeout(key)
     }
 
     /// Gives up a pending subscription, or a query of presence or occupancy. No notification follows.
     pub(crate) fn cancel(&mut self, key: Key) {
-        self.subscriptions.cancel(key);
-        self.presence.cancel_query(key);
-        self.feeds.cancel_listing(key);
+        self.clients.subscriptions.cancel(key);
+        self.session.presence.cancel_query(key);
+        self.session.feeds.cancel_listing(key);
     }
 
     /// Starts a client. Returns its handle, and on a channel with a history the page that must be sent to it first.
@@ -95,14 +95,14 @@ impl Broker {
         let publishes_to =
             Some(&admitted.request.grant).filter(|grant| !grant.permissions().receive).map(Grant::channel);
         if admitted.role == Role::Added {
-            self.token_users.watch_subscription(
+            self.clients.token_users.watch_subscription(
                 bus,
                 Tag { adapter, key: Key::of(admitted.client) },
                 &admitted.request.grant,
             );
         } else if let Some(conn) = sink.conn() {
-            self.token_users.watch(bus, conn, &admitted.request.grant);
-            self.users.watch_grant(bus, conn, &admitted.request.grant);
+            self.clients.token_users.watch(bus, conn, &admitted.request.grant);
+            self.clients.users.watch_grant(bus, conn, &admitted.request.grant);
             if bus.config.clients_per_user_max > 0
                 && let Some(Account::User(user)) = admitted.request.grant.account(admitted.request.from)
             {
@@ -111,20 +111,20 @@ impl Broker {
         }
         if let (Some(hold), Some(conn)) = (Hold::of(&admitted.request.grant, bus.catalogue), sink.conn()) {
             let subscription = (admitted.role == Role::Added).then_some(Tag { adapter, key: Key::of(admitted.client) });
-            self.rights.holds_mut().insert(Holder { conn, subscription }, hold);
+            self.clients.rights.holds_mut().insert(Holder { conn, subscription }, hold);
         }
         let is_own = admitted.role != Role::Added;
         quotas::add_subscription(bus, admitted.client.serial, &admitted.request.grant, admitted.request.from, is_own);
         let identity = presence::identity_of(&admitted.request).cloned();
-        let activated = subscriptions::activate(bus, &mut self.readers, adapter, admitted, sink);
+        let activated = subscriptions::activate(bus, &mut self.clients.readers, adapter, admitted, sink);
         if let Some(identity) = &identity {
-            self.presence.join(bus, &activated.0, identity);
+            self.session.presence.join(bus, &activated.0, identity);
         }
-        if !self.feeds.is_empty() {
-            self.feeds.add_subscriber(bus, &activated.0, identity.as_deref());
+        if !self.session.feeds.is_empty() {
+            self.session.feeds.add_subscriber(bus, &activated.0, identity.as_deref());
         }
         if let Some(channel) = publishes_to {
-            self.publisher_reports.report(bus, channel);
+            self.clients.publisher_reports.report(bus, channel);
         }
         activated
     }
@@ -138,9 +138,9 @@ impl Broker {
         self.unwatch_token(sender.conn);
         let bus = &mut self.shared.bus(cx);
         bus.flush();
-        self.presence.unsubscribe(bus, sender);
-        self.feeds.remove_subscriber(bus, sender);
-        self.subscriptions.disconnect(bus, &mut self.readers, sender, from);
+        self.session.presence.unsubscribe(bus, sender);
+        self.session.feeds.remove_subscriber(bus, sender);
+        self.clients.subscriptions.disconnect(bus, &mut self.clients.readers, sender, from);
     }
 
     /// Whether other shards have yet to learn of departed clients.

@@ -15,15 +15,15 @@ use crate::peer_message::ephemeral::EphemeralBroadcast;
 impl Broker {
     /// `Notification::Subscribed` or `Notification::PresenceFull` follows.
     pub(crate) fn subscribe_ephemeral(&mut self, cx: &mut Cx, request: SubscribeEphemeral) -> Result<(), Exhausted> {
-        self.ephemeral.subscribe(&mut self.shared.bus(cx), request)
+        self.session.ephemeral.subscribe(&mut self.shared.bus(cx), request)
     }
 
     pub(crate) fn unsubscribe_ephemeral(&mut self, cx: &mut Cx, client: ClientId, channel: ChannelId) {
-        self.ephemeral.unsubscribe(&mut self.shared.bus(cx), client, channel);
+        self.session.ephemeral.unsubscribe(&mut self.shared.bus(cx), client, channel);
     }
 
     pub(crate) fn publish_ephemeral(&mut self, cx: &mut Cx, message: EphemeralMessage) {
-        self.ephemeral.publish(&mut self.shared.bus(cx), message);
+        self.session.ephemeral.publish(&mut self.shared.bus(cx), message);
     }
 
     /// Whether an ephemeral channel has subscribers on other shards or nodes, if this shard knows.

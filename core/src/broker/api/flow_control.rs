@@ -37,13 +37,13 @@ impl Broker {
         // All clients without a connection share this one's pause.
         if conn != NO_CONNECTION {
             self.shared.router.forget(conn);
-            self.publishes.forget_connection(conn);
+            self.requests.publishes.forget_connection(conn);
         }
     }
 
     /// A client's connection has `unsent` bytes left after a write.
     pub(crate) fn subscriber_flushed(&mut self, cx: &mut Cx, sender: &Sender, unsent: usize) -> Backlog {
-        slow::subscriber_flushed(&mut self.shared.bus(cx), &mut self.readers, sender, unsent)
+        slow::subscriber_flushed(&mut self.shared.bus(cx), &mut self.clients.readers, sender, unsent)
     }
 
     /// The unsent bytes above which a subscriber of this channel is slow.

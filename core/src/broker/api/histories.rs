@@ -27,24 +27,24 @@ impl Broker {
     fn read_for(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, account: Option<Account>, wanted: Wanted) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
         usage::record_read(&mut self.shared.bus(cx), grant.channel());
-        self.readers.start_read(&mut self.shared.bus(cx), tag, account, grant.channel(), wanted);
+        self.clients.readers.start_read(&mut self.shared.bus(cx), tag, account, grant.channel(), wanted);
         if wanted.follow {
-            self.publisher_reports.on_wait(&mut self.shared.bus(cx), grant.channel());
+            self.clients.publisher_reports.on_wait(&mut self.shared.bus(cx), grant.channel());
         }
     }
 
     /// Makes a read complete with its first page, even if that is empty. Returns false if it is already waiting for new messages.
     pub(crate) fn stop_waiting(&mut self, key: Key) -> bool {
-        self.readers.stop_waiting(key)
+        self.clients.readers.stop_waiting(key)
     }
 
     /// Whether a read has reached the end of the history, and waits for new messages.
     pub(crate) fn is_read_waiting(&self, key: Key) -> bool {
-        self.readers.is_read_waiting(key)
+        self.clients.readers.is_read_waiting(key)
     }
 
     /// Returns where the read was waiting, if it had reached the end of the history.
     pub(crate) fn end_read(&mut self, cx: &mut Cx, key: Key) -> Option<(Resume, Cursor)> {
-        self.readers.end_read(&mut self.shared.bus(cx), key)
+        self.clients.readers.end_read(&mut self.shared.bus(cx), key)
     }
 }

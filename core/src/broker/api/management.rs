@@ -20,27 +20,38 @@ impl Broker {
     /// `Notification::Changed`, `Notification::NotDefined` or `Notification::EngineUnconfirmed` follows. `from` is the address that
     /// a new channel counts towards.
     pub(crate) fn propose(&mut self, cx: &mut Cx, tag: Tag, command: Command, from: Option<IpAddr>) {
-        store::propose(&mut self.shared.bus(cx), &mut self.control, Proposer::Adapter(tag), command, from);
+        store::propose(&mut self.shared.bus(cx), &mut self.requests.control, Proposer::Adapter(tag), command, from);
     }
 
     /// `Notification::Described` follows.
     pub(crate) fn describe(&mut self, cx: &mut Cx, tag: Tag, channels: Vec<ChannelId>) {
-        self.statistics.query(&mut self.shared.bus(cx), &mut self.readers, Purpose::Describe(tag), channels);
+        self.requests.statistics.query(
+            &mut self.shared.bus(cx),
+            &mut self.clients.readers,
+            Purpose::Describe(tag),
+            channels,
+        );
     }
 
     /// Like [`Broker::describe`], for a client with this account, whose requests take turns with those of others.
     pub(crate) fn describe_for(&mut self, cx: &mut Cx, tag: Tag, account: Option<Account>, channel: ChannelId) {
         self.record_query(cx, channel);
         let bus = &mut self.shared.bus(cx);
-        self.statistics.query_for(bus, &mut self.readers, account, Purpose::Describe(tag), vec![channel]);
+        self.requests.statistics.query_for(
+            bus,
+            &mut self.clients.readers,
+            account,
+            Purpose::Describe(tag),
+            vec![channel],
+        );
     }
 
     /// Like [`Broker::describe`], for a channel that was just created and has no subscribers.
     pub(crate) fn describe_new(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
         let count = Activity { clients: 0, active: cx.now };
-        self.statistics.add_history_ends(
+        self.requests.statistics.add_history_ends(
             &mut self.shared.bus(cx),
-            &mut self.readers,
+            &mut self.clients.readers,
             None,
             Purpose::Describe(tag),
             vec![channel],
@@ -50,12 +61,12 @@ impl Broker {
 
     /// `Notification::Operated` follows.
     pub(crate) fn operate(&mut self, cx: &mut Cx, tag: Tag, operation: Operation) {
-        self.control.operate(&mut self.shared.bus(cx), tag, operation);
+        self.requests.control.operate(&mut self.shared.bus(cx), tag, operation);
     }
 
     /// `Notification::Metrics` follows. `asks_host`: the host performs `Action::Measure`.
     pub(crate) fn measure(&mut self, cx: &mut Cx, tag: Tag, asks_host: bool) {
-        self.control.measure(&mut self.shared.bus(cx), tag, asks_host);
+        self.requests.control.measure(&mut self.shared.bus(cx), tag, asks_host);
     }
 
     /// `Notification::Webhooks` follows.

@@ -23,7 +23,7 @@ impl Broker {
     /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and
     /// no history. Then call [`Broker::publish_absent`].
     pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
-        open::is_publish_dropped(self.catalogue(), &self.namespaces, name)
+        open::is_publish_dropped(self.catalogue(), &self.settings.namespaces, name)
     }
 
     /// Whether messages for a name go to the bridge or to a wildcard.
@@ -49,11 +49,11 @@ impl Broker {
         quotas::check_name(bus, name, principal.standing(), |_| principal.account(from), sizes)?;
         exports::check_absent(bus, name, messages.clone())?;
         let tag = Tag { adapter, key: Key::of(bus.next_client()) };
-        let has_receipt = if options.has_keys() || self.publishes.has_waiting(conn) {
-            self.publishes.publish_once(bus, tag, Target::Absent(name.clone(), conn), options, messages);
+        let has_receipt = if options.has_keys() || self.requests.publishes.has_waiting(conn) {
+            self.requests.publishes.publish_once(bus, tag, Target::Absent(name.clone(), conn), options, messages);
             true
         } else {
-            self.publishes.publish_absent(bus, (tag, conn), name, messages)
+            self.requests.publishes.publish_absent(bus, (tag, conn), name, messages)
         };
         Ok(has_receipt.then(|| Publisher {
             tag,

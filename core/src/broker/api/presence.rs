@@ -16,25 +16,25 @@ impl Broker {
     /// A subscriber has a new token, or its first.
     pub(crate) fn refresh_presence(&mut self, cx: &mut Cx, sender: &Sender, identity: &Identity) {
         let bus = &mut self.shared.bus(cx);
-        self.presence.join(bus, sender, identity);
-        if !self.feeds.is_empty() {
-            self.feeds.add_subscriber(bus, sender, Some(identity));
+        self.session.presence.join(bus, sender, identity);
+        if !self.session.feeds.is_empty() {
+            self.session.feeds.add_subscriber(bus, sender, Some(identity));
         }
     }
 
     /// `Notification::PresenceReady` follows if the subscriber's channel has presence.
     pub(crate) fn watch_presence(&mut self, cx: &mut Cx, tag: Tag, sender: &Sender) {
-        self.presence.watch(&mut self.shared.bus(cx), tag, sender);
+        self.session.presence.watch(&mut self.shared.bus(cx), tag, sender);
     }
 
     /// Call this until it returns `None`. From then on the watcher is a recipient of `Notification::PresenceChanged`.
     pub(crate) fn next_presence_part(&mut self, sender: &Sender) -> Option<PresencePart> {
-        self.presence.next_part(sender)
+        self.session.presence.next_part(sender)
     }
 
     /// Stops the changes for a slow watcher. If this returns true, it continues with [`Broker::next_presence_part`].
     pub(crate) fn pause_presence(&mut self, sender: &Sender) -> bool {
-        self.presence.pause(sender)
+        self.session.presence.pause(sender)
     }
 
     /// Makes the query with this key take turns with other clients' reads of the engine. Call [`Broker::end_list`] afterwards.
@@ -52,12 +52,12 @@ impl Broker {
     pub(crate) fn query_presence(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, after: Option<String>, limit: usize) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
         self.record_query(cx, grant.channel());
-        self.presence.query(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);
+        self.session.presence.query(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);
     }
 
     /// `Notification::Occupancy` follows with up to `limit` rows of a feed. The key is from [`Broker::next_key`].
     pub(crate) fn query_occupancy(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, after: Option<Row>, limit: usize) {
         debug_assert!(grant.permissions().receive, "the grant was not requested for reading");
-        self.feeds.list(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);
+        self.session.feeds.list(&mut self.shared.bus(cx), tag, grant.channel(), after, limit);
     }
 }

@@ -15,7 +15,7 @@ use crate::model::presence_state::{MemberId, StateError, StateValue};
 impl Broker {
     /// How other subscribers see a watcher, if its channel has `presenceState`.
     pub(crate) fn member_id(&self, sender: &Sender) -> Option<MemberId> {
-        self.presence.member_id(sender.channel, Key::of(sender.client))
+        self.session.presence.member_id(sender.channel, Key::of(sender.client))
     }
 
     /// Replaces the state of a subscription with the rights of `identity`. `subscription` is `None` if the client has none for the
@@ -39,13 +39,21 @@ impl Broker {
         let is_disabled = match self.catalogue().find(name.as_str()) {
             Some(id) => !self.catalogue().is(id, |channel| channel.presence_state),
             // The channel may exist on other relays, so its namespace decides.
-            None => self.namespaces.settings_on_use(&name).is_some_and(|(settings, _)| !settings.presence_state),
+            None => {
+                self.settings.namespaces.settings_on_use(&name).is_some_and(|(settings, _)| !settings.presence_state)
+            }
         };
         if is_disabled {
             return Err(StateError::NotEnabled);
         }
         let (holder, sender) = subscription.ok_or(StateError::NotSubscribed)?;
-        self.presence.set_state(&mut self.shared.bus(cx), sender.channel, Key::of(sender.client), value, source)?;
+        self.session.presence.set_state(
+            &mut self.shared.bus(cx),
+            sender.channel,
+            Key::of(sender.client),
+            value,
+            source,
+        )?;
         self.hold_for_state(holder, name, response);
         Ok(())
     }
@@ -53,12 +61,18 @@ impl Broker {
     /// Clears the state of a subscription that has lost the right `send`.
     pub(crate) fn clear_presence_state(&mut self, cx: &mut Cx, sender: &Sender) {
         // This fails only if there is no state.
-        _ = self.presence.set_state(&mut self.shared.bus(cx), sender.channel, Key::of(sender.client), None, None);
+        _ = self.session.presence.set_state(
+            &mut self.shared.bus(cx),
+            sender.channel,
+            Key::of(sender.client),
+            None,
+            None,
+        );
     }
 
     /// The right that a subscription's state needs, if it has one.
     pub(crate) fn right_of_state(&self, sender: &Sender) -> Option<(ChannelName, Intent)> {
-        let has_state = self.presence.has_state(sender.channel, Key::of(sender.client));
+        let has_state = self.session.presence.has_state(sender.channel, Key::of(sender.client));
         Some((has_state.then(|| self.catalogue().name_of(sender.channel))??.clone(), Intent::Publish))
     }
 
@@ -76,7 +90,7 @@ impl Broker {
 
     /// Stops the states for a slow watcher. If this returns true, it continues with [`Broker::next_presence_part`].
     pub(crate) fn pause_presence_states(&mut self, sender: &Sender) -> bool {
-        self.catalogue().is(sender.channel, |channel| channel.presence_state) && self.presence.pause(sender)
+        self.catalogue().is(sender.channel, |channel| channel.presence_state) && self.session.presence.pause(sender)
     }
 
     fn hold_of(&self, holder: Holder) -> Option<&Hold> {

@@ -52,8 +52,8 @@ impl Broker {
 
     #[inline(always)]
     fn report_overdue_use(&mut self, cx: &mut Cx, sender: &Sender) {
-        if self.publisher_reports.awaits_messages() {
-            self.publisher_reports.on_message(&mut self.shared.bus(cx), sender.channel);
+        if self.clients.publisher_reports.awaits_messages() {
+            self.clients.publisher_reports.on_message(&mut self.shared.bus(cx), sender.channel);
         }
     }
 
@@ -144,7 +144,7 @@ impl Broker {
         conn: ConnId,
         messages: impl FnOnce() -> usize,
     ) -> Option<Time> {
-        self.publishes.delay(&mut self.shared.bus(cx), conn, messages)
+        self.requests.publishes.delay(&mut self.shared.bus(cx), conn, messages)
     }
 
     /// `Notification::Published` or `Notification::Refused` follows. Call [`Broker::end_publish`] afterwards.
@@ -155,14 +155,14 @@ impl Broker {
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
-        let sent = self.publishes.publish(&mut self.shared.bus(cx), publisher, options, messages);
+        let sent = self.requests.publishes.publish(&mut self.shared.bus(cx), publisher, options, messages);
         self.send_receipts(cx, sent);
     }
 
     /// Whether [`Broker::publish_message`] could overtake messages of this connection whose keys are being checked.
     #[inline]
     pub(crate) fn has_waiting_publishes(&self, conn: ConnId) -> bool {
-        self.publishes.has_waiting(conn)
+        self.requests.publishes.has_waiting(conn)
     }
 
     /// Whether [`Broker::prefers_batches`] can hold for any channel, for messages that are not pipelined.
@@ -204,7 +204,7 @@ impl Broker {
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
-        self.publishes.close_stream(&mut self.shared.bus(cx), publisher, options, messages);
+        self.requests.publishes.close_stream(&mut self.shared.bus(cx), publisher, options, messages);
     }
 
     /// Publishes messages as a subscriber. `Notification::Published` follows for the publisher, unless the subscriber gets
@@ -216,7 +216,7 @@ impl Broker {
         options: BatchOptions,
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
-        let sent = self.publishes.publish_as(&mut self.shared.bus(cx), (publisher, sender), options, messages);
+        let sent = self.requests.publishes.publish_as(&mut self.shared.bus(cx), (publisher, sender), options, messages);
         self.send_receipts(cx, sent);
     }
 
@@ -224,7 +224,7 @@ impl Broker {
     pub(crate) fn next_requester(&mut self, cx: &mut Cx, grant: &Grant) -> Option<Key> {
         let bus = &mut self.shared.bus(cx);
         let slot = bus.slot(grant.channel())?;
-        Some(Key::of(self.subscriptions.next_client(bus, slot)))
+        Some(Key::of(self.clients.subscriptions.next_client(bus, slot)))
     }
 
     /// Replies arrive as `Notification::Messages` until [`Broker::end_publish`].
@@ -233,6 +233,6 @@ impl Broker {
     }
 
     pub(crate) fn end_publish(&mut self, cx: &mut Cx, publisher: &Publisher) {
-        self.publishes.end(&mut self.shared.bus(cx), publisher.tag.key, publisher.grant.channel());
+        self.requests.publishes.end(&mut self.shared.bus(cx), publisher.tag.key, publisher.grant.channel());
     }
 }

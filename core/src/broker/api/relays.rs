@@ -23,7 +23,7 @@ impl Broker {
         to: NodeSession,
         request: RelayRequest,
     ) {
-        self.relays.ask_for(&mut self.shared.bus(cx), tag, account, to, request);
+        self.requests.relays.ask_for(&mut self.shared.bus(cx), tag, account, to, request);
     }
 
     pub(crate) fn respond_to_relay(&mut self, cx: &mut Cx, id: RequestId, response: RelayResponse) {

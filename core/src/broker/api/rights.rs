@@ -25,21 +25,21 @@ impl Broker {
         identity: &Arc<Identity>,
         channels: impl IntoIterator<Item = ChannelName>,
     ) {
-        self.rights.ask(&mut self.shared.bus(cx), tag, identity, channels.into_iter().collect());
+        self.clients.rights.ask(&mut self.shared.bus(cx), tag, identity, channels.into_iter().collect());
     }
 
     /// Authorizes with these answers before those of the cache, until this is called with `None`.
     pub(crate) fn use_responses(&mut self, responses: Option<Arc<BackendResponses>>) {
-        self.rights.use_responses(responses);
+        self.clients.rights.use_responses(responses);
     }
 
     pub(crate) fn responses_in_use(&self) -> Option<Arc<BackendResponses>> {
-        self.rights.cache().current().cloned()
+        self.clients.rights.cache().current().cloned()
     }
 
     /// Whether the backend decides if a user may do this.
     pub(crate) fn needs_backend(&self, identity: &Identity, channel: &ChannelName, intent: Intent) -> bool {
-        authorization::decide(&self.namespaces, Some(identity), channel, intent, |_, _| None).is_err()
+        authorization::decide(&self.settings.namespaces, Some(identity), channel, intent, |_, _| None).is_err()
     }
 
     /// Before a refresh: the channels to ask about, or none if the new token has an answer wherever it needs one.
@@ -52,7 +52,7 @@ impl Broker {
         let needed: BTreeSet<ChannelName> = needed.map(|(channel, _)| channel).collect();
         let (now, mut is_complete) = (self.shared.current().now, true);
         for channel in &needed {
-            is_complete &= self.rights.cache().get(now, identity, channel).transpose()?.is_some();
+            is_complete &= self.clients.rights.cache().get(now, identity, channel).transpose()?.is_some();
         }
         Ok(if is_complete { BTreeSet::new() } else { needed })
     }
@@ -65,9 +65,9 @@ impl Broker {
         intent: Intent,
     ) -> Result<Decision, Denied> {
         let cached = |identity: &Identity, name: &ChannelName| {
-            self.rights.cache().get(self.shared.current().now, identity, name)
+            self.clients.rights.cache().get(self.shared.current().now, identity, name)
         };
-        authorization::decide(&self.namespaces, identity, name, intent, cached)
+        authorization::decide(&self.settings.namespaces, identity, name, intent, cached)
     }
 
     /// Like [`Broker::authorize_as`], with an answer of the backend that the client holds.
@@ -79,25 +79,25 @@ impl Broker {
         response: Permissions,
     ) -> Result<Access, Denied> {
         let held = |_: &Identity, _: &ChannelName| Some(Ok(response));
-        authorization::authorize(&self.namespaces, self.shared.current(), principal, channel, intent, held)
+        authorization::authorize(&self.settings.namespaces, self.shared.current(), principal, channel, intent, held)
     }
 
     /// Whether any client of this shard holds an answer.
     #[inline]
     pub(crate) fn has_holds(&self) -> bool {
-        !self.rights.holds().is_empty()
+        !self.clients.rights.holds().is_empty()
     }
 
     pub(crate) fn hold(&self, conn: ConnId, subscription: Option<Key>) -> Option<&Hold> {
-        self.rights.holds().get(conn, subscription)
+        self.clients.rights.holds().get(conn, subscription)
     }
 
     /// Replaces the answer that a client holds. [`Broker::activate`] and [`Broker::watch_token`] record that of their grant.
     #[inline]
     pub(crate) fn set_hold(&mut self, holder: Holder, hold: Option<Hold>) {
         match hold {
-            Some(hold) => self.rights.holds_mut().insert(holder, hold),
-            None => self.rights.holds_mut().remove(holder.conn, holder.subscription.map(|tag| tag.key)),
+            Some(hold) => self.clients.rights.holds_mut().insert(holder, hold),
+            None => self.clients.rights.holds_mut().remove(holder.conn, holder.subscription.map(|tag| tag.key)),
         }
     }
 
@@ -117,10 +117,10 @@ impl Broker {
     /// Lets rechecks find a holder whose rights `had` came from a rule that no longer grants them. It keeps them until then, and ends if
     /// it loses what it `needs`.
     pub(crate) fn review_right(&mut self, holder: Holder, channel: &ChannelName, had: Permissions, needs: Permissions) {
-        let Some(identity) = self.users.identity(holder.conn) else { return };
+        let Some(identity) = self.clients.users.identity(holder.conn) else { return };
         let is_held =
             self.hold(holder.conn, holder.subscription.map(|tag| tag.key)).is_some_and(|hold| !hold.is_for_state());
-        if !is_held && !authorization::permissions(&self.namespaces, Some(identity), channel).includes(had) {
+        if !is_held && !authorization::permissions(&self.settings.namespaces, Some(identity), channel).includes(had) {
             let hold = Hold { identity: identity.clone(), channel: channel.clone(), response: None, needs };
             self.set_hold(holder, Some(hold));
         }
@@ -128,18 +128,18 @@ impl Broker {
 
     /// Like [`Broker::review_right`], for a connection's own client or pending request.
     pub(crate) fn review_grant(&mut self, conn: ConnId, channel: ChannelId, may_send: bool) {
-        if let Some((needs, name)) = self.users.needs(conn).zip(self.catalogue().name_of(channel).cloned()) {
+        if let Some((needs, name)) = self.clients.users.needs(conn).zip(self.catalogue().name_of(channel).cloned()) {
             self.review_right(conn.into(), &name, Permissions { send: needs.send || may_send, ..needs }, needs);
         }
     }
 
     /// Makes every node and every other relay ask the backend again. `Notification::Rechecked` follows, unless a node never responds.
     pub(crate) fn recheck(&mut self, cx: &mut Cx, tag: Tag, scope: &Scope) {
-        self.rechecks.recheck(&mut self.shared.bus(cx), &mut self.relays, tag, scope);
+        self.requests.rechecks.recheck(&mut self.shared.bus(cx), &mut self.requests.relays, tag, scope);
     }
 
     /// Stops waiting for a recheck. The nodes still complete it.
     pub(crate) fn cancel_recheck(&mut self, key: Key) {
-        self.rechecks.cancel(key);
+        self.requests.rechecks.cancel(key);
     }
 }

@@ -20,7 +20,7 @@ impl Broker {
     }
 
     pub(crate) fn schedules(&self) -> &Arc<Schedules> {
-        &self.schedules
+        &self.settings.schedules
     }
 
     /// `Notification::Storage` follows. A tag may have many requests, and its writes complete in order. A write that has reached

@@ -25,7 +25,7 @@ impl Broker {
     pub(crate) fn begin_wait(&mut self, cx: &mut Cx, channel: ChannelId, key: Key) {
         let bus = &mut self.shared.bus(cx);
         bus.begin_request(channel, key);
-        self.publisher_reports.on_wait(bus, channel);
+        self.clients.publisher_reports.on_wait(bus, channel);
     }
 
     pub(crate) fn end_wait(&mut self, cx: &mut Cx, channel: ChannelId, key: Key) {

@@ -19,11 +19,11 @@ use crate::users::{Access, Authorizer, Principal, authorization};
 
 impl Broker {
     pub(crate) fn namespaces(&self) -> &Namespaces {
-        &self.namespaces
+        &self.settings.namespaces
     }
 
     pub(crate) fn authenticator(&self) -> &Authenticator {
-        &self.authenticator
+        &self.settings.authenticator
     }
 
     /// What decides whether a token is valid now.
@@ -33,29 +33,34 @@ impl Broker {
 
     #[inline]
     pub(crate) fn authorizer(&mut self) -> Authorizer<'_> {
-        Authorizer::new(&mut self.authenticator, &self.namespaces, self.rights.cache(), self.shared.current())
+        Authorizer::new(
+            &mut self.settings.authenticator,
+            &self.settings.namespaces,
+            self.clients.rights.cache(),
+            self.shared.current(),
+        )
     }
 
     /// After `TokenError::KeysPending`. `Notification::VerifyToken` follows within five seconds.
     pub(crate) fn await_keys(&mut self, cx: &mut Cx, tag: Tag) {
-        let until = self.authenticator.wait_for_keys(cx.now, cx.out);
-        self.key_waiters.add(&mut self.shared.bus(cx), tag, until);
+        let until = self.settings.authenticator.wait_for_keys(cx.now, cx.out);
+        self.requests.key_waiters.add(&mut self.shared.bus(cx), tag, until);
     }
 
     /// Whether [`Broker::deferred_cost`] can return anything.
     #[inline]
     pub(crate) fn defers_verifications(&self, now: Time) -> bool {
-        self.authenticator.is_busy(now) && self.key_waiters.may_defer()
+        self.settings.authenticator.is_busy(now) && self.requests.key_waiters.may_defer()
     }
 
     /// The work of verifying a token, if this iteration has no time left for it. Then call [`Broker::defer_verification`].
     pub(crate) fn deferred_cost(&self, now: Time, token: &str) -> Option<usize> {
-        self.authenticator.deferred_cost(token, now).filter(|_| self.key_waiters.may_defer())
+        self.settings.authenticator.deferred_cost(token, now).filter(|_| self.requests.key_waiters.may_defer())
     }
 
     /// `Notification::VerifyToken` follows in a later iteration.
     pub(crate) fn defer_verification(&mut self, cx: &mut Cx, tag: Tag, cost: usize) {
-        self.key_waiters.defer(&mut self.shared.bus(cx), tag, cost);
+        self.requests.key_waiters.defer(&mut self.shared.bus(cx), tag, cost);
     }
 
     pub(crate) fn authorize_as(
@@ -65,10 +70,14 @@ impl Broker {
         intent: Intent,
     ) -> Result<Access, Denied> {
         let current = self.shared.current();
-        let access =
-            authorization::authorize(&self.namespaces, current, principal, channel, intent, |identity, name| {
-                self.rights.cache().get(current.now, identity, name)
-            });
+        let access = authorization::authorize(
+            &self.settings.namespaces,
+            current,
+            principal,
+            channel,
+            intent,
+            |identity, name| self.clients.rights.cache().get(current.now, identity, name),
+        );
         match (&access, channel) {
             (Ok(Access::Granted(grant)), ChannelRef::Name(name)) if self.is_fenced(grant.channel()) => {
                 Ok(Access::Create(name.clone()))
@@ -84,47 +93,47 @@ impl Broker {
 
     /// Whether the access of a connection's own client comes from its JWT, and not from another token.
     pub(crate) fn rests_on_jwt(&self, conn: ConnId) -> bool {
-        self.users.needs(conn).is_some()
+        self.clients.users.needs(conn).is_some()
     }
 
     /// Reports `BrokerEvent::IdentityEnded` when the JWT expires or is revoked. It replaces the connection's earlier one, and
     /// applies until [`Broker::unwatch_token`].
     pub(crate) fn watch_user(&mut self, cx: &mut Cx, conn: ConnId, identity: &Arc<Identity>) {
         quotas::add_user(&mut self.shared.bus(cx), conn, identity.user());
-        let needs = self.users.needs(conn);
-        self.users.watch(&mut self.shared.bus(cx), conn, identity, needs);
+        let needs = self.clients.users.needs(conn);
+        self.clients.users.watch(&mut self.shared.bus(cx), conn, identity, needs);
     }
 
     #[inline]
     pub(crate) fn identity_of(&self, conn: ConnId) -> Option<&Arc<Identity>> {
-        self.users.identity(conn)
+        self.clients.users.identity(conn)
     }
 
     /// The connections of a user on this shard, including those with a pending request.
     pub(crate) fn connections_of(&self, user: &Arc<str>) -> Vec<ConnId> {
-        self.users.of(user).collect()
+        self.clients.users.of(user).collect()
     }
 
     /// Reports `BrokerEvent::TokenEnded` for a pending request when its token ends.
     pub(crate) fn watch_token(&mut self, cx: &mut Cx, conn: ConnId, grant: &Grant) {
         let bus = &mut self.shared.bus(cx);
-        self.token_users.watch(bus, conn, grant);
-        self.users.watch_grant(bus, conn, grant);
+        self.clients.token_users.watch(bus, conn, grant);
+        self.clients.users.watch_grant(bus, conn, grant);
         if let Some(hold) = Hold::of(grant, bus.catalogue) {
-            self.rights.holds_mut().insert(conn.into(), hold);
+            self.clients.rights.holds_mut().insert(conn.into(), hold);
         }
     }
 
     /// If the scoped token that a connection uses has ended: whether it was revoked, and has not merely expired.
     pub(crate) fn is_token_revoked(&self, conn: ConnId) -> Option<bool> {
-        let (channel, id) = self.token_users.ended_token_of(conn)?;
+        let (channel, id) = self.clients.token_users.ended_token_of(conn)?;
         Some(self.catalogue().scoped_tokens().get(channel, id).is_none())
     }
 
     pub(crate) fn unwatch_token(&mut self, conn: ConnId) {
-        self.token_users.unwatch(&mut self.shared.common, conn);
-        self.users.unwatch(&mut self.shared.common, conn);
-        self.rights.holds_mut().remove(conn, None);
+        self.clients.token_users.unwatch(&mut self.shared.common, conn);
+        self.clients.users.unwatch(&mut self.shared.common, conn);
+        self.clients.rights.holds_mut().remove(conn, None);
         quotas::remove_user(&mut self.shared.common, conn);
     }
 }

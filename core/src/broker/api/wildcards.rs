@@ -17,20 +17,22 @@ impl Broker {
         pattern: &ChannelName,
     ) -> Result<Option<Permissions>, Denied> {
         let current = self.shared.current();
-        authorization::authorize_wildcard(&self.namespaces, current, principal, pattern, |identity, name| {
-            self.rights.cache().get(current.now, identity, name)
+        authorization::authorize_wildcard(&self.settings.namespaces, current, principal, pattern, |identity, name| {
+            self.clients.rights.cache().get(current.now, identity, name)
         })
     }
 
     /// Whether a rule allows the wildcard, but each name with more segments needs [`Broker::rules_cover`].
     pub(crate) fn covers_partly(&self, principal: &Principal, pattern: &ChannelName) -> bool {
-        principal.identity().is_some_and(|identity| authorization::covers_partly(&self.namespaces, identity, pattern))
+        principal
+            .identity()
+            .is_some_and(|identity| authorization::covers_partly(&self.settings.namespaces, identity, pattern))
     }
 
     /// Whether a client may receive from a channel without the backend's consent.
     pub(crate) fn rules_cover(&self, principal: &Principal, name: &ChannelName) -> bool {
         let identity = principal.identity().map(|identity| &**identity);
-        principal.has_api_token() || authorization::permissions(&self.namespaces, identity, name).receive
+        principal.has_api_token() || authorization::permissions(&self.settings.namespaces, identity, name).receive
     }
 
     /// Call [`Broker::authorize_wildcard`] first. `snapshot` is the most names of a snapshot, if the subscriber wants any.
@@ -42,25 +44,25 @@ impl Broker {
         pattern: &ChannelName,
         snapshot: Option<u64>,
     ) -> Result<Key, WildcardRefusal> {
-        self.wildcards.subscribe(&mut self.shared.bus(cx), &mut self.store, adapter, pattern, snapshot)
+        self.clients.wildcards.subscribe(&mut self.shared.bus(cx), &mut self.store, adapter, pattern, snapshot)
     }
 
     pub(crate) fn unsubscribe_wildcard(&mut self, cx: &mut Cx, key: Key) {
-        self.wildcards.unsubscribe(&mut self.shared.bus(cx), &mut self.store, key);
+        self.clients.wildcards.unsubscribe(&mut self.shared.bus(cx), &mut self.store, key);
     }
 
     /// After `Notification::MatchedWaits`.
     pub(crate) fn set_matched_publisher(&mut self, position: u64, conn: ConnId) {
-        self.wildcards.set_publisher(position, conn);
+        self.clients.wildcards.set_publisher(position, conn);
     }
 
     /// The subscriber's connection has room for the next step of its snapshot.
     pub(crate) fn continue_snapshot(&mut self, cx: &mut Cx, key: Key) {
-        self.wildcards.continue_snapshot(&mut self.shared.bus(cx), key);
+        self.clients.wildcards.continue_snapshot(&mut self.shared.bus(cx), key);
     }
 
     /// The adapter has dropped messages. Call [`Broker::continue_snapshot`] afterwards.
     pub(crate) fn restart_snapshot(&mut self, cx: &mut Cx, key: Key) {
-        self.wildcards.restart_snapshot(&mut self.shared.bus(cx), key);
+        self.clients.wildcards.restart_snapshot(&mut self.shared.bus(cx), key);
     }
 }

@@ -161,9 +161,9 @@ impl Fencing {
         self.end_round(bus, false);
     }
 
-    /// The node session has ended. The other nodes lift its fences by themselves.
-    pub(in crate::broker) fn reset(&mut self) {
-        *self = Fencing { timer: self.timer, ..Fencing::default() };
+    /// The state for the next node session. The other nodes lift the fences of the old one by themselves.
+    pub(in crate::broker) fn successor(self) -> Self {
+        Fencing { timer: self.timer, ..Fencing::default() }
     }
 
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, control: &mut ControlRequests) {

@@ -31,9 +31,11 @@ impl Release {
         self.progress == Progress::Done
     }
 
-    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus) {
-        self.progress = Progress::After(None);
-        self.step(bus);
+    /// Starts the pass, and runs its first step.
+    pub(in crate::broker) fn start(bus: &mut Bus) -> Self {
+        let mut release = Release { progress: Progress::After(None) };
+        release.step(bus);
+        release
     }
 
     pub(in crate::broker) fn step(&mut self, bus: &mut Bus) {
@@ -59,10 +61,6 @@ pub(in crate::broker) struct Adoption {
 impl Adoption {
     pub(in crate::broker) fn is_done(&self) -> bool {
         self.progress == Progress::Done
-    }
-
-    pub(in crate::broker) fn on_epoch_ended(&mut self) {
-        self.progress = Progress::Done;
     }
 
     /// Starts the pass from the beginning.

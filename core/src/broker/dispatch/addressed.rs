@@ -83,8 +83,8 @@ impl Broker {
     fn on_unicast(&mut self, cx: &mut Cx, peer: PeerId, from: ShardAddr, body: Unicast) -> Handled {
         let bus = &mut self.shared.bus(cx);
         match body {
-            Unicast::Named(message) => self.ephemeral.on_unicast(bus, from, message),
-            Unicast::Presence(message) => self.presence.on_unicast(bus, from, message),
+            Unicast::Named(message) => self.session.ephemeral.on_unicast(bus, from, message),
+            Unicast::Presence(message) => self.session.presence.on_unicast(bus, from, message),
             Unicast::Storage(message) => self.on_storage_message(cx, from.0, message),
             Unicast::History(_)
             | Unicast::RetryAfter(_)
@@ -95,9 +95,9 @@ impl Broker {
             Unicast::Wildcard(WildcardMessage::Read(..) | WildcardMessage::Values(..)) => {
                 self.store.on_unicast(bus, from, body)
             }
-            Unicast::Feed(message) => self.feeds.on_message(bus, from, message),
+            Unicast::Feed(message) => self.session.feeds.on_message(bus, from, message),
             Unicast::Wildcard(message) => {
-                return self.wildcards.on_message(bus, from, message).into();
+                return self.clients.wildcards.on_message(bus, from, message).into();
             }
             Unicast::TerminateUser(user) => bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::TerminateUser(user))),
             Unicast::Operator(message) => bus.emit(BrokerEvent::Operator(from, message)),
@@ -105,30 +105,30 @@ impl Broker {
             Unicast::CacheMiss(miss) => bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::CacheMiss(miss))),
             Unicast::Recheck(ticket, user, channel) => {
                 let scope = Scope { user: user.map(Into::into), channel };
-                self.rights.on_recheck(bus, &self.namespaces, Requester::Member(from, ticket), scope);
+                self.clients.rights.on_recheck(bus, &self.settings.namespaces, Requester::Member(from, ticket), scope);
             }
             Unicast::Rechecked(ticket, checked, ended) => {
-                self.rechecks.on_report(bus, from.0, Key(ticket), Some(RecheckCounts { checked, ended }));
+                self.requests.rechecks.on_report(bus, from.0, Key(ticket), Some(RecheckCounts { checked, ended }));
             }
-            Unicast::RecheckRefused(ticket) => self.rechecks.on_report(bus, from.0, Key(ticket), None),
-            Unicast::BridgeQuery(name) => self.imports.on_query(bus, from, name),
+            Unicast::RecheckRefused(ticket) => self.requests.rechecks.on_report(bus, from.0, Key(ticket), None),
+            Unicast::BridgeQuery(name) => self.session.imports.on_query(bus, from, name),
             Unicast::BridgeReady(name) => {
                 if let Some(channel) = bus.catalogue.find(name.as_str()) {
-                    self.subscriptions.on_bridge_ready(bus, channel);
+                    self.clients.subscriptions.on_bridge_ready(bus, channel);
                 }
             }
             Unicast::Subscribers(channel, epoch, clients) => recounts::on_report(bus, channel, epoch, clients),
-            Unicast::Fence(ticket, channels) => self.fence_requests.on_request(bus, from, ticket, &channels),
+            Unicast::Fence(ticket, channels) => self.session.fence_requests.on_request(bus, from, ticket, &channels),
             Unicast::Fenced(ticket, uses) if from.1 == FIRST_SHARD => {
-                self.fencing.on_response(bus, from.0, ticket, &uses)
+                self.session.fencing.on_response(bus, from.0, ticket, &uses)
             }
-            Unicast::Fenced(ticket, uses) => self.fence_requests.on_response(bus, ticket, &uses),
+            Unicast::Fenced(ticket, uses) => self.session.fence_requests.on_response(bus, ticket, &uses),
             Unicast::Unfence(mut channels) => {
                 channels.retain(|channel| bus.common.fences.lift(*channel, from.0));
                 self.on_unfenced(cx, channels);
             }
             Unicast::Summary(summary) => {
-                self.summaries.on_summary(bus, from.0, summary);
+                self.settings.summaries.on_summary(bus, from.0, summary);
                 self.review_conversions(cx);
             }
             Unicast::Usage(list) => {
@@ -146,8 +146,8 @@ impl Broker {
         let slot = bus.router.table.find(channel);
         let full = slot.and_then(|slot| bus.router.relay_broadcast(slot, (channel, from), &body, bus.out));
         match body {
-            Broadcast::Named(message) => self.ephemeral.on_broadcast(bus, channel, from, message),
-            Broadcast::Presence(message) => self.presence.on_broadcast(bus, channel, from, message),
+            Broadcast::Named(message) => self.session.ephemeral.on_broadcast(bus, channel, from, message),
+            Broadcast::Presence(message) => self.session.presence.on_broadcast(bus, channel, from, message),
             Broadcast::BridgeGap => bridge::report_gap_here(bus, channel),
         }
         full.into()

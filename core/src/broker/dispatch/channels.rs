@@ -7,6 +7,7 @@ use crate::broker::channels::Parts;
 use crate::broker::channels::define::DefineRequests;
 use crate::broker::channels::delete::DeleteRequests;
 use crate::broker::history::event::HistorySummary;
+use crate::broker::parts::{Requests, Settings};
 use crate::context::Cx;
 use crate::model::storage::StorageError;
 use crate::peer_message::Ticket;
@@ -18,7 +19,9 @@ impl Broker {
         cx: &mut Cx,
         run: impl FnOnce(&mut DefineRequests, &mut Bus, &mut Parts),
     ) {
-        let Broker { defines, shared, control, relays, openings, namespaces, .. } = self;
+        let Broker { shared, requests, settings, .. } = self;
+        let Requests { defines, control, relays, openings, .. } = requests;
+        let Settings { namespaces, .. } = settings;
         run(defines, &mut shared.bus(cx), &mut Parts { control, relays, openings, namespaces });
     }
 
@@ -27,7 +30,9 @@ impl Broker {
         cx: &mut Cx,
         run: impl FnOnce(&mut DeleteRequests, &mut Bus, &mut Parts),
     ) {
-        let Broker { deletes, shared, control, relays, openings, namespaces, .. } = self;
+        let Broker { shared, requests, settings, .. } = self;
+        let Requests { deletes, control, relays, openings, .. } = requests;
+        let Settings { namespaces, .. } = settings;
         run(deletes, &mut shared.bus(cx), &mut Parts { control, relays, openings, namespaces });
     }
 
@@ -35,7 +40,7 @@ impl Broker {
         match tag.adapter {
             DEFINE => self.with_defines(cx, |defines, bus, parts| defines.on_step(bus, parts, tag, result)),
             DELETE => self.with_deletes(cx, |deletes, bus, parts| deletes.on_step(bus, parts, tag, result)),
-            RECHECK => self.rechecks.on_relayed(&mut self.shared.bus(cx), tag.key, result),
+            RECHECK => self.requests.rechecks.on_relayed(&mut self.shared.bus(cx), tag.key, result),
             other => debug_assert!(false, "{other:?} is an adapter"),
         }
     }
@@ -51,15 +56,19 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         match caller {
             OpenCaller::FirstUse(number) => {
-                self.openings.on_opened(bus, number, result);
-                self.openings.advance(bus, &mut self.control, &self.namespaces);
+                self.requests.openings.on_opened(bus, number, result);
+                self.requests.openings.advance(bus, &mut self.requests.control, &self.settings.namespaces);
             }
             OpenCaller::Definition(key) => {
                 self.with_defines(cx, |defines, bus, parts| defines.on_opened(bus, parts, Key(key), result))
             }
-            OpenCaller::Description(ticket, channel) => {
-                self.statistics.on_opened(bus, Ticket(ticket), channel, result == Ok(Existence::Absent), history)
-            }
+            OpenCaller::Description(ticket, channel) => self.requests.statistics.on_opened(
+                bus,
+                Ticket(ticket),
+                channel,
+                result == Ok(Existence::Absent),
+                history,
+            ),
         }
     }
 }

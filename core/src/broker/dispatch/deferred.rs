@@ -16,20 +16,20 @@ impl Broker {
             Deferred::Deliver { channel, from, to, assigned } => deliver(bus, channel, from, to, *assigned),
             Deferred::Publish(sender, frames, count) => bus.router.publish(sender, &frames, count, true, bus.out),
             Deferred::StoreEvents => self.run_store_events(cx),
-            Deferred::Acknowledge(number) if self.acknowledgements.hold(number) => {}
+            Deferred::Acknowledge(number) if self.changes.acknowledgements.hold(number) => {}
             Deferred::Acknowledge(number) => bus.send_to_shard(FIRST_SHARD, NodeCommand::Applied(number)),
-            Deferred::AskBackend => self.rights.flush(bus),
+            Deferred::AskBackend => self.clients.rights.flush(bus),
             Deferred::Report(event) => bus.report(*event),
             Deferred::StepDone(tag, result) => self.on_step_done(cx, tag, *result),
             Deferred::UnfollowIfIdle(channel) => {
-                self.readers.unfollow_if_idle(bus, channel);
+                self.clients.readers.unfollow_if_idle(bus, channel);
                 bus.remove_if_idle(channel);
             }
             Deferred::Expire { channel, asked, active } => self.expire(cx, channel, asked, active),
             Deferred::Fenced(results) => self.on_fenced(cx, results),
             Deferred::Inspected(id, description) => {
                 self.with_unused(cx, |unused, bus, parts| unused.on_described(bus, parts, id, &description));
-                self.fencing.advance(&mut self.shared.bus(cx));
+                self.session.fencing.advance(&mut self.shared.bus(cx));
             }
 
             Deferred::UserJoined(user, conn) => bus.count_towards_limit(NodeCommand::UserJoined(user, conn)),

@@ -16,18 +16,18 @@ impl Broker {
     /// On shard 0: passes an event to the definitions, and continues to apply them.
     pub(super) fn with_definitions(&mut self, cx: &mut Cx, event: impl FnOnce(&mut AppliedDefinitions, &mut Bus)) {
         let bus = &mut self.shared.bus(cx);
-        event(&mut self.definitions, bus);
-        self.definitions.advance(bus, &mut self.control, &self.namespaces);
+        event(&mut self.changes.definitions, bus);
+        self.changes.definitions.advance(bus, &mut self.requests.control, &self.settings.namespaces);
     }
 
     /// A client gets the outcome of its change once all nodes have the definition's revision.
     pub(super) fn on_defined(&mut self, cx: &mut Cx, ticket: Ticket, result: Result<(Outcome, u64), DefinitionError>) {
         let bus = &mut self.shared.bus(cx);
-        match (self.control.take_edit(ticket), result) {
+        match (self.requests.control.take_edit(ticket), result) {
             (Some((tag, name)), Ok((outcome, revision))) => {
                 let request = RelayRequest::Definition { channel: name.to_string(), revision };
                 let asker = Asker::Edit(tag, outcome, (outcome == Outcome::Deleted).then_some(name));
-                self.relays.ask(bus, asker, Recipients::AllExcept(Vec::new()), request);
+                self.requests.relays.ask(bus, asker, Recipients::AllExcept(Vec::new()), request);
             }
             (Some((tag, _)), Err(error)) => bus.notify(tag, Notification::NotDefined(error)),
             (None, _) => {
@@ -49,7 +49,7 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         let outcome = if is_applied { outcome } else { Outcome::Unknown };
         match (deleted, outcome) {
-            (Some(name), _) => self.relays.erase(bus, Asker::Edit(tag, outcome, None), name),
+            (Some(name), _) => self.requests.relays.erase(bus, Asker::Edit(tag, outcome, None), name),
             (None, Outcome::Unknown) => bus.notify(tag, Notification::NotDefined(DefinitionError::Unconfirmed)),
             (None, _) => bus.notify(tag, Notification::Changed(outcome)),
         }

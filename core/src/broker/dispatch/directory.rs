@@ -31,12 +31,12 @@ impl Broker {
             DirectoryMessage::Lookup(channel, adapter, key) => directory::on_lookup(bus, from, channel, adapter, key),
             DirectoryMessage::Found(channel, adapter, key, route) => {
                 let tag = Tag { adapter: AdapterId(adapter), key: Key(key) };
-                if !self.presence.on_route_found(bus, tag, channel, &route) {
+                if !self.session.presence.on_route_found(bus, tag, channel, &route) {
                     bus.notify(tag, Notification::Located(!route.is_empty() || bus.subscriber_count(channel) > 0));
                 }
             }
             DirectoryMessage::Sync => bus.send_to_shard(from, DirectoryMessage::Synced),
-            DirectoryMessage::Synced => self.epochs.introductions().on_synced(bus),
+            DirectoryMessage::Synced => self.session.epochs.introductions().on_synced(bus),
 
             DirectoryMessage::Subscribers(channel, count) => counts::on_shard_count(bus, from, channel, count),
             DirectoryMessage::RemoteSubscribers(channel, count) => counts::on_remote_count(bus, channel, count),
@@ -50,7 +50,7 @@ impl Broker {
                 }
             }
             DirectoryMessage::Counted(key, clients) => {
-                let sent = self.publishes.on_counted(Key(key), clients);
+                let sent = self.requests.publishes.on_counted(Key(key), clients);
                 self.send_receipts(cx, sent);
             }
             DirectoryMessage::ReportAgain(channels) => counts::report_again(bus, &channels),
@@ -62,8 +62,8 @@ impl Broker {
     pub(super) fn on_interest_acknowledged(&mut self, cx: &mut Cx, channel: ChannelId) {
         let bus = &mut self.shared.bus(cx);
         for key in bus.router.table.noted(channel).into_iter().map(Key) {
-            if !self.ephemeral.on_interest_known(bus, channel, key) {
-                self.subscriptions.request_admission(bus, key);
+            if !self.session.ephemeral.on_interest_known(bus, channel, key) {
+                self.clients.subscriptions.request_admission(bus, key);
             }
         }
     }

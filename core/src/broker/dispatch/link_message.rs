@@ -8,6 +8,7 @@ use crate::broker::bus::interface::Key;
 use crate::broker::clients::subscriptions::{Decision, Subscriptions};
 use crate::broker::cluster::barrier::Position;
 use crate::broker::directory::{interest, wake_ups};
+use crate::broker::parts::{Clients, Requests};
 use crate::broker::router::Addressing;
 use crate::broker::store::LinkMessageOutcome;
 use crate::context::Cx;
@@ -24,7 +25,7 @@ impl Broker {
     }
 
     pub(in crate::broker) fn retry_postponed(&mut self, cx: &mut Cx) {
-        for (peer, link_message) in std::mem::take(&mut self.postponed) {
+        for (peer, link_message) in std::mem::take(&mut self.session.postponed) {
             self.on_link_message(cx, peer, link_message);
         }
     }
@@ -40,7 +41,7 @@ impl Broker {
             (Some(asked), _) => asked > epoch || (next.is_none() && !router.may_decide(cx.now)),
             // It must not overtake the subscription that it ends.
             (None, LinkMessage::Leave { .. }) => {
-                next.is_none() && (router.authority.opened() != epoch || !self.postponed.is_empty())
+                next.is_none() && (router.authority.opened() != epoch || !self.session.postponed.is_empty())
             }
             // The payload is decoded where it enters the node.
             (None, &LinkMessage::EncodedUnicast { to, from, ref note }) => {
@@ -52,7 +53,7 @@ impl Broker {
             (None, _) => false,
         };
         if must_wait {
-            self.postponed.push_back((peer, link_message));
+            self.session.postponed.push_back((peer, link_message));
             return Handled::Postponed;
         }
 
@@ -85,7 +86,9 @@ impl Broker {
 
     /// Handles a message that is for this shard.
     fn handle(&mut self, cx: &mut Cx, peer: PeerId, link_message: LinkMessage) -> Handled {
-        let Broker { subscriptions, readers, store, webhooks, statistics, .. } = self;
+        let Broker { store, webhooks, clients, requests, .. } = self;
+        let Clients { subscriptions, readers, .. } = clients;
+        let Requests { statistics, .. } = requests;
         let bus = &mut self.shared.bus(cx);
         match link_message {
             // Subscriptions.
@@ -113,7 +116,7 @@ impl Broker {
             },
             LinkMessage::Disinterest { channel, active } => {
                 if let PeerId::Node(node) = peer {
-                    self.epochs.introductions().withdraw(node, channel);
+                    self.session.epochs.introductions().withdraw(node, channel);
                 }
                 interest::on_disinterest(bus, peer, channel, active)
             }
@@ -138,7 +141,8 @@ impl Broker {
                 bus.report_refusals();
                 let resumed = bus.router.pending_assignments.resumed();
                 bus.unthrottle(resumed);
-                let sent = publisher.map(|client| self.publishes.take_assigned(bus, client)).unwrap_or_default();
+                let sent =
+                    publisher.map(|client| self.requests.publishes.take_assigned(bus, client)).unwrap_or_default();
                 self.send_receipts(cx, sent);
             }
             LinkMessage::Deliver { channel, from, to, assigned } => {
@@ -154,7 +158,7 @@ impl Broker {
                 bus.send(LinkMessage::Trip { to: reply_to, origin: reply_to, ticket })
             }
             LinkMessage::Trip { ticket, .. } => {
-                let sent = self.publishes.on_round_trip(ticket);
+                let sent = self.requests.publishes.on_round_trip(ticket);
                 self.send_receipts(cx, sent);
             }
             LinkMessage::Credit { bytes } => {
@@ -164,14 +168,16 @@ impl Broker {
 
             // Epochs.
             LinkMessage::Held { step, session: node_session, epoch } => {
-                self.epochs.on_held(bus, peer, step, Position { node: node_session, epoch });
+                self.session.epochs.on_held(bus, peer, step, Position { node: node_session, epoch });
                 self.seal_if_ready(cx);
             }
             LinkMessage::Reported { epoch, ledger, more } => {
-                self.epochs.on_report(bus, peer, epoch, *ledger, more);
+                self.session.epochs.on_report(bus, peer, epoch, *ledger, more);
                 self.schedule_steps(cx);
             }
-            LinkMessage::Logs { epoch, logs: log_reports } => self.epochs.on_logs_reported(bus, epoch, log_reports),
+            LinkMessage::Logs { epoch, logs: log_reports } => {
+                self.session.epochs.on_logs_reported(bus, epoch, log_reports)
+            }
 
             // Histories.
             LinkMessage::Live { channel, ref live, .. } if wake_ups::is_wake_up(live) => {

@@ -21,6 +21,7 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{BrokerEvent, ShardAddr};
 use crate::broker::channels::unused::{Parts, UnusedChannels};
 use crate::broker::clients::bridge;
+use crate::broker::parts::{Clients, Requests, SessionParts, Settings};
 use crate::context::Cx;
 use crate::peer_message::field::Tagged;
 use crate::peer_message::{AssignedBatch, LinkMessage, Message, NodeCommand, PeerId};
@@ -116,7 +117,9 @@ impl Broker {
             Message::Command(command) if command.ends_with_session() && self.status.is_behind(peer) => {}
             Message::Command(command) => self.on_command(cx, from, command),
             Message::Directory(message) => self.on_directory_message(cx, from, message),
-            Message::Bridge(message) => bridge::on_message(&mut self.shared.bus(cx), &mut self.imports, message),
+            Message::Bridge(message) => {
+                bridge::on_message(&mut self.shared.bus(cx), &mut self.session.imports, message)
+            }
             Message::Engine(message) => self.on_engine_message(cx, *message),
             Message::Storage(message) => {
                 self.on_storage_message(cx, self.shared.router.membership.node_session(), message)
@@ -129,7 +132,11 @@ impl Broker {
         cx: &mut Cx,
         run: impl FnOnce(&mut UnusedChannels, &mut Bus, &mut Parts),
     ) {
-        let Broker { unused, shared, control, fencing, statistics, store, readers, namespaces, .. } = self;
+        let Broker { shared, store, requests, session, clients, settings, .. } = self;
+        let Requests { unused, control, statistics, .. } = requests;
+        let SessionParts { fencing, .. } = session;
+        let Clients { readers, .. } = clients;
+        let Settings { namespaces, .. } = settings;
         run(unused, &mut shared.bus(cx), &mut Parts { control, fencing, statistics, store, readers, namespaces });
     }
 

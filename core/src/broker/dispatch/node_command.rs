@@ -21,20 +21,20 @@ use crate::telemetry::metrics::Metrics;
 impl Broker {
     /// A shard or the host has reported metrics.
     pub(crate) fn on_measured(&mut self, cx: &mut Cx, ticket: Ticket, metrics: &Metrics) {
-        self.control.on_measured(&mut self.shared.bus(cx), ticket, metrics);
+        self.requests.control.on_measured(&mut self.shared.bus(cx), ticket, metrics);
     }
 
     /// A creation has its outcome, so the proposals that have waited for it continue.
     fn end_reservation(&mut self, cx: &mut Cx, resource: Resource, outcome: Outcome) {
-        self.control.release(&mut self.shared.bus(cx), resource, outcome);
-        while let Some(proposal) = self.control.next_decided(&self.shared.bus(cx), resource) {
+        self.requests.control.release(&mut self.shared.bus(cx), resource, outcome);
+        while let Some(proposal) = self.requests.control.next_decided(&self.shared.bus(cx), resource) {
             self.submit(cx, proposal);
         }
     }
 
     /// On shard 0: applies one step of the releases that the siblings have sent in batches.
     pub(super) fn apply_releases(&mut self, cx: &mut Cx) {
-        while let Some((from, commands)) = self.releases.next_in_step(&mut self.shared.bus(cx)) {
+        while let Some((from, commands)) = self.clients.releases.next_in_step(&mut self.shared.bus(cx)) {
             commands.into_iter().for_each(|command| self.on_command(cx, from, command));
         }
     }
@@ -44,19 +44,19 @@ impl Broker {
     fn make_room_for(&mut self, cx: &mut Cx, command: &NodeCommand) {
         loop {
             let fits = match command {
-                NodeCommand::Count { from, .. } => self.subscriptions.has_room_for(*from),
+                NodeCommand::Count { from, .. } => self.clients.subscriptions.has_room_for(*from),
                 NodeCommand::UserJoined(user, _) => {
                     self.shared.common.quotas.has_room_for(user, cx.config.clients_per_user_max)
                 }
                 _ => true,
             };
-            let Some((from, commands)) = (!fits).then(|| self.releases.pop()).flatten() else { return };
+            let Some((from, commands)) = (!fits).then(|| self.clients.releases.pop()).flatten() else { return };
             commands.into_iter().for_each(|command| self.on_command(cx, from, command));
         }
     }
 
     pub(super) fn on_command(&mut self, cx: &mut Cx, from: ShardId, node_command: NodeCommand) {
-        if !self.releases.is_empty() {
+        if !self.clients.releases.is_empty() {
             self.make_room_for(cx, &node_command);
         }
         let bus = &mut self.shared.bus(cx);
@@ -78,10 +78,10 @@ impl Broker {
                 self.acknowledge(cx, number);
             }
             NodeCommand::Applied(number) => bus.request_control(ControlRequest::Applied(from, number)),
-            NodeCommand::Settled(ticket, outcome) => match (self.control.take_proposer(ticket), outcome) {
+            NodeCommand::Settled(ticket, outcome) => match (self.requests.control.take_proposer(ticket), outcome) {
                 (Some(Proposer::Adapter(tag)), _) => bus.notify(tag, Notification::Changed(outcome)),
                 (Some(Proposer::Shared(name)), _) => {
-                    self.control.on_shared_settled(bus, &name, outcome);
+                    self.requests.control.on_shared_settled(bus, &name, outcome);
                     self.end_reservation(cx, Resource::Channel, outcome);
                 }
                 (Some(Proposer::Reserving(resource, shard, ticket)), _) => {
@@ -89,11 +89,11 @@ impl Broker {
                     self.end_reservation(cx, resource, outcome);
                 }
                 (Some(Proposer::FirstUse(name, from)), _) => {
-                    self.openings.on_settled(bus, &name, from, outcome);
-                    self.openings.advance(bus, &mut self.control, &self.namespaces);
+                    self.requests.openings.on_settled(bus, &name, from, outcome);
+                    self.requests.openings.advance(bus, &mut self.requests.control, &self.settings.namespaces);
                 }
-                (Some(Proposer::EntryUpdate), _) => self.entry_updates.on_settled(bus, outcome),
-                (Some(Proposer::Conversion), _) => self.conversions.on_settled(bus, outcome),
+                (Some(Proposer::EntryUpdate), _) => self.changes.entry_updates.on_settled(bus, outcome),
+                (Some(Proposer::Conversion), _) => self.changes.conversions.on_settled(bus, outcome),
                 (Some(Proposer::Relay(id)), _) => {
                     let response = match outcome {
                         Outcome::Deleted => RelayResponse::Done,
@@ -112,11 +112,13 @@ impl Broker {
             },
             NodeCommand::Expire(channel) => self.on_expire(cx, from, channel),
             NodeCommand::ExpiryEnded(channel, next_check) => {
-                self.expiries.finish(bus, channel);
+                self.requests.expiries.finish(bus, channel);
                 expiry::check_by(bus, channel, next_check);
             }
             NodeCommand::Count { client, channel, from, pull, is_subscriber, epoch } => {
-                self.subscriptions.count(bus, CountRequest { client, channel, from, pull, is_subscriber, epoch });
+                self.clients
+                    .subscriptions
+                    .count(bus, CountRequest { client, channel, from, pull, is_subscriber, epoch });
             }
             NodeCommand::UserJoined(user, conn) => quotas::on_user_joined(bus, from, user, conn),
             NodeCommand::UserLeft(user, conn) => bus.common.quotas.leave(&user, (from, conn)),
@@ -124,18 +126,23 @@ impl Broker {
             NodeCommand::MakeRoom(room_for) => bus.emit(BrokerEvent::MakeRoom(room_for)),
             NodeCommand::RateUsed(used) => quotas::on_rate_used(bus, &used),
             NodeCommand::Rights(message) => {
-                if let Some(scope) = self.rights.on_message(bus, (&self.namespaces, &self.users), from, *message) {
-                    self.subscriptions.reject_rechecked(bus, &scope);
+                if let Some(scope) = self.clients.rights.on_message(
+                    bus,
+                    (&self.settings.namespaces, &self.clients.users),
+                    from,
+                    *message,
+                ) {
+                    self.clients.subscriptions.reject_rechecked(bus, &scope);
                 }
             }
-            NodeCommand::Wildcards(node_command) => self.wildcards.on_command(bus, from, node_command),
+            NodeCommand::Wildcards(node_command) => self.clients.wildcards.on_command(bus, from, node_command),
             NodeCommand::Keys(command) => {
-                let sent = self.publishes.on_key_command(bus, from, command);
+                let sent = self.requests.publishes.on_key_command(bus, from, command);
                 self.send_receipts(cx, sent);
             }
-            NodeCommand::Uncount(address) => self.subscriptions.uncount(address),
+            NodeCommand::Uncount(address) => self.clients.subscriptions.uncount(address),
             NodeCommand::Releases(commands) => {
-                self.releases.push(from, commands);
+                self.clients.releases.push(from, commands);
                 self.apply_releases(cx);
             }
             NodeCommand::BatchSent(kind) => bus.send_to_shard(from, NodeCommand::BatchHandled(kind)),
@@ -143,14 +150,16 @@ impl Broker {
                 bus.common.entrance.on_batch_handled();
                 while let Some(arrival) = bus.common.entrance.pop() {
                     match arrival {
-                        Arrival::Subscription(key) => self.subscriptions.on_turn(bus, &mut self.readers, key),
-                        Arrival::Ephemeral(channel, key) => self.ephemeral.enter(bus, channel, key),
+                        Arrival::Subscription(key) => {
+                            self.clients.subscriptions.on_turn(bus, &mut self.clients.readers, key)
+                        }
+                        Arrival::Ephemeral(channel, key) => self.session.ephemeral.enter(bus, channel, key),
                     }
                 }
             }
             NodeCommand::BatchHandled(CrowdWork::Departures) => {
                 bus.common.departure_window.on_handled();
-                Subscriptions::continue_withdrawing(bus, &mut self.readers);
+                Subscriptions::continue_withdrawing(bus, &mut self.clients.readers);
             }
             NodeCommand::RemoteInterest(channel, is_interested) => {
                 interest::on_remote_interest(bus, channel, is_interested)
@@ -174,24 +183,24 @@ impl Broker {
             NodeCommand::Operate(ticket, operation) => {
                 bus.request_control(ControlRequest::Operate { from, ticket, operation })
             }
-            NodeCommand::Operated(ticket, result) => self.control.on_operated(bus, ticket, result),
+            NodeCommand::Operated(ticket, result) => self.requests.control.on_operated(bus, ticket, result),
             NodeCommand::RemoteHeld(step, node, epoch) => {
-                self.epochs.on_others_held(step, Position { node, epoch });
+                self.session.epochs.on_others_held(step, Position { node, epoch });
                 self.seal_if_ready(cx);
             }
             NodeCommand::Sealed(epoch, ledger) => {
-                self.epochs.on_sealed(bus, from, epoch, *ledger);
+                self.session.epochs.on_sealed(bus, from, epoch, *ledger);
                 self.schedule_steps(cx);
             }
             NodeCommand::Opened(epoch, ledger) => self.open_epoch(cx, epoch, *ledger),
             NodeCommand::RoutesKnown => self.on_routes_known(cx),
             NodeCommand::FirstBatch(channel) => wake_ups::wake_cluster(bus, channel),
-            NodeCommand::WakeGroup(channel) => self.readers.wake_group(bus, channel),
+            NodeCommand::WakeGroup(channel) => self.clients.readers.wake_group(bus, channel),
             NodeCommand::StoreRequests => self.store.run_requests(bus),
             NodeCommand::DefinitionsApplied => bus.common.lacks_definitions = false,
             NodeCommand::Caught(serial, frames) => bus.deliver(Key(serial), frames),
             NodeCommand::Measure(ticket) => bus.request_control(ControlRequest::Measure { from, ticket }),
-            NodeCommand::Measured(ticket, metrics) => self.control.on_measured(bus, ticket, &metrics),
+            NodeCommand::Measured(ticket, metrics) => self.requests.control.on_measured(bus, ticket, &metrics),
         }
     }
 

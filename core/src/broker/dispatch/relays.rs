@@ -28,9 +28,9 @@ impl Broker {
         bus.common.leases = leases;
         bus.send_to_engine(Content::LeasesApplied);
         if is_new_term && bus.is_first_shard() {
-            self.rights.on_recheck(bus, &self.namespaces, Requester::Lease(term), Scope::default());
+            self.clients.rights.on_recheck(bus, &self.settings.namespaces, Requester::Lease(term), Scope::default());
         }
-        self.presence.on_leases(bus);
+        self.session.presence.on_leases(bus);
         self.store.on_leases(bus);
         self.run_store_events(cx);
         if self.must_shed_clients(cx) {
@@ -46,7 +46,7 @@ impl Broker {
                 // A name that this version cannot read widens the recheck.
                 let channel = channel.and_then(|name| ChannelName::parse(&name).ok());
                 let scope = Scope { user: user.map(Into::into), channel };
-                self.rights.on_recheck(bus, &self.namespaces, Requester::Relay(id), scope);
+                self.clients.rights.on_recheck(bus, &self.settings.namespaces, Requester::Relay(id), scope);
             }
             RelayRequest::Connection { operation, .. } => {
                 let request = Box::new(OperatorMessage::Request(id.number, operation));
@@ -61,7 +61,7 @@ impl Broker {
             RelayRequest::Delete { channel } => match store::entry_to_delete(bus.catalogue, &channel) {
                 Some(found) => {
                     let command = Command::Delete { id: found, why: Removal::Deleted };
-                    store::propose(bus, &mut self.control, Proposer::Relay(id), command, None)
+                    store::propose(bus, &mut self.requests.control, Proposer::Relay(id), command, None)
                 }
                 None => bus.send_to_engine(Content::Respond(id, RelayResponse::Absent)),
             },
@@ -70,7 +70,7 @@ impl Broker {
 
     pub(super) fn on_relay_responses(&mut self, cx: &mut Cx, ticket: Ticket, responses: Responses) {
         let bus = &mut self.shared.bus(cx);
-        match self.relays.take_asker(ticket) {
+        match self.requests.relays.take_asker(ticket) {
             Some(Asker::Adapter(tag)) => bus.notify(tag, Notification::Relayed(responses)),
             Some(Asker::Edit(tag, outcome, deleted)) => self.on_edit_applied(cx, (tag, outcome, deleted), responses),
             None => {}

@@ -20,9 +20,20 @@ use crate::webhook::{CallId, UrlResponse};
 impl Broker {
     pub(crate) fn on_url_response(&mut self, cx: &mut Cx, call: CallId, response: Result<UrlResponse, String>) {
         if call.is_authorization() {
-            return self.rights.on_response(&mut self.shared.bus(cx), &self.namespaces, call.number(), response);
+            return self.clients.rights.on_response(
+                &mut self.shared.bus(cx),
+                &self.settings.namespaces,
+                call.number(),
+                response,
+            );
         }
-        self.webhooks.on_response(&mut self.shared.bus(cx), &mut self.store, &mut self.control, call, response);
+        self.webhooks.on_response(
+            &mut self.shared.bus(cx),
+            &mut self.store,
+            &mut self.requests.control,
+            call,
+            response,
+        );
     }
 
     pub(super) fn on_storage_message(&mut self, cx: &mut Cx, from: NodeSession, message: StorageMessage) {
@@ -36,18 +47,18 @@ impl Broker {
         match message {
             EngineMessage::Revocations { entries, users } => {
                 if bus.is_first_shard() && bus.common.engine_revocations.is_loading() {
-                    announce_retentions(bus, &self.namespaces);
+                    announce_retentions(bus, &self.settings.namespaces);
                     self.resume_engine_lease(cx);
                 }
                 let bus = &mut self.shared.bus(cx);
                 bus.common.engine_revocations = EngineRevocations::Loaded(entries);
                 let mut has_connections = false;
                 for user in users.iter() {
-                    has_connections |= self.users.on_revoked(bus, user);
+                    has_connections |= self.clients.users.on_revoked(bus, user);
                 }
                 // Closing many connections takes several iterations, and the link holds back its deliveries until then.
                 if has_connections {
-                    self.acknowledgements.begin_engine_revocation();
+                    self.changes.acknowledgements.begin_engine_revocation();
                     bus.emit(BrokerEvent::RevocationReported);
                 } else {
                     bus.send_to_engine(Content::RevocationsApplied);
@@ -61,7 +72,9 @@ impl Broker {
                 self.store.on_backlog_message(bus, feed, message);
                 self.run_store_events(cx);
             }
-            EngineMessage::Revoked { ticket, outcome } => self.control.on_engine_result(bus, Ticket(ticket), outcome),
+            EngineMessage::Revoked { ticket, outcome } => {
+                self.requests.control.on_engine_result(bus, Ticket(ticket), outcome)
+            }
             EngineMessage::Leases(leases) => self.on_leases(cx, leases),
             EngineMessage::RelayRequest(id, request) => self.on_relay_request(cx, id, request),
             EngineMessage::RelayResponses { ticket, responses } => {
@@ -69,7 +82,7 @@ impl Broker {
             }
             EngineMessage::Connected(is_connected) => {
                 bus.metrics().set_gauge(Gauge::EngineConnected, is_connected.into());
-                self.definitions.on_connected(is_connected);
+                self.changes.definitions.on_connected(is_connected);
             }
             EngineMessage::Cleanup(counts) => {
                 bus.metrics().increase(Counter::EngineCleanupRemoved, counts.removed_messages);
@@ -99,8 +112,8 @@ impl Broker {
     ) {
         let bus = &mut self.shared.bus(cx);
         match reader {
-            Reader::Statistics(ticket) => self.statistics.on_history_end(bus, ticket, channel, None, None),
-            Reader::Pending(key) => self.subscriptions.settle(bus, &mut self.readers, key, decision),
+            Reader::Statistics(ticket) => self.requests.statistics.on_history_end(bus, ticket, channel, None, None),
+            Reader::Pending(key) => self.clients.subscriptions.settle(bus, &mut self.clients.readers, key, decision),
             // Their adapters end them.
             Reader::Group | Reader::Subscriber(_) | Reader::Read(_) => {}
         }

@@ -16,16 +16,16 @@ impl Broker {
         }
         match message {
             RowsMessage::Changes { channel, sync_id, rows, is_complete, link_bytes } => {
-                self.presence.on_rows(bus, channel, sync_id, &rows, is_complete, link_bytes)
+                self.session.presence.on_rows(bus, channel, sync_id, &rows, is_complete, link_bytes)
             }
             RowsMessage::Page { set, ticket, page } => {
                 let page = page.filter(|_| !bus.is_withheld(set.name().namespace()));
                 match set {
-                    RowSet::Presence(_) => self.presence.on_page(bus, ticket, page),
-                    RowSet::Occupancy(..) => self.feeds.on_occupancy_page(bus, ticket, page),
+                    RowSet::Presence(_) => self.session.presence.on_page(bus, ticket, page),
+                    RowSet::Occupancy(..) => self.session.feeds.on_occupancy_page(bus, ticket, page),
                 }
             }
-            RowsMessage::Recorded(feed, records) => self.feeds.count_records(feed, records),
+            RowsMessage::Recorded(feed, records) => self.session.feeds.count_records(feed, records),
         }
     }
 }

@@ -30,49 +30,51 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         match event {
             StoreEvent::Stored(stored, result) if Key::of(stored.batch.from) == FEED_WRITER => {
-                self.feeds.on_stored(bus, &mut self.store, stored.number, result.map(drop))
+                self.session.feeds.on_stored(bus, &mut self.store, stored.number, result.map(drop))
             }
             StoreEvent::Stored(stored, result) => {
-                let sent = self.publishes.on_stored(bus, &stored, result);
+                let sent = self.requests.publishes.on_stored(bus, &stored, result);
                 self.send_receipts(cx, sent);
             }
             StoreEvent::Page(channel, page, counts) => self.on_page(cx, channel, page, counts),
-            StoreEvent::Translated(ticket, cursor) => self.readers.on_translated(ticket, cursor),
+            StoreEvent::Translated(ticket, cursor) => self.clients.readers.on_translated(ticket, cursor),
             StoreEvent::ReadFailed(ticket, error) => {
-                if let Some((channel, reader)) = self.readers.fail_query(bus, ticket, error) {
+                if let Some((channel, reader)) = self.clients.readers.fail_query(bus, ticket, error) {
                     let decision = Decision { error: Some(error), ..Verdict::Undecided.into() };
                     self.on_query_dropped(cx, channel, reader, decision);
                 }
             }
-            StoreEvent::Live(channel, batch) => self.readers.on_live(bus, channel, batch),
-            StoreEvent::Interrupted(channel) => self.readers.restart_group(bus, channel),
+            StoreEvent::Live(channel, batch) => self.clients.readers.on_live(bus, channel, batch),
+            StoreEvent::Interrupted(channel) => self.clients.readers.restart_group(bus, channel),
             StoreEvent::Opened(caller, result, history) => self.on_opened(cx, caller, result, history),
-            StoreEvent::Sizes(ticket, sizes) => self.statistics.on_sizes(ticket, sizes),
+            StoreEvent::Sizes(ticket, sizes) => self.requests.statistics.on_sizes(ticket, sizes),
             StoreEvent::Closed(ticket, channel, is_closed) => {
                 self.with_unused(cx, |unused, bus, parts| unused.on_closed(bus, parts, ticket, channel, is_closed));
-                self.fencing.advance(&mut self.shared.bus(cx));
+                self.session.fencing.advance(&mut self.shared.bus(cx));
             }
             StoreEvent::MayDeliver(channel) => {
                 self.webhooks.open(bus, &mut self.store, channel);
-                self.feeds.on_backlog(bus);
+                self.session.feeds.on_backlog(bus);
             }
             StoreEvent::Consumer(channel, event) => self.webhooks.on_event(bus, &mut self.store, channel, event),
-            StoreEvent::Committed(channel, batch) => self.feeds.on_committed(bus, &mut self.store, channel, &batch),
-            StoreEvent::Recorded(feed, records) => self.feeds.count_records(feed, records),
-            StoreEvent::Backlog => self.feeds.on_backlog(bus),
+            StoreEvent::Committed(channel, batch) => {
+                self.session.feeds.on_committed(bus, &mut self.store, channel, &batch)
+            }
+            StoreEvent::Recorded(feed, records) => self.session.feeds.count_records(feed, records),
+            StoreEvent::Backlog => self.session.feeds.on_backlog(bus),
             StoreEvent::Awaited(channel, asked, is_awaited) => self.finish_expiry(cx, channel, asked, is_awaited),
-            StoreEvent::Watch(event) => self.wildcards.on_store_event(bus, &mut self.store, event),
+            StoreEvent::Watch(event) => self.clients.wildcards.on_store_event(bus, &mut self.store, event),
         }
     }
 
     fn on_page(&mut self, cx: &mut Cx, channel: ChannelId, page: Box<Page>, counts: Option<QueueStats>) {
         let bus = &mut self.shared.bus(cx);
-        match self.readers.on_page(bus, channel, page) {
+        match self.clients.readers.on_page(bus, channel, page) {
             Some((Reader::Pending(key), page, translated)) => {
-                self.subscriptions.on_first_page(bus, key, page, translated)
+                self.clients.subscriptions.on_first_page(bus, key, page, translated)
             }
             Some((Reader::Statistics(ticket), page, _)) => {
-                self.statistics.on_history_end(bus, ticket, channel, Some(&page), counts)
+                self.requests.statistics.on_history_end(bus, ticket, channel, Some(&page), counts)
             }
             Some((Reader::Group | Reader::Subscriber(_) | Reader::Read(_), ..)) | None => {}
         }

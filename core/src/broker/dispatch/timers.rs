@@ -22,50 +22,62 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         match timer {
             Timer::Channel(channel) => {
-                if self.expiries.on_channel_timer(bus, channel) {
-                    self.statistics.query(bus, &mut self.readers, Purpose::Expire(bus.now), vec![channel]);
+                if self.requests.expiries.on_channel_timer(bus, channel) {
+                    self.requests.statistics.query(
+                        bus,
+                        &mut self.clients.readers,
+                        Purpose::Expire(bus.now),
+                        vec![channel],
+                    );
                 }
             }
             Timer::Expiries => {
-                for channel in self.expiries.on_timer(bus) {
-                    self.statistics.query(bus, &mut self.readers, Purpose::Expire(bus.now), vec![channel]);
+                for channel in self.requests.expiries.on_timer(bus) {
+                    self.requests.statistics.query(
+                        bus,
+                        &mut self.clients.readers,
+                        Purpose::Expire(bus.now),
+                        vec![channel],
+                    );
                 }
             }
             Timer::Fencing => {
-                self.fencing.on_timer(bus, &mut self.control);
-                self.fencing.advance(bus);
+                self.session.fencing.on_timer(bus, &mut self.requests.control);
+                self.session.fencing.advance(bus);
             }
-            Timer::Token(channel, token) => self.token_users.on_timer(bus, channel, token),
-            Timer::User(conn) => self.users.on_timer(bus, conn),
-            Timer::Keys => self.key_waiters.on_timer(bus),
-            Timer::Rights => self.rights.on_timer(bus),
-            Timer::Rechecks => self.rechecks.on_timer(bus),
-            Timer::PublisherReport(channel) => self.publisher_reports.on_timer(bus, channel),
+            Timer::Token(channel, token) => self.clients.token_users.on_timer(bus, channel, token),
+            Timer::User(conn) => self.clients.users.on_timer(bus, conn),
+            Timer::Keys => self.requests.key_waiters.on_timer(bus),
+            Timer::Rights => self.clients.rights.on_timer(bus),
+            Timer::Rechecks => self.requests.rechecks.on_timer(bus),
+            Timer::PublisherReport(channel) => self.clients.publisher_reports.on_timer(bus, channel),
             Timer::Openings => {
-                self.openings.on_timer(bus);
-                self.openings.advance(bus, &mut self.control, &self.namespaces);
+                self.requests.openings.on_timer(bus);
+                self.requests.openings.advance(bus, &mut self.requests.control, &self.settings.namespaces);
             }
-            Timer::EntryUpdates => self.entry_updates.on_timer(bus, &mut self.control, &self.namespaces),
+            Timer::EntryUpdates => {
+                self.changes.entry_updates.on_timer(bus, &mut self.requests.control, &self.settings.namespaces)
+            }
             Timer::Definitions => self.with_definitions(cx, |definitions, bus| definitions.on_timer(bus)),
             Timer::UnusedChannels => self.with_unused(cx, UnusedChannels::on_timer),
-            Timer::Store(timer) => self.store.on_timer(bus, &mut self.control, timer),
+            Timer::Store(timer) => self.store.on_timer(bus, &mut self.requests.control, timer),
             Timer::Steps => self.run_steps(cx),
 
             Timer::Webhook(channel, id) => {
-                self.webhooks.on_timer(bus, &mut self.store, &mut self.control, (channel, id))
+                self.webhooks.on_timer(bus, &mut self.store, &mut self.requests.control, (channel, id))
             }
 
-            Timer::EphemeralChannels => self.ephemeral.on_timer(bus),
+            Timer::EphemeralChannels => self.session.ephemeral.on_timer(bus),
 
             Timer::Feeds => self.with_feeds(cx, Feeds::on_timer),
-            Timer::Wildcards => self.wildcards.on_timer(bus, &mut self.store),
-            Timer::Conversions => self.conversions.on_timer(bus, &mut self.control),
-            Timer::NamespaceCheck => self.namespace_check.on_timer(bus, &self.namespaces),
-            Timer::Recounts => self.recounts.on_timer(bus),
+            Timer::Wildcards => self.clients.wildcards.on_timer(bus, &mut self.store),
+            Timer::Conversions => self.changes.conversions.on_timer(bus, &mut self.requests.control),
+            Timer::NamespaceCheck => self.changes.namespace_check.on_timer(bus, &self.settings.namespaces),
+            Timer::Recounts => self.clients.recounts.on_timer(bus),
             Timer::MessageRates => quotas::on_timer(bus),
-            Timer::Presence => self.presence.on_timer(bus),
-            Timer::Imports => self.imports.on_timer(bus),
-            Timer::BridgeWait => self.subscriptions.on_bridge_timer(bus),
+            Timer::Presence => self.session.presence.on_timer(bus),
+            Timer::Imports => self.session.imports.on_timer(bus),
+            Timer::BridgeWait => self.clients.subscriptions.on_bridge_timer(bus),
             Timer::UsageReport => counts::on_timer(bus),
             Timer::Lingering => {
                 for idle in bus.take_lingering() {
@@ -76,11 +88,11 @@ impl Broker {
                 }
             }
             Timer::Releases => {
-                self.releases.on_timer();
+                self.clients.releases.on_timer();
                 self.apply_releases(cx);
             }
-            Timer::RecentKeys => self.publishes.expire_keys(bus),
-            Timer::Occupancy => self.ephemeral.on_occupancy_timer(),
+            Timer::RecentKeys => self.requests.publishes.expire_keys(bus),
+            Timer::Occupancy => self.session.ephemeral.on_occupancy_timer(),
         }
     }
 }

@@ -268,14 +268,14 @@ impl EphemeralChannels {
         self.scheduler.len()
     }
 
-    /// The node was evicted, and the subscription table is reset.
-    pub(super) fn reset(&mut self, retired: &mut Retired) {
-        retired.add_nested(std::mem::take(&mut self.channels), |(_, channel)| channel.list.present_count());
-        self.scheduler = Scheduler::default();
-        self.sweep = Sweep::default();
-        if let Some(occupancy) = &mut self.occupancy {
+    /// The state for the next node session.
+    pub(super) fn successor(self, retired: &mut Retired) -> Self {
+        let EphemeralChannels { channels, mut occupancy, timer, batch, .. } = self;
+        retired.add_nested(channels, |(_, channel)| channel.list.present_count());
+        if let Some(occupancy) = &mut occupancy {
             occupancy.clear();
         }
+        EphemeralChannels { occupancy, timer, batch, ..EphemeralChannels::default() }
     }
 
     pub(super) fn subscribe(&mut self, bus: &mut Bus, request: SubscribeEphemeral) -> Result<(), Exhausted> {

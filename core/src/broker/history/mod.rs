@@ -313,6 +313,7 @@ mod tests {
     use super::*;
     use crate::base::cursor::LogId;
     use crate::base::id::ClientId;
+    use crate::base::id::{NodeSession, ShardId};
     use crate::codec::frame::{self, OpCode};
 
     #[test]

@@ -9,12 +9,14 @@ use crate::settings::Config;
 
 impl Broker {
     pub(in crate::broker) fn configure_bridge(&mut self, config: &Config) {
-        self.shared.router.exports = config.bridge.as_ref().map(|_| Box::new(Exports::new(self.namespaces.clone())));
+        self.shared.router.exports =
+            config.bridge.as_ref().map(|_| Box::new(Exports::new(self.settings.namespaces.clone())));
     }
 
     pub(in crate::broker) fn update_bridged_namespaces(&mut self, cx: &mut Cx) {
-        if self.shared.router.exports.as_mut().is_some_and(|exports| exports.set_namespaces(&self.namespaces)) {
-            self.imports.review_all(&mut self.shared.bus(cx));
+        if self.shared.router.exports.as_mut().is_some_and(|exports| exports.set_namespaces(&self.settings.namespaces))
+        {
+            self.session.imports.review_all(&mut self.shared.bus(cx));
         }
     }
 

@@ -17,7 +17,7 @@ use crate::redis::Content;
 impl Broker {
     /// On shard 0: applies a committed change of the catalogue. Call [`Broker::share_catalogue`] before handling anything else.
     pub(crate) fn change_catalogue(&mut self, cx: &mut Cx, number: u64, command: Command) -> Outcome {
-        if self.unshared.must_precede(&command) {
+        if self.changes.unshared.must_precede(&command) {
             self.share_catalogue(cx, 0);
         }
         if let Command::Delete { id, why } = command {
@@ -27,14 +27,14 @@ impl Broker {
         let applied = Applied { number, command, outcome, removed };
         self.on_applied(cx, &applied);
         if cx.config.shards > 1 {
-            self.unshared.push(applied);
+            self.changes.unshared.push(applied);
         }
         outcome
     }
 
     /// On shard 0: sends the catalogue to the siblings if it has changed. They acknowledge it with `number`.
     pub(crate) fn share_catalogue(&mut self, cx: &mut Cx, number: u64) {
-        let changes = self.unshared.take();
+        let changes = self.changes.unshared.take();
         if !changes.is_empty() {
             let update = Arc::new(Update { catalogue: self.catalogue().clone(), changes });
             self.shared.bus(cx).send_to_siblings(|| NodeCommand::Catalogue(number, Arc::clone(&update)));
@@ -60,7 +60,7 @@ impl Broker {
             Removed::Channel(channel) => (Some(channel), 0),
             Removed::All(channels) => {
                 self.start_removals(cx, (**channels).clone());
-                self.rights.clear(&mut self.shared.bus(cx), &self.namespaces);
+                self.clients.rights.clear(&mut self.shared.bus(cx), &self.settings.namespaces);
                 (None, channels.len())
             }
         };
@@ -82,13 +82,13 @@ impl Broker {
                 self.webhooks.on_changed(bus, &mut self.store, *channel, *id)
             }
             (Command::Revoke { channel, scoped_token: token }, Outcome::Noted)
-                if self.token_users.end(bus, *channel, *token) =>
+                if self.clients.token_users.end(bus, *channel, *token) =>
             {
-                self.acknowledgements.begin_revocation();
+                self.changes.acknowledgements.begin_revocation();
                 bus.emit(BrokerEvent::RevocationReported);
             }
-            (Command::RevokeUser { user, .. }, Outcome::Noted) if self.users.on_revoked(bus, user) => {
-                self.acknowledgements.begin_revocation();
+            (Command::RevokeUser { user, .. }, Outcome::Noted) if self.clients.users.on_revoked(bus, user) => {
+                self.changes.acknowledgements.begin_revocation();
                 bus.emit(BrokerEvent::RevocationReported);
             }
             (Command::Storage(_), _) => self.store.partition_mut().on_control_change(bus),
@@ -99,50 +99,33 @@ impl Broker {
         }
         if self.shared.router.membership.is_first_shard() {
             changes::report(&mut self.shared.bus(cx), command, outcome, deleted);
-            self.definitions.on_applied(&mut self.shared.bus(cx), applied);
+            self.changes.definitions.on_applied(&mut self.shared.bus(cx), applied);
         }
     }
 
     pub(super) fn on_channel_created(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
         self.complete_removal(cx, id);
-        #[rustfmt::skip]
-        let Broker {
-            shared, store, entry_updates, control, namespaces, unused, wildcards, imports, conversions,
-            // Handled above, or by `on_applied`.
-            removals: _, feeds: _, definitions: _,
-            // Their requests continue when the change is settled or confirmed.
-            openings: _, defines: _, deletes: _,
-            // They learn of a channel when it is used or checked.
-            subscriptions: _, publishes: _, readers: _, webhooks: _, presence: _, rights: _, token_users: _, users: _,
-            statistics: _, expiries: _, fencing: _, fence_requests: _, publisher_reports: _, recounts: _, epochs: _,
-            postponed: _,
-            // Their passes need only the channels that existed when they started.
-            namespace_check: _, release: _, adoption: _, departures: _,
-            // They know no channel of the catalogue, or only queue work that needs no update.
-            authenticator: _, schedules: _, rechecks: _, key_waiters: _, relays: _, ephemeral: _, acknowledgements: _,
-            unshared: _, releases: _, retired: _, status: _, summaries: _, step_timer: _, background_pause: _,
-        } = self;
-        let bus = &mut shared.bus(cx);
-        store.on_channel_created(bus, channel);
-        entry_updates.on_channel_created(bus, control, namespaces, id);
-        conversions.on_channel_created(bus, id);
-        unused.on_channel_created(bus, id, channel);
+        let bus = &mut self.shared.bus(cx);
+        self.store.on_channel_created(bus, channel);
+        self.changes.entry_updates.on_channel_created(bus, &mut self.requests.control, &self.settings.namespaces, id);
+        self.changes.conversions.on_channel_created(bus, id);
+        self.requests.unused.on_channel_created(bus, id, channel);
         if let Some(name) = channel.name_for_wildcards() {
-            wildcards.on_channel_created(bus, store, name.namespace());
+            self.clients.wildcards.on_channel_created(bus, &mut self.store, name.namespace());
         }
         if bus.membership().is_owner(id) {
             bus.router.owners.insert(id, Default::default());
             expiry::start(bus, id);
         }
         if channel.name.is_some() {
-            imports.review(bus, id);
+            self.session.imports.review(bus, id);
         }
     }
 
     /// Users, member ids and feeds learn of a subscription when it starts, so the channel's subscribers must reconnect.
     fn restart_presence(&mut self, cx: &mut Cx, id: ChannelId) {
         let bus = &mut self.shared.bus(cx);
-        self.presence.discard(bus, id);
+        self.session.presence.discard(bus, id);
         let Some(entry) = bus.entry(id) else { return };
         let conns = entry.receivers.iter().map(|(_, subscriber)| subscriber.conn).filter(|conn| *conn != NO_CONNECTION);
         let conns = conns.collect();
@@ -151,55 +134,38 @@ impl Broker {
 
     /// The change counts as a use, so a lower timeout does not delete the channel at once.
     fn on_channel_updated(&mut self, cx: &mut Cx, id: ChannelId) {
-        #[rustfmt::skip]
-        let Broker {
-            shared, recounts, store, publisher_reports,
-            // Handled by `on_applied`.
-            presence: _, definitions: _,
-            // They read a channel's settings from the catalogue when they next need them.
-            subscriptions: _, publishes: _, readers: _, webhooks: _, feeds: _, wildcards: _, imports: _, statistics: _,
-            openings: _, defines: _, deletes: _, expiries: _, entry_updates: _, namespace_check: _, adoption: _,
-            epochs: _, conversions: _,
-            // An update makes no channel a candidate for the sweep.
-            unused: _,
-            // They do not depend on a channel's settings.
-            rights: _, token_users: _, users: _, control: _, fencing: _, fence_requests: _, release: _, departures: _,
-            removals: _, postponed: _, authenticator: _, namespaces: _, schedules: _, rechecks: _, key_waiters: _,
-            relays: _, ephemeral: _, acknowledgements: _, unshared: _, releases: _, retired: _, status: _, summaries: _,
-            step_timer: _, background_pause: _,
-        } = self;
-        let bus = &mut shared.bus(cx);
+        let bus = &mut self.shared.bus(cx);
         let now = bus.now;
         if let Some(entry) = bus.entry(id) {
             entry.active = now;
         }
         expiry::set_timer(bus, id, None);
         expiry::start(bus, id);
-        recounts.on_channel_updated(bus, id);
-        store.on_channel_updated(bus, id);
-        publisher_reports.on_channel_updated(bus, id);
+        self.clients.recounts.on_channel_updated(bus, id);
+        self.store.on_channel_updated(bus, id);
+        self.clients.publisher_reports.on_channel_updated(bus, id);
     }
 
     /// The adapters have closed the connections before a [`BrokerEvent::RevocationReported`].
     pub(crate) fn end_revocation(&mut self, cx: &mut Cx) {
-        if let Some(number) = self.acknowledgements.end_revocation() {
+        if let Some(number) = self.changes.acknowledgements.end_revocation() {
             self.send_command(cx, FIRST_SHARD, NodeCommand::Applied(number));
         }
-        if self.acknowledgements.take_due_for_engine() {
+        if self.changes.acknowledgements.take_due_for_engine() {
             self.shared.bus(cx).send_to_engine(Content::RevocationsApplied);
         }
     }
 
     /// On shard 0: returns true if this shard will acknowledge the change later, as its siblings do.
     pub(crate) fn hold_acknowledgement(&mut self, number: u64) -> bool {
-        self.acknowledgements.hold(number)
+        self.changes.acknowledgements.hold(number)
     }
 
     /// Every live node has applied the changes up to this number.
     pub(in crate::broker) fn confirm(&mut self, cx: &mut Cx, number: u64) {
         self.shared.catalogue.confirm(number);
-        self.openings.on_confirmed(number);
-        self.openings.advance(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
+        self.requests.openings.on_confirmed(number);
+        self.requests.openings.advance(&mut self.shared.bus(cx), &mut self.requests.control, &self.settings.namespaces);
     }
 
     /// On shard 0: like [`Broker::confirm`], for all shards.

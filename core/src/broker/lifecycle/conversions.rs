@@ -11,11 +11,11 @@ impl Broker {
     /// Call it when the namespaces, the members or their summaries have changed, and when an epoch opens.
     pub(in crate::broker) fn review_conversions(&mut self, cx: &mut Cx) {
         let bus = &mut self.shared.bus(cx);
-        let has_same_namespaces = self.summaries.have_same_namespaces(bus);
+        let has_same_namespaces = self.settings.summaries.have_same_namespaces(bus);
         let applies = bus.all_support(CONVERSIONS_SINCE) && has_same_namespaces != Some(false);
-        let durable = self.namespaces.durable_histories().filter(|_| applies);
+        let durable = self.settings.namespaces.durable_histories().filter(|_| applies);
         bus.common.durable_namespaces.replace(durable, has_same_namespaces == Some(true), bus.now);
-        self.conversions.restart(bus);
+        self.changes.conversions.restart(bus);
     }
 
     pub(super) fn on_channel_converted(

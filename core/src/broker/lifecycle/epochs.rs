@@ -7,6 +7,7 @@ use crate::broker::Broker;
 use crate::broker::bus::interface::BrokerEvent;
 use crate::broker::cluster::epochs;
 use crate::broker::directory::counts;
+use crate::broker::parts::{EpochParts, SessionParts};
 use crate::context::Cx;
 use crate::model::members::{Members, NodeChange};
 use crate::peer_message::{Ledger, NodeCommand, Step};
@@ -36,26 +37,15 @@ impl Broker {
 
     /// The set of live nodes is no longer `before`, and this shard decides nothing more in the old epoch.
     fn begin_epoch(&mut self, cx: &mut Cx, before: &[NodeSession]) {
+        let Broker { requests, clients, session, epoch, shared, store, webhooks, retired, .. } = self;
         #[rustfmt::skip]
-        let Broker {
-            shared, rechecks, presence, ephemeral, epochs, store, retired, adoption, release, webhooks, feeds,
-            wildcards, fencing,
+        let SessionParts {
+            epochs, presence, ephemeral, feeds, fencing,
             // Handled below.
-            openings: _, publishes: _, postponed: _, departures: _, statistics: _, readers: _, step_timer: _,
-            background_pause: _,
-            // They catch up when the next epoch is open.
-            subscriptions: _, imports: _, summaries: _, recounts: _,
-            // Handled by the callers.
-            conversions: _,
-            // Each of their requests ends with a result or a timeout.
-            control: _, relays: _, defines: _, deletes: _, expiries: _, unused: _,
-            // They wait for no other node.
-            rights: _, key_waiters: _, token_users: _, users: _, fence_requests: _, publisher_reports: _, releases: _,
-            status: _,
-            // They follow the catalogue or the settings.
-            acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
-            authenticator: _, namespaces: _, schedules: _,
-        } = self;
+            postponed: _, departures: _,
+            // They wait for no other node, or catch up when the next epoch is open.
+            fence_requests: _, imports: _,
+        } = session;
         let bus = &mut shared.bus(cx);
         let ended: Vec<NodeSession> = before
             .iter()
@@ -68,7 +58,7 @@ impl Broker {
             let lingers_for = if bus.members().is_lingering(*node) { bus.config.out_after() } else { Duration::ZERO };
             bus.common.last_departure = bus.common.last_departure.max(bus.now + lingers_for);
             bus.emit(BrokerEvent::NodeEnded(*node));
-            rechecks.on_nodes_ended(bus, &[*node]);
+            requests.rechecks.on_nodes_ended(bus, &[*node]);
         }
         presence.on_nodes_ended(bus, &ended);
         if bus.common.allows_ephemeral() {
@@ -78,11 +68,10 @@ impl Broker {
         bus.router.pending_assignments.hold(true);
         epochs.on_epoch_ended();
         store.on_epoch_ended(bus, retired);
-        adoption.on_epoch_ended();
-        release.on_epoch_ended(bus);
+        *epoch = EpochParts::begin(bus);
         webhooks.on_epoch_ended(bus, store);
         feeds.on_epoch_ended();
-        wildcards.on_epoch_ended(bus);
+        clients.wildcards.on_epoch_ended(bus);
         fencing.on_epoch_ended(bus);
         let unfenced = bus.common.fences.on_nodes_ended(&ended);
         self.on_unfenced(cx, unfenced);
@@ -90,10 +79,10 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         bus.remove_windows_of_ended_nodes();
         if bus.is_first_shard() {
-            self.departures.on_nodes_ended(bus, &ended);
-            self.epochs.introductions().on_nodes_ended(&ended);
+            self.session.departures.on_nodes_ended(bus, &ended);
+            self.session.epochs.introductions().on_nodes_ended(&ended);
         }
-        self.statistics.on_nodes_ended(bus, &mut self.readers);
+        self.requests.statistics.on_nodes_ended(bus, &mut self.clients.readers);
         // This node may be stopping, and other nodes become owners.
         counts::flush(bus);
         epochs::announce(bus, Step::Decide);
@@ -104,8 +93,8 @@ impl Broker {
     pub(in crate::broker) fn seal_if_ready(&mut self, cx: &mut Cx) {
         let is_cleaned_up = self.is_cleaned_up();
         let bus = &mut self.shared.bus(cx);
-        if self.epochs.pass_barriers(bus) && is_cleaned_up {
-            self.epochs.seal(bus, &self.store);
+        if self.session.epochs.pass_barriers(bus) && is_cleaned_up {
+            self.session.epochs.seal(bus, &self.store);
             self.schedule_steps(cx);
         }
     }
@@ -113,7 +102,7 @@ impl Broker {
     /// Owners start from what all nodes have reported.
     pub(in crate::broker) fn open_epoch(&mut self, cx: &mut Cx, epoch: u64, ledger: Ledger) {
         if epoch == self.members().epoch() {
-            self.epochs.start_opening(ledger);
+            self.session.epochs.start_opening(ledger);
             self.continue_opening(cx);
             self.schedule_steps(cx);
         }
@@ -121,30 +110,12 @@ impl Broker {
 
     /// Once the owners are restored, the epoch is open and pending requests are repeated.
     pub(super) fn continue_opening(&mut self, cx: &mut Cx) {
-        #[rustfmt::skip]
-        let Broker {
-            shared, epochs, summaries, store, subscriptions, readers,
-            // Handled below, by `resume_histories` and `report_serving`.
-            webhooks: _, feeds: _, wildcards: _, imports: _, adoption: _, status: _, entry_updates: _,
-            namespace_check: _, conversions: _,
-            // They continue below, with the postponed messages and the background jobs.
-            postponed: _, presence: _, departures: _, retired: _, step_timer: _, background_pause: _,
-            // Their timers try again until an epoch is open.
-            recounts: _, expiries: _, fencing: _, unused: _,
-            // The store and the readers repeat their requests.
-            publishes: _, statistics: _,
-            // They do not wait for an epoch to open.
-            rights: _, rechecks: _, key_waiters: _, token_users: _, users: _, ephemeral: _, control: _, relays: _,
-            openings: _, defines: _, deletes: _, fence_requests: _, publisher_reports: _, release: _, releases: _,
-            acknowledgements: _, removals: _, unshared: _, definitions: _, authenticator: _, namespaces: _,
-            schedules: _,
-        } = self;
-        let bus = &mut shared.bus(cx);
-        let Some(logs) = epochs.continue_opening(bus) else { return };
+        let bus = &mut self.shared.bus(cx);
+        let Some(logs) = self.session.epochs.continue_opening(bus) else { return };
         bus.router.authority.open(bus.epoch());
-        summaries.on_epoch_opened(bus);
-        store.on_epoch_opened(bus, logs);
-        subscriptions.on_epoch_opened(bus, readers);
+        self.settings.summaries.on_epoch_opened(bus);
+        self.store.on_epoch_opened(bus, logs);
+        self.clients.subscriptions.on_epoch_opened(bus, &mut self.clients.readers);
         self.retry_postponed(cx);
         self.shared.router.repeat_assignment_requests(cx.out);
         self.resume_background(cx);
@@ -165,33 +136,16 @@ impl Broker {
 
     /// Primaries may have missed this shard's messages, and this shard their responses.
     pub(super) fn resume_histories(&mut self, cx: &mut Cx) {
-        #[rustfmt::skip]
-        let Broker {
-            shared, store, readers, subscriptions, webhooks, imports, adoption, wildcards,
-            // Handled below.
-            feeds: _, step_timer: _,
-            // The store and the readers repeat their requests.
-            publishes: _, statistics: _,
-            // Each of their requests ends with a result or a timeout.
-            control: _, relays: _, openings: _, defines: _, deletes: _, expiries: _, fencing: _, unused: _,
-            // They send nothing to primaries.
-            rights: _, rechecks: _, key_waiters: _, token_users: _, users: _, ephemeral: _, presence: _,
-            fence_requests: _, publisher_reports: _, recounts: _, epochs: _, release: _, departures: _, releases: _,
-            retired: _, background_pause: _, status: _, summaries: _, postponed: _,
-            // They follow the catalogue or the settings.
-            acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
-            authenticator: _, namespaces: _, schedules: _, conversions: _,
-        } = self;
-        let bus = &mut shared.bus(cx);
-        store.resume(bus);
-        readers.resume(bus, |key| subscriptions.is_granted(key));
-        webhooks.resume(bus, store);
-        imports.review_all(bus);
+        let bus = &mut self.shared.bus(cx);
+        self.store.resume(bus);
+        self.clients.readers.resume(bus, |key| self.clients.subscriptions.is_granted(key));
+        self.webhooks.resume(bus, &mut self.store);
+        self.session.imports.review_all(bus);
         // An idle timer must not delete a channel whose subscribers this node does not know yet.
         if bus.is_epoch_open() {
-            adoption.resume(bus, store);
+            self.epoch.adoption.resume(bus, &mut self.store);
         }
-        wildcards.resume(bus);
+        self.clients.wildcards.resume(bus);
         self.update_feeds(cx);
         self.schedule_steps(cx);
     }
@@ -199,8 +153,12 @@ impl Broker {
     pub(super) fn report_serving(&mut self, cx: &mut Cx) {
         self.resume_engine_lease(cx);
         if self.is_serving(cx.now) && self.status.set_serving(self.shared.router.membership.shard()) {
-            self.entry_updates.start(&mut self.shared.bus(cx), &mut self.control, &self.namespaces);
-            self.namespace_check.start(&mut self.shared.bus(cx), &self.namespaces);
+            self.changes.entry_updates.start(
+                &mut self.shared.bus(cx),
+                &mut self.requests.control,
+                &self.settings.namespaces,
+            );
+            self.changes.namespace_check.start(&mut self.shared.bus(cx), &self.settings.namespaces);
             self.review_conversions(cx);
             self.send_command(cx, FIRST_SHARD, NodeCommand::Serves);
         }

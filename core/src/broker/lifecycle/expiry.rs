@@ -21,7 +21,7 @@ impl Broker {
     pub(in crate::broker) fn expire(&mut self, cx: &mut Cx, channel: ChannelId, asked: Time, active: Time) {
         let bus = &mut self.shared.bus(cx);
         if !expiry::check(bus, channel, asked, active) {
-            return self.expiries.finish(bus, channel);
+            return self.requests.expiries.finish(bus, channel);
         }
         match waiting_feeds(bus, channel, active).as_slice() {
             _ if bus.catalogue.is(channel, |channel| channel.queue().is_some()) => self.store.query_held(bus, channel),
@@ -41,7 +41,7 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         if is_awaited || bus.now.since(checked) > REPORT_AGE_MAX {
             expiry::set_timer(bus, channel, Some(bus.now + AWAITED_PAUSE));
-            return self.expiries.finish(bus, channel);
+            return self.requests.expiries.finish(bus, channel);
         }
         bus.send_to_shard(FIRST_SHARD, NodeCommand::Expire(channel));
     }

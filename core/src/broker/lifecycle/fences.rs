@@ -13,10 +13,10 @@ impl Broker {
     /// Handles [`NodeCommand::Expire`].
     pub(in crate::broker) fn on_expire(&mut self, cx: &mut Cx, owner: ShardId, channel: ChannelId) {
         let bus = &mut self.shared.bus(cx);
-        if !self.fencing.add(channel, Cause::Timeout(owner)) {
+        if !self.session.fencing.add(channel, Cause::Timeout(owner)) {
             bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, Some(expiry::retry_time(bus.now))));
         }
-        self.fencing.advance(bus);
+        self.session.fencing.advance(bus);
     }
 
     pub(in crate::broker) fn on_fenced(&mut self, cx: &mut Cx, results: Vec<Fenced>) {
@@ -34,19 +34,19 @@ impl Broker {
                 None => Some(expiry::retry_time(bus.now)),
             };
             if next_check.is_some_and(|deadline| deadline <= asked) {
-                self.fencing.delete(bus, &mut self.control, channel, false);
+                self.session.fencing.delete(bus, &mut self.requests.control, channel, false);
             } else {
-                self.fencing.lift(channel);
+                self.session.fencing.lift(channel);
                 bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, next_check));
             }
         }
-        self.fencing.advance(&mut self.shared.bus(cx));
+        self.session.fencing.advance(&mut self.shared.bus(cx));
     }
 
     /// The proposal to delete a fenced channel has its outcome.
     pub(in crate::broker) fn on_expiry_settled(&mut self, cx: &mut Cx, channel: ChannelId, outcome: Outcome) {
         let bus = &mut self.shared.bus(cx);
-        match self.fencing.on_settled(bus, channel, outcome) {
+        match self.session.fencing.on_settled(bus, channel, outcome) {
             Some((Cause::Timeout(owner), is_deleted)) => {
                 let next_check = if is_deleted { None } else { Some(expiry::retry_time(bus.now)) };
                 bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, next_check));
@@ -56,7 +56,7 @@ impl Broker {
             }
             None => {}
         }
-        self.fencing.advance(&mut self.shared.bus(cx));
+        self.session.fencing.advance(&mut self.shared.bus(cx));
     }
 
     /// These channels stay, and have no fence any more.
@@ -65,10 +65,10 @@ impl Broker {
         for channel in channels {
             let bus = &mut self.shared.bus(cx);
             if let Some(name) = bus.catalogue.name_of(channel) {
-                self.openings.on_unfenced(name);
-                self.openings.advance(bus, &mut self.control, &self.namespaces);
+                self.requests.openings.on_unfenced(name);
+                self.requests.openings.advance(bus, &mut self.requests.control, &self.settings.namespaces);
             }
-            let sent = self.publishes.release_held(bus, channel);
+            let sent = self.requests.publishes.release_held(bus, channel);
             self.send_receipts(cx, sent);
         }
     }

@@ -6,6 +6,7 @@ use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::bus::Deferred;
 use crate::broker::bus::interface::{BrokerEvent, ControlRequest};
+use crate::broker::parts::EpochParts;
 use crate::context::Cx;
 use crate::peer_message::{NodeCommand, PeerId};
 use crate::redis::{Content, RowsRequest};
@@ -36,25 +37,7 @@ impl Broker {
     /// timeout, because it is still stored if the lease comes back.
     #[cold]
     pub(crate) fn on_lease_lost(&mut self, cx: &mut Cx) {
-        #[rustfmt::skip]
-        let Broker {
-            shared, statistics,
-            // Handled below.
-            status: _,
-            // They follow their clients, which the adapters close.
-            subscriptions: _, readers: _, wildcards: _, ephemeral: _, presence: _, rights: _, token_users: _, users: _,
-            publisher_reports: _, recounts: _, releases: _,
-            // Each of their requests ends with a result or a timeout.
-            publishes: _, rechecks: _, key_waiters: _, control: _, relays: _, openings: _, defines: _, deletes: _,
-            expiries: _, fencing: _, fence_requests: _, unused: _,
-            // They continue when the lease comes back, or end with the eviction.
-            store: _, webhooks: _, feeds: _, imports: _, epochs: _, release: _, adoption: _, departures: _, retired: _,
-            summaries: _, postponed: _, step_timer: _, background_pause: _,
-            // They follow the catalogue or the settings.
-            acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
-            authenticator: _, namespaces: _, schedules: _, conversions: _,
-        } = self;
-        statistics.on_lease_lost(&mut shared.bus(cx));
+        self.requests.statistics.on_lease_lost(&mut self.shared.bus(cx));
         self.suspend_engine_lease(cx);
     }
 
@@ -83,7 +66,7 @@ impl Broker {
     pub(in crate::broker) fn on_evicted(&mut self, cx: &mut Cx, from: ShardId, evictions: u64) {
         let bus = &mut self.shared.bus(cx);
         if self.status.record_evictions(bus.shard(), from, evictions) {
-            self.subscriptions.reject_all(bus, &mut self.readers);
+            self.clients.subscriptions.reject_all(bus, &mut self.clients.readers);
             bus.emit(BrokerEvent::Evicted);
             bus.defer(Deferred::Reset(evictions));
         } else {
@@ -102,24 +85,12 @@ impl Broker {
         self.suspend_engine_lease(cx);
         #[rustfmt::skip]
         let Broker {
-            shared, postponed, webhooks, store, retired, feeds, wildcards, imports, ephemeral, presence, epochs, status,
-            departures, adoption, release, statistics, readers, rights, namespaces, fencing, fence_requests, publishes,
-            // They follow their clients, which `on_evicted` and the adapters have ended.
-            subscriptions: _, rechecks: _, token_users: _, users: _,
-            // Its timer empties it.
-            releases: _,
-            // Each of their requests ends with a result or a timeout.
-            key_waiters: _, control: _, relays: _, openings: _, defines: _, deletes: _, expiries: _, unused: _,
-            // Their timers drop a channel that has no clients here.
-            publisher_reports: _, recounts: _,
-            // The next epoch updates them.
-            summaries: _, step_timer: _, background_pause: _, conversions: _,
-            // They follow the catalogue or the settings, which outlive a node session.
-            acknowledgements: _, removals: _, unshared: _, entry_updates: _, definitions: _, namespace_check: _,
-            authenticator: _, schedules: _,
+            settings, requests, clients, session, epoch, shared, store, webhooks, status, retired,
+            // The catalogue outlives a node session, and the next epoch updates the timers.
+            changes: _, step_timer: _, background_pause: _,
         } = self;
         let bus = &mut shared.bus(cx);
-        for (peer, message) in std::mem::take(postponed) {
+        for (peer, message) in std::mem::take(&mut session.postponed) {
             if let Some(bytes) = message.data()
                 && peer != PeerId::Shard(bus.shard())
             {
@@ -133,17 +104,13 @@ impl Broker {
         store.reset(bus, retired);
         bus.remove_windows(|_, _| true);
 
-        feeds.reset(retired);
-        wildcards.on_epoch_ended(bus);
-        imports.reset(bus, retired);
-        ephemeral.reset(retired);
-        presence.reset(retired);
+        clients.wildcards.on_epoch_ended(bus);
+        *session = std::mem::take(session).successor(bus, retired);
         // Presence and feeds have dropped their row sets.
         if bus.config.engine.is_some() {
             bus.send_to_engine(Content::Rows(RowsRequest::CloseAll));
         }
 
-        epochs.reset();
         status.reset();
         bus.common.known_nodes.clear();
         retired.add(std::mem::take(&mut bus.common.unreported).into_iter().map(drop));
@@ -152,20 +119,16 @@ impl Broker {
         retired.add(router.table.take_entries());
         retired.add(router.encoder.take_labels());
         router.authority = Default::default();
-        *departures = Default::default();
         retired.step(bus);
-        adoption.on_epoch_ended();
-        release.on_epoch_ended(bus);
-        statistics.reset(bus, readers);
+        *epoch = EpochParts::begin(bus);
+        requests.statistics.reset(bus, &mut clients.readers);
         // What this shard sends from now on belongs to the next node session.
         bus.send_to_siblings(|| NodeCommand::Out(evictions));
 
         // The node may have missed rechecks while it was cut off.
-        rights.clear(bus, namespaces);
-        fencing.reset();
-        *fence_requests = Default::default();
+        clients.rights.clear(bus, &settings.namespaces);
         let unfenced = bus.common.fences.reset();
-        publishes.reset();
+        requests.publishes.reset();
         self.on_unfenced(cx, unfenced);
         self.drop_history_queries(cx, None, Verdict::Absent);
         self.report_evictions(cx);

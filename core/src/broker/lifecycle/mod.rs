@@ -11,14 +11,13 @@
 //! | The owners of the new epoch may decide | `on_epoch_opened` | `epochs` |
 //! | Primaries serve again, after an opening or a lapse of the lease | `resume` | `epochs` |
 //! | This node has lost its lease | `on_lease_lost` | `lease` |
-//! | This node was evicted | `reset` | `lease` |
+//! | This node was evicted | `successor` in `SessionParts`, otherwise `reset` | `lease` |
 //!
-//! A part that needs nothing more after an eviction than after any epoch gets `on_epoch_ended` instead of `reset`. A method that also
-//! serves a reload or a timer keeps the name of what it does, such as `rights.clear` and `imports.review`.
+//! A method that also serves a reload or a timer keeps the name of what it does, such as `rights.clear` and `imports.review`.
 //!
-//! The functions that call them destructure `Broker` without `..`, so a new part does not compile until each of them has decided
-//! about it. Bind the part and call it, or add it to the group that says why it needs nothing. Do not add the `..` that the compiler
-//! suggests.
+//! An eviction replaces `SessionParts`, and each epoch replaces `EpochParts`, so no part of those groups can be forgotten. The functions
+//! for an eviction, the end of an epoch and the removal of a channel destructure without `..` what could otherwise keep stale state. A
+//! new part then does not compile until they have decided about it, so do not add the `..` that the compiler suggests.
 
 mod bridge;
 mod catalogue;

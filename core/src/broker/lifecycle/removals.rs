@@ -6,6 +6,7 @@ use crate::base::id::ChannelId;
 use crate::broker::Broker;
 use crate::broker::bus::interface::{BrokerEvent, Key, NO_CONNECTION};
 use crate::broker::channels::expiry;
+use crate::broker::parts::{Clients, Requests, SessionParts};
 use crate::context::Cx;
 use crate::model::catalogue::{DeletedChannels, Removal, RemovedChannel};
 use crate::model::refusal::PublishError;
@@ -13,16 +14,16 @@ use crate::model::refusal::PublishError;
 impl Broker {
     /// If removing the channels takes more than one step, no change is acknowledged until it is done.
     pub(super) fn start_removals(&mut self, cx: &mut Cx, channels: DeletedChannels) {
-        let is_running = !self.removals.is_empty();
-        self.removals.add(channels);
+        let is_running = !self.changes.removals.is_empty();
+        self.changes.removals.add(channels);
         if !is_running && !self.remove_some(cx) {
-            self.acknowledgements.begin_revocation();
+            self.changes.acknowledgements.begin_revocation();
             self.schedule_steps(cx);
         }
     }
 
     pub(super) fn continue_removals(&mut self, cx: &mut Cx) {
-        if !self.removals.is_empty() && self.remove_some(cx) {
+        if !self.changes.removals.is_empty() && self.remove_some(cx) {
             self.shared.bus(cx).emit(BrokerEvent::RevocationReported);
         }
     }
@@ -30,15 +31,15 @@ impl Broker {
     /// Returns whether none is left.
     fn remove_some(&mut self, cx: &mut Cx) -> bool {
         for _ in 0..step_size(cx.config.list_chunk) {
-            let Some(channel) = self.removals.first() else { break };
+            let Some(channel) = self.changes.removals.first() else { break };
             self.complete_removal(cx, channel);
         }
-        self.removals.finish()
+        self.changes.removals.finish()
     }
 
     /// Removes a channel now if it is waiting for that.
     pub(super) fn complete_removal(&mut self, cx: &mut Cx, channel: ChannelId) {
-        if let Some(removed) = self.removals.take(channel) {
+        if let Some(removed) = self.changes.removals.take(channel) {
             self.on_channel_removed(cx, channel, removed, Removal::Deleted);
         }
     }
@@ -50,21 +51,30 @@ impl Broker {
         removed: RemovedChannel,
         why: Removal,
     ) {
+        // A part that keeps something of a removed channel would leak it, so these patterns name every part that knows channels.
+        let Broker { shared, store, webhooks, settings, requests, clients, session, .. } = self;
         #[rustfmt::skip]
-        let Broker {
-            shared, wildcards, unused, epochs, publishes, openings, control, namespaces, publisher_reports, feeds,
-            store, webhooks, presence, imports,
-            // Handled below, or by the callers.
-            readers: _, statistics: _, subscriptions: _, removals: _, definitions: _,
+        let Requests {
+            control, openings, unused, publishes,
+            // Handled below.
+            statistics: _,
+            // Their next step finds that the channel is gone, or they know no channels.
+            defines: _, deletes: _, expiries: _, relays: _, key_waiters: _, rechecks: _,
+        } = requests;
+        #[rustfmt::skip]
+        let Clients {
+            wildcards, publisher_reports,
+            // Handled below.
+            subscriptions: _, readers: _,
             // They follow the channel's clients, which the adapters end.
-            rights: _, token_users: _, users: _,
-            // Their next step finds that the channel is gone.
-            defines: _, deletes: _, expiries: _, fencing: _, fence_requests: _, recounts: _, postponed: _,
-            entry_updates: _, conversions: _, namespace_check: _, release: _, adoption: _, departures: _,
-            // They know no channel of the catalogue, or only queue work that needs no update.
-            authenticator: _, schedules: _, rechecks: _, key_waiters: _, relays: _, ephemeral: _, acknowledgements: _,
-            unshared: _, releases: _, retired: _, status: _, summaries: _, step_timer: _, background_pause: _,
-        } = self;
+            rights: _, token_users: _, users: _, recounts: _, releases: _,
+        } = clients;
+        #[rustfmt::skip]
+        let SessionParts {
+            epochs, feeds, presence, imports,
+            // Their next step finds that the channel is gone, or they know no channel of the catalogue.
+            fencing: _, fence_requests: _, postponed: _, departures: _, ephemeral: _,
+        } = session;
         let bus = &mut shared.bus(cx);
         // After a conversion the name still has a channel, so its clients must retry instead of giving up.
         let (verdict, refusal) = match why {
@@ -83,7 +93,7 @@ impl Broker {
             publishes.refuse_held(bus, channel, refusal);
             if let Some(name) = &removed.name {
                 openings.on_unfenced(name);
-                openings.advance(bus, control, namespaces);
+                openings.advance(bus, control, &settings.namespaces);
             }
         }
         publisher_reports.on_channel_removed(bus, channel);
@@ -102,7 +112,7 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         // These wait for acknowledgements that no longer count.
         for serial in entry.waiting() {
-            self.subscriptions.settle(bus, &mut self.readers, Key(*serial), verdict.into());
+            self.clients.subscriptions.settle(bus, &mut self.clients.readers, Key(*serial), verdict.into());
         }
         let publishers = entry.publishers.iter().flat_map(|keys| keys.iter());
         let publishers = publishers.filter_map(|serial| bus.common.recipients.get(&Key(*serial))?.sink.conn());
@@ -111,13 +121,13 @@ impl Broker {
         let conns = publishers.chain(subscribers).collect();
         bus.emit(BrokerEvent::ChannelRemoved { channel, name: removed.name, why, conns });
         for key in entry.requests() {
-            self.publishes.on_channel_removed(bus, Key(key), refusal);
+            self.requests.publishes.on_channel_removed(bus, Key(key), refusal);
         }
     }
 
     /// No primary will respond to the queries about one channel, or about any.
     pub(super) fn drop_history_queries(&mut self, cx: &mut Cx, channel: Option<ChannelId>, verdict: Verdict) {
-        for (channel, reader) in self.readers.drop_queries(channel) {
+        for (channel, reader) in self.clients.readers.drop_queries(channel) {
             self.on_query_dropped(cx, channel, reader, verdict.into());
         }
     }

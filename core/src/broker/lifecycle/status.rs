@@ -64,9 +64,9 @@ impl Broker {
     /// A live node's release, and the settings in which it differs from this node. `None` if it has not reported them.
     pub(crate) fn release_and_differences(&self, node: NodeId) -> Option<(&str, Vec<&'static str>)> {
         let node_session = self.members().get(node)?.session?;
-        let own = self.summaries.own();
+        let own = self.settings.summaries.own();
         let (own_session, _) = self.addr();
-        let summary = if node_session == own_session { own } else { self.summaries.of(node_session)? };
+        let summary = if node_session == own_session { own } else { self.settings.summaries.of(node_session)? };
         Some((&summary.release, own.differences(summary)))
     }
 
@@ -91,7 +91,7 @@ impl Broker {
     /// The node cannot continue. Other nodes may evict it without its knowledge, so it no longer waits for their responses.
     pub(crate) fn fail(&mut self, cx: &mut Cx) {
         self.leave();
-        self.statistics.reset(&mut self.shared.bus(cx), &mut self.readers);
+        self.requests.statistics.reset(&mut self.shared.bus(cx), &mut self.clients.readers);
     }
 
     /// This shard has drained, so the link to the engine must not wait for it.
@@ -104,8 +104,8 @@ impl Broker {
     /// Updates the gauges that are computed on demand.
     pub(crate) fn update_gauges(&mut self) {
         self.store.update_gauges(&mut self.shared.router);
-        self.shared.router.metrics.set_gauge(Gauge::Wildcards, self.wildcards.len() as u64);
+        self.shared.router.metrics.set_gauge(Gauge::Wildcards, self.clients.wildcards.len() as u64);
         self.shared.router.metrics.set_gauge(Gauge::SubscriptionsWaiting, self.shared.common.entrance.len() as u64);
-        self.feeds.update_metrics(&self.store, &mut self.shared.router.metrics);
+        self.session.feeds.update_metrics(&self.store, &mut self.shared.router.metrics);
     }
 }

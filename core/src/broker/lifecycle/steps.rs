@@ -25,28 +25,31 @@ impl Broker {
 
     pub(super) fn resume_background(&mut self, cx: &mut Cx) {
         if self.background_pause.take().is_some() {
-            self.presence.remove_ended_members(&mut self.shared.bus(cx));
+            self.session.presence.remove_ended_members(&mut self.shared.bus(cx));
         }
     }
 
     fn has_background_work(&self) -> bool {
         !self.retired.is_empty()
-            || !self.departures.is_done()
-            || self.epochs.has_introductions()
-            || !self.adoption.is_done()
+            || !self.session.departures.is_done()
+            || self.session.epochs.has_introductions()
+            || !self.epoch.adoption.is_done()
     }
 
     /// Whether nothing is left of earlier epochs, node sessions and catalogues.
     pub(super) fn is_cleaned_up(&self) -> bool {
-        self.release.is_done() && !self.retired.has_logs() && self.removals.is_empty() && !self.webhooks.is_stopping()
+        self.epoch.release.is_done()
+            && !self.retired.has_logs()
+            && self.changes.removals.is_empty()
+            && !self.webhooks.is_stopping()
     }
 
     /// Call this after starting a job.
     pub(in crate::broker) fn schedule_steps(&mut self, cx: &mut Cx) {
         let is_busy = !self.is_cleaned_up()
-            || self.subscriptions.is_rejecting()
-            || self.epochs.is_busy()
-            || self.readers.can_resume(&self.shared.bus(cx))
+            || self.clients.subscriptions.is_rejecting()
+            || self.session.epochs.is_busy()
+            || self.clients.readers.can_resume(&self.shared.bus(cx))
             || self.webhooks.is_resuming()
             || self.background_pause.is_none() && self.has_background_work();
         let at = earlier(self.step_timer, if is_busy { Some(next_iteration(cx.now)) } else { self.background_pause });
@@ -58,7 +61,7 @@ impl Broker {
     /// A query has ended, so another reader may have its turn.
     #[inline]
     pub(in crate::broker) fn schedule_resuming(&mut self, cx: &mut Cx) {
-        if self.readers.can_resume(&self.shared.bus(cx)) {
+        if self.clients.readers.can_resume(&self.shared.bus(cx)) {
             self.schedule_steps(cx);
         }
     }
@@ -71,20 +74,20 @@ impl Broker {
         }
         let (was_cleaned_up, bus) = (self.is_cleaned_up(), &mut self.shared.bus(cx));
         if self.background_pause.is_none() {
-            self.epochs.introductions().step(bus);
-            self.departures.step(bus);
-            self.adoption.step(bus, &mut self.store);
+            self.session.epochs.introductions().step(bus);
+            self.session.departures.step(bus);
+            self.epoch.adoption.step(bus, &mut self.store);
         }
-        self.readers.continue_resuming(bus, |key| self.subscriptions.is_granted(key));
+        self.clients.readers.continue_resuming(bus, |key| self.clients.subscriptions.is_granted(key));
         self.webhooks.continue_resuming(bus, &mut self.store);
-        self.epochs.continue_reporting(bus);
-        self.epochs.continue_sealing(bus, &self.store);
-        self.subscriptions.continue_rejecting(bus);
+        self.session.epochs.continue_reporting(bus);
+        self.session.epochs.continue_sealing(bus, &self.store);
+        self.clients.subscriptions.continue_rejecting(bus);
         self.webhooks.continue_stopping(bus);
         if self.background_pause.is_none() || self.retired.has_logs() {
             self.retired.step(bus);
         }
-        self.release.step(bus);
+        self.epoch.release.step(bus);
         self.continue_removals(cx);
         self.continue_opening(cx);
         if !was_cleaned_up {

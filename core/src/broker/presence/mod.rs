@@ -372,11 +372,11 @@ impl Presence {
         }
     }
 
-    /// The node was evicted, and its clients are gone.
-    pub(super) fn reset(&mut self, retired: &mut Retired) {
-        retired.add_nested(std::mem::take(&mut self.channels), |(_, channel)| channel.connection_count());
-        let unrouted = std::mem::take(&mut self.unrouted).into_keys().map(|lookup| (lookup, None)).collect();
-        *self = Presence { timer: self.timer, unrouted, ..Presence::default() };
+    /// The state for the next node session.
+    pub(super) fn successor(self, retired: &mut Retired) -> Self {
+        retired.add_nested(self.channels, |(_, channel)| channel.connection_count());
+        let unrouted = self.unrouted.into_keys().map(|lookup| (lookup, None)).collect();
+        Presence { timer: self.timer, unrouted, ..Presence::default() }
     }
 
     // Scheduling.

@@ -331,7 +331,7 @@ fn an_epoch_opens_before_the_passes_through_the_routes_and_the_catalogue() {
     let iterations =
         rig.iterations_until(|rig| rig.broker.shared.router.authority.is_open(rig.broker.members().epoch()));
     assert!(iterations <= rig.broker.shared.router.owners.len() / STEP, "{iterations} iterations");
-    assert!(!rig.broker.departures.is_done() && !rig.broker.adoption.is_done());
+    assert!(!rig.broker.session.departures.is_done() && !rig.broker.epoch.adoption.is_done());
     rig.iterations_until(|rig| rig.broker.shared.router.owners.len() == MANY);
 }
 

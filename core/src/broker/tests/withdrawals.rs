@@ -33,7 +33,7 @@ impl Node {
         let shards = (0..3).map(|shard| {
             let mut rig = Rig::of_shard(ShardId(shard), 3, 2);
             rig.config.clients_max = CLIENTS as u64;
-            rig.broker.subscriptions = Subscriptions::new(ShardId(shard), &rig.config);
+            rig.broker.clients.subscriptions = Subscriptions::new(ShardId(shard), &rig.config);
             rig.env.memory = ClientMemory::new(1 << 30);
             rig
         });
@@ -244,7 +244,7 @@ fn shard_0_applies_releases_in_steps_and_refuses_nobody_because_of_them() {
     let address = |number: usize| IpAddr::from([10, 0, 0, number as u8]);
     let mut rig = Rig::of_shard(ShardId(0), 2, 1);
     rig.config.clients_per_address_max = 1;
-    rig.broker.subscriptions = Subscriptions::new(ShardId(0), &rig.config);
+    rig.broker.clients.subscriptions = Subscriptions::new(ShardId(0), &rig.config);
     let command =
         |rig: &mut Rig, command: NodeCommand| rig.call(|broker, cx| broker.on_message(cx, ShardId(1), command.into()));
     let count = |number| {
@@ -258,8 +258,9 @@ fn shard_0_applies_releases_in_steps_and_refuses_nobody_because_of_them() {
             epoch: 0,
         }
     };
-    let released =
-        |rig: &mut Rig| (0..3 * STEP).filter(|number| rig.broker.subscriptions.has_room_for(address(*number))).count();
+    let released = |rig: &mut Rig| {
+        (0..3 * STEP).filter(|number| rig.broker.clients.subscriptions.has_room_for(address(*number))).count()
+    };
     for number in 0..3 * STEP {
         command(&mut rig, count(number));
     }

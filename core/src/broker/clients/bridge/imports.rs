@@ -114,12 +114,13 @@ impl Imports {
         }
     }
 
-    /// The node was evicted, and other nodes have taken over its channels.
-    pub(in crate::broker) fn reset(&mut self, bus: &mut Bus, retired: &mut Retired) {
+    /// The state for the next node session. Other nodes have taken over the channels of the old one.
+    pub(in crate::broker) fn successor(self, bus: &mut Bus, retired: &mut Retired) -> Self {
         if !self.channels.is_empty() {
-            retired.add(std::mem::take(&mut self.channels));
+            retired.add(self.channels);
             bus.out.send_to_bridge(Control::UnsubscribeAll(bus.shard()));
         }
+        Imports { channels: BoxedMap::default(), ..self }
     }
 
     /// Continues the pass, and gives the link credit unless peers or primaries cannot keep up.

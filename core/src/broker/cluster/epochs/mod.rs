@@ -102,11 +102,6 @@ pub(in crate::broker) fn announce(bus: &mut Bus, step: Step) {
 }
 
 impl Epochs {
-    /// The node was evicted.
-    pub(in crate::broker) fn reset(&mut self) {
-        *self = Epochs::default();
-    }
-
     /// A newer epoch has begun, and starts from its own reports.
     pub(in crate::broker) fn on_epoch_ended(&mut self) {
         self.sealing = None;

@@ -140,11 +140,12 @@ impl Feeds {
             && members.live_sessions().any(|other| other != own && !members.stopping().contains(&other))
     }
 
-    /// The node was evicted. Its logs and its clients are gone.
-    pub(in crate::broker) fn reset(&mut self, retired: &mut Retired) {
-        for lane in std::mem::take(&mut self.lanes).into_values() {
+    /// The state for the next node session.
+    pub(in crate::broker) fn successor(self, retired: &mut Retired) -> Self {
+        for lane in self.lanes.into_values() {
             lane.retire(retired);
         }
+        Feeds { lanes: BoxedMap::default(), ..self }
     }
 
     /// The store still has the channel's log. `expired` is the channel's name unless a client has deleted it.
