@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use wrs_core::shared::{Call, Reply};
 use wrs_tests::kit::jwt;
 use wrs_tests::kit::node::START;
-use wrs_tests::shared_sim::connection::{API_TOKEN, Connection, SECRET};
-use wrs_tests::shared_sim::redis::{Engine, Kind};
-use wrs_tests::shared_sim::relay::Fleet;
-use wrs_tests::shared_sim::server::{ConnectionId, Pushed, Server};
 use wrs_tests::sim::random::Random;
+use wrs_tests::sim::shared::connection::{API_TOKEN, Connection, SECRET};
+use wrs_tests::sim::shared::redis::{Engine, Kind};
+use wrs_tests::sim::shared::relay::Fleet;
+use wrs_tests::sim::shared::server::{ConnectionId, Pushed, Server};
 
 use crate::input::Input;
 use crate::redis;

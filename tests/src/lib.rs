@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, clippy::print_stdout)]
 
 pub mod backend;
-pub mod cluster_sim;
 pub mod dropped;
 pub mod kit;
 pub mod memory_disk;
@@ -13,14 +12,5 @@ pub mod mutation;
 pub mod patterns;
 #[path = "../mutants/raft_names.rs"]
 pub mod raft_mutation;
-pub mod raft_sim;
 pub mod real;
-pub mod reconnect_sim;
-pub mod recovery_sim;
-#[expect(missing_docs, reason = "only the tests of this package use it")]
-pub mod shared_sim;
 pub mod sim;
-mod stage;
-pub mod stopping_sim;
-pub mod swarm_sim;
-pub mod waiting_sim;

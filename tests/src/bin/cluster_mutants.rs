@@ -16,11 +16,11 @@ struct Mutant {
 }
 
 fn mutants() -> Vec<Mutant> {
-    use wrs_tests::cluster_sim::{
+    use wrs_tests::mutation::{self, Mutation};
+    use wrs_tests::sim::cluster::{
         self, closing, durable, evictions, presence, pusher_presence, races, rechecks, retention, version_race,
     };
-    use wrs_tests::mutation::{self, Mutation};
-    use wrs_tests::shared_sim::{accounts, application, capacity, histories, limits};
+    use wrs_tests::sim::shared::{accounts, application, capacity, histories, limits};
     let mut application_mutants = [
         mutation::OF_GENERATIONS,
         mutation::OF_OPENING,
@@ -41,13 +41,13 @@ fn mutants() -> Vec<Mutant> {
     });
     type Run = fn(u64) -> Option<String>;
     let lists: [(&[(Mutation, &str)], Run); _] = [
-        (mutation::OF_CLUSTER, |seed| cluster_sim::run(seed).err()),
-        (mutation::OF_HISTORIES, |seed| cluster_sim::histories::run(seed).err()),
-        (mutation::OF_KEYED_BATCHES, |seed| cluster_sim::histories::run(seed).err()),
-        (mutation::OF_EPOCHS, |seed| cluster_sim::run(seed).err()),
-        (mutation::OF_HANDOVERS, |seed| cluster_sim::handovers::run(seed).err()),
+        (mutation::OF_CLUSTER, |seed| cluster::run(seed).err()),
+        (mutation::OF_HISTORIES, |seed| cluster::histories::run(seed).err()),
+        (mutation::OF_KEYED_BATCHES, |seed| cluster::histories::run(seed).err()),
+        (mutation::OF_EPOCHS, |seed| cluster::run(seed).err()),
+        (mutation::OF_HANDOVERS, |seed| cluster::handovers::run(seed).err()),
         (mutation::OF_PRESENCE, |seed| pusher_presence::run(seed).err()),
-        (mutation::OF_DIRECTORY, |seed| cluster_sim::run(seed).err()),
+        (mutation::OF_DIRECTORY, |seed| cluster::run(seed).err()),
         (mutation::OF_DURABLE, |seed| durable::run(seed).err()),
         (&feed_mutants, |seed| durable::feeds::run(seed).err()),
         (mutation::OF_WILDCARDS, |seed| durable::wildcards::run(seed).err()),
@@ -58,21 +58,21 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_ACCOUNTS, |seed| accounts::run(seed).err()),
         (&application_mutants, |seed| application::run(seed).err()),
         (mutation::OF_RECOVERY, |seed| {
-            wrs_tests::recovery_sim::run(seed).and_then(|_| wrs_tests::recovery_sim::run_situation(seed)).err()
+            wrs_tests::sim::recovery::run(seed).and_then(|_| wrs_tests::sim::recovery::run_situation(seed)).err()
         }),
         (mutation::OF_CLOSING, |seed| closing::run(seed).err()),
-        (mutation::OF_CONVERSIONS, |seed| wrs_tests::cluster_sim::conversions::run(seed).err()),
-        (mutation::OF_WEBHOOK_EXPIRY, |seed| wrs_tests::cluster_sim::webhook_expiry::run(seed).err()),
-        (mutation::OF_RETRIES, |seed| wrs_tests::cluster_sim::retries::run(seed).err()),
-        (mutation::OF_WAITING, |seed| wrs_tests::waiting_sim::run(seed).err()),
-        (mutation::OF_SWARM, |seed| wrs_tests::swarm_sim::run(seed).err()),
-        (mutation::OF_REJOINING, |seed| wrs_tests::swarm_sim::run(seed).err()),
-        (mutation::OF_LASTING, |seed| wrs_tests::swarm_sim::run_with_lasting_failures(seed).err()),
-        (mutation::OF_NAMES, |seed| wrs_tests::swarm_sim::run(seed).err()),
+        (mutation::OF_CONVERSIONS, |seed| wrs_tests::sim::cluster::conversions::run(seed).err()),
+        (mutation::OF_WEBHOOK_EXPIRY, |seed| wrs_tests::sim::cluster::webhook_expiry::run(seed).err()),
+        (mutation::OF_RETRIES, |seed| wrs_tests::sim::cluster::retries::run(seed).err()),
+        (mutation::OF_WAITING, |seed| wrs_tests::sim::waiting::run(seed).err()),
+        (mutation::OF_SWARM, |seed| wrs_tests::sim::swarm::run(seed).err()),
+        (mutation::OF_REJOINING, |seed| wrs_tests::sim::swarm::run(seed).err()),
+        (mutation::OF_LASTING, |seed| wrs_tests::sim::swarm::run_with_lasting_failures(seed).err()),
+        (mutation::OF_NAMES, |seed| wrs_tests::sim::swarm::run(seed).err()),
         (mutation::OF_RECHECKS, |seed| rechecks::run(seed).err()),
-        (mutation::OF_RECONNECTS, |seed| wrs_tests::reconnect_sim::run(seed).err()),
-        (mutation::OF_STOPPING, |seed| wrs_tests::stopping_sim::run(seed).err()),
-        (mutation::OF_ENDLESS_LOAD, |seed| wrs_tests::cluster_sim::endless_load::run(seed).err()),
+        (mutation::OF_RECONNECTS, |seed| wrs_tests::sim::reconnect::run(seed).err()),
+        (mutation::OF_STOPPING, |seed| wrs_tests::sim::stopping::run(seed).err()),
+        (mutation::OF_ENDLESS_LOAD, |seed| wrs_tests::sim::cluster::endless_load::run(seed).err()),
         (mutation::OF_EVICTIONS, |seed| evictions::run(seed).err()),
         (mutation::OF_RETENTION, |seed| retention::run(seed).err()),
         (mutation::OF_CATALOGUE_PRESENCE, |seed| presence::run(seed).err()),
@@ -96,8 +96,8 @@ fn mutants() -> Vec<Mutant> {
                 | Mutation::RenewsAfterDrain
                 | Mutation::SendsToUnreadyLeader
                 | Mutation::WritesBeforeAdmission => |seed| durable::staged::run(seed).err(),
-                Mutation::EvictsLastCopy => |index| wrs_tests::swarm_sim::run_with_stalls(index).err(),
-                Mutation::KeepsPusherChannels => |seed| wrs_tests::stopping_sim::pusher::run(seed).err(),
+                Mutation::EvictsLastCopy => |index| wrs_tests::sim::swarm::run_with_stalls(index).err(),
+                Mutation::KeepsPusherChannels => |seed| wrs_tests::sim::stopping::pusher::run(seed).err(),
                 Mutation::ReadyEarly => |seed| races::a_shard_opens_late(seed).err(),
                 Mutation::TakesOldSessionForNew => |seed| races::an_evicted_node_returns(seed).err(),
                 Mutation::AnswersForTheDead => |seed| races::a_decision_is_for_a_failed_node(seed).err(),
@@ -130,7 +130,7 @@ fn main() {
         }
         total += 1;
         let run: fn(u64) -> Option<String> = if std::env::var_os("WRS_SIM_SWARM").is_some() {
-            |seed| wrs_tests::swarm_sim::run(seed).err()
+            |seed| wrs_tests::sim::swarm::run(seed).err()
         } else {
             run
         };

@@ -5,8 +5,8 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use wrs_tests::raft_sim::exhaust::{Bounds, Explored, LeftOut, explore};
-use wrs_tests::raft_sim::{RaftCluster, missing_coverage};
+use wrs_tests::sim::raft::exhaust::{Bounds, Explored, LeftOut, explore};
+use wrs_tests::sim::raft::{RaftCluster, missing_coverage};
 use wrs_tests::sim::runner::{Plan, run_seeds};
 use wrs_tests::sim::shrink::shrink;
 use wrs_tests::sim::{Scenario, Spec};

@@ -1,7 +1,9 @@
-//! Building blocks for deterministic simulation: time, randomness, a network, disks, clocks, an oracle, a runner and a
-//! shrinker.
+//! The deterministic simulators, and their building blocks. `tests/SIMULATORS.md` says what each simulator covers.
 //!
-//! Nothing here depends on the simulated system. A *world* owns the state machines under test, an [`Agenda`] of future
+//! The simulators are `cluster`, `raft`, `reconnect`, `recovery`, `shared`, `stopping`, `swarm` and `waiting`. `stage` runs scenarios
+//! that are written as asynchronous functions.
+//!
+//! The building blocks below do not depend on the simulated system. A *world* owns the state machines under test, an [`Agenda`] of future
 //! events, one [`Network`], and a [`Disk`] and a [`Clock`] per node. Every decision comes from a [`Random`] that is
 //! derived from the seed, so a [`Spec`], which is one line of text, replays a run exactly.
 //!
@@ -28,6 +30,17 @@ pub mod random;
 pub mod runner;
 pub mod shrink;
 pub mod spec;
+
+pub mod cluster;
+pub mod raft;
+pub mod reconnect;
+pub mod recovery;
+#[expect(missing_docs, reason = "only the tests of this package use it")]
+pub mod shared;
+mod stage;
+pub mod stopping;
+pub mod swarm;
+pub mod waiting;
 
 pub use agenda::Agenda;
 pub use clock::Clock;

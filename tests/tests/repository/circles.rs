@@ -14,7 +14,7 @@ use std::path::Path;
 const CRATES: [&str; 10] =
     ["benches", "cli", "core", "fuzz", "node", "raft", "runtime-glommio", "runtime-smol", "storage", "tests"];
 /// Modules whose submodules all implement one type, the simulator's `World`, and so may import each other.
-const ONE_MACHINE: [&str; 2] = ["tests::cluster_sim", "tests::raft_sim"];
+const ONE_MACHINE: [&str; 2] = ["tests::sim::cluster", "tests::sim::raft"];
 
 /// The path of a module, such as `core::broker::store`.
 type Name = String;

@@ -3,9 +3,9 @@
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout)]
 
-use wrs_tests::cluster_sim::replay;
 use wrs_tests::mutation::{Mutation, OF_ACCOUNTS, switch_on};
-use wrs_tests::shared_sim::accounts::{self, Report};
+use wrs_tests::sim::cluster::replay;
+use wrs_tests::sim::shared::accounts::{self, Report};
 
 #[test]
 #[ignore = "long: scripts/test-long"]

@@ -1,7 +1,7 @@
 //! Budgets for the round trips of publishes that a client sends at once, in the namespaces of `wrs init`.
 
 use serde_json::json;
-use wrs_tests::recovery_sim::{Bursts, Deployment};
+use wrs_tests::sim::recovery::{Bursts, Deployment};
 
 const ROUND_TRIPS_MAX: u64 = 6;
 

@@ -9,11 +9,11 @@
 
 use std::ops::Range;
 
-use wrs_tests::cluster_sim;
-use wrs_tests::cluster_sim::plan::Aim;
-use wrs_tests::cluster_sim::version_race::{self, Winner};
-use wrs_tests::cluster_sim::{evictions, races, replay};
 use wrs_tests::mutation::{OF_EVICTIONS, switch_on};
+use wrs_tests::sim::cluster;
+use wrs_tests::sim::cluster::plan::Aim;
+use wrs_tests::sim::cluster::version_race::{self, Winner};
+use wrs_tests::sim::cluster::{evictions, races, replay};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..6;
@@ -85,7 +85,7 @@ fn regression_seeds_pass() {
     let upgrading = REGRESSIONS_UPGRADING.iter().map(|(seed, bug)| (seed, bug, Aim::of(*seed)));
     let step = if replay::is_long() { 1 } else { 8 };
     for (seed, bug, aim) in plain.chain(harsh).chain(aimed).chain(upgrading).step_by(step) {
-        let result = cluster_sim::run_with_aim(*seed, aim);
+        let result = cluster::run_with_aim(*seed, aim);
         assert!(result.is_ok(), "{bug}: {result:?}");
     }
 }
@@ -97,16 +97,15 @@ fn invariants_hold_with_stalled_and_full_disks() {
     let range =
         if std::env::var_os("WRS_SIM_SEED").is_some() { 0..0 } else { 0..if replay::is_long() { 12 } else { 2 } };
     for seed in range {
-        let result = cluster_sim::run_with_aim(seed, Aim { disks: true, ..Aim::of(seed) });
+        let result = cluster::run_with_aim(seed, Aim { disks: true, ..Aim::of(seed) });
         assert!(result.is_ok(), "{result:?}\n  again: WRS_SIM_DISKS=1 WRS_SIM_SEED={seed} (see above)");
     }
 }
 
 #[test]
 fn a_new_node_learns_that_the_last_client_of_a_formerly_single_node_has_left() {
-    let runs = (0..1_000).map(|seed| {
-        cluster_sim::scenarios::last_client_leaves_after_a_node_joins(seed).map_err(|reason| (seed, reason))
-    });
+    let runs = (0..1_000)
+        .map(|seed| cluster::scenarios::last_client_leaves_after_a_node_joins(seed).map_err(|reason| (seed, reason)));
     let done = runs.filter(|run| run.as_ref().unwrap() == &true).count();
     assert!(done > 3, "only {done} seeds had a plan for this scenario");
 }
@@ -124,7 +123,7 @@ fn exactly_one_of_an_older_node_and_a_newer_change_is_accepted() {
 /// The model once demanded a 200 from a shard that read a request just before the renewal of its expired lease.
 #[test]
 fn a_shard_of_a_ready_node_may_refuse_while_its_lease_has_expired() {
-    cluster_sim::run(9_728).unwrap();
+    cluster::run(9_728).unwrap();
 }
 
 #[test]
@@ -135,7 +134,7 @@ fn a_node_is_not_ready_while_one_shard_has_not_opened() {
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn a_message_waits_only_for_the_handover_of_its_own_history() {
-    replay::run_in_parallel(&replay::seeds(0..2, 0..60), wrs_tests::cluster_sim::handovers::run);
+    replay::run_in_parallel(&replay::seeds(0..2, 0..60), wrs_tests::sim::cluster::handovers::run);
 }
 
 #[test]
@@ -193,10 +192,10 @@ fn the_eviction_checks_notice_each_mutant() {
 #[test]
 fn invariants_hold_for_every_seed() {
     let seeds: Vec<u64> = replay::seeds(QUICK, LONG).collect();
-    replay::run_all("cluster_simulation", &seeds, REPLAY_INTERVAL, EVENTS_MIN, cluster_sim::run);
+    replay::run_all("cluster_simulation", &seeds, REPLAY_INTERVAL, EVENTS_MIN, cluster::run);
 }
 
 #[test]
 fn messages_that_a_link_cannot_carry_return_their_credit() {
-    cluster_sim::unsendable::run(0).unwrap();
+    cluster::unsendable::run(0).unwrap();
 }

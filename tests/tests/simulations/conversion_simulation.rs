@@ -2,7 +2,7 @@
 //!
 //! `WRS_SIM_SEEDS=from..to` runs other seeds, `WRS_SIM_SEED=n` runs one, and `WRS_SIM_TRACE=1` prints every event (with `-- --nocapture`).
 
-use wrs_tests::cluster_sim::{conversions, replay};
+use wrs_tests::sim::cluster::{conversions, replay};
 
 #[test]
 #[ignore = "long: scripts/test-long"]

@@ -1,8 +1,8 @@
 //! Simulates clusters with production limits, in which one shard has more entries than fit into one message between
 //! nodes.
 
-use wrs_tests::cluster_sim::durable::crowd;
-use wrs_tests::cluster_sim::replay;
+use wrs_tests::sim::cluster::durable::crowd;
+use wrs_tests::sim::cluster::replay;
 
 #[test]
 #[ignore = "long: scripts/test-long"]

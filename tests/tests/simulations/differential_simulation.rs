@@ -3,9 +3,9 @@
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout, clippy::panic)]
 
-use wrs_tests::cluster_sim::replay;
 use wrs_tests::mutation::{self, Mutation};
-use wrs_tests::shared_sim::differential::{self, Report};
+use wrs_tests::sim::cluster::replay;
+use wrs_tests::sim::shared::differential::{self, Report};
 
 /// What the default seeds must observe, so that the comparison cannot pass by seeing nothing.
 const COVERED: &[&str] = &[

@@ -5,10 +5,10 @@
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
 
-use wrs_tests::cluster_sim::durable::saturation;
-use wrs_tests::cluster_sim::durable::staged::{self, SCENARIOS};
-use wrs_tests::cluster_sim::{durable, replay};
 use wrs_tests::mutation::{OF_SWARM, switch_on};
+use wrs_tests::sim::cluster::durable::saturation;
+use wrs_tests::sim::cluster::durable::staged::{self, SCENARIOS};
+use wrs_tests::sim::cluster::{durable, replay};
 
 #[test]
 fn nothing_confirmed_is_lost_or_duplicated() {

@@ -3,8 +3,8 @@
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout)]
 
-use wrs_tests::cluster_sim::{endless_load, replay};
 use wrs_tests::mutation::{OF_ENDLESS_LOAD, switch_on};
+use wrs_tests::sim::cluster::{endless_load, replay};
 
 #[test]
 #[ignore = "long: scripts/test-long"]

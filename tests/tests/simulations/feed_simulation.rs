@@ -3,8 +3,8 @@
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout)]
 
-use wrs_tests::cluster_sim::durable::feeds;
-use wrs_tests::cluster_sim::replay;
+use wrs_tests::sim::cluster::durable::feeds;
+use wrs_tests::sim::cluster::replay;
 
 #[test]
 #[ignore = "long: scripts/test-long"]

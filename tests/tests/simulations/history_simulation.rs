@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use wrs_tests::cluster_sim::{histories, replay};
+use wrs_tests::sim::cluster::{histories, replay};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..8;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use wrs_tests::cluster_sim::replay;
 use wrs_tests::mutation::{OF_RELAY_LIMITS, switch_on};
-use wrs_tests::shared_sim::limits;
+use wrs_tests::sim::cluster::replay;
+use wrs_tests::sim::shared::limits;
 
 #[test]
 #[ignore = "long: scripts/test-long"]

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use wrs_tests::cluster_sim::{replay, single_node};
+use wrs_tests::sim::cluster::{replay, single_node};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..40;

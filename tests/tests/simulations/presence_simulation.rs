@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use wrs_tests::cluster_sim::{presence, pusher_presence, replay};
+use wrs_tests::sim::cluster::{presence, pusher_presence, replay};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..16;

@@ -2,7 +2,7 @@
 //! bounds.
 #![allow(clippy::print_stdout)]
 
-use wrs_tests::raft_sim::exhaust::{Bounds, Explored, LeftOut, explore};
+use wrs_tests::sim::raft::exhaust::{Bounds, Explored, LeftOut, explore};
 
 fn explore_and_print(bounds: Bounds) -> Explored {
     let explored = explore(&bounds, &mut |_| {});

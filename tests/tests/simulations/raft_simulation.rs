@@ -4,8 +4,8 @@
 //! `RAFT_SIM_SEEDS` sets the number of seeds, `RAFT_SIM_FROM` the first seed, and `RAFT_SIM_EVENTS` the length of each
 //! run. `scripts/test-long` runs 2,000 seeds.
 
-use wrs_tests::cluster_sim::replay;
-use wrs_tests::raft_sim::{RaftCluster, missing_coverage};
+use wrs_tests::sim::cluster::replay;
+use wrs_tests::sim::raft::{RaftCluster, missing_coverage};
 use wrs_tests::sim::runner::{Plan, run_seeds};
 
 /// With at least this many seeds, the run must meet every coverage target.

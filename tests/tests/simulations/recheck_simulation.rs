@@ -5,7 +5,7 @@
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout)]
 
-use wrs_tests::cluster_sim::{rechecks, replay};
+use wrs_tests::sim::cluster::{rechecks, replay};
 
 #[test]
 #[ignore = "long: scripts/test-long"]

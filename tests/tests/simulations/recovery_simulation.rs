@@ -5,18 +5,18 @@
 // Tests report failures by panicking.
 #![allow(clippy::panic, clippy::print_stdout)]
 
-use wrs_tests::cluster_sim::replay;
 use wrs_tests::mutation::{self, Mutation};
-use wrs_tests::recovery_sim::{self, Consumer, Deployment, Fault, Plan, SITUATIONS};
 use wrs_tests::sim::SECOND;
+use wrs_tests::sim::cluster::replay;
+use wrs_tests::sim::recovery::{self, Consumer, Deployment, Fault, Plan, SITUATIONS};
 
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn every_consumer_recovers_while_the_load_continues() {
     let seeds = replay::seeds(0..20, 0..2_000);
-    let runs = replay::run_in_parallel(&seeds, recovery_sim::run);
+    let runs = replay::run_in_parallel(&seeds, recovery::run);
     if runs.len() > 1 {
-        assert_eq!(recovery_sim::run(seeds.start).as_ref(), Ok(&runs[0]), "the first seed does not replay");
+        assert_eq!(recovery::run(seeds.start).as_ref(), Ok(&runs[0]), "the first seed does not replay");
     }
     let gaps: u64 = runs.iter().map(|run| run.gaps).sum();
     println!("{} seeds: {gaps} gaps. The slowest: {:?}", runs.len(), runs.iter().max_by_key(|run| run.recovery));
@@ -27,7 +27,7 @@ fn every_consumer_recovers_while_the_load_continues() {
 #[ignore = "long: scripts/test-long"]
 fn a_push_queue_meets_its_targets_in_each_situation() {
     let seeds = replay::seeds(0..SITUATIONS as u64, 0..6 * SITUATIONS as u64);
-    println!("{}", replay::run_in_parallel(&seeds, recovery_sim::run_situation).join("\n"));
+    println!("{}", replay::run_in_parallel(&seeds, recovery::run_situation).join("\n"));
 }
 
 #[test]
@@ -52,7 +52,7 @@ const STORES: [(&str, Deployment, &str); 3] = [
 #[test]
 fn a_connection_replays_fifty_channels_in_a_few_round_trips() {
     for (store, deployment, prefix) in STORES {
-        let costs = recovery_sim::replay_costs(deployment, prefix, 50, &[200; 50]).expect(store);
+        let costs = recovery::replay_costs(deployment, prefix, 50, &[200; 50]).expect(store);
         println!("{store}: {costs:?}");
         assert!(costs.iter().all(|cost| cost.round_trips <= 15), "{store}: {costs:?}");
     }
@@ -65,7 +65,7 @@ fn a_replay_reads_each_message_once_even_if_later_ones_are_larger() {
         // The first page has 16 messages. The first large one exceeds the next page, or fits into it alone.
         for large in [30_000, 15_000] {
             let sizes = [vec![20; 16], vec![large; 4]].concat();
-            let costs = recovery_sim::replay_costs(deployment, prefix, CHANNELS, &sizes).expect(store);
+            let costs = recovery::replay_costs(deployment, prefix, CHANNELS, &sizes).expect(store);
             // One of three nodes has the messages itself, whereas every relay reads them.
             let copies = if deployment == Deployment::Cluster { costs.len() - 1 } else { costs.len() };
             let needed = copies * CHANNELS * sizes.iter().sum::<usize>();
@@ -80,19 +80,19 @@ fn a_replay_reads_each_message_once_even_if_later_ones_are_larger() {
 fn assert_noticed(mutant: Mutation, matters: impl Fn(&Plan) -> bool) {
     let noticed = (0..10_000).filter(|seed| matters(&Plan::of(*seed))).take(20).find_map(|seed| {
         mutation::switch_on(Some(mutant));
-        let result = recovery_sim::run(seed);
+        let result = recovery::run(seed);
         mutation::switch_on(None);
         Some((seed, result.err()?))
     });
     let Some((seed, why)) = noticed else { panic!("{mutant:?} survives") };
     println!("{mutant:?}: {why}");
-    assert_eq!(recovery_sim::run(seed).err(), None);
+    assert_eq!(recovery::run(seed).err(), None);
 }
 
 fn assert_noticed_in_a_situation(mutant: Mutation) {
     mutation::switch_on(Some(mutant));
     // The last situations have the fewest tasks.
-    let noticed = (0..SITUATIONS as u64).rev().find_map(|seed| recovery_sim::run_situation(seed).err());
+    let noticed = (0..SITUATIONS as u64).rev().find_map(|seed| recovery::run_situation(seed).err());
     mutation::switch_on(None);
     println!("{mutant:?}: {}", noticed.unwrap_or_else(|| panic!("{mutant:?} survives")));
 }

@@ -2,7 +2,7 @@
 //!
 //! `WRS_SIM_SEEDS=from..to` runs other seeds, `WRS_SIM_SEED=n` runs one, and `WRS_SIM_TRACE=1` prints every event (with `-- --nocapture`).
 
-use wrs_tests::cluster_sim::{replay, retries};
+use wrs_tests::sim::cluster::{replay, retries};
 
 #[test]
 fn a_confirmed_message_arrives_once() {

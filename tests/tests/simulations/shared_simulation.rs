@@ -3,9 +3,9 @@
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout)]
 
-use wrs_tests::cluster_sim::replay;
-use wrs_tests::shared_sim::application::{self, Failure};
-use wrs_tests::shared_sim::histories::{self, Report};
+use wrs_tests::sim::cluster::replay;
+use wrs_tests::sim::shared::application::{self, Failure};
+use wrs_tests::sim::shared::histories::{self, Report};
 
 #[test]
 #[ignore = "long: scripts/test-long"]

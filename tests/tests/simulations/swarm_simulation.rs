@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use wrs_tests::cluster_sim::{engine_leases, replay};
-use wrs_tests::swarm_sim::{self, coverage};
+use wrs_tests::sim::cluster::{engine_leases, replay};
+use wrs_tests::sim::swarm::{self, coverage};
 
 /// In a run with this many seeds, every feature must meet every fault.
 const SEEDS_FOR_COVERAGE: usize = 2_000;
 
 #[test]
 fn no_failure_deletes_or_blocks_a_channel_in_use() {
-    let runs = replay::run_in_parallel(&replay::seeds(0..5, 0..3_000), swarm_sim::run);
+    let runs = replay::run_in_parallel(&replay::seeds(0..5, 0..3_000), swarm::run);
     let met: BTreeSet<_> = runs.iter().flatten().copied().collect();
     let possible = coverage::possible();
     println!("{} seeds: {} of {} pairs of a feature and a fault", runs.len(), met.len(), possible.len());
@@ -24,7 +24,7 @@ fn no_failure_deletes_or_blocks_a_channel_in_use() {
 
 #[test]
 fn a_lasting_failure_holds_up_no_other_server() {
-    let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..2_000), swarm_sim::run_with_lasting_failures);
+    let runs = replay::run_in_parallel(&replay::seeds(0..4, 0..2_000), swarm::run_with_lasting_failures);
     println!("{} seeds", runs.len());
 }
 

@@ -3,14 +3,14 @@
 // Tests report failures by panicking.
 #![allow(clippy::print_stdout)]
 
-use wrs_tests::cluster_sim::{replay, webhook_expiry};
 use wrs_tests::mutation::{OF_WAITING, switch_on};
-use wrs_tests::waiting_sim;
+use wrs_tests::sim::cluster::{replay, webhook_expiry};
+use wrs_tests::sim::waiting;
 
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn waiting_changes_nothing() {
-    let runs = replay::run_in_parallel(&replay::seeds(1..13, 0..10_000), waiting_sim::run);
+    let runs = replay::run_in_parallel(&replay::seeds(1..13, 0..10_000), waiting::run);
     let evictions: usize = runs.iter().sum();
     println!("{} seeds: {evictions} evictions", runs.len());
     assert!(evictions > 0 || runs.len() == 1, "no namespace has reached its limit");
@@ -21,7 +21,7 @@ fn waiting_changes_nothing() {
 fn the_simulator_notices_each_mutant() {
     for (mutant, _) in OF_WAITING {
         switch_on(Some(*mutant));
-        let failure = (1..200).find_map(|seed| waiting_sim::run(seed).err());
+        let failure = (1..200).find_map(|seed| waiting::run(seed).err());
         switch_on(None);
         println!("{mutant:?}: {}", failure.unwrap_or_else(|| panic!("{mutant:?} was not detected")));
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_tests::cluster_sim::replay::{run_in_parallel, seeds};
 use wrs_tests::kit::client::frame;
 use wrs_tests::mutation::{self, Mutation};
+use wrs_tests::sim::cluster::replay::{run_in_parallel, seeds};
 use wrs_tests::sim::random::Random;
 
 use super::app::{API_TOKEN, App, Socket, body};

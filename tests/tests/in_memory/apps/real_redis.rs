@@ -11,8 +11,8 @@ use redis::{Parser, PushKind, Value};
 use wrs_core::shared::{Call, Reply};
 use wrs_tests::kit::node::{Node, START};
 use wrs_tests::real::{Scratch, SimulatedClock, Stream, process, until};
-use wrs_tests::shared_sim::relay::start_with_engine;
-use wrs_tests::shared_sim::server::{ConnectionId, Pushed, Server};
+use wrs_tests::sim::shared::relay::start_with_engine;
+use wrs_tests::sim::shared::server::{ConnectionId, Pushed, Server};
 
 const SLOTS: usize = 16_384;
 /// How often a server is started again if another process has taken its port.

@@ -12,11 +12,11 @@ use wrs_core::host::UrlResponse;
 use wrs_core::shared::Reply;
 use wrs_tests::kit::client::{Piece, Response, UPGRADE, frame};
 use wrs_tests::kit::node::{Call, Conn, Node, START};
-use wrs_tests::shared_sim::redis::Engine;
-pub(crate) use wrs_tests::shared_sim::redis::Kind;
-use wrs_tests::shared_sim::relay::{Fleet, Relay};
-use wrs_tests::shared_sim::uplink::Faults;
 use wrs_tests::sim::random::Random;
+use wrs_tests::sim::shared::redis::Engine;
+pub(crate) use wrs_tests::sim::shared::redis::Kind;
+use wrs_tests::sim::shared::relay::{Fleet, Relay};
+use wrs_tests::sim::shared::uplink::Faults;
 
 use super::app::{API_TOKEN, STEP, body, request_text, settings_with, sign};
 

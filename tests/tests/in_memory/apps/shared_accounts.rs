@@ -1,4 +1,4 @@
-//! Missed bans, and each account's share of the engine. `shared_sim/accounts` has the random cases.
+//! Missed bans, and each account's share of the engine. `sim/shared/accounts` has the random cases.
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use wrs_core::access::Reload;
 use wrs_core::config::Config;
 use wrs_core::shared::Reply;
 use wrs_tests::kit::node::START;
-use wrs_tests::shared_sim::stored::{self, key_of};
+use wrs_tests::sim::shared::stored::{self, key_of};
 
 use super::app::API_TOKEN;
 use super::relays::{Kind, Relays, on_each_engine};

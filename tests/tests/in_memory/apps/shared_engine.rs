@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use wrs_tests::shared_sim::redis::SENTINEL_PORT;
+use wrs_tests::sim::shared::redis::SENTINEL_PORT;
 
 use super::app::API_TOKEN;
 use super::relays::{Kind, Relays, on_each_engine};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_core::shared::Reply;
 use wrs_tests::backend::AUTHORIZE_SECRET;
-use wrs_tests::cluster_sim::replay;
+use wrs_tests::sim::cluster::replay;
 use wrs_tests::sim::random::Random;
 
 use super::app::{API_TOKEN, body};

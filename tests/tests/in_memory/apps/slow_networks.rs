@@ -5,10 +5,10 @@ use std::time::Duration;
 use serde_json::json;
 use wrs_core::time::Time;
 use wrs_tests::kit::node::Conn;
-use wrs_tests::shared_sim::redis::{Engine, Kind};
-use wrs_tests::shared_sim::server::Server;
-use wrs_tests::shared_sim::uplink::Uplink;
 use wrs_tests::sim::random::Random;
+use wrs_tests::sim::shared::redis::{Engine, Kind};
+use wrs_tests::sim::shared::server::Server;
+use wrs_tests::sim::shared::uplink::Uplink;
 
 use super::app::{API_TOKEN, App};
 

@@ -7,8 +7,8 @@ use std::cell::Cell;
 
 use serde_json::Value;
 use wrs_tests::kit::node::Node;
-use wrs_tests::shared_sim::redis::{Engine, Kind};
-use wrs_tests::shared_sim::relay::start_with_engine;
+use wrs_tests::sim::shared::redis::{Engine, Kind};
+use wrs_tests::sim::shared::relay::start_with_engine;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Store {

@@ -6,10 +6,10 @@ use wrs_core::bridge::{Headers, Link, Queue};
 use wrs_core::config::{Config, HostFacts, Options};
 use wrs_core::time::Time;
 use wrs_tests::kit::node::Node;
-use wrs_tests::shared_sim::redis::{Engine, Kind};
-use wrs_tests::shared_sim::relay::Fleet;
-use wrs_tests::shared_sim::stored;
 use wrs_tests::sim::random::Random;
+use wrs_tests::sim::shared::redis::{Engine, Kind};
+use wrs_tests::sim::shared::relay::Fleet;
+use wrs_tests::sim::shared::stored;
 
 use super::world::request;
 

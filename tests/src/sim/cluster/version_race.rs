@@ -1,0 +1,96 @@
+//! A race between the join of an older node and the conversion of a channel, whose log entry that node could not read.
+//!
+//! Invariant: exactly one of the two succeeds. The node that proposes the conversion does not know of the new node yet, so only the
+//! leader can enforce that. The window lasts a few network hops, which random timing does not hit. Each seed therefore runs
+//! twice: once to learn when the node joins, and once with the namespace made durable at about that time.
+
+use serde_json::{Value, json};
+
+use super::plan::{Aim, Plan};
+use super::{driven, servers};
+use crate::sim::shared::differential::settings;
+use crate::sim::stage::{Check, Scheduler, Stage, ensure};
+use crate::sim::{MILLI, Random, SECOND};
+
+/// The initial number of nodes, which is also the slot of the new node.
+const NODES: usize = 3;
+/// How long the new node may take to join.
+const TIMEOUT: u64 = 20 * SECOND;
+/// The most time by which the reload precedes the join.
+const LEAD_MAX: u64 = 20 * MILLI;
+
+/// Which of the two changes was committed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Winner {
+    /// The channel was converted, and the older node was not admitted.
+    Conversion,
+    /// The older node joined, and the channel stayed in memory.
+    OlderNode,
+}
+
+/// Runs one seed.
+///
+/// # Errors
+/// Both changes or neither were committed, or another invariant was violated.
+pub fn run(seed: u64) -> Result<Winner, String> {
+    let stage = form_cluster(seed)?;
+    let join_time = Scheduler::new(&stage).finish(measure_join(&stage));
+    let join_time = join_time.map_err(|reason| stage.describe_failure(seed, &reason))?;
+    let stage = form_cluster(seed)?;
+    let winner = Scheduler::new(&stage).finish(race(&stage, join_time));
+    winner.map_err(|reason| stage.describe_failure(seed, &reason))
+}
+
+fn namespaces(is_durable: bool) -> Value {
+    json!({"room": {"pattern": "pub-sub", "history": true, "timeout": "1d", "durable": is_durable}})
+}
+
+/// Forms a cluster of the newest version, with a further slot for the older node.
+fn form_cluster(seed: u64) -> Check<Stage> {
+    let mut variables = settings::variables_without_quotas(&namespaces(false));
+    variables.push("WRS_DATA_DIR=data".to_owned());
+    let plan = servers::plan_nodes(NODES + 1, &variables, seed)?;
+    let plan = Plan { nodes: NODES, aim: Aim { straggler: true, ..Aim::default() }, ..plan };
+    Ok(Stage::new(Box::new(driven::form(plan)?), Random::new(seed).branch(8)))
+}
+
+async fn request(stage: &Stage, line: &str) -> Check<Value> {
+    let mut response = stage.manage(0, line, "").response(TIMEOUT).await;
+    ensure!(response.status == 200, "{line} got {response:?}");
+    Ok(response.body["data"].take())
+}
+
+async fn has_joined(stage: &Stage) -> Check<bool> {
+    Ok(request(stage, "GET /cluster").await?["nodes"].as_array().is_some_and(|nodes| nodes.len() > NODES))
+}
+
+async fn start_older_node(stage: &Stage) -> Check {
+    request(stage, "POST /channels/room:1/messages").await?;
+    stage.servers().restart(NODES);
+    Ok(())
+}
+
+async fn measure_join(stage: &Stage) -> Check<u64> {
+    start_older_node(stage).await?;
+    let start = stage.now();
+    while !has_joined(stage).await? {
+        ensure!(stage.now() < start + TIMEOUT, "an older node was not admitted although it can read the whole log");
+        stage.sleep(MILLI).await;
+    }
+    Ok(stage.now() - start)
+}
+
+async fn race(stage: &Stage, join_time: u64) -> Check<Winner> {
+    start_older_node(stage).await?;
+    stage.sleep(join_time.saturating_sub(stage.below(LEAD_MAX))).await;
+    for node in 0..NODES {
+        stage.servers().reload(node, &settings::reload(&namespaces(true), false));
+    }
+    stage.sleep(TIMEOUT).await;
+    match (request(stage, "GET /channels/room:1").await?["durable"] == true, has_joined(stage).await?) {
+        (true, false) => Ok(Winner::Conversion),
+        // Permitted by docs/cluster.md#rolling-upgrades: new features need all nodes to be upgraded.
+        (false, true) => Ok(Winner::OlderNode),
+        (both, _) => Err(format!("exactly one change must succeed, but {} did", if both { "both" } else { "neither" })),
+    }
+}
