@@ -268,7 +268,7 @@ impl Response {
         Response::json(StatusCode::OK, body)
     }
 
-    /// The receipt for tasks in a group. It repeats the group and `replace`, because an older server would have ignored them.
+    /// The receipt for tasks in a group. It repeats the group and `replace`, so that the client can verify that they have applied.
     pub(crate) fn grouped_receipt(
         cursor: Option<Cursor>,
         clients: u64,

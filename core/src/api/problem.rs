@@ -280,7 +280,7 @@ impl Problem {
             put_json_text(&mut body, code);
         }
         body.extend_from_slice(b"}");
-        // A cache may store a 404 or a 410 unless it is told not to.
+        // A cache may store a 404 or a 410 unless the response forbids that.
         self.fields.push(super::response::NO_STORE);
         let content_type = Some("application/problem+json");
         Response { status: self.status, content_type, fields: self.fields, body: body.freeze() }

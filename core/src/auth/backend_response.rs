@@ -7,7 +7,7 @@ use super::tokens::Permissions;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::name::ChannelName;
 
-/// Why the backend has given no answer.
+/// Why the backend has given no response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BackendError {
     /// The user has caused too many requests.
@@ -19,16 +19,16 @@ pub(crate) enum BackendError {
 /// The rights of one token on one channel.
 pub(crate) type BackendResponse = Result<Permissions, BackendError>;
 
-/// The answers that a request has waited for. It can use them even if they are not cached.
+/// The responses that a request has waited for. It can use them even if they are not cached.
 #[derive(Debug)]
 pub(crate) struct BackendResponses {
     pub(crate) token: TokenId,
-    /// How often the shard had withdrawn answers when these were complete. They are void after the next time.
+    /// How often the shard had withdrawn responses when these were complete. They are void after the next time.
     pub(crate) generation: u64,
     pub(crate) by_channel: BoxedMap<ChannelName, BackendResponse>,
 }
 
-/// The answers that a recheck is about. The default is all of them.
+/// The responses that a recheck is about. The default is all of them.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Scope {
     pub(crate) user: Option<Arc<str>>,

@@ -66,7 +66,7 @@ pub(crate) enum Denied {
     },
 
     // In a namespace with `authorize`.
-    /// The backend decides, and the shard has no answer. Call `Broker::ask_backend` and authorize again.
+    /// The backend decides, and the shard has no response. Call `Broker::ask_backend` and authorize again.
     Unanswered,
     Backend(BackendError),
     BackendRefusesPublish,
@@ -116,12 +116,12 @@ impl Grant {
         Grant { is_by_rights: true, ..Grant::configured(channel, permissions) }
     }
 
-    /// Records the backend's answer to a client that wants to do this.
+    /// Records the backend's response to a client that wants to do this.
     pub(crate) fn with_backend_rights(self, backend_rights: Option<Permissions>, intent: Intent) -> Self {
         Grant { backend_rights, is_for_publishing: intent == Intent::Publish, ..self }
     }
 
-    /// The backend's answer, if it was asked, and the right without which the client cannot continue.
+    /// The backend's response, if it was asked, and the right without which the client cannot continue.
     #[inline]
     pub(crate) fn backend_rights(&self) -> Option<(Permissions, Permissions)> {
         Some((self.backend_rights?, self.needs()))

@@ -39,7 +39,7 @@ pub(super) struct Inbound {
     open_bytes: usize,
     in_flight: usize,
     stalled_since: Option<Time>,
-    /// The subjects with dropped messages whose subscribers have not been told.
+    /// The subjects with dropped messages whose subscribers have not been notified.
     missed: BTreeSet<Arc<str>>,
     for_shards: Vec<(ShardId, PeerMessage)>,
 }

@@ -62,7 +62,7 @@ pub struct Changes {
     pub unsubscribe: Vec<Arc<str>>,
 }
 
-/// The bridge's subscriptions: one per channel that this node owns, and those that the broker has yet to be told about.
+/// The bridge's subscriptions: one per channel that this node owns, and those that the broker has yet to be notified of.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     by_subject: BoxedMap<Arc<str>, Subscription>,

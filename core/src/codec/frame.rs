@@ -47,7 +47,7 @@ impl CloseCode {
     pub(crate) const UNSUPPORTED: CloseCode = CloseCode(1003);
     /// A message's data is inconsistent with its type: text that is not UTF-8, or corrupt compressed data.
     pub const INVALID_DATA: CloseCode = CloseCode(1007);
-    /// The client did not answer pings.
+    /// The client did not respond to pings.
     pub const POLICY: CloseCode = CloseCode(1008);
     /// A message exceeds the size limit.
     pub const TOO_BIG: CloseCode = CloseCode(1009);

@@ -102,7 +102,7 @@ impl Line {
         Ok(Line::over(Tls::server(config)?))
     }
 
-    /// Like [`Line::encrypted`], for a port that does not speak HTTP. Plaintext breaks the connection instead of being answered.
+    /// Like [`Line::encrypted`], for a port that does not speak HTTP. Plaintext breaks the connection instead of getting a response.
     pub fn encrypted_only(config: Arc<ServerConfig>) -> Result<Self, TlsError> {
         let mut tls = Tls::server(config)?;
         tls.refuse_plain();

@@ -1,6 +1,6 @@
 //! What the control plane knows about the catalogue: how much data it holds, and which changes need a confirmation.
 //!
-//! The shards are told when every live node has applied a named channel's creation, or a channel's expiry.
+//! The shards are notified when every live node has applied a named channel's creation, or a channel's expiry.
 
 use crate::base::id::ChannelId;
 use crate::model::catalogue::Outcome;
@@ -86,7 +86,7 @@ impl CatalogueStatus {
         self.last_change = number;
     }
 
-    /// Returns whether to tell the shards that every live node has applied the changes up to `number`. They are told only
+    /// Returns whether to notify the shards that every live node has applied the changes up to `number`. They are notified only
     /// if that is progress for a change that needs a confirmation.
     pub(super) fn take_confirmation(&mut self, number: u64) -> bool {
         let is_needed = self.confirmed < self.last_change.min(number);

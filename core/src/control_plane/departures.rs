@@ -1,7 +1,7 @@
 //! Which nodes are shutting down: this one, and the others that have announced it.
 //!
 //! A leaving node has closed its clients. It repeats its announcement to every member until the leader responds with a
-//! farewell, or no member remains to be told.
+//! farewell, or no member remains to be notified.
 
 use std::time::Duration;
 

@@ -53,7 +53,7 @@ pub(crate) enum Directive {
     Post {
         /// The receiving session.
         session: NodeSession,
-        /// The message, for the receiver's [`Cluster::on_message`](super::Cluster::heard).
+        /// The message, for the receiver's [`Cluster::on_message`](super::Cluster::on_message).
         bytes: Bytes,
     },
     /// Maintain links to these sessions, at these addresses, from now on. Also report the links that other nodes

@@ -54,7 +54,7 @@ pub(super) struct Links {
     up: BoxedMap<NodeSession, Link>,
     /// The newest link to each node.
     nodes: BoxedMap<NodeId, NodeSession>,
-    /// The sessions that the shard was last told to link with, in order.
+    /// The sessions that the shard was last instructed to link with, in order.
     expected: Vec<(NodeSession, NodeAddress)>,
     /// Live sessions that had no link at the last check.
     missing: Since<NodeSession>,

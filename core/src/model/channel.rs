@@ -298,7 +298,7 @@ impl Channel {
     }
 
     /// How long the catalogue keeps the channel without a use. The entry of a shared channel must not outlive its history, or this
-    /// relay would answer for a channel that the others report as absent.
+    /// relay would respond for a channel that the others report as absent.
     pub(crate) fn idle_timeout_ms(&self) -> Option<u64> {
         if self.shared && self.feed.is_none() {
             return Some(self.timeout_ms.map_or(SHARED_IDLE_MS_MAX, |timeout| timeout.min(SHARED_IDLE_MS_MAX)));

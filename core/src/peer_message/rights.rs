@@ -37,16 +37,16 @@ impl std::ops::AddAssign for RecheckCounts {
 pub(crate) enum RightsMessage {
     /// To shard 0. Each query gets exactly one `Response`.
     Ask(Vec<Query>),
-    /// The answer may be reused before `until`.
+    /// The response may be reused before `until`.
     Response {
         question: u64,
         channel: ChannelName,
         response: BackendResponse,
         until: Time,
     },
-    /// From shard 0: the answers that it has sent before this message are void.
+    /// From shard 0: the responses that it has sent before this message are void.
     Forget,
-    /// The earlier answers for one scope are void. The shard asks again for its subscriptions, and then sends `Rechecked`
+    /// The earlier responses for one scope are void. The shard asks again for its subscriptions, and then sends `Rechecked`
     /// with this number.
     Recheck(u64, Scope),
     Rechecked(u64, RecheckCounts),

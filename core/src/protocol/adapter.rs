@@ -127,7 +127,7 @@ pub(crate) trait Adapter {
         (client.sender.channel == channel).then(|| (client.sender.conn.into(), client.sender))
     }
 
-    /// A client has a new JWT of the same user, which the broker already watches. The backend has answered for
+    /// A client has a new JWT of the same user, which the broker already watches. The backend has responded for
     /// [`Adapter::rights_in_use`]. Returns false if the client must be closed.
     ///
     /// The default is for a client of a single channel, and checks its rights again.

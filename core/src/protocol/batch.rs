@@ -84,7 +84,7 @@ impl Batches {
         Ok(())
     }
 
-    /// Asks the backend about all channels that it decides on, and starts the batch once it has answered.
+    /// Asks the backend about all channels that it decides on, and starts the batch once it has responded.
     fn begin(&mut self, io: &mut Io, key: Key) {
         let Some(batch) = self.batches.get(&key) else { return };
         let principal = &batch.client().principal;

@@ -33,7 +33,7 @@ pub(super) struct ParkedRequest {
     pub(super) request: Request<RequestHead>,
     /// Why it must fail instead of being routed.
     pub(super) failure: Option<Problem>,
-    /// The backend's answers that it has waited for.
+    /// The backend's responses that it has waited for.
     pub(super) backend_responses: Option<Arc<BackendResponses>>,
     waits: u32,
     /// Whether it has waited for the verification of its JWT, which must not be deferred again.
@@ -88,7 +88,7 @@ impl ParkedRequests {
         Ok(Tag { adapter: ID, key })
     }
 
-    /// Parks a request until the backend has answered about its user's rights on a channel.
+    /// Parks a request until the backend has responded about its user's rights on a channel.
     #[cold]
     pub(super) fn ask_backend(
         &mut self,

@@ -435,7 +435,7 @@ impl Adapters {
         }
     }
 
-    /// Parks a request about one channel until the backend has answered.
+    /// Parks a request about one channel until the backend has responded.
     #[cold]
     fn await_rights(
         &mut self,

@@ -1,6 +1,6 @@
 //! `/channels/{id}/hooks`: the REST API for webhooks.
 //!
-//! A change takes up to four steps: a new URL answers a challenge, the primary resolves the start position, the cluster commits
+//! A change takes up to four steps: a new URL responds to a challenge, the primary resolves the start position, the cluster commits
 //! the webhook, and the primary reports its state.
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ pub struct Link {
     health: HealthReporter,
     in_flight: BTreeMap<Address, InFlight>,
     next_expiry: Time,
-    /// What shard 0 was last told.
+    /// What was last reported to shard 0.
     is_connected: bool,
     /// Whether each probe also asks for `client-output-buffer-limit`. A relay does not, because its user may lack the permission.
     reads_buffer_limits: bool,

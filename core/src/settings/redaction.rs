@@ -6,7 +6,7 @@
 
 use crate::base::text::shorten;
 
-/// Outside quotation marks, a shorter word cannot be told from the message's own words.
+/// Outside quotation marks, a shorter word cannot be distinguished from the message's own words.
 const UNQUOTED_BYTES_MIN: usize = 8;
 /// Follows an excerpt that was shortened.
 const ELLIPSIS: char = '…';

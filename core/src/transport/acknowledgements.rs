@@ -1,6 +1,6 @@
 //! What the acknowledgements of TCP say about a client.
 //!
-//! A ping cannot overtake the bytes before it, so a slow reader answers late and must be judged by its acknowledgements. But a proxy
+//! A ping cannot overtake the bytes before it, so a slow reader responds late and must be judged by its acknowledgements. But a proxy
 //! acknowledges whatever fits into its buffers, even if the client behind it has vanished. Behind a proxy, a WebSocket is therefore
 //! judged as follows:
 //!
@@ -43,7 +43,7 @@ impl Transport {
             }
             // A direct client acknowledges only while it is alive, although its own buffer may delay its pong. Streams send no pongs.
             Phase::Client(client) | Phase::Stream(client) => client.took(cx.now, bytes),
-            // The client of HTTP/2 sends frames while it reads. A closed socket would answer with a reset, and drop its output.
+            // The client of HTTP/2 sends frames while it reads. A closed socket would respond with a reset, and drop its output.
             // The last bytes need one more period to arrive. `WRS_DRAIN_TIMEOUT` limits the wait.
             Phase::Discarding(Some(until))
                 if session.role == Role::Http2Connection && cx.is_draining() && (has_backlog || had_backlog) =>

@@ -233,7 +233,7 @@ impl Connections<'_> {
     /// Handles `Input::Backlog`. `is_most`: no other shard holds more unsent output than this one.
     pub(crate) fn backlog(&mut self, shard_bytes: usize, node_bytes: usize, is_most: bool) {
         self.metrics.set_gauge(Gauge::Unsent, shard_bytes as u64);
-        // A shard without unsent output is not told when the node's backlog shrinks.
+        // A shard without unsent output is not notified when the node's backlog shrinks.
         self.cx.env.has_large_backlog =
             shard_bytes > 0 && node_bytes > self.cx.config.unsent_bytes_max / LARGE_BACKLOG_SHARE;
         let (excess, iterations) =

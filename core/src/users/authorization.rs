@@ -49,7 +49,7 @@ pub(crate) struct Decision {
     pub(crate) backend_rights: Option<Permissions>,
 }
 
-/// Adds the backend's answer to the [`permissions`], if they are not enough for the intent. `lookup` finds that answer.
+/// Adds the backend's response to the [`permissions`], if they are not enough for the intent. `lookup` finds that response.
 #[inline]
 pub(crate) fn decide(
     namespaces: &Namespaces,
@@ -85,7 +85,7 @@ pub(crate) fn may_create(namespaces: &Namespaces, principal: &Principal, name: &
     namespace.settings.pattern.is_some() && (is_known || namespace.rules.lists_for_anonymous(name.as_str()))
 }
 
-/// `lookup` finds the backend's answer, if that is needed.
+/// `lookup` finds the backend's response, if that is needed.
 pub(crate) fn authorize(
     namespaces: &Namespaces,
     current: Current,
@@ -155,7 +155,7 @@ pub(crate) fn authorize(
     }
 }
 
-/// Checks that one right covers a wildcard. Returns the backend's answer, if that is needed. Channel tokens cover nothing.
+/// Checks that one right covers a wildcard. Returns the backend's response, if that is needed. Channel tokens cover nothing.
 pub(crate) fn authorize_wildcard(
     namespaces: &Namespaces,
     current: Current,

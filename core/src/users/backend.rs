@@ -71,7 +71,7 @@ impl Endpoint {
         })
     }
 
-    /// For how long an answer is reused.
+    /// For how long a response is reused.
     pub(crate) fn cache_time(&self, backend_rights: Permissions) -> Duration {
         if backend_rights == NOTHING { self.cache.min(REFUSAL_CACHE_MAX) } else { self.cache }
     }

@@ -1,4 +1,4 @@
-//! The backend's answers that a shard reuses.
+//! The backend's responses that a shard reuses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) struct RightsCache {
     last_serial: u64,
     charge: Option<Charge>,
     generation: u64,
-    /// The answers of the request that is being handled.
+    /// The responses of the request that is being handled.
     current: Option<Arc<BackendResponses>>,
 }
 
@@ -49,7 +49,7 @@ fn bytes(channel: &ChannelName) -> usize {
 }
 
 impl RightsCache {
-    /// Returns the answer that the current request has waited for, or else a cached one.
+    /// Returns the response that the current request has waited for, or else a cached one.
     pub(crate) fn get(&self, now: Time, identity: &Identity, channel: &ChannelName) -> Option<BackendResponse> {
         let own = self
             .current
@@ -59,7 +59,7 @@ impl RightsCache {
         own.or_else(|| self.cached(now, identity, channel).map(|(permissions, _)| Ok(permissions)))
     }
 
-    /// Returns a cached answer and its expiry.
+    /// Returns a cached response and its expiry.
     pub(crate) fn cached(&self, now: Time, identity: &Identity, channel: &ChannelName) -> Option<(Permissions, Time)> {
         self.entries
             .get(&key(identity, channel))
@@ -80,7 +80,7 @@ impl RightsCache {
         self.generation
     }
 
-    /// Adds an answer, and evicts the oldest ones to stay within `bytes_max`. Without memory, it is not cached.
+    /// Adds a response, and evicts the oldest ones to stay within `bytes_max`. Without memory, it is not cached.
     pub(crate) fn insert(
         &mut self,
         (memory, bytes_max): (&ClientMemory, usize),
@@ -108,7 +108,7 @@ impl RightsCache {
         }
     }
 
-    /// Forgets the answers in a scope, and all that requests hold.
+    /// Forgets the responses in a scope, and all that requests hold.
     pub(crate) fn forget(&mut self, scope: &Scope) {
         self.generation += 1;
         let keys: Vec<Key> = match (&scope.user, &scope.channel) {
@@ -125,12 +125,12 @@ impl RightsCache {
         }
     }
 
-    /// When the oldest answer expires.
+    /// When the oldest response expires.
     pub(crate) fn next_expiry(&self) -> Option<Time> {
         Some(self.entries.get(self.by_age.values().next()?)?.until)
     }
 
-    /// Frees up to `count` of the oldest answers that have expired.
+    /// Frees up to `count` of the oldest responses that have expired.
     pub(crate) fn remove_expired(&mut self, now: Time, count: usize) {
         for _ in 0..count {
             let is_expired = self.next_expiry().is_some_and(|until| until <= now);

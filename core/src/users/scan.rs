@@ -37,7 +37,7 @@ impl NamespaceScan {
         NamespaceScan { remaining: namespaces.map(str::to_owned).collect(), after: None, found: BoxedMap::new() }
     }
 
-    /// Examines the next channels. Once the survey is complete, it returns the namespaces in which some differ.
+    /// Examines the next channels. Once the scan is complete, it returns the namespaces in which some differ.
     pub(crate) fn step(
         &mut self,
         namespaces: &Namespaces,

@@ -29,7 +29,7 @@ pub(super) fn namespace_warnings(source: &NamespaceSource, json: &str, namespace
     warnings.iter().map(|warning| source.locate(warning)).collect()
 }
 
-/// An explicit `timeout` of -1 confirms that the limit is meant for life.
+/// An explicit `timeout` of -1 confirms that the limit is meant to be permanent.
 fn lifetime_quota(name: &str, namespace: &Namespace, channel: &Channel) -> Option<String> {
     let limit = namespace.limits.channels_per_user?;
     (channel.timeout_ms.is_none() && namespace.settings.timeout_ms.is_none()).then(|| {

@@ -43,7 +43,7 @@ pub(crate) enum Step {
     Rest(Option<Time>),
     /// Replicate the offset, and call [`Delivery::on_offset_replicated`] once the replica has it.
     ReplicateOffset,
-    /// Send a request for this range, and call [`Delivery::answered`] with the result.
+    /// Send a request for this range, and call [`Delivery::on_response`] with the result.
     Call(DeliveryRange),
     /// Delete the webhook, because its receiver has responded with 410.
     Delete,

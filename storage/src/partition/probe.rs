@@ -4,7 +4,7 @@ use wrs_raft::{Body, Entries, Message, ProgressState, Raft};
 
 /// Removes the entries from an append that only looks for the end of a follower's log.
 ///
-/// Raft repeats such a probe whenever the follower answers a heartbeat. Heartbeats overtake appends, so the copies would fill a slow
+/// Raft repeats such a probe whenever the follower responds to a heartbeat. Heartbeats overtake appends, so the copies would fill a slow
 /// link before the first had arrived. An empty probe gets an equivalent response, after which Raft sends the entries once.
 pub(super) fn without_payload(raft: &Raft, mut message: Message) -> Message {
     if let Body::Append { entries, .. } = &mut message.body

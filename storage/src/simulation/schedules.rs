@@ -56,7 +56,7 @@ impl Node {
 struct Model {
     /// The due time of each run that was added.
     added: Vec<u64>,
-    /// The overdue runs that a node has been told of.
+    /// The overdue runs that a node has been notified of.
     overdue: Vec<u64>,
     /// How many tasks each queue has got. No worker takes them.
     tasks: BTreeMap<ChannelKey, u64>,
@@ -79,7 +79,7 @@ impl Model {
             assert!(is_covered || is_reported, "the run at {next} is lost without a trace: {offer:?} has {result:?}");
         }
         if is_added {
-            // Permitted by docs/root/CHANGELOG.md#070-ecce06d: beside nodes of 0.6, a moved or edited schedule can repeat or lose a run.
+            // Before format 5, which only the replay of an old log reaches, a moved or edited schedule can repeat or lose a run.
             assert!(!has_format_5 || !self.added.contains(&due), "the run at {due} is added twice");
             assert!(due.is_multiple_of(definition), "the schedule has no run at {due}");
             let tasks = self.tasks.entry(queue).or_default();

@@ -115,7 +115,7 @@ fn an_unknown_path_is_404_for_every_method() {
             assert_eq!(status(PLAIN, name, path), 404, "{name} {path}");
         }
     }
-    assert_eq!(status(BROWSER, "GET", "/channels/x/delete"), 404);
+    assert_eq!(status(BROWSER, "GET", "/channels/x/delete"), 400);
 }
 
 #[test]

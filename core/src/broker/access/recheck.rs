@@ -86,7 +86,7 @@ impl RecheckRequests {
         self.confirm(bus, key);
     }
 
-    /// An evicted node closes its clients and forgets its answers, so its end counts as its report.
+    /// An evicted node closes its clients and forgets its responses, so its end counts as its report.
     pub(in crate::broker) fn on_nodes_ended(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         for node in ended {
             for key in self.keys() {

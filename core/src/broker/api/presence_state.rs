@@ -97,7 +97,7 @@ impl Broker {
         self.hold(holder.conn, holder.subscription.map(|tag| tag.key))
     }
 
-    /// Checks that a JWT has the right `send`. Returns the backend's answer, if the right rests on that.
+    /// Checks that a JWT has the right `send`. Returns the backend's response, if the right rests on that.
     fn authorize_state(
         &self,
         holder: Option<Holder>,
@@ -121,7 +121,7 @@ impl Broker {
         }
     }
 
-    /// Lets rechecks find a state that rests on the backend's answer, even if its subscription does not.
+    /// Lets rechecks find a state that rests on the backend's response, even if its subscription does not.
     fn hold_for_state(&mut self, holder: Holder, channel: ChannelName, response: Option<Permissions>) {
         if let Some(response) = response.filter(|_| self.hold_of(holder).is_none())
             && let Some(identity) = self.identity_of(holder.conn).cloned()

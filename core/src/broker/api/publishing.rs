@@ -24,7 +24,7 @@ use crate::telemetry::metrics::Counter;
 impl Broker {
     /// Publishes a message of an active client without a JWT, whose permissions are `only`. Call [`Broker::flush`] at the end of the read.
     ///
-    /// Returns whether the message was accepted. Otherwise the client has been told.
+    /// Returns whether the message was accepted. Otherwise the client has been notified.
     #[inline(always)]
     pub(crate) fn publish(
         &mut self,

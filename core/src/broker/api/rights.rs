@@ -28,7 +28,7 @@ impl Broker {
         self.clients.rights.ask(&mut self.shared.bus(cx), tag, identity, channels.into_iter().collect());
     }
 
-    /// Authorizes with these answers before those of the cache, until this is called with `None`.
+    /// Authorizes with these responses before those of the cache, until this is called with `None`.
     pub(crate) fn use_responses(&mut self, responses: Option<Arc<BackendResponses>>) {
         self.clients.rights.use_responses(responses);
     }
@@ -42,7 +42,7 @@ impl Broker {
         authorization::decide(&self.settings.namespaces, Some(identity), channel, intent, |_, _| None).is_err()
     }
 
-    /// Before a refresh: the channels to ask about, or none if the new token has an answer wherever it needs one.
+    /// Before a refresh: the channels to ask about, or none if the new token has a response wherever it needs one.
     pub(crate) fn channels_to_ask(
         &self,
         identity: &Identity,
@@ -70,7 +70,7 @@ impl Broker {
         authorization::decide(&self.settings.namespaces, identity, name, intent, cached)
     }
 
-    /// Like [`Broker::authorize_as`], with an answer of the backend that the client holds.
+    /// Like [`Broker::authorize_as`], with a response of the backend that the client holds.
     pub(crate) fn authorize_held(
         &self,
         principal: &Principal,
@@ -82,7 +82,7 @@ impl Broker {
         authorization::authorize(&self.settings.namespaces, self.shared.current(), principal, channel, intent, held)
     }
 
-    /// Whether any client of this shard holds an answer.
+    /// Whether any client of this shard holds a response.
     #[inline]
     pub(crate) fn has_holds(&self) -> bool {
         !self.clients.rights.holds().is_empty()
@@ -92,7 +92,7 @@ impl Broker {
         self.clients.rights.holds().get(conn, subscription)
     }
 
-    /// Replaces the answer that a client holds. [`Broker::activate`] and [`Broker::watch_token`] record that of their grant.
+    /// Replaces the response that a client holds. [`Broker::activate`] and [`Broker::watch_token`] record that of their grant.
     #[inline]
     pub(crate) fn set_hold(&mut self, holder: Holder, hold: Option<Hold>) {
         match hold {
@@ -101,7 +101,7 @@ impl Broker {
         }
     }
 
-    /// Checks a connection's own client with a new JWT, and replaces the answer that it holds. Returns its rights.
+    /// Checks a connection's own client with a new JWT, and replaces the response that it holds. Returns its rights.
     pub(crate) fn refresh_rights(
         &mut self,
         conn: ConnId,

@@ -10,7 +10,7 @@ use crate::context::Cx;
 use crate::users::{Principal, authorization};
 
 impl Broker {
-    /// Checks that one right covers a wildcard. Returns the backend's answer, if that was needed.
+    /// Checks that one right covers a wildcard. Returns the backend's response, if that was needed.
     pub(crate) fn authorize_wildcard(
         &self,
         principal: &Principal,

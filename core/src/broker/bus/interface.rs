@@ -371,7 +371,7 @@ pub(crate) enum RightsChange {
     Kept(Permissions),
     /// The holder has lost the right to receive, or else to publish, and must end.
     Lost { is_receiver: bool },
-    /// The backend has not answered, so it must end and try again.
+    /// The backend has not responded, so it must end and try again.
     Unknown(BackendError),
 }
 
@@ -530,7 +530,7 @@ pub(crate) enum BrokerEvent {
     Replay(Replay),
     /// A connection that was paused for publishing too fast may be read again.
     Unthrottled(ConnId),
-    /// The broker has told the client on a connection that one of its messages reached nobody.
+    /// The broker has notified the client on a connection that one of its messages reached nobody.
     MessageRefused(ConnId, PublishError),
     /// The connection's user exceeds `WRS_MAX_CLIENTS_PER_USER`, so it must be closed.
     UserLimit(ConnId),

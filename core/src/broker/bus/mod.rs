@@ -188,7 +188,7 @@ pub(super) struct Common {
     pub(super) refusal_counts: BTreeMap<Key, usize>,
     /// On shard 0: the nodes that know all channels on which this node has subscribers.
     pub(super) known_nodes: BTreeSet<NodeSession>,
-    /// At a directory: the channels that other nodes must be told about, and whether their count has changed.
+    /// At a directory: the channels that other nodes must be notified of, and whether their count has changed.
     pub(super) unreported: BoxedMap<ChannelId, bool>,
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,

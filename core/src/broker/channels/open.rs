@@ -363,7 +363,7 @@ impl Openings {
         }
     }
 
-    /// Whether this iteration has told a client that its channel is open. The client then subscribes at once.
+    /// Whether this iteration has notified a client that its channel is open. The client then subscribes at once.
     #[inline]
     pub(in crate::broker) fn has_just_opened(&self, now: Time, channel: ChannelId) -> bool {
         self.progress == now && self.just_opened.contains(&channel)

@@ -1,4 +1,4 @@
-//! Queries about channels that take several shards to answer: subscriber counts, last activity, and the end of a history.
+//! Queries about channels that take several shards to complete: subscriber counts, last activity, and the end of a history.
 //!
 //! Shard 0 knows the route of every channel, so other shards ask it, and it asks the rest.
 

@@ -281,7 +281,7 @@ impl Subscriptions {
         }
     }
 
-    /// Rejects the pending subscriptions whose grant rests on an answer that a recheck has withdrawn.
+    /// Rejects the pending subscriptions whose grant rests on a response that a recheck has withdrawn.
     pub(in crate::broker) fn reject_rechecked(&mut self, bus: &mut Bus, scope: &Scope) {
         for (&key, pending) in &mut self.pending {
             let grant = &pending.request.grant;

@@ -1,8 +1,8 @@
 //! Counts who has reached the two barriers before an epoch is sealed. It sends nothing.
 //!
 //! A shard that learns of a new epoch stops deciding, and announces that on the paths that its decisions took. A shard that has
-//! heard this from all others has therefore received and used all assignments of the old epoch. It announces that too, on the paths
-//! that its messages took. A shard that has heard the second announcement from all others knows the final queue position of each
+//! received this from all others has therefore received and used all assignments of the old epoch. It announces that too, on the paths
+//! that its messages took. A shard that has received the second announcement from all others knows the final queue position of each
 //! of its subscribers.
 
 use crate::base::boxed_map::BoxedMap;

@@ -11,7 +11,7 @@ use crate::peer_message::PeerId;
 pub(in crate::broker) struct Status {
     /// On shard 0: the shards that serve in this node session. On other shards: this one, once it does.
     serving: BTreeSet<ShardId>,
-    /// On shard 0: whether the link was told to renew the node's lease in the engine.
+    /// On shard 0: whether the link was instructed to renew the node's lease in the engine.
     renews_engine_lease: bool,
     /// The number of evictions that this shard has handled.
     evictions: u64,

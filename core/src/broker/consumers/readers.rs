@@ -289,7 +289,7 @@ impl Readers {
         channel: ChannelId,
         page: Box<Page>,
     ) -> Option<(Reader, Box<Page>, Option<Cursor>)> {
-        // The reader may be gone together with the channel's entry, and the primary must still be told to stop.
+        // The reader may be gone together with the channel's entry, and the primary must still be instructed to stop.
         if page.follows
             && let Some(reading) = bus.entry_or_insert(channel).and_then(|entry| entry.reading.as_deref_mut())
         {
@@ -591,7 +591,7 @@ pub(in crate::broker) fn send_gap(bus: &mut Bus, channel: ChannelId, key: Key, s
     true
 }
 
-/// Handles a gap in the history. Returns false if the subscriber cannot be told and its channel does not skip messages: it then
+/// Handles a gap in the history. Returns false if the subscriber cannot be notified and its channel does not skip messages: it then
 /// receives nothing more and must be closed.
 fn report_gap(
     bus: &mut Bus,

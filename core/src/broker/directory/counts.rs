@@ -69,7 +69,7 @@ pub(in crate::broker) fn on_node_change(bus: &mut Bus, channel: ChannelId) {
     }
     let Some(entry) = bus.entry(channel) else { return };
     let has_several = on_this_node(entry) > 1;
-    // Other nodes assume one subscriber, unless they have been told of more.
+    // Other nodes assume one subscriber, unless they have been notified of more.
     if std::mem::replace(&mut entry.has_several, has_several) || has_several {
         report(bus, channel, true, REPORT_DELAY);
     }

@@ -62,7 +62,7 @@ impl Broker {
         }
     }
 
-    /// Shard 0, or a sibling that has heard of it sooner, reports the node's eviction with this number.
+    /// Shard 0, or a sibling that has learned of it sooner, reports the node's eviction with this number.
     pub(in crate::broker) fn on_evicted(&mut self, cx: &mut Cx, from: ShardId, evictions: u64) {
         let bus = &mut self.shared.bus(cx);
         if self.status.record_evictions(bus.shard(), from, evictions) {

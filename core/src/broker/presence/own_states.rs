@@ -29,7 +29,7 @@ fn charged_bytes(value: &StateValue) -> usize {
 
 #[derive(Debug)]
 struct OwnState {
-    /// What all shards have been told.
+    /// What all shards have received.
     published: State,
     newest: StateValue,
     /// The end of the interval.

@@ -41,7 +41,7 @@ impl<K: Ord> Additional<K> {
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Registrations {
     shards: Additional<ShardId>,
-    /// The subscribers of all other nodes together beyond the first, as the directory has last been told.
+    /// The subscribers of all other nodes together beyond the first, as last reported to the directory.
     remote: u64,
     /// On shard 0.
     nodes: Additional<NodeSession>,

@@ -124,7 +124,7 @@ pub(crate) struct ChannelEntry {
     registrations: Option<Box<Registrations>>,
     /// The keys of the requests that need this entry, on a shard that would otherwise remove it.
     requests: Requests,
-    /// At the directory: whether other nodes have been told of more than one subscriber.
+    /// At the directory: whether other nodes have been notified of more than one subscriber.
     pub(in crate::broker) has_several: bool,
     /// See [`Channel::has_primary`].
     pub(super) has_primary: bool,

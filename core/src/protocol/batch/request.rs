@@ -454,7 +454,7 @@ fn fits_append<'m>(
 ) -> impl FnMut(usize) -> bool {
     // The key of a retry is likely to be known, which would refuse the whole append.
     let is_retry = |entry: &BatchEntry| entry.key.is_some_and(|key| key.resent_ms.is_some());
-    // An append without keys is split like one with keys, so the queue's answer for the latter applies.
+    // An append without keys is split like one with keys, so the queue's response for the latter applies.
     let may_join = !is_retry(first) && io.broker.prefers_batches(grant.channel(), true, true);
     let headroom = io.broker.headroom(&io.cx, grant, client.from);
     let mut joiner =

@@ -1,4 +1,4 @@
-//! Counts and logs rejected connections. The protocol cannot tell the client why, so the log is the only place that does.
+//! Counts and logs rejected connections. The protocol cannot give the client a reason, so the log is the only place that does.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

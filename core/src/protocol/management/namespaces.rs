@@ -76,7 +76,7 @@ impl Management {
         Ok(None)
     }
 
-    /// Runs one step of a survey. Returns the work done.
+    /// Runs one step of a scan. Returns the work done.
     pub(super) fn continue_scan(&mut self, io: &mut Io, stream: StreamId, mut request: SurveyedPage) -> usize {
         match request.scan.step(io.broker.namespaces(), io.broker.catalogue(), io.cx.config) {
             None => io.spawn(Task::Adapter(self.wait(stream, Pending::Namespaces(request)))),

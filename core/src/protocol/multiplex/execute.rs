@@ -145,7 +145,7 @@ impl Session<'_, '_> {
         self.refuse(&operation, problem);
     }
 
-    /// Lets an operation, and later ones on its channel, wait for the backend's answer.
+    /// Lets an operation, and later ones on its channel, wait for the backend's response.
     #[cold]
     fn ask_backend(&mut self, operation: ChannelOperation, attempt: Attempt, problem: Problem) {
         let (ChannelRef::Name(name), Some(identity)) = (&operation.channel, self.client.principal.identity().cloned())
@@ -178,7 +178,7 @@ impl Session<'_, '_> {
         let (broker, channel) = (&*self.io.broker, &operation.channel);
         let own = operation.token.as_ref().map(|token| self.client.principal.clone().with_channel_token(token));
         let principal = own.as_ref().unwrap_or(&self.client.principal);
-        // A subscription's answer also counts for the messages on its channel.
+        // A subscription's response also counts for the messages on its channel.
         match (intent == Intent::Publish && broker.has_holds()).then(|| self.held_backend_rights(channel)).flatten() {
             Some(backend_rights) => broker.authorize_held(principal, channel, intent, backend_rights),
             None => broker.authorize_as(principal, channel, intent),

@@ -50,7 +50,7 @@ pub(super) enum Reply {
     Batch(Vec<ChannelOperation>),
     /// The result is part of the first event of a streaming response, at this position of `channels`.
     Position(usize),
-    /// The client is not told the result.
+    /// The client does not get the result.
     None,
 }
 

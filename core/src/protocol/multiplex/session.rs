@@ -151,7 +151,7 @@ impl Client {
 pub(super) enum Stage {
     /// The operation's turn among the subscriptions that are starting on this shard.
     Queued(ChannelOperation),
-    /// The backend's answer about its channel, after which it starts again.
+    /// The backend's response about its channel, after which it starts again.
     Asking(ChannelOperation, Attempt),
     /// The creation of its channel, after which it starts again.
     Creating(ChannelOperation),
@@ -384,7 +384,7 @@ impl Session<'_, '_> {
         self.send_error(reply, channel, problem);
     }
 
-    /// Fails an operation that may not have passed authorization. Ids can be guessed, so one is answered with the channel's name only
+    /// Fails an operation that may not have passed authorization. Ids can be guessed, so one gets a response with the channel's name only
     /// if the connection's `open` has used that name, and the error is not about rights.
     #[cold]
     pub(super) fn refuse(&mut self, operation: &ChannelOperation, problem: Problem) {

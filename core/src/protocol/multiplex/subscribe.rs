@@ -251,7 +251,7 @@ impl Session<'_, '_> {
         self.after_subscription_ended(code, reason);
     }
 
-    /// Applies a recheck to a subscription. Its messages are authorized one by one, with the answer that the broker holds.
+    /// Applies a recheck to a subscription. Its messages are authorized one by one, with the response that the broker holds.
     pub(super) fn on_rights_changed(&mut self, key: Key, change: RightsChange) {
         self.on_wildcard_rechecked(key, &change);
         let Some(subscription) = self.client.subscriptions.by_key(key) else { return };

@@ -196,7 +196,7 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Checks whether the connection's credentials allow a subscription that had these permissions. `held` is the backend's answer,
+    /// Checks whether the connection's credentials allow a subscription that had these permissions. `held` is the backend's response,
     /// if the subscription has one for the current JWT.
     pub(super) fn still_allowed(
         &self,
@@ -219,7 +219,7 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Replaces the backend's answer that a subscription holds with that of a newer grant.
+    /// Replaces the backend's response that a subscription holds with that of a newer grant.
     pub(super) fn renew_hold(&mut self, key: Key, grant: &Grant) {
         let holder = Holder { conn: self.client.conn(), subscription: Some(Tag { adapter: ID, key }) };
         self.io.broker.set_hold(holder, Hold::of(grant, self.io.broker.catalogue()));

@@ -113,7 +113,7 @@ struct Scan {
     request: u64,
     goal: Goal,
     position: ScanPosition,
-    /// When the requester last heard of it.
+    /// When the requester last had a report of it.
     reported: Time,
 }
 

@@ -46,7 +46,7 @@ impl UserRequest {
 /// What has become of a change that did not fail.
 enum Outcome {
     Done,
-    /// The backend must answer for these channels first.
+    /// The backend must respond for these channels first.
     Ask(BTreeSet<ChannelName>),
 }
 

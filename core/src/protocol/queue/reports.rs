@@ -32,7 +32,7 @@ use crate::telemetry::event::Event;
 const BATCH_MAX: u32 = 100;
 /// A step that takes longer is given up, and a refusal is retried after this long.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// A queue that has not been heard of for this long is forgotten.
+/// A queue that has not been reported for this long is forgotten.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// The publisher has no connection that could be paused.
 const NO_CONNECTION: ConnId = ConnId { index: u32::MAX, generation: u32::MAX - 2 };

@@ -57,7 +57,7 @@ pub(in crate::redis) struct DefinitionSync {
     paused_until: Time,
     /// The shards limit their number.
     changes: VecDeque<Queued<Define>>,
-    /// The entries that shard 0 has not been told about.
+    /// The entries that shard 0 has not been notified of.
     changed: BTreeSet<ChannelName>,
     oversized_feeds: OversizedFeeds,
 }
@@ -102,7 +102,7 @@ fn prepare(cx: &Context, Define { name, edit, .. }: &Define) -> Result<(Call, Ou
     Ok((call, outcome, known.feed_key().filter(|_| new.feed.is_none())))
 }
 
-/// Queues the removal of a deleted feed's marks. That is delayed, because other nodes set marks until they have heard of the deletion.
+/// Queues the removal of a deleted feed's marks. That is delayed, because other nodes set marks until they have learned of the deletion.
 fn remove_marks(cx: &mut Context, feed: FeedKey) {
     for tag in marks::tags(cx) {
         cx.cleanup.add_later(cx.now, Task::CountMarks(feed, tag));

@@ -59,7 +59,7 @@ pub(in crate::redis) struct Subscriptions {
     held_bytes: usize,
     /// The reads that no longer wait for a confirmation.
     released: Vec<WaitingRead>,
-    /// The followers of a lost connection that have not been told yet, and when the next ones may be.
+    /// The followers of a lost connection that have not been notified yet, and when the next ones may be.
     interrupted: BoxedMap<ChannelName, Followers>,
     next_interruptions: Time,
 }

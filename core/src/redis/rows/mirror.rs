@@ -41,7 +41,7 @@ struct Follower {
     changed: BoxedMap<Bytes, (StoredRow, bool)>,
     /// Whether a call of [`Mirror::take_message`] will follow.
     is_scheduled: bool,
-    /// The bytes that it was last told to charge.
+    /// The bytes that it was last instructed to charge.
     charged: usize,
 }
 

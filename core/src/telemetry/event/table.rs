@@ -176,7 +176,7 @@ events! {
     Warn "jwt-keys-failed" KeysFailed { reason: String }
     /// A request to the `authorize` URL of a namespace has failed. Further failures are not logged until it has recovered.
     Warn "authorize-failed" AuthorizeFailed { host: String, reason: String }
-    /// The authorization backend answers again.
+    /// The authorization backend responds again.
     Info "authorize-recovered" AuthorizeRecovered { host: String }
     /// `WRS_NAMESPACES` was reloaded.
     Info "namespaces-reloaded" NamespacesReloaded { namespaces: u64 }

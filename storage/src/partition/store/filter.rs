@@ -1,4 +1,4 @@
-//! A Bloom filter of the keys of rows. It answers "maybe" for about 1% of the other keys.
+//! A Bloom filter of the keys of rows. It returns "maybe" for about 1% of the other keys.
 //!
 //! The hash and the probes are part of the file format.
 

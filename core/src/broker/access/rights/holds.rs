@@ -1,4 +1,4 @@
-//! The subscriptions and pending requests that rest on an answer of the backend.
+//! The subscriptions and pending requests that rest on a response of the backend.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -28,19 +28,19 @@ impl From<ConnId> for Holder {
     }
 }
 
-/// An answer that is in use. It lasts until a refresh or a recheck replaces it.
+/// A response that is in use. It lasts until a refresh or a recheck replaces it.
 #[derive(Clone, Debug)]
 pub(crate) struct Hold {
     pub(crate) identity: Arc<Identity>,
     pub(crate) channel: ChannelName,
-    /// `None` if a rule has admitted the holder and was removed since. The next recheck asks for an answer.
+    /// `None` if a rule has admitted the holder and was removed since. The next recheck asks for a response.
     pub(crate) response: Option<Permissions>,
     /// The holder ends when it loses one of these rights.
     pub(crate) needs: Permissions,
 }
 
 impl Hold {
-    /// For a subscription that needs the answer only for its presence state. It makes rechecks ask, and authorizes nothing.
+    /// For a subscription that needs the response only for its presence state. It makes rechecks ask, and authorizes nothing.
     pub(crate) fn for_state(identity: Arc<Identity>, channel: ChannelName, response: Permissions) -> Hold {
         Hold { identity, channel, response: Some(response), needs: Permissions { receive: false, send: false } }
     }

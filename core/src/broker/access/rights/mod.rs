@@ -1,11 +1,11 @@
 //! Rights that the application's backend grants: `authorize` in a namespace, and rechecks.
 //!
 //! Shard 0 makes the node's requests (`requests`) and has its cache, so the limits are exact and concurrent questions share one
-//! request. The other shards ask it (`questions`) and keep copies of its answers. A subscription *holds* its answer (`holds`), so
+//! request. The other shards ask it (`questions`) and keep copies of its responses. A subscription *holds* its response (`holds`), so
 //! delivery has no further check.
 //!
-//! A recheck starts on shard 0 of each node, which forgets the matching answers and discards those in flight. It then passes the
-//! recheck to every shard, in the same order as its answers. So whatever a shard receives before the recheck is withdrawn by it, and
+//! A recheck starts on shard 0 of each node, which forgets the matching responses and discards those in flight. It then passes the
+//! recheck to every shard, in the same order as its responses. So whatever a shard receives before the recheck is withdrawn by it, and
 //! whatever it receives afterwards was decided after the recheck began.
 
 mod holds;
@@ -45,9 +45,9 @@ use requests::Requests;
 /// The parts of `WRS_CLIENT_MEMORY` for the cache on shard 0, and for the copies on all other shards together.
 const CACHE_SHARE: usize = 32;
 const COPIES_SHARE: usize = 64;
-/// How long after its expiry an answer is freed, so that one timer frees many.
+/// How long after its expiry a response is freed, so that one timer frees many.
 const SWEEP_DELAY: Duration = Duration::from_secs(1);
-/// The most answers that one timer frees.
+/// The most responses that one timer frees.
 const SWEEP_MAX: usize = 4_096;
 /// The longest `Retry-After` after a failure, in seconds.
 const RETRY_AFTER_MAX: u64 = 5;
@@ -137,7 +137,7 @@ impl BackendRights {
         self.questions.flush(bus);
     }
 
-    /// Returns the scope of the answers that have become void, if any.
+    /// Returns the scope of the responses that have become void, if any.
     pub(in crate::broker) fn on_message(
         &mut self,
         bus: &mut Bus,
@@ -177,7 +177,7 @@ impl BackendRights {
         channel: ChannelName,
         (response, until): (BackendResponse, Time),
     ) {
-        // On shard 0, a recheck may have removed the answer from the cache since it was sent.
+        // On shard 0, a recheck may have removed the response from the cache since it was sent.
         if let (Ok(permissions), Some(identity), false) =
             (&response, self.questions.identity(question), bus.is_first_shard())
         {
@@ -214,7 +214,7 @@ impl BackendRights {
         self.schedule(bus);
     }
 
-    /// Forgets all answers, after a reset, a change of the namespaces, or if the node may have missed rechecks.
+    /// Forgets all responses, after a reset, a change of the namespaces, or if the node may have missed rechecks.
     pub(in crate::broker) fn clear(&mut self, bus: &mut Bus, namespaces: &Namespaces) {
         self.forget(bus, &Scope::default());
         // Answers may be on their way to the siblings.

@@ -1,4 +1,4 @@
-//! The questions of one shard that wait for answers from shard 0.
+//! The questions of one shard that wait for responses from shard 0.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(super) struct Question {
     pub(super) asker: Asker,
     pub(super) identity: Arc<Identity>,
     pub(super) responses: BoxedMap<ChannelName, BackendResponse>,
-    /// The number of channels without an answer.
+    /// The number of channels without a response.
     missing: usize,
     deadline: Option<Time>,
     /// The question's memory, which counts towards the namespace of this channel.
@@ -125,7 +125,7 @@ impl Questions {
         self.pending.get(&question).map(|question| &question.identity)
     }
 
-    /// Returns the question if this was its last answer.
+    /// Returns the question if this was its last response.
     pub(super) fn on_backend_response(
         &mut self,
         number: u64,
@@ -145,7 +145,7 @@ impl Questions {
         Some(question)
     }
 
-    /// Asks again for the answers in a scope that incomplete questions already have.
+    /// Asks again for the responses in a scope that incomplete questions already have.
     pub(super) fn forget(&mut self, bus: &mut Bus, scope: &Scope) {
         for (number, question) in
             self.pending.iter_mut().filter(|(_, question)| scope.has_user(question.identity.user()))

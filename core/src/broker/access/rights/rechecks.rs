@@ -1,6 +1,6 @@
 //! The rechecks that a node runs. Each shard asks again for its holds, and shard 0 reports when all shards have finished.
 //!
-//! A subscription that a rule has admitted holds no answer. After a reload, a *review* gives a hold to those whose rule is gone.
+//! A subscription that a rule has admitted holds no response. After a reload, a *review* gives a hold to those whose rule is gone.
 //! Rechecks wait for it.
 
 use super::holds::{Hold, Holds};
@@ -127,7 +127,7 @@ impl Runs {
         });
     }
 
-    /// Applies the answers about a connection. A hold that has a newer token by now was checked by its refresh.
+    /// Applies the responses about a connection. A hold that has a newer token by now was checked by its refresh.
     pub(super) fn on_question_complete(
         &mut self,
         bus: &mut Bus,

@@ -162,7 +162,7 @@ impl Readers {
         self.resuming.deferred.remove(&channel);
         let (reading, subscribers) = reading(bus, channel)?;
         reading.follows = false;
-        // After a newer query the current primary sends live messages, and must be told when to stop.
+        // After a newer query the current primary sends live messages, and must be notified when to stop.
         if reading.followed <= self.resuming.last_old {
             reading.followed = Ticket(0);
         }

@@ -39,7 +39,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Whether the feed has all records of a cycle, and the partition is yet to be told.
+    /// Whether the feed has all records of a cycle, and the partition is yet to be notified.
     fn is_confirmed(&self) -> bool {
         let is_copied = self.ready.is_empty() && self.unconfirmed == 0;
         is_copied && !self.copied.is_empty() && !self.is_writing

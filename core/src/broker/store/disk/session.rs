@@ -68,7 +68,7 @@ pub(super) struct Session<W, Q: Boxable> {
     queries: BoxedMap<u64, PendingQuery<Q>>,
     /// The cost of the responses for which the leader has no credit yet.
     uncredited: u64,
-    /// The last time that the current leader was told, in milliseconds since 1970, or 0.
+    /// The last time that was reported to the current leader, in milliseconds since 1970, or 0.
     reported_clock: u64,
 }
 
