@@ -50,7 +50,9 @@ fn script(shell: Shell, program: &str, commands: &[Command]) -> String {
         .subcommand(clap::Command::new("version").about("print the version"));
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut root, &identifier, &mut script);
-    String::from_utf8_lossy(&script).replace(&identifier, program)
+    let script = String::from_utf8_lossy(&script).replace(&identifier, program);
+    // zsh would complete a flag as `--flag=`, after which it does not expand `~`.
+    if shell == Shell::Zsh { script.replace("=[", "[") } else { script }
 }
 
 fn named(command: &Command) -> clap::Command {
@@ -124,6 +126,12 @@ mod tests {
             }
             assert!(script.contains("port-api") && script.contains("push-pull") && script.contains("wrs-glommio"));
         }
+    }
+
+    #[test]
+    fn zsh_completes_a_flag_without_an_equals_sign() {
+        let script = script(Shell::Zsh, "wrs", &table());
+        assert!(script.contains("'--data-dir[") && !script.contains("'--data-dir=["), "{script}");
     }
 
     #[test]
