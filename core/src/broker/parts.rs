@@ -1,7 +1,7 @@
 //! The parts of the broker, grouped by how long their state lives.
 //!
-//! A part's group decides what happens to it when an epoch or a node session ends. `lifecycle` replaces [`EpochParts`] and
-//! [`SessionParts`] as a whole, and the state of the other groups ends by itself.
+//! `lifecycle` replaces [`EpochParts`] when an epoch ends, and [`SessionParts`] when the node is evicted. The other groups stay, and it
+//! calls those of their parts that depend on the event.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ pub(super) struct CatalogueWork {
     pub(super) conversions: Conversions,
 }
 
-/// Pending requests. Each ends with a result or a timeout, whatever happens to the node.
+/// Pending requests. Each ends with a result or a timeout.
 pub(super) struct Requests {
     pub(super) control: ControlRequests,
     pub(super) relays: RelayRequests,

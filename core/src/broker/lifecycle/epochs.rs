@@ -7,7 +7,7 @@ use crate::broker::Broker;
 use crate::broker::bus::interface::BrokerEvent;
 use crate::broker::cluster::epochs;
 use crate::broker::directory::counts;
-use crate::broker::parts::{EpochParts, SessionParts};
+use crate::broker::parts::{Clients, EpochParts, Requests, SessionParts};
 use crate::context::Cx;
 use crate::model::members::{Members, NodeChange};
 use crate::peer_message::{Ledger, NodeCommand, Step};
@@ -37,7 +37,28 @@ impl Broker {
 
     /// The set of live nodes is no longer `before`, and this shard decides nothing more in the old epoch.
     fn begin_epoch(&mut self, cx: &mut Cx, before: &[NodeSession]) {
-        let Broker { requests, clients, session, epoch, shared, store, webhooks, retired, .. } = self;
+        #[rustfmt::skip]
+        let Broker {
+            requests, clients, session, epoch, shared, store, webhooks, retired,
+            // They do not depend on the epoch, or are handled below.
+            settings: _, changes: _, status: _, step_timer: _, background_pause: _,
+        } = self;
+        #[rustfmt::skip]
+        let Requests {
+            rechecks,
+            // Handled below.
+            openings: _, publishes: _, statistics: _,
+            // They wait for a result or a timeout, and not for a particular node.
+            control: _, relays: _, defines: _, deletes: _, expiries: _, unused: _, key_waiters: _,
+        } = requests;
+        #[rustfmt::skip]
+        let Clients {
+            wildcards,
+            // They catch up when the next epoch is open.
+            subscriptions: _, readers: _, recounts: _,
+            // They wait for no other node.
+            rights: _, token_users: _, users: _, publisher_reports: _, releases: _,
+        } = clients;
         #[rustfmt::skip]
         let SessionParts {
             epochs, presence, ephemeral, feeds, fencing,
@@ -58,7 +79,7 @@ impl Broker {
             let lingers_for = if bus.members().is_lingering(*node) { bus.config.out_after() } else { Duration::ZERO };
             bus.common.last_departure = bus.common.last_departure.max(bus.now + lingers_for);
             bus.emit(BrokerEvent::NodeEnded(*node));
-            requests.rechecks.on_nodes_ended(bus, &[*node]);
+            rechecks.on_nodes_ended(bus, &[*node]);
         }
         presence.on_nodes_ended(bus, &ended);
         if bus.common.allows_ephemeral() {
@@ -71,7 +92,7 @@ impl Broker {
         *epoch = EpochParts::begin(bus);
         webhooks.on_epoch_ended(bus, store);
         feeds.on_epoch_ended();
-        clients.wildcards.on_epoch_ended(bus);
+        wildcards.on_epoch_ended(bus);
         fencing.on_epoch_ended(bus);
         let unfenced = bus.common.fences.on_nodes_ended(&ended);
         self.on_unfenced(cx, unfenced);

@@ -6,7 +6,7 @@ use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::bus::Deferred;
 use crate::broker::bus::interface::{BrokerEvent, ControlRequest};
-use crate::broker::parts::EpochParts;
+use crate::broker::parts::{Clients, EpochParts, Requests};
 use crate::context::Cx;
 use crate::peer_message::{NodeCommand, PeerId};
 use crate::redis::{Content, RowsRequest};
@@ -89,6 +89,18 @@ impl Broker {
             // The catalogue outlives a node session, and the next epoch updates the timers.
             changes: _, step_timer: _, background_pause: _,
         } = self;
+        #[rustfmt::skip]
+        let Requests {
+            statistics, publishes,
+            // Each of their requests ends with a result or a timeout.
+            control: _, relays: _, openings: _, defines: _, deletes: _, expiries: _, unused: _, key_waiters: _, rechecks: _,
+        } = requests;
+        #[rustfmt::skip]
+        let Clients {
+            wildcards, rights, readers,
+            // Their clients have ended, or their timers empty them.
+            subscriptions: _, token_users: _, users: _, publisher_reports: _, recounts: _, releases: _,
+        } = clients;
         let bus = &mut shared.bus(cx);
         for (peer, message) in std::mem::take(&mut session.postponed) {
             if let Some(bytes) = message.data()
@@ -104,7 +116,7 @@ impl Broker {
         store.reset(bus, retired);
         bus.remove_windows(|_, _| true);
 
-        clients.wildcards.on_epoch_ended(bus);
+        wildcards.on_epoch_ended(bus);
         *session = std::mem::take(session).successor(bus, retired);
         // Presence and feeds have dropped their row sets.
         if bus.config.engine.is_some() {
@@ -121,14 +133,14 @@ impl Broker {
         router.authority = Default::default();
         retired.step(bus);
         *epoch = EpochParts::begin(bus);
-        requests.statistics.reset(bus, &mut clients.readers);
+        statistics.reset(bus, readers);
         // What this shard sends from now on belongs to the next node session.
         bus.send_to_siblings(|| NodeCommand::Out(evictions));
 
         // The node may have missed rechecks while it was cut off.
-        clients.rights.clear(bus, &settings.namespaces);
+        rights.clear(bus, &settings.namespaces);
         let unfenced = bus.common.fences.reset();
-        requests.publishes.reset();
+        publishes.reset();
         self.on_unfenced(cx, unfenced);
         self.drop_history_queries(cx, None, Verdict::Absent);
         self.report_evictions(cx);
