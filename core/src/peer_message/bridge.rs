@@ -1,4 +1,4 @@
-//! The messages from the bridge's link to a shard. They never leave the node.
+//! The messages that a shard receives from the *bridge*, the node's link to an external NATS or Redis broker. They never leave the node.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! The versions of the catalogue that shard 0 sends to its siblings.
+//! The versions of the *catalogue*, the cluster's list of channels, that shard 0 sends to the other shards of its node.
 
 use crate::model::catalogue::{Catalogue, Command, Outcome, Removed};
 

@@ -1,4 +1,6 @@
-//! Messages to and from a channel's directory, the shard of each node that knows where the channel has subscribers.
+//! Messages to and from a channel's *directory*, the shard of each node that knows where the channel has subscribers.
+//!
+//! That knowledge is the channel's *route*. A shard without subscribers has no route, so the directory *relays* what it publishes.
 
 use bytes::Bytes;
 

@@ -1,4 +1,5 @@
-//! The messages from the engine's link to a shard. They never leave the node.
+//! The messages that a shard receives from the node's link to the *engine*, the Redis or Valkey servers that store shared channels. They
+//! never leave the node. A shard *follows* a channel if it receives its live messages after reading a page of its history.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::model::storage::StorageError;
 /// What a message counts towards the link's window in addition to its frames, in bytes.
 const OVERHEAD: usize = 128;
 
-/// Names one page that has started or renewed a shard's following. Only the latest can end it.
+/// Identifies the page with which a shard has started or resumed following a channel. An unfollow must name the latest one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FollowId(pub(crate) u64);
 

@@ -1,4 +1,7 @@
-//! Peer messages about ephemeral channels, and those of the adapters that use them.
+//! Messages between shards about *ephemeral* channels, which exist only while they are in use and are not in the catalogue.
+//!
+//! The Pusher protocol uses them for its channels, presence and cached events. SockJS and Pusher's HTTP fallback use them to connect a
+//! client's polling requests with its session, which may be on another shard.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
-//! Peer messages about feeds.
+//! Messages between shards about *feeds*: channels that collect the messages and the occupancy of many *source* channels.
+//!
+//! For the occupancy, each shard reports its subscribers of the sources, as *rows*, to two *collectors*: the feed's primary, which writes
+//! the feed's records, and its standby. A *round* is one run of these reports, which starts with a full list.
 
 use super::field::{Field, Sink, struct_fields};
 use crate::base::cursor::{Cursor, LogId};
@@ -57,7 +60,7 @@ pub(crate) enum FeedMessage {
     Overflow(FeedKey, u64),
     /// From the standby or a former collector to the primary: these rows have changed recently.
     Changed(FeedKey, Vec<Row>),
-    /// To the feed's primary, with a ticket: asks for up to so many rows after one.
+    /// To the feed's primary: requests a page of rows. The fields after the feed are a ticket, the row to start after, and the limit.
     List(FeedKey, u64, Option<Box<Row>>, usize),
     /// The response, and whether more rows follow.
     Listed(u64, Vec<(Row, Occupant)>, bool),

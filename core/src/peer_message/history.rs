@@ -1,4 +1,6 @@
-//! The fields of the messages about histories.
+//! The fields of the messages between shards about channels' histories in memory.
+//!
+//! A history's messages are its *log*. One shard, the *primary*, appends to it and serves *pages* of it, and a *replica* keeps a copy.
 
 use bytes::Bytes;
 

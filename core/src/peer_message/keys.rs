@@ -1,4 +1,7 @@
-//! The messages by which the shards of a node recognize a retry on a channel without a history.
+//! The messages by which the shards of a node recognize a retried publish on a channel without a history.
+//!
+//! The publisher's shard *claims* the publish's idempotency keys at one shard, the channel's *directory*, which says whether they are
+//! new.
 
 use wrs_storage::protocol::{StrictKeys, Verdict};
 
@@ -8,12 +11,13 @@ use crate::base::id::ChannelId;
 /// The idempotency keys of one publish.
 #[derive(Clone, Debug)]
 pub(crate) struct Claim {
-    /// Stands for the channel's name if it has one, because a retry may find that the channel has been created since.
+    /// Identifies the channel. It is derived from the name if there is one, because a retry may find that the channel has been created
+    /// since.
     pub(crate) scope: ChannelId,
     /// `None` while the channel is absent.
     pub(crate) channel: Option<ChannelId>,
     pub(crate) digest: Option<u128>,
-    /// In place of that, a key for each message.
+    /// The digest of a key for each message, instead of one `digest` for the whole publish.
     pub(crate) message_digests: Vec<u128>,
     pub(crate) strict: Option<StrictKeys>,
     /// Whether nothing can refuse the messages any more. Otherwise [`KeyCommand::Settle`] follows a verdict of `New`.

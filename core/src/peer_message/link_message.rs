@@ -1,4 +1,7 @@
-//! The peer messages that can cross nodes. `table` has their tags and the order of their fields.
+//! The messages between shards that can cross nodes. `table` has their tags and the order of their fields.
+//!
+//! An *epoch* is a period with a fixed set of live nodes. In each, one shard is a channel's *owner*, which admits clients and assigns
+//! messages. The owner of a channel with a history is its *primary*, and copies the history's *log* to a *replica*.
 //!
 //! A payload comes last and has no length prefix. Decoding slices it from the input, and encoding does not copy it if it is large.
 
@@ -75,7 +78,7 @@ pub enum LinkMessage {
         /// The channels to report on.
         channels: Vec<ChannelId>,
     },
-    /// The response to `NamespaceScan`.
+    /// The response to `QueryActivity`.
     Activities {
         /// The request id.
         ticket: Ticket,
@@ -109,7 +112,7 @@ pub enum LinkMessage {
         /// The requester's epoch. An owner in a later epoch drops the request, which is then repeated.
         epoch: u64,
     },
-    /// The response to `Ask`.
+    /// The response to `Assign`.
     Assigned {
         /// The requesting shard.
         to: (NodeSession, ShardId),

@@ -1,4 +1,6 @@
-//! Commands between the shards of one node.
+//! Commands between the shards (threads) of one node, which are each other's *siblings*.
+//!
+//! An *epoch* is a period with a fixed set of live nodes. A *node session* lasts until the node is evicted from the cluster or restarts.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ use crate::telemetry::metrics::Metrics;
 pub(crate) struct RateUse {
     pub(crate) namespace: Arc<str>,
     pub(crate) account: Account,
-    /// How long the account takes to earn it back.
+    /// How long the account's rate limit takes to refill by this amount.
     pub(crate) cost: Duration,
 }
 
@@ -49,7 +51,7 @@ impl RoomFor {
     }
 }
 
-/// Work that a crowd causes, and that a shard sends shard 0 at the pace of its acknowledgements.
+/// Work that arises when many clients connect or leave at once. A shard sends it to shard 0 at the pace of shard 0's acknowledgements.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CrowdWork {
     /// The announcements and admissions of new subscriptions.
@@ -154,7 +156,7 @@ pub(crate) enum NodeCommand {
     RoutesKnown,
     /// From a primary to shard 0: this history has its first batch of the epoch.
     FirstBatch(ChannelId),
-    /// From shard 0 to the shards with subscribers: the same.
+    /// From shard 0 to the shards with subscribers: passes on `FirstBatch`.
     WakeGroup(ChannelId),
 
     /// To the same shard: messages for the client with this serial number, whose adapter encodes them.

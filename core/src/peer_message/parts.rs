@@ -1,4 +1,7 @@
-//! The fields of the messages about subscriptions, assignments and epochs.
+//! The fields of the messages between shards about subscriptions, assignments and epochs.
+//!
+//! In push-pull and fan-in-out, a channel's *owner* shard *assigns* each message to one subscriber, round-robin. An *epoch* is a period
+//! with a fixed set of live nodes. When it ends (is *sealed*), the shards report their state to the channels' new owners.
 
 use bytes::Bytes;
 

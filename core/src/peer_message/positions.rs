@@ -1,4 +1,5 @@
-//! The messages between a shard with webhooks and the link to Redis. They never leave the node.
+//! The messages with which a shard stores its webhooks' *positions* in Redis: how far each has been delivered on a shared channel. They
+//! pass between the shard and the node's link to Redis, and never leave the node.
 
 use bytes::Bytes;
 
@@ -25,11 +26,11 @@ pub(crate) struct Claim {
     pub(crate) ticket: u64,
 }
 
-/// From a shard. The link repeats all but a query until they have a result.
+/// A request from a shard. The link retries every request except `Query` until it has a result.
 #[derive(Debug)]
 pub(crate) enum PositionRequest {
     Claim(Claim),
-    /// Changes the fields in one call. An empty value removes its field. A position with a ticket is confirmed.
+    /// Changes the fields in one call. An empty value removes its field. With a ticket, each position is acknowledged by `Stored`.
     Set(Claim, Fields, Option<u64>),
     /// Removes the fields of a deleted webhook.
     Remove(Claim, HookId),

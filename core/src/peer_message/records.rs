@@ -1,4 +1,6 @@
-//! The records of a log's publishers, on their way to the log's new primary or replica.
+//! Transfers the deduplication state of a channel's history (its *log*) to the log's new primary or replica.
+//!
+//! A *record* has the sequence numbers that one publisher has stored, so that its retries are recognized.
 
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{self as stored, PublisherRecord};

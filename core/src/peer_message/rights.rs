@@ -1,4 +1,6 @@
-//! The messages with which the shards of a node get rights from the backend, and nodes recheck them.
+//! The messages with which shards ask the application's authorization backend, through shard 0, what a user may do on a channel.
+//!
+//! A *question* is one such request of a shard, for one or more channels. A *recheck* asks again for existing subscriptions.
 
 use std::sync::Arc;
 

@@ -1,10 +1,12 @@
-//! The messages from the row sets in the engine's link to a shard. They never leave the node.
+//! The messages about presence and occupancy from the link to Redis to a shard. They never leave the node.
+//!
+//! A *set* is a shared channel's member list or a shared feed's occupancy, and its entries are *rows*.
 
 use crate::base::id::ChannelId;
 use crate::model::feed::FeedKey;
 use crate::model::row_set::{RowPage, RowSet, StoredRow};
 
-/// What a message and each of its rows count towards the link's window in addition to their bytes.
+/// The fixed cost of a message, and of each of its rows, in the shard's flow control window, in bytes.
 const OVERHEAD: usize = 256;
 
 #[derive(Clone, Debug)]
@@ -14,7 +16,7 @@ pub(crate) enum RowsMessage {
     Changes { channel: ChannelId, sync_id: u64, rows: Vec<StoredRow>, is_complete: bool, link_bytes: usize },
     /// The response to a request for a page. There is none if the engine is unavailable.
     Page { set: RowSet, ticket: u64, page: Option<RowPage> },
-    /// Changes of this node have added so many records to a feed.
+    /// This node's changes to a feed's occupancy have appended this many records to the feed.
     Recorded(FeedKey, u64),
 }
 

@@ -1,4 +1,7 @@
-//! The table of every tag on links.
+//! The wire format of the messages between nodes: the *tag*, or leading bytes, that identifies each type of message on a link.
+//!
+//! The variants are documented at their enums: `link` lists those of `LinkMessage`, and each of the `groups` those of the enum in its
+//! parentheses. The `Named` groups serve the Pusher protocol's channels and SockJS sessions.
 //!
 //! A row gives a message's tag and its fields in the order in which they are written. Rows never change, and tags are never reused.
 //! A duplicate tag is an unreachable pattern, which the compiler reports.

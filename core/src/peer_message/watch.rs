@@ -1,4 +1,6 @@
-//! The messages between a shard with wildcards and the link to Redis. They never leave the node.
+//! The messages for wildcard subscriptions on shared channels, between a shard and the link to Redis. They never leave the node.
+//!
+//! A shard *watches* a namespace to receive the changes of all its channels. A *snapshot* has the latest message (*value*) of each.
 
 use std::sync::Arc;
 
@@ -11,10 +13,10 @@ use crate::base::name::ChannelName;
 pub(crate) enum WatchRequest {
     /// The shared namespaces with wildcards. It precedes the shard's other requests, because it determines their keys.
     Namespaces(Vec<Arc<str>>),
-    /// The id tells the responses from those to an earlier request.
+    /// Starts a watch. The id distinguishes its responses from those to an earlier `Start`.
     Start(Arc<str>, u64),
     Stop(Arc<str>),
-    /// With a ticket. It gets no response if the shard's watch is interrupted.
+    /// Reads a part of a snapshot. The number is a ticket. It gets no response if the shard's watch is interrupted.
     Read(Arc<str>, u64, SnapshotRead),
 }
 
@@ -53,7 +55,7 @@ pub(crate) enum WatchMessage {
 }
 
 impl WatchMessage {
-    /// The namespace of which it tells subscribers something.
+    /// The namespace that the message is about, if it has content for subscribers.
     pub(crate) fn namespace(&self) -> Option<&str> {
         match self {
             WatchMessage::Started(namespace, _) => Some(namespace),

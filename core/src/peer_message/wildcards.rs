@@ -1,4 +1,4 @@
-//! Peer messages about wildcard subscriptions.
+//! Messages between shards about wildcard subscriptions, which receive the messages of all channels that match a pattern.
 
 use bytes::Bytes;
 
@@ -29,7 +29,7 @@ pub(crate) struct Matched {
 }
 
 impl Matched {
-    /// The match's cost in the flow control window of a relay.
+    /// The batch's cost in bytes, in the flow control window of the shard that passes it on.
     pub(crate) fn relay_weight(&self) -> usize {
         QUEUE_OVERHEAD + self.frames.len()
     }

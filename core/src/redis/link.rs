@@ -1,4 +1,7 @@
-//! A node's link, as its host sees it. It passes each input to the part that it concerns.
+//! The entry point of a node's link to its *engine*, the Redis or Valkey servers that store shared channels.
+//!
+//! The link is a state machine without I/O. The host passes it the shards' requests and the servers' replies, and it passes each input to
+//! the component that it concerns.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -180,7 +183,8 @@ impl Link {
         let ((shard, content), cx) = (request.into_parts(), &mut self.cx);
         match content {
             Content::Append(request) => self.writes.push(cx, Queued { shard, since: now, request }),
-            // A read follows the appends before it. While a ban may be missing, it waits even if a webhook follows the channel.
+            // A read must see the earlier appends. While a revocation may have been missed, it waits even if a webhook follows the
+            // channel.
             Content::Read(read)
                 if !self.writes.has(&read.history.name)
                     && (!self.revocations.is_loaded() || self.revocations.is_current(cx))
@@ -331,11 +335,11 @@ impl Link {
     }
 
     fn end_subscriptions(&mut self, address: &Address) {
-        self.subscriptions.end_on(&mut self.cx, address);
-        self.revocations.end_on(address);
-        self.withholding.end_on(address);
+        self.subscriptions.on_connections_ended(&mut self.cx, address);
+        self.revocations.on_connections_ended(address);
+        self.withholding.on_connections_ended(address);
         for part in self.parts.all() {
-            part.end_on(&mut self.cx, address);
+            part.on_connections_ended(&mut self.cx, address);
         }
     }
 

@@ -1,5 +1,7 @@
-//! A node's link to the Redis or Valkey servers that store shared channels and revocations, as a state machine. Hosts know it
-//! as [`shared`](crate::shared).
+//! A node's link to the Redis or Valkey servers that store shared channels and revocations, as a state machine. Hosts know it as
+//! [`shared`](crate::shared).
+//!
+//! These servers are the *engine*, and the nodes that share them are *relays*. `docs/design/relays.md` defines the other terms.
 //!
 //! | Modules | Contents |
 //! |---|---|

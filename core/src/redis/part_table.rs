@@ -1,4 +1,4 @@
-//! The table of the link's parts.
+//! The list of the link's *parts*: the features that use Redis through the `Part` interface, each with its own keys and calls.
 
 use super::cleanup::{Cleanup, KeyScans};
 use super::coordination::leases::Renewal;

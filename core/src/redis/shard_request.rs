@@ -1,4 +1,7 @@
-//! What a shard asks of the link.
+//! The requests that a shard sends to the node's link to Redis (the *engine*), which stores shared channels.
+//!
+//! A `ticket` identifies a request in its response. An `account` is the user or anonymous address whose limits it counts towards. A *row*
+//! is one entry in a presence or occupancy set.
 
 use std::sync::Arc;
 
@@ -50,7 +53,7 @@ pub(crate) struct Read {
     pub(crate) persists: bool,
     /// Whether clients get the page. The reads of webhooks continue while the node may have missed a ban.
     pub(crate) is_for_clients: bool,
-    /// In whose turn it runs. `None` for the API token, and for a read that serves several clients.
+    /// The account that the read is charged to. `None` for the API token, and for a read that serves several clients.
     pub(crate) account: Option<Account>,
 }
 
@@ -113,7 +116,7 @@ pub(crate) struct Erase {
 #[derive(Debug)]
 pub(crate) struct FeedHistory {
     pub(crate) history: History,
-    /// Whether it has `occupied` and `vacated`.
+    /// Whether the feed has `occupied` and `vacated` records.
     pub(crate) shows_sources: bool,
 }
 
@@ -133,11 +136,11 @@ pub(crate) enum RowsRequest {
     OpenFeed(RowSet, FeedHistory),
     /// The shard must have opened the set.
     Write(RowSet, Vec<RowChange>),
-    /// Removes the shard's rows too.
+    /// Closes a set, and removes the shard's rows from it.
     Close(RowSet),
     /// Closes all sets of the shard.
     CloseAll,
-    /// Asks for one page after a position, or for the first. It is read in the account's turn.
+    /// Asks for the page after a position, or for the first page. The read is charged to `account`.
     List { set: RowSet, ticket: u64, after: Option<Bytes>, limit: usize, account: Option<Account> },
 }
 

@@ -1,4 +1,7 @@
-//! When the cleanup may remove rows, and how much of the engine's time it takes.
+//! When the cleanup may remove stored messages from Redis, and how much of Redis's time it takes.
+//!
+//! A *scan* walks a primary's keys in steps, and runs faster when memory is short. It is *fruitless* if it frees almost nothing. A feed's
+//! *marks* protect its *backlog*, the messages that it has not copied yet, from removal.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Runs the tasks of the cleanup. Their scripts only free memory, so a full engine accepts them.
+//! Runs the cleanup's tasks, which trim histories in Redis and remove what deleted channels and feeds have left. Their scripts only free
+//! memory, so a full Redis accepts them. A feed's *marks* protect the messages that it has not copied yet from removal.
 
 use super::policy::{Pressure, knows_feeds, limits};
 use crate::base::id::FIRST_SHARD;

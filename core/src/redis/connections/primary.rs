@@ -1,4 +1,7 @@
-//! The connections to one primary: whether it is usable, and which calls are in flight.
+//! The two connections to one Redis primary, for calls and for subscriptions: whether it is usable, and which calls are in flight.
+//!
+//! A *probe* is a periodic script that checks the server, and reports its replication id and memory. A *fence* is the command that ends
+//! each pipeline on the subscription connection, and also serves as its ping.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -45,7 +48,7 @@ pub(in crate::redis) struct Pipeline {
 }
 
 impl Pipeline {
-    /// `asks` says that the call follows an `ASK`.
+    /// `asks` says that the call follows an `ASK` redirect, so that `ASKING` must precede it.
     pub(in crate::redis) fn add(&mut self, call: Call, asks: bool) {
         self.calls.extend(asks.then(|| (Call::of(&["ASKING"]), Sent::Preparation)));
         self.calls.push((call, Sent::Request));
@@ -58,7 +61,7 @@ impl Pipeline {
         }
     }
 
-    /// Like [`Pipeline::add`], and counts the call's weight towards an account's turn.
+    /// Like [`Pipeline::add`], and counts the call's weight towards an account's share of the pipeline (see `scheduling::turns`).
     pub(in crate::redis) fn add_for(&mut self, account: Option<&Account>, weight: usize, call: Call, asks: bool) {
         self.by_account.add_many(account, weight);
         self.add(call, asks);

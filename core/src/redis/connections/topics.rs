@@ -1,8 +1,8 @@
-//! The changes of subscriptions on one connection, and which of them the server has confirmed.
+//! The pending changes of the pub/sub subscriptions on one Redis connection, and which of them the server has confirmed.
 //!
-//! Replies cannot show that. When a slot moves, the server sends `sunsubscribe` without being asked, and client libraries take that
-//! for the reply to the next command. Pushes name their channel, so they are used instead. Each pipeline ends with a *fence*, a
-//! command whose push shows that all earlier ones have run. It also serves as the ping.
+//! Command replies cannot show that. When a slot moves, the server sends `sunsubscribe` without being asked, and client libraries take
+//! that for the reply to the next command. Push messages name their channel, so they are used instead. Each pipeline ends with a *fence*,
+//! a command whose push shows that all earlier commands have run. The fence also serves as the ping.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,13 +17,13 @@ const PIPELINE_CHANGES: usize = 1_024;
 #[derive(Debug)]
 pub(in crate::redis) struct Topic {
     pub(in crate::redis) key: String,
-    /// Tells it from earlier requests for the key.
+    /// Distinguishes it from earlier requests for the same key.
     pub(in crate::redis) serial: u64,
 }
 
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Topics {
-    /// Each key has a serial to subscribe, and none to unsubscribe.
+    /// The changes that have not been sent. A key with a serial is to be subscribed, and one without is to be unsubscribed.
     unsent: VecDeque<(String, Option<u64>)>,
     /// The subscriptions of the pipeline in flight, if there is one.
     in_flight: Option<Vec<Topic>>,

@@ -1,4 +1,5 @@
-//! The engine's primaries, and the slots of each.
+//! The Redis primaries that this node connects to, and the hash slots of each. The *locator* finds them by asking Sentinels or the nodes
+//! of a Redis Cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Keeps the request to delete a channel from overtaking its last messages.
+//! Keeps another relay's request to delete a shared channel from overtaking the channel's last messages.
 //!
-//! In Redis Cluster, the two arrive from different primaries. So the request waits for a fence on the channel's primary, which
-//! follows everything that was published there before.
+//! In Redis Cluster, the request and the messages arrive from different primaries. So the request waits for a *fence* on the channel's
+//! primary: a marker on the subscription connection that arrives after everything that was published there before.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ struct Waiting {
     deadline: Time,
 }
 
-/// The limit on received requests bounds it.
+/// The deletion requests that wait for their fence. `relay_requests` limits how many requests are received.
 #[derive(Debug, Default)]
 pub(in crate::redis) struct DeletionFences {
     waiting: Vec<Waiting>,

@@ -1,4 +1,7 @@
-//! Renews this node's lease, and passes the list of all leases to the other parts and the shards.
+//! Tracks which relays are running. Each holds a *lease*, an entry in Redis that expires unless it is renewed.
+//!
+//! This module renews this node's lease every second. The reply lists all leases, and is passed to the rest of the link and to the
+//! shards. The list decides which relay owns each feed and webhook, and whose presence entries are removed.
 
 use std::time::Duration;
 
@@ -53,7 +56,7 @@ pub(in crate::redis) enum Job {
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Renewal {
     port: Port<Job>,
-    /// `None` until shard 0 has named it, and after the stop.
+    /// The node session that holds the lease. `None` until shard 0 has reported it, and after the node has stopped.
     session: Option<NodeSession>,
     /// Whether the lease is left to run out, because the node cannot serve.
     is_suspended: bool,
@@ -131,7 +134,7 @@ impl Renewal {
         std::mem::take(&mut self.is_new)
     }
 
-    /// The shards have rechecked all subscriptions, after this term had begun.
+    /// The shards have rechecked all subscriptions since this term of the lease began.
     pub(in crate::redis) fn on_rechecked(&mut self, cx: &mut Context, term: u64) {
         if cx.leases.set_rechecked(term) {
             announce(cx);

@@ -1,4 +1,5 @@
-//! Requests between relays. They travel on one topic for all nodes and one per node.
+//! Requests between relays, such as the deletion of a shared channel. They travel through Redis pub/sub, on one topic for all nodes and
+//! one per node. The recipients are the relays in the current *list* of leases, which names those that are running.
 //!
 //! Notifications can be lost, so the sender repeats a request until each recipient has responded or is no longer listed. A recipient
 //! performs it once, and repeats its response.
@@ -60,7 +61,7 @@ struct Pending {
     shard: ShardId,
     ask: Ask,
     deadline: Time,
-    /// `None` while it has a job.
+    /// When the request is sent again. `None` while a call for it is queued or in flight.
     repeat_at: Option<Time>,
     /// The recipients that have not responded. `None` until a list that is newer than the request has named them.
     missing: Option<BTreeSet<NodeSession>>,

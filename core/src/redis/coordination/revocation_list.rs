@@ -1,4 +1,4 @@
-//! This node's copy of the engine's revocations, and its distribution to the shards.
+//! This node's copy of the token revocations (bans) in Redis, with one entry per user, and its distribution to the shards.
 //!
 //! The newer of two entries wins, so they may arrive in any order. One update at a time goes to all shards. A request gets its
 //! response once they have all applied it.
@@ -46,11 +46,12 @@ pub(in crate::redis) struct RevocationList {
     changed: BTreeSet<Arc<str>>,
     /// The shards that have not applied the last update yet.
     unapplied: u16,
-    /// Counts the changes. The other two are its latest values of which the shards have been sent all, and have applied all.
+    /// `version` counts the changes. The shards have been sent all changes up to `sent_version`, and have applied all up to
+    /// `applied_version`.
     version: u64,
     sent_version: u64,
     applied_version: u64,
-    /// The responses that wait for the next update, and for the last one.
+    /// `responses` wait for the next update. Those in `due` wait until the shards have applied the last one.
     responses: Vec<(ShardId, u64, Outcome)>,
     due: Vec<(ShardId, u64, Outcome)>,
 }
@@ -84,7 +85,7 @@ impl RevocationList {
             return known == Some(entry);
         }
 
-        // The link has no wall clock, but the entry's time has passed.
+        // The link has no wall clock, but the entry's timestamp is a lower bound for the current time.
         self.remove_expired(entry.time / 1_000);
         if known.is_some() || self.entries.len() < ENTRIES_MAX {
             if let Some(old) = known {

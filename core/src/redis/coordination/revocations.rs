@@ -1,4 +1,8 @@
-//! Keeps the node's revocations equal to the engine's hash, and writes the changes that its shards ask for.
+//! Shares the revocations of users' tokens (bans) between relays. They are stored in one Redis hash, with an entry per user.
+//!
+//! This module keeps the node's list equal to that hash, and writes the changes that the shards request. It subscribes to changes, scans
+//! the hash, and writes back the entries that Redis has lost. After a *stall*, a pause of the process or the network, the list is not
+//! trusted until a *fence* has returned: a marker on the subscription connection that arrives after all earlier notifications.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,25 +29,26 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(in crate::redis) enum SentRevocation {
-    /// Each with the serial of its session.
+    /// One step of a scan of the hash. Here and in the next two variants, the `u64` is the `Session::serial` of the call.
     Scan(u64),
+    /// Writes back entries that Redis has lost.
     Restore(u64),
-    /// A count of the hash, with the size of the list when the call was sent.
+    /// Counts the hash's entries. The `usize` is the length of this node's list when the call was sent.
     Count(u64, usize),
     Change(Queued<Revoke>),
 }
 
-/// The work with one connection.
+/// The synchronization with one primary, for the duration of one subscription.
 #[derive(Debug)]
 struct Session {
     address: Address,
     serial: u64,
     key: String,
-    /// `None` until the subscription is confirmed or refused.
+    /// The progress of the scan and the write-back. `None` until the subscription is confirmed or refused.
     copy: Option<HashCopy<Arc<str>>>,
     /// Whether a scan has been completed.
     has_scanned: bool,
-    /// The fence that follows the notifications from before the last stall.
+    /// The number of the fence that was requested at the last stall. The list is not current until it has returned.
     awaited_fence: u64,
     /// Whether the subscription was refused and a call has failed. The session is then replaced after the pause.
     must_resubscribe: bool,
@@ -55,7 +60,7 @@ pub(in crate::redis) struct Revocations {
     session: Option<Session>,
     /// No call is sent before this time.
     paused_until: Time,
-    /// The shards limit their number.
+    /// The revocations and lifts that have not been sent yet. The shards limit how many they request.
     changes: VecDeque<Queued<Revoke>>,
 }
 
@@ -92,7 +97,7 @@ impl Revocations {
         let Some(Session { address, copy: Some(copy), has_scanned: true, awaited_fence, .. }) = &self.session else {
             return false;
         };
-        // A full Redis 8 refuses every subscription. Scans at intervals must do then, or no client could read.
+        // A Redis 8 that is out of memory refuses every subscription. Periodic scans must then suffice, or no client could read.
         let is_notified = copy.is_subscribed() || cx.topology.memory(address).is_some_and(|memory| memory.is_short());
         let now = cx.now;
         is_notified
@@ -103,7 +108,7 @@ impl Revocations {
                 .is_some_and(|topics| topics.fences() >= *awaited_fence && !topics.is_late(now))
     }
 
-    /// The list is not current until the notifications that have been sent so far have arrived. Returns false without a session.
+    /// Marks the list as not current until all notifications published so far have arrived. Returns false without a session.
     pub(in crate::redis) fn await_fence(&mut self, cx: &mut Context) -> bool {
         let Some(session) = &mut self.session else { return false };
         let Some(topics) = cx.topology.topics(&session.address) else { return false };
@@ -141,9 +146,9 @@ impl Revocations {
         if self.session.as_ref().is_none_or(|session| Some(&session.address) != owner(cx)) {
             return self.restart(cx, delay);
         }
-        // All calls of a pipeline can fail, and each scan starts with a copy of the users.
+        // All calls of a pipeline can fail together. Only the first failure restarts the scan, because that copies the list of users.
         if cx.now >= self.paused_until
-            && let Some(is_subscribed) = self.copy().map(|copy| copy.is_subscribed())
+            && let Some(is_subscribed) = self.copy_mut().map(|copy| copy.is_subscribed())
         {
             self.start_scan(is_subscribed);
         }
@@ -154,8 +159,8 @@ impl Revocations {
         self.paused_until = cx.now + delay;
     }
 
-    /// The connections to a primary have ended.
-    pub(in crate::redis) fn end_on(&mut self, address: &Address) {
+    /// Ends the session if it was with this primary.
+    pub(in crate::redis) fn on_connections_ended(&mut self, address: &Address) {
         self.session.take_if(|session| session.address == *address);
     }
 
@@ -166,7 +171,7 @@ impl Revocations {
         }
     }
 
-    fn copy(&mut self) -> Option<&mut HashCopy<Arc<str>>> {
+    fn copy_mut(&mut self) -> Option<&mut HashCopy<Arc<str>>> {
         self.session.as_mut()?.copy.as_mut()
     }
 
@@ -187,7 +192,7 @@ impl Revocations {
     fn merge(&mut self, cx: &mut Context, entry: Option<(Arc<str>, SharedRevocation)>) {
         let Some((user, entry)) = entry else { return cx.reports.add_error("a revocation is malformed") };
         let is_current = self.list.merge(&user, entry);
-        if let Some(copy) = self.copy() {
+        if let Some(copy) = self.copy_mut() {
             copy.on_seen(user, is_current);
         }
     }
@@ -281,7 +286,7 @@ impl Revocations {
                 self.list.remove_expired(seconds.try_into().unwrap_or(0));
                 if usize::try_from(stored).is_ok_and(|stored| stored < known.min(self.list.entries().len())) {
                     cx.reports.add_error("the engine has lost revocations, which this node writes back");
-                    let is_subscribed = self.copy().is_some_and(|copy| copy.is_subscribed());
+                    let is_subscribed = self.copy_mut().is_some_and(|copy| copy.is_subscribed());
                     self.start_scan(is_subscribed);
                 }
             }

@@ -1,4 +1,5 @@
-//! Tracks which shards have applied the last list of leases, and notices one that has stalled.
+//! Detects a *stalled* shard, whose thread has stopped handling messages, so that this relay gives up its *lease*: its entry in the list
+//! of running relays in Redis. After each renewal, the shards are sent that list and must acknowledge it.
 //!
 //! The link runs on a thread of its own. If it kept the lease while a shard stalls, no other relay would take over that shard's feeds
 //! and webhooks, and every request to all relays would time out. So a renewal waits until the shards have applied the previous list.
@@ -9,7 +10,8 @@ use std::time::Duration;
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 
-/// It is shorter than a lease, so that the clients move to another relay before their deliveries stop.
+/// A shard that is silent for this long has stalled. This is shorter than a lease, so that the clients move to another relay before their
+/// deliveries stop.
 const PATIENCE: Duration = Duration::from_secs(7);
 /// A pause of the whole process counts as at most this long.
 const STEP_MAX: Duration = Duration::from_secs(1);

@@ -1,10 +1,11 @@
-//! Keeps the engine's messages from clients while this node may have missed a ban.
+//! Holds back messages from Redis while this node may have missed a *ban*, a revocation of a user's tokens, so that a banned user
+//! receives nothing that was published after it.
 //!
 //! - **After a reconnect**, a primary gets no reads for clients, and no calls or subscriptions for wildcards and presence, until the
 //!   revocations have been scanned. The end of a connection ends all subscriptions on it, so nothing arrives without those.
-//! - **After a change of the revocations**, later deliveries wait here until every shard has closed the connections that it ends.
-//! - **After a stall** of the process or the network, the connections' backlogs arrive in any order, so deliveries wait here for that
-//!   of the revocations.
+//! - **After a change of the revocations**, later deliveries wait here until every shard has closed the revoked connections.
+//! - **After a stall**, a pause of the process or the network, the connections' backlogs arrive in any order. Deliveries wait here
+//!   until the backlog of the connection that carries the revocations has been read.
 //!
 //! In Redis Cluster, a primary that stays connected keeps delivering while the revocations' primary is away. Otherwise each failover
 //! of that one primary would stop all channels.
@@ -30,8 +31,8 @@ pub(in crate::redis) struct Withholding {
     trusted: BTreeSet<Address>,
     /// Whether the revocations have not been current since a stall.
     has_stalled: bool,
-    /// The messages that wait for this version of the revocations. Later ones do not raise it, so that a stream of changes cannot
-    /// hold them for ever.
+    /// `older` waits until the shards have applied `awaited_version` of the revocations. Later messages go to `newer` and do not raise
+    /// that version, so that a stream of changes cannot hold `older` forever.
     older: Messages,
     awaited_version: u64,
     newer: Messages,
@@ -71,7 +72,7 @@ impl Withholding {
     }
 
     /// The connections to a primary have ended.
-    pub(in crate::redis) fn end_on(&mut self, address: &Address) {
+    pub(in crate::redis) fn on_connections_ended(&mut self, address: &Address) {
         self.trusted.remove(address);
     }
 

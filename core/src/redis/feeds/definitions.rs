@@ -1,7 +1,8 @@
-//! Keeps the node's definitions equal to the engine's hash, and writes the changes that its shards ask for.
+//! Shares the *definitions* (settings) of feeds and webhooks between relays, in one Redis hash with an entry per channel. This module
+//! keeps the node's copy equal to that hash, and writes the changes that the shards request.
 //!
-//! One call is in flight at a time. A change is applied to the known definition, and written if the engine has no newer one.
-//! Otherwise it is applied to that one.
+//! One call is in flight at a time. A change is applied to the known definition, and written unless Redis has a newer revision. In that
+//! case it is applied again, to the newer one.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -38,12 +39,12 @@ const DELETIONS_MAX: usize = 1_000;
 
 #[derive(Debug)]
 pub(in crate::redis) enum Job {
-    /// Each of these three has the serial of its [`HashCopy`].
+    /// In this and the next two variants, the `u64` is the serial of the [`HashCopy`] that the call belongs to.
     Scan(u64, Call),
     Restore(u64, Vec<ChannelName>),
     /// A count of the hash, with the size of the list when the call was sent.
     Count(u64, usize),
-    /// With the outcome if it is written, and the feed that it deletes.
+    /// A change, its call, its outcome if the write succeeds, and the feed that it deletes.
     Change(Queued<Define>, Call, Outcome, Option<FeedKey>),
 }
 
@@ -55,7 +56,7 @@ pub(in crate::redis) struct DefinitionSync {
     serial: u64,
     is_calling: bool,
     paused_until: Time,
-    /// The shards limit their number.
+    /// The changes that have not been sent yet. The shards limit how many they request.
     changes: VecDeque<Queued<Define>>,
     /// The entries that shard 0 has not been notified of.
     changed: BTreeSet<ChannelName>,

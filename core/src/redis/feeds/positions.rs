@@ -1,4 +1,5 @@
-//! The positions of webhooks, which are in a hash beside their history (`positions.lua`).
+//! Stores how far each webhook of a shared channel has been delivered. These *positions* are in a hash beside the channel's history
+//! (`positions.lua`). A shard must *claim* the hash before it writes, which ends the claim of any other relay.
 //!
 //! A channel has one call in flight, with the latest value of each changed field. Repeating it is harmless, because only the holder of
 //! the claim writes.
@@ -45,9 +46,9 @@ type WriterId = (ChannelName, ShardId);
 
 #[derive(Debug)]
 pub(in crate::redis) enum Job {
-    /// With what it has sent.
+    /// A write, with its contents once it has been sent.
     Write(WriterId, Option<(Claim, Operation, Changes)>),
-    /// The shards limit their number.
+    /// Reads the positions for the request with this ticket. The shards limit how many they request.
     Query(WriterId, u64),
 }
 
@@ -197,7 +198,7 @@ impl Part for Positions {
         self.port.call_after(cx, delay, cx.scripts.history_tag(&id.0), Job::Write(id.clone(), None));
     }
 
-    /// The next owner would repeat the last request.
+    /// A stopping node waits for its positions, because the next owner would otherwise repeat the last webhook request.
     fn has_writes(&self) -> bool {
         self.writers.values().any(|writer| writer.operation != Operation::Claim)
     }

@@ -1,8 +1,9 @@
-//! The shards that follow one channel, and the order in which they get its pages and live messages.
+//! Delivers the stored and live messages of one shared channel to this node's shards, in order and without gaps.
 //!
-//! Pages and notifications arrive on different connections. The readers rely on getting a page that follows after every live message
-//! up to its end, and before any later one. Notifications are therefore held while such a read is in flight, and a page waits for the
-//! notifications before its end.
+//! A shard that *follows* the channel reads a *page* of its history from Redis, and then receives each new message, which Redis publishes
+//! as a *notification*. The two arrive on different connections. The shards must get such a page after every live message up to the
+//! page's end, and before any later one. Notifications are therefore held while the read is in flight, and a page waits for the
+//! notifications that precede its end.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::redis::wire::scripts::Notification;
 /// How long a page waits for the notifications before its end.
 const NOTIFICATION_WAIT: Duration = Duration::from_secs(1);
 
-/// Whom a page is for.
+/// The shard that has requested a page, and the ids of its request.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::redis) struct Reader {
     pub(in crate::redis) shard: ShardId,
@@ -34,16 +35,16 @@ pub(in crate::redis) struct Reader {
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Followers {
     shards: BoxedMap<ShardId, (ChannelId, FollowId)>,
-    /// The cursor after the last message that the shards were sent. It has no meaning without them.
+    /// The cursor after the last message that the shards were sent. It is meaningless while `shards` is empty.
     position: Option<Cursor>,
-    /// Whether the stream ends there.
+    /// Whether the last message that was sent has ended the channel's stream.
     is_closed: bool,
     /// The cursor after the last message that this node has appended.
     appended: Option<Cursor>,
-    /// The reads in flight whose page may follow.
+    /// The number of reads in flight after which a shard may start following.
     reads: usize,
     notifications: VecDeque<Notification>,
-    /// Each with its time of arrival. One without a reader only checks the end of the history.
+    /// The undelivered pages, each with its time of arrival. A page without a reader only checks the end of the history.
     pages: VecDeque<(Time, Option<Reader>, SharedPage)>,
 }
 
@@ -64,11 +65,13 @@ impl Followers {
         self.appended = Some(end);
     }
 
-    /// Lets a reader start at the followed position, without a read. Returns false unless that is the end as far as this node knows.
+    /// Lets a reader follow from `position` without a read. Returns false unless that is the end of the history as far as this node
+    /// knows.
     pub(in crate::redis) fn start_at_end(&mut self, outbox: &mut Outbox, reader: Reader) -> bool {
-        let has_own = |at: &Cursor| self.appended.is_none_or(|end| end.log == at.log && end.offset <= at.offset);
+        let includes_own_appends =
+            |at: &Cursor| self.appended.is_none_or(|end| end.log == at.log && end.offset <= at.offset);
         let is_settled = self.is_followed() && !self.is_closed && self.reads == 0 && self.pages.is_empty();
-        let Some(end) = self.position.filter(|at| is_settled && has_own(at)) else { return false };
+        let Some(end) = self.position.filter(|at| is_settled && includes_own_appends(at)) else { return false };
         let (resume, first, batches) = (Resume::New, end.offset + 1, Vec::new());
         let contents = Page { resume, before: end, end, first, is_closed: false, more: false, follows: true, batches };
         // The reader has no cursor to translate.
@@ -81,7 +84,7 @@ impl Followers {
         self.reads += 1;
     }
 
-    /// Ends a read, with its page if that follows. Call [`Followers::deliver`] next.
+    /// Ends a read. `page` is present if live messages are to follow it. Call [`Followers::deliver`] next.
     pub(in crate::redis) fn end_read(&mut self, now: Time, page: Option<(Option<Reader>, SharedPage)>) {
         self.reads = self.reads.saturating_sub(1);
         self.pages.extend(page.map(|(reader, page)| (now, reader, page)));
@@ -98,14 +101,15 @@ impl Followers {
         }
     }
 
-    /// Makes all shards read again.
+    /// Removes all following shards, and tells each to read again from its cursor.
     fn interrupt(&mut self, outbox: &mut Outbox) {
         for (shard, (channel, _)) in std::mem::take(&mut self.shards) {
             outbox.send(shard, HistoryMessage::Behind { channel });
         }
     }
 
-    /// The subscription has ended. Waiting pages are still valid, but nothing follows them. Returns the bytes that were held.
+    /// Handles the end of the Redis subscription. Waiting pages are still delivered, but no live messages follow them. Returns the bytes
+    /// of the notifications that were held.
     pub(in crate::redis) fn close(mut self, outbox: &mut Outbox) -> usize {
         self.interrupt(outbox);
         for (_, reader, page) in std::mem::take(&mut self.pages) {
@@ -115,7 +119,7 @@ impl Followers {
         self.notifications.iter().map(|notification| notification.bytes).sum()
     }
 
-    /// Sends what is in order. Returns the bytes of the notifications that are no longer held.
+    /// Sends the pages and notifications that are next in order. Returns the bytes of the notifications that are no longer held.
     pub(in crate::redis) fn deliver(&mut self, now: Time, outbox: &mut Outbox) -> usize {
         let mut freed = 0;
         loop {
@@ -148,7 +152,7 @@ impl Followers {
         self.position = Some(page.contents.end);
         self.is_closed = page.contents.is_closed;
         if let Some(Reader { shard, channel, ticket, follow }) = reader {
-            // The entry of a name can be replaced, and a late page of the old one must not silence the new one.
+            // A channel name can get a new id. If a late page for the old id replaces the new one here, the shard must read again.
             if let Some((other, _)) =
                 self.shards.insert(shard, (channel, follow)).filter(|(other, _)| *other != channel)
             {

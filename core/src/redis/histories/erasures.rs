@@ -1,4 +1,4 @@
-//! Erases the histories of channels that are deleted everywhere.
+//! Erases a shared channel's history from Redis when the channel is deleted on all relays.
 
 use crate::model::channel::Retention;
 use crate::peer_message::engine::EngineMessage;
@@ -27,7 +27,7 @@ static ERASE: Script = Script::new(concat!(
 /// The script does not look at the retention.
 const NO_LIMITS: Retention = Retention { size: 0, bytes: 0, ttl_ms: 0 };
 
-/// The shards limit their number.
+/// The pending erasures. The shards limit how many they request.
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Erasures {
     port: Port<Queued<Erase>>,

@@ -23,10 +23,10 @@ const EXISTS: u64 = 1;
 const CREATED: u64 = 2;
 /// The most requests that may wait or be in flight. Further ones fail at once.
 const PENDING_MAX: usize = 1 << 17;
-/// One account may have one of so many parts of them.
+/// One account may have at most `PENDING_MAX / ACCOUNT_SHARES` pending requests.
 const ACCOUNT_SHARES: usize = 8;
 
-/// A request, and its weight in the turn of its account.
+/// A request, and what it counts towards its account's share of a pipeline (see `scheduling::turns`).
 type Job = (Queued<Open>, usize);
 
 #[derive(Debug, Default)]

@@ -1,4 +1,7 @@
-//! The reads that wait or are in flight. The shards limit their number.
+//! Reads pages of shared channels' histories from Redis. The queues are unbounded, because the shards limit their own reads.
+//!
+//! A read that *follows* also starts live delivery after its page, so it needs a subscription. A *check* is a periodic read that renews a
+//! followed history and compares its end. A read's *weight* limits its reply, in sixteenths of a page (see `scheduling::turns`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,8 +37,8 @@ const CHECK: Wanted = Wanted { start: Start::Now, before: None, limit: 0, newest
 
 #[derive(Debug)]
 pub(in crate::redis) enum SentRead {
-    /// Equal reads share a call. One that follows has the serial of its subscription, unless it goes to a primary that imports the
-    /// slot.
+    /// Equal reads share a call. A read that follows has the serial of its subscription, unless it goes to a primary that is importing
+    /// the slot.
     Page {
         reads: Vec<(WaitingRead, Option<u64>)>,
         held: Option<Arc<HeldRows>>,
@@ -54,14 +57,14 @@ pub(in crate::redis) struct Reads {
 }
 
 pub(in crate::redis) fn route_of(cx: &Context, read: &Read) -> Route {
-    Route::to(cx.scripts.history_tag(&read.history.name)).in_turn_of(read.account.clone())
+    Route::to(cx.scripts.history_tag(&read.history.name)).for_account(read.account.clone())
 }
 
 /// Whether one call serves both reads.
 fn is_same((route, read): &WaitingRead, (other_route, other): &WaitingRead) -> bool {
     let (read, other) = (&read.request, &other.request);
-    (&read.history.name, read.wanted, read.history.limits, route.asks())
-        == (&other.history.name, other.wanted, other.history.limits, other_route.asks())
+    (&read.history.name, read.wanted, read.history.limits, route.needs_asking())
+        == (&other.history.name, other.wanted, other.history.limits, other_route.needs_asking())
 }
 
 /// The call that renews a history. Its reply is a page for [`CHECK`].
@@ -110,7 +113,9 @@ impl Reads {
         let queue = self.queues.entry((read.shard, read.request.is_for_clients)).or_default();
         match redirect.and_then(|redirect| route.redirect(cx.now, redirect)) {
             // The shard reads again after each page of an importing primary.
-            Some(_) if route.asks() && read.request.wanted.follow => queue.push_after(cx, REDIRECT_DELAY, route, read),
+            Some(_) if route.needs_asking() && read.request.wanted.follow => {
+                queue.push_after(cx, REDIRECT_DELAY, route, read)
+            }
             Some(delay) => queue.push_after(cx, delay, route, read),
             None if read.request.persists => queue.push_after(cx, RETRY_DELAY, route_of(cx, &read.request), read),
             None => cx.outbox.send(
@@ -146,7 +151,7 @@ impl Reads {
                 && let Some((route, read)) = queue.pop_in_turn(cx, address, pipeline.weights())
             {
                 popped += 1;
-                let asks = route.asks();
+                let asks = route.needs_asking();
                 let ready = match read.request.wanted.follow && !asks {
                     true => subscriptions
                         .start_read(cx, address, (route, read))
@@ -173,7 +178,7 @@ impl Reads {
                 let held = if wanted.newest { None } else { cached };
                 let weight = queue.weight_for(&waiting.0, address, pipeline.weights());
                 let call = cx.scripts.read(history, wanted, held.as_deref(), weight);
-                pipeline.add_for(waiting.0.account(), weight, call, waiting.0.asks());
+                pipeline.add_for(waiting.0.account(), weight, call, waiting.0.needs_asking());
                 sent.push(SentRead::Page { reads: vec![(waiting, serial)], held, weight });
             }
         }
@@ -199,7 +204,7 @@ impl Reads {
                 return match reply.and_then(|reply| decode_page(reply, &CHECK, None)) {
                     Some((page, ..)) => subscriptions.end_read(cx, &name, serial, Some((None, page))),
                     None if subscriptions.is_current(&name, serial) => {
-                        // The readers' next read gets an error too, and follows it if it is a redirect.
+                        // The followers now read again. That read gets the same error, and handles it if it is a redirect.
                         if let Some(reply) = reply.filter(|reply| !matches!(reply, Reply::Error(_))) {
                             cx.reports.add_error(reply.complaint());
                         }
@@ -244,7 +249,7 @@ impl Reads {
         }
     }
 
-    /// A read without a page may have a redirect.
+    /// Completes a read with its page. The error of a failed read is its redirect, if it has one.
     fn finish(
         &mut self,
         cx: &mut Context,

@@ -1,4 +1,6 @@
-//! The channels whose notifications the link has asked for. Each is followed on one primary at a time.
+//! The Redis subscriptions that bring the live messages (*notifications*) of shared channels. Each is on one primary at a time.
+//!
+//! A channel's *followers* are the shards that receive those messages. To *interrupt* them is to make them read again from their cursors.
 //!
 //! If the primary refuses a subscription, as a full Redis 8 does, the channel is polled: its reads go ahead, and a second later its
 //! followers read again, which asks for a new subscription.
@@ -27,8 +29,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(200);
 const LINGER: Duration = Duration::from_secs(1);
 /// The memory for notifications that wait for a page. A channel that exceeds it is read again.
 const HELD_BYTES_MAX: usize = 64 << 20;
-/// After a connection has ended, so many channels are read again at each interval, so that the shards keep serving their clients.
-/// A link without traffic runs only every 100 ms. Ten steps at once to make up for that would stall the shards for as long.
+/// After a connection has ended, this many channels are read again per interval, so that the shards keep serving their clients. An idle
+/// link runs only every 100 ms. It does not catch up on the ten missed intervals, because that would block the shards for as long.
 const INTERRUPTIONS_PER_STEP: usize = 512;
 const INTERRUPTION_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -149,7 +151,7 @@ impl Subscriptions {
         }
     }
 
-    /// `page` is present if it follows.
+    /// `page` is present if live messages are to follow it.
     pub(in crate::redis) fn end_read(
         &mut self,
         cx: &mut Context,
@@ -197,7 +199,7 @@ impl Subscriptions {
     }
 
     /// The connections to a primary have ended.
-    pub(in crate::redis) fn end_on(&mut self, cx: &mut Context, address: &Address) {
+    pub(in crate::redis) fn on_connections_ended(&mut self, cx: &mut Context, address: &Address) {
         self.checks.remove(address);
         for (name, subscription) in
             self.all.extract_if(.., |_, subscription| subscription.address == *address).collect::<Vec<_>>()
@@ -254,7 +256,8 @@ impl Subscriptions {
         self.released.extend(reads);
     }
 
-    /// A confirmed subscription ends like this when its slot has moved. Those that the link has ended have no entry.
+    /// Handles an unsubscription by the server, which ends a confirmed subscription when its slot has moved. Subscriptions that the link
+    /// has ended itself have no entry.
     pub(in crate::redis) fn on_unsubscribed(&mut self, cx: &mut Context, from: &Address, tag: &str) {
         let is_lost =
             |subscription: &&Subscription| subscription.address == *from && subscription.unconfirmed.is_none();
@@ -268,7 +271,7 @@ impl Subscriptions {
             return;
         };
         let name = subscription.history.name.clone();
-        // No script has sent it, so nothing is missing.
+        // A malformed notification is not from one of our scripts, so no message is missing.
         let Some(notification) = decode_notification(payload) else {
             return cx.reports.add_error(&format!("a notification on {name} is malformed"));
         };
@@ -307,7 +310,7 @@ impl Subscriptions {
         }
     }
 
-    /// Sends a channel's followers what is in order.
+    /// Sends a channel's followers the pages and notifications that are next in order.
     fn deliver(&mut self, cx: &mut Context, name: &ChannelName) {
         let Some(Subscription { followers, due, is_refused, .. }) = self.all.get_mut(name) else { return };
         self.held_bytes -= followers.deliver(cx.now, &mut cx.outbox);

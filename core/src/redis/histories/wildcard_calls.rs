@@ -1,4 +1,5 @@
-//! The calls for the snapshots of wildcards, and the decoding of what `watch.lua` and `latest.lua` publish.
+//! The Redis calls for wildcard subscriptions, which list the matching channels and read the latest message (*value*) of each. It also
+//! decodes what `watch.lua` and `latest.lua` publish.
 
 use bytes::Buf;
 use wrs_storage::protocol::Cursor;

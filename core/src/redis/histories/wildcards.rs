@@ -1,4 +1,5 @@
-//! The namespaces that shards watch for their wildcards, and the reads of their snapshots.
+//! Serves wildcard subscriptions, such as `device:*`, on shared channels. A shard *watches* a namespace to receive the changes of all its
+//! channels, and reads a *snapshot* of their *values*, the latest message of each.
 //!
 //! A namespace has two topics on one connection: its changes, and this relay's values for snapshots. Redis sends both in the order of
 //! its scripts, so a value is never older than an earlier message of its channel, and never newer than a later one.
@@ -53,7 +54,7 @@ struct Namespace {
     values_topic: String,
     /// Whether both topics are confirmed.
     is_started: bool,
-    /// Each with the id of its request.
+    /// The watching shards, each with the id of its request.
     shards: BoxedMap<ShardId, u64>,
     waiting: VecDeque<Read>,
     /// By serial.
@@ -77,7 +78,7 @@ impl Namespace {
 
     fn on_change(&mut self, cx: &mut Context, payload: &[u8]) {
         let Some(messages) = decode_change(payload) else {
-            // No script has sent it, so nothing is missing.
+            // A malformed notification is not from one of our scripts, so no message is missing.
             return cx.reports.add_error(&format!("a notification on {}:* is malformed", self.name));
         };
         self.interrupt(cx, |cx, shard| cx.outbox.is_full(shard));
@@ -122,7 +123,7 @@ type Job = (Arc<str>, u64);
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Wildcards {
     port: Port<Job>,
-    /// One without shards stays until the next tick, because an interrupted shard starts again.
+    /// A namespace without shards stays until the next tick, because an interrupted shard starts watching again.
     namespaces: BoxedMap<Arc<str>, Namespace>,
 }
 

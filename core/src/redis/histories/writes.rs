@@ -1,4 +1,4 @@
-//! The appends that wait or are in flight. The shards limit their number and size.
+//! Appends published messages to shared channels' histories in Redis. The shards limit the number and size of the pending appends.
 //!
 //! A channel has at most one call in flight, on whichever primary, so a redirect cannot change the order of its messages.
 
@@ -26,7 +26,7 @@ use crate::redis::wire::scripts::{Reply, decode_results};
 const PIPELINE_BYTES: usize = 1 << 20;
 const PIPELINE_APPENDS: usize = 1_024;
 
-/// What a call has for one history.
+/// The appends to one history that a call in flight contains.
 #[derive(Debug)]
 pub(in crate::redis) struct SentAppends {
     name: ChannelName,
@@ -107,7 +107,7 @@ impl Writes {
         address: &Address,
         pipeline: &mut Pipeline,
     ) -> Vec<SentAppends> {
-        // Without the definitions, this node does not know which feeds need marks.
+        // Without the feeds' definitions, this node does not know which feeds must be told about the append (see `feeds::marks`).
         if !cx.definitions.is_loaded() {
             return Vec::new();
         }
@@ -135,7 +135,7 @@ impl Writes {
                 keys.extend(cx.scripts.wildcard_keys(&name));
             }
             let call = cx.scripts.append(&newest.request.history, keys, appends.iter().map(|append| &append.request));
-            pipeline.add(call, route.asks());
+            pipeline.add(call, route.needs_asking());
             sent.push(SentAppends { name, route, appends });
         }
         sent

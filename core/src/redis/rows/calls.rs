@@ -1,4 +1,7 @@
-//! The calls on row sets, and the decoding of their replies and notifications.
+//! The Redis calls for presence and occupancy, and the decoding of their replies and notifications.
+//!
+//! Each channel's member list and each feed's occupancy is a *set*, whose entries are *rows*. The set's *stamp* is a first entry that
+//! records its creation. An *ended* node is one that has lost its lease.
 
 use std::time::Duration;
 
@@ -135,8 +138,8 @@ pub(super) fn read(cx: &Context, set: &RowSet, after: &[u8], limit: usize) -> Ca
 pub(super) struct Page {
     /// `None` if the set is missing or invalid.
     pub(super) age: Option<Duration>,
-    /// Whether it is missing although nodes are subscribed to it, which may have rows.
-    pub(super) may_return: bool,
+    /// Whether the set is missing although nodes are subscribed to it. They may have rows, and will then write them again.
+    pub(super) may_be_restored: bool,
     /// Whether the set has replaced an invalid one, whose rows the nodes write again.
     pub(super) is_replacement: bool,
     pub(super) rows: Vec<StoredRow>,
@@ -152,14 +155,14 @@ impl Page {
 
 pub(super) fn decode_page(reply: &Reply) -> Option<Page> {
     if let Some(subscribers) = reply.number() {
-        return Some(Page { may_return: subscribers > 0, ..Page::default() });
+        return Some(Page { may_be_restored: subscribers > 0, ..Page::default() });
     }
     let [age, more, rows, is_replacement] = reply.items()? else { return None };
     let row = |row: &Reply| StoredRow::decode(Bytes::copy_from_slice(row.bytes()?)).filter(|row| row.value().is_some());
     let rows = rows.items()?.iter().map(row).collect::<Option<_>>()?;
     Some(Page {
         age: Some(Duration::from_millis(age.number()?)),
-        may_return: false,
+        may_be_restored: false,
         is_replacement: is_replacement.number()? == 1,
         rows,
         more: more.number()? == 1,

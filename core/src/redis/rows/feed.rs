@@ -1,7 +1,8 @@
-//! What only the set of a feed's occupancy has.
+//! The state that only a shared feed's *occupancy* set needs. That set in Redis lists, in *rows*, who is subscribed to the feed's source
+//! channels, and its changes append *records* to the feed.
 //!
-//! No node keeps a copy of it. Instead, the feed's owner *sweeps* it when it takes over and after a node has ended: it reads all rows, and
-//! removes those of ended nodes.
+//! No node keeps a copy of the set. Instead, the node that owns the feed *sweeps* it when it takes over and after a node has ended: it
+//! reads all rows, and removes those of ended nodes. A row is a *suspect* while its node has no lease.
 
 use std::time::Duration;
 
@@ -35,12 +36,13 @@ struct Sweep {
 #[derive(Debug)]
 pub(super) struct Feed {
     history: FeedHistory,
-    /// Whether to call the script even without changes. That creates a missing set with its `resync`, and announces this node.
+    /// Whether to call the write script even without changes. That creates a missing set, appends its `resync` record, and announces this
+    /// node.
     needs_call: bool,
     is_owner: bool,
     needs_sweep: bool,
     sweep: Option<Sweep>,
-    /// When it is forgotten, once all shards have closed it.
+    /// When this state is dropped. It is set once all shards have closed the feed.
     dropped_at: Option<Time>,
 }
 

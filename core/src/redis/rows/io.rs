@@ -1,4 +1,4 @@
-//! The jobs that a set queues, and its access to the rest of the link.
+//! The Redis calls that a presence or occupancy set can queue, and the set's access to the rest of the link.
 
 use super::calls;
 use super::listing::Listing;
@@ -10,15 +10,15 @@ use crate::model::row_set::RowSet;
 use crate::redis::scheduling::port::Port;
 use crate::redis::state::context::Context;
 
-/// The most nodes that announcements add to those of the leases.
+/// A node that announces itself as a writer is tracked only while fewer nodes than this are known.
 const NODES_MAX: usize = 4_096;
 
 #[derive(Debug)]
 pub(in crate::redis) enum Job {
     Write(RowSet),
-    /// The next page of the round with this serial.
+    /// Reads the next page of the *round* (a read of the whole set) with this serial.
     Page(RowSet, u64),
-    /// Each belongs to an HTTP request, and expires like one.
+    /// Reads one page of members for an HTTP request, and has the same timeout.
     List(Listing),
 }
 
@@ -37,7 +37,7 @@ impl Io<'_> {
         self.port.call(self.cx, calls::tag(self.cx, set), job);
     }
 
-    /// Queues the read of each listing, in the turn of its account.
+    /// Queues the read of each listing, and charges it to the listing's account.
     pub(super) fn list(&mut self, listings: Vec<Listing>) {
         for listing in listings {
             let tag = calls::tag(self.cx, &listing.set).to_owned();
@@ -55,7 +55,8 @@ impl Io<'_> {
         self.topics.remove(key);
     }
 
-    /// A node can start, write rows and stop between two readings of the leases.
+    /// Tracks a node that has announced itself as a writer. It could otherwise start, write rows and stop between two readings of the
+    /// leases.
     pub(super) fn note_node(&mut self, node: NodeSession) {
         if self.nodes.len() < NODES_MAX {
             self.nodes.insert(node, self.cx.now);

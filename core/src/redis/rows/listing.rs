@@ -1,4 +1,7 @@
-//! A shard's request for one page of a set.
+//! A request for one page of a shared channel's presence members, or of a shared feed's occupancy (the subscribers of its sources).
+//!
+//! Both are stored in Redis as a *set* whose entries are *rows*. Each node writes the rows of its own subscribers. If Redis loses a set,
+//! the nodes write their rows again, and a listing waits for that. A node counts as live while it renews its *lease* in Redis.
 
 use std::time::Duration;
 
@@ -25,9 +28,11 @@ pub(in crate::redis) struct Listing {
     pub(super) set: RowSet,
     pub(super) shard: ShardId,
     pub(super) ticket: u64,
+    /// The position after which the page starts.
     pub(super) after: Bytes,
     pub(super) limit: usize,
     pub(super) account: Option<Account>,
+    /// When the request arrived.
     pub(super) since: Time,
     pub(super) is_repeated: bool,
 }
@@ -37,27 +42,29 @@ impl Listing {
         now.since(self.since) >= REQUEST_WAIT
     }
 
-    /// Whether to read again. A feed always has a set, and a channel has none unless it has had members recently.
+    /// Whether to read again, because the nodes may still be restoring the set. A feed always has a set. A channel has one only if it has
+    /// had members recently.
     pub(super) fn needs_repeat(&self, page: &Page) -> bool {
         match page.age {
             Some(age) => {
-                // A repeated read has found the set missing, so this one is a replacement too.
+                // If an earlier attempt has found a presence set missing, the set that exists now is a replacement too.
                 let is_replacement = page.is_replacement || (self.is_repeated && !self.set.is_occupancy());
                 is_replacement && age < RESTORE_TIME
             }
             // The engine may have lost the set. An empty list would then be wrong, so the nodes get time to restore it.
-            None => self.set.is_occupancy() || (page.may_return && !self.is_repeated),
+            None => self.set.is_occupancy() || (page.may_be_restored && !self.is_repeated),
         }
     }
 
     pub(super) fn respond(&self, cx: &mut Context, page: Option<RowPage>) {
-        // Without leases, nodes add no rows and remove none of other nodes, so the set is out of date.
+        // A node without a lease adds no rows and removes none of other nodes, so the set may be out of date.
         let page = if cx.leases.is_held(cx.now) { page } else { None };
         let message = RowsMessage::Page { set: self.set.clone(), ticket: self.ticket, page };
         cx.outbox.send(self.shard, EngineMessage::Rows(message));
     }
 
-    /// Responds with the members on live nodes of a page that arrived at `seen`. Returns false if that has to wait for the leases.
+    /// Responds with the page's rows, except those of nodes that have ended. `seen` is when the page arrived. Returns false, without
+    /// responding, if the leases must be read again to tell which nodes have ended.
     pub(super) fn respond_with_members(&self, cx: &mut Context, page: &Page, seen: Time) -> bool {
         let mut rows = Vec::new();
         for row in &page.rows {

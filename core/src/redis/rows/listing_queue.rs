@@ -1,7 +1,7 @@
-//! The listings of one set that have to wait.
+//! The waiting *listings* of one presence or occupancy set in Redis. A listing is a request for one page of the set's members.
 //!
 //! A listing is read after this node's earlier changes have been written, so that it shows them. Its page may then wait for the next
-//! reading of the leases, which shows whether the nodes of its rows have ended.
+//! reading of the nodes' leases, which shows whether any of its members were on a node that has ended.
 
 use super::calls::Page;
 use super::io::Io;

@@ -1,8 +1,9 @@
-//! The link's copy of a set, and what each following shard still has to receive of it.
+//! This node's copy of a shared channel's presence members (*rows*) in Redis, and what each subscribed shard still has to receive of it.
 //!
-//! Notifications are applied as they arrive. A *round* starts with each subscription and each reset, and a row that neither a page nor a
-//! notification of the current round has shown is *missing*. A page is applied once all notifications that precede it have arrived, and
-//! only to the rows that none of them has changed, so an older value never follows a newer one.
+//! Notifications of changes are applied as they arrive. A *round* reads the whole set page by page, and starts with each subscription and
+//! each reset of the set. A row that neither a page nor a notification of the current round has shown is *missing*. A page is applied
+//! once all notifications that precede it have arrived, and only to the rows that none of them has changed, so an older value never
+//! follows a newer one.
 //!
 //! A shard gets all rows once, and then the latest value of each row that has changed. A slow shard costs one entry per row.
 //! The first following shard also charges the link's rows to the node's client memory.
@@ -41,7 +42,7 @@ struct Follower {
     changed: BoxedMap<Bytes, (StoredRow, bool)>,
     /// Whether a call of [`Mirror::take_message`] will follow.
     is_scheduled: bool,
-    /// The bytes that it was last instructed to charge.
+    /// The bytes that the shard was last told to count towards the client memory.
     charged: usize,
 }
 
@@ -174,7 +175,8 @@ impl Mirror {
         })
     }
 
-    /// Returns up to `limit` changes, and as many rows of the list. That leaves out the rows of ended nodes, which are about to go.
+    /// Returns up to `limit` changes, and as many rows of the initial list. The list omits the rows of ended nodes, which will soon be
+    /// removed.
     pub(super) fn take_message(&mut self, shard: ShardId, leases: &Leases, limit: usize) -> Option<RowsMessage> {
         let link_bytes = self.charges()(shard);
         let follower = self.followers.get_mut(&shard).filter(|follower| follower.is_scheduled)?;

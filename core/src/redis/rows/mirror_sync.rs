@@ -1,7 +1,8 @@
-//! Keeps a [`Mirror`] equal to the set in the engine.
+//! Keeps a [`Mirror`], this node's copy of a shared channel's presence members (*rows*), equal to the set in Redis.
 //!
-//! Each new subscription starts a round, because notifications may have been missed before it. A page is applied only after a fence,
-//! so that the notifications that precede it come first. Rows that the round has not shown are removed after a grace period.
+//! Each new subscription starts a *round*, a paged read of the whole set, because notifications may have been missed before it. A page is
+//! applied only after a *fence*, a marker that arrives after all earlier notifications. Rows that the round has not shown are removed
+//! after a grace period. *Suspects* are rows whose node has no lease and may have ended.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Row sets: who is present on a shared channel or on the sources of a shared feed, across all nodes that use the engine.
+//! Presence and occupancy in Redis: who is subscribed to a shared channel, or to the sources of a shared feed, across all nodes. Each
+//! such list is a *row set*, whose entries are *rows*. A node has *ended* once its lease in Redis has expired or was removed.
 //!
 //! A set is one sorted set in the engine, and each row names the node that has written it. A node keeps its own rows, and writes them
 //! all again after a reset of the set, a new subscription or its own eviction. Any node removes the rows of nodes whose leases have
@@ -58,7 +59,7 @@ use set::Set;
 
 /// The rows that the timers visit in one tick. The last set may exceed this.
 const TICK_ROWS: usize = 1 << 16;
-/// What a visit of a set counts towards that in addition to its rows.
+/// The fixed cost of visiting a set, in rows. It counts towards `TICK_ROWS`.
 const SET_ROWS: usize = 2;
 
 #[derive(Debug, Default)]
@@ -126,7 +127,7 @@ impl Rows {
         }
     }
 
-    /// Sends the shards the changes that their windows have room for. The sets take turns.
+    /// Sends each shard the changes that fit into its flow control window. The sets are served round-robin.
     pub(super) fn flush(&mut self, cx: &mut Context) {
         for (shard, queue) in &mut self.undelivered {
             while let Some(id) = queue.pop_front_if(|_| cx.outbox.has_room_for_pages(*shard)) {
@@ -157,7 +158,7 @@ impl Rows {
         SET_ROWS + self.with_set(cx, id, Set::on_timer)
     }
 
-    /// Runs the timers that are due, and continues the pass. Each gets half of the rows of a tick.
+    /// Runs the timers that are due, and continues the pass over all sets. Each of the two may visit half of `TICK_ROWS`.
     fn run_steps(&mut self, cx: &mut Context) {
         let budget = if cx.has_small_limits { 16 } else { TICK_ROWS / 2 };
         let mut work = 0;

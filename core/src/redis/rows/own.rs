@@ -1,4 +1,5 @@
-//! This node's rows in one set, and which of them the engine may lack.
+//! This node's *rows* in one presence or occupancy set, which list its own subscribers, and which of them still have to be written to
+//! Redis.
 //!
 //! Writes are idempotent, so only the latest value of a row is kept, and is repeated until it is confirmed. A removal is dropped only
 //! if its row was never sent, so an outage of any length leaves at most one removal per earlier row.
@@ -37,7 +38,7 @@ impl OwnId {
     }
 }
 
-/// What this node's rows say about it.
+/// The identity that this node writes into its rows. The generation changes after the node has lost its lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Writer {
     pub(super) node: NodeSession,
@@ -132,7 +133,7 @@ impl OwnRows {
         }
     }
 
-    /// The engine may have lost any row.
+    /// Schedules all rows to be written again, because the engine may have lost any of them.
     pub(super) fn rewrite(&mut self) {
         self.rewriting = (!self.rows.is_empty()).then_some(None);
     }

@@ -1,4 +1,7 @@
-//! A *round* reads all rows of a set, with one page in flight at a time. It loads a mirror, or sweeps the set of a feed.
+//! A *round* reads all rows of a presence or occupancy set from Redis, with one page in flight at a time.
+//!
+//! It loads this node's copy of a channel's members, or searches a feed's set for the rows of nodes that have ended. A page can wait for
+//! a *fence*, a marker on the subscription connection that arrives after all earlier notifications.
 
 use bytes::Bytes;
 

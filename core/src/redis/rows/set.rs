@@ -1,7 +1,8 @@
-//! One row set. It passes each input to the parts that it concerns, in the right order.
+//! The presence members of one shared channel, or the occupancy of one shared feed, stored in Redis as a set of entries called *rows*.
+//! This module passes each input to the components that it concerns, in the right order.
 //!
-//! The set of a channel has a mirror while a shard follows it. The set of a feed has a [`Feed`] instead. A set that only serves a
-//! listing has neither.
+//! A channel's set has a *mirror*, a local copy, while a shard follows its changes. A feed's set has a [`Feed`] instead. A set that only
+//! serves a *listing*, a request for one page, has neither. *Suspects* are rows whose node has no lease and may have ended.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +30,7 @@ use crate::redis::shard_request::{FeedHistory, RowChange};
 use crate::redis::state::context::Context;
 use crate::redis::wire::scripts::{Call, Reply};
 
-/// The nodes remove an ended node's members at random times within this period, so that mostly one of them does.
+/// The nodes remove an ended node's members at random times within this period, so that usually only one node has to.
 const REMOVAL_SPREAD_MS: u64 = 750;
 
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! The subscription to one set's notifications. It lasts while a shard has the set open.
+//! The Redis pub/sub subscription to the changes of one presence or occupancy set. It lasts while a shard has the set open.
 
 use super::calls;
 use super::io::Io;
@@ -51,8 +51,8 @@ impl Subscription {
         self.is_settled = false;
     }
 
-    /// Asks for a fence, which follows all notifications that have been published so far. Returns false if the subscription is not
-    /// confirmed.
+    /// Asks for a *fence*, an event that arrives after all notifications that have been published so far. Returns false if the
+    /// subscription is not confirmed.
     pub(super) fn request_fence(&self, io: &mut Io, token: u64) -> bool {
         self.topic.as_ref().is_some_and(|topic| io.port.fence(io.cx, topic, token))
     }

@@ -1,7 +1,10 @@
-//! The rows of one set whose nodes are not among the leases, until those nodes appear or the rows are removed.
+//! Removes the presence and occupancy entries (*rows*) of nodes that have crashed or stopped.
 //!
-//! Only leases that were read after a row arrived can end its node. The row is then removed by its exact value, which includes the
-//! node's generation, so a node that has returned meanwhile keeps what it has written again.
+//! Every running node renews a lease in Redis. A row is a *suspect* while its node is not in the list of leases. It is tracked here until
+//! the node appears or the row is removed.
+//!
+//! A node counts as *ended* only by a list that was read after its row arrived. The row is then removed by its exact value, which
+//! includes the node's generation, so a node that has returned meanwhile keeps what it has written again.
 
 use std::time::Duration;
 
@@ -32,7 +35,7 @@ struct Suspect {
     since: Time,
 }
 
-/// Both maps are by row id.
+/// The suspects that are still undecided or delayed, and those that are due for removal. Both maps are keyed by row id.
 #[derive(Debug, Default)]
 pub(super) struct Suspects {
     waiting: BoxedMap<Bytes, Suspect>,

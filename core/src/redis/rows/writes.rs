@@ -1,8 +1,8 @@
-//! Decides when a set is written, and what each write contains.
+//! Decides when this node writes to a presence or occupancy set in Redis, and what each write contains. Its entries are *rows*.
 //!
-//! A set has at most one write queued or in flight. A write takes its changes from the [`Backlog`], and returns them if it fails.
-//! Rows are added only under a lease, so that other nodes can end them, and only once the subscription is settled, so that no reset
-//! goes unnoticed.
+//! A set has at most one write queued or in flight. A write takes its changes from the [`Backlog`], and returns them if it fails. Rows
+//! are added only while this node has a lease, so that other nodes can remove them if it fails. Additions also wait until Redis has
+//! confirmed or refused the subscription to the set, so that no *reset* (an emptying of the set) goes unnoticed.
 
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ pub(super) struct Writes {
     current: Option<Box<Write>>,
     /// The end of the pause after a failure.
     paused_until: Time,
-    /// A full engine pauses only additions.
+    /// The end of the pause after Redis has run out of memory. It applies only to additions.
     full_until: Time,
     /// When the set's expiry is renewed, unless another write does that earlier.
     renew_at: Time,

@@ -1,4 +1,8 @@
-//! The topics of one [`Part`](super::part::Part). Each is subscribed on the primary of its slot, and again after it was lost.
+//! The Redis pub/sub subscriptions of one [`Part`](super::part::Part) of the link. Each is made on the primary of its slot, and renewed
+//! after it was lost.
+//!
+//! A *topic* is a Redis pub/sub channel, named after a key. A *fence* is a marker command on the subscription connection. Its response
+//! shows that everything published before it has arrived.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -45,7 +49,7 @@ struct Fence {
 
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Listeners {
-    /// A key without a subscription is in `waiting`.
+    /// The subscription of each key. A key that has none yet is also in `waiting`.
     all: BoxedMap<String, Option<Subscription>>,
     waiting: Queue<String>,
     fences: BoxedMap<Address, VecDeque<Fence>>,
@@ -139,7 +143,7 @@ impl Listeners {
         (!has_moved).then_some(TopicEvent::Refused)
     }
 
-    /// A confirmed subscription ends like this when its slot has moved.
+    /// Handles an unsubscription by the server, which ends a confirmed subscription when its slot has moved.
     pub(in crate::redis) fn on_unsubscribed(&mut self, cx: &Context, from: &Address, key: &str) -> Events {
         if !self.is_confirmed_on(key, from) {
             return Vec::new();
@@ -161,7 +165,7 @@ impl Listeners {
         events
     }
 
-    pub(in crate::redis) fn end_on(&mut self, cx: &mut Context, address: &Address) -> Events {
+    pub(in crate::redis) fn on_connections_ended(&mut self, cx: &mut Context, address: &Address) -> Events {
         self.fences.remove(address);
         self.renew(cx, |_, _, subscription| subscription.address == *address)
     }

@@ -1,4 +1,6 @@
-//! What a part of the link implements, and how the link runs it.
+//! The interface between the link to Redis and its *parts*. A part implements one feature, such as presence, leases or the cleanup.
+//!
+//! A part queues *jobs*. The link turns each into a call when it builds the next pipeline for a primary, and passes the reply back.
 
 use std::fmt::Debug;
 
@@ -15,7 +17,7 @@ use crate::redis::wire::scripts::{Call, Push, Reply};
 const PIPELINE_CALLS: usize = 64;
 const PIPELINE_BYTES: usize = 1 << 20;
 
-/// A user of the engine with its own keys, scripts and topics. Its [`Port`] handles primaries, redirects and outages.
+/// A feature with its own Redis keys, scripts and pub/sub topics. Its [`Port`] handles primaries, redirects and outages.
 pub(in crate::redis) trait Part {
     /// What one call is for.
     type Job: Debug + Boxable;
@@ -23,7 +25,7 @@ pub(in crate::redis) trait Part {
     /// Whether clients get what it reads. It then waits while the node [may have missed a ban](crate::redis::coordination::withholding).
     const IS_FOR_CLIENTS: bool = false;
 
-    /// What a call counts towards its account's [turn](super::turns).
+    /// The possible size of the reply, in sixteenths of a page. It counts towards the account's [share](super::turns) of a pipeline.
     fn weight(_job: &Self::Job) -> usize {
         FULL_WEIGHT
     }
@@ -58,7 +60,7 @@ pub(in crate::redis) trait AnyPart {
     /// The slots or the primaries have changed.
     fn reroute(&mut self, cx: &mut Context);
     /// The connections to a primary have ended.
-    fn end_on(&mut self, cx: &mut Context, address: &Address);
+    fn on_connections_ended(&mut self, cx: &mut Context, address: &Address);
     fn add_calls(&mut self, cx: &mut Context, address: &Address, pipeline: &mut Pipeline);
     /// Takes the replies to its calls. There are none if the connection has ended.
     fn end_calls(&mut self, cx: &mut Context, from: &Address, replies: &mut std::slice::Iter<'_, Reply>);
@@ -99,8 +101,8 @@ impl<P: Part> AnyPart for P {
         report(self, cx, events);
     }
 
-    fn end_on(&mut self, cx: &mut Context, address: &Address) {
-        let events = self.port().listeners().end_on(cx, address);
+    fn on_connections_ended(&mut self, cx: &mut Context, address: &Address) {
+        let events = self.port().listeners().on_connections_ended(cx, address);
         report(self, cx, events);
     }
 
@@ -119,7 +121,7 @@ impl<P: Part> AnyPart for P {
             let Some(call) = self.build(cx, &mut waiting.job) else { continue };
             calls += 1;
             bytes += call.arguments().iter().map(Vec::len).sum::<usize>();
-            pipeline.add_for(route.account(), P::weight(&waiting.job), call, route.asks());
+            pipeline.add_for(route.account(), P::weight(&waiting.job), call, route.needs_asking());
             self.port().on_sent(address, route, waiting);
         }
     }

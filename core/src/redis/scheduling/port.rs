@@ -1,4 +1,7 @@
-//! The calls and topics of one [`Part`](super::part::Part).
+//! The access to Redis of one [`Part`](super::part::Part) of the link, such as presence or leases.
+//!
+//! A port queues the part's *jobs*, each of which becomes one call, and follows redirects. It also holds the part's pub/sub
+//! subscriptions.
 
 use std::time::Duration;
 
@@ -20,7 +23,7 @@ pub(in crate::redis) const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(in crate::redis) enum Failure {
     /// The call has not run, because its primary is down or its slot is being moved.
     Unavailable,
-    /// The connection has ended. It may have run.
+    /// The connection has ended. The call may have run.
     Unconfirmed,
     /// The engine's error, which starts with its code.
     Refused(String),
@@ -38,7 +41,7 @@ pub(in crate::redis) struct Waiting<J> {
     since: Time,
 }
 
-/// The calls and topics of one part, which limits their number.
+/// The calls and subscriptions of one part. The port is unbounded, so the part must limit their number.
 #[derive(Debug)]
 pub(in crate::redis) struct Port<J: Boxable> {
     queue: Queue<Waiting<J>>,
@@ -60,7 +63,7 @@ impl<J: Boxable> Port<J> {
 
     /// Like [`Port::call`], in the [turn](super::turns) of an account.
     pub(in crate::redis) fn call_for(&mut self, cx: &Context, account: Option<Account>, tag: &str, job: J) {
-        self.queue.push(cx, Route::to(tag).in_turn_of(account), Waiting { job, since: cx.now });
+        self.queue.push(cx, Route::to(tag).for_account(account), Waiting { job, since: cx.now });
     }
 
     pub(in crate::redis) fn call_after(&mut self, cx: &Context, delay: Duration, tag: &str, job: J) {
@@ -81,7 +84,8 @@ impl<J: Boxable> Port<J> {
         self.listeners.confirmed_on(key).is_some()
     }
 
-    /// Asks for a [`TopicEvent::Fence`](super::listeners::TopicEvent::Fence). Returns false if the subscription is not confirmed.
+    /// Asks for a [`TopicEvent::Fence`](super::listeners::TopicEvent::Fence), which arrives after everything that has been published so
+    /// far. Returns false if the subscription is not confirmed.
     pub(in crate::redis) fn fence(&mut self, cx: &mut Context, key: &str, token: u64) -> bool {
         self.listeners.fence(cx, key, token).is_some()
     }

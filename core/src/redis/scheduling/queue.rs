@@ -1,4 +1,7 @@
-//! Requests that wait for their primary, or for their next attempt.
+//! Queues requests to Redis by the primary that has their key, and handles their timeouts and Redis Cluster redirects.
+//!
+//! A primary gets its calls in batches, called *pipelines*. Each *account* (a user or an anonymous address) gets a limited share of a
+//! pipeline, its *turn*. Shares are measured in *weight*: 1 is a sixteenth of the largest page that a read can return (see `turns`).
 
 use std::time::Duration;
 
@@ -13,16 +16,18 @@ use crate::model::storage::StorageError;
 use crate::redis::connections::slots::{Address, Redirect, slot_of};
 use crate::redis::state::context::Context;
 
-/// The longest wait of a request that is not for established subscribers.
+/// The timeout of a queued request. Reads for clients that are already subscribed have none.
 pub(in crate::redis) const REQUEST_WAIT: Duration = Duration::from_secs(10);
-/// The longest wait behind other requests. The adapters give up after [`REQUEST_WAIT`] without knowing why, so this is shorter.
+/// The timeout of a request that waits behind other requests. It is shorter than [`REQUEST_WAIT`], after which the protocol adapters give
+/// up without knowing the cause.
 const OVERLOAD_WAIT: Duration = Duration::from_secs(9);
-/// How long a call that has not run is repeated.
+/// How long a redirected call is retried.
 pub(in crate::redis) const REDIRECT_WAIT: Duration = Duration::from_secs(5);
-/// The pause before each repeat but the first.
+/// The pause before each retry except the first.
 pub(in crate::redis) const REDIRECT_DELAY: Duration = Duration::from_millis(100);
 
-/// The error for a request that has expired in its queue. Unless an outage has blocked that, it has waited behind other requests.
+/// The error for a request that has timed out in its queue. The engine is unavailable if the request `is_blocked` by an outage, or a
+/// primary has failed since it was queued. Otherwise it has only waited behind other requests, so the relay is overloaded.
 pub(in crate::redis) fn expiry_error(cx: &Context, since: Time, is_blocked: bool) -> StorageError {
     if is_blocked || cx.has_failed_since(since) {
         StorageError::EngineUnavailable
@@ -31,7 +36,8 @@ pub(in crate::redis) fn expiry_error(cx: &Context, since: Time, is_blocked: bool
     }
 }
 
-/// The error for a queued read or write that may wait no longer. `is_withheld`: the relay has not been able to serve clients.
+/// The error for a queued read or write, or `None` if it may keep waiting. `is_down` says that its primary is unavailable, and
+/// `is_withheld` that it was held back because the relay may have missed a revocation.
 pub(in crate::redis) fn refusal(cx: &Context, since: Time, is_down: bool, is_withheld: bool) -> Option<StorageError> {
     let error = expiry_error(cx, since, is_down || is_withheld);
     let wait = if error == StorageError::RelayOverloaded { OVERLOAD_WAIT } else { REQUEST_WAIT };
@@ -46,15 +52,15 @@ pub(in crate::redis) struct Queued<T> {
     pub(in crate::redis) request: T,
 }
 
-/// Where a call goes, and in whose turn.
+/// The destination of a call, and the account that it is charged to.
 #[derive(Debug)]
 pub(in crate::redis) struct Route {
     slot: u16,
-    /// The primary that an `ASK` has named.
+    /// The primary that is importing the slot, as named by an `ASK` redirect.
     importer: Option<Address>,
     first_redirect: Option<Time>,
     account: Option<Account>,
-    /// The weight that the call is known to need in that turn.
+    /// The lowest weight with which the call is sent.
     weight_min: usize,
 }
 
@@ -64,7 +70,7 @@ impl Route {
     }
 
     /// Makes the call wait for an account's [turn](super::turns).
-    pub(in crate::redis) fn in_turn_of(self, account: Option<Account>) -> Self {
+    pub(in crate::redis) fn for_account(self, account: Option<Account>) -> Self {
         Route { account, ..self }
     }
 
@@ -76,12 +82,14 @@ impl Route {
         self.weight_min
     }
 
-    /// The call needs this weight. Its minimum at least doubles, so that the read of a growing history is repeated at most four times.
+    /// Records that the reply needs a higher weight. The minimum at least doubles, so that the read of a growing history is repeated at
+    /// most four times.
     pub(in crate::redis) fn raise_weight(&mut self, needed: u64) {
         self.weight_min = needed.max(2 * self.weight_min as u64).min(FULL_WEIGHT as u64) as usize;
     }
 
-    pub(in crate::redis) fn asks(&self) -> bool {
+    /// Whether the call follows an `ASK` redirect, so that `ASKING` must precede it.
+    pub(in crate::redis) fn needs_asking(&self) -> bool {
         self.importer.is_some()
     }
 
@@ -89,7 +97,7 @@ impl Route {
         self.importer.as_ref().or_else(|| cx.topology.owner(self.slot))
     }
 
-    /// Returns the pause before the next attempt, or `None` if there have been enough.
+    /// Applies a redirect. Returns the pause before the next attempt, or `None` once the call has been redirected for `REDIRECT_WAIT`.
     pub(in crate::redis) fn redirect(&mut self, now: Time, redirect: Redirect) -> Option<Duration> {
         self.importer = if let Redirect::Ask(address) = redirect { Some(address) } else { None };
         let delay = if self.first_redirect.is_some() { REDIRECT_DELAY } else { Duration::ZERO };
@@ -99,7 +107,7 @@ impl Route {
 
 #[derive(Debug)]
 pub(in crate::redis) struct Queue<T: Boxable> {
-    /// By primary. `None` holds the requests whose slot has none.
+    /// The requests by primary. `None` holds those whose slot has no known primary.
     ready: BoxedMap<Option<Address>, AccountQueue<(Route, T)>>,
     delayed: BoxedMap<Time, Vec<(Route, T)>>,
 }
@@ -122,7 +130,7 @@ impl<T: Boxable> Queue<T> {
         }
     }
 
-    /// Whether it is empty. After its last request has been taken, this is true only from the next expiry check.
+    /// Whether the queue is empty. After its last request has been taken, this stays false until the next expiry check.
     pub(in crate::redis) fn is_idle(&self) -> bool {
         self.ready.is_empty() && self.delayed.is_empty()
     }
@@ -136,7 +144,8 @@ impl<T: Boxable> Queue<T> {
         self.pop_in_turn(cx, address, &AccountCounts::default())
     }
 
-    /// Takes the next request for a primary whose pipeline has these `weights`. Those whose slot has moved meanwhile go to its new one.
+    /// Takes the next request for a primary. `weights` is what each account already has in its pipeline. Requests whose slot has moved
+    /// meanwhile are queued for the slot's new primary.
     pub(in crate::redis) fn pop_in_turn(
         &mut self,
         cx: &Context,
@@ -166,7 +175,7 @@ impl<T: Boxable> Queue<T> {
         }
     }
 
-    /// The slots or the primaries have changed.
+    /// Assigns the requests to primaries again, after the slots or the primaries have changed.
     pub(in crate::redis) fn reroute(&mut self, cx: &Context) {
         for (route, item) in std::mem::take(&mut self.ready).into_values().flat_map(AccountQueue::into_items) {
             self.push(cx, Route { importer: None, ..route }, item);

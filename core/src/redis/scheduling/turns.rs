@@ -1,10 +1,11 @@
-//! How much of a pipeline an account gets in its turn.
+//! Shares Redis fairly between accounts (users or anonymous addresses), so that one account's reads cannot delay all others.
 //!
-//! An account whose calls in a pipeline weigh [`TURN_WEIGHT`] keeps its place in the [`AccountQueue`] for the
-//! next one. A primary has one pipeline at a time, so this limits the account's calls in flight.
+//! Each call has a *weight*: the size that its reply may have, in sixteenths of a full page of messages. An account's *turn* is its share
+//! of one pipeline. Once its calls there weigh [`TURN_WEIGHT`], it keeps its place in the [`AccountQueue`] for the next pipeline. A
+//! primary has one pipeline at a time, so this limits the account's calls in flight.
 //!
-//! A call's *weight* is the part of a page that it may return, so that many small calls can share a round trip. Only the engine knows
-//! the size of a read. An account's waiting reads therefore divide its turn evenly, and one that needs more is repeated with that weight.
+//! Low weights let many small calls share a round trip, but only Redis knows the size of a read. An account's waiting reads therefore
+//! divide its turn evenly, and a read that needs more is repeated with the weight that it needs.
 
 use crate::auth::account::Account;
 use crate::auth::account_counts::AccountCounts;

@@ -1,4 +1,7 @@
-//! The work that waits for the [cleanup](crate::redis::cleanup). Any part of the link can add to it.
+//! The tasks that wait for the [cleanup](crate::redis::cleanup), which frees memory in Redis. Any part of the link can add one.
+//!
+//! A task trims or removes a history, or removes the *marks* of a deleted feed, which record the messages that it had yet to copy. A
+//! *scan* is the cleanup's periodic walk over all keys.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -71,7 +74,7 @@ pub(in crate::redis) struct CleanupQueue {
     marks: Lane,
     /// The histories whose trim waits until the limits of all relays are known.
     deferred: BTreeSet<ChannelName>,
-    /// Both are since they were last taken.
+    /// This and the next field count since they were last taken.
     counts: CleanupCounts,
     removed_by_scans: BoxedMap<Address, u64>,
 }

@@ -1,4 +1,4 @@
-//! What all parts of the link share.
+//! The state that all components of the link to Redis share, such as the time, the primaries and the messages for the shards.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(in crate::redis) struct Context {
     pub(in crate::redis) is_stopping: bool,
     /// Whether pages and batches are tiny, so that simulations reach their limits.
     pub(in crate::redis) has_small_limits: bool,
-    /// The distance between the slots that can have marks. It is 1 except in simulations.
+    /// Feeds look for uncopied messages in every `slot_stride`th slot. It is 1 except in simulations.
     pub(in crate::redis) slot_stride: u16,
     last_serial: u64,
     /// When the connections to a primary last failed.

@@ -1,4 +1,5 @@
-//! This node's copy of the engine's definitions. The newer of two wins, so they may arrive in any order.
+//! This node's copy of the *definitions* in Redis: the settings of shared feeds and webhooks, by channel. The newer of two revisions
+//! wins, so they may arrive in any order. An empty definition records a deletion.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

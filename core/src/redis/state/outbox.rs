@@ -1,4 +1,6 @@
-//! The messages for the shards, and the flow control window of each.
+//! The messages from the link to Redis that wait to be passed to the shards.
+//!
+//! Each shard has a flow control *window*: history and presence messages count towards it, in bytes, until the shard returns credit.
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
@@ -32,7 +34,7 @@ impl Outbox {
         }
     }
 
-    /// Reads wait earlier than live messages are stopped, so that they leave room for those.
+    /// Whether a shard may be sent further pages. They stop at half of the window, which leaves room for live messages.
     pub(in crate::redis) fn has_room_for_pages(&self, shard: ShardId) -> bool {
         self.uncredited.get(&shard).is_none_or(|sent| *sent < WINDOW_BYTES / 2)
     }

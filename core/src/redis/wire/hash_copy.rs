@@ -1,4 +1,4 @@
-//! The steps that keep a node's copy of a hash equal to the engine's. Revocations and definitions use them.
+//! Keeps a node's copy of a Redis hash up to date. The token revocations and the definitions of feeds and webhooks use it.
 //!
 //! After each subscription to the changes, the node scans the hash, and writes back the entries that the engine has lost.
 //! `FLUSHALL` and evictions end no connection, so it also compares the size of the hash with its copy every second. If the

@@ -1,4 +1,5 @@
-//! The rows that the engine has sent recently, so that it need not send them again when many subscribers catch up at once.
+//! A cache of the history messages (*rows*) that Redis has sent recently, so that it need not send them again when many subscribers catch
+//! up at once. A read tells Redis which rows this node holds.
 //!
 //! The engine still decides what each page has. A cursor always names the same message, so held rows are never outdated.
 

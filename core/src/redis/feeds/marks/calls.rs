@@ -1,4 +1,6 @@
-//! The calls that read the messages after marks and advance the marks, and their replies.
+//! The Redis calls that read the messages which a shared feed still has to copy, and that record its progress.
+//!
+//! A *mark* is an entry in a Redis hash with the position from which one *source* channel still has to be copied.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
-//! The work of a feed's owner.
+//! Copies messages from the source channels of a shared feed into the feed. It runs on the one relay that owns the feed.
+//!
+//! A *mark* is an entry in a Redis hash with the position from which a source still has to be copied. The *lag* is the number of messages
+//! after the marks, and the *window* limits the bytes that are being copied at once.
 //!
 //! Each hash of marks has its own cycle, so a primary that is down holds up no other: read the messages of some sources, wait
 //! until the shard has stored their records, and advance the marks.

@@ -1,4 +1,5 @@
-//! The keys of a feed's marks. A script can only reach the keys of one slot, so in Redis Cluster each slot has a hash.
+//! The keys of the hashes with a shared feed's *marks*, which record the source channels that have messages to copy. A script can only
+//! reach the keys of one slot, so in Redis Cluster a feed has one hash per slot.
 
 use std::sync::LazyLock;
 

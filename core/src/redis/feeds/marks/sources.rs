@@ -1,4 +1,6 @@
-//! What a feed's owner knows of one hash of marks.
+//! Tracks which source channels of a shared feed have messages to copy, for one hash of marks.
+//!
+//! A *mark* is an entry in a Redis hash which says that a *source* channel has messages that the feed has not copied yet.
 
 use std::ops::Bound;
 
@@ -40,7 +42,7 @@ impl Sources {
         self.marks.entry(source.into()).or_insert(SourceBacklog { lag: 1, is_announced: true }).is_announced = true;
     }
 
-    /// The sources whose turn is next.
+    /// The next `count` sources in round-robin order.
     pub(super) fn next(&self, count: usize) -> Vec<Source> {
         let later = self
             .marks
@@ -63,7 +65,7 @@ impl Sources {
         self.after = Some(source.clone());
     }
 
-    /// Without waiting messages, the source has no mark.
+    /// Records how many of a source's messages wait. At 0 its mark is gone, so the source is forgotten unless it was announced again.
     pub(super) fn set_lag(&mut self, source: &Source, lag: u64) {
         let Some(mark) = self.marks.get_mut(source) else { return };
         mark.lag = lag.max(1);
