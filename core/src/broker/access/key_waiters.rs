@@ -1,6 +1,7 @@
-//! Requests whose JWT is verified later: the host is still loading its key, or the shard has checked enough signatures for now.
+//! Requests whose JWT is verified later: the host is still loading the public keys, or the shard has used up its time for checking
+//! signatures in this iteration of the event loop.
 //!
-//! They resume in their order, with an allowance of their own, so that new requests cannot starve them.
+//! The requests resume in order, with a work budget (`Allowance`) of their own, so that new requests cannot starve them.
 
 use std::collections::{BTreeSet, VecDeque};
 

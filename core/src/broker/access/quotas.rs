@@ -1,4 +1,5 @@
-//! Applies the limits per user and namespace to the messages and connections of every protocol.
+//! Applies the limits per user and namespace to every protocol: message size, message rate and connections per user.
+//! An *account* is whom a client counts as, such as a user or an IP address. A *meter* measures one account's rate in one namespace.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -135,7 +136,8 @@ pub(in crate::broker) fn check_subscriber(
     check(bus, sender.channel, standing, |quotas| quotas.account(sender.client.serial), std::iter::once(size))
 }
 
-/// Records whom a new subscription counts as. `is_own`: it is a connection's own client, whose messages come without a grant.
+/// Records the account of a new subscription. `is_own` means that the connection was opened for this subscription, so its messages are
+/// published without a `Grant`.
 #[inline]
 pub(in crate::broker) fn add_subscription(bus: &mut Bus, serial: u64, grant: &Grant, from: IpAddr, is_own: bool) {
     let quotas = &mut bus.common.quotas;
@@ -152,7 +154,7 @@ pub(in crate::broker) fn add_subscription(bus: &mut Bus, serial: u64, grant: &Gr
     }
 }
 
-/// Whose share of the engine a client uses. `None` for the API token, and on a node without an engine.
+/// The account that a client's requests to Redis (the engine) count towards. `None` for the API token, and on a node without an engine.
 #[inline]
 pub(in crate::broker) fn engine_account(bus: &Bus, grant: &Grant, from: IpAddr) -> Option<Account> {
     if bus.config.engine.is_some() { grant.account(from) } else { None }
@@ -166,7 +168,7 @@ pub(in crate::broker) fn add_request(bus: &mut Bus, serial: u64, grant: &Grant, 
     }
 }
 
-/// A subscription or such a request has ended.
+/// Forgets the account of a subscription or request that has ended.
 #[inline]
 pub(in crate::broker) fn remove_client(bus: &mut Bus, serial: u64) {
     bus.common.quotas.remove_account(serial, bus.router.has_store_requests());
@@ -207,7 +209,7 @@ pub(in crate::broker) fn remove_user(common: &mut Common, conn: ConnId) {
     }
 }
 
-/// On shard 0.
+/// On shard 0: counts a user's connection, or tells its shard that the user has too many.
 pub(in crate::broker) fn on_user_joined(bus: &mut Bus, from: ShardId, user: Arc<str>, conn: ConnId) {
     debug_assert_eq!(bus.shard(), FIRST_SHARD);
     if !bus.common.quotas.enter(user.clone(), (from, conn), bus.config.clients_per_user_max) {

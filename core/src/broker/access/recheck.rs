@@ -1,7 +1,8 @@
-//! Makes every node ask the backend again, and reports when all of them have finished. Each runs its part in `rights`.
+//! Coordinates a *recheck*: every node asks the authorization backend again about its connected clients, and the caller is notified when
+//! all nodes have finished. Each node runs its part in `rights`.
 //!
-//! The members of the cluster get a recheck over their links, and all other relays through the engine. An evicted node may only be
-//! cut off, and serves its clients until it notices, so the report waits for that too.
+//! The members of the cluster get the request over their links, and servers that only share the Redis store (*relays*) get it through
+//! Redis. An evicted node may only be cut off, and serves its clients until it notices, so the notification waits for that too.
 
 use std::time::Duration;
 
@@ -27,13 +28,13 @@ struct Pending {
     caller: Tag,
     /// The nodes that have not finished.
     nodes: PendingPeers<NodeSession>,
-    /// The evicted nodes that have missed it.
+    /// The evicted nodes that have missed the recheck.
     evicted: Vec<NodeSession>,
     awaits_relays: bool,
     counts: RecheckCounts,
 }
 
-/// The rechecks that this shard has started. Their callers limit their number and cancel them after a timeout.
+/// The rechecks that this shard has started. The callers limit how many are pending, and cancel them after a timeout.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct RecheckRequests {
     /// By the key of the caller.

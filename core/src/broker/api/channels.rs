@@ -1,4 +1,5 @@
-//! Opens, defines and deletes channels.
+//! Opens, defines and deletes channels. To *open* a name is to find its channel, or to create it on first use.
+//! To *define* is to create a channel or to change a webhook on an explicit request.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::model::name::ChannelName;
 use crate::model::settings::PartialSettings;
 
 impl Broker {
-    /// The longest wait of a patient [`Opener`].
+    /// The longest that opening can take. Only an [`Opener`] that is marked as `patient` waits this long.
     pub(crate) const OPEN_WAIT_MAX: Duration = open::PATIENT_WAIT_MAX;
 
     /// After `Access::Create`: finds or creates the channel of a name. `Notification::Opened` follows once every node knows it.

@@ -1,4 +1,7 @@
 //! Admits clients, and starts and ends their subscriptions.
+//!
+//! A client is first *admitted*, which checks the limits, and then *activated*, which starts delivery and returns its handle, a `Sender`.
+//! A multiplexed client connects without a channel, and has *added* subscriptions.
 
 use std::net::IpAddr;
 
@@ -60,8 +63,8 @@ impl Broker {
         Subscriptions::unsubscribe(bus, &mut self.clients.readers, sender);
     }
 
-    /// Asks for the admission of a client that subscribes later. `label` is [`ChannelId::NONE`] or an ephemeral channel's id, which stands
-    /// for it in the log.
+    /// Asks for the admission of a client that subscribes later. The log shows `label` as its channel, which must be [`ChannelId::NONE`] or
+    /// an ephemeral channel's id.
     pub(crate) fn connect(&mut self, cx: &mut Cx, adapter: AdapterId, label: ChannelId, from: IpAddr) -> Subscribing {
         Subscribing::Pending(self.clients.subscriptions.connect(&mut self.shared.bus(cx), adapter, label, from))
     }

@@ -1,4 +1,4 @@
-//! Ephemeral channels, and the messages between the adapters of different shards.
+//! Ephemeral channels, which Pusher clients use without an entry in the catalogue, and messages between the adapters of different shards.
 
 use bytes::Bytes;
 
@@ -31,7 +31,7 @@ impl Broker {
         directory::known_route(&self.shared.bus(cx), channel).map(|route| !route.is_empty())
     }
 
-    /// Asks the channel's directory instead. `Notification::Located` follows.
+    /// Asks the shard that tracks the channel's subscribers (its directory) whether it has any. `Notification::Located` follows.
     pub(crate) fn locate(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId) {
         directory::look_up(&mut self.shared.bus(cx), tag, channel);
     }

@@ -34,7 +34,7 @@ impl Broker {
 
     /// A connection will publish nothing more.
     pub(crate) fn forget_connection(&mut self, conn: ConnId) {
-        // All clients without a connection share this one's pause.
+        // All clients without a connection are paused together under `NO_CONNECTION`, so its state must stay.
         if conn != NO_CONNECTION {
             self.shared.router.forget(conn);
             self.requests.publishes.forget_connection(conn);

@@ -1,4 +1,4 @@
-//! Reads pages of a history.
+//! Reads pages of a channel's message history, for history requests and long polls.
 
 use std::net::IpAddr;
 
@@ -18,7 +18,7 @@ impl Broker {
         self.read_for(cx, tag, grant, None, wanted);
     }
 
-    /// Like [`Broker::read`], for a client at this address, whose reads take turns with those of others.
+    /// Like [`Broker::read`], for a client at this address. Its reads from Redis are scheduled fairly with those of other clients.
     pub(crate) fn read_from(&mut self, cx: &mut Cx, tag: Tag, grant: &Grant, from: IpAddr, wanted: Wanted) {
         let account = quotas::engine_account(&self.shared.bus(cx), grant, from);
         self.read_for(cx, tag, grant, account, wanted);

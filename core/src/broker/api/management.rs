@@ -17,13 +17,13 @@ use crate::peer_message::Activity;
 use crate::webhook::{CallId, UrlRequest};
 
 impl Broker {
-    /// `Notification::Changed`, `Notification::NotDefined` or `Notification::EngineUnconfirmed` follows. `from` is the address that
-    /// a new channel counts towards.
+    /// Proposes a change of the catalogue. `Notification::Changed`, `Notification::NotDefined` or `Notification::EngineUnconfirmed`
+    /// follows. `from` is the address that a new channel counts towards.
     pub(crate) fn propose(&mut self, cx: &mut Cx, tag: Tag, command: Command, from: Option<IpAddr>) {
         store::propose(&mut self.shared.bus(cx), &mut self.requests.control, Proposer::Adapter(tag), command, from);
     }
 
-    /// `Notification::Described` follows.
+    /// Collects the statistics of channels. `Notification::Described` follows.
     pub(crate) fn describe(&mut self, cx: &mut Cx, tag: Tag, channels: Vec<ChannelId>) {
         self.requests.statistics.query(
             &mut self.shared.bus(cx),
@@ -33,7 +33,7 @@ impl Broker {
         );
     }
 
-    /// Like [`Broker::describe`], for a client with this account, whose requests take turns with those of others.
+    /// Like [`Broker::describe`], for a client. Its reads from Redis are scheduled fairly with those of other accounts.
     pub(crate) fn describe_for(&mut self, cx: &mut Cx, tag: Tag, account: Option<Account>, channel: ChannelId) {
         self.record_query(cx, channel);
         let bus = &mut self.shared.bus(cx);
@@ -59,12 +59,12 @@ impl Broker {
         );
     }
 
-    /// `Notification::Operated` follows.
+    /// Passes an operator's request to the control plane. `Notification::Operated` follows.
     pub(crate) fn operate(&mut self, cx: &mut Cx, tag: Tag, operation: Operation) {
         self.requests.control.operate(&mut self.shared.bus(cx), tag, operation);
     }
 
-    /// `Notification::Metrics` follows. `asks_host`: the host performs `Action::Measure`.
+    /// Collects the node's metrics. `Notification::Metrics` follows. Set `asks_host` if the host responds to `Effect::Measure`.
     pub(crate) fn measure(&mut self, cx: &mut Cx, tag: Tag, asks_host: bool) {
         self.requests.control.measure(&mut self.shared.bus(cx), tag, asks_host);
     }

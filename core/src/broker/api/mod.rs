@@ -1,4 +1,5 @@
-//! The methods that adapters call. Each delegates to one part of the broker, which responds with events.
+//! The `Broker` methods that protocol adapters call. Each delegates to one part of the broker, which responds with events.
+//! In their comments, "`Notification::X` follows" means that the result arrives later as that event, for the `Tag` of the request.
 
 mod channels;
 mod clients;

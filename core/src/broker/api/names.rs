@@ -1,4 +1,5 @@
-//! Publishes to names whose channels need not be created.
+//! Publishes to a name that has no channel, without creating one. A pub-sub channel without subscribers or a history would drop the
+//! messages anyway, so they only go to the bridge (NATS or Redis) and to matching wildcard subscriptions.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,8 @@
-//! Presence state, and the right to set it. Every transport passes through [`Broker::set_presence_state`].
+//! Presence state: a value that a subscriber shares with the other members of its channel, and the right to set it.
+//! Every transport passes through [`Broker::set_presence_state`].
+//!
+//! A *watcher* is a subscriber that receives presence. A `Hold` records a response of the authorization backend, so that it can be
+//! rechecked.
 
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::identity::Identity;
@@ -13,7 +17,7 @@ use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::presence_state::{MemberId, StateError, StateValue};
 
 impl Broker {
-    /// How other subscribers see a watcher, if its channel has `presenceState`.
+    /// The id under which other subscribers see this one, if its channel has `presenceState`.
     pub(crate) fn member_id(&self, sender: &Sender) -> Option<MemberId> {
         self.session.presence.member_id(sender.channel, Key::of(sender.client))
     }
@@ -88,7 +92,7 @@ impl Broker {
         }
     }
 
-    /// Stops the states for a slow watcher. If this returns true, it continues with [`Broker::next_presence_part`].
+    /// Stops sending states to a slow watcher. If this returns true, the watcher must catch up with [`Broker::next_presence_part`].
     pub(crate) fn pause_presence_states(&mut self, sender: &Sender) -> bool {
         self.catalogue().is(sender.channel, |channel| channel.presence_state) && self.session.presence.pause(sender)
     }

@@ -1,4 +1,4 @@
-//! Publishes messages, with or without a subscription.
+//! Publishes messages. A `Sender` is the handle of a connected client, and a `Publisher` is a request that gets a receipt.
 
 use std::net::IpAddr;
 
@@ -22,7 +22,8 @@ use crate::model::refusal::PublishError;
 use crate::telemetry::metrics::Counter;
 
 impl Broker {
-    /// Publishes a message of an active client without a JWT, whose permissions are `only`. Call [`Broker::flush`] at the end of the read.
+    /// Publishes a message of an active client without a JWT. `only` restricts it to sending or to receiving. Call [`Broker::flush`] after
+    /// the last message of a read from its socket.
     ///
     /// Returns whether the message was accepted. Otherwise the client has been notified.
     #[inline(always)]
@@ -159,7 +160,7 @@ impl Broker {
         self.send_receipts(cx, sent);
     }
 
-    /// Whether [`Broker::publish_message`] could overtake messages of this connection whose keys are being checked.
+    /// Whether [`Broker::publish_message`] could overtake messages of this connection whose idempotency keys are being checked.
     #[inline]
     pub(crate) fn has_waiting_publishes(&self, conn: ConnId) -> bool {
         self.requests.publishes.has_waiting(conn)
@@ -185,7 +186,7 @@ impl Broker {
             && !((is_pipelined || has_keys) && is_exported())
     }
 
-    /// What the quotas leave to a publisher.
+    /// How many messages, and of what size, the quotas would accept from a publisher now.
     pub(crate) fn headroom(&self, cx: &Cx, grant: &Grant, from: IpAddr) -> Headroom {
         let name = self.shared.catalogue.name_of(grant.channel());
         quotas::headroom((&self.shared.common.quotas, cx.config), cx.now, name, grant, from)

@@ -1,4 +1,4 @@
-//! Requests to the other relays of an engine.
+//! Requests between *relays*: stateless servers that share channels through one Redis store, the *engine*.
 
 use crate::auth::account::Account;
 use crate::base::id::NodeSession;

@@ -1,4 +1,7 @@
-//! Asks the application's backend for rights, and rechecks them.
+//! Authorization by the application's HTTP backend (`authorize` in a namespace): asks it for a user's rights, and rechecks them.
+//!
+//! A `Hold` is the backend's response on which a client's access depends. A *recheck* asks the backend again about the holds, and ends
+//! the clients that have lost their rights. A connection's *own client* is the one it was opened for, not a subscription added later.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use crate::users::authorization::{self, Decision};
 use crate::users::{Access, Principal};
 
 impl Broker {
-    /// After [`Denied::Unanswered`]. `Notification::BackendResponded` follows within eight seconds.
+    /// Asks the backend about these channels, after [`Denied::Unanswered`]. `Notification::BackendResponded` follows within eight seconds.
     pub(crate) fn ask_backend(
         &mut self,
         cx: &mut Cx,
@@ -28,7 +31,7 @@ impl Broker {
         self.clients.rights.ask(&mut self.shared.bus(cx), tag, identity, channels.into_iter().collect());
     }
 
-    /// Authorizes with these responses before those of the cache, until this is called with `None`.
+    /// Makes authorization prefer these responses to cached ones, until this is called with `None`.
     pub(crate) fn use_responses(&mut self, responses: Option<Arc<BackendResponses>>) {
         self.clients.rights.use_responses(responses);
     }
@@ -42,7 +45,8 @@ impl Broker {
         authorization::decide(&self.settings.namespaces, Some(identity), channel, intent, |_, _| None).is_err()
     }
 
-    /// Before a refresh: the channels to ask about, or none if the new token has a response wherever it needs one.
+    /// Before a connection switches to a new JWT: returns the channels to ask the backend about, or none if all needed responses are
+    /// cached.
     pub(crate) fn channels_to_ask(
         &self,
         identity: &Identity,
@@ -92,7 +96,8 @@ impl Broker {
         self.clients.rights.holds().get(conn, subscription)
     }
 
-    /// Replaces the response that a client holds. [`Broker::activate`] and [`Broker::watch_token`] record that of their grant.
+    /// Replaces the response that a client holds. [`Broker::activate`] and [`Broker::watch_token`] record the response in their grant
+    /// themselves.
     #[inline]
     pub(crate) fn set_hold(&mut self, holder: Holder, hold: Option<Hold>) {
         match hold {
@@ -114,8 +119,8 @@ impl Broker {
         Some(permissions)
     }
 
-    /// Lets rechecks find a holder whose rights `had` came from a rule that no longer grants them. It keeps them until then, and ends if
-    /// it loses what it `needs`.
+    /// After a reload: if the namespace's rules no longer grant the rights that a client `had`, gives it a hold, so that rechecks find it.
+    /// The client keeps its rights until a recheck, and ends if it then lacks what it `needs`.
     pub(crate) fn review_right(&mut self, holder: Holder, channel: &ChannelName, had: Permissions, needs: Permissions) {
         let Some(identity) = self.clients.users.identity(holder.conn) else { return };
         let is_held =

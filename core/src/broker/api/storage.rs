@@ -1,4 +1,5 @@
-//! Work queues, and the store of durable channels.
+//! Requests to the disk store of durable channels and work queues, and its backup and recovery.
+//! The *partition* is the Raft group that replicates this store.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::users::schedules::Schedules;
 use crate::webhook::{CallId, HookId, UrlRequest};
 
 impl Broker {
-    /// A queue's `keep`.
+    /// How long a work queue keeps the records of finished tasks, if it has the setting `keep`.
     pub(crate) fn active_keep_ms(&self, queue: ChannelId) -> Option<u32> {
         self.catalogue().channel(queue)?.keep_ms()
     }
@@ -54,7 +55,7 @@ impl Broker {
         self.shared.bus(cx).send(LinkMessage::HookStates { to, ticket, states });
     }
 
-    /// Makes the tag's waiting take respond now, possibly with tasks.
+    /// Makes the tag's waiting request for tasks respond now, with or without tasks.
     pub(crate) fn cancel_take(&mut self, cx: &mut Cx, tag: Tag) {
         self.store.partition_mut().cancel_takes(&mut self.shared.bus(cx), tag);
     }
@@ -73,7 +74,7 @@ impl Broker {
         self.store.partition_mut().recover(&mut self.shared.bus(cx), tag, discards_data);
     }
 
-    /// Asks for the node's only backup. `Notification::Backup` follows, and [`Broker::end_backup`] must precede the next call.
+    /// Starts a backup. A node runs one at a time, so [`Broker::end_backup`] must precede the next call. `Notification::Backup` follows.
     pub(crate) fn start_backup(&mut self, cx: &mut Cx, tag: Tag) {
         self.store.partition_mut().backups().start(&mut self.shared.bus(cx), tag);
     }

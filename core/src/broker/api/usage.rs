@@ -1,4 +1,5 @@
-//! Reports the uses of a channel that the broker cannot see by itself, and tells adapters about fences.
+//! Keeps channels that are in use from expiring: adapters report the uses that the broker cannot see by itself.
+//! A channel is *fenced* while it may be about to be deleted as unused, or must be converted to a durable one.
 
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
@@ -13,8 +14,8 @@ impl Broker {
         usage::record(&mut self.shared.bus(cx), channel);
     }
 
-    /// A request describes or manages a channel, which is no use of it. But a relay must keep its entry until the engine has responded, or
-    /// the request would get 404 for a channel that exists.
+    /// Records a request that describes or manages a channel. That normally does not count as a use. But a relay (a server whose channels
+    /// are in Redis) must keep its catalogue entry until Redis has responded, or the request would get 404 for a channel that exists.
     pub(super) fn record_query(&mut self, cx: &mut Cx, channel: ChannelId) {
         if store::outlives_entry(self.catalogue(), channel) {
             usage::record(&mut self.shared.bus(cx), channel);

@@ -53,7 +53,8 @@ impl Broker {
         self.settings.authenticator.is_busy(now) && self.requests.key_waiters.may_defer()
     }
 
-    /// The work of verifying a token, if this iteration has no time left for it. Then call [`Broker::defer_verification`].
+    /// Returns the cost of verifying a token if this iteration of the event loop has no time left for it. The caller must then call
+    /// [`Broker::defer_verification`].
     pub(crate) fn deferred_cost(&self, now: Time, token: &str) -> Option<usize> {
         self.settings.authenticator.deferred_cost(token, now).filter(|_| self.requests.key_waiters.may_defer())
     }
@@ -86,12 +87,12 @@ impl Broker {
         }
     }
 
-    /// The channel of a client that has a single one. `None` if its access rests on another token than its JWT.
+    /// The channel of a single-channel client. `None` if its access comes from another token than its JWT.
     pub(crate) fn channel_by_rights(&self, sender: &Sender) -> Option<&ChannelName> {
         self.catalogue().name_of(sender.channel).filter(|_| self.rests_on_jwt(sender.conn))
     }
 
-    /// Whether the access of a connection's own client comes from its JWT, and not from another token.
+    /// Whether a connection's access to the channel that it was opened for comes from its JWT, and not from another token.
     pub(crate) fn rests_on_jwt(&self, conn: ConnId) -> bool {
         self.clients.users.needs(conn).is_some()
     }
@@ -124,7 +125,7 @@ impl Broker {
         }
     }
 
-    /// If the scoped token that a connection uses has ended: whether it was revoked, and has not merely expired.
+    /// Returns whether a connection's scoped token was revoked (true) or has expired (false). `None` if it has none that has ended.
     pub(crate) fn is_token_revoked(&self, conn: ConnId) -> Option<bool> {
         let (channel, id) = self.clients.token_users.ended_token_of(conn)?;
         Some(self.catalogue().scoped_tokens().get(channel, id).is_none())

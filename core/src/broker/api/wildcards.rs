@@ -1,4 +1,5 @@
-//! Wildcard subscriptions of clients that are already admitted.
+//! Wildcard subscriptions, with which a connected client receives from all channels whose names match a pattern.
+//! A subscription can start with a *snapshot*: the latest message of each matching channel.
 
 use crate::auth::grant::Denied;
 use crate::auth::tokens::Permissions;
@@ -35,7 +36,7 @@ impl Broker {
         principal.has_api_token() || authorization::permissions(&self.settings.namespaces, identity, name).receive
     }
 
-    /// Call [`Broker::authorize_wildcard`] first. `snapshot` is the most names of a snapshot, if the subscriber wants any.
+    /// Call [`Broker::authorize_wildcard`] first. `snapshot` is the most channels in the snapshot, or `None` for no snapshot.
     /// `WildcardEvent::Open` follows.
     pub(crate) fn subscribe_wildcard(
         &mut self,
@@ -51,7 +52,7 @@ impl Broker {
         self.clients.wildcards.unsubscribe(&mut self.shared.bus(cx), &mut self.store, key);
     }
 
-    /// After `Notification::MatchedWaits`.
+    /// After `Notification::MatchedWaits`: records which connection has published the messages at this position of the backlog.
     pub(crate) fn set_matched_publisher(&mut self, position: u64, conn: ConnId) {
         self.clients.wildcards.set_publisher(position, conn);
     }

@@ -1,4 +1,4 @@
-//! The outgoing HTTP requests of one shard, and their limits.
+//! Tracks and limits one shard's outgoing HTTP requests (*calls*), such as webhook deliveries.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub(in crate::broker) enum Caller {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Calls {
-    /// Each request with its size.
+    /// Each request with the bytes that it counts towards `CALL_BYTES_MAX`.
     pending: BTreeMap<CallId, (Caller, usize)>,
     last: u64,
     bytes: usize,

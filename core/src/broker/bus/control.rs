@@ -1,4 +1,6 @@
 //! This shard's pending requests to shard 0 and the control plane: catalogue changes, operator requests and metrics.
+//! A *proposal* asks Raft to commit a change. If the node has an *engine* (a shared Redis store), revocations of users and the
+//! definitions of shared feeds and webhooks are sent there instead.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -24,14 +26,15 @@ use crate::settings::Config;
 use crate::telemetry::metrics::{Limit, Metrics};
 use crate::webhook::HookId;
 
-/// The most revocations and lifts of one shard that may wait for the engine. Changes of definitions have the same limit.
+/// The most requests of one shard to revoke a user or lift a revocation that may wait for the engine. Changes of definitions have the same
+/// limit.
 const IN_ENGINE_MAX: usize = 4_096;
 
 /// Who has proposed a change.
 #[derive(Debug)]
 pub(in crate::broker) enum Proposer {
     Adapter(Tag),
-    /// The channel is unused, and has a fence.
+    /// The deletion of an unused channel.
     Expiry(ChannelId),
     /// The webhook is deleted or disabled because of its endpoint's responses.
     Webhook(ChannelId, HookId),
@@ -74,9 +77,9 @@ struct MetricsSum {
 pub(in crate::broker) struct ControlRequests {
     proposals: BTreeMap<Ticket, Proposer>,
     operations: BTreeMap<Ticket, Tag>,
-    /// The revocations and lifts that the engine's link has. A lift has its user.
+    /// The requests to revoke a user or lift a revocation that await the engine's response. Only a request to lift has the user.
     in_engine: BoxedMap<Ticket, (Tag, Option<Arc<str>>)>,
-    /// The proposals of clients that the engine's link has, each with the name of its definition.
+    /// Clients' changes of definitions that await the engine's response, each with the name of the definition.
     edits: BoxedMap<Ticket, (Tag, ChannelName)>,
     metrics: BoxedMap<Ticket, MetricsSum>,
     /// On shard 0: how fast each address creates channels.

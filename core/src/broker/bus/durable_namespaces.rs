@@ -1,7 +1,7 @@
-//! The namespaces with `durable = true`, whose channels in memory must be converted.
+//! Tracks which in-memory channels must be converted to durable ones, because their namespace now has `durable = true`.
 //!
-//! Such a channel is *due* if first use has created it. This shard accepts no publish with a receipt on it, and requests to its name
-//! wait, as they do behind a fence. `channels/conversions` and `channels/open` propose the conversions.
+//! Such a channel is *due* for conversion if it was created on first use. Until it is converted, this shard refuses publishes that ask for
+//! a receipt, and requests to its name wait. `channels/conversions` and `channels/open` propose the conversions.
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
@@ -11,8 +11,8 @@ use crate::model::channel::Channel;
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct DurableNamespaces {
-    /// What first use creates in each, and since when its channels are due. Empty while a member is too old, or a live node is known
-    /// to have other namespaces.
+    /// By namespace: the settings of a channel that is created on first use, and since when conversions are due. Empty while a member runs
+    /// too old a version, or a live node is known to have other namespaces.
     on_use: BoxedMap<String, (Channel, Time)>,
     /// False while a live node has not reported its namespaces. Nothing is converted then, and nothing is confirmed from memory.
     is_agreed: bool,
@@ -43,7 +43,7 @@ impl DurableNamespaces {
         !self.on_use.is_empty() && catalogue.is(id, |channel| self.on_use_for(channel).is_some())
     }
 
-    /// The channel that replaces one that is due, and since when it is.
+    /// Returns the durable channel that replaces `old`, and since when that conversion is due.
     pub(in crate::broker) fn replacement(&self, old: &Channel) -> Option<(Channel, Time)> {
         self.on_use_for(old).map(|(on_use, since)| (old.converted(on_use), *since))
     }

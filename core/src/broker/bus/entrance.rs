@@ -1,11 +1,13 @@
-//! Where new subscriptions wait while this shard is [ahead](super::pacing) of shard 0.
+//! Backpressure for new subscriptions, so that a burst of them cannot flood shard 0, which also handles all messages between nodes.
 //!
-//! A subscription waits once, before it has sent anything, and accounts take turns. Once it has entered, none of its steps waits for the
-//! window again. The window counts what shard 0 has yet to handle, and not what is unfinished. So a subscription that waits for a
-//! bridge, a store or another node holds up no other.
+//! The *entrance* is a queue on each shard. New subscriptions wait in it while the shard's [window](super::pacing) is full, that is, while
+//! shard 0 has not acknowledged the work of earlier ones. The queue is served round-robin by account (a user, or else an IP address).
 //!
-//! A subscription whose channel has just been opened has waited in `channels::open`, which has a window of its own. It passes at once.
-//! Otherwise the creations would outrun the entrance, and move their backlog into it.
+//! A subscription waits here at most once, before it has sent any request. The window counts only what shard 0 has yet to handle, so a
+//! subscription that later waits for a bridge, a store or another node delays no other.
+//!
+//! A subscription whose channel has just been opened skips the queue, because `channels::open` has already paced it. Otherwise channels
+//! would be created faster than this queue drains, and their backlog would move here.
 
 use super::Bus;
 use super::interface::Key;
@@ -15,17 +17,18 @@ use crate::auth::account_queue::AccountQueue;
 use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::peer_message::{CrowdWork, NodeCommand};
 
-/// The announcements and admissions in a batch. Each can cause dozens of messages between nodes.
+/// The steps in one batch of the window. A step is a request to shard 0: to admit a client, or to announce this shard's first subscriber of
+/// a channel. Each can cause dozens of messages between nodes.
 const STEPS_PER_BATCH: usize = 16;
 
-/// A subscription at the entrance. It may have been cancelled since.
+/// A queued subscription, to a channel of the catalogue or to an ephemeral (Pusher) channel. It may have been cancelled since.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::broker) enum Arrival {
     Subscription(Key),
     Ephemeral(ChannelId, Key),
 }
 
-/// The queue is empty whenever the window has room. A cancelled subscription stays in it, and counts, until its turn.
+/// The queue is empty whenever the window has room. A cancelled subscription stays in it, and counts in `len`, until it is popped.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Entrance {
     window: BatchWindow,
@@ -53,12 +56,12 @@ impl Entrance {
         self.window.on_handled();
     }
 
-    /// Takes the subscription whose turn it is, unless the window is full.
+    /// Takes the next subscription in round-robin order, unless the window is full.
     pub(in crate::broker) fn pop(&mut self) -> Option<Arrival> {
         let arrival = self.is_open().then(|| self.queue.pop(|_| true))??;
         self.len -= 1;
         if self.len == 0 {
-            // This frees the memory that a crowd has taken.
+            // This frees the capacity that a burst has left behind.
             self.queue = AccountQueue::default();
         }
         Some(arrival)
@@ -66,7 +69,7 @@ impl Entrance {
 }
 
 impl Bus<'_> {
-    /// Records a subscription that has entered, with the number of steps that it takes on shard 0.
+    /// Adds the `steps` (requests to shard 0) of a starting subscription to the window. After a full batch, asks for an acknowledgement.
     #[inline]
     pub(in crate::broker) fn count_arrival(&mut self, steps: usize) {
         let batch_size = self.scaled(STEPS_PER_BATCH);

@@ -1,7 +1,7 @@
-//! The channels that some node of the cluster may be about to delete because they are unused.
+//! Keeps the expiry of unused channels from losing a concurrent publish or subscription.
 //!
-//! Until such a fence is lifted or its channel is deleted, this shard confirms no new publish on the channel, and requests to its
-//! name wait. `channels/fencing` sets the fences.
+//! A *fence* marks a channel that some node may be about to delete. Until the fence is lifted or the channel is deleted, this shard
+//! confirms no new publish on the channel, and requests to its name wait. `channels/fencing` sets the fences.
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
@@ -11,26 +11,26 @@ use crate::peer_message::{Activity, Ticket};
 /// Why a channel may be deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::broker) enum Cause {
-    /// This shard owns it, and has found that its timeout has passed.
+    /// The given shard owns the channel, and has found that its idle timeout has passed.
     Timeout(ShardId),
-    /// This inspection has found it empty and unused.
+    /// The given inspection (see `channels/unused`) has found the channel empty and unused.
     Inspection(Ticket),
 }
 
-/// What the shards of the cluster have reported about a channel behind this node's fence.
+/// What the shards of the cluster have reported about the use of a channel that this node has fenced.
 #[derive(Debug)]
 pub(in crate::broker) struct Fenced {
     pub(in crate::broker) channel: ChannelId,
     pub(in crate::broker) cause: Cause,
     /// When the first shard was asked.
     pub(in crate::broker) asked: Time,
-    /// Its `clients` is 1 if anybody waits. `None` if some shard has not responded.
+    /// `clients` is 1 if any client or request waits on the channel. `None` if some shard has not responded.
     pub(in crate::broker) activity: Option<Activity>,
 }
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Fences {
-    /// The nodes that have set a fence on each channel. Several can sweep the same one.
+    /// The nodes that have set a fence on each channel. Several nodes can try to delete the same channel.
     by_channel: BoxedMap<ChannelId, Vec<NodeSession>>,
 }
 

@@ -1,4 +1,7 @@
-//! The types that adapters exchange with the broker.
+//! The types that protocol adapters exchange with the broker: requests, their results, and events.
+//!
+//! A `Key` identifies a client or a request, and a `Tag` adds the adapter that gets its notifications. An *added* subscription is one of
+//! many on a multiplexed connection. The *engine* is the Redis store that stateless servers (*relays*) share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -123,7 +126,7 @@ pub(crate) struct Subscribe {
     pub(crate) once: bool,
 }
 
-/// What a subscription is to the node.
+/// How a subscription counts towards the limits on clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::broker) enum Role {
     /// A client, which counts towards the node's limits.
@@ -166,7 +169,7 @@ impl Admitted {
         self.translated
     }
 
-    /// Whether it has asked for what follows the end of a closed stream.
+    /// Whether the client has asked to resume at the end of a closed stream.
     pub(crate) fn resumes_at_end(&self) -> bool {
         self.page.as_ref().is_some_and(|page| resumes_at_end(self.request.since, page))
     }
@@ -197,7 +200,7 @@ pub(crate) enum Rejection {
     JwtRevoked,
     /// The cluster cannot decide now.
     Unavailable,
-    /// It has timed out at the entrance.
+    /// The subscription has timed out in the queue that paces new subscriptions (`entrance`).
     EntranceFull,
     /// The read of its first page has waited behind too many other requests.
     RelayOverloaded,
@@ -250,7 +253,7 @@ impl Replay {
         batches(&self.page).filter(|batch| self.is_wanted(batch.from))
     }
 
-    /// Whether the page has messages of its own that it does not want.
+    /// Whether the page has messages that the subscriber has published itself, and does not want echoed.
     pub(crate) fn skips_any(&self) -> bool {
         !self.page.batches.iter().all(|batch| self.is_wanted(batch.from))
     }
@@ -267,7 +270,7 @@ pub(crate) struct NewMessages {
     pub(crate) closed: Option<Cursor>,
     /// If they follow a reset: see [`Gap::translated`].
     pub(crate) translated: Option<Cursor>,
-    /// For the frames.
+    /// Counts the frames towards the memory limit.
     pub(in crate::broker) _charge: Charge,
 }
 
@@ -445,7 +448,7 @@ pub(crate) enum Notification {
     PresenceChanged(Box<PresenceUpdate>),
     PresencePage(PresencePage),
     Occupancy(OccupancyPage),
-    /// Replaces either page while the engine is unavailable.
+    /// Replaces `PresencePage` or `Occupancy` while the engine is unavailable.
     ListUnavailable,
     Wildcard(WildcardEvent),
     /// For several subscribers of one adapter.

@@ -14,7 +14,7 @@ const DELAY: Duration = Duration::from_millis(250);
 /// The most entries of all shards together. Each takes about 500 bytes.
 const ENTRIES_MAX: usize = 24 << 10;
 
-/// What lingers. It has a flag, so that it is queued once.
+/// Idle state that is kept for now. The state itself has a flag that keeps it from being queued twice.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::broker) enum Idle {
     /// An entry of the subscription table.
@@ -25,13 +25,13 @@ pub(in crate::broker) enum Idle {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Lingering {
-    /// With the time at which each is freed, unless it is in use then.
+    /// Each item has the time at which it is freed, unless it is in use again by then.
     queue: VecDeque<(Time, Idle)>,
     timer: Option<Time>,
 }
 
 impl Bus<'_> {
-    /// Returns false if there is no room, so that the caller must free it now.
+    /// Schedules idle state to be freed later. Returns false if the queue is full, so that the caller must free it now.
     pub(in crate::broker) fn linger(&mut self, idle: Idle) -> bool {
         if self.common.lingering.queue.len() >= self.scaled(ENTRIES_MAX / usize::from(self.shards())) {
             return false;
@@ -43,7 +43,7 @@ impl Bus<'_> {
         true
     }
 
-    /// Takes one step of what is due.
+    /// Takes a limited number of the items that are due to be freed.
     pub(in crate::broker) fn take_lingering(&mut self) -> Vec<Idle> {
         let (now, step, queue) = (self.now, self.step_size(), &mut self.common.lingering.queue);
         let due =

@@ -1,4 +1,7 @@
-//! What all parts of the broker share: the router, the catalogue, timers, and the queues of events and deferred steps.
+//! What all parts of the broker share: the router, the catalogue of channels, timers, and the queues of events and deferred work.
+//!
+//! Each part gets them as a `Bus`. Long work runs as a *pass* of bounded *steps*, so that it cannot block the event loop.
+//! *Siblings* are the other shards of this node, and the *engine* is the Redis store that stateless servers share.
 
 pub(crate) mod calls;
 pub(super) mod control;
@@ -66,7 +69,7 @@ use quota_state::Quotas;
 
 /// The most events for which the queue keeps memory while it is empty.
 const IDLE_CAPACITY: usize = 64;
-/// Makes an urgent step eight ordinary ones on a server, and one with the small chunks of the simulators.
+/// With this divisor, an urgent step is as large as eight ordinary ones on a server, and as one with the simulators' small `list_chunk`.
 const CHUNK_PER_URGENT_STEP: usize = 32;
 /// Enough bytes for the error message of any refusal.
 const REFUSAL_BYTES: usize = 192;
@@ -150,7 +153,7 @@ pub(super) enum Deferred {
         asked: Time,
         active: Time,
     },
-    /// A round of fences has ended.
+    /// All shards were asked whether these channels are unused. See `channels/fencing`.
     Fenced(Vec<fences::Fenced>),
     /// The statistics query of this inspection of unused channels is complete.
     Inspected(Ticket, Box<Description>),
@@ -161,8 +164,8 @@ pub(super) enum Deferred {
     Reset(u64),
 }
 
-/// A client that the subscription table cannot deliver to: its sink is an adapter, or it only publishes. Or one whose
-/// refusals go to its adapter.
+/// A client that the subscription table cannot deliver to, because its sink is an adapter or it only publishes. A client whose refused
+/// messages must be reported to its adapter is a `Recipient` too.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recipient {
     pub(super) adapter: AdapterId,
@@ -184,7 +187,7 @@ pub(super) struct Common {
     /// Whether channels may exist that are not in the catalogue.
     allows_ephemeral: bool,
     pub(super) recipients: BTreeMap<Key, Recipient>,
-    /// The refused messages of the clients whose idempotency key depends on them.
+    /// How many messages of a client were refused, while that decides whether its idempotency key is recorded.
     pub(super) refusal_counts: BTreeMap<Key, usize>,
     /// On shard 0: the nodes that know all channels on which this node has subscribers.
     pub(super) known_nodes: BTreeSet<NodeSession>,
@@ -199,12 +202,12 @@ pub(super) struct Common {
     pub(super) entrance: entrance::Entrance,
     pub(super) departure_window: pacing::BatchWindow,
     pub(super) withdrawals: withdrawals::Withdrawals,
-    /// The cost of the handled messages about row sets for which the link has no credit yet.
+    /// The flow control credit that this shard owes the link to Redis for messages about presence and occupancy.
     pub(super) uncredited_rows: usize,
     pub(super) engine_revocations: EngineRevocations,
     /// See [`Current::lacks_definitions`].
     pub(super) lacks_definitions: bool,
-    /// Until then, an opening that times out has waited behind other requests, and not for an unavailable engine.
+    /// Until this time, a timeout in opening a channel means that the engine is overloaded, and not that it is unavailable.
     pub(super) engine_works_until: Time,
     pub(super) leases: Leases,
     pub(super) leased_namespaces: relays::LeasedNamespaces,
@@ -413,14 +416,14 @@ impl<'a> Bus<'a> {
         self.step_size().min(LIST_MAX)
     }
 
-    /// How many histories a shard moves at a time in a new epoch, and for how many it asks again. All their messages pass through
-    /// shard 0, so the node's total decides how long a client's message waits there. Those on their way to a distant node wait
-    /// in no inbox, so each unit of distance adds as many again.
+    /// How many histories a shard hands over at a time in a new epoch, and for how many it repeats its requests. All their messages pass
+    /// through shard 0, so the node's total decides how long a client's message waits there. Messages on their way to a distant node wait
+    /// in no inbox, so each unit of `distance` adds one more local window.
     pub(super) fn handover_window(&self) -> usize {
         self.local_handover_window() * (1 + self.common.distance)
     }
 
-    /// The same if all nodes are close.
+    /// The value of `handover_window` at a `distance` of 0.
     pub(super) fn local_handover_window(&self) -> usize {
         self.step_size().div_ceil(4 * usize::from(self.shards()))
     }

@@ -1,4 +1,5 @@
-//! The outcomes of opening, defining and deleting channels, and of rechecks. Adapters only turn them into responses.
+//! The outcomes of opening, defining and deleting channels, and of rechecking users' rights. Adapters only turn them into responses.
+//! The *engine* is the Redis store that stateless servers (*relays*) share. A *feed* collects the events of several source channels.
 
 use crate::auth::grant::Denied;
 use crate::base::id::ChannelId;
@@ -17,7 +18,7 @@ pub(crate) struct Report<T, E> {
 
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Warning {
-    /// A feed gets less from this namespace than it asks for.
+    /// The channels of this source namespace lack something that the feed asks for.
     Source(String, SourceLack),
     /// A feed in the engine cannot be durable.
     NotDurable,
@@ -32,7 +33,7 @@ pub(crate) enum SourceLack {
     Presence,
 }
 
-/// A named channel can be used.
+/// A named channel was found or created, and is ready for use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Opened {
     pub(crate) id: ChannelId,
@@ -56,9 +57,9 @@ pub(crate) enum CreateError {
     TooNew,
     /// The channel is durable, and a member has no data directory.
     NeedsDataDir,
-    /// The cluster has not confirmed it in time. It may still be created.
+    /// The cluster has not confirmed the creation in time. The channel may still be created.
     Unavailable,
-    /// The store decides whether it exists, and has failed.
+    /// Only the store knows whether the channel exists, and the request to the store has failed.
     Store(StorageError),
 }
 
@@ -105,7 +106,7 @@ pub(crate) enum Unsupported {
 /// The limit that a definition would exceed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum DefineLimit {
-    /// For a channel without a name. [`CreateError`] has the limits of the others.
+    /// The limit on all channels, for a channel without a name. [`CreateError`] has the limits of named channels.
     Channels,
     FeedsInCluster,
     FeedsInEngine,

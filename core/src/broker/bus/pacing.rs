@@ -1,14 +1,14 @@
-//! Keeps a shard from sending shard 0 more work than that can do.
+//! Flow control from a shard to shard 0, for the work that many clients cause when they subscribe or leave at once.
 //!
-//! The inbox of shard 0 has no limit, and every message between nodes waits in it. So a shard that serves a crowd asks shard 0 for an
-//! acknowledgement after each batch of work. While two batches are unacknowledged, the shard is *ahead*, and that kind of work waits
-//! where it holds up nobody else. Only the own node's shard 0 responds, so a slow link or a failed node does not lower the pace.
+//! The inbox of shard 0 has no limit, and every message between nodes waits in it. So each other shard asks shard 0 for an
+//! acknowledgement after each batch of work. While two batches are unacknowledged, the window is full, and further work of that kind
+//! waits on its own shard. The acknowledgements come from the same node, so a slow link or a failed node does not lower the pace.
 
 use super::Bus;
 use crate::base::id::FIRST_SHARD;
 use crate::peer_message::{CrowdWork, NodeCommand};
 
-/// The departures in a batch.
+/// The size of a batch of departures, which are the reports that a subscription or a client has ended.
 pub(in crate::broker) const DEPARTURES: usize = 64;
 /// With a second batch, a shard need not wait for the acknowledgement of the first.
 const BATCHES_MAX: usize = 2;

@@ -1,4 +1,5 @@
-//! The counters behind the limits per user and namespace. `quotas` applies them.
+//! The counters behind the limits per user and namespace: message rates, and connections per user. `access/quotas` applies them.
+//! An *account* is whom a client counts as, such as a user or an IP address. *Siblings* are the other shards of this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,12 +19,12 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The most meters that one step examines.
 const STEP: usize = 4_096;
 
-/// The messages of one account in one namespace. It allows bursts of one second's worth.
+/// The rate limiter of one account in one namespace. It allows bursts of one second's worth of messages.
 #[derive(Clone, Copy, Default, Debug)]
 struct Meter {
     /// When the whole burst is available again.
     full_at: Time,
-    /// The part of that which this shard's own clients have caused, and which its siblings do not know.
+    /// Like `full_at`, for only the use by this shard's clients that it has not reported to its siblings.
     unreported_until: Time,
 }
 
@@ -36,9 +37,10 @@ fn interval(rate: u64) -> Duration {
 pub(in crate::broker) struct Quotas {
     namespaces: BoxedMap<Arc<str>, NamespaceLimits>,
     limits_messages: bool,
-    /// The clients of one channel that may send by an anonymous rule, by serial number.
+    /// The single-channel clients that may publish because of a rule for anonymous clients, by serial number.
     anonymous: BTreeSet<u64>,
-    /// By serial number: the subscriptions in namespaces with a message rate, and on a relay all subscriptions, publishers and lists.
+    /// The account of each client, by serial number. It has the subscriptions in namespaces with a message rate. On a relay, it has all
+    /// subscriptions, publishers, and queries of presence or occupancy.
     accounts: BoxedMap<u64, Account>,
     /// The entries of `accounts` whose clients have left while a batch of theirs may still wait for the store.
     departed: BTreeSet<u64>,
@@ -48,7 +50,7 @@ pub(in crate::broker) struct Quotas {
     pub(in crate::broker) timer: Option<Time>,
     /// This shard's connections that count towards `WRS_MAX_CLIENTS_PER_USER`.
     users: BoxedMap<ConnId, Arc<str>>,
-    /// On shard 0: those of all shards.
+    /// On shard 0: each user's connections on all shards.
     node_users: BoxedMap<Arc<str>, BTreeSet<(ShardId, ConnId)>>,
 }
 
@@ -131,7 +133,8 @@ impl Quotas {
         usize::try_from(SECOND.saturating_sub(used).as_nanos() / interval(rate).as_nanos()).unwrap_or(usize::MAX)
     }
 
-    /// Counts messages unless the account has used up its burst. Returns `None` then, and otherwise what the siblings must learn.
+    /// Counts messages towards an account's rate. Returns `None` if it has used up its burst, and otherwise the use to report to the
+    /// siblings, if any.
     ///
     /// A shard reports only what exceeds its equal share of a burst, because all shares together stay within the limit.
     pub(in crate::broker) fn take(

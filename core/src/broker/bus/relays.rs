@@ -1,4 +1,5 @@
-//! This shard's pending requests to other relays, and the namespaces that depend on the node's lease.
+//! This shard's pending requests to other *relays*, which are stateless servers that share channels through Redis (the *engine*).
+//! It also tracks the namespaces that users can use only while this node's lease in Redis shows that it has missed no recheck of rights.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,7 @@ const PENDING_MAX: usize = 4_096;
 /// Who gets the responses.
 #[derive(Debug)]
 pub(in crate::broker) enum Asker {
-    /// With `Notification::Relayed`.
+    /// An adapter, which gets `Notification::Relayed`.
     Adapter(Tag),
     /// A change of a definition has this outcome. If it has deleted a feed, the history with that name is erased next.
     Edit(Tag, Outcome, Option<ChannelName>),
@@ -62,7 +63,8 @@ impl RelayRequests {
     fn send(&mut self, bus: &mut Bus, asker: Asker, account: Option<Account>, content: impl FnOnce(u64) -> Content) {
         let of_users = self.by_account.total();
         let waiting = if account.is_some() { of_users } else { self.pending.len() - of_users };
-        // The link applies this limit to the whole node. A burst must not take the shard's places until it has responded.
+        // The link to Redis applies this limit to the whole node. It is checked here too, so that one account's burst cannot use up
+        // `PENDING_MAX` before the link has responded.
         let refusal = if self.by_account.of(account.as_ref()) >= ASKS_PER_ACCOUNT {
             Some(RelayResponse::TooMany)
         } else {

@@ -26,7 +26,7 @@ impl Resource {
         }
     }
 
-    /// How many more the catalogue may get.
+    /// How many more channels or tokens fit into the catalogue.
     pub(super) fn room(self, catalogue: &Catalogue, limit: u64) -> u64 {
         let used = match self {
             Resource::Channel => catalogue.len(),
@@ -48,7 +48,7 @@ impl<P> Reservations<P> {
         Reservations { in_flight: 0, waiting: VecDeque::new() }
     }
 
-    /// Whether the creations in flight decide if another one fits.
+    /// Whether all of the free `room` is reserved, so that only the outcomes of the creations in flight can tell if another one fits.
     pub(super) fn is_undecided(&self, room: u64) -> bool {
         room > 0 && self.in_flight >= room
     }

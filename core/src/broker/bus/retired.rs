@@ -1,4 +1,4 @@
-//! Frees large collections that are no longer in use, in bounded steps.
+//! Frees large collections that are no longer in use (*retired*) a few items at a time, so that dropping them cannot block the event loop.
 
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::panic::AssertUnwindSafe;
@@ -15,7 +15,7 @@ pub(in crate::broker) trait Portable: Send + Sync + 'static {}
 
 impl<T: Send + Sync + 'static> Portable for T {}
 
-/// Frees an item on each call of `next`, and yields the work that this took.
+/// Frees an item on each call of `next`, and yields its cost: 1, plus the number of items nested in it.
 type Items = Box<dyn Iterator<Item = usize> + Send + Sync>;
 
 #[derive(Default)]
@@ -63,7 +63,7 @@ impl Retired {
         }
     }
 
-    /// Returns the work that it took, or `None` if nothing is left.
+    /// Frees one item. Returns its cost, or `None` if nothing is left.
     fn free_next(&mut self, bus: &mut Bus) -> Option<usize> {
         if let Some(logs) = self.logs.front_mut() {
             let Some((channel, mut log)) = logs.next() else { return self.logs.pop_front().map(|_| 0) };

@@ -1,10 +1,11 @@
-//! Paces what a shard tells others about ended subscriptions, so that a mass departure does not fill the inbox of shard 0.
+//! Paces the reports of ended subscriptions (*withdrawals*), so that a mass disconnect does not fill the inbox of shard 0.
 //!
-//! While a shard is [ahead](super::pacing), a subscription still ends at once and receives nothing more, but the other shards and nodes
-//! learn of that later. Its channel keeps a pending subscription in its place.
+//! While a shard's [window](super::pacing) for departures is full, a subscription still ends at once and receives nothing more, but the
+//! other shards and nodes learn of that later. Until then, a placeholder subscription keeps the shard registered for the channel.
 //!
-//! The limits on clients must not count a departed one for long, so those commands wait only for the next acknowledgement, and are
-//! sent as one message. Shard 0 applies them in steps, and sooner if it would otherwise refuse a client.
+//! A *release* is a command that stops counting a departed client towards a limit. Releases must not be delayed for long, so they wait
+//! only for the next acknowledgement, and are sent as one message. Shard 0 applies a limited number per iteration of its event loop,
+//! and more if it would otherwise refuse a client.
 
 use std::collections::VecDeque;
 
@@ -23,8 +24,8 @@ pub(in crate::broker) const RELEASE_BATCHES_PER_ITERATION: usize = 32;
 pub(in crate::broker) struct Withdrawals {
     /// The commands that release clients from the node's limits, fewer than a batch.
     releases: Vec<NodeCommand>,
-    /// The channels whose subscribers have left, and those of them that were members of its presence. There is at most one item
-    /// for each ended subscription, and it is smaller than that was.
+    /// The channels whose subscribers have left, each with those subscribers that were presence members. There is at most one item for each
+    /// ended subscription, and it takes less memory than the subscription did.
     waiting: BoxedMap<ChannelId, Vec<ClientId>>,
 }
 
@@ -76,7 +77,7 @@ impl ReceivedReleases {
 /// Something that the other shards have yet to learn.
 pub(in crate::broker) enum Withdrawal {
     Member(ChannelId, ClientId),
-    /// The pending subscription that has stood in for a channel's departed subscribers. It follows their memberships.
+    /// The placeholder for a channel's departed subscribers. It is withdrawn after all their `Member` items.
     Subscribers(ChannelId),
 }
 
@@ -87,7 +88,7 @@ impl Withdrawals {
 }
 
 impl Bus<'_> {
-    /// Takes the next withdrawal, unless the shard is ahead.
+    /// Takes the next withdrawal, unless the window for departures is full.
     pub(in crate::broker) fn next_withdrawal(&mut self) -> Option<Withdrawal> {
         let waiting = &mut self.common.withdrawals.waiting;
         let channel = *waiting.keys().next().filter(|_| !self.common.departure_window.is_full())?;

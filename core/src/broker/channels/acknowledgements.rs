@@ -1,4 +1,4 @@
-//! Delays the acknowledgement of catalogue changes while a revocation or the deletion of all channels is in progress.
+//! Delays this shard's acknowledgement of catalogue changes while it revokes a token or a user, or deletes all channels.
 //!
 //! Closing many connections takes several iterations of the event loop, and such a change must not be confirmed before that.
 
@@ -8,7 +8,7 @@ pub(in crate::broker) struct Acknowledgements {
     revocations: usize,
     /// The latest change that waits for them. Acknowledging it covers the earlier ones.
     held: Option<u64>,
-    /// Whether the engine's link waits too.
+    /// Whether the link to Redis (the engine) also waits for an acknowledgement.
     owes_engine: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Derives catalogue changes from a snapshot, and reports applied ones.
+//! Computes the commands that turn the catalogue of channels into a snapshot's state (`wanted`), and logs and counts applied commands.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub(in crate::broker) fn revocation_changes(
     wanted: &BoxedMap<Arc<str>, Revocation>,
 ) -> Vec<Command> {
     let known = catalogue.revocations();
-    // A revocation that has only moved ahead must not be lifted in between.
+    // A revocation whose times have only become later must not be lifted in between.
     let is_kept = |user: &str, old: Revocation| {
         wanted.get(user).is_some_and(|new| new.not_before >= old.not_before && new.expires >= old.expires)
     };

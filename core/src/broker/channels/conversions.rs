@@ -1,4 +1,5 @@
-//! Converts the channels that are [due](crate::broker::bus::durable_namespaces), also if no request asks for them.
+//! Converts in-memory channels to durable ones in the background, after their namespace has got `durable = true`.
+//! A channel that awaits this is [due](crate::broker::bus::durable_namespaces). A *pass* visits all channels of those namespaces.
 //!
 //! One log entry replaces a channel with a durable one, and moves its webhooks and tokens. A failure therefore leaves each channel
 //! either converted or due, and a new pass needs no record of the previous one. The pass runs on shard 0 of the oldest live node.
@@ -26,7 +27,7 @@ const DELIVERY_TIME: Duration = Duration::from_secs(2);
 pub(in crate::broker) struct Conversions {
     /// The namespaces that the pass has not completed. The last one is in progress.
     remaining: Vec<String>,
-    /// The last channel of that one that was examined.
+    /// The last channel that was examined in the namespace in progress.
     after: Option<ChannelName>,
     /// Whether the pass has left out a channel that had to wait.
     is_incomplete: bool,

@@ -1,7 +1,7 @@
-//! Creates a channel or a feed on request, or changes a webhook. The store chooses where that happens.
+//! Creates a channel or a feed on an explicit request, or changes a webhook. The store chooses where the definition is kept.
 //!
-//! Each request has one step in progress, and every step ends with a result, so the requests that wait for responses limit their
-//! number. Creating a name twice with the same settings succeeds.
+//! A request runs as a series of asynchronous *steps*, one at a time. Every step ends with a result, so the limits on the callers' pending
+//! requests also bound the state here. Creating a name twice with the same settings succeeds.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -52,7 +52,7 @@ enum Stage {
     CheckingName,
     Proposed(ChannelId, Placement),
     Opening,
-    /// The store's response to its creation. It has this entry.
+    /// The store's response to its creation. The catalogue already has its entry, with this id.
     Creating(ChannelId),
 }
 
@@ -70,7 +70,7 @@ struct NewChannel {
 #[derive(Debug)]
 enum Pending {
     Channel(NewChannel, Stage),
-    /// A change of a webhook that waits for the end of its channel's fence.
+    /// A change of a webhook that waits while its channel is fenced, that is, may be about to be deleted as unused.
     FencedWebhook(ChannelId, HookId, HookChange),
     /// `wait` is the key with which the proposal counts as a client that waits on the channel.
     Webhook {
@@ -88,7 +88,7 @@ enum Progress {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct DefineRequests {
-    /// By the key of their steps, each with its caller.
+    /// Each request with its caller, by the key under which the results of its steps arrive.
     pending: BTreeMap<Key, (Tag, Pending)>,
     last_key: u64,
 }

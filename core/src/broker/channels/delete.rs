@@ -1,7 +1,7 @@
-//! Deletes a channel on request, in the steps that its store chooses.
+//! Deletes a channel on request. Its store chooses the *steps*, such as removing the catalogue's entry or erasing the history in Redis.
 //!
-//! Each request has one step in progress, and every step ends with a result, so the requests that wait for responses limit their
-//! number. A deletion that fails after some steps is safe to repeat.
+//! A request runs one step at a time. Every step ends with a result, so the limits on the callers' pending requests also bound the state
+//! here. A deletion that fails after some steps is safe to repeat.
 
 use std::collections::VecDeque;
 
@@ -37,7 +37,7 @@ struct Pending {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct DeleteRequests {
-    /// By the key of their steps.
+    /// The requests, by the key under which the results of their steps arrive.
     pending: BoxedMap<Key, Pending>,
     last_key: u64,
 }

@@ -1,4 +1,5 @@
-//! The idle timeout of channels, which each channel's owner watches.
+//! The idle timeout of channels. Each channel's *owner*, one shard in the cluster, has its timer. When that fires, an *expiry* starts:
+//! the owner checks the last use with the other shards, and has the channel deleted if it is still unused.
 
 use std::collections::VecDeque;
 use std::time::Duration;

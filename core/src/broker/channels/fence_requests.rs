@@ -1,7 +1,8 @@
-//! Sets and lifts the fences that [`fencing`](super::fencing) asks this node for.
+//! Sets and lifts the fences that [`fencing`](super::fencing) asks this node for, and reports when the channels were last used.
+//! A *fence* holds back new uses of a channel while a node decides whether to delete it as unused.
 //!
-//! Shard 0 passes each request on to its siblings and merges their responses, so a link carries one message per node. Only shard 0
-//! knows which nodes have set a fence. A sibling has one for as long as shard 0 has any.
+//! Shard 0 passes each request on to the node's other shards (its *siblings*) and merges their responses, so a link carries one message
+//! per node. Only shard 0 knows which nodes have set a fence. A sibling keeps a channel fenced for as long as shard 0 has any fence on it.
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
@@ -49,7 +50,7 @@ pub(in crate::broker) struct FenceRequests {
     pending: BoxedMap<Ticket, Request>,
 }
 
-/// Does nothing on a sibling. Returns the number of shards that get the message.
+/// On shard 0, sends a message to all siblings. Elsewhere it does nothing. Returns the number of shards that get the message.
 fn pass_on(bus: &mut Bus, message: impl Fn() -> Unicast) -> usize {
     if !bus.is_first_shard() {
         return 0;
@@ -60,7 +61,7 @@ fn pass_on(bus: &mut Bus, message: impl Fn() -> Unicast) -> usize {
     usize::from(bus.shards()) - 1
 }
 
-/// These channels have no fence on this shard any more.
+/// On shard 0: lifts the siblings' fences on channels that have none here any more.
 pub(in crate::broker) fn lift_on_siblings(bus: &mut Bus, channels: &[ChannelId]) {
     for channels in channels.chunks(bus.list_max()) {
         pass_on(bus, || Unicast::Unfence(channels.to_vec()));

@@ -1,15 +1,16 @@
 //! On shard 0: deletes a channel that seems unused, without losing a use that comes at the same time.
 //!
 //! A deletion takes effect only when the cluster has committed it, so a check that precedes it can be out of date by then. This
-//! module therefore first sets a [fence](crate::broker::bus::fences) on every shard of the cluster, and only then asks for the last use:
+//! module therefore first sets a [fence](crate::broker::bus::fences), which holds back new uses of the channel, on every shard of the
+//! cluster. Only then does it ask for the last use:
 //!
 //! 1. Every shard sets the fence, and responds.
-//! 2. Every shard is asked again. A publish that one shard has confirmed before its fence may have reached its directory after the
-//!    directory's first response.
+//! 2. Every shard is asked again. A publish that one shard has confirmed before its fence may have reached the channel's directory (the
+//!    shard that records its use) after the directory's first response.
 //! 3. The caller decides. The fence is lifted, or stays until the deletion has been applied.
 //!
-//! A node runs one such round at a time, and the channels that arrive meanwhile form the next one. A round costs every shard of the
-//! cluster a few messages, so each shard running its own would cost the square of their number.
+//! A node runs one such *round* at a time, and the channels that arrive meanwhile form the next one. A round costs every shard of the
+//! cluster a few messages, so if each shard ran its own rounds, the cost would grow with the square of the number of shards.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::peer_message::directory::LocalUse;
 use crate::peer_message::{Activity, Ticket, Unicast};
 use crate::telemetry::event::Event;
 
-/// The channels of a round stay if no node has responded for this long.
+/// A round is given up, and its channels are kept, if no node has responded for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a deletion is proposed again.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
@@ -43,7 +44,7 @@ enum Stage {
 
 #[derive(Debug)]
 struct Round {
-    /// Each of the two requests has its own.
+    /// Identifies the current request. Each of a round's two requests has its own ticket.
     ticket: Ticket,
     is_second: bool,
     started: Time,
@@ -90,7 +91,7 @@ impl Fencing {
         true
     }
 
-    /// The channel stays.
+    /// Keeps the channel, and lifts its fence.
     pub(in crate::broker) fn lift(&mut self, channel: ChannelId) {
         if self.attempts.remove(&channel).is_some() {
             self.lifted.push(channel);
@@ -149,8 +150,9 @@ impl Fencing {
         }
     }
 
-    /// The live nodes have changed. A round may wait for one that has left, and a new one must not serve a channel that is being
-    /// deleted. It gets these fences before this node's messages of the barrier, so before it serves.
+    /// The live nodes have changed. The round ends, because it may wait for a node that has left. A new node must not serve a channel that
+    /// is being deleted, so the fences are sent again. They precede this node's messages for the new epoch's barrier, and therefore arrive
+    /// before the new node serves.
     pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus) {
         let fenced = self.attempts.iter().filter(|(_, (_, stage))| *stage != Stage::Checking);
         let fenced: Vec<_> = fenced.map(|(channel, _)| *channel).collect();

@@ -1,13 +1,15 @@
-//! Opens a name whose entry in the catalogue is absent, unconfirmed or fenced: finds out whether its channel exists, and creates it on first use.
-//! An entry whose conversion is due counts as absent, and is converted instead of being created.
+//! *Opens* a channel name for a client: finds out whether its channel exists, and creates it on first use.
+//!
+//! A name needs this if its *entry* in the catalogue is absent, is not yet confirmed by all nodes, or is *fenced* because it may be about
+//! to expire. An entry that must be converted to a durable channel counts as absent, and is converted instead of being created.
 //!
 //! A shard opens each name once, however many clients wait for it. Every client is notified exactly once, and in bounded steps.
-//! That takes at most [`WAIT_MAX`], unless the client is *patient*. Thousands of subscriptions can arrive at once, and each would only
-//! be repeated after a refusal. They wait behind all others, and for as long as the shard makes progress.
+//! That takes at most [`WAIT_MAX`], except for the subscriptions of a multiplexed connection, which are *patient*. Thousands of those can
+//! arrive at once, and each would only be retried after a refusal. So they wait behind all others, for as long as the shard makes progress.
 //!
-//! If the store decides what exists, it is asked first. The entry of an existing channel needs no right to create, and counts towards
-//! no quota. Where no quota applies, the same call creates an absent channel. Otherwise the store creates it after the catalogue has
-//! accepted the entry, so that a refused request leaves nothing behind.
+//! If the store (Redis) decides which channels exist, it is asked first. The entry of an existing channel needs no right to create, and
+//! counts towards no quota. Where no quota applies, the same call creates an absent channel. Otherwise the store creates it after the
+//! catalogue has accepted the entry, so that a refused request leaves nothing behind.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -109,7 +111,8 @@ enum InStore {
     Absent,
     /// The channel was absent, and the catalogue has accepted its entry since.
     Admitted,
-    /// Only its entry is left to do. A store without room for empty channels creates it with its first message.
+    /// The store needs no further request, and only the catalogue's entry remains to be created. A store without room for empty channels
+    /// creates the channel with its first message.
     Settled {
         is_created: bool,
     },
@@ -132,7 +135,7 @@ struct Pending {
     attempts: u32,
     /// The earliest deadline of its waiters, which is also its place in the queue.
     deadline: Time,
-    /// When it fails, unless it has a later deadline and other names have made progress.
+    /// When the opening fails. This is extended up to `deadline` while other names make progress.
     timeout: Time,
 }
 
@@ -242,7 +245,8 @@ impl Openings {
 
     /// The store has responded to the request with this number.
     pub(in crate::broker) fn on_opened(&mut self, bus: &Bus, number: u64, result: Result<Existence, StorageError>) {
-        // Under a quota, the second requests wait behind all first ones, so it can be long until a name becomes usable.
+        // Under a quota, a name takes two requests to the store: a lookup and a creation. The creations wait behind all lookups, so it can
+        // be long until a name becomes usable.
         if result.is_ok() {
             self.record_progress(bus.now);
         }

@@ -5,7 +5,7 @@ use crate::model::catalogue::{DeletedChannels, RemovedChannel};
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Removals {
-    /// Empty ones stay until [`Removals::finish`].
+    /// One set of channels per request. An emptied set stays until [`Removals::finish`].
     deleted: Vec<DeletedChannels>,
 }
 

@@ -1,6 +1,7 @@
 //! Queries about channels that take several shards to complete: subscriber counts, last activity, and the end of a history.
+//! They serve the descriptions of channels in the HTTP API, and the checks before an unused channel is deleted.
 //!
-//! Shard 0 knows the route of every channel, so other shards ask it, and it asks the rest.
+//! Shard 0 knows where each channel has subscribers, so the other shards (its *siblings*) ask it, and it asks those shards and nodes.
 
 use std::collections::BTreeMap;
 
@@ -112,7 +113,7 @@ impl Statistics {
         self.query_for(bus, readers, None, purpose, channels);
     }
 
-    /// Like [`Statistics::query`]. A store that many nodes share is asked in the account's turn.
+    /// Like [`Statistics::query`]. Requests to a store that many nodes share are scheduled fairly by `account`.
     pub(in crate::broker) fn query_for(
         &mut self,
         bus: &mut Bus,
@@ -235,7 +236,7 @@ impl Statistics {
         channels: Vec<ChannelId>,
         counts: Vec<Activity>,
     ) {
-        // A channel whose messages stay can be evicted whatever its history has.
+        // If deleting the channel keeps its messages in the store, it does not matter whether its history is empty.
         let is_skipped = |channel| matches!(purpose, Purpose::Inspect(_)) && !store::deletes_messages(bus, channel);
         let histories: Vec<ChannelId> = channels
             .iter()

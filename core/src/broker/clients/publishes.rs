@@ -1,7 +1,7 @@
-//! Publishing without a subscription: batches with a receipt, and requests that wait for replies.
+//! Publishes that get a *receipt* (a confirmation with the cursor and the subscriber count), and requests that wait for replies.
 //!
-//! Such a publisher does not count as a client. It has a client id, so that replies and refusals can reach it. The subscriber
-//! count of a receipt comes from the channel's directory on this node, which is asked while the batch is on its way.
+//! A publisher without a subscription does not count as a client. It has a client id, so that replies and refusals can reach it. The count
+//! comes from the channel's *directory*, the shard of this node that tracks its subscribers, which is asked while the batch is on its way.
 
 mod claims;
 mod keyed;
@@ -129,7 +129,8 @@ enum Count {
     Here,
     Requested,
     Known(u64),
-    /// The channel has a fence. The count is requested if it is lifted, and otherwise the publish is refused.
+    /// The channel has a fence: it may be about to be deleted as unused. The count is requested if the fence is lifted, and otherwise the
+    /// publish is refused.
     Held,
 }
 
@@ -155,7 +156,7 @@ pub(in crate::broker) struct Publishes {
     pending: SerialMap<Key, Pending>,
     /// The receipts in [`Stage::SubscriberStorage`], by the number of their batch.
     by_batch: BTreeMap<u64, Key>,
-    /// The receipts in [`Stage::Assignment`], as the key of their client and their own.
+    /// The receipts in [`Stage::Assignment`], as pairs of the client's key and the receipt's key.
     by_client: BTreeSet<(Key, Key)>,
     /// The receipts in [`Count::Held`].
     held: BTreeSet<(ChannelId, Key)>,
@@ -272,7 +273,8 @@ impl Publishes {
         self.send_once(bus, publisher.tag, sender, first_hop, options, messages)
     }
 
-    /// A history checks the keys itself. An echo reaches only its sender, whose retry needs it again.
+    /// Sends a batch, after a check of its idempotency keys if it needs one. A history checks the keys itself. An echo needs no check,
+    /// because it reaches only its sender, whose retry needs the echo again.
     #[inline]
     fn send_once<'m>(
         &mut self,
@@ -371,7 +373,7 @@ impl Publishes {
         keys.into_iter().filter_map(release).collect()
     }
 
-    /// The channel was deleted behind its fence.
+    /// The fenced channel was deleted, so the publishes that have waited for it are refused.
     pub(in crate::broker) fn refuse_held(&mut self, bus: &mut Bus, channel: ChannelId, error: PublishError) {
         for key in self.take_held(channel) {
             if let Some(Pending { adapter, .. }) = self.remove(key) {

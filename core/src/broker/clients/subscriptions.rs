@@ -1,9 +1,12 @@
 //! Admission of clients, from the request to the active subscription and its end.
 //!
-//! After the [entrance](crate::broker::bus::entrance), a pending subscription waits for up to four things in turn:
-//! this shard's interest is acknowledged, shard 0 counts the
-//! client against the node's limits, the channel's owner admits it if the channel has a limit or a queue, and the primary sends the
-//! first page if there is a history. On a bridged channel it may also wait for the bridge, after the first step. A client may add subscriptions to further channels, which skip the second step.
+//! A new subscription may first wait in the [entrance](crate::broker::bus::entrance), a queue that paces bursts. Its steps are then:
+//!
+//! 1. Other shards acknowledge this shard's *interest*, that is, that it has subscribers on the channel. On a bridged channel, the
+//!    subscription may then also wait for the bridge.
+//! 2. Shard 0 counts the client against the node's limits. Further subscriptions that a client *adds* skip this step.
+//! 3. The shard that owns the channel admits the client, if the channel has a limit or a queue.
+//! 4. The history's primary sends the first page, if there is a history.
 
 use std::net::IpAddr;
 
@@ -128,7 +131,7 @@ pub(in crate::broker) struct CountRequest {
 #[derive(Debug)]
 pub(in crate::broker) struct Subscriptions {
     pending: BoxedMap<Key, Pending>,
-    /// The subscriptions of a node session that has ended, until it is their turn to be rejected.
+    /// The subscriptions that were pending when the node was evicted. They are rejected a limited number at a time.
     evicted: BoxedMap<Key, Pending>,
     /// On shard 0: the clients of the whole node.
     count: Option<Headcount>,
@@ -222,12 +225,12 @@ impl Subscriptions {
         Some(Subscribing::Pending(key))
     }
 
-    /// A subscription has its turn at the entrance.
+    /// Starts a subscription that has reached the front of the entrance queue.
     pub(in crate::broker) fn on_turn(&mut self, bus: &mut Bus, readers: &mut Readers, key: Key) {
         let Some(pending) = self.pending.get_mut(&key) else { return };
         let channel = pending.request.grant.channel();
         pending.is_at_entrance = false;
-        // A client that has given up may have asked again, and must not take two turns.
+        // A cancelled subscription is not started. Its client may have asked again, and must not use the window twice.
         match pending.slot.filter(|slot| pending.adapter.is_some() && bus.router.table.find(channel) == Some(*slot)) {
             Some(slot) => {
                 let entry = bus.router.table.announce(slot, key.0, interest::acknowledgements_needed(bus, channel));
@@ -303,7 +306,7 @@ impl Subscriptions {
         self.pending.get(&key).is_some_and(|pending| pending.is_granted)
     }
 
-    /// This shard's interest is acknowledged.
+    /// Continues a subscription once this shard's interest is acknowledged.
     pub(in crate::broker) fn request_admission(&mut self, bus: &mut Bus, key: Key) {
         if bus.router.exports.is_some()
             && let Some(channel) = self
@@ -621,7 +624,7 @@ impl Subscriptions {
         }
     }
 
-    /// Tells the other shards of the departures that have waited, until this shard is ahead of shard 0 again.
+    /// Reports the postponed departures to the other shards, until the window towards shard 0 is full again.
     pub(in crate::broker) fn continue_withdrawing(bus: &mut Bus, readers: &mut Readers) {
         bus.send_releases();
         while let Some(withdrawal) = bus.next_withdrawal() {

@@ -1,4 +1,5 @@
-//! Routes and handles unicasts and broadcasts.
+//! Routes and handles two kinds of message between shards: a *unicast* goes to one shard of any node, and a *broadcast* to all shards
+//! with subscribers on a channel.
 
 use bytes::Bytes;
 

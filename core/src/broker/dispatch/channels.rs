@@ -1,4 +1,5 @@
-//! Passes the results of steps to the requests that open, define and delete channels, and to rechecks.
+//! Opening, defining or deleting a channel, and rechecking rights, each take several asynchronous steps.
+//! This file passes the result of each step to the request that waits for it.
 
 use crate::broker::Broker;
 use crate::broker::bus::Bus;

@@ -1,4 +1,4 @@
-//! Handles the definitions of shared feeds and webhooks, and the results of their changes.
+//! Handles the *definitions* of feeds and webhooks that stateless servers (*relays*) share through Redis, and the results of changing them.
 
 use crate::broker::Broker;
 use crate::broker::bus::Bus;

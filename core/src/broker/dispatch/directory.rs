@@ -1,4 +1,4 @@
-//! Handles the messages to and from a channel's directory.
+//! Handles the messages to and from a channel's *directory*: the one shard of each node that knows where the channel has subscribers.
 
 use crate::base::id::{ChannelId, ShardId};
 use crate::broker::Broker;
@@ -58,7 +58,7 @@ impl Broker {
         }
     }
 
-    /// A shard of this node has acknowledged this shard's interest.
+    /// A shard of this node has acknowledged that this shard has subscribers on the channel, so pending subscriptions may continue.
     pub(super) fn on_interest_acknowledged(&mut self, cx: &mut Cx, channel: ChannelId) {
         let bus = &mut self.shared.bus(cx);
         for key in bus.router.table.noted(channel).into_iter().map(Key) {

@@ -1,4 +1,5 @@
-//! Routes and handles the messages about subscriptions, publishing, epochs and histories.
+//! Routes and handles each `LinkMessage`: the messages between shards and nodes about subscriptions, publishing, histories and epochs.
+//! An *epoch* is a period with fixed channel owners. *Credit* returns a handled message's bytes to its sender's flow control window.
 
 use super::{Handled, deliver};
 use crate::base::id::ClientId;

@@ -1,4 +1,5 @@
-//! Passes each peer message to the part of the broker that handles it, and returns credit for it. Every match here is exhaustive.
+//! Passes each message from another shard or node to the part of the broker that handles it. Every match here is exhaustive.
+//! A handled message earns its sender *credit*: its *weight* in bytes is returned to the sender's flow control window.
 
 mod addressed;
 mod channels;
@@ -29,9 +30,9 @@ use crate::peer_message::{AssignedBatch, LinkMessage, Message, NodeCommand, Peer
 /// What became of a peer message.
 enum Handled {
     Done,
-    /// The message was passed on to a peer whose window is now full, so its credit is withheld.
+    /// The message was passed on to a peer whose window is now full, so its sender gets the credit later.
     Full(PeerId),
-    /// The message waits until owners may decide, and so does its credit.
+    /// The message waits until channel owners may act in its epoch, and so does its credit.
     Postponed,
 }
 

@@ -32,14 +32,15 @@ impl Broker {
         }
     }
 
-    /// On shard 0: applies one step of the releases that the siblings have sent in batches.
+    /// On shard 0: applies a limited number of *releases*, the batched commands that stop counting departed clients towards the limits.
     pub(super) fn apply_releases(&mut self, cx: &mut Cx) {
         while let Some((from, commands)) = self.clients.releases.next_in_step(&mut self.shared.bus(cx)) {
             commands.into_iter().for_each(|command| self.on_command(cx, from, command));
         }
     }
 
-    /// Applies waiting releases until a new client fits. Only those that a sibling has not sent yet can still make a limit refuse it.
+    /// Applies queued releases until a new client fits. A departed client can then cause a refusal only if its shard has not sent its
+    /// release yet.
     #[cold]
     fn make_room_for(&mut self, cx: &mut Cx, command: &NodeCommand) {
         loop {

@@ -1,4 +1,5 @@
-//! Handles what the engine's link reports about the other relays: their leases, their requests and their responses.
+//! Handles the messages about *relays*, the stateless servers that share one Redis store (the *engine*): their requests, their responses,
+//! and their *leases*, which each relay renews to show that it is alive.
 
 use crate::auth::backend_response::Scope;
 use crate::broker::Broker;

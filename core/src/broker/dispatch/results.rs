@@ -1,4 +1,5 @@
-//! Passes the results of requests to their requesters: receipts, and the responses of the store and of URLs.
+//! Passes results to the parts that wait for them: publish receipts, HTTP responses, and messages from the disk store and from Redis (the
+//! engine).
 
 use crate::base::id::{ChannelId, NodeSession};
 use crate::broker::Broker;
@@ -102,7 +103,7 @@ impl Broker {
         }
     }
 
-    /// No primary will respond to a query. A pending subscription gets this verdict.
+    /// The shard that has a history will not respond to a query about it. A pending subscription gets `decision`.
     pub(in crate::broker) fn on_query_dropped(
         &mut self,
         cx: &mut Cx,

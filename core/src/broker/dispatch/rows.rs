@@ -1,4 +1,4 @@
-//! Passes the messages about row sets to the feature that uses each set.
+//! Passes on the messages from Redis about presence and feed occupancy. Redis stores each such list as a *set* of *rows*.
 
 use crate::broker::Broker;
 use crate::context::Cx;

@@ -20,7 +20,7 @@ impl Broker {
             let is_page = matches!(event, StoreEvent::Page(..));
             self.on_store_event(cx, event);
             if is_page {
-                // A new subscriber is activated by its adapter, and would miss the live messages before that.
+                // The page may admit a subscriber. Further events wait until its adapter has activated it, or it would miss live messages.
                 return self.shared.common.defer(Deferred::StoreEvents);
             }
         }

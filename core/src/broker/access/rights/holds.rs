@@ -1,4 +1,5 @@
-//! The subscriptions and pending requests that rest on a response of the backend.
+//! Records which subscriptions and pending requests depend on a response of the authorization backend.
+//! Such a record is a *hold*. A *recheck* asks the backend again about the holds, and ends the holders that have lost their rights.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -15,7 +16,7 @@ use crate::model::name::ChannelName;
 /// Stands for a connection's own client or request. No subscription has this key.
 const OWN: Key = Key(0);
 
-/// A connection's own client or request, or one of its added subscriptions.
+/// The client or request that a connection was opened for, or one of the subscriptions that were added to it later.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Holder {
     pub(crate) conn: ConnId,
@@ -28,12 +29,12 @@ impl From<ConnId> for Holder {
     }
 }
 
-/// A response that is in use. It lasts until a refresh or a recheck replaces it.
+/// The backend's response on which a holder's access depends. It lasts until a new JWT or a recheck replaces it.
 #[derive(Clone, Debug)]
 pub(crate) struct Hold {
     pub(crate) identity: Arc<Identity>,
     pub(crate) channel: ChannelName,
-    /// `None` if a rule has admitted the holder and was removed since. The next recheck asks for a response.
+    /// `None` if a namespace's rule has admitted the holder, and that rule was removed since. The next recheck asks for a response.
     pub(crate) response: Option<Permissions>,
     /// The holder ends when it loses one of these rights.
     pub(crate) needs: Permissions,

@@ -1,4 +1,4 @@
-//! What is remembered of each user's requests to backends, and the rate of the log events about each backend.
+//! Per-user limits on requests to authorization backends, the users whose requests have timed out, and the logging of backend failures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::webhook::Url;
 /// A user may cause one request in this time on average, and [`BURST`] at once.
 const INTERVAL: Duration = Duration::from_millis(100);
 const BURST: u32 = 30;
-/// After this many requests in quick succession, a user's next ones gather channels before they start.
+/// After this many requests in quick succession, a user's next request waits briefly, so that it can ask about several channels.
 const PROMPT_REQUESTS: u32 = 4;
 /// Idle users are removed once there are at least this many users.
 const PRUNE_MIN: usize = 1_024;

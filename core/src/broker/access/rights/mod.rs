@@ -1,12 +1,13 @@
-//! Rights that the application's backend grants: `authorize` in a namespace, and rechecks.
+//! Rights that the application's HTTP backend grants (`authorize` in a namespace), and *rechecks*, which ask it again about connected
+//! clients.
 //!
 //! Shard 0 makes the node's requests (`requests`) and has its cache, so the limits are exact and concurrent questions share one
 //! request. The other shards ask it (`questions`) and keep copies of its responses. A subscription *holds* its response (`holds`), so
 //! delivery has no further check.
 //!
-//! A recheck starts on shard 0 of each node, which forgets the matching responses and discards those in flight. It then passes the
-//! recheck to every shard, in the same order as its responses. So whatever a shard receives before the recheck is withdrawn by it, and
-//! whatever it receives afterwards was decided after the recheck began.
+//! A recheck starts on shard 0 of each node, which forgets the matching responses and discards those in flight. Shard 0 then passes the
+//! recheck to every shard, in order with its responses. So the recheck invalidates the matching responses that a shard has received before
+//! it, and every later response was decided after the recheck began.
 
 mod holds;
 mod limits;
@@ -42,7 +43,7 @@ pub(in crate::broker) use rechecks::Requester;
 use rechecks::{Reports, Runs};
 use requests::Requests;
 
-/// The parts of `WRS_CLIENT_MEMORY` for the cache on shard 0, and for the copies on all other shards together.
+/// The divisors of `WRS_CLIENT_MEMORY` that give the size of the cache on shard 0, and of the copies on all other shards together.
 const CACHE_SHARE: usize = 32;
 const COPIES_SHARE: usize = 64;
 /// How long after its expiry a response is freed, so that one timer frees many.

@@ -1,13 +1,14 @@
-//! Decides which requests to one backend may be in flight.
+//! Limits the concurrent requests to one authorization backend. Each request in flight takes one *place*.
+//! Requests come from clients that wait for their rights, and from *rechecks* of the rights of connected clients.
 //!
 //! A backend keeps working on a request that wrs has given up. If a timeout freed the request's place, retries would fill the backend's
 //! queue until no response came in time. So a client's request that passes its `timeout` becomes *overdue*, and keeps its place.
 //!
 //! - Each late response lowers the limit for clients by one, and each timely one raises it by a half. The backend's queue thus shrinks
 //!   until responses are timely, which a client needs if it has a new token for each attempt. A hang changes nothing.
-//! - Overdue requests and the *retries* of users whose last request has timed out are *doubtful*. They cannot keep first attempts from a
-//!   quarter of the limit, nor rechecks from their places. Those take the place of the oldest overdue request if none is free. So a
-//!   tenant for whom the backend hangs locks nobody out.
+//! - Overdue requests and the *retries* of users whose last request has timed out are *doubtful*. First attempts can always use a quarter
+//!   of the limit despite them, and rechecks their own share. If no place is free, a first attempt or a recheck takes that of the oldest
+//!   overdue request. So a tenant for whom the backend hangs locks nobody out.
 //! - A user keeps only a few overdue requests.
 //! - A request that a much later one has overtaken is not in a queue, but slow by itself. It is cancelled once it is overdue. Otherwise a few
 //!   slow users would hold the places, or the backend's database connections, that all others need.

@@ -1,4 +1,5 @@
-//! The questions of one shard that wait for responses from shard 0.
+//! One shard's pending *questions* to the authorization backend. Each asks for the rights of one JWT on some channels.
+//! Shard 0 makes the HTTP requests, so a question is sent to it as one `Query` per channel.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::telemetry::metrics::Limit;
 
 /// How long a client's question waits for its request to start.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(3);
-/// The part of `WRS_CLIENT_MEMORY` for the questions of a node's clients.
+/// The divisor of `WRS_CLIENT_MEMORY` that gives the memory for the questions of a node's clients.
 const MEMORY_SHARE: usize = 64;
 /// A namespace may use this many times the memory that is still free, so one whose backend hangs leaves room for the others.
 const NAMESPACE_FACTOR: usize = 4;

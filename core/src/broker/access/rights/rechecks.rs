@@ -1,7 +1,9 @@
-//! The rechecks that a node runs. Each shard asks again for its holds, and shard 0 reports when all shards have finished.
+//! One node's part of a *recheck*, which asks the authorization backend again about connected clients and ends those that lost their
+//! rights.
 //!
-//! A subscription that a rule has admitted holds no response. After a reload, a *review* gives a hold to those whose rule is gone.
-//! Rechecks wait for it.
+//! Each shard asks about its *holds*, the responses on which its clients' access depends. Shard 0 reports when all shards have finished.
+//! A subscription that a namespace's rule has admitted has no hold. After a reload, a *review* gives a hold to those whose rule is gone.
+//! Rechecks wait for the review.
 
 use super::holds::{Hold, Holds};
 use super::questions::{Asker, Question, Questions};
@@ -31,7 +33,7 @@ const REVIEW_COST: usize = 32 << 10;
 #[derive(Debug)]
 enum Remaining {
     Listed(Vec<ConnId>),
-    /// All after this one.
+    /// All connections after this one, or all of them if it is `None`.
     After(Option<ConnId>),
 }
 
@@ -39,7 +41,7 @@ enum Remaining {
 #[derive(Debug)]
 struct Run {
     scope: Scope,
-    /// `None` once it has seen all of them.
+    /// `None` once the recheck has visited all connections.
     remaining: Option<Remaining>,
     questions: usize,
     counts: RecheckCounts,
@@ -60,7 +62,7 @@ impl Run {
     }
 }
 
-/// The part of the rechecks that every shard has.
+/// The rechecks and the review that are in progress on one shard.
 #[derive(Debug, Default)]
 pub(super) struct Runs {
     by_number: BoxedMap<u64, Run>,
@@ -206,7 +208,8 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    /// Returns the number of a new recheck, or refuses it. That of a lease is never refused, and there is at most one per renewal.
+    /// Returns the number of a new recheck, or refuses it. A recheck for `Requester::Lease` is never refused, and there is at most one per
+    /// renewal of the lease.
     pub(super) fn begin(&mut self, bus: &mut Bus, requester: Requester) -> Option<u64> {
         if self.by_number.len() >= RECHECKS_MAX && !matches!(requester, Requester::Lease(_)) {
             requester.respond(bus, None);

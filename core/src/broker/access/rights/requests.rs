@@ -1,7 +1,8 @@
-//! On shard 0: the node's requests to backends. Queries about the same token share them.
+//! On shard 0: the node's HTTP requests to the application's authorization backends. Queries about the same JWT share a request.
 //!
-//! Clients get an error at a request's `timeout`, but the request stays open if `places` lets it. Their retries join it, and its late
-//! response is cached. A recheck or a reload discards it like any other request in flight.
+//! Clients get an error at a request's `timeout`, but the request stays open as *overdue* if the limits in `places` allow that. Their
+//! retries join it, and its late response is cached. A *recheck*, which asks again about connected clients, or a reload discards it like
+//! any other request in flight.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ struct Waiter {
     shard: ShardId,
     question: u64,
     asked_at: Time,
-    /// When its request must have started. `None` for a recheck.
+    /// When the HTTP request for this waiter must have started. `None` for a recheck.
     deadline: Option<Time>,
 }
 
@@ -334,8 +335,8 @@ impl Requests {
         }
     }
 
-    /// Takes a request's channels, with their waiters, from those of its token that were sent before it. Otherwise a late response
-    /// could replace what a recheck has just learned.
+    /// Removes this request's channels from the earlier requests for the same token, and takes over their waiters. Otherwise a late
+    /// response could replace what a recheck has just learned.
     fn supersede_earlier(&mut self, request: &mut Request) {
         let sent = self.of_token(request.identity.token()).filter_map(|(number, other)| Some((number, other.sent_at?)));
         let before = sent.filter(|(_, sent_at)| Some(*sent_at) <= request.sent_at);

@@ -1,7 +1,8 @@
-//! Finds out which of some channels are empty and unused in the whole cluster, and deletes them.
+//! An *inspection* finds out which of the given channels are empty and unused in the whole cluster, and deletes them.
 //!
 //! It asks for the ends of their histories first and for their last use second, so a message that arrives in between counts as a
-//! use. A channel about which anything is unknown stays. A channel gets a fence, and the store closes it, before it is deleted.
+//! use. A channel about which anything is unknown is kept. Before a channel is deleted, it gets a *fence*, which holds back new uses,
+//! and the store closes it.
 
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ pub(super) struct Inspection {
     /// The most channels to delete.
     wanted: usize,
     deleted: usize,
-    /// The channels that replace those that turn out to be in use. The last is the least recently used.
+    /// Further candidates, for when a chosen channel turns out to be in use. The last is the least recently used.
     spare: Vec<ChannelId>,
 }
 

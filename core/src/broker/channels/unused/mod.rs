@@ -103,7 +103,7 @@ impl UnusedChannels {
         }
     }
 
-    /// A channel of an inspection has its fence. `activity` is `None` if its use is unknown.
+    /// All shards now hold back new uses of a channel that an inspection has chosen. `activity` is `None` if its use is unknown.
     pub(in crate::broker) fn on_fenced(
         &mut self,
         bus: &mut Bus,

@@ -1,7 +1,7 @@
-//! The creations that wait at one limit, and the pass over its channels that makes room for them.
+//! Makes room when a namespace or the cluster has reached its limit of channels: new creations wait while unused channels are deleted.
 //!
-//! The pass goes round-robin through the names. Of each sample, it deletes the channels that were used least recently, and only as
-//! many as are needed. Creations are refused once a whole pass has found nothing.
+//! The search goes round-robin through the names, one sample at a time. Of each sample, an `Inspection` deletes the unused channels that
+//! were used least recently, and only as many as are needed. Creations are refused once a whole pass over the names has found nothing.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::model::name::ChannelName;
 /// A channel stays for this long after its creation or its last use, so that its client can get to use it.
 const IDLE_MIN: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(4);
-/// Further creations do not wait.
+/// The most creations that wait. Further ones are submitted at once, and refused if there is no room.
 const WAITING_MAX: usize = 4_096;
 /// A sample has this many more channels than are needed.
 const SAMPLE_SURPLUS: usize = 32;

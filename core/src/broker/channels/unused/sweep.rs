@@ -1,4 +1,5 @@
-//! Deletes durable channels that a read has created and that never got a message. They have no timeout by default.
+//! Periodically deletes durable channels that a read has created and that never got a message. They have no timeout by default.
+//! Each pass hands groups of candidates to an `Inspection`, which checks them in the whole cluster and deletes the unused ones.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

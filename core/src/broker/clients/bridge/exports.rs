@@ -1,4 +1,5 @@
-//! Exports that need the catalogue: of requests with a receipt, of stored messages, and of messages for absent channels.
+//! *Exports* are the copies of published messages that the bridge sends to NATS or Redis. This file has the cases that need the catalogue:
+//! the size checks for publishes with a receipt and for names without a channel, and the export of messages once they are stored.
 
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;

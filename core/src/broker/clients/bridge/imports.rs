@@ -1,8 +1,9 @@
-//! At a channel's owner: its subscription at the link, and the messages that arrive from there.
+//! *Imports* messages from NATS or Redis: the shard that owns a bridged channel subscribes through the node's *link* to that broker,
+//! and publishes what arrives.
 //!
-//! A shard subscribes only in an open epoch, and publishes only while it is the owner. An epoch opens after all earlier owners have
-//! stopped, so no message arrives twice. Every confirmation of a subscription is reported as a gap. A new channel has no subscribers
-//! to report it to, because they still wait.
+//! A shard subscribes only in an open *epoch* (a period with fixed owners), and publishes only while it is the owner. An epoch opens after
+//! all earlier owners have stopped, so no message arrives twice. Whenever the link confirms a subscription, the channel's subscribers get
+//! a *gap*, a notice that messages may be missing. A new channel's subscribers get none, because they still wait.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -55,7 +56,7 @@ pub(in crate::broker) struct Imports {
     channels: BoxedMap<ChannelId, Import>,
     /// During a pass through the catalogue: the last channel that it has reviewed.
     pass: Option<Option<ChannelId>>,
-    /// The weight of the batches that are not credited to the link yet.
+    /// The flow control credit in bytes that this shard owes the link for the batches that it has handled.
     owed: usize,
     timer: Option<Time>,
 }
@@ -174,7 +175,8 @@ impl Imports {
         }
     }
 
-    /// A shard has subscribers that wait. They do not if the link has been down for longer than they would wait.
+    /// A shard asks to be told when the subscription exists. It is told at once if the link has been down for longer than its subscribers
+    /// would wait.
     pub(in crate::broker) fn on_query(&mut self, bus: &mut Bus, from: ShardAddr, name: ChannelName) {
         if let Some(channel) = bus.catalogue.find(name.as_str()) {
             self.review(bus, channel);

@@ -1,4 +1,4 @@
-//! A shard's first subscribers of a bridged channel wait until its owner has subscribed at the link.
+//! A shard's first subscribers of a bridged channel wait until the shard that owns the channel has subscribed to it on NATS or Redis.
 //!
 //! A message that is published on the external broker after a client's `open` therefore reaches that client. After [`WAIT_MAX`]
 //! the client is admitted anyway, and gets a gap once the subscription exists.

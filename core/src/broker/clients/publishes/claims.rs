@@ -1,6 +1,7 @@
 //! Decides which attempt with an idempotency key is published on a channel without a history.
 //!
-//! The first claim of a key wins. If its messages can still be refused, later claims wait for the result.
+//! Each attempt sends a *claim* for its key, and the first claim wins. A claim is *final* if its messages cannot be refused any more.
+//! Otherwise later claims wait until the first is *settled*, that is, until its result is known.
 
 use wrs_storage::protocol::Verdict;
 

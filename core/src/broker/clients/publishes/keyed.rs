@@ -1,8 +1,8 @@
-//! Publishes with an idempotency key on a channel without a history.
+//! Deduplicates publishes with an idempotency key on a channel without a history.
 //!
-//! A retry usually arrives at another shard, so each attempt first claims its key at the one shard that decides for the channel
-//! (`claims`). Meanwhile its messages wait, and so do the later ones of the same connection and channel. A claim that has won is
-//! published even if its client has gone, because a retry may have been confirmed already.
+//! A retry usually arrives at another shard, so each attempt first *claims* its key at the one shard that decides for the channel
+//! (`claims`). Until the *verdict* arrives, its messages wait in a *line* with the later ones of the same connection and channel. The
+//! attempt whose claim was first is published even if its client has gone, because a retry may have been confirmed already.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ pub(in crate::broker) enum Target {
 struct Attempt {
     tag: Tag,
     target: Target,
-    /// `None` for messages without a key, which only wait for their turn.
+    /// `None` for messages without a key, which only wait so that they do not overtake earlier ones.
     claim: Option<Claim>,
     is_receipt_first: bool,
 }
@@ -79,7 +79,8 @@ fn scope_of(name: &ChannelName) -> ChannelId {
     ChannelId::named(Sha256::digest(name.as_str()).first_chunk().copied().unwrap_or_default())
 }
 
-/// Makes a key specific to its message. A retry has the same payload, and nothing would keep another message that was dropped.
+/// Hashes a key together with its payload. A retry has the same payload. A different message that reuses the key must not be dropped as a
+/// duplicate, because no history would keep it.
 fn with_payload((key, message): (&u128, NewMessage)) -> u128 {
     let digest = Sha256::new().chain_update(key.to_le_bytes()).chain_update(message.payload).finalize();
     u128::from_le_bytes(digest.first_chunk().copied().unwrap_or_default())
