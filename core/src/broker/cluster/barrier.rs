@@ -1,9 +1,10 @@
-//! Counts who has reached the two barriers before an epoch is sealed. It sends nothing.
+//! Tracks which shards and nodes have reached the two barriers of an ownership handover. It sends no messages.
 //!
-//! A shard that learns of a new epoch stops deciding, and announces that on the paths that its decisions took. A shard that has
-//! received this from all others has therefore received and used all assignments of the old epoch. It announces that too, on the paths
-//! that its messages took. A shard that has received the second announcement from all others knows the final queue position of each
-//! of its subscribers.
+//! An *epoch* is a period with one set of live nodes. A shard that learns of a new epoch stops making decisions as a channel owner, such as
+//! round-robin assignments, and announces that on the paths that its decisions took. A shard that has received this from all others has
+//! therefore received and used all assignments of the old epoch. It announces that too, on the paths that its messages took. A shard that
+//! has received the second announcement from all others knows the final queue position of each of its subscribers, and can *seal* the old
+//! epoch: report its state for the next owners.
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{NodeSession, ShardId};
@@ -45,7 +46,7 @@ pub(in crate::broker) struct Barrier {
     nodes: BoxedMap<NodeSession, u64>,
     /// What all other nodes have reached, according to shard 0.
     others: Option<Position>,
-    /// On shard 0: what it has last reported to the other nodes, and to its shards.
+    /// On shard 0: the position last reported to the other nodes, and to this node's shards.
     reported_to_nodes: Option<Position>,
     reported_to_shards: Option<Position>,
 }

@@ -1,8 +1,9 @@
-//! Adjusts the channels that this shard owns to a new epoch, in two passes of bounded steps.
+//! Updates the state of the channels that this shard owns when the live nodes change, which starts a new *epoch*. There are two passes,
+//! each spread over iterations of the event loop.
 //!
-//! [`Release`] visits only the channels that the shard has owned, and precedes the seal, so no owner starts from old state.
-//! [`Adoption`] visits the whole catalogue once the epoch is open. No request waits for it, because [`Bus::owner_state`] creates a
-//! missing state.
+//! [`Release`] visits only the channels that the shard has owned, and runs before the shard reports its subscribers to the next owners (the
+//! *seal*), so no owner starts from old state. [`Adoption`] visits the whole catalogue once the epoch is open. No request waits for it,
+//! because [`Bus::owner_state`] creates a missing state.
 
 use std::ops::Bound;
 

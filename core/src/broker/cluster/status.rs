@@ -1,4 +1,5 @@
-//! Whether the node serves, and how often it was evicted.
+//! The node's health as one shard sees it: which shards serve clients, whether the disk works, and how often the cluster has evicted the
+//! node. An eviction ends the *node session*, which is one period of the node's membership. *Siblings* are the node's other shards.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use crate::peer_message::PeerId;
 pub(in crate::broker) struct Status {
     /// On shard 0: the shards that serve in this node session. On other shards: this one, once it does.
     serving: BTreeSet<ShardId>,
-    /// On shard 0: whether the link was instructed to renew the node's lease in the engine.
+    /// On shard 0: whether the Redis link was instructed to renew the node's lease in Redis (the *engine*).
     renews_engine_lease: bool,
     /// The number of evictions that this shard has handled.
     evictions: u64,
@@ -28,12 +29,12 @@ impl Status {
         Status { serving, ..Status::default() }
     }
 
-    /// Returns whether that is news.
+    /// Marks a shard as serving. Returns false if it already was.
     pub(in crate::broker) fn set_serving(&mut self, shard: ShardId) -> bool {
         self.serving.insert(shard)
     }
 
-    /// The node was evicted, and no shard serves. The rest outlives a node session.
+    /// The node was evicted, and no shard serves. The other fields are kept for the next node session.
     pub(in crate::broker) fn reset(&mut self) {
         self.serving.clear();
     }
@@ -42,7 +43,7 @@ impl Status {
         self.serving.len() >= usize::from(shards.max(1))
     }
 
-    /// Returns whether that has changed.
+    /// Returns whether the value has changed.
     pub(in crate::broker) fn set_renews_engine_lease(&mut self, renews: bool) -> bool {
         std::mem::replace(&mut self.renews_engine_lease, renews) != renews
     }
@@ -59,7 +60,7 @@ impl Status {
         self.evictions
     }
 
-    /// A shard reports its number of evictions. Returns whether this shard has one to handle.
+    /// A shard reports its number of evictions. Returns whether that includes an eviction that this shard has yet to handle.
     pub(in crate::broker) fn record_evictions(&mut self, here: ShardId, from: ShardId, count: u64) -> bool {
         self.siblings.insert(from, count);
         let is_new = count > self.evictions;

@@ -1,4 +1,4 @@
-//! The features that read histories.
+//! The features that consume channels' messages: readers of histories, webhooks, feeds and wildcards, and the handling of slow subscribers.
 
 pub(super) mod feeds;
 pub(crate) mod readers;

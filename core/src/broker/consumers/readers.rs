@@ -1,7 +1,8 @@
 //! The reading side of histories: subscribers that catch up, and single reads that may wait for a message.
 //!
-//! A reader asks the store for a page. Once it has reached the end it joins this shard's live group, to which the
-//! store sends every new message. Each reader receives every message after its cursor once and in order, or is notified of a gap.
+//! A reader asks the store for a page. Once it has reached the end it joins the channel's *live group*: the up-to-date readers on this
+//! shard, to which the store sends every new message. Each reader receives every message after its cursor once and in order, or is notified
+//! of a gap.
 
 mod resuming;
 
@@ -147,7 +148,7 @@ impl Readers {
         self.query_for(bus, None, channel, reader, wanted)
     }
 
-    /// Like [`Readers::query`], for one client. A store that many nodes share lets the accounts take turns.
+    /// Like [`Readers::query`], for one client. A store that many nodes share serves the accounts round-robin.
     pub(in crate::broker) fn query_for(
         &mut self,
         bus: &mut Bus,
@@ -160,13 +161,13 @@ impl Readers {
         let (translated, group_pages) = Default::default();
         self.queries
             .insert(ticket, Query { account: account.clone(), channel, reader, wanted, translated, group_pages });
-        // Established subscribers wait for as long as it takes.
+        // The queries of established subscribers wait through an outage of the store.
         let persists = matches!(reader, Reader::Group | Reader::Subscriber(_));
         store::read(bus, request::Read { channel, ticket, wanted, persists }, account);
         ticket
     }
 
-    /// Drops the queries about one channel, or about all. Returns whom they were for.
+    /// Drops the queries about one channel, or about all. Returns their channels and readers.
     pub(in crate::broker) fn drop_queries(&mut self, channel: Option<ChannelId>) -> Vec<(ChannelId, Reader)> {
         if channel.is_none() {
             self.page_sizes.clear();
@@ -177,7 +178,7 @@ impl Readers {
         queries.map(|(_, query)| (query.channel, query.reader)).collect()
     }
 
-    /// A query gets no page. Returns whom it was for.
+    /// Ends a query that has failed. Returns its channel and its reader.
     pub(in crate::broker) fn fail_query(
         &mut self,
         bus: &mut Bus,

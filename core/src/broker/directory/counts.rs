@@ -1,4 +1,6 @@
-//! A channel's number of subscribers and its last use, which the directory keeps so that a publish asks no other node.
+//! Tracks a channel's number of subscribers and its last use across the cluster, so that a publish needs no request to another node.
+//!
+//! Each node keeps both at the channel's *directory*, the one shard that knows where the channel has subscribers.
 //!
 //! Shards report changes to the directory at once. The directory reports to the other nodes in batches, through shard 0.
 
@@ -13,7 +15,7 @@ use crate::broker::router::table::{ChannelEntry, InterestState};
 use crate::peer_message::directory::{DirectoryMessage, Usage};
 use crate::peer_message::{Message, PeerId, Unicast};
 
-/// How long a report waits for others. The manual allows 250 ms until it has arrived.
+/// How long a report is delayed to batch it with others. The manual promises its arrival within 250 ms.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) fn is_alone(bus: &Bus) -> bool {
@@ -34,7 +36,7 @@ pub(in crate::broker) fn total(bus: &Bus, channel: ChannelId) -> u64 {
 
 // From the shards to the directory.
 
-/// A subscriber of a channel in the catalogue has come or gone. Before or after that, this shard had `most`.
+/// A subscriber of a channel in the catalogue has come or gone. `most` is the larger of this shard's counts before and after.
 #[inline]
 pub(in crate::broker) fn on_local_change(bus: &mut Bus, channel: ChannelId, most: usize) {
     if bus.membership().is_directory(channel) {
@@ -53,7 +55,7 @@ pub(in crate::broker) fn on_shard_count(bus: &mut Bus, shard: ShardId, channel: 
     }
 }
 
-/// At the directory: a new node assumes one subscriber on each of these channels.
+/// At the directory: repeats the counts of these channels for a new node, which assumes one subscriber on each.
 pub(in crate::broker) fn report_again(bus: &mut Bus, channels: &[ChannelId]) {
     for &channel in channels {
         if bus.router.table.get(channel).is_some_and(|entry| on_this_node(entry) > 1) {
@@ -70,7 +72,7 @@ pub(in crate::broker) fn on_node_change(bus: &mut Bus, channel: ChannelId) {
     let Some(entry) = bus.entry(channel) else { return };
     let has_several = on_this_node(entry) > 1;
     // Other nodes assume one subscriber, unless they have been notified of more.
-    if std::mem::replace(&mut entry.has_several, has_several) || has_several {
+    if std::mem::replace(&mut entry.reported_several_subscribers, has_several) || has_several {
         report(bus, channel, true, REPORT_DELAY);
     }
 }

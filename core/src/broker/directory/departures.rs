@@ -1,14 +1,14 @@
-//! On shard 0: drops the interests of nodes that have left, in bounded steps.
+//! On shard 0: removes nodes that have left the cluster from the routes of all channels, a bounded number of channels per `step`.
 //!
-//! Until the pass reaches a channel, the channel still lists those nodes. The links drop the messages for them. Subscriptions wait for
-//! their acknowledgements, however, so the channels that lack one come first.
+//! Until the pass reaches a channel, the channel still lists those nodes. The links drop the messages for them. A new subscription waits
+//! until all nodes have acknowledged it, however, so the channels that lack an acknowledgement are visited first.
 
 use super::interest;
 use crate::base::id::NodeSession;
 use crate::broker::bus::Bus;
 use crate::broker::router::table::SlotIndex;
 
-/// The channels in one step whose subscriptions continue. Those have passed the entrance, so nothing else paces them.
+/// The most channels per step whose waiting subscriptions are unblocked. These have left the admission queue, so nothing else paces them.
 const AWAITING_PER_STEP: usize = 64;
 
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Passes published batches on to the shards with matching wildcards.
+//! Forwards published batches to the shards that have a matching wildcard subscription.
 //!
 //! One shard forwards each channel, so that its messages stay in order. With a history in memory that is the primary. Without a
 //! history it is the shard of the publisher's node that the channel's name selects, because an absent channel has no id.
@@ -50,7 +50,7 @@ impl Recipients {
         for (to, batch) in self.0.iter().zip(std::iter::repeat_n(Box::new(batch), self.0.len())) {
             bus.unicast(source, *to, WildcardMessage::Batch(batch));
             if *to == bus.addr() {
-                // Only the backlog of this shard's wildcards counts towards its window to itself.
+                // Charges nothing, because only the wildcard backlog counts towards this window. It still pauses `source` if that is full.
                 bus.router.charge(PeerId::Shard(to.1), 0, source, bus.out);
             }
         }
@@ -62,7 +62,7 @@ fn forwarder(bus: &Bus, name: &ChannelName) -> ShardId {
     ShardId((mix(hash) % u64::from(bus.shards())) as u16)
 }
 
-/// Forwards a batch of a channel without a history. If it passes another shard, returns that, so that a receipt can wait for it.
+/// Forwards a batch of a channel without a history. Returns the forwarding shard if that is another one, so that a receipt can wait for it.
 pub(in crate::broker) fn publish(
     bus: &mut Bus,
     (name, recipients): (&ChannelName, Recipients),

@@ -1,4 +1,4 @@
-//! Tracks which shards and nodes have subscribers on a channel.
+//! Tracks which shards and nodes have subscribers on a channel. Such a shard or node has an *interest*, and together they are the *route*.
 //!
 //! A shard announces its first subscriber to the channel's [directory](super) and to shard 0, and waits for their acknowledgements, so
 //! that no later message misses it. Shard 0 does the same among nodes. Only shard 0 knows which nodes are interested. The other
@@ -20,7 +20,7 @@ fn is_routed_everywhere(bus: &Bus, channel: ChannelId) -> bool {
 }
 
 /// Whether this shard is the channel's directory, and other shards may have copies of its route.
-fn updates_copies(bus: &Bus, channel: ChannelId) -> bool {
+fn updates_route_copies(bus: &Bus, channel: ChannelId) -> bool {
     bus.shards() > 1 && bus.membership().is_directory(channel) && !is_routed_everywhere(bus, channel)
 }
 
@@ -84,7 +84,7 @@ pub(in crate::broker) fn withdraw(bus: &mut Bus, channel: ChannelId) {
     bus.remove_if_idle(channel);
 }
 
-/// Ends a pending subscription's entry in the subscription table.
+/// Cancels a pending subscription in the subscription table, and withdraws the interest if it was the last subscription.
 pub(in crate::broker) fn release(bus: &mut Bus, channel: ChannelId, slot: SlotIndex) {
     if bus.router.table.refuse(slot) {
         withdraw(bus, channel);
@@ -100,7 +100,7 @@ pub(in crate::broker) fn on_interest(bus: &mut Bus, peer: PeerId, channel: Chann
                 counts::on_node_change(bus, channel);
             }
             // Shard 0 acknowledges twice if it is also the directory.
-            if updates_copies(bus, channel) {
+            if updates_route_copies(bus, channel) {
                 super::publish_change(bus, channel, Change::Shard(shard, true));
                 if !bus.is_first_shard() {
                     return;
@@ -116,7 +116,7 @@ pub(in crate::broker) fn on_interest(bus: &mut Bus, peer: PeerId, channel: Chann
             if let Some(nodes) = bus.entry_or_insert(channel).map(ChannelEntry::nodes)
                 && nodes.siblings_left > 0
             {
-                return nodes.to_note.push(node);
+                return nodes.to_acknowledge.push(node);
             }
         }
     }
@@ -197,7 +197,7 @@ pub(in crate::broker) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: Ch
             if bus.membership().is_directory(channel) {
                 counts::on_shard_count(bus, shard, channel, 0);
             }
-            if updates_copies(bus, channel) {
+            if updates_route_copies(bus, channel) {
                 super::publish_change(bus, channel, Change::Shard(shard, false));
             }
             withdraw_from_nodes(bus, channel);
@@ -238,7 +238,8 @@ pub(in crate::broker) fn add_node(bus: &mut Bus, node: NodeSession, channel: Cha
     counts::update_remote(bus, channel);
 }
 
-/// On shard 0: tells the shards that track a channel's route whether other nodes have subscribers. Returns how many that are.
+/// On shard 0: tells the shards that track a channel's route whether other nodes have subscribers. Returns the number of acknowledgements
+/// to expect.
 fn send_remote_interest(bus: &mut Bus, channel: ChannelId, is_interested: bool) -> usize {
     if bus.shards() == 1 || is_routed_everywhere(bus, channel) {
         bus.send_to_siblings(|| NodeCommand::RemoteInterest(channel, is_interested));
@@ -256,7 +257,7 @@ pub(in crate::broker) fn on_remote_interest(bus: &mut Bus, channel: ChannelId, i
     if let Some(entry) = bus.entry_or_insert(channel) {
         entry.has_remote_subscribers = is_interested;
     }
-    if updates_copies(bus, channel) {
+    if updates_route_copies(bus, channel) {
         super::publish_change(bus, channel, Change::Remote(is_interested));
     } else if is_interested {
         bus.send_to_shard(FIRST_SHARD, NodeCommand::RemoteInterestAcknowledged(channel));
@@ -266,12 +267,12 @@ pub(in crate::broker) fn on_remote_interest(bus: &mut Bus, channel: ChannelId, i
     }
 }
 
-/// On shard 0: a sibling has acknowledged that report.
+/// On shard 0: a sibling has acknowledged that other nodes have subscribers.
 pub(in crate::broker) fn on_remote_interest_acknowledged(bus: &mut Bus, channel: ChannelId) {
     let Some(nodes) = bus.entry(channel).map(ChannelEntry::nodes) else { return };
     nodes.siblings_left = nodes.siblings_left.saturating_sub(1);
     if nodes.siblings_left == 0 {
-        for node in std::mem::take(&mut nodes.to_note) {
+        for node in std::mem::take(&mut nodes.to_acknowledge) {
             bus.send_to(PeerId::Node(node), LinkMessage::InterestNoted { channel });
         }
         bus.remove_if_idle(channel);

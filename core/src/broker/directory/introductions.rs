@@ -1,4 +1,5 @@
-//! On shard 0 of a new node: takes in the interests that the other nodes have reported, in bounded steps.
+//! On shard 0 of a node that has just joined: adds the other nodes' *interests* (the channels on which they have subscribers) to this
+//! node's routes, a bounded number per `step`.
 //!
 //! Owners and primaries need no interests to respond to other nodes, so the node's first epoch opens without them. Publishing needs
 //! them, so the node admits no clients and starts nothing of its own before [`NodeCommand::RoutesKnown`].
@@ -27,7 +28,7 @@ enum Stage {
 #[derive(Debug, Default)]
 struct Reported {
     channels: Vec<ChannelId>,
-    /// The node announces a later interest in these like any other, so the reported one is void.
+    /// The channels whose reported interest is outdated and must be skipped. The node announces a later interest in them as usual.
     void: BTreeSet<ChannelId>,
 }
 
@@ -42,21 +43,21 @@ impl Introductions {
         self.stage == Stage::Applying || self.stage != Stage::Receiving && !self.waiting.is_empty()
     }
 
-    /// A new node admits no clients before it has these, so they need no acknowledgement.
+    /// Queues a node's interests. They need no acknowledgement, because a new node admits no clients before it has applied them.
     pub(in crate::broker) fn add(&mut self, node: NodeSession, interests: Vec<ChannelId>) {
         if !interests.is_empty() {
             self.waiting.entry(node).or_default().channels.extend(interests);
         }
     }
 
-    /// A node no longer has subscribers on a channel. Its withdrawal must not be overtaken by the interest that it ends.
+    /// A node no longer has subscribers on a channel. The queued interest must not be applied after this withdrawal.
     pub(in crate::broker) fn withdraw(&mut self, node: NodeSession, channel: ChannelId) {
         if let Some(reported) = self.waiting.get_mut(&node) {
             reported.void.insert(channel);
         }
     }
 
-    /// A later channel may get the same id.
+    /// Discards the queued interests in a removed channel, because a later channel may get the same id.
     pub(in crate::broker) fn on_channel_removed(&mut self, channel: ChannelId) {
         for reported in self.waiting.values_mut() {
             reported.void.insert(channel);

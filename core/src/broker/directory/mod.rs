@@ -1,8 +1,9 @@
 //! The directory of a channel: the one shard of each node that knows where the channel has subscribers, and how many.
 //!
-//! The channel's id selects it, so it never moves. A shard registers there before its first subscription is confirmed. It then
-//! holds a copy of the route, which the directory updates, and its subscribers publish directly. Other publishers [`relay`] their
-//! messages through the directory. Shard 0 builds its own route from the announcements in [`interest`].
+//! The channel's id selects that shard, so it never moves. The *route* lists the shards with subscribers, and whether other nodes have any.
+//! A shard registers there before its first subscription is confirmed. It then holds a copy of the route, which the directory updates, and
+//! its subscribers publish directly. Other publishers [`relay`] their messages through the directory. Shard 0 builds its own route from the
+//! announcements in [`interest`].
 //!
 //! A req-repl channel has its route on every shard instead, because a request without a recipient is refused at once. Its
 //! directory only [`counts`].
@@ -91,7 +92,7 @@ pub(super) fn on_change_applied(bus: &mut Bus, channel: ChannelId) {
     bus.remove_if_idle(channel);
 }
 
-/// Handles [`DirectoryMessage::Registered`]. It replaces whatever changes have arrived before it.
+/// Handles [`DirectoryMessage::Registered`]. The route replaces any changes that have arrived before it.
 pub(super) fn on_registered(bus: &mut Bus, channel: ChannelId, route: Route) {
     if let Some(entry) = bus.entry(channel).filter(|entry| entry.is_announced()) {
         entry.siblings = route.shards.into_iter().collect();

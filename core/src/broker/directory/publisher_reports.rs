@@ -1,7 +1,7 @@
-//! Reports the use of a channel by publish-only clients, and by requests that wait for longer than its timeout.
+//! Keeps a channel from expiring while it has publish-only clients, or requests that wait for longer than its idle timeout.
 //!
 //! Such clients are not announced to other nodes, so a shard that has some reports a use twice per [`usage::lifetime`]. The channel
-//! then outlives a crash of their node for long enough that they can reconnect. If the channel is close to its expiry, their next
+//! then outlives a crash of their node for long enough that the clients can reconnect. If the channel is close to its expiry, their next
 //! message is reported at once.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ fn has_long_wait(bus: &Bus, channel: ChannelId) -> bool {
 #[derive(Debug, Default)]
 pub(in crate::broker) struct PublisherReports {
     timers: BTreeMap<ChannelId, Option<Time>>,
-    /// The channels in `timers` whose next message cannot wait for the timer.
+    /// The channels in `timers` that are close to their expiry, so their next message is reported at once.
     overdue: BTreeSet<ChannelId>,
 }
 

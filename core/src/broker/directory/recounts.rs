@@ -1,6 +1,8 @@
-//! Tells a channel's owner about the subscribers that it has not admitted itself, because the channel had no client limit then.
+//! Applies a client limit that is set on a channel with existing subscribers. The channel's owner enforces the limit, but has not admitted
+//! those subscribers itself, so each shard reports them to it.
 //!
-//! A report is valid only in its epoch. The subscribers in it are marked, so the shard includes them when it seals that epoch.
+//! A report is valid only until the live nodes change, which ends the *epoch*. The reported subscribers are marked as admitted, so the
+//! shard includes them in the handover to the next owner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! At a channel's directory: passes on the messages of publishers that have no route.
+//! Forwards pub-sub messages for shards that do not know where a channel has subscribers (its *route*). This runs on the channel's
+//! *directory*, the shard of each node that always knows the route.
 
 use crate::base::id::{FIRST_SHARD, ShardId};
 use crate::broker::bus::Bus;
@@ -13,7 +14,7 @@ pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -
     let Relay { channel, from, payload } = relay;
     let slot = bus.router.table.find(channel)?;
     let is_for_others = matches!(payload, Relayed::FramesForOthers(_));
-    // Shard 0 has a route of its own, so the way to other nodes is never the one that is left out.
+    // The origin is skipped below. It is never shard 0, which has its own route, so other nodes still get the message.
     debug_assert!(!is_for_others || origin != FIRST_SHARD, "shard 0 publishes directly");
     let is_left_out = is_for_others && bus.router.table.at(slot)?.siblings.remove(&origin);
     match payload {
@@ -40,7 +41,7 @@ pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -
     full
 }
 
-/// Gives `origin` credit for a relayed message, or withholds it until the `full` window has drained.
+/// Returns `weight` bytes of flow control credit to `origin` for a relayed message, or delays that until the window to `full` has drained.
 pub(in crate::broker) fn credit(bus: &mut Bus, origin: ShardId, weight: usize, full: Option<PeerId>) {
     let source = bus.router.windows.relay_peer(origin);
     match full {

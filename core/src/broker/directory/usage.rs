@@ -1,8 +1,9 @@
-//! Decides what counts as a use of a channel, and records it. Expiry, the sweep and eviction all rely on this one definition.
+//! Decides what counts as a use of a channel, and records it. Idle timeouts, the *sweep* that deletes empty channels without a timeout, and
+//! eviction all rely on this one definition.
 //!
-//! A use is an event, such as a publish, or a state: a client that waits. Events go to the channel's directory, which reports them to
-//! the other nodes. A state is known only to the shard that has the client, which is asked before the channel is deleted.
-//! `docs/design/expiry.md` has the whole mechanism.
+//! A use is an event, such as a publish, or a state: a client that waits. Events go to the channel's *directory* (one shard per node),
+//! which reports them to the other nodes. A state is known only to the shard that has the client, which is asked before the channel is
+//! deleted. `docs/design/expiry.md` has the whole mechanism.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub(in crate::broker) fn timeout(channel: &Channel) -> Option<Duration> {
     Some(if channel.name.is_some() { timeout.max(NAMED_TIMEOUT_MIN) } else { timeout })
 }
 
-/// How long a use keeps a channel, unless room is needed. `None` if its use does not matter, because only a request deletes it.
+/// How long a channel is kept after a use, unless it is evicted to make room. `None` if its use does not matter, because only a request
+/// deletes it.
 #[inline]
 pub(in crate::broker) fn lifetime(channel: &Channel) -> Option<Duration> {
     timeout(channel).or_else(|| channel.is_created_on_use().then_some(SWEEP_AFTER))
@@ -119,7 +121,8 @@ pub(super) fn is_overdue(bus: &Bus, channel: ChannelId) -> bool {
     bus.router.table.last_use(channel).is_some_and(|used| time_left(bus, used, lifetime).is_zero())
 }
 
-/// The countdown of a named channel starts when its subscribers are gone. Returns the time if they have stopped it.
+/// The countdown of a named channel starts when its subscribers are gone. Returns the current time if subscribers stop this channel's
+/// countdown.
 pub(in crate::broker) fn restart_countdown(bus: &mut Bus, channel: ChannelId) -> Option<Time> {
     if !is_kept_by_readers(bus, channel) {
         return None;
@@ -128,7 +131,7 @@ pub(in crate::broker) fn restart_countdown(bus: &mut Bus, channel: ChannelId) ->
     Some(bus.now)
 }
 
-/// A channel lists a node that has left until `departures` reaches it.
+/// Whether a node is still in the cluster. A channel's route lists a node that has left until `departures` removes it.
 pub(in crate::broker) fn is_live(bus: &Bus, node: NodeSession) -> bool {
     bus.members().node_of(node).is_some()
 }
@@ -156,7 +159,8 @@ fn is_kept_by_publishers(bus: &Bus, channel: ChannelId) -> bool {
 
 /// Any node that leaves can take its latest uses with it, and a node without a lease learns of none. Such a failure therefore counts
 /// as a use of every channel. It counts as at most two lifetimes after the `known` use, or a node that keeps crashing would stop all
-/// expiry. One would not be enough, because reports are late, and a node that is cut off confirms publishes while an expiry waits for it.
+/// expiry. One lifetime would not be enough, because reports are late, and a node that is cut off confirms publishes while an expiry waits
+/// for it.
 fn with_unreported_uses(bus: &Bus, channel: ChannelId, known: Time) -> Time {
     let lapse = bus.authority().last_lapse(bus.now);
     let failure = bus.common.last_departure.min(bus.now).max(lapse);
@@ -178,7 +182,7 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
     if is_kept_by_publishers(bus, channel) {
         return Some(bus.now);
     }
-    // As a use, the rule also stops the expiry that a node of 0.10 has started, because that asks every shard for its last one.
+    // Reporting this as a use also stops an expiry that a node of release 0.10 has started, because it asks every shard for its last use.
     if bus.catalogue.is_kept_by_webhooks(channel) {
         return Some(bus.now);
     }

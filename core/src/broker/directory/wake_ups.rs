@@ -1,7 +1,9 @@
-//! Tells the shards with subscribers that a history has its first batch of an epoch.
+//! Reduces delivery latency after the live nodes have changed (a new *epoch*): a *wake-up* tells the shards with subscribers that a
+//! channel's history has its first batch of the epoch.
 //!
-//! A primary starts each epoch without followers, and the shards ask again at a limited pace (`consumers/readers/resuming`). A wake-up
-//! makes them ask for one channel at once. It only saves time, so a node that ignores it loses no message.
+//! A history's primary forgets in each epoch which shards it sends to, and the shards register again at a limited rate
+//! (`consumers/readers/resuming`). A wake-up makes them register for one channel at once. It only saves time, so a node that ignores it
+//! loses no message.
 
 use bytes::Bytes;
 

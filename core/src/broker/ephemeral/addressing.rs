@@ -1,4 +1,6 @@
-//! Finds the shards that messages about ephemeral channels go to.
+//! Finds the destination shards of messages about ephemeral channels, which exist only while they have subscribers, as in Pusher.
+//!
+//! A channel's *directory* is the shard of each node that knows where it has subscribers. Its *owner* is one shard in the whole cluster.
 
 use crate::base::id::{ChannelId, ConnId, NodeSession, ShardId};
 use crate::broker::bus::Bus;
@@ -23,7 +25,8 @@ pub(super) fn owner_of(members: &Members, channel: ChannelId) -> Option<ShardAdd
     nodes(members).find(|(node, _)| *node == owner).map(|(node, shards)| (node, owner_shard(channel, shards)))
 }
 
-/// Sends a message to the shards with subscribers on a channel. Returns true if this shard is the directory, and is left out.
+/// Sends a message to the shards with subscribers on a channel. Returns true if this shard is the directory, in which case it does not
+/// receive the message itself.
 pub(in crate::broker) fn broadcast_through_directory(
     bus: &mut Bus,
     source: Option<ConnId>,

@@ -1,7 +1,8 @@
-//! Applies a change of the cluster's membership to all ephemeral channels of a shard, in bounded steps, and keeps their owners informed.
+//! Updates a shard's ephemeral channels (Pusher's channels) when nodes join or leave: removes the presence members of nodes that have left,
+//! and reports the subscribers to each channel's new *owner*, the shard that tracks its occupancy.
 //!
-//! A sweep visits every channel. A channel that is used before the sweep reaches it is brought up to date first, and its
-//! generation tells whether it still has to be.
+//! A *sweep* visits every channel, in bounded tasks. A channel that is used before the sweep reaches it is brought up to date first, and
+//! its *generation* (the last membership change applied to it) shows whether that is necessary.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -15,7 +16,7 @@ use crate::peer_message::ephemeral::EphemeralUnicast;
 
 /// Channels that one task visits.
 const CHANNELS_PER_TASK: usize = 64;
-/// The work for one channel, apart from its members.
+/// The scheduler's work units for one channel, apart from its members.
 const CHANNEL_WORK: usize = 8;
 
 /// The last channel that the sweep has visited.
@@ -55,7 +56,7 @@ impl EphemeralChannels {
         }
         self.sweep.generation = self.sweep.generation.wrapping_add(1);
         if let Some(occupancy) = &mut self.occupancy {
-            occupancy.keep_moved(bus);
+            occupancy.cancel_moved_timer(bus);
             bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::OwnersChanged));
         }
         if self.sweep.progress.replace(Progress::Subscribed(Bound::Unbounded)).is_none() {
@@ -98,7 +99,7 @@ impl EphemeralChannels {
         } else {
             self.sweep.ended.clear();
             if let Some(occupancy) = &mut self.occupancy {
-                occupancy.expire_moved(bus);
+                occupancy.start_moved_timer(bus);
             }
         }
         Some(work)
@@ -145,7 +146,7 @@ impl EphemeralChannels {
         work
     }
 
-    /// Reports this shard's subscribers to the channel's owner, unless it knows them.
+    /// Reports this shard's subscribers to the channel's owner, unless that owner already knows them.
     pub(super) fn report_to_owner(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(ephemeral) =
             self.channels.get_mut(&channel).filter(|ephemeral| self.occupancy.is_some() && !ephemeral.is_internal())

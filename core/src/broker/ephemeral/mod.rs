@@ -1,7 +1,8 @@
-//! Ephemeral channels: channels that are in no catalogue and exist while they have subscribers.
+//! Ephemeral channels, which the Pusher protocol uses: they are not in the catalogue, and exist only while they have subscribers.
 //!
 //! An adapter derives a channel's id from its name, and messages are routed like those of any pub-sub channel. A subscription is
-//! confirmed once this shard's interest is acknowledged. Work that grows with subscribers or channels goes through a [`Scheduler`].
+//! confirmed once the shards that route the channel have acknowledged that this shard has subscribers (its *interest*). Work that grows
+//! with subscribers or channels goes through a [`Scheduler`].
 
 mod addressing;
 mod membership;
@@ -47,7 +48,7 @@ pub(crate) use addressing::{nodes, shards};
 const CHANNEL_BYTES: usize = 768;
 /// Approximate memory of a channel's routing entry.
 const ROUTE_BYTES: usize = size_of::<ChannelEntry>() + 96;
-/// The shards that have one for a channel's first subscriber: its own, the directory and shard 0.
+/// The most shards that need a routing entry for a channel's first subscriber: the subscriber's shard, the directory and shard 0.
 const ROUTES_MAX: usize = 3;
 
 /// How a protocol encodes what the broker sends to the subscribers of an ephemeral channel. Each method returns one text message.
@@ -310,7 +311,7 @@ impl EphemeralChannels {
             return Ok(());
         }
         bus.router.table.reserve(slot);
-        // Only an announcement is work for shard 0.
+        // The entrance is the queue that limits the load on shard 0. Only a new announcement adds to that load.
         match bus.common.entrance.is_open() || bus.router.table.in_slot(slot).is_some_and(|entry| entry.is_announced())
         {
             true => self.enter(bus, channel, key),
@@ -319,7 +320,8 @@ impl EphemeralChannels {
         Ok(())
     }
 
-    /// Continues a subscription that has passed the entrance. It may have been admitted together with another one already.
+    /// Continues a subscription that has left the admission queue (`entrance`). It may have been admitted together with another one
+    /// already.
     pub(super) fn enter(&mut self, bus: &mut Bus, channel: ChannelId, key: Key) {
         let ephemeral = self.channels.get(&channel).filter(|ephemeral| ephemeral.waiting.contains_key(&key));
         let Some(slot) = ephemeral.map(|ephemeral| ephemeral.slot) else { return };

@@ -1,7 +1,8 @@
-//! Reports once in the cluster when an ephemeral channel gets its first subscriber or loses its last, and when users come and go.
+//! Occupancy events of ephemeral channels (Pusher's channels): a channel gets its first subscriber or loses its last, or a user joins or
+//! leaves. Each event is emitted once in the cluster.
 //!
-//! The channel's owner does this from the reports of all shards with subscribers. If the owner dies, the shard with the oldest
-//! member tells the next owner which users were lost with it. What only the dead node knew is never reported.
+//! One shard, the channel's *owner*, derives the events from the reports of all shards with subscribers. If the owner dies, the shard with
+//! the oldest member tells the next owner which users were lost with it. What only the dead node knew is never reported.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -18,7 +19,7 @@ use crate::client_memory::Charge;
 use crate::model::presence::{Member, PresenceSet};
 use crate::peer_message::ephemeral::EphemeralUnicast;
 
-/// How long shards may take to turn to a channel's new owner.
+/// How long shards may take to start reporting to a channel's new owner.
 const MOVED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Approximate memory of an occupied channel, apart from its name and its members.
 const OCCUPIED_BYTES: usize = 512;
@@ -79,11 +80,11 @@ impl Occupancy {
         owned.any(|occupied| occupied.shards.iter().any(|(of, _)| *of == node))
     }
 
-    pub(super) fn keep_moved(&mut self, bus: &mut Bus) {
+    pub(super) fn cancel_moved_timer(&mut self, bus: &mut Bus) {
         bus.set_timer(&mut self.timer, Timer::Occupancy, None);
     }
 
-    pub(super) fn expire_moved(&mut self, bus: &mut Bus) {
+    pub(super) fn start_moved_timer(&mut self, bus: &mut Bus) {
         bus.set_timer(&mut self.timer, Timer::Occupancy, Some(bus.now + MOVED_TIMEOUT));
     }
 

@@ -1,4 +1,4 @@
-//! Presence on ephemeral channels, whose protocols send the whole list with the confirmation of a subscription.
+//! Presence on ephemeral channels (Pusher's presence channels), where the confirmation of a subscription contains the whole member list.
 //!
 //! A wave of subscriptions therefore costs the square of the channel's size. Clients are admitted in batches, which share one buffer
 //! of notifications and one list. See [`MemberList`](crate::broker::presence::member_list::MemberList) for how shards agree on the members.
@@ -21,7 +21,7 @@ use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast};
 
 /// The most clients that are added in one batch.
 const ADMIT_BATCH_MAX: usize = 32;
-/// The ticket of a presence sync. Queries of adapters have other ones.
+/// The request id of a *presence sync*, in which a shard fetches the other shards' members. Adapters' queries use other ids.
 pub(super) const SYNC_TICKET: u64 = 0;
 
 /// Encoded notifications about the users of one channel.

@@ -1,4 +1,8 @@
 //! The presence state of one channel on a shard that has members or watchers.
+//!
+//! A *member* is a subscription with a user, and a *watcher* is a subscription that receives the member list and its changes. The *sync* is
+//! the initial fetch of the members from the *peers*: the other shards, or Redis (the *engine*), which stores each member as a *row*. A
+//! member that has left *lingers* briefly, so that a reconnect causes no notification. *Work* is in the units of the scheduler's budget.
 
 use std::time::Duration;
 
@@ -90,7 +94,7 @@ impl PresenceChannel {
         channel
     }
 
-    /// Charges the channel's own state, and these bytes of the link's copy of its rows.
+    /// Charges the channel's own state, plus `link_bytes` for the Redis link's copy of the member rows, to the memory budget.
     pub(super) fn charge_for_link(&mut self, link_bytes: usize) {
         self.charge.resize(CHANNEL_BYTES * (1 + usize::from(self.states.is_some())) + link_bytes);
     }
@@ -211,7 +215,7 @@ impl PresenceChannel {
         self.own.remove(key)
     }
 
-    /// Returns whether the client lingers.
+    /// Handles a member's closed connection. Returns whether the member lingers.
     pub(super) fn on_left(&mut self, client: ClientId) -> bool {
         if let Some(states) = &mut self.states {
             states.all.on_left(client);

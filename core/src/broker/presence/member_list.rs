@@ -18,7 +18,7 @@ use crate::model::presence::{Member, PresenceSet};
 pub(crate) const MEMBERS_MAX: usize = 10_000;
 /// A batch ends once it sends about this many bytes to all of its recipients together.
 pub(in crate::broker) const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Bytes that sockets take per unit of work.
+/// The bytes written to sockets that count as one unit of the scheduler's work budget.
 pub(in crate::broker) const BYTES_PER_WORK: usize = 2 << 10;
 /// The most members that one batch changes.
 const BATCH_MEMBERS_MAX: usize = 256;

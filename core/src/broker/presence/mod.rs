@@ -1,12 +1,13 @@
-//! Presence on channels of the catalogue.
+//! Presence, the list of users who are subscribed to a channel, for the channels of the catalogue.
 //!
 //! A subscription with a user is a *member* of its channel. A subscription whose protocol can show presence is a *watcher*. A shard
-//! with either keeps a copy of the channel's [`MemberList`](member_list::MemberList), as it does for a named channel.
+//! with either keeps a copy of the channel's [`MemberList`](member_list::MemberList), as it does for an ephemeral channel.
 //!
 //! A join or a leave costs one broadcast and a few map operations. Notifying the watchers costs more with each of them, so that runs
 //! in batches through a [`Scheduler`].
 //!
-//! The other members are on the shards of this cluster, or for a shared channel in the engine. Only `peers` knows which.
+//! The other members are on the shards of this cluster, or for a shared channel in Redis (the *engine*), as one *row* each. Only `peers`
+//! knows which.
 //!
 //! With `presenceState`, a member also has a state. Its own shard merges its updates (`own_states`), and every shard keeps a copy
 //! (`states`).
@@ -93,7 +94,8 @@ pub(super) struct Presence {
     lingering: VecDeque<(Time, ChannelId, ClientId)>,
     /// The tasks that wait for the end of an interval. Each member and each channel has at most one.
     delayed: BTreeSet<(Time, ChannelId, StateTask)>,
-    /// The tasks that notify watchers and wait for the node's lease in the engine. Each channel has at most two.
+    /// The tasks that would notify watchers, postponed until the node has renewed its lease in the engine or rechecked its subscriptions.
+    /// Each channel has at most two.
     withheld: Vec<Task>,
     queries: Queries,
     /// The queries that wait for their channel's route, by key and adapter. `None` once cancelled.
@@ -310,7 +312,7 @@ impl Presence {
 
     // The engine.
 
-    /// Handles rows of the set that the list with this `sync_id` follows.
+    /// Applies member rows from the engine, unless `sync_id` belongs to an earlier list of the channel.
     pub(super) fn on_rows(
         &mut self,
         bus: &mut Bus,
@@ -355,7 +357,7 @@ impl Presence {
         self.set_timer(bus);
     }
 
-    /// Their members stay in the lists until [`Presence::remove_ended_members`].
+    /// Nodes have left the cluster. Their members stay in the lists until [`Presence::remove_ended_members`].
     pub(super) fn on_nodes_ended(&mut self, bus: &mut Bus, ended: &[NodeSession]) {
         if !ended.is_empty() {
             self.queries.on_nodes_ended(bus, ended);

@@ -1,4 +1,4 @@
-//! The members of a channel whose connections are on this shard. Other shards read them in pages.
+//! The presence members of a channel whose connections are on this shard. Other shards read them in pages, ordered by user.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,4 +1,5 @@
-//! The states of a channel's members on this shard, and the merging of their updates.
+//! Stores and rate-limits the presence states of a channel's members on this shard. A *state* is a value that a member shares with the
+//! channel's subscribers (`presenceState`).
 //!
 //! A member's first change is published at once. Later ones wait for the end of an interval, and only the newest is published.
 
@@ -42,7 +43,7 @@ struct OwnState {
 
 #[derive(Debug)]
 pub(super) struct OwnStates {
-    /// Member ids are derived from it.
+    /// The random value from which member ids are derived.
     secret: u128,
     /// An entry stays after its state is cleared, so that the interval also applies to the next one.
     by_key: BoxedMap<Key, OwnState>,
@@ -63,7 +64,8 @@ impl OwnStates {
         self.by_key.get(&key).is_some_and(|state| state.newest.is_some())
     }
 
-    /// Pages of members carry this and not the newest value, which may be reverted before it is published.
+    /// The last published state, unless it was cleared. Pages of members carry this and not the newest value, which may be reverted before
+    /// it is published.
     pub(super) fn published(&self, key: Key) -> Option<State> {
         let state = self.by_key.get(&key)?;
         let value = state.published.value.clone()?;

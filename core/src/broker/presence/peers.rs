@@ -1,6 +1,8 @@
-//! Who else has members of a channel, how they learn of this shard's members, and which of them have ended.
+//! Exchanges a channel's presence members with its *peers*: the other shards that may have members.
 //!
-//! The peers of a shared channel are behind the engine, even within a node. It counts as one more shard, which has all their members.
+//! On a shared channel, all peers communicate through Redis (the *engine*), even within a node. The engine stores each member as a *row* in
+//! the channel's `RowSet`, and is treated as one more shard that has all members. The *link* is the node's connection to it. The *sync* is
+//! a shard's initial fetch of the members.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +76,7 @@ impl Peers {
         }
     }
 
-    /// A shard is in the route before its first subscription is active.
+    /// The shards to ask according to a route. None is missed, because a shard is in the route before its first subscription is active.
     pub(super) fn sources_in(&self, bus: &Bus, route: &Route) -> Vec<ShardAddr> {
         match self {
             Peers::Shards { .. } => shards_in(bus, route).into_iter().chain([bus.addr()]).collect(),
@@ -141,12 +143,14 @@ impl Peers {
         matches!(self, Peers::Shards { .. }) && has_left_cluster(bus, node)
     }
 
-    /// Whether the watchers must get nothing for now, because one of them may have lost its right in a recheck that this node has missed.
+    /// Whether presence notifications are suspended, because a subscriber may have lost access in an authorization recheck that this node
+    /// has missed.
     pub(super) fn is_withheld(&self, bus: &Bus) -> bool {
         matches!(self, Peers::Engine(set) if bus.is_withheld(set.name().namespace()))
     }
 
-    /// Tells the peers of a change. The connection `source` is paused while they cannot keep up. The link merges changes instead.
+    /// Tells the peers of a change. The connection `source` is paused while they cannot keep up. With the engine, the link merges pending
+    /// changes instead.
     pub(super) fn announce(
         &self,
         bus: &mut Bus,

@@ -1,4 +1,7 @@
-//! Requests for one page of a channel's users. Every source is asked for its members, so the asking shard needs no subscribers.
+//! Presence queries: requests for one page of the users who are subscribed to a channel.
+//!
+//! The query merges pages from every shard that may have members, or from Redis (the *engine*) for a shared channel. The asking shard
+//! therefore needs no subscribers of its own.
 
 use super::peers::{Peers, member_in};
 use crate::base::boxed_map::BoxedMap;
@@ -59,7 +62,7 @@ impl Query {
         }
     }
 
-    /// Whether the members after one of this user may belong to the page.
+    /// Whether a response that ended at `user` must be continued, because later members may still belong to the page.
     fn needs_more(&self, user: &[u8]) -> bool {
         self.users.len() <= self.limit || self.users.last_key_value().is_some_and(|(last, _)| user < last.as_bytes())
     }

@@ -1,4 +1,5 @@
-//! One shard's copy of the states of a channel's members in the whole cluster.
+//! One shard's copy of a channel's presence states in the whole cluster. A *state* is a value that a member shares (`presenceState`).
+//! *Watchers* are the local subscribers that receive presence, and a state is *shown* once it has been sent to them.
 //!
 //! Only a member's own shard writes its state, and the messages from one shard to another keep their order, so the last one that
 //! arrives is the newest. It waits here until it is shown to the watchers in a batch, and replaces an older one that is still waiting.

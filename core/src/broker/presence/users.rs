@@ -1,4 +1,4 @@
-//! The users of one channel: which connections they have in the cluster, and whose info is shown.
+//! The presence list of one channel: which connections each user has in the cluster, and which connection's `info` is shown for the user.
 //!
 //! Changes wait here until they are applied in a batch. A connection that has closed *lingers* for a while before it counts as a
 //! departure, so that a user who reconnects causes no notification.
@@ -91,7 +91,7 @@ impl Users {
         }
     }
 
-    /// Like [`Users::join`] for a row of the engine, which is written again with each state, and returns when its node does.
+    /// Like [`Users::join`] for a member stored in Redis. Its row is rewritten with each state change, and reappears if its node recovers.
     pub(super) fn join_again(&mut self, client: ClientId, attendee: Attendee) {
         self.lingering.remove(&client);
         self.list.cancel_departure(client);

@@ -1,9 +1,11 @@
-//! The subscribers on this shard that follow a channel's presence: each reads the list in parts, and then receives changes.
+//! *Watchers* are the subscribers on this shard that follow a channel's presence. Each first reads the member list in parts, as a *reader*,
+//! and then receives *live* changes.
 //!
 //! The list changes while it is read. Those changes are kept in one log for all readers, and each reader then receives exactly the
 //! ones that its parts did not include. A reader that falls behind the log gets the whole list again.
 //!
-//! A reader then reads the current states, for which it needs no log. Only the clearing of a state is logged.
+//! After the list, a reader reads the members' current states (`presenceState`), for which it needs no log. Only the clearing of a state is
+//! logged.
 
 use std::collections::{BTreeMap, VecDeque};
 

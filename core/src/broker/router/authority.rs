@@ -1,4 +1,8 @@
 //! Whether a shard may act as the owner of its channels: the node's lease, and the shard's progress from one epoch to the next.
+//!
+//! The *lease* is the time until which the cluster lets the node serve. An *epoch* is a period with one set of live nodes. When an epoch
+//! begins, the shard uses up the old round-robin assignments (`spend`), reports its state to the next owners (`seal`), and then serves
+//! again (`open`). A *node session* is one period of the node's membership in the cluster.
 
 use std::time::Duration;
 
@@ -13,7 +17,7 @@ pub(crate) struct Authority {
     knows_routes: bool,
     /// The epoch that was open when the lease was lost, or 0. It continues if the lease comes back.
     suspended: u64,
-    /// When the first lease arrived, or the last one that came after the grace period of the one before.
+    /// When the first lease arrived, or the last lease that arrived after the previous lease's grace period had ended.
     recovered_at: Time,
     /// When a lease last arrived after the one before had expired.
     lapse_ended_at: Time,
@@ -126,7 +130,8 @@ impl Authority {
         epoch == self.opened.max(self.suspended)
     }
 
-    /// A new epoch has begun. One that is not newer belongs to another cluster, which counts its epochs from the start.
+    /// A new epoch has begun. An epoch that is not newer than the sealed one belongs to another cluster, which counts its epochs from the
+    /// start.
     pub(crate) fn begin(&mut self, epoch: u64) {
         if epoch <= self.sealed {
             self.sealed = 0;

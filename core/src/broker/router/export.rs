@@ -1,6 +1,7 @@
-//! Copies the messages of bridged channels to the node's link, and refuses those that the link cannot carry.
+//! The outgoing side of the bridge to NATS or Redis: copies (*exports*) the messages of bridged channels to the node's *link*, which is its
+//! connection to that server. Messages that are too large for the link are refused.
 //!
-//! Only the shard that accepts a message from a client does so. A message from the bridge has the publisher [`BRIDGE`] and is
+//! Only the shard that accepts a message from a client exports it. A message from the bridge has the publisher [`BRIDGE`] and is
 //! never exported.
 
 use std::sync::Arc;
@@ -42,7 +43,7 @@ impl Exports {
         Exports { namespaces, names: Vec::new(), payload_max: PAYLOAD_MAX_DEFAULT }
     }
 
-    /// Returns whether they have been replaced.
+    /// Returns whether the namespaces differ from the previous ones, by pointer.
     pub(in crate::broker) fn set_namespaces(&mut self, namespaces: &Arc<Namespaces>) -> bool {
         !Arc::ptr_eq(&std::mem::replace(&mut self.namespaces, namespaces.clone()), namespaces)
     }

@@ -22,7 +22,7 @@ use crate::telemetry::metrics::Counter;
 /// The most requests for which the queue keeps memory while it is empty.
 const IDLE_REQUESTS: usize = 64;
 
-/// Where a task joins its work queue.
+/// The options that position a task in its work queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Placement<'a> {
     /// How long it waits before a worker can take it.
@@ -36,11 +36,11 @@ pub(crate) struct Placement<'a> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BatchOptions<'a> {
     pub(crate) idempotency_key: Option<u128>,
-    /// In place of that, a key for each message. See [`BatchKeys`].
+    /// A key for each message, instead of `idempotency_key`. See [`BatchKeys`].
     pub(crate) message_keys: &'a [u128],
     /// For numbered keys and for retries. It excludes `message_keys`.
     pub(crate) strict_keys: Option<&'a StrictKeys>,
-    /// In a work queue, that of the first task.
+    /// In a work queue, the placement of the first task.
     pub(crate) placement: Placement<'a>,
     /// One for each further task. If it is empty, all tasks have the name and the placement of the first.
     pub(crate) later_placements: &'a [Placement<'a>],
@@ -135,7 +135,7 @@ impl Router {
     }
 
     pub(in crate::broker) fn request_store(&mut self, request: StoreRequest) {
-        // Earlier requests have an order in the inbox, or wait for an epoch or a lease.
+        // If requests are queued already, a command to run them is in the inbox, or they wait for an epoch or a lease.
         if self.store_requests.is_empty() {
             self.inbox.push_back(NodeCommand::StoreRequests.into());
         }

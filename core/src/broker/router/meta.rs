@@ -1,4 +1,4 @@
-//! Publishes messages that may have metadata.
+//! The router's publish path for messages that may carry metadata. Messages with and without metadata never share a batch.
 
 use super::{Route, Router, Sender};
 use crate::base::time::Time;

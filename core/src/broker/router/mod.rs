@@ -2,9 +2,9 @@
 //!
 //! [`Router::publish_borrowed`] runs on the publisher's shard, and [`Router::land`] and [`Router::deliver`] on the subscribers'
 //! shards. Only flow control credit and reports of undeliverable replies travel upstream. For round-robin patterns, the
-//! publisher's shard holds the messages until the channel's owner has assigned them ([`Router::ask`],
-//! [`Router::taken`]). A publisher that is no subscriber goes through the channel's directory (`relay`). Traffic between
-//! nodes passes through shard 0 of each node.
+//! publisher's shard holds the messages until the channel's owner has assigned them (`Router::assign`,
+//! `Router::on_assigned`). A publisher that is not subscribed sends through the channel's *directory*, the shard that knows where it has
+//! subscribers (`relay`). Traffic between nodes passes through shard 0 of each node.
 //!
 //! Messages from one read with the same route form a batch, so a subscriber costs one reference per batch. A batch is
 //! encoded once per [`Encoding`]. The router sends clients no messages of its own. It returns a [`PublishError`] for an
@@ -142,13 +142,13 @@ pub(crate) struct Router {
     /// Local publishers of undeliverable messages. The caller drains this list. A call adds at most one entry per
     /// message in the batches it handles.
     pub(crate) refused: Vec<(ClientId, PublishError)>,
-    /// What this shard's history store has yet to run.
+    /// The requests that this shard's history store has yet to run.
     store_requests: VecDeque<StoreRequest>,
     /// Subscribers for which messages are skipped.
     pub(crate) skipping: Skipping,
     /// Set on a node with `WRS_BRIDGE`.
     pub(super) exports: Option<Box<Exports>>,
-    /// This shard's version of the node's table.
+    /// This shard's copy of the node's table of wildcard patterns.
     pub(super) wildcards: WildcardTable,
     /// The batches that have yet to be matched against that table, with their channels and connections. It is empty between two inputs.
     pub(super) published: VecDeque<(ChannelId, ConnId, Bytes)>,
@@ -431,7 +431,7 @@ impl Router {
         self.send_out(sender.slot, publish, Some(sender.conn), out);
     }
 
-    /// The router has no catalogue, so the broker matches the batch afterwards.
+    /// Queues a batch for wildcard subscriptions. The broker matches it afterwards, because the router has no catalogue.
     #[inline(never)]
     fn offer_to_wildcards(&mut self, sender: &Sender, frames: &Bytes) {
         if self.published.is_empty() {

@@ -1,6 +1,6 @@
 //! The state of a channel's owner: the client limit, the round-robin queue and the idle timeout.
 //!
-//! Each channel is owned by one shard of one live node. [`crate::model::members::Members::primary`] selects the node, and the
+//! Each channel is owned by one shard of one live node. `Members::owner_node` selects the node, and the
 //! channel id alone selects the shard, so every shard can compute the owner locally. This module sends no messages.
 
 use std::collections::{BTreeMap, BTreeSet};

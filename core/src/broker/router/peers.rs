@@ -48,7 +48,7 @@ impl Router {
         }
     }
 
-    /// Counts a sent message towards a window. Pauses `source` if the window is full.
+    /// Counts a sent message's `weight`, in bytes, towards a flow control window. Pauses `source` if the window is full.
     pub(in crate::broker) fn charge(
         &mut self,
         window: PeerId,

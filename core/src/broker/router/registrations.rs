@@ -1,4 +1,5 @@
-//! What a channel's directory and shard 0 record beyond the route. It sends nothing.
+//! A channel's subscriber counts, and the pending acknowledgements of changes to its *route*: the shards and nodes that have subscribers.
+//! They are kept on shard 0 and on the channel's *directory*, the shard that maintains the route. This module sends no messages.
 //!
 //! A shard or node in the route counts as one subscriber until it reports more. A channel with one subscriber on each therefore
 //! needs no record and no reports, and its count is never 0 once a subscription is confirmed.
@@ -63,7 +64,7 @@ impl Registrations {
         self.nodes.set(node, subscribers);
     }
 
-    /// Returns whether that changes the count.
+    /// Sets the number of subscribers on all other nodes. Returns whether the stored count has changed.
     pub(in crate::broker) fn set_remote(&mut self, subscribers: u64) -> bool {
         let additional = subscribers.saturating_sub(1);
         std::mem::replace(&mut self.remote, additional) != additional
@@ -85,13 +86,13 @@ impl Registrations {
         self.unacknowledged > 0
     }
 
-    /// `waiter` needs this many more acknowledgements, and those that are outstanding.
+    /// Makes `waiter` wait for this many new acknowledgements, in addition to those that are already outstanding.
     pub(in crate::broker) fn wait(&mut self, waiter: Waiter, acknowledgements: usize) {
         self.unacknowledged += acknowledgements;
         self.waiters.push(waiter);
     }
 
-    /// Returns the waiters if this was the last one.
+    /// Records an acknowledgement. Returns the waiters if no more are outstanding.
     pub(in crate::broker) fn acknowledge(&mut self) -> Vec<Waiter> {
         self.unacknowledged = self.unacknowledged.saturating_sub(1);
         if self.is_waiting() { Vec::new() } else { std::mem::take(&mut self.waiters) }

@@ -1,6 +1,7 @@
-//! Chooses between publishing directly and through the channel's directory.
+//! Chooses how a pub-sub message reaches other shards: directly, if this shard knows which of them have subscribers (the *route*), or
+//! through the channel's *directory*, the shard that always knows the route.
 //!
-//! A publisher takes the same way for as long as it is connected, so its messages cannot overtake each other.
+//! A publisher uses the same path for as long as it is connected, so its messages cannot overtake each other.
 
 use bytes::Bytes;
 

@@ -52,7 +52,7 @@ pub(crate) struct Nodes {
     /// The number of sibling shards that have not yet acknowledged the remote interest.
     pub siblings_left: usize,
     /// The nodes to acknowledge once all siblings have done so.
-    pub to_note: Vec<NodeSession>,
+    pub to_acknowledge: Vec<NodeSession>,
     /// The state of this node's own announcement.
     pub announcement: InterestState,
 }
@@ -125,7 +125,7 @@ pub(crate) struct ChannelEntry {
     /// The keys of the requests that need this entry, on a shard that would otherwise remove it.
     requests: Requests,
     /// At the directory: whether other nodes have been notified of more than one subscriber.
-    pub(in crate::broker) has_several: bool,
+    pub(in crate::broker) reported_several_subscribers: bool,
     /// See [`Channel::has_primary`].
     pub(super) has_primary: bool,
     /// Whether the entry is in the queue of [`Lingering`](crate::broker::bus::lingering::Lingering).
@@ -165,7 +165,7 @@ impl ChannelEntry {
         self.holds_interest
     }
 
-    /// Ends that. Returns `true` if no subscription is left and the caller must withdraw the interest.
+    /// Undoes `hold_interest`. Returns `true` if no subscription is left and the caller must withdraw the interest.
     pub(in crate::broker) fn release_interest(&mut self) -> bool {
         if !std::mem::take(&mut self.holds_interest) {
             return false;
@@ -230,7 +230,7 @@ impl ChannelEntry {
     }
 
     pub(in crate::broker) fn is_freeable(&self) -> bool {
-        self.first_hop == FirstHop::Store && self.is_unused() && !self.has_several
+        self.first_hop == FirstHop::Store && self.is_unused() && !self.reported_several_subscribers
     }
 
     /// Returns the serial numbers of the clients that wait for this shard's interest to be acknowledged.
@@ -243,12 +243,12 @@ impl ChannelEntry {
         self.nodes.get_or_insert_default()
     }
 
-    /// Returns whether a subscription is pending, if only at the entrance.
+    /// Returns whether a subscription is pending, including one that still waits in the admission queue (`entrance`).
     pub(crate) fn has_pending_subscriptions(&self) -> bool {
         self.pending > 0
     }
 
-    /// Returns whether this shard has subscriptions that are active, or have passed the entrance.
+    /// Returns whether this shard has subscriptions that are active, or pending and past the admission queue.
     pub(crate) fn is_announced(&self) -> bool {
         self.announced != Announced::No
     }
@@ -263,7 +263,7 @@ impl ChannelEntry {
         let is_quiet = |nodes: &Nodes| {
             nodes.interested.is_empty()
                 && nodes.siblings_left == 0
-                && nodes.to_note.is_empty()
+                && nodes.to_acknowledge.is_empty()
                 && nodes.announcement == InterestState::No
         };
         let is_empty = self.receivers.is_empty() && self.pending == 0 && self.awaiting_acks.is_empty();
@@ -439,7 +439,7 @@ impl SubscriptionTable {
             requests: Requests::default(),
             is_lingering: false,
             holds_interest: false,
-            has_several: false,
+            reported_several_subscribers: false,
             has_primary: true,
         };
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -500,7 +500,7 @@ impl SubscriptionTable {
         }
     }
 
-    /// The second half, for a subscription that has had its turn.
+    /// The second half of `enter`, for a subscription that has left the admission queue.
     pub(crate) fn announce(&mut self, slot: SlotIndex, serial: u64, others: usize) -> Entry {
         let Some(entry) = self.at(slot) else { return Entry::Ready };
         match entry.announced {

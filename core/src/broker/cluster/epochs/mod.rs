@@ -1,6 +1,8 @@
 //! The handover of channel ownership when the set of live nodes changes.
 //!
-//! Each change starts an epoch, in four steps:
+//! A channel's *owner* is the shard that admits its clients and assigns its round-robin messages. A `Ledger` lists the subscriptions,
+//! in-memory histories (*logs*) and channels with subscribers (*interests*) that are handed over. Each change starts an *epoch*, in four
+//! steps:
 //! 1. Every shard *holds*: its owners stop deciding, and messages that need an assignment wait.
 //! 2. After two [barriers](super::barrier) every message of the old epoch has arrived. Each shard *seals* it by sending its
 //!    subscribers, their queue positions and its logs to shard 0.
@@ -49,7 +51,7 @@ impl Reports {
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Epochs {
     barriers: Barriers,
-    /// On shard 0: what each shard knew at the end of the last epoch.
+    /// On shard 0: the ledger that each shard has sealed, with its epoch.
     sealed: BoxedMap<ShardId, (u64, Ledger)>,
     /// On shard 0: the reports by epoch. Other nodes may be ahead of this one.
     reports: BoxedMap<u64, Reports>,
@@ -67,7 +69,7 @@ fn append(ledger: &mut Ledger, mut other: Ledger) {
     ledger.logs.append(&mut other.logs);
 }
 
-/// Takes a part that fits into one message.
+/// Removes and returns as much of a ledger as fits into one report message.
 fn take_part(ledger: &mut Ledger) -> Ledger {
     fn some<T>(from: &mut Vec<T>) -> Vec<T> {
         from.split_off(from.len().saturating_sub(REPORT_ITEMS))
@@ -102,7 +104,7 @@ pub(in crate::broker) fn announce(bus: &mut Bus, step: Step) {
 }
 
 impl Epochs {
-    /// A newer epoch has begun, and starts from its own reports.
+    /// Abandons the handover in progress, because a newer epoch has begun and starts from its own reports.
     pub(in crate::broker) fn on_epoch_ended(&mut self) {
         self.sealing = None;
         self.reporting = None;

@@ -1,4 +1,7 @@
-//! Gives a shard's owners the subscriptions and logs that were reported for their channels, in bounded steps.
+//! The last phase of an ownership handover: restores the state of the channels that this shard owns in the new epoch.
+//!
+//! The input is what all nodes have reported: the subscriptions, and where each copy of a history (a *log*) ends. Each call of `step`
+//! handles a bounded number of them, so that the event loop is not blocked.
 
 use std::collections::BTreeSet;
 

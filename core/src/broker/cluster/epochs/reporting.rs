@@ -1,4 +1,5 @@
-//! On shard 0: divides what the shards have sealed into parts of bounded size.
+//! On shard 0, during an ownership handover: splits the subscriptions and history logs that the node's shards have collected (*sealed*)
+//! into reports of bounded size. New nodes also get this node's *interests*: the channels on which it has subscribers.
 
 use std::iter::Flatten;
 use std::vec::IntoIter;
@@ -12,7 +13,7 @@ use crate::peer_message::{Ledger, LogReport, SubscriptionRequest};
 pub(super) struct Reporting {
     subscriptions: Flatten<IntoIter<Vec<SubscriptionRequest>>>,
     logs: Flatten<IntoIter<Vec<LogReport>>>,
-    /// The next channel to introduce to new nodes.
+    /// The next slot of the subscription table to scan for interests.
     slot: SlotIndex,
 }
 

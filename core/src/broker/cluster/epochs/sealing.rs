@@ -1,6 +1,7 @@
-//! Collects a shard's admitted subscriptions and its logs at the end of an epoch, in bounded steps.
+//! *Seals* an epoch during an ownership handover: collects this shard's history logs, and the subscriptions that a channel's owner has
+//! admitted, for the next owners. Each call of `step` collects a bounded number.
 //!
-//! Neither can grow or move once the epoch is sealed. A subscriber may still leave, and its owner hears of that after it opens.
+//! Neither can grow or move once the epoch is sealed. A subscriber may still leave, which the owner learns after the new epoch opens.
 
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;

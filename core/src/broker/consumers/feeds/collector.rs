@@ -1,8 +1,12 @@
-//! Adds up the shards' reports about a feed's sources, and writes the changes to the feed.
+//! Writes a feed's occupancy and presence records (`occupied`, `vacated`, `join`, `leave`) from the reports of all shards.
 //!
-//! Each epoch starts a *round*, in which every shard lists its rows again. Once all have, and the feed has the changes of earlier
-//! primaries, the primary writes `resync`. What no shard has listed again is removed [`LINGER`] later, which vacates the sources of
-//! an evicted node. A record always shows the row's state when it is written, so a consumer converges whatever it has read between.
+//! A *source* is a channel that the feed follows. A *row* is an occupied source, or one user in it. Two shards are the feed's *collectors*:
+//! its primary, and a standby on another node.
+//!
+//! Each epoch (a change of the live nodes) starts a *round*, in which every shard lists its rows again. Once all have, and the feed has the
+//! changes of earlier primaries, the primary writes `resync`. What no shard has listed again is removed [`LINGER`] later, which vacates the
+//! sources of an evicted node. A record always shows the row's state when it is written, so a consumer converges whatever it has read
+//! between.
 //!
 //! The standby does the same without writing. It remembers its recent changes, and writes them if it becomes the primary. If a
 //! node that has just joined becomes the primary instead, the standby passes them on. A shard that is no collector any more
@@ -27,10 +31,10 @@ use crate::model::feed::{Feed, RESYNC_NAME};
 use crate::model::occupancy::{OccupancyPage, Occupant, Row};
 use crate::peer_message::feeds::{FeedMessage, Report, Watch};
 
-/// The standby keeps a change for once to twice this time, which is longer than the eviction of a failed primary takes.
+/// The standby keeps a change for between one and two times this duration, which is longer than the eviction of a failed primary takes.
 const STANDBY_MEMORY: Duration = Duration::from_secs(15);
 
-/// Rows that have changed, each with the time of that in milliseconds since 1970.
+/// Rows that have changed, each with the time of the change in milliseconds since 1970.
 type Changes = BTreeMap<Row, u64>;
 
 #[derive(Debug)]
@@ -40,23 +44,23 @@ pub(super) struct Collector {
     watch: Watch,
     /// The primary and the standby.
     collectors: Vec<ShardAddr>,
-    /// At the standby: a primary that was no collector before, until it has the recent changes.
+    /// At the standby: a primary that was no collector before, until the standby has sent it the recent changes.
     successor: Option<ShardAddr>,
     /// False from the end of an epoch to the next round.
     is_active: bool,
     /// The shards that have not listed all their rows in this round, and those that have not reported `is_settled`.
     incomplete: BTreeSet<ShardAddr>,
     unsettled: BTreeSet<ShardAddr>,
-    asks_at: Time,
+    next_request_at: Time,
     /// Whether any round was complete. From then on, a listed row that is new here is a change.
     was_complete: bool,
     needs_resync: bool,
-    /// When the holders of earlier rounds are removed, and the last one that was visited.
+    /// When to remove the entries that were reported in earlier rounds, and the last entry that this pass has visited.
     sweep: Option<(Time, Option<(Row, Holder)>)>,
     /// The rows of former collectors that no shard had reported when they arrived, and when to look at them again.
     inherited: (Rows, Time),
     changes: Changes,
-    /// The row that was written last, so that all rows get their turn while the feed is slow.
+    /// The row that was written last, so that rows are written round-robin while the feed is slow.
     written: Option<Row>,
     /// At the standby: the changes of the previous period, and when the current one began.
     older: (Changes, Time),
@@ -73,7 +77,7 @@ impl Collector {
             is_active: false,
             incomplete: BTreeSet::new(),
             unsettled: BTreeSet::new(),
-            asks_at: bus.now,
+            next_request_at: bus.now,
             was_complete: false,
             needs_resync: false,
             sweep: None,
@@ -90,7 +94,7 @@ impl Collector {
         retired.add(self.changes.into_iter().chain(self.older.0));
     }
 
-    /// This shard is no longer one of the two. A standby knows nothing that its primary lacks, if that still collects.
+    /// This shard is no longer a collector, and moves its state to `handover`. A standby can drop it if its primary is still a collector.
     pub(super) fn resign(self, collectors: &[ShardAddr], handover: &mut Handover, retired: &mut Retired) {
         let is_covered =
             self.successor.is_none() && self.collectors.first().is_some_and(|first| collectors.contains(first));
@@ -109,12 +113,12 @@ impl Collector {
     /// Handles a report of a former collector. A subscriber that has moved to another node gets time to appear.
     pub(super) fn inherit(&mut self, now: Time, report: &Report) {
         for (row, _) in report.changed.iter().filter(|(row, _)| self.rows.get(row).is_none()) {
-            self.inherited.0.insert_bare(row);
+            self.inherited.0.insert_without_holder(row);
             self.inherited.1 = now + LINGER;
         }
     }
 
-    /// Notes the inherited rows that nobody has as changes. Returns when to continue.
+    /// Records the inherited rows that no shard has reported as changes. Returns when to continue.
     fn check_inherited(&mut self, bus: &Bus) -> Option<Time> {
         if !self.incomplete.is_empty() {
             return None;
@@ -131,7 +135,7 @@ impl Collector {
         self.is_active = false;
     }
 
-    /// An epoch has opened in which this shard is one of the two.
+    /// An epoch has opened in which this shard is the primary or the standby.
     pub(super) fn take_role(&mut self, bus: &mut Bus, primary: ShardAddr, standby: Option<ShardAddr>) {
         let before = std::mem::replace(&mut self.collectors, [primary].into_iter().chain(standby).collect());
         let is_new = self.successor == Some(primary) || (!before.is_empty() && !before.contains(&primary));
@@ -148,7 +152,7 @@ impl Collector {
 
         self.watch = Watch { epoch: bus.epoch(), round: bus.next_ticket().0, is_primary };
         self.is_active = true;
-        self.asks_at = bus.now;
+        self.next_request_at = bus.now;
         self.sweep = None;
         self.needs_resync = true;
         self.older.1 = bus.now;
@@ -199,7 +203,8 @@ impl Collector {
         (self.rows.is_occupied(&row.source), user.map(|occupant| occupant.info.clone()))
     }
 
-    /// Notes what has changed. A new collector may never have had a row that is removed, and still reports that.
+    /// Records a change if the row's state differs from `before`. A removal counts even for an unknown row, which a new collector may never
+    /// have had.
     fn compare(&mut self, bus: &Bus, row: &Row, before: (bool, Option<Option<Arc<str>>>), is_removal: bool) {
         let (is_occupied, user) = self.state(row);
         if self.feed.events.occupancy && (is_occupied != before.0 || is_removal && !is_occupied) {
@@ -230,27 +235,27 @@ impl Collector {
         if !self.is_active {
             return None;
         }
-        let asks_at = earlier(self.ask(bus), self.check_inherited(bus));
+        let next_request_at = earlier(self.ask(bus), self.check_inherited(bus));
         self.sweep(bus);
         let next = match self.successor {
             _ if self.watch.is_primary => self.write(bus, outbox).then_some(bus.now),
             Some(primary) => self.hand_over(bus, primary),
             None => self.forget_old_changes(bus),
         };
-        earlier(earlier(asks_at, next), self.sweep.as_ref().map(|(at, _)| *at))
+        earlier(earlier(next_request_at, next), self.sweep.as_ref().map(|(at, _)| *at))
     }
 
-    /// A shard ignores the request until it knows the feed.
+    /// Asks the incomplete shards for their rows. The request is repeated, because a shard ignores it until it knows the feed.
     fn ask(&mut self, bus: &mut Bus) -> Option<Time> {
-        if bus.now >= self.asks_at {
-            self.asks_at = bus.now + REPEAT;
+        if bus.now >= self.next_request_at {
+            self.next_request_at = bus.now + REPEAT;
             for shard in &self.incomplete {
                 if bus.router.has_room_toward(*shard) {
                     bus.unicast(None, *shard, FeedMessage::Watch(self.feed.key, self.watch));
                 }
             }
         }
-        (!self.incomplete.is_empty()).then_some(self.asks_at)
+        (!self.incomplete.is_empty()).then_some(self.next_request_at)
     }
 
     fn sweep(&mut self, bus: &Bus) {
@@ -266,7 +271,7 @@ impl Collector {
         self.sweep = visited.into_iter().next_back().map(|last| (at, Some(last)));
     }
 
-    /// Waits for the sweep, whose changes the new primary cannot know.
+    /// Sends the standby's recent changes to a new primary. It first waits for `sweep`, whose changes the new primary cannot know.
     fn hand_over(&mut self, bus: &mut Bus, primary: ShardAddr) -> Option<Time> {
         if !self.incomplete.is_empty() || self.sweep.is_some() || !self.inherited.0.is_empty() {
             return None;
@@ -326,7 +331,7 @@ impl Collector {
         }
     }
 
-    /// The rows after one, in which each occupied source has a row of its own. `None` while this shard cannot know them.
+    /// Returns the rows after `after`, including one for each occupied source. `None` while this shard cannot know all rows.
     pub(super) fn page(&self, bus: &Bus, after: Option<&Row>, limit: usize) -> Option<OccupancyPage> {
         if !(self.is_active && self.watch.is_primary && self.incomplete.is_empty() && bus.router.may_decide(bus.now)) {
             return None;

@@ -1,8 +1,11 @@
-//! Passes on to the feed's primary what a shard knew as a collector.
+//! Keeps a feed's `leave` and `vacated` records from being lost when its collectors change.
+//!
+//! The *collectors* are the two shards that track who is subscribed to the channels that the feed follows. One of them, the *primary*,
+//! writes the records. A *row* is an occupied channel, or one user in it.
 //!
 //! Only the collectors know the subscribers of a node that has stopped, and they wait a few seconds before they write that these have
-//! left. A rolling restart can replace both in that time. A former collector therefore sends its rows and its unwritten changes to
-//! the primary, and its node does not stop before that.
+//! left. A rolling restart can replace both collectors in that time. A former collector therefore sends its rows and its unwritten changes
+//! to the primary, and its node does not stop before that.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +21,7 @@ use crate::model::occupancy::Row;
 use crate::peer_message::LIST_MAX;
 use crate::peer_message::feeds::{FeedMessage, Report};
 
-/// The time that the last message gets to arrive. The primary drops it once it knows that the sender has left, which it can learn
+/// The time that the last message gets to arrive. The primary drops the message once it knows that the sender has left, which it can learn
 /// sooner from a third node.
 const TRANSIT: Duration = Duration::from_millis(500);
 

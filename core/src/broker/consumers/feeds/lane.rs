@@ -1,4 +1,7 @@
-//! One feed on one shard.
+//! One shard's part of a feed, which is a channel that collects the messages and the occupancy of other channels, its *sources*.
+//!
+//! A `Lane` copies the sources' messages to the `Outbox`, and reports this shard's subscribers through the `Reporter`. On the feed's
+//! primary and its standby, a `Collector` turns the reports of all shards into records. A *row* is an occupied source, or one user in it.
 
 use std::sync::Arc;
 
@@ -34,7 +37,7 @@ pub(super) struct Lane {
 
     /// `None` if the feed collects only messages.
     reporter: Option<Reporter>,
-    /// `None` in addition unless this shard is the feed's primary or stands by.
+    /// `None` if there is no reporter, or this shard is neither the feed's primary nor its standby.
     collector: Option<Collector>,
     handover: Handover,
 }
@@ -92,7 +95,7 @@ impl Lane {
         }
     }
 
-    /// The shard that would hold the replica of the feed's history stands by, because it is the primary if that fails.
+    /// Determines this shard's role. The standby is the shard that would hold the feed's replica, because it succeeds a failed primary.
     fn take_role(&mut self, bus: &mut Bus, parts: &mut Parts) {
         let Some((primary, standby)) = bus.membership().placement(self.id) else { return };
         let is_primary = primary == bus.addr();
@@ -174,7 +177,7 @@ impl Lane {
         self.outbox.is_sending(number)
     }
 
-    /// Returns whether more work waits than gathers during one batch.
+    /// Handles the result of the outbox's batch. Returns whether a backlog remains, so that the next batch should be sent at once.
     pub(super) fn on_stored(
         &mut self,
         bus: &mut Bus,
@@ -211,7 +214,7 @@ impl Lane {
         }
     }
 
-    /// A handover that finds no primary here any more is passed on.
+    /// Handles a shard's report. Rows from a former collector are forwarded if this shard is no longer the primary.
     pub(super) fn on_report(&mut self, bus: &Bus, from: ShardAddr, report: &Report) {
         match &mut self.collector {
             Some(collector) if !report.is_inherited() => collector.on_report(bus, from, report),
@@ -219,7 +222,7 @@ impl Lane {
             _ if report.is_inherited() => {
                 let mut rows = Rows::new(bus.env.memory.empty_charge());
                 for (row, _) in &report.changed {
-                    rows.insert_bare(row);
+                    rows.insert_without_holder(row);
                 }
                 self.handover.add_rows(rows);
             }

@@ -1,6 +1,7 @@
-//! Requests for a page of a feed's occupancy.
+//! Client requests for a page of a feed's occupancy. Each *row* is an occupied channel that the feed follows, or one user in it.
 //!
-//! The feed's primary responds only while it knows all rows, so a request is repeated until it has a response. A store responds once.
+//! The feed's primary responds only while it knows all rows, so a request to it is repeated until it has a response. A store that keeps the
+//! occupancy itself (Redis) is asked only once.
 
 use super::REPEAT;
 use super::registry::Registry;
@@ -25,7 +26,7 @@ struct Listing {
 }
 
 impl Listing {
-    /// The row after which its next part starts.
+    /// The row after which the next part of the page starts.
     fn position(&self) -> Option<&Row> {
         self.rows.last().map(|(row, _)| row).or(self.after.as_ref())
     }

@@ -1,17 +1,18 @@
-//! Feeds: channels that collect the messages and the occupancy of many sources (ADR 23).
+//! Feeds: channels that collect the messages and the occupancy of many other channels, their *sources* (ADR 23).
 //!
-//! Every shard has one [`Lane`] per feed. It takes the feed's backlog from the history store, and writes records like any publisher.
+//! Every shard has one [`Lane`] per feed. It takes the messages that the feed has yet to copy (its *backlog*) from the history store, and
+//! publishes them to the feed as *records*. Occupancy is tracked in *rows*: an occupied source, or one user in it.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | `lane` | one feed on one shard, and the order of its parts' work |
 //! | `outbox` | the records that the feed has not confirmed |
-//! | `reporter` | on every shard: its subscribers of the sources |
-//! | `registry` | where it reports them: to the collectors, or to a store that keeps the occupancy itself |
+//! | `reporter` | on every shard: tracks the local subscribers of the sources |
+//! | `registry` | where the reporter sends its rows: to the collectors, or to a store that keeps the occupancy itself |
 //! | `collector` | at the feed's primary and its standby: the sum of those reports |
 //! | `handover` | passes on what a former collector knew |
-//! | `rows` | the set of subscribers that both of these keep |
-//! | `listings` | requests for a page of that sum |
+//! | `rows` | the set of subscribers that reporters and collectors keep |
+//! | `listings` | requests for a page of the feed's occupancy |
 //! | `expiry` | whether waiting messages keep a source from expiring |
 
 mod collector;
@@ -51,7 +52,7 @@ use crate::telemetry::metrics::Metrics;
 use lane::Lane;
 use listings::Listings;
 
-/// How long records and changes gather before they are sent.
+/// How long records and changes are batched before they are sent.
 const GATHER: Duration = Duration::from_millis(2);
 /// How often a request is repeated that a shard may have ignored, and how often a blocked part tries again.
 const REPEAT: Duration = Duration::from_millis(100);
@@ -60,7 +61,7 @@ const LINGER: Duration = Duration::from_secs(3);
 /// Approximate memory of a row that has changed.
 const CHANGE_BYTES: usize = 256;
 
-/// The memory for one feed's pending changes at its primary. The node's shards share as much again for their outboxes and reports.
+/// The memory for one feed's pending changes at its primary. The node's shards share the same amount for their outboxes and reports.
 fn pending_bytes_max(bus: &Bus) -> usize {
     bus.env.memory.limit() / 32 / bus.catalogue.feeds().all().len().max(1)
 }

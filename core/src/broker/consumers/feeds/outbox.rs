@@ -1,6 +1,7 @@
-//! The records of one shard that a feed has not confirmed.
+//! One shard's queue of the records that a feed has yet to store. A feed is a channel that collects from other channels, its *sources*. A
+//! *record* is a source's message, a gap in those messages, or a change of the source's occupancy.
 //!
-//! They are sent in order, one batch at a time, and a refused batch is sent again. The feed therefore never stores a record before
+//! Records are sent in order, one batch at a time, and a refused batch is sent again. The feed therefore never stores a record before
 //! an earlier one of the same shard.
 //!
 //! A store that can lose its response gets a numbered key with each batch, by which it recognizes a retry. A retry must not have more
@@ -33,7 +34,7 @@ use crate::model::storage::StorageError;
 
 /// A batch ends once it has this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
-/// The range of the size from which the outbox takes no further records. `WRS_CLIENT_MEMORY` decides within it.
+/// The bounds of the outbox's capacity in bytes, which is derived from `WRS_CLIENT_MEMORY`.
 const CAPACITY_MIN: usize = 16 << 10;
 const CAPACITY_MAX: usize = 1 << 20;
 /// The messages of a source that has expired are taken up to this many times the capacity.
@@ -41,7 +42,7 @@ const RESERVE_FACTOR: usize = 4;
 /// The pause after a failure that a smaller batch cannot avoid.
 const PAUSE: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(1) };
 
-/// What has to know that a record is stored.
+/// Where a record comes from, which determines what to confirm once it is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Origin {
     /// A message or a gap, and the cursor after it.
@@ -54,10 +55,10 @@ pub(super) enum Origin {
 struct Record {
     /// The length of its frame.
     bytes: usize,
-    /// What it counts towards the feed's `bytes`.
+    /// Its size as counted against the feed's `bytes` limit.
     size: u64,
     origin: Origin,
-    /// Whether it reports that others are missing. Nothing can replace it, so it waits until the feed has room.
+    /// Whether it is a gap or a resync, which report missing records. Nothing can replace it, so it waits until the feed has room.
     is_notice: bool,
 }
 
@@ -124,7 +125,7 @@ impl Outbox {
         self.frames.len() + self.records.len() * size_of::<Record>()
     }
 
-    /// Whether it takes another batch or page, of whatever size.
+    /// Whether the outbox accepts another batch or page, of any size.
     pub(super) fn has_room(&self, bus: &Bus) -> bool {
         self.bytes() < CAPACITY_MIN || self.bytes() < capacity(bus)
     }

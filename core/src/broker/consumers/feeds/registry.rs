@@ -1,4 +1,6 @@
-//! Where the shards' reports about a feed's sources are added up: at two collectors in this cluster, or in the feed's store.
+//! Sends a shard's occupancy reports for a feed to where they are aggregated: the feed's store (Redis), or two *collector* shards in this
+//! cluster. A *row* is an occupied channel that the feed follows, or one user in it. A `Watcher` is a collector that has asked for the
+//! rows.
 //!
 //! A collector first gets all rows of a shard, and then the current state of each row that changes. A store gets only the changes, and
 //! keeps and repeats them itself.
@@ -17,16 +19,16 @@ use crate::model::feed::FeedKey;
 use crate::model::occupancy::{Occupant, Row};
 use crate::peer_message::feeds::{FeedMessage, Report, Watch};
 
-/// However little memory there is, this many changes may wait.
+/// The minimum limit on unreported changes, however little memory there is.
 const CHANGES_MIN: usize = 65_536;
-/// With the small lists of the simulators, the changes for this many reports may wait.
+/// The same minimum in reports, which applies with the small list sizes of the simulators.
 const REPORTS_MIN: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct Watcher {
     addr: ShardAddr,
     watch: Watch,
-    /// The last row of the initial list that it has.
+    /// The last row of the initial list that was sent to the collector.
     listed: Option<Row>,
     is_complete: bool,
     is_settled: bool,
@@ -62,7 +64,8 @@ impl Registry {
         store::occupancy(bus, id).map_or(Registry::Collectors(feed, Vec::new()), Registry::Store)
     }
 
-    /// Whether two shards must collect. They also list the subscribers from before the feed's creation, which are then no changes.
+    /// Whether the reports go to collectors. Collectors also list the subscribers from before the feed's creation, which then do not count
+    /// as changes.
     pub(super) fn has_collectors(&self) -> bool {
         matches!(self, Registry::Collectors(..))
     }
@@ -122,7 +125,7 @@ impl Registry {
         has_more.then_some(bus.now)
     }
 
-    /// Asks for up to `limit` rows after one.
+    /// Requests up to `limit` rows after `after`.
     pub(super) fn list(
         &self,
         bus: &mut Bus,

@@ -1,6 +1,8 @@
-//! Reports one shard's subscribers of a feed's sources to the feed's [`Registry`].
+//! Tracks this shard's subscribers for a feed's occupancy and presence records, and reports them to the feed's [`Registry`].
 //!
-//! A subscription holds one row: that of its user if the feed shows it, and otherwise that of its source. It keeps the row for
+//! A *source* is a channel that the feed follows. A *row* is an occupied source, or one user in it.
+//!
+//! A subscription holds one row: its user's row if the feed shows users, and otherwise its source's row. It keeps the row for
 //! [`LINGER`] after it has ended.
 
 use std::collections::{BTreeSet, VecDeque};

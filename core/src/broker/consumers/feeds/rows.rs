@@ -1,4 +1,6 @@
-//! The occupied sources of a feed and their users, each with the subscriptions or the shards that hold it.
+//! The occupancy that a feed tracks. A *row* is an occupied *source* (a channel that the feed follows), or one user in it.
+//!
+//! A row exists while it has a *holder*: a subscription in a shard's own set, or a reporting shard in the cluster-wide set.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -10,7 +12,7 @@ use crate::broker::bus::retired::Retired;
 use crate::client_memory::Charge;
 use crate::model::occupancy::{Occupant, Row};
 
-/// A shard, and one of its subscriptions or the round of its report.
+/// A shard, with the key of one of its subscriptions, or with the number of the reporting round in which it listed the row.
 pub(super) type Holder = (ShardAddr, u64);
 
 const FIRST: Holder = ((NodeSession(0), ShardId(0)), 0);
@@ -53,7 +55,7 @@ impl Rows {
     }
 
     /// Adds a row without a holder or a state.
-    pub(super) fn insert_bare(&mut self, row: &Row) {
+    pub(super) fn insert_without_holder(&mut self, row: &Row) {
         self.insert(row, FIRST, Occupant::default());
     }
 
@@ -68,7 +70,7 @@ impl Rows {
         Some(row)
     }
 
-    /// Removes what one shard holds of a row.
+    /// Removes all of one shard's entries for a row.
     pub(super) fn remove_shard(&mut self, row: &Row, shard: ShardAddr) {
         let held = (row.clone(), (shard, 0))..=(row.clone(), (shard, u64::MAX));
         for (_, old) in self.entries.extract_if(held, |_, _| true) {
@@ -76,7 +78,7 @@ impl Rows {
         }
     }
 
-    /// The state of a row that anybody holds. For a user it is that of the newest token.
+    /// Returns a row's state if it has a holder. For a user, the state from the newest token is returned.
     pub(super) fn get(&self, row: &Row) -> Option<&Occupant> {
         let mut all = self.entries.range((row.clone(), FIRST)..=(row.clone(), LAST)).map(|(_, occupant)| occupant);
         if row.user.is_some() { all.max_by_key(|occupant| occupant.issued) } else { all.next() }

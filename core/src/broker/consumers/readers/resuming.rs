@@ -1,8 +1,9 @@
-//! Makes the readers of a shard ask again when an epoch has opened, because the primaries no longer know them.
+//! Repeats the queries of history readers after the live nodes have changed (a new *epoch*), because the channels' primaries no longer know
+//! the readers. A *live group* is a channel's up-to-date readers on this shard, which share one query.
 //!
 //! All these requests pass through shard 0, where they would delay every message. So a live group that is up to date, and whose
-//! store can wake it, is *deferred*: it asks when its channel has a message, or else when it is its turn. New subscribers of such a
-//! channel take turns too, before those groups. All other readers ask at once.
+//! store can wake it, is *deferred*: it asks when its channel has a message, or else in a *paced* queue that limits the queries in flight.
+//! New subscribers of such a channel are paced too, ahead of those groups. All other readers ask at once.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -22,12 +23,12 @@ pub(super) struct Resuming {
     last_old: Ticket,
     /// Those up to this one have been repeated, or are in `first_pages`.
     last_visited: Ticket,
-    /// The old queries of pending subscriptions that wait for their turn.
+    /// The old queries of pending subscriptions that wait in the paced queue.
     first_pages: BTreeSet<Ticket>,
     /// The next slot of the subscription table, until the old queries are repeated and all slots are visited.
     slot: Option<SlotIndex>,
     deferred: BTreeSet<ChannelId>,
-    /// The pending queries of those that have had their turn.
+    /// The paced queries that are in flight.
     turns: BTreeSet<Ticket>,
     /// The groups that were woken while no epoch was open.
     woken: BTreeSet<ChannelId>,
@@ -43,8 +44,8 @@ impl Resuming {
 }
 
 impl Readers {
-    /// Repeats all queries. `is_granted` says whether a pending subscription still waits for its page. Otherwise it asks the new
-    /// owner for admission first.
+    /// Repeats all queries. `is_granted` says whether a pending subscription still waits for its page. Otherwise that subscription asks the
+    /// new owner for admission first.
     pub(in crate::broker) fn resume(&mut self, bus: &mut Bus, is_granted: impl Fn(Key) -> bool) {
         self.resuming.last_old = bus.last_ticket();
         self.resuming.last_visited = Ticket(0);
@@ -103,7 +104,7 @@ impl Readers {
         }
     }
 
-    /// A reader has a page. It can join the live group only if that has the same messages.
+    /// A reader has a page. A deferred live group must catch up now, because the reader can join it only at the same cursor.
     #[inline]
     pub(super) fn resume_if_deferred(&mut self, bus: &mut Bus, channel: ChannelId) {
         if !self.resuming.deferred.is_empty() && self.resuming.deferred.contains(&channel) && bus.is_epoch_open() {
@@ -120,10 +121,10 @@ impl Readers {
     fn repeat_queries(&mut self, bus: &mut Bus, is_granted: &impl Fn(Key) -> bool) {
         for _ in 0..bus.step_size() {
             let Some((ticket, query)) = self.next_old_query() else { break };
-            let takes_turn = matches!(query.reader, Reader::Pending(_))
+            let is_paced = matches!(query.reader, Reader::Pending(_))
                 && bus.router.table.get(query.channel).is_some_and(|entry| store::wakes_readers(bus, entry));
             self.resuming.last_visited = ticket;
-            if takes_turn {
+            if is_paced {
                 self.resuming.first_pages.insert(ticket);
             } else {
                 self.repeat_query(bus, ticket, is_granted);
@@ -148,7 +149,7 @@ impl Readers {
         if reading.asked.is_some_and(|ticket| ticket > self.resuming.last_old) {
             return;
         }
-        // A wake-up follows the route, which does not have the shards of long polls.
+        // A wake-up goes only to shards with subscribers, so it can miss a shard with long polls.
         let is_up_to_date = reading.follows && reading.members(entry.receivers.len()) > 0 && reading.polls.is_empty();
         if is_up_to_date && store::wakes_readers(bus, entry) {
             self.resuming.deferred.insert(channel);

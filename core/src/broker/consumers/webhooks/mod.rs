@@ -36,7 +36,8 @@ use crate::webhook::{
 use log::{DeliveryEvent, WebhookLog};
 use read_ahead::{Next, ReadAhead};
 
-/// The pause before a webhook is checked again that found no free request or no lease, or that the cluster failed to end.
+/// The delay before a webhook is retried if the request limit was reached, the node had no lease, or the cluster failed to delete or
+/// disable it.
 pub(crate) const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
 type WebhookId = (ChannelId, HookId);
@@ -274,7 +275,7 @@ impl Webhooks {
         }
     }
 
-    /// No webhook is called any more. None may start again while [`Webhooks::is_stopping`].
+    /// Stops all deliveries. None may start again while [`Webhooks::is_stopping`].
     pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus, store: &mut HistoryStore) {
         for channel in std::mem::take(&mut self.queues) {
             match bus.membership().is_owner(channel) {
@@ -320,7 +321,7 @@ impl Webhooks {
         }
     }
 
-    /// Does what comes next for a webhook. Without the `page` after its offset, it asks for that.
+    /// Runs a webhook's next delivery step. `page` holds the messages after its offset, which are read first if it is `None`.
     fn advance(&mut self, bus: &mut Bus, store: &mut HistoryStore, webhook: WebhookId, page: Option<Box<Page>>) {
         let (channel, id) = webhook;
         let now = bus.now;
@@ -469,7 +470,7 @@ impl Webhooks {
         let has_stalled = delivery.timer.take().is_some_and(|due| is_overdue(bus.now, due));
         match delivery.call {
             None => self.advance(bus, store, webhook, None),
-            // The response may be waiting to be read.
+            // The timer fired late, so the response may be waiting to be read.
             Some(_) if has_stalled => {
                 let (channel, id) = webhook;
                 bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), Some(bus.now + RECHECK_AFTER));

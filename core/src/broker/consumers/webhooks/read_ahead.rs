@@ -1,8 +1,8 @@
-//! Gives a webhook a head start after a gap.
+//! Buffers messages for a webhook that has fallen behind its channel's history. A *gap* is a range of messages evicted before delivery.
 //!
 //! After a gap, a webhook is at the oldest message of a full history, which the next publish evicts while the gap is being delivered.
-//! It would get nothing but gaps. So it reads ahead, and delivers from that copy until it is clear of the evictions. If that was not
-//! enough, it reads twice as far after the next gap.
+//! The webhook would get nothing but gaps. So it reads ahead, and delivers from that copy until its next message is safe from eviction. If
+//! that was not enough, it reads twice as far after the next gap.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::broker::history::page::{first_messages, skip};
 use crate::peer_message::{Page, PageBatch};
 use crate::webhook::Delivery;
 
-/// No further copy is made once those of a shard take this much memory.
+/// No further copy is made once a shard's copies take this much memory.
 const BYTES_MAX: usize = 32 << 20;
 /// A copy is dropped after this long, so that a slow webhook gets no messages long after they have expired.
 const AGE_MAX: Duration = Duration::from_secs(60);

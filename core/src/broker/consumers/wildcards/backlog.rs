@@ -1,7 +1,8 @@
 //! The messages and events that wait for this shard's wildcard subscribers, in the order in which they are delivered.
 //!
-//! The backlog counts towards the shard's flow control window to itself. While that is full, senders get no credit and primaries
-//! commit nothing that matches, so publishers are paused as they are for a slow shard.
+//! A flow control *window* limits the unprocessed bytes sent to a shard. The backlog counts towards the window that this shard has for
+//! sending to itself. While that window is full, senders get no credit and primaries commit nothing that matches, so publishers are paused
+//! as they are for a slow shard.
 
 use std::collections::VecDeque;
 
@@ -16,14 +17,14 @@ use crate::peer_message::PeerId;
 const ENTRY_BYTES: usize = 192;
 /// The backlog overflows at this many times the size of a window. Durable messages and removals have no backpressure.
 const WINDOWS_MAX: usize = 4;
-/// The backlog takes this many bytes whatever the limits are.
+/// The backlog never overflows below this many bytes.
 const BYTES_MIN: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(super) enum Entry {
     /// For all subscribers of this pattern.
     Matched(ChannelName, MatchedItem),
-    /// For one subscriber, whose adapter had restarted its snapshot so many times.
+    /// For one subscriber, with the number of its snapshot restarts when the event was queued.
     Event(Key, u32, WildcardEvent),
 }
 
@@ -92,7 +93,7 @@ impl Backlog {
         }
     }
 
-    /// Call [`Backlog::release`] after the last one.
+    /// Removes the first entry. Call [`Backlog::release`] after a series of these calls.
     pub(super) fn pop(&mut self) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
         self.first += 1;

@@ -1,8 +1,8 @@
-//! Passes messages and events to the adapters, in bounded steps.
+//! Delivers the messages and events of wildcard subscriptions to the protocol adapters, with a work budget per event loop iteration.
 //!
 //! The work of a delivery grows with the subscribers, and one input can match thousands of channels. Once an iteration has used
-//! its allowance, everything waits in the backlog. A later step joins what it has for one pattern, so that it is encoded once and
-//! takes one write per subscriber.
+//! its budget, everything waits in the backlog. A later iteration combines the waiting items of one pattern, so that the result is encoded
+//! once and takes one write per subscriber.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const WRITE_COST: usize = 512;
 /// About what an encoded message or event has apart from its payload and its names.
 const ENVELOPE_BYTES: usize = 96;
 
-/// The most items that are gathered. An adapter remembers the publishers of many more.
+/// The most items that are batched before a flush. An adapter remembers the publishers of many more items than this.
 const GATHERED_MAX: usize = 256;
 
 /// The items that wait for the end of the current input, by pattern.
@@ -46,7 +46,7 @@ pub(super) struct Work {
 }
 
 impl Work {
-    /// The allowance is 8 MiB, and a single delivery with the smallest steps of the simulators.
+    /// Whether this iteration has budget left. The budget is 8 MiB, or a single delivery with the simulators' smallest step size.
     fn is_left(&self, bus: &Bus) -> bool {
         bus.now != self.iteration || self.spent < 2 * bus.step_size().pow(2)
     }

@@ -1,4 +1,6 @@
-//! The patterns of this shard's subscribers, and their announcement to all nodes.
+//! The wildcard patterns of this shard's subscribers, and their announcement to all nodes, so that publishers forward matching messages.
+//!
+//! Changes are announced in *rounds*, one at a time. A round ends when every node has confirmed it.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +32,7 @@ struct Round {
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
     groups: BoxedMap<ChannelName, Group>,
-    /// What the next rounds have to say: whether this shard has subscribers of each pattern.
+    /// The changes that are not announced yet: whether this shard has subscribers of each pattern.
     changes: BoxedMap<ChannelName, bool>,
     round: Option<Round>,
 }
@@ -71,7 +73,7 @@ impl Patterns {
         };
     }
 
-    /// All tables are empty, because a new epoch has begun.
+    /// Queues all patterns for announcement again, because the nodes empty their pattern tables when the live nodes change.
     pub(super) fn restart(&mut self) {
         self.round = None;
         self.changes = self.groups.keys().map(|pattern| (pattern.clone(), true)).collect();

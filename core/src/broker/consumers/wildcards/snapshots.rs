@@ -1,7 +1,8 @@
-//! Sends each subscriber with `since=-1` the latest message of every matching history, in bounded steps.
+//! Snapshots for wildcard subscriptions: sends a subscriber with `since=-1` the latest message of every matching history.
 //!
-//! A step asks the store about some channels, and before that for more names if necessary. The subscriber's adapter asks for the next step when its
-//! connection has room. Subscribers take turns, and a shard has only a few steps in flight.
+//! A snapshot proceeds in *steps*. A step lists more channel names if necessary, and then reads the latest messages of some channels. The
+//! subscriber's adapter asks for the next step when its connection has room. Subscribers are served in the order in which they are due
+//! (`turns`), and a shard has only a few steps in flight.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,7 +33,7 @@ struct Snapshot {
     walk: Walk,
     /// The channels that the walk has found and no step has read.
     unread: Vec<HistoryRef>,
-    /// For `unread`.
+    /// Accounts for the memory of `unread`.
     charge: Charge,
     /// How many channels the next step asks about.
     window: usize,
@@ -98,7 +99,7 @@ impl Snapshots {
         snapshot.not_before = not_before;
     }
 
-    /// Takes a snapshot out of the turns, and ignores the responses to its step.
+    /// Unschedules a snapshot, and ignores the responses to its step.
     pub(super) fn suspend(&mut self, key: Key) {
         let Some(snapshot) = self.running.get_mut(&key) else { return };
         if let Some(at) = snapshot.turn.take() {

@@ -1,4 +1,5 @@
-//! On shard 0: changes the node's table of wildcards, and shares its versions with the siblings.
+//! On shard 0: applies announced wildcard patterns to the node's pattern table, and sends each new version of the table to the node's other
+//! shards (its *siblings*). An announcement is confirmed once all of them have applied a version that includes it.
 //!
 //! One version is in flight at a time, and the next has all changes since. A wave of subscriptions therefore costs two messages per
 //! sibling and version, not per subscription.

@@ -1,12 +1,12 @@
-//! One snapshot's pass over the sorted names of its namespace.
+//! Iterates over a namespace's sorted channel names for a wildcard *snapshot*, which sends the latest message of each matching channel.
 
 use crate::base::name::ChannelName;
 use crate::broker::history::latest::{HistoryRef, Listed};
 
 /// A pass from the first name with the pattern's literal prefix to the last.
 ///
-/// After a restart it continues to the end, and then from the first name to where it was. A subscriber that has one gap after
-/// another therefore still gets every channel.
+/// After a restart it continues to the end, and then from the first name to where it was. A subscriber whose snapshot is restarted by one
+/// message gap after another therefore still gets every channel.
 #[derive(Debug, Default)]
 pub(super) struct Walk {
     /// The last name that was examined, and the number of names up to it.
