@@ -1,8 +1,8 @@
-//! `POST /messages`: publishes messages to many channels, with one result for each pair of a message and a channel.
+//! `POST /messages`: publishes messages to many channels. A *pair* is one message for one channel, and has its own result.
 //!
-//! Each pair is published like a single POST, in a task of its own, so that a large batch does not stall other clients. The pairs of
-//! a channel that is being created wait, and keep their order. A request with one pair, which is what the packages mostly send, needs
-//! no task: it is published at once, and its receipt precedes the deliveries.
+//! Each pair is published like a single POST, in its own deferred task, so that a large batch does not delay other clients. The pairs of a
+//! channel that is being created wait, and keep their order. A request with one pair, which the client libraries mostly send, is published
+//! at once, and its receipt precedes the deliveries.
 
 mod order;
 mod request;
@@ -28,7 +28,7 @@ use request::{Append, Awaited, Batch, Client};
 
 pub(super) const ID: AdapterId = AdapterId(9);
 
-/// How long a batch may take once the rate limit lets it start. The time starts again for tasks that have waited for their group.
+/// How long a batch may take once the rate limit lets it start. It restarts when work queue tasks that waited for their group can proceed.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The memory that is charged for each pair, beside the request's body.
 const PAIR_BYTES: usize = 512;
@@ -84,12 +84,12 @@ impl Batches {
         Ok(())
     }
 
-    /// Asks the backend about all channels that it decides on, and starts the batch once it has responded.
+    /// Starts a batch. If the application's authorization backend may have to decide on its channels, that is asked first.
     fn begin(&mut self, io: &mut Io, key: Key) {
         let Some(batch) = self.batches.get(&key) else { return };
         let principal = &batch.client().principal;
-        let asks = || !principal.has_api_token() && io.broker.namespaces().endpoints().next().is_some();
-        let Some(identity) = principal.identity().filter(|_| asks()) else {
+        let may_need_backend = || !principal.has_api_token() && io.broker.namespaces().endpoints().next().is_some();
+        let Some(identity) = principal.identity().filter(|_| may_need_backend()) else {
             if batch.is_single() {
                 self.on_task(io, key);
             } else {

@@ -1,4 +1,7 @@
-//! Requests to a channel name whose entry is absent, unconfirmed or fenced. Their rights are checked first, and then they open the channel.
+//! Creates a named channel on its first use. A request's rights are checked first, and it then waits for the broker to open the channel.
+//!
+//! This applies to a name that is *absent* from the catalogue, *unconfirmed* (some live node may not have applied its creation yet), or
+//! *fenced* (the channel may be about to be deleted as unused, or must be converted).
 
 use super::io::Io;
 use super::keys::StoredKeys;
@@ -70,7 +73,7 @@ pub(super) fn check_publisher(broker: &mut Broker, head: &RequestHead, channel: 
     result.or_else(|problem| if problem.awaits_rights() { Ok(()) } else { Err(problem) })
 }
 
-/// The route of a confirmed name has its id. A request must use the name instead if it has to wait for a fence.
+/// Routing replaces a confirmed name with its id. This restores the name if the channel is fenced, so that the request waits.
 #[inline]
 pub(super) fn by_name_if_fenced(broker: &Broker, channel: ChannelRef) -> ChannelRef {
     match channel {

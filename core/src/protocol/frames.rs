@@ -1,4 +1,4 @@
-//! What the adapters on WebSockets do with everything that is not a message.
+//! Shared by the WebSocket adapters: handles everything that is not a data message, such as pings, close frames and protocol errors.
 
 use super::io::Io;
 use crate::base::id::ConnId;
@@ -12,7 +12,7 @@ pub(super) fn send_pong(io: &mut Io, conn: ConnId, payload: &[u8]) {
     io.conns().send_pong(conn, payload);
 }
 
-/// Ends a read of `length` bytes, and returns the number that were used. `release` is called if the client is closed.
+/// Ends a read, and returns how many bytes of `incoming` were used. `release` is called if the client is closed.
 #[inline]
 pub(super) fn end_read(
     io: &mut Io,

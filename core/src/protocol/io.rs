@@ -1,4 +1,4 @@
-//! What adapters work with: the broker, the transport, and the services that they share.
+//! `Io`, the context that every protocol adapter is called with: the broker, the transport, and the services that adapters share.
 
 use ::http::StatusCode;
 

@@ -84,7 +84,7 @@ impl<'m> Joiner<'m> {
     /// Whether one append can hold the first publish and one that differs from it.
     fn can_store(&self, io: &Io, next: Candidate) -> bool {
         let Joiner { first, grant, .. } = *self;
-        // A delivery decides by the first frame of a batch whether it has annotations to remove.
+        // Delivery checks only a batch's first frame for metadata to remove, so either all messages have metadata or none.
         is_queue(io.broker, grant.channel())
             || next.message(grant).meta.is_empty() == first.message(grant).meta.is_empty()
     }

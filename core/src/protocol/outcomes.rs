@@ -1,4 +1,4 @@
-//! The wording of the broker's outcomes that several adapters report.
+//! Turns the broker's errors and warnings about channel settings into the texts of HTTP responses, for all adapters that report them.
 
 use ::http::StatusCode;
 

@@ -1,4 +1,4 @@
-//! HTTP requests that wait for the broker and are then routed again from the start.
+//! *Parked* HTTP requests: they wait for the broker, for example to create a channel or load JWT keys, and are then routed again.
 //!
 //! A connection has at most one. Whatever a request waits for must end with a notification within a limited time.
 
@@ -24,7 +24,8 @@ use crate::transport::session::Request;
 /// Marks the notifications for parked requests. It is not in the adapter table.
 pub(super) const ID: AdapterId = AdapterId(u8::MAX);
 
-/// How often one request may wait: for its turn, for keys, for its rights, for its channel, and again if that expires at once.
+/// How often one request may be parked: for a deferred JWT verification, for JWT keys, for its rights, for its channel, and again if that
+/// channel expires at once.
 const WAITS_MAX: u32 = 7;
 
 pub(super) struct ParkedRequest {

@@ -1,4 +1,4 @@
-//! The state behind `refusals`: a shard's log of them, and what is known about the request that is being handled.
+//! A shard's log of refused requests and forced closes, which `GET /refusals` shows, and the caller of the request being handled.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,9 +1,11 @@
-//! Keeps the order of a group's tasks in one request, even if the client retries those that have failed.
+//! Keeps the work queue tasks of each group in order within one `POST /messages`, even if the client retries those that have failed.
 //!
-//! A retried task would otherwise join its group after the later ones, and with `replace` delete the newest. So a task waits for
-//! the result of the previous one in its group, and is not published if that can be retried. All later pairs of the channel wait
-//! too, because a channel gets its messages in order. Waiting tasks are then stored together where possible, so a request costs few
-//! syncs however its groups alternate.
+//! A *pair* is one message for one channel, identified by its index in the request. An *append* is one write of pairs to the store.
+//!
+//! A retried task would otherwise join its group after the later ones, and with `replace` delete the newest. So a task waits for the result
+//! of the previous one in its group, and is not published if that has a retryable failure. All later pairs of the channel wait too, because
+//! a channel gets its messages in order. Waiting tasks then share an append where possible, so a request costs few disk syncs however its
+//! groups alternate.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use crate::model::name::ChannelRef;
 
 type Group = Arc<str>;
 
-/// The pairs of one channel.
+/// The waiting line of one channel's pairs.
 #[derive(Debug, Default)]
 struct Line {
     /// The indices of the pairs that wait, in order.
@@ -26,9 +28,9 @@ struct Line {
     in_flight: usize,
     /// The groups of the appends since `in_flight` was 0.
     busy: BTreeSet<Group>,
-    /// Whether one of those appends has several tasks. They return to `waiting` if it is refused, so nothing may pass it.
+    /// Whether one of those appends has several tasks. They return to `waiting` if it is refused, so no pair may overtake it.
     is_joined: bool,
-    /// The result of a group's remaining tasks.
+    /// The error that the remaining tasks of a group get, after one of its tasks has failed.
     failed: BoxedMap<Group, Problem>,
     /// The pairs before this index were refused together, and are published one by one.
     split_end: usize,
@@ -40,7 +42,7 @@ impl Line {
     }
 }
 
-/// The state of one request. It is empty unless that has several pairs and a group.
+/// The ordering state of one request. Only a request with several pairs and a group needs it.
 #[derive(Debug, Default)]
 pub(super) struct GroupOrder {
     lines: Vec<Line>,

@@ -1,4 +1,7 @@
 //! One `POST /messages`: which of its pairs starts next, the checks of a pair, and the results so far.
+//!
+//! A *pair* is one message for one channel, identified by its index. An *append* publishes a pair together with its *followers*: later work
+//! queue tasks for the same channel. The *backend* is the application's authorization endpoint.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -62,7 +65,7 @@ pub(super) struct Append {
     has_group: bool,
 }
 
-/// What a pair that has had its turn waits for. The broker's notification has the tag.
+/// What a started pair waits for. The broker's notification carries the same `Tag`.
 pub(super) enum Awaited {
     Receipt(Tag, Append),
     Creation(Tag, ChannelName),
@@ -98,7 +101,7 @@ pub(super) struct Batch {
     request: BatchRequest,
     /// One for each pair.
     states: SmallVec<[State; 1]>,
-    /// The indices of the pairs that have not had a turn.
+    /// The indices of the pairs that have not been started.
     unstarted: Range<usize>,
     /// The indices of the pairs that start before `unstarted`, because they have waited for their channel.
     resumed: VecDeque<usize>,
@@ -187,7 +190,7 @@ impl Batch {
         self.unstarted.clone().filter_map(needs_backend).collect()
     }
 
-    /// Gives the next pair its turn. Returns the work that this took, and what the pair now waits for.
+    /// Starts the next pair. Returns the work that this took, in bytes copied, and what the pair now waits for.
     pub(super) fn start_next(&mut self, io: &mut Io) -> Option<(usize, Option<Awaited>)> {
         let released = self.order.as_mut().and_then(|order| order.next_released(|pair| self.request.group(pair)));
         let index = released.or_else(|| self.resumed.pop_front()).or_else(|| self.unstarted.next())?;
@@ -333,7 +336,7 @@ impl Batch {
                     self.settle(io, pair, Ok(Receipt { cursor, clients, group }));
                 }
             }
-            // A known key or a lack of room refuses the whole append.
+            // A duplicate idempotency key or a lack of room refuses the whole append.
             Notification::BatchRefused
             | Notification::Refused(
                 PublishError::Storage(StorageError::Refused(_)) | PublishError::TooLargeForQueue(_),
@@ -454,7 +457,7 @@ fn fits_append<'m>(
 ) -> impl FnMut(usize) -> bool {
     // The key of a retry is likely to be known, which would refuse the whole append.
     let is_retry = |entry: &BatchEntry| entry.key.is_some_and(|key| key.resent_ms.is_some());
-    // An append without keys is split like one with keys, so the queue's response for the latter applies.
+    // A refused append is split whether or not it has idempotency keys, so ask as if it had them.
     let may_join = !is_retry(first) && io.broker.prefers_batches(grant.channel(), true, true);
     let headroom = io.broker.headroom(&io.cx, grant, client.from);
     let mut joiner =

@@ -1,7 +1,7 @@
-//! Holds back the response to a revocation until it is in effect everywhere.
+//! Delays the response to a revocation of access (a *withdrawal*) until it is in effect on every node.
 //!
-//! A change is confirmed once the live nodes have applied it. An evicted node may only be cut off, and serves its clients until it
-//! notices.
+//! A change is confirmed once the live nodes have applied it. But a node that was evicted from the cluster may only be partitioned, and
+//! serves its clients until it notices the eviction. Until then it is *lingering*.
 
 use std::time::Duration;
 

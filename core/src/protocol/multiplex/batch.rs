@@ -1,9 +1,9 @@
-//! Publishes that arrive together are stored as one batch, if each would cost a sync or wait for the receipt of the one before it.
+//! Batches the `publish` operations of a multiplexed connection, if each would otherwise cost a disk sync or wait for the previous receipt.
 //!
-//! They wait in their channel's lane until the read ends, or another operation follows. The first one is then checked as usual, and
-//! takes along those after it that a [`Joiner`] accepts. Each still gets its own response.
+//! A publish is *held* in its channel's queue (its *lane*) until the socket read has been processed, or another operation follows. The
+//! first publish is then checked as usual, and the later ones that a [`Joiner`] accepts join its batch. Each gets its own response.
 //!
-//! The store refuses a batch with keys if it has one of them already. The lane then starts the same publishes again, one by one.
+//! The store refuses a whole batch if it already has one of its idempotency keys. The publishes are then repeated one by one.
 
 use bytes::BytesMut;
 
@@ -24,7 +24,7 @@ use crate::protocol::request::is_queue;
 /// The usual size of an encoded receipt.
 const RECEIPT_BYTES: usize = 80;
 
-/// The message of a publish that can be part of a batch. A retry cannot, because its key is likely to be known.
+/// The message of a publish that can be part of a batch. A retry cannot, because the store is likely to know its idempotency key.
 fn plain_message(operation: &ChannelOperation) -> Option<&JsonMessage> {
     match operation {
         ChannelOperation { action: ChannelAction::Publish(message), reply: Reply::Frame(_), .. }
@@ -52,7 +52,7 @@ impl Joined {
         self.0.iter().skip(1).filter_map(plain_message).map(candidate)
     }
 
-    /// It is empty unless the channel is a work queue.
+    /// The delay, group and `replace` option of each publish after the first. Empty unless the channel is a work queue.
     #[inline]
     pub(super) fn later_placements(&self, io: &Io, grant: &Grant) -> Vec<Placement<'_>> {
         let has_tasks = !self.0.is_empty() && is_queue(io.broker, grant.channel());
@@ -92,7 +92,7 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Returns whether the operation must be held, for which it is then charged.
+    /// Returns whether the operation must be held. If so, its memory has been reserved.
     fn prepare_to_hold(&mut self, operation: &mut ChannelOperation) -> bool {
         self.resolve_name(operation);
         let is_held = self.client.queue.as_ref().is_some_and(|queue| queue.is_holding(&operation.channel));
@@ -139,7 +139,7 @@ impl Session<'_, '_> {
             (next.pipeline, &next.token) == (first.pipeline, &first.token)
                 && plain_message(next).is_some_and(|next| joiner.add(io, candidate(next)))
         };
-        let copy = || ChannelOperation {
+        let clone_first = || ChannelOperation {
             reply: Reply::Frame(None),
             channel: first.channel.clone(),
             is_by_id: first.is_by_id,
@@ -147,7 +147,7 @@ impl Session<'_, '_> {
             pipeline: first.pipeline,
             action: ChannelAction::Publish(message.clone()),
         };
-        Joined(queue.take_batch(first, copy, fits))
+        Joined(queue.take_batch(first, clone_first, fits))
     }
 
     /// Queues the publishes of a refused batch again, ahead of those that have waited for it.

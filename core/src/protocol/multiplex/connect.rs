@@ -1,4 +1,4 @@
-//! Checks a request to `GET /connect`, `GET /events` or `GET /stream`.
+//! Validates a request that opens a multiplexed connection: `GET /connect` (WebSocket), `GET /events` (SSE) or `GET /stream` (NDJSON).
 
 use bytes::Bytes;
 
@@ -45,7 +45,7 @@ impl Multiplex {
             api::switches(request.query(), ["beat", "partial"])?.map(|on| on == Some(true));
         let wants_strict_keys = KeyParameters::read(request.query())?.is_strict;
         let channels = query::read(request.head, config, limit, wall_clock(io))?;
-        // A user's stream needs no channel, like a WebSocket: it names the user, and ends with the token.
+        // Like a WebSocket, an authenticated stream needs no channel: it reports the user, and ends when the token does.
         let has_user = principal.as_ref().is_ok_and(|principal| principal.identity().is_some());
         let may_be_empty = upgrade.is_some() || (is_partial && has_user && !format.is_duplex);
         if channels.is_empty() && !may_be_empty {

@@ -1,4 +1,4 @@
-//! Closes a publisher in a drain only after its operations have their responses.
+//! During a graceful shutdown (a *drain*), closes a publisher's connection only after its operations have their responses.
 //!
 //! A busy pipeline always has publishes in flight. If a stopping node closed its connection at once, the client could not tell which of
 //! them to send again. A connection that only publishes therefore gets all its responses first.
@@ -14,7 +14,7 @@ impl Client {
 }
 
 impl Session<'_, '_> {
-    /// Completes a deferred close once every operation has its response. Those that start later are refused or never read.
+    /// Completes a deferred close once every operation has its response. Later operations are refused or never read.
     #[inline]
     pub(super) fn close_if_settled(&mut self) {
         if self.client.is_close_deferred

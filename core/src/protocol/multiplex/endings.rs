@@ -1,7 +1,7 @@
-//! Subscriptions and requests that have ended for many connections at once, until each connection is notified.
+//! Pending notifications that a subscription, request or login of a multiplexed connection has ended.
 //!
-//! A connection is notified by a task, or before its next operation if that comes first. It therefore never uses a subscription that
-//! has ended. There is at most one entry for each subscription and cause.
+//! One event, such as a channel's deletion, can affect many connections. Each is notified by a deferred task, or before its next operation
+//! if that comes first, so it never uses a subscription that has ended. There is at most one entry per subscription and cause.
 
 use super::session::{Ending, Session};
 use crate::base::boxed_map::BoxedMap;
@@ -11,12 +11,12 @@ use crate::protocol::request::shutting_down;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ended {
-    /// The scoped token of the subscription to this channel.
+    /// The scoped token of the subscription to this channel has expired or was revoked.
     Token(ChannelId, &'static str),
     Channel(ChannelId, CloseCode, &'static str),
     /// The node no longer serves, and the streaming response has not started.
     Request,
-    /// The JWT of a client that stays connected.
+    /// The client's JWT has expired or was revoked, and its protocol keeps it connected.
     Identity,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Endings {
 }
 
 impl Endings {
-    /// Returns true if the connection needs a task.
+    /// Returns true for the connection's first pending entry. The caller must then spawn the task that notifies it.
     pub(super) fn add(&mut self, conn: ConnId, ended: Ended) -> bool {
         let pending = self.by_conn.entry(conn).or_default();
         pending.push(ended);

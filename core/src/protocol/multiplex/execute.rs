@@ -1,4 +1,7 @@
-//! Starts the operations of a connection in their order, and completes them when the broker responds.
+//! Starts the operations of a multiplexed connection, such as `subscribe` and `publish`, and completes them when the broker responds.
+//!
+//! Operations on one channel keep their order by waiting in that channel's queue, its *lane*. A waiting operation is *charged* to the
+//! node's client memory limit. The *backend* is the application's authorization endpoint.
 
 use std::time::Duration;
 
@@ -24,15 +27,15 @@ use crate::protocol::request::{not_serving, shutting_down};
 use crate::protocol::tasks::Task;
 use crate::users::Access;
 
-/// How long a publish, the creation of a channel, the loading of keys or the backend may take.
+/// How long a publish, the creation of a channel, the loading of JWT keys or a request to the backend may take.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a subscription may wait for its turn. The queue always advances, and a refusal would only add a retry to it.
+/// How long a `subscribe` may wait in the shard's task queue. That queue always advances, and a refusal would only add a retry to it.
 const TURN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The work of one delivery, in the unit of an `Allowance`.
 const DELIVERY_COST: usize = 64;
 
-/// The work of the operations since the shard had this many actions.
+/// The work done since the shard's output had `actions` entries, in the unit of an `Allowance` (bytes copied).
 pub(super) fn work_since(io: &Io, actions: usize) -> usize {
     io.cx.out.len().saturating_sub(actions) * DELIVERY_COST
 }
@@ -84,7 +87,7 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Operations by name and by id must keep their order.
+    /// Replaces a channel's id with its name, so that operations by name and by id share a lane and keep their order.
     #[inline]
     pub(super) fn resolve_name(&self, operation: &mut ChannelOperation) {
         if let ChannelRef::Id(id) = operation.channel
@@ -178,7 +181,7 @@ impl Session<'_, '_> {
         let (broker, channel) = (&*self.io.broker, &operation.channel);
         let own = operation.token.as_ref().map(|token| self.client.principal.clone().with_channel_token(token));
         let principal = own.as_ref().unwrap_or(&self.client.principal);
-        // A subscription's response also counts for the messages on its channel.
+        // The rights that the backend has granted for a subscription also apply to publishes on its channel.
         match (intent == Intent::Publish && broker.has_holds()).then(|| self.held_backend_rights(channel)).flatten() {
             Some(backend_rights) => broker.authorize_held(principal, channel, intent, backend_rights),
             None => broker.authorize_as(principal, channel, intent),
@@ -194,7 +197,7 @@ impl Session<'_, '_> {
             .and_then(|hold| hold.response)
     }
 
-    /// A JWT in the place of a channel token would be ignored without a word.
+    /// Refuses a JWT in the place of a channel token, where it would be silently ignored.
     pub(super) fn check_token(operation: &ChannelOperation) -> Result<(), Problem> {
         match &operation.token {
             Some(token) if token.contains('.') => {
@@ -248,7 +251,7 @@ impl Session<'_, '_> {
         self.start_waiting(lane);
     }
 
-    /// A subscription has its turn.
+    /// Starts a `subscribe` that has waited in the shard's task queue.
     pub(super) fn on_turn(&mut self, key: Key) {
         if let Some(Stage::Queued(operation)) = self.take_request(key) {
             let lane = operation.channel.clone();
@@ -270,7 +273,7 @@ impl Session<'_, '_> {
     }
 
     fn on_timeout(&mut self, key: Key) {
-        // After a stall of this node, the response may be waiting to be read.
+        // If the timer is late because this node was not running, the response may be waiting to be read.
         if self.deadline(key).is_some_and(|at| is_overdue(self.io.cx.now, at))
             && self.io.transport.extend_after_stall(&self.io.cx, self.client.conn())
         {

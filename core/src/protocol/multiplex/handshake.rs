@@ -31,7 +31,9 @@ pub(super) struct Requested {
     pub(super) principal: Result<Principal, Problem>,
     pub(super) channels: Vec<Listed>,
     pub(super) heartbeat_events: bool,
+    /// Whether a streaming response may start without the channels that have failed temporarily.
     pub(super) is_partial: bool,
+    /// Whether the URL has `keys=strict`, an option for idempotency keys.
     pub(super) wants_strict_keys: bool,
     pub(super) socketcluster: Option<Box<socketcluster_state::State>>,
 }
@@ -147,6 +149,7 @@ impl Session<'_, '_> {
         }
     }
 
+    /// Subscribes to the channels that the URL lists.
     pub(super) fn subscribe_listed(&mut self) {
         let channels = std::mem::take(&mut self.client.listed);
         for (position, Listed { text, subscription, .. }) in channels.into_iter().enumerate() {

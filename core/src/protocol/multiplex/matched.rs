@@ -1,4 +1,6 @@
-//! Writes messages and removals to the wildcard subscribers of one pattern. They are encoded once per format.
+//! Writes messages and channel removals to the subscribers of one wildcard pattern, such as `room:*`. They are encoded once per format.
+//!
+//! A channel is *uncovered* if it matches the pattern, but the subscriber has no right to receive from it.
 
 use bytes::BytesMut;
 
@@ -12,11 +14,11 @@ use crate::model::name::ChannelName;
 use crate::protocol::io::Io;
 use crate::telemetry::metrics::Counter;
 
-/// What decides the bytes that a subscriber gets.
+/// The properties that determine a subscriber's output. Subscribers with equal views share one encoding.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct View {
     format: &'static Format,
-    /// Whether it lacks the API token, which `WRS_AUTH_RESOURCES` may require for some of the channels.
+    /// Whether the subscriber lacks the API token, which `WRS_AUTH_RESOURCES` may require for some of the channels.
     is_restricted: bool,
     /// The subscriber's connection, if that has published some of the messages and wants no echo.
     excluded: Option<ConnId>,
@@ -29,7 +31,7 @@ struct Encoded {
     frame_bytes: usize,
 }
 
-/// Items that share a write, on their way to the subscribers.
+/// Messages and removals that each subscriber receives in one write, with their cached encodings.
 pub(super) struct Delivery<'a> {
     pattern: &'a ChannelName,
     items: &'a [MatchedItem],

@@ -94,7 +94,7 @@ fn parse_channel(text: &str, config: &Config) -> Result<ChannelRef, Problem> {
     Ok(ChannelRef::parse(text, config.id_length)?)
 }
 
-/// A batch in one format. It holds the frames, so that their address identifies them.
+/// A batch of messages, encoded in one format. `frames` keeps the source buffer alive, so that its address identifies the batch.
 #[derive(Debug)]
 struct Encoded {
     frames: Bytes,
@@ -109,7 +109,7 @@ pub(super) struct Multiplex {
     handshakes: Handshakes<Requested>,
     clients: BTreeMap<ConnId, Box<Client>>,
     index: Index,
-    /// The subscriptions of connections that are gone, until it is their turn to end.
+    /// The subscriptions of closed connections, until a deferred task removes them from the broker.
     departed: BoxedMap<Key, Vec<Sender>>,
     endings: Endings,
     /// The batch that is being delivered to streaming responses, in each of their formats.
@@ -128,7 +128,7 @@ impl Multiplex {
         self.subscriptions_max = config.subscriptions_max;
     }
 
-    /// Like [`Multiplex::with_output`], for a step that may start an operation.
+    /// Like [`Multiplex::with_output`], but applies the connection's pending `endings` first. Use it if `step` may start an operation.
     fn with(&mut self, io: &mut Io, conn: ConnId, step: impl FnOnce(&mut Session)) {
         self.apply_endings(io, conn);
         self.with_output(io, conn, step);
@@ -164,7 +164,7 @@ impl Multiplex {
         Some(())
     }
 
-    /// Runs one step of a connection, and ends the connection if the step asks for that.
+    /// Calls `step` with the connection's session, and then ends the connection if the session has requested that.
     fn with_output(&mut self, io: &mut Io, conn: ConnId, step: impl FnOnce(&mut Session)) {
         let Some(client) = self.clients.get_mut(&conn) else { return };
         let mut session =
@@ -341,7 +341,7 @@ impl Adapter for Multiplex {
                 self.with_key(io, key, |session| session.on_rights_changed(key, change))
             }
             Notification::TokenEnded => _ = self.on_token_ended(io, key),
-            // Its connection has ended after the broker's decision.
+            // The connection has closed since the broker admitted this subscription.
             Notification::Admitted(admitted) => io.broker.abandon(&mut io.cx, admitted),
             // A late response to a request that has failed or timed out.
             _ => {}

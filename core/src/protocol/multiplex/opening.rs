@@ -1,4 +1,6 @@
-//! A streaming response that waits until every channel is subscribed or refused.
+//! The state of `GET /events` or `GET /stream` before its response starts.
+//!
+//! The response waits until every channel of the URL is *settled*: subscribed or refused. Messages that arrive meanwhile are buffered.
 
 use super::event::{Event, Failure, Start};
 use super::output::Piece;
@@ -85,7 +87,7 @@ impl Opening {
         self.is_publish_only = true;
     }
 
-    /// Whether the response ends if it has no subscription. Otherwise its client only publishes, or has listed no channel.
+    /// Whether the response must end if it has no subscription. False if the client only publishes, or has listed no channel.
     pub(super) fn needs_subscription(&self) -> bool {
         !self.is_publish_only && !self.outcomes.is_empty()
     }
@@ -125,8 +127,8 @@ impl Opening {
         self.ended > 0
     }
 
-    /// Whether every channel resumes from the end of a closed stream, or is refused for good. A client that retries single
-    /// channels needs the outcome of each.
+    /// Whether every channel resumes from the end of a closed stream, or is refused permanently. Always false with `is_partial`, because
+    /// that client needs the outcome of each channel.
     pub(super) fn has_nothing_to_send(&self) -> bool {
         let open = self.outcomes().filter(|(_, outcome)| outcome.as_ref().err().is_none_or(Problem::is_temporary));
         !self.request.is_partial && self.resumed_at_end > 0 && self.resumed_at_end == open.count()

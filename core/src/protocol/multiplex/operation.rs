@@ -46,7 +46,7 @@ pub(super) enum ChannelAction {
 #[derive(Debug)]
 pub(super) enum Reply {
     Frame(OperationId),
-    /// A frame for each publish of a batch. They stay charged to the connection's queue.
+    /// A frame for each publish of a batch. Their memory stays reserved in the connection's queue.
     Batch(Vec<ChannelOperation>),
     /// The result is part of the first event of a streaming response, at this position of `channels`.
     Position(usize),
@@ -63,7 +63,7 @@ pub(super) struct ChannelOperation {
     pub(super) is_by_id: bool,
     /// A channel token for this operation.
     pub(super) token: Option<String>,
-    /// See [`super::pipeline`].
+    /// The number that keeps publishes in order after a failure. See [`super::pipeline`].
     pub(super) pipeline: Option<NonZeroU32>,
     pub(super) action: ChannelAction,
 }
@@ -198,6 +198,7 @@ fn required<'a>(name: &str, value: Option<&'a RawValue>) -> Result<Cow<'a, str>,
     str_field(name, value)?.ok_or_else(|| malformed(format!("The field \"{name}\" is required.")))
 }
 
+/// Reads a boolean field that defaults to true.
 fn switch(name: &str, value: Option<&RawValue>) -> Result<bool, Problem> {
     let read = value.map_or(Ok(true), |value| serde_json::from_str(value.get()));
     read.map_err(|_| malformed(format!("The field \"{name}\" must be true or false.")))

@@ -1,6 +1,7 @@
-//! Encodes the body of a streaming response.
+//! Encodes the body of a streaming response with many channels (`GET /events` and `GET /stream`).
 //!
-//! An event stream has an `id` with one cursor per channel on every message and gap. It is the only part that is written per reader.
+//! In Server-Sent Events, every message and gap has an `id` with one cursor per channel, from which the client resumes. Only the `id` is
+//! encoded per reader. The rest, a `Piece`, is shared.
 
 use std::fmt::Write;
 
@@ -20,7 +21,7 @@ const CHUNK_OVERHEAD: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct Piece {
     pub(super) bytes: Bytes,
-    /// The position in its channel after it.
+    /// The channel's cursor after this piece.
     pub(super) cursor: Option<Cursor>,
 }
 

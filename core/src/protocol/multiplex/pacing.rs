@@ -1,7 +1,8 @@
-//! Shares one connection between its channels: slow readers, history replay and presence lists.
+//! Flow control for a multiplexed connection: detects slow readers, and paces history replay, presence lists and wildcard snapshots.
 //!
-//! Channels that are behind take turns, and a page is only requested when the connection has drained. A channel with few
-//! messages left takes only a share of a page, so many of them are read in one round trip.
+//! Subscriptions that are behind read their histories in round-robin order. A *turn* is the permission to read one page, which is only
+//! requested when the connection has drained. Page sizes are counted in *parts* (see `PageShare`). A channel with few messages left needs
+//! few parts, so many such channels are read in one round trip.
 
 use super::session::Session;
 use super::subscriptions::{Progress, Subscription, Subscriptions};
@@ -11,7 +12,7 @@ use crate::broker::consumers::readers::Backlog;
 use crate::broker::history::page_share::PageShare;
 use crate::protocol::request::channel;
 
-/// A connection may wait for the parts of two pages at once, so one page that does not arrive does not hold up all others.
+/// The most parts that a connection may wait for. With two whole pages, one page that does not arrive does not block all others.
 const PARTS_MAX: usize = 2 * PageShare::WHOLE.parts();
 
 /// The turns of one pass over a connection's subscriptions.
@@ -93,7 +94,7 @@ impl Session<'_, '_> {
             return;
         }
         self.pace_presence();
-        self.take_turns();
+        self.resume_lagging();
         self.pace_wildcards();
         let client = &mut *self.client;
         let is_busy = client
@@ -110,7 +111,7 @@ impl Session<'_, '_> {
         self.io.transport.set_steady(client.conn(), is_steady);
     }
 
-    fn take_turns(&mut self) {
+    fn resume_lagging(&mut self) {
         let client = &mut *self.client;
         let io = &mut *self.io;
         let mut turns = Turns::new(&client.subscriptions, client.last_turn);

@@ -1,4 +1,6 @@
-//! Sends pages of a history in the formats that the adapter encodes. Readers of the same large page share its encoding.
+//! Sends pages of a channel's history to a multiplexed connection, in the formats that the broker does not write itself.
+//!
+//! Readers of the same large page share its encoding.
 
 use bytes::Bytes;
 
@@ -48,7 +50,7 @@ impl Session<'_, '_> {
         0
     }
 
-    /// Returns the number of bytes.
+    /// Sends a page now. Returns the number of bytes that were sent.
     pub(super) fn write_page(&mut self, label: &str, replay: &Replay) -> usize {
         let format = self.client.format;
         let encoding = self.client.info.sender.encoding;

@@ -1,7 +1,7 @@
-//! Sends presence lists to a multiplexed connection.
+//! Sends presence lists (the users on a channel) to a multiplexed connection. A *part* is a page of a list, or a run of changes to it.
 //!
-//! When a room fills at once, its lists take the square of its size. Connections that read the same part therefore share its
-//! encoding, and they take turns once the iteration's allowance is used up.
+//! When N users join at once, each receives a list of N users. Connections that read the same part therefore share its encoding. Once the
+//! work allowance of an event loop iteration is used up, the remaining connections are served by deferred tasks.
 
 use bytes::{Bytes, BytesMut};
 
@@ -15,7 +15,7 @@ use crate::protocol::page_cache::PageKey;
 use crate::protocol::tasks::Task;
 
 /// Parts are sent while fewer bytes than this are unsent.
-pub(super) const SENT_BELOW: usize = 64 << 10;
+pub(super) const UNSENT_BYTES_LIMIT: usize = 64 << 10;
 /// Approximate size of a user or a change in a part, apart from the id and the info.
 const ENTRY_BYTES: usize = 32;
 /// The work of encoding one byte, in the unit of an `Allowance`.
@@ -57,7 +57,7 @@ impl Session<'_, '_> {
     }
 
     fn wants_presence_part(&self) -> bool {
-        self.client.unsent.total() < SENT_BELOW
+        self.client.unsent.total() < UNSENT_BYTES_LIMIT
             && self.client.subscriptions.iter().any(|subscription| subscription.has_presence_parts)
     }
 
@@ -88,7 +88,7 @@ impl Session<'_, '_> {
     /// Returns the work done.
     fn send_presence_parts(&mut self) -> usize {
         let mut work = 0;
-        while self.client.unsent.total() < SENT_BELOW {
+        while self.client.unsent.total() < UNSENT_BYTES_LIMIT {
             let Some(subscription) =
                 self.client.subscriptions.rotation(None).find(|subscription| subscription.has_presence_parts)
             else {

@@ -1,9 +1,10 @@
-//! The operation `publish`.
+//! The operation `publish` of a multiplexed connection. A message takes one of three paths:
 //!
-//! A message is published in one of three ways. Without a receipt, on a subscribed pub-sub channel, it joins a batch like a message
-//! of a raw WebSocket. If it matters who sent it, as for echoes, replies and round-robin, it is published as the subscription, and
-//! later operations on the channel wait for its outcome. Any other is published like a POST. Later operations also wait for a
-//! message that is part of a pipeline, and for a batch with keys.
+//! - If it needs no receipt and its pub-sub channel is subscribed, it joins a batch like a message of a single-channel WebSocket.
+//! - If the publisher's identity matters, as for echoes, replies and round-robin, it is published through the subscription.
+//! - Otherwise it is published like a POST.
+//!
+//! Later operations on the channel wait for the outcome of the second kind, of a pipelined message, and of a batch with idempotency keys.
 
 use ::http::Method;
 

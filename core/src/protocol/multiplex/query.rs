@@ -46,7 +46,7 @@ fn positions(head: &RequestHead, channels: &[&str], now: Duration) -> Result<Vec
     let count = channels.len();
     let missing = std::iter::repeat(Ok(Since::Now));
     if let Some(header) = head.headers.first(FieldName::LastEventId).filter(|header| !header.is_empty()) {
-        // Browsers send this header by themselves and give up after an error, so nothing in it is one.
+        // Browsers send this header automatically and stop reconnecting after an error, so an invalid value is never refused.
         let read = |(id, channel): (&str, &&str)| match id.trim() {
             "" => Ok(Since::Now),
             "-1" if channel.contains(WILDCARD) => Ok(Since::Last(1)),

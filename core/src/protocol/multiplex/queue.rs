@@ -1,4 +1,7 @@
-//! The operations of one connection that are in progress, and those that wait for an earlier one on their channel.
+//! Keeps the operations of one multiplexed connection in order per channel, and limits how many may be pending.
+//!
+//! A *lane* is the FIFO queue of one channel. Its *blocker* is the broker request that its operations wait for. A publish is *held* if it
+//! waits for the end of the current socket read, to form a batch. Waiting operations are *charged* to the client memory limit.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -18,23 +21,24 @@ const WAITING_BYTES_MAX: usize = 1 << 20;
 /// A channel on which an operation is in progress that later ones must not overtake.
 #[derive(Debug, Default)]
 struct Lane {
-    /// `None` while the waiting operations are being started.
+    /// The blocker. `None` while the waiting operations are being started.
     request: Option<Key>,
     waiting: VecDeque<ChannelOperation>,
-    /// One more than how many of them are from a refused batch. While it is not 0, the one that has started last takes none along.
-    singles: usize,
+    /// Counts down while the publishes of a refused batch are repeated one by one, starting at their number plus one. Until it is 0, no
+    /// operation may join the one that is being started.
+    unbatched_left: usize,
 }
 
 #[derive(Debug)]
 pub(super) struct Queue {
     requests: Vec<Key>,
-    /// While there are requests, a timer that is not after any of their deadlines.
+    /// While there are requests, a timer that fires no later than their earliest deadline.
     timer: Option<Time>,
     lanes: LookupMap<ChannelRef, Lane>,
     /// The first operation of each lane that waits only for the end of the current read. Most of these lanes get no second one,
     /// and so allocate nothing.
     held: VecDeque<ChannelOperation>,
-    /// The operations that are in progress or wait.
+    /// The number of operations that are in progress or waiting.
     pending: usize,
     charge: Charge,
 }
@@ -73,7 +77,7 @@ impl Queue {
         self.lanes.get(channel)?.request
     }
 
-    /// Records a request for so many operations. Later operations on the channel `blocks` wait until it has ended.
+    /// Records a broker request that covers `operations` operations. Later operations on the channel `blocks` wait until it has ended.
     pub(super) fn begin(&mut self, request: Key, blocks: Option<&ChannelRef>, operations: usize) {
         self.pending += operations;
         self.requests.push(request);
@@ -142,20 +146,20 @@ impl Queue {
 
     /// How many operations on a channel may join one that is being started.
     pub(super) fn joinable(&self, channel: &ChannelRef) -> usize {
-        self.lanes.get(channel).filter(|lane| lane.singles == 0).map_or(0, |lane| lane.waiting.len())
+        self.lanes.get(channel).filter(|lane| lane.unbatched_left == 0).map_or(0, |lane| lane.waiting.len())
     }
 
     /// Whether the operation that is being started on a channel is from a refused batch.
     pub(super) fn is_repeating(&self, channel: &ChannelRef) -> bool {
-        self.lanes.get(channel).is_some_and(|lane| lane.singles > 0)
+        self.lanes.get(channel).is_some_and(|lane| lane.unbatched_left > 0)
     }
 
-    /// Returns a `copy` of the operation that is being started, and the next ones on its channel as long as they fit. They all stay
-    /// charged. The result is empty if none joins it.
+    /// Forms a batch of `first`, which `clone_first` duplicates, and the next operations on its channel as long as `fits` accepts them.
+    /// They all stay charged. The result is empty if no operation joins `first`.
     pub(super) fn take_batch(
         &mut self,
         first: &ChannelOperation,
-        copy: impl FnOnce() -> ChannelOperation,
+        clone_first: impl FnOnce() -> ChannelOperation,
         mut fits: impl FnMut(&ChannelOperation) -> bool,
     ) -> Vec<ChannelOperation> {
         let Some(lane) = self.lanes.get_mut(&first.channel) else { return Vec::new() };
@@ -164,10 +168,11 @@ impl Queue {
             return Vec::new();
         }
         self.pending -= count;
-        std::iter::once(copy()).chain(lane.waiting.drain(..count)).collect()
+        std::iter::once(clone_first()).chain(lane.waiting.drain(..count)).collect()
     }
 
-    /// Puts the released operations of a batch that has blocked its channel at the front again. Returns them if memory is short.
+    /// Charges the operations of a refused batch again, and returns them to the front of the lane that the batch has blocked. If memory is
+    /// short, they are returned as the error.
     pub(super) fn restore(&mut self, operations: Vec<ChannelOperation>) -> Result<(), Vec<ChannelOperation>> {
         let lane = operations.first().and_then(|first| self.lanes.get_mut(&first.channel));
         let Some(lane) =
@@ -176,7 +181,7 @@ impl Queue {
             return Err(operations);
         };
         self.pending += operations.len();
-        lane.singles = operations.len() + 1;
+        lane.unbatched_left = operations.len() + 1;
         for operation in operations.into_iter().rev() {
             lane.waiting.push_front(operation);
         }
@@ -190,7 +195,7 @@ impl Queue {
             self.lanes.remove(channel);
             return None;
         };
-        lane.singles = lane.singles.saturating_sub(1);
+        lane.unbatched_left = lane.unbatched_left.saturating_sub(1);
         self.pending -= 1;
         self.release(&operation);
         Some(operation)

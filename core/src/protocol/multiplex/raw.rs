@@ -1,4 +1,4 @@
-//! Serves a client whose input is a byte stream without WebSocket frames.
+//! Reads the operations of a multiplexed client that sends a byte stream without WebSocket frames, as on a `json://` port or with gRPC.
 
 use super::Multiplex;
 use super::execute::work_since;
@@ -60,7 +60,7 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Ends a connection whose input has ended once its operations are complete. A response stays for as long as it receives.
+    /// Ends a connection whose input has ended, once its operations are complete. An HTTP response stays open while it has subscriptions.
     pub(super) fn end_if_finished(&mut self) {
         let client = &*self.client;
         if !client.raw.as_ref().is_some_and(|raw| raw.has_ended()) {

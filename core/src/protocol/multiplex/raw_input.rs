@@ -1,4 +1,4 @@
-//! Parses the operations in a byte stream without WebSocket frames.
+//! Parses the operations of a multiplexed client that sends a byte stream without WebSocket frames, as on a `json://` port or with gRPC.
 
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
@@ -35,7 +35,7 @@ impl RawInput {
         Ok(parsed)
     }
 
-    /// The client has ended its input. That is a fault inside an operation.
+    /// Records the end of the input. Fails if the input ends inside an operation.
     pub(super) fn end(&mut self) -> Result<(), Fault> {
         self.has_ended = !self.is_incomplete;
         if self.is_incomplete { Err(Fault::protocol("the input ends inside a message")) } else { Ok(()) }

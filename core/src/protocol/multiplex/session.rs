@@ -1,4 +1,7 @@
-//! The state of a multiplexed connection, and the context in which its operations run.
+//! The state of a multiplexed connection (`Client`), and the context in which its operations run (`Session`).
+//!
+//! A `Key` identifies a connection, a subscription or a pending request at the broker. A `Tag` is a key plus the adapter to notify. The
+//! *backend* is the application's authorization endpoint.
 
 mod format;
 
@@ -48,20 +51,21 @@ pub(super) struct Client {
     pub(super) principal: Principal,
     /// Whether a token or a channel has been accepted.
     pub(super) is_accepted: bool,
-    /// Whether its time for that has been extended once.
-    pub(super) was_extended: bool,
+    /// Whether the deadline for `is_accepted` has been extended, which happens at most once.
+    pub(super) was_deadline_extended: bool,
+    /// Whether reading is paused until a JWT is verified (`Stage::Keys`).
     pub(super) waits_for_keys: bool,
     pub(super) warnings_sent: u8,
     pub(super) pipelines: Pipelines,
-    /// Whether the node drains, and closes it once its operations have their responses.
+    /// Whether the node is shutting down, and closes this connection once its operations have their responses.
     pub(super) is_close_deferred: bool,
-    /// The channels of the URL, until it is their turn. No operation is read before.
+    /// The channels of the URL, until a deferred task subscribes to them. No operation is read before that.
     pub(super) listed: Box<[Listed]>,
     pub(super) subscriptions: Subscriptions,
     pub(super) wildcards: Vec<Wildcard>,
     /// `None` while no operation is in progress.
     pub(super) queue: Option<Box<Queue>>,
-    /// `None` for a WebSocket.
+    /// The cursor in each channel of a streaming response. `None` for other transports.
     pub(super) positions: Option<Positions>,
     /// Set until a streaming response starts.
     pub(super) opening: Option<Box<Opening>>,
@@ -72,7 +76,7 @@ pub(super) struct Client {
     pub(super) unsent: Unsent,
     /// Whether it has connected with `keys=strict`, and whether all nodes supported that then.
     pub(super) wants_strict_keys: bool,
-    /// The channel that was the last to get a turn for catching up.
+    /// The channel that was last allowed to read a page of its history. The round-robin continues after it.
     pub(super) last_turn: Option<ChannelId>,
     /// Whether a task will send its next parts of presence lists.
     pub(super) awaits_presence_turn: bool,
@@ -87,7 +91,7 @@ impl Client {
             format,
             is_accepted: principal.has_api_token() || principal.identity().is_some(),
             principal,
-            was_extended: false,
+            was_deadline_extended: false,
             waits_for_keys: false,
             warnings_sent: 0,
             pipelines: Pipelines::default(),
@@ -149,7 +153,7 @@ impl Client {
 /// What an operation waits for.
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// The operation's turn among the subscriptions that are starting on this shard.
+    /// The shard's task queue, which spreads many simultaneous subscribes over iterations of the event loop.
     Queued(ChannelOperation),
     /// The backend's response about its channel, after which it starts again.
     Asking(ChannelOperation, Attempt),
@@ -169,7 +173,7 @@ pub(super) enum Stage {
         /// The group of a task, which its receipt repeats. For a batch it is that of any task, and each receipt has its own.
         group: Option<std::sync::Arc<str>>,
     },
-    /// The key set, its turn or the backend, after which this token is verified.
+    /// The JWT key set, a later iteration of the event loop or the backend, after which this token is verified.
     Keys(OperationId, String, MayWait),
 }
 
@@ -177,7 +181,7 @@ pub(super) enum Stage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Attempt {
     First,
-    /// The operation has waited for its turn.
+    /// The operation has already waited in the shard's task queue.
     InTurn,
     AfterCreation,
 }
@@ -185,7 +189,7 @@ pub(super) enum Attempt {
 /// What the verification of a token may still wait for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum MayWait {
-    /// A later iteration of the event loop, and then its key.
+    /// A later iteration of the event loop, and then the JWT key set.
     ForTurn,
     ForKeys,
     No,
@@ -277,7 +281,7 @@ pub(super) struct Session<'s, 'a> {
     pub(super) io: &'s mut Io<'a>,
     /// `WRS_MAX_SUBSCRIPTIONS`.
     pub(super) subscriptions_max: usize,
-    /// The adapter ends the connection when the current step returns.
+    /// If set, the adapter ends the connection when it has finished with this `Session`.
     pub(super) ending: Option<Ending>,
 }
 
@@ -316,7 +320,7 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Makes the timer of the requests fire at `deadline` or earlier. They share one, because a read can start hundreds.
+    /// Makes the request timer fire at `deadline` or earlier. All requests share one timer, because one socket read can start hundreds.
     pub(super) fn check_requests_by(&mut self, deadline: Time) {
         let at = earlier(*self.queue().timer(), Some(deadline));
         self.set_request_timer(at);
@@ -384,8 +388,8 @@ impl Session<'_, '_> {
         self.send_error(reply, channel, problem);
     }
 
-    /// Fails an operation that may not have passed authorization. Ids can be guessed, so one gets a response with the channel's name only
-    /// if the connection's `open` has used that name, and the error is not about rights.
+    /// Fails an operation that may not have passed authorization. Channel ids can be guessed, so the error for an operation by id reveals
+    /// the channel's name only if the connection is subscribed to it, and the error is not about rights.
     #[cold]
     pub(super) fn refuse(&mut self, operation: &ChannelOperation, problem: Problem) {
         let config = self.io.cx.config;

@@ -1,4 +1,4 @@
-//! The operation `state`, and the delivery of presence states to a connection that may be slow.
+//! Presence states, the values that users attach to their presence on a channel: the operation `state`, and delivery to slow connections.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::ID;
 use super::execute::Started;
 use super::operation::{ChannelAction, ChannelOperation, Reply};
-use super::presence::SENT_BELOW;
+use super::presence::UNSENT_BYTES_LIMIT;
 use super::session::{Attempt, Client, Session};
 use crate::api::presence_state::needs_jwt;
 use crate::api::problem::Problem;
@@ -29,7 +29,7 @@ impl Client {
 }
 
 impl Session<'_, '_> {
-    /// The state is a second operation, which waits for the subscription like any other on its channel.
+    /// Submits a `subscribe`, and then its initial state as a second operation, which waits for it like any other on the channel.
     pub(super) fn subscribe_with_state(&mut self, subscribe: ChannelOperation, value: Arc<str>) {
         let (channel, action) = (subscribe.channel.clone(), ChannelAction::State(Some(value)));
         self.submit_on_channel(subscribe, Attempt::First);
@@ -39,7 +39,7 @@ impl Session<'_, '_> {
 
     pub(super) fn set_state(&mut self, operation: &ChannelOperation, value: StateValue) -> Result<Started, Problem> {
         let subscription = self.find(&operation.channel).and_then(|channel| self.client.subscription_to(channel));
-        // The failure of its `subscribe` has been reported.
+        // This is the initial state of a `subscribe` whose failure has already been reported.
         if subscription.is_none() && matches!(operation.reply, Reply::None) {
             return Ok(Started::Done);
         }
@@ -75,7 +75,7 @@ impl Session<'_, '_> {
         let (client, io) = (&mut *self.client, &mut *self.io);
         let unsent = client.unsent.total();
         // With fewer unsent bytes, the subscription would resume at once.
-        if unsent < SENT_BELOW {
+        if unsent < UNSENT_BYTES_LIMIT {
             return;
         }
         for subscription in client.subscriptions.rotation(None) {

@@ -1,4 +1,6 @@
 //! `GET /events` and `GET /stream`: a multiplexed connection as a streaming response.
+//!
+//! A *position* is an index into the URL's `channels`. The response is *opening* until each channel is subscribed or refused.
 
 use std::time::Duration;
 
@@ -61,7 +63,7 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Starts a duplex response whose client may only publish.
+    /// Accepts a channel without subscribing to it, because the client of this duplex response may only publish.
     pub(super) fn skip_position(&mut self, index: usize) {
         if let Some(opening) = &mut self.client.opening {
             opening.settle_as_publish_only(index);

@@ -1,4 +1,4 @@
-//! The operations `subscribe` and `unsubscribe`, and subscriptions that the server ends.
+//! The operations `subscribe` and `unsubscribe` of a multiplexed connection, and subscriptions that the server ends.
 
 use std::sync::Arc;
 
@@ -120,6 +120,7 @@ impl Session<'_, '_> {
         requests.filter(|key| matches!(self.index.stage(**key), Some(Stage::Subscribing { .. }))).count()
     }
 
+    /// Starts a subscription that the broker has admitted, unless the connection's credentials no longer allow it.
     pub(super) fn activate(
         &mut self,
         reply: Reply,
@@ -140,7 +141,7 @@ impl Session<'_, '_> {
         let user = |identity: Option<&Arc<Identity>>| identity.map(|identity| identity.user().clone());
         let has_logged_out =
             grant.identity().is_some() && user(grant.identity()) != user(self.client.principal.identity());
-        // Even with a channel token, the subscription would make its earlier user present.
+        // Even with a channel token, the subscription would list the previous user in the channel's presence.
         if !has_token || has_logged_out && self.io.broker.catalogue().is(grant.channel(), |channel| channel.presence) {
             let token = |identity: Option<&Arc<Identity>>| identity.map(|identity| identity.token());
             let is_same_token = token(grant.identity()) == token(self.client.principal.identity());
@@ -251,7 +252,8 @@ impl Session<'_, '_> {
         self.after_subscription_ended(code, reason);
     }
 
-    /// Applies a recheck to a subscription. Its messages are authorized one by one, with the response that the broker holds.
+    /// Applies the result of asking the authorization backend again about a subscription. Publishes on its channel are authorized one by
+    /// one, with the backend's response that the broker has stored.
     pub(super) fn on_rights_changed(&mut self, key: Key, change: RightsChange) {
         self.on_wildcard_rechecked(key, &change);
         let Some(subscription) = self.client.subscriptions.by_key(key) else { return };

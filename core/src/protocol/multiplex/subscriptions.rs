@@ -1,4 +1,4 @@
-//! The active subscriptions of one connection.
+//! The active subscriptions of one multiplexed connection.
 
 use crate::auth::grant::Grant;
 use crate::auth::tokens::Permissions;
@@ -17,9 +17,9 @@ const GROWTH: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Progress {
     Live,
-    /// The subscription waits for its turn to catch up.
+    /// The subscription has missed messages, and waits until `pacing` lets it catch up.
     Behind,
-    /// The subscription has its turn, which ends with the next page.
+    /// The subscription is allowed to read one page of the history, which has not arrived yet.
     Reading,
     /// The subscription has reached the end of the history, and the broker sends another page before it is live.
     Joining,
@@ -38,7 +38,7 @@ pub(super) struct Subscription {
     pub(super) echo: bool,
     pub(super) omits_namespace: bool,
     pub(super) progress: Progress,
-    /// What its next turn takes of the pages that the connection may wait for.
+    /// The size of its next history page, which counts towards the connection's limit on outstanding pages.
     pub(super) next_page: PageShare,
     /// Whether the broker has parts of the presence list for it.
     pub(super) has_presence_parts: bool,

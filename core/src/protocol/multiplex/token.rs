@@ -1,4 +1,6 @@
-//! The JWT of a connection: the operation `token`, the check of subscriptions after a refresh, and `expiring`.
+//! The JWT of a multiplexed connection: the operation `token`, the check of subscriptions after a refresh, and the event `expiring`.
+//!
+//! The *backend* is the application's authorization endpoint. A *hold* is its response for a subscription, which the broker stores.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +40,7 @@ fn intent_of(permissions: Permissions) -> Intent {
     if permissions.receive { Intent::Subscribe } else { Intent::Publish }
 }
 
-/// The active and pending subscriptions that rest on the connection's JWT, and their states.
+/// The rights that depend on the connection's JWT: those of active and pending subscriptions, wildcards and presence states.
 pub(super) fn rights_in_use(client: &Client, index: &Index, broker: &Broker) -> Vec<(ChannelName, Intent)> {
     let active = client.subscriptions.iter().filter(|subscription| subscription.token_grant.is_none());
     let active =
@@ -205,7 +207,7 @@ impl Session<'_, '_> {
         held: Option<Permissions>,
     ) -> Result<Grant, Denied> {
         let (broker, principal) = (&*self.io.broker, &self.client.principal);
-        // A subscription continues while its channel has a fence, which only names wait for.
+        // Use the id, because access by name waits while a channel may be about to expire, and a subscription must continue meanwhile.
         let by_id = if let ChannelRef::Name(name) = channel { broker.catalogue().find(name.as_str()) } else { None };
         let by_id = by_id.map(ChannelRef::Id);
         let channel = by_id.as_ref().unwrap_or(channel);
@@ -248,7 +250,7 @@ impl Session<'_, '_> {
         if let Some(identity) = self.client.principal.identity() {
             self.send(&Event::Expiring { expires: identity.expires() });
         } else if (self.client.queue.is_some() || !self.client.listed.is_empty())
-            && !std::mem::replace(&mut self.client.was_extended, true)
+            && !std::mem::replace(&mut self.client.was_deadline_extended, true)
         {
             // An operation in progress may still be accepted.
             self.arm_timer();

@@ -1,4 +1,4 @@
-//! Finds the fields of an operation that the server does not know.
+//! Finds the unknown fields in a client's JSON operation on a multiplexed connection, and turns them into warnings or an error.
 
 use std::fmt::Write as _;
 
@@ -8,14 +8,14 @@ use crate::api::request_warnings::{OPERATION_FIELDS, OTHER_OPERATION, SUBSCRIBE_
 use crate::base::text::shorten;
 use crate::codec::members;
 
-/// The most warnings on one connection. A client that repeats its mistake in every frame does not get twice the frames.
+/// The most warnings on one connection. Otherwise a client that repeats its mistake would get a warning for every frame.
 pub(super) const WARNINGS_MAX: u8 = 8;
 
 /// The most unknown fields of a frame that are compared with the known ones.
 const EXAMINED_MAX: usize = 32;
 
-/// Returns a valid JSON object with only its known fields. With it come warnings about the others, or the error for a recognized
-/// mistake. `None` if there are no others.
+/// Returns the JSON object without its unknown fields, and either a warning for each of them or the error for a recognized mistake. Returns
+/// `None` if all fields are known.
 pub(super) fn remove(object: &str) -> Option<(String, Result<Vec<String>, Problem>)> {
     let (mut fields, mut unknown, mut schema) = (String::new(), Vec::new(), &OTHER_OPERATION);
     members::for_each(object, |name, value| {

@@ -1,4 +1,6 @@
-//! The unsent bytes of a multiplexed connection.
+//! Counts the unsent bytes of a multiplexed connection, to detect slow readers.
+//!
+//! *Replayed* bytes are output that the server paces itself, such as history pages and presence lists.
 
 /// Replayed bytes do not count towards the send buffer, because the server has chosen when to send them.
 #[derive(Debug, Default)]
@@ -28,7 +30,7 @@ impl Unsent {
         self.replayed += bytes;
     }
 
-    /// A write has left so many bytes.
+    /// Records that `total` bytes remain unsent after a write.
     pub(super) fn set(&mut self, total: usize) {
         *self = Unsent { total, replayed: self.replayed.min(total) };
     }

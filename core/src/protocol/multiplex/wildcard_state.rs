@@ -1,4 +1,4 @@
-//! What a multiplexed connection keeps for each of its wildcards.
+//! The state of one wildcard subscription, such as `room:*`. Its *snapshot* is the latest message of each matching channel.
 
 use crate::base::name::segments;
 use crate::broker::bus::interface::Key;
@@ -8,7 +8,7 @@ use crate::model::name::ChannelName;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Flow {
     Live,
-    /// Nothing. It gets a gap when it has caught up, if anything was dropped.
+    /// Messages are dropped. If there were any, the subscriber gets a `gap` event when it has caught up.
     Dropping {
         has_lost: bool,
     },
@@ -19,9 +19,9 @@ pub(super) enum Flow {
 pub(super) struct Wildcard {
     pub(super) pattern: ChannelName,
     pub(super) key: Key,
-    /// The request that waits until it is open.
+    /// The pending `subscribe` request. `None` once the subscription is open.
     pub(super) request: Option<Key>,
-    /// Whether its right leaves out names with more segments than the pattern, as the rule `device:{sub}:*` does.
+    /// Whether the subscriber's access rule excludes names with more segments than the pattern, as the rule `device:{sub}:*` does.
     pub(super) is_partly_covered: bool,
     pub(super) echo: bool,
     pub(super) has_snapshots: bool,
@@ -47,7 +47,7 @@ impl Wildcard {
         self.awaits_room || self.flow != Flow::Live
     }
 
-    /// Returns whether it is sent a message or an event now. Otherwise that counts as lost.
+    /// Returns whether a message or an event may be sent now. If not, records the loss.
     pub(super) fn accept(&mut self) -> bool {
         if let Flow::Dropping { has_lost } = &mut self.flow {
             *has_lost = true;

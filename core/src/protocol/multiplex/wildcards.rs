@@ -1,4 +1,7 @@
-//! Wildcard subscriptions of a multiplexed connection: their rights, their events, and subscribers that are too slow.
+//! Wildcard subscriptions of a multiplexed connection, such as `room:*`: their rights, their events, and subscribers that are too slow.
+//!
+//! A *snapshot* is the latest message of each matching channel. A right *covers* the matching names that the subscriber may receive from.
+//! The *backend* is the application's authorization endpoint, and a *recheck* asks it again.
 
 use ::http::{Method, StatusCode};
 use bytes::BytesMut;
@@ -39,8 +42,8 @@ pub(super) fn has_custom_rules(io: &Io) -> bool {
     io.cx.config.auth.as_ref().is_some_and(|auth| auth.rules.has_custom())
 }
 
-/// Whether it keeps a channel from the wildcards without the API token. `removed` is the id of a channel that the catalogue no longer
-/// has.
+/// Whether `WRS_AUTH_RESOURCES` hides a channel from wildcard subscribers without the API token. `removed` is the id of a channel that the
+/// catalogue no longer has.
 pub(super) fn is_guarded(io: &Io, name: &ChannelName, removed: Option<ChannelId>) -> bool {
     let protects = |channel: ChannelRef| {
         RESOURCES

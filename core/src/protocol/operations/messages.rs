@@ -1,4 +1,6 @@
-//! Sends the peer messages of operator requests, and converts the errors in them.
+//! Sends the messages between shards that serve operator routes such as `/connections`, and converts the errors in them.
+//!
+//! A *relay* is a server that shares channels through Redis (the *engine*). Responses to another relay go through the engine.
 
 use ::http::StatusCode;
 

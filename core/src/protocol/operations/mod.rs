@@ -1,7 +1,7 @@
-//! `/connections`, `/refusals` and `/log-level`: requests that concern other shards and nodes.
+//! The operator routes `/connections`, `/refusals` and `/log-level`, which need other shards and nodes.
 //!
-//! The shard of a request asks every shard that may know something, and merges their responses (`queries`). A shard that is asked
-//! about its clients scans them in bounded steps (`scans`).
+//! The shard that receives a request asks every shard that may know something, and merges their responses (`queries`). A shard that is
+//! asked about its clients scans a limited number of them per iteration of the event loop (`scans`).
 
 mod messages;
 mod queries;

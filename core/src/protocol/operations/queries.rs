@@ -1,4 +1,6 @@
-//! Operator requests that wait for the responses of shards.
+//! Scatter-gather for `/connections`, `/refusals` and `/log-level`: asks shards, collects their responses, and handles their timeouts.
+//!
+//! A *relay* is a server that shares channels through Redis (the *engine*). A request about a client of another relay goes through it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,7 +28,7 @@ use crate::protocol::request::shutting_down;
 use crate::telemetry::metrics::Limit;
 use crate::transport::http1::StreamId;
 
-/// A shard that sends nothing for this long is given up.
+/// A shard times out if it sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Replaces `SILENCE_MAX` for a request with a JWT, which may wait five seconds for a key, or eight for the backend.
 const REFRESH_SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -48,7 +50,7 @@ pub(super) enum Reply {
     },
     /// The result of an operation on one client.
     Confirmation,
-    /// The result of an operation on a client of another relay. The engine's link has the timeout.
+    /// The result of an operation on a client of another relay. The link to the engine enforces the timeout.
     OfRelay(ClientId),
 }
 
@@ -80,7 +82,7 @@ pub(super) struct NewQuery {
     pub(super) message: &'static str,
 }
 
-/// Requests of one kind cannot take the places of another.
+/// The kinds of requests. Each has its own limit on pending requests, so that one kind cannot starve another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Pool {
     Lists,
@@ -107,7 +109,7 @@ struct Query {
     caller: Caller,
     reply: Reply,
     message: &'static str,
-    /// The shards that have not responded, their nodes, and when each is given up.
+    /// The shards that have not responded, their nodes, and when each times out.
     waiting: BoxedMap<ShardAddr, (Option<NodeId>, Time)>,
     until: Time,
     failure: Option<Problem>,
@@ -155,7 +157,7 @@ pub(super) struct Queries {
     last_request: u64,
     /// How many of `pending` are in each pool.
     counts: BTreeMap<Pool, usize>,
-    /// No shard is given up before this time.
+    /// No shard times out before this time.
     deadline: Option<Time>,
 }
 
@@ -273,7 +275,7 @@ impl Queries {
         for request in self.pending.keys().copied().collect::<Vec<_>>() {
             let Some(query) = self.pending.get_mut(&request) else { continue };
             if is_overdue(now, deadline) && now < query.until {
-                // This node has stalled, so the responses may be waiting to be read.
+                // The timer is late because this node was not running, so the responses may be waiting to be read.
                 for (_, at) in query.waiting.values_mut() {
                     *at = query.until.min(now + SILENCE_MAX).max(*at);
                 }

@@ -1,4 +1,5 @@
-//! The first rows of a sorted list that is spread over many shards.
+//! One page of an operator's list, such as `GET /connections`, merged from many shards. A *row* is a JSON entry, and its *rank* its sort
+//! key.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
-//! Scans of one shard's clients, which run in bounded steps.
+//! Scans one shard's clients to list them (`GET /connections`) or to disconnect one.
+//!
+//! Each iteration of the event loop runs one *step* with a limited amount of work, so that a scan does not delay the clients.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -113,7 +115,7 @@ struct Scan {
     request: u64,
     goal: Goal,
     position: ScanPosition,
-    /// When the requester last had a report of it.
+    /// When the requester was last told that the scan is still running.
     reported: Time,
 }
 

@@ -1,4 +1,6 @@
-//! `PUT /connections/{client}/token` and `…/state` at the shard of the connection. Both carry a JWT of the connection's user.
+//! Replaces a connection's JWT (`PUT /connections/{client}/token`) or sets its presence state (`…/state`), on the connection's shard.
+//!
+//! Both requests carry a JWT of the connection's user. The *backend* is the application's authorization endpoint.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,7 +80,7 @@ impl Change {
     }
 }
 
-/// The requests that wait for a key that only the requester's node has loaded, or for the rights of their token.
+/// The requests that wait for a JWT key that only the requester's node has loaded so far, or for the backend.
 #[derive(Default)]
 pub(super) struct UserRequests {
     waiting: BoxedMap<Key, UserRequest>,

@@ -1,4 +1,4 @@
-//! A request for tasks that first acknowledges others.
+//! A work queue's HTTP request for tasks that has the field `acks`: it acknowledges finished tasks and leases new ones in one round trip.
 
 use wrs_storage::protocol::{Lease, Refusal, TakeDetails, Task};
 
@@ -12,7 +12,7 @@ use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
 pub(super) struct Acks {
     /// `None` stands for a text that is not a lease.
     leases: Vec<Option<Lease>>,
-    /// The queue's `keep`, which the response shows.
+    /// How long the queue keeps finished tasks (its setting `keep`). The response includes it.
     keep_ms: Option<u32>,
 }
 

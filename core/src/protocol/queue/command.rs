@@ -1,4 +1,4 @@
-//! Parses the commands that a worker sends on its WebSocket.
+//! Parses the commands that a work queue's worker sends on its WebSocket: `ack`, `nack`, `extend` and `release`.
 
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;

@@ -1,4 +1,4 @@
-//! Tasks, dead letters and schedules as JSON.
+//! Encodes the tasks, dead letters and schedules of work queues as JSON.
 
 use std::fmt::{self, Write};
 
@@ -183,7 +183,7 @@ pub(super) fn schedules(schedules: &Schedules, last_runs: &[LastRun], now: u64) 
     Response::data("Success: the schedules.", &rows.collect::<Value>())
 }
 
-/// Encodes a list of tasks. The list repeats the `group`, by which a client sees that this version applies that filter.
+/// Encodes a list of tasks. The response repeats `group`, so that a client can tell that the server supports this filter.
 pub(super) fn task_list(
     state: TaskList,
     group: Option<&str>,

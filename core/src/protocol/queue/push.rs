@@ -1,7 +1,7 @@
-//! Webhooks as workers: on a queue's owner, each leases tasks and sends them to its URL.
+//! Push delivery for work queues: on the shard that owns a queue, each of its webhooks leases tasks and sends them to its URL.
 //!
-//! A webhook has at most one request for tasks at the store, and makes it only while it could send them. Such a request may wait for
-//! days, so it reserves nothing. A task that cannot be sent after all is given back without using an attempt.
+//! A webhook has at most one *take* (a request to the store for tasks), and makes it only while it could send the tasks. A take may wait
+//! for days, so it reserves no capacity. A task that cannot be sent after all is returned to the queue without using an attempt.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -34,7 +34,7 @@ const QUEUE_REQUESTS_MAX: u32 = 256;
 const NODE_REQUESTS_SHARED: usize = 768;
 /// How much longer a task's lease is than the timeout of its request.
 const LEASE_MARGIN_MS: u64 = 10_000;
-/// The pause before a webhook tries again that has found no room, no lease or no store.
+/// How long a webhook pauses when the node has no capacity, is not serving, or the store has failed.
 const RECHECK_AFTER: Duration = Duration::from_millis(500);
 
 type WebhookId = (ChannelId, HookId);
@@ -48,7 +48,7 @@ struct Webhook {
     /// The key of its timer.
     key: Key,
     timer: Option<Time>,
-    /// The version that `push_rate` is about.
+    /// The version of the webhook's settings for which `push_rate` was created.
     version: u64,
     push_rate: PushRate,
     not_before: Time,
@@ -74,7 +74,7 @@ struct Delivery {
     _reserved: (Charge, PushSlot),
 }
 
-/// What a key stands for.
+/// The timer or request that a broker `Key` identifies.
 #[derive(Debug)]
 enum Pending {
     Timer(WebhookId),
@@ -83,7 +83,9 @@ enum Pending {
     Delivery(Delivery),
     /// An ack, a nack or a release.
     Write,
+    /// A proposal to the cluster to delete or disable the webhook.
     Ending(WebhookId),
+    /// A request for the queue's statistics, to report the state of its webhooks to a shard.
     Query(ChannelId, ShardAddr, Ticket),
 }
 
@@ -129,7 +131,7 @@ impl Pushes {
             if let Some(webhook) = self.webhooks.get_mut(&id) {
                 if std::mem::replace(&mut webhook.version, version) != version {
                     webhook.push_rate = push_rate;
-                    // It asks for tasks with the earlier concurrency and timeout.
+                    // A pending take still has the previous concurrency and timeout.
                     if let Some(take) = webhook.take {
                         io.broker.cancel_take(&mut io.cx, tag(take));
                     }
@@ -178,8 +180,9 @@ impl Pushes {
     /// Asks for tasks or stops asking, and sets the webhook's timer. Call this after every change.
     fn advance(&mut self, io: &mut Io, id: WebhookId) {
         let (now, queue) = (io.cx.now, id.0);
-        let is_ours = io.broker.is_owner(&mut io.cx, queue) && io.broker.catalogue().hooks().get(queue, id.1).is_some();
-        let free = self.free_slots(io, id).filter(|_| is_ours);
+        let is_served_here =
+            io.broker.is_owner(&mut io.cx, queue) && io.broker.catalogue().hooks().get(queue, id.1).is_some();
+        let free = self.free_slots(io, id).filter(|_| is_served_here);
         let ((node_max, queue_room), used) = (self.shared_limits(id), io.cx.env.memory.push_slots());
         let node_room = NODE_REQUESTS_SHARED.saturating_sub(used).max(usize::from(used < node_max));
         let room = if io.broker.is_serving(now) { queue_room.min(node_room as u32) } else { 0 };
@@ -203,8 +206,8 @@ impl Pushes {
             }
             _ => {}
         }
-        io.set_timer(&mut webhook.timer, ID, AdapterTimer::Client(webhook.key), wake_at.filter(|_| is_ours));
-        if !is_ours && webhook.take.is_none() && webhook.in_flight == 0 {
+        io.set_timer(&mut webhook.timer, ID, AdapterTimer::Client(webhook.key), wake_at.filter(|_| is_served_here));
+        if !is_served_here && webhook.take.is_none() && webhook.in_flight == 0 {
             self.pending.remove(&webhook.key);
             self.webhooks.remove(&id);
         }
@@ -334,7 +337,7 @@ impl Pushes {
             (Some(Pending::Delivery(delivery)), Notification::UrlResponse(response)) => {
                 self.on_result(io, key, delivery, PushResult::of(response, io.broker.millis()))
             }
-            // If it has failed, the lease expires and the task is sent again.
+            // If the write has failed, the lease expires and the task is sent again.
             (Some(Pending::Write), _) => {}
             (Some(Pending::Ending(id)), _) => {
                 if let Some(webhook) = self.webhooks.get_mut(&id) {

@@ -1,7 +1,8 @@
-//! Tells the channel in a queue's `deadLetters` of each new dead letter.
+//! Publishes a *report* of each new dead letter (a task that has failed permanently) to the *target*, the channel in a queue's
+//! `deadLetters`.
 //!
-//! The store marks new dead letters. They are listed, published to the target, and then unmarked, so a report may be repeated but is
-//! never lost. Nothing but the marks waits while the target refuses.
+//! The store marks new dead letters as unreported. They are listed, published to the target, and then unmarked, so a report may be repeated
+//! but is never lost. While the target refuses reports, nothing is buffered: the marks simply remain.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -60,8 +61,8 @@ pub(super) struct Reports {
     next_cleanup: Time,
 }
 
-/// A report that becomes a dead letter causes none, which prevents loops. If a feed copies the reports, its gap record may stand for
-/// one, so that causes none either.
+/// Returns the report for a dead letter, or `None` if that may itself be a report, which prevents loops. If a feed copies the target's
+/// messages (`is_copied`), the feed's gap record may replace a report, so it is not reported either.
 fn report(queue: &str, letter: &TaskInfo, is_copied: bool) -> Option<String> {
     let name = encode::meta(&letter.frame).name;
     let may_be_report = name == Some(DEAD_LETTER_NAME) || is_copied && name == Some(GAP_NAME);
@@ -189,7 +190,7 @@ impl Reports {
             }
             (Step::CreatingTarget, Notification::Opened(Ok(_)))
             | (Step::Unmarking, Notification::Storage(StorageResponse::Written(_))) => self.start(io, queue),
-            // The broker tells of the queue again if marks remain.
+            // The broker calls `on_unreported` again if marks remain.
             _ => _ = self.queues.remove(&queue),
         }
     }

@@ -1,4 +1,4 @@
-//! The HTTP routes for leases, tasks, dead letters and schedules. Most make one request to the store.
+//! The HTTP routes of work queues: leases, tasks, dead letters and schedules. Most make one request to the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ enum Purpose {
         owner: Option<Arc<str>>,
         cancels: bool,
     },
-    /// A change of many tasks, with the number that its earlier steps have changed. It finishes even without its client.
+    /// A bulk cancel or retry that takes several writes, with the number of tasks changed so far. It finishes even without its client.
     Steps(Box<Operation>, u64),
     Acks(Box<Acks>),
     Schedules(Arc<Schedules>),
@@ -72,7 +72,7 @@ const CANCELLED: &str = "Success: the tasks are cancelled.";
 const RETRIED: &str = "Success: the dead letters are ready again.";
 
 /// Returns the access of a user who may read and cancel their own tasks, and that user.
-fn own_access(io: &mut Io, principal: &Principal, channel: &ChannelRef) -> Option<(Access, Arc<str>)> {
+fn own_tasks_access(io: &mut Io, principal: &Principal, channel: &ChannelRef) -> Option<(Access, Arc<str>)> {
     let Ok(Access::Granted(grant)) = io.broker.authorize_as(principal, channel, Intent::Publish) else { return None };
     let user = grant.identity()?.user().clone();
     let is_allowed = io
@@ -126,6 +126,7 @@ fn counted(message: &str, count: u64) -> Response {
     Response::data(message, &json!({"count": count}))
 }
 
+/// Asks for one dead letter that a bulk retry or discard has not processed yet.
 fn first_unswept() -> StorageRequest {
     StorageRequest::ListTasks { list: TaskList::Unswept, group: None, after: None, limit: 1 }
 }
@@ -206,7 +207,7 @@ impl Requests {
         let (access, owner) = match io.broker.authorize_as(&principal, &channel, intent) {
             Ok(access) => (access, None),
             Err(denied) => {
-                let own = action.is_about_one_task().then(|| own_access(io, &principal, &channel)).flatten();
+                let own = action.is_about_one_task().then(|| own_tasks_access(io, &principal, &channel)).flatten();
                 own.map(|(access, user)| (access, Some(user))).ok_or(denied)?
             }
         };
@@ -351,7 +352,7 @@ impl Requests {
             (Purpose::Steps(operation, earlier), StorageResponse::Written(Written::Count(count))) => {
                 Ok(counted(success(&operation), earlier + count))
             }
-            // Even without dead letters, an earlier request may still be at work.
+            // Even if this request has found no dead letters, an earlier retry may still be in progress.
             (Purpose::RetryAll, StorageResponse::Written(Written::Count(count))) => {
                 return continue_with(io, Purpose::Sweep(count), first_unswept());
             }
@@ -415,7 +416,7 @@ impl Requests {
         }
     }
 
-    /// Separates a request that has no response yet from its connection, and returns that. Only [`Purpose::Steps`] continues.
+    /// Separates a pending request from its connection, and returns the connection. Only [`Purpose::Steps`] continues without it.
     pub(super) fn detach(&mut self, io: &mut Io, key: Key) -> Option<ConnId> {
         match self.pending.get_mut(&key)? {
             Pending { conn, purpose: Purpose::Steps(..), .. } => conn.take(),

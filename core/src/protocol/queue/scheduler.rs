@@ -1,6 +1,7 @@
-//! On shard 0 of the node that leads the storage: offers each schedule's latest past run to its queue.
+//! Cron schedules, which add a task to a work queue at each due time (a *run*). Only shard 0 of the storage leader's node does this.
 //!
-//! The storage decides whether a run is new, so any node may repeat an offer. Nothing here has to survive a change of the leader.
+//! An *offer* asks the storage to add a schedule's latest due run. The storage decides whether the run is new, so any node may repeat an
+//! offer, and no state here has to survive a change of the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,8 @@ use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::users::schedules::{Schedule, Schedules};
 
-/// The checks are at multiples of this on the wall clock, so one falls on each due time. Others notice a new leadership.
+/// Schedules are checked at multiples of this on the wall clock, so a check falls on each due time. The checks in between detect that this
+/// node has become the leader.
 const CHECK_INTERVAL_MS: u64 = 250;
 /// The pause after a refusal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -180,7 +182,7 @@ impl Progress {
 
 #[derive(Debug, Default)]
 pub(super) struct Scheduler {
-    /// The schedules that this shard offers, or `None` unless it leads.
+    /// The schedules that this shard runs, or `None` if its node is not the leader.
     offered: Option<Arc<Schedules>>,
     progress: BoxedMap<String, Progress>,
     /// The schedule of each pending request.

@@ -1,6 +1,7 @@
-//! One worker on a WebSocket: its slots, and its commands that the store has not confirmed yet.
+//! One work queue worker on a WebSocket: its leased tasks, and its commands (such as acks) that the store has not confirmed yet.
 //!
-//! A worker has at most one request for tasks at the store, and makes it only while it has a free slot and room in its send buffer.
+//! A worker has at most one request for tasks at the store. It makes one only while it holds fewer leases than its `prefetch`, and has room
+//! in its send buffer.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::telemetry::metrics::Counter;
 
 /// A worker with this many unconfirmed commands is not read.
 const COMMANDS_MAX: usize = 2_048;
-/// Nor is one whose unconfirmed acks have this many bytes of results.
+/// A worker is also not read while its unconfirmed acks have this many bytes of results.
 const RESULT_BYTES_MAX: usize = 256 << 10;
 /// The pause before a worker asks for tasks again after the store was unavailable.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,7 +40,7 @@ impl RequestIndex {
         self.0.remove(&request)
     }
 
-    /// No response follows. A write still takes effect.
+    /// Stops waiting for a request's response. A write still takes effect.
     fn abandon(&mut self, io: &mut Io, request: Key) {
         self.0.remove(&request);
         io.broker.end_storage_requests(&mut io.cx, tag(request));
@@ -119,7 +120,7 @@ impl Worker {
         self.report_results(io, index);
         let unsent = io.transport.connection_state(self.conn).map_or(0, |state| state.unsent);
         let has_room = unsent <= io.broker.send_buffer(&io.cx, self.grant.channel()) / 2;
-        // Without room, the next write must be reported.
+        // Without room, the transport must call `on_flushed` after the next write.
         io.transport.set_steady(self.conn, has_room);
         if matches!(self.demand, Demand::RetryAt(at) if at <= io.cx.now) {
             self.demand = Demand::Idle;
@@ -236,7 +237,7 @@ impl Worker {
     /// Ends the worker. Its commands are still applied. Unless it `keeps_leases`, its other leases fail after them.
     pub(super) fn end(mut self, io: &mut Io, index: &mut RequestIndex, keeps_leases: bool) {
         io.set_timer(&mut self.timer, ID, AdapterTimer::Client(self.key), None);
-        // First, or the tasks that it gives up could be leased to it again.
+        // Cancel the request for tasks first, or the released tasks could be leased to this worker again.
         if let Demand::Requested(request) = self.demand {
             index.abandon(io, request);
         }

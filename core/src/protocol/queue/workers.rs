@@ -1,4 +1,4 @@
-//! The WebSockets of a shard's workers: their handshakes, their input and their end.
+//! The WebSockets of the work queue workers on one shard: their handshakes, their commands and their closing.
 //!
 //! A worker is a subscriber that receives nothing from the router. That makes it count towards the limits on clients, and ends it with
 //! its token or its channel.

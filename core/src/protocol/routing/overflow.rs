@@ -1,4 +1,6 @@
-//! What a request may do on an overflow connection, and which connections are safe from the evictions that its refusal causes.
+//! Checks requests on *overflow connections*, which were accepted near the file descriptor limit and get only one response.
+//!
+//! Refusing such a request evicts other connections to make room for its retry. Connections that have shown the API token are exempt.
 
 use crate::api::operator::OperatorCall;
 use crate::api::problem::Problem;

@@ -1,4 +1,4 @@
-//! Messages that the client of a session has sent and that wait for its rate limit.
+//! Messages that the client of an HTTP session (SockJS, or the fallback of pusher-js) has sent, and that wait for its rate limit.
 //!
 //! A WebSocket that exceeds `WRS_MAX_MESSAGE_RATE` is paused. A session has no connection to pause: its client sends each
 //! message in a request of its own, to any node. So the session meters the messages and queues the excess.

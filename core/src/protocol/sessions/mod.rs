@@ -52,10 +52,10 @@ pub(super) trait Owner {
     /// When the next message may be handled, if not now.
     fn session_busy_until(&self, io: &Io, key: Key) -> Option<Time>;
 
-    /// Must lead to [`session::deliver`]. `is_blocked`: not in this iteration.
+    /// Schedules a call of [`session::deliver`]. With `is_blocked`, it must wait for a later iteration of the event loop.
     fn schedule_delivery(&mut self, io: &mut Io, key: Key, is_blocked: bool);
 
-    /// The session is being closed for this reason, which the operator does not know yet.
+    /// Records for the operator why the session is being closed.
     fn record_session_close(&mut self, io: &mut Io, key: Key, code: CloseCode, reason: &str);
 
     /// The session takes no more messages. It still exists, so that its client can learn why.

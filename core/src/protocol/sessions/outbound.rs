@@ -1,4 +1,4 @@
-//! Messages that wait for a session's next request, encoded as SockJS lines.
+//! Messages that wait for the next request of an HTTP session (SockJS, or the fallback of pusher-js), encoded as SockJS lines.
 //!
 //! An event is encoded once per shard and charged once, however many sessions queue it.
 
@@ -86,8 +86,8 @@ impl OutboundQueue {
         self.charge.resize(0);
     }
 
-    /// Takes the next lines for a response that already has `sent` characters, and adds theirs. It stops after the line that
-    /// exceeds [`STREAM_CHARS`].
+    /// Takes the next lines for a response that already has `sent` characters, and adds their length to `sent`. It stops after the line
+    /// that exceeds [`STREAM_CHARS`].
     pub(in crate::protocol) fn take(&mut self, sent: &mut usize) -> Bytes {
         let mut taken = BytesMut::new();
         while *sent <= STREAM_CHARS

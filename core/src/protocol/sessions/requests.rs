@@ -1,4 +1,7 @@
-//! The requests of a session, at their own shard. They are not clients of the node.
+//! The HTTP requests of a SockJS or pusher-js session, on the shard that has received them. They do not count as clients of the node.
+//!
+//! The session may be on another shard or node, and is reached through its *inbox*, an internal channel. A request is *attached* while it
+//! receives the session's messages, as a long poll or a stream.
 
 use std::time::Duration;
 
@@ -54,7 +57,7 @@ fn poll_response(receiver: &Receiver, lines: Bytes) -> Response {
     }
 }
 
-/// Returns whether the session exists, or `None` if the request is parked until the inbox's directory has said so.
+/// Returns whether the session exists, or `None` if the request is parked until the broker has located the inbox.
 pub(in crate::protocol) fn find_session(
     owner: &mut impl Owner,
     io: &mut Io,
@@ -95,7 +98,7 @@ pub(in crate::protocol) fn send(
         return Err(message_too_large(io.cx.config));
     }
     for text in messages {
-        // Even on the session's own shard, so that it cannot overtake the previous request's messages.
+        // Broadcast even on the session's own shard, so that this message cannot overtake those of the previous request.
         let message = EphemeralBroadcast::Said(Bytes::from(text));
         if io.broker.broadcast(&mut io.cx, Some(request.conn()), inbox, &message) {
             session::on_inbox(owner, io, inbox, message);

@@ -1,4 +1,7 @@
-//! A session at its shard: it meters its client's messages, and keeps its output until a request takes it.
+//! A SockJS or pusher-js session over HTTP: it rate-limits its client's messages, and buffers its output until a request receives it.
+//!
+//! Requests on any shard reach the session through its *inbox*, an internal channel: `Said` carries a client's message, `Takes` attaches a
+//! request as the reader, and `TakesNoMore` detaches it. The *owner* is the protocol adapter that the session belongs to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,15 +27,15 @@ use crate::transport::ClientInfo;
 
 /// How long a session waits for the next request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A client sends its next request only after it has read the response, which the session cannot observe. It therefore waits one more
-/// second for each this many characters, up to `WRS_KEEPALIVE_TIMEOUT`.
+/// A client sends its next request only after it has read the response, which the session cannot observe. The session therefore allows for
+/// reading at this speed, up to `WRS_KEEPALIVE_TIMEOUT`.
 const READ_CHARS_PER_SECOND: usize = 2 << 10;
 /// How long a session waits after pusher-js has aborted a request. No further one is expected, unless it has been overtaken.
 const ABORTED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest time in which a request receives nothing.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(25);
 pub(super) const HEARTBEAT: Bytes = Bytes::from_static(b"h\n");
-/// How long a session waits before it checks again whether a full peer window has room.
+/// How long a session waits before it checks again whether the flow control window towards other shards has room.
 const WINDOW_RETRY: Duration = Duration::from_millis(5);
 /// A streaming response of SockJS ends after this many bytes, so that the browser frees them.
 const RESPONSE_BYTES_MAX: usize = 128 << 10;
@@ -64,7 +67,7 @@ pub(in crate::protocol) struct Session {
     reader: Option<Reader>,
     /// When it ends if no request comes.
     expires: Option<Time>,
-    /// Whether `expires` was postponed because the node itself had stalled.
+    /// Whether `expires` was postponed because the node itself was not running in time.
     is_extended: bool,
     heartbeat: Option<Time>,
     /// The earliest of `resume`, `expires` and `heartbeat`.
@@ -199,7 +202,7 @@ pub(in crate::protocol) fn on_inbox<O: Owner>(
             session.heartbeat = (O::DIALECT == Dialect::SockJs).then(|| io.cx.now + HEARTBEAT_INTERVAL);
             session.arm_timer(io);
             if let Some(previous) = previous.filter(|previous| previous.request != request) {
-                // The browser has given it up, or is about to.
+                // The browser has abandoned the previous request, or is about to.
                 send_lines(io, previous.request, true, Bytes::new());
             }
             start_delivering(owner, io, key);

@@ -48,7 +48,7 @@ pub(in super::super) struct Format {
     pub head_content_type: &'static str,
     /// Whether the client can publish.
     pub is_duplex: bool,
-    /// Whether the broker writes the messages itself. Otherwise the adapter encodes them.
+    /// Whether the broker writes messages directly to the connection. Otherwise the adapter encodes them.
     pub is_direct: bool,
     /// Whether every message and gap has an `id` with all cursors, from which the client resumes by itself.
     pub has_event_ids: bool,
